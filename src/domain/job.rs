@@ -4,7 +4,7 @@
 //! that the job holds; a finished job holds nothing. What it must not do: track the job leader's heartbeats, which are
 //! in the leader's memory.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
@@ -13,6 +13,7 @@ use super::ids::{
     AllocationId, Epoch, JobMasterId, LogicalTime, QueueName, RequirementName, RequirementVersion, Revision,
 };
 use super::resources::{ResourceProfile, Usage};
+use super::shared_set::SharedSet;
 
 /// Whether a job may hold slots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,7 +59,7 @@ pub struct RequirementState {
     /// What is wanted.
     pub requirement: Requirement,
     /// What serves it.
-    pub granted: BTreeSet<AllocationId>,
+    pub granted: SharedSet<AllocationId>,
     /// Since when the line stands with slots missing; orders lines of equal priority.
     pub pending_since: LogicalTime,
     /// The revision that goes with `pending_since`; breaks ties.
@@ -93,7 +94,7 @@ pub struct Job {
     /// What it declares, by name.
     pub requirements: BTreeMap<RequirementName, RequirementState>,
     /// All that it holds, declared or imperative.
-    pub allocations: BTreeSet<AllocationId>,
+    pub allocations: SharedSet<AllocationId>,
     /// The sum over `allocations`.
     pub usage: Usage,
     /// When it was first put.

@@ -104,7 +104,9 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
             Arc::make_mut(last).push((key, value));
         } else {
             // Such keys fill their chunks instead of leaving halves behind.
-            self.chunks.push_back((key.clone(), Arc::new(vec![(key, value)])));
+            let mut chunk = Vec::with_capacity(CHUNK_MAX);
+            chunk.push((key.clone(), value));
+            self.chunks.push_back((key, Arc::new(chunk)));
         }
         None
     }

@@ -4,7 +4,7 @@
 //! what is derived (`indexes`) is not encoded and is rebuilt equal. What it must not do: hold rules; those are in
 //! `apply` and `check`. Fields change only inside `domain`.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -22,6 +22,7 @@ use super::outcome::{ChainHash, Grant, Outcome};
 use super::queue::Queue;
 use super::settings::{FormerTimeout, SettingChanges, Settings};
 use super::shared_map::SharedMap;
+use super::shared_queue::SharedQueue;
 use super::task_manager::TaskManager;
 
 /// The last values of everything that the state mints. None of them ever falls.
@@ -63,7 +64,7 @@ pub struct State {
     pub(super) jobs: SharedMap<JobId, Arc<Job>>,
     pub(super) queues: BTreeMap<QueueName, Queue>,
     pub(super) allocations: SharedMap<AllocationId, Arc<Allocation>>,
-    pub(super) ended: VecDeque<Arc<EndedAllocation>>,
+    pub(super) ended: SharedQueue<Arc<EndedAllocation>>,
     pub(super) idempotency: IdempotencyTable,
     pub(super) minted_nodes: Vec<MintedNode>,
     /// Encoded beside the state (`replica/format.rs`), so that states of earlier logs keep their bytes and hashes.
@@ -102,7 +103,7 @@ impl State {
             jobs: SharedMap::new(),
             queues: BTreeMap::from([(default_queue, Queue::default())]),
             allocations: SharedMap::new(),
-            ended: VecDeque::new(),
+            ended: SharedQueue::default(),
             idempotency: IdempotencyTable::default(),
             minted_nodes: Vec::new(),
             setting_changes: SettingChanges::default(),
@@ -250,7 +251,7 @@ impl State {
     }
 
     /// The last allocations that ended, oldest first.
-    pub fn ended_allocations(&self) -> &VecDeque<Arc<EndedAllocation>> {
+    pub fn ended_allocations(&self) -> &SharedQueue<Arc<EndedAllocation>> {
         &self.ended
     }
 

@@ -4,7 +4,7 @@
 //! its queue; a job that ends gives everything back in the same command; the versions of its declarations go on growing
 //! when it is put again while it is remembered. What it must not do: judge liveness.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::Transaction;
@@ -17,6 +17,7 @@ use crate::domain::limits;
 use crate::domain::outcome::{Rejection, Reply};
 use crate::domain::queue::Queue;
 use crate::domain::resources::Usage;
+use crate::domain::shared_set::SharedSet;
 
 /// What a put says of a job.
 pub(super) struct JobPut<'a> {
@@ -71,7 +72,7 @@ impl Transaction<'_> {
                 phase: JobPhase::Running,
                 requirements_version,
                 requirements: BTreeMap::new(),
-                allocations: BTreeSet::new(),
+                allocations: SharedSet::default(),
                 usage: Usage::default(),
                 created_at: self.state.now,
             },

@@ -16,6 +16,7 @@ use crate::domain::ids::{AllocationId, JobId, LogicalTime, RequirementName, Revi
 use crate::domain::job::{Job, Requirement, RequirementState};
 use crate::domain::limits;
 use crate::domain::outcome::{Rejection, Reply, RequirementStatus, StaleDecision};
+use crate::domain::shared_set::SharedSet;
 
 impl Transaction<'_> {
     pub(super) fn put_requirements(&mut self, put: &PutRequirements) -> Result<Reply, Rejection> {
@@ -117,7 +118,7 @@ fn declared(
     let waited = present.as_ref().is_some_and(|present| present.pending() > 0);
     let mut state = RequirementState {
         requirement: line.clone(),
-        granted: BTreeSet::new(),
+        granted: SharedSet::default(),
         pending_since: now,
         pending_in: revision,
     };

@@ -13,13 +13,13 @@ use std::sync::Arc;
 use super::Transaction;
 use super::placing::{PlannedPlace, PlannedSlot, PlannedSlots};
 use crate::domain::allocation::{Allocation, AllocationPhase, EndReason, EndedAllocation};
-use crate::domain::capacity::add_all;
 use crate::domain::event::Event;
 use crate::domain::ids::{AllocationId, JobId, LogicalTime, RequirementName, Revision, TaskManagerId};
 use crate::domain::indexes::PendingLine;
 use crate::domain::job::RequirementState;
 use crate::domain::limits;
 use crate::domain::resources::Usage;
+use crate::domain::shared_set::SharedSet;
 use crate::domain::task_manager::{Condition, TaskManager};
 
 /// An allocation that has just been taken out of the state.
@@ -71,7 +71,7 @@ impl Transaction<'_> {
             *job = job.checked_add(&cost).expect("a job uses no more than its queue");
             *queue = queue_used;
         };
-        self.change_job(line, charge, |held| add_all(held, taken.iter().map(|(_, _, id)| *id).collect()));
+        self.change_job(line, charge, |held| held.extend(taken.iter().map(|(_, _, id)| *id)));
         // Stable, so the slots of each stay in order.
         taken.sort_by_key(|(place, ..)| *place);
         for slots in taken.chunk_by(|(left, ..), (right, ..)| left == right) {
@@ -248,7 +248,7 @@ impl Transaction<'_> {
         &mut self,
         (id, requirement): (&JobId, Option<&RequirementName>),
         charge: impl FnOnce(&mut Usage, &mut Usage),
-        change: impl Fn(&mut BTreeSet<AllocationId>),
+        change: impl Fn(&mut SharedSet<AllocationId>),
     ) {
         let (now, revision) = (self.state.now, self.revision);
         let job = Arc::make_mut(self.state.jobs.get_mut(id).expect("an allocation's job is known"));

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use super::{Checked, Finding, require};
+use crate::domain::shared_set::SharedSet;
 use crate::domain::state::State;
 
 pub(super) fn numbers_only_grow(previous: &State, state: &Checked<'_>) -> Finding {
@@ -30,9 +31,9 @@ pub(super) fn numbers_only_grow(previous: &State, state: &Checked<'_>) -> Findin
         // Within one record several commands share a generation, so only whole records can be told apart.
         require(is_same || previous.revision == state.revision, || format!("slots of {id} changed unseen"))?;
     }
+    let mut earlier = previous.allocations.finder();
     for (id, allocation) in state.each(&state.allocations) {
-        let is_old =
-            previous.allocations.get(id).is_some_and(|old| old.fencing_token == allocation.fencing_token);
+        let is_old = earlier.find(id).is_some_and(|(_, old)| old.fencing_token == allocation.fencing_token);
         let is_new = !previous.was_ever_allocated(*id) && allocation.fencing_token > before.fencing_token;
         require(is_old || is_new, || format!("allocation {id} came back, or has an old token"))?;
     }
@@ -64,7 +65,7 @@ pub(super) fn node_ids_are_minted_once(state: &Checked<'_>) -> Finding {
 }
 
 pub(super) fn what_is_minted_is_unique(state: &Checked<'_>) -> Finding {
-    let mut tokens = BTreeSet::new();
+    let mut tokens = SharedSet::default();
     for (id, allocation) in state.each(&state.allocations) {
         require(state.was_ever_allocated(*id), || format!("allocation {id} was never minted here"))?;
         let token = allocation.fencing_token;

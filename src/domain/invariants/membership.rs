@@ -2,10 +2,11 @@
 //!
 //! What it promises: every reference is checked in both directions. What it must not do: count amounts.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::{Checked, Finding, require};
 use crate::domain::indexes::Indexes;
+use crate::domain::shared_set::SharedSet;
 use crate::domain::task_manager::Condition;
 
 pub(super) fn one_allocation_per_slot(state: &Checked<'_>) -> Finding {
@@ -25,12 +26,13 @@ pub(super) fn one_allocation_per_slot(state: &Checked<'_>) -> Finding {
 }
 
 pub(super) fn no_orphans(state: &Checked<'_>) -> Finding {
+    let mut task_managers = state.task_managers.finder();
     for (id, allocation) in state.each(&state.allocations) {
         let job = state.jobs.get(&allocation.job);
         require(job.is_some_and(|job| job.allocations.contains(id)), || {
             format!("allocation {id} is not listed by its job {}", allocation.job)
         })?;
-        require(state.task_managers.contains_key(&allocation.task_manager), || {
+        require(task_managers.find(&allocation.task_manager).is_some(), || {
             format!("allocation {id} is on the unknown TaskManager {}", allocation.task_manager)
         })?;
     }
@@ -76,7 +78,7 @@ pub(super) fn indexes_equal_a_rebuild(state: &Checked<'_>) -> Finding {
 }
 
 pub(super) fn lines_hold_what_names_them(state: &Checked<'_>) -> Finding {
-    let mut named = BTreeMap::<_, BTreeSet<_>>::new();
+    let mut named = BTreeMap::<_, SharedSet<_>>::new();
     for (id, allocation) in state.each(&state.allocations) {
         if let Some(requirement) = &allocation.requirement {
             named.entry((&allocation.job, requirement)).or_default().insert(*id);

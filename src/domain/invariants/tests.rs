@@ -261,7 +261,7 @@ fn i11_notices_a_node_id_minted_twice() {
 
 #[test]
 fn i12_notices_a_line_that_lost_track() {
-    notices(12, |state| job(state).requirements.get_mut(&line_name()).unwrap().granted.clear());
+    notices(12, |state| job(state).requirements.get_mut(&line_name()).unwrap().granted = Default::default());
     notices(12, |state| job(state).requirements.get_mut(&line_name()).unwrap().requirement.desired = 0);
     notices(12, |state| job(state).requirements.clear());
 }
