@@ -4,18 +4,24 @@
 //! entries than a bucket has, however many there are (linear hashing, Litwin 1980); a clone costs one reference count per bucket, and a write
 //! copies at most what clones share of two. What it must not do: hash, or show an order. Tested below against a plain set.
 //!
-//! Digests come in no order. In an ordered map each of them is searched for through a dozen places of memory that are in no cache.
+//! Digests come in no order. In an ordered map each of them is searched for through a dozen places of memory that are in no cache. A bucket
+//! is a hash table, which tells that a digest is new, as nearly all are, by a look at one place.
 
 use std::sync::Arc;
 
-/// Entries of a bucket on average.
-const FILL: usize = 32;
+use hashbrown::HashTable;
+
+/// Entries of a bucket on average. One that is about to be split has twice as many, which a table of 512 places holds.
+const FILL: usize = 192;
+
+/// A digest and a place.
+type Entry = (u64, u64);
 
 /// Digests, each with the number of a place.
 #[derive(Debug, Clone, Default)]
 pub(super) struct DigestIndex {
     /// Bucket `n` holds the digests that end with `n`; while their number is no power of two, the last ones are halves of earlier ones.
-    buckets: Vec<Arc<Vec<(u64, u64)>>>,
+    buckets: Vec<Arc<HashTable<Entry>>>,
     len: usize,
 }
 
@@ -28,7 +34,7 @@ impl DigestIndex {
     /// The places under `digest`.
     pub(super) fn places(&self, digest: u64) -> impl Iterator<Item = u64> {
         let bucket = bucket_of(digest, self.buckets.len()).and_then(|number| self.buckets.get(number));
-        let entries = bucket.into_iter().flat_map(|bucket| bucket.iter());
+        let entries = bucket.into_iter().flat_map(move |bucket| bucket.iter_hash(within_bucket(digest)));
         entries.filter(move |(present, _)| *present == digest).map(|(_, place)| *place)
     }
 
@@ -38,7 +44,7 @@ impl DigestIndex {
             self.split();
         }
         if let Some(bucket) = self.bucket_mut(digest) {
-            bucket.push((digest, place));
+            put(bucket, (digest, place));
             self.len += 1;
         }
     }
@@ -46,15 +52,17 @@ impl DigestIndex {
     /// Takes out an entry, if it is there.
     pub(super) fn remove(&mut self, digest: u64, place: u64) {
         let Some(bucket) = self.bucket_mut(digest) else { return };
-        let Some(at) = bucket.iter().position(|entry| *entry == (digest, place)) else { return };
-        bucket.swap_remove(at);
+        let Ok(found) = bucket.find_entry(within_bucket(digest), |entry| *entry == (digest, place)) else {
+            return;
+        };
+        found.remove();
         self.len -= 1;
         if self.buckets.len() > 1 && self.len < self.buckets.len() * FILL / 2 {
             self.join();
         }
     }
 
-    fn bucket_mut(&mut self, digest: u64) -> Option<&mut Vec<(u64, u64)>> {
+    fn bucket_mut(&mut self, digest: u64) -> Option<&mut HashTable<Entry>> {
         let number = bucket_of(digest, self.buckets.len())?;
         self.buckets.get_mut(number).map(Arc::make_mut)
     }
@@ -62,11 +70,15 @@ impl DigestIndex {
     /// One bucket more: it takes its half of the one that had its digests.
     fn split(&mut self) {
         let number = self.buckets.len();
-        let mut taken = Vec::new();
+        let mut taken = HashTable::new();
         if let Some(earlier) = self.buckets.get_mut(half_of(number)) {
-            let is_taken = |entry: &(u64, u64)| bucket_of(entry.0, number + 1) == Some(number);
-            let (moved, kept) = earlier.iter().partition(|entry| is_taken(entry));
-            (taken, *earlier) = (moved, Arc::new(kept));
+            let mut kept = HashTable::with_capacity(FILL);
+            taken = HashTable::with_capacity(FILL);
+            earlier.iter().for_each(|entry| {
+                let is_taken = bucket_of(entry.0, number + 1) == Some(number);
+                put(if is_taken { &mut taken } else { &mut kept }, *entry);
+            });
+            *earlier = Arc::new(kept);
         }
         self.buckets.push(Arc::new(taken));
     }
@@ -76,9 +88,19 @@ impl DigestIndex {
         let Some(last) = self.buckets.pop() else { return };
         let earlier = half_of(self.buckets.len());
         if let Some(earlier) = self.buckets.get_mut(earlier) {
-            Arc::make_mut(earlier).extend(last.iter());
+            let joined = Arc::make_mut(earlier);
+            last.iter().for_each(|entry| put(joined, *entry));
         }
     }
+}
+
+fn put(bucket: &mut HashTable<Entry>, entry: Entry) {
+    bucket.insert_unique(within_bucket(entry.0), entry, |(digest, _)| within_bucket(*digest));
+}
+
+/// What a bucket finds a digest by. The table goes by the lowest bits, which are the same for all of a bucket.
+fn within_bucket(digest: u64) -> u64 {
+    digest ^ (digest >> 32)
 }
 
 /// The bucket of `digest` among so many; none if there are none.
@@ -166,9 +188,12 @@ mod tests {
         }
         let longest = index.buckets.iter().map(|bucket| bucket.len()).max();
         assert!(longest.is_some_and(|longest| longest <= 4 * FILL), "{longest:?}");
+        let kept = index.clone();
         for digest in &digests {
+            assert!(index.places(*digest).eq([0]));
             index.remove(*digest, 0);
         }
+        assert!(digests.iter().all(|digest| kept.places(*digest).eq([0])));
         assert_eq!((index.len(), index.buckets.len()), (0, 1));
     }
 }

@@ -224,6 +224,7 @@ impl IdempotencyTable {
         for (_, mark) in self.answers.marks() {
             weight = weight.saturating_add(mark.weight);
             places += 1;
+            rest();
         }
         if weight != self.weight {
             return Err(format!("the remembered answers weigh {weight}, not {}", self.weight));

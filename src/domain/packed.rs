@@ -23,6 +23,8 @@ use crate::codec;
 
 /// Values of a full page. Few enough that a copy of a page is cheap, many enough that pages are few.
 const PAGE_VALUES: usize = 64;
+/// With so many bytes a page is full too, however few its values are.
+const PAGE_BYTES: usize = 16 * 1024;
 
 /// Larger pages stay as they are: to compress one would hold up whoever fills it, by a millisecond for each half megabyte.
 const COMPRESSED_BYTES_MAX: usize = 128 * 1024;
@@ -30,24 +32,18 @@ const COMPRESSED_BYTES_MAX: usize = 128 * 1024;
 /// Values one after the other.
 #[derive(Debug, Clone)]
 struct Page<M> {
+    /// The number of its first value.
+    from: u64,
     bytes: Vec<u8>,
     is_compressed: bool,
     /// Where each value ends, and its mark.
     ends: Vec<(u32, M)>,
 }
 
-impl<M> Default for Page<M> {
-    fn default() -> Self {
-        Self { bytes: Vec::new(), is_compressed: false, ends: Vec::new() }
-    }
-}
-
 /// A queue whose values are encoded, each with a mark.
 #[derive(Debug)]
 pub struct PackedQueue<T, M> {
     pages: VecDeque<Arc<Page<M>>>,
-    /// The number of the first value of the first page.
-    base: u64,
     /// The number of the first value that is still in the queue.
     first: u64,
     /// The number that the next value gets.
@@ -58,11 +54,29 @@ pub struct PackedQueue<T, M> {
 }
 
 impl<M: Copy> Page<M> {
+    fn beginning_at(from: u64) -> Self {
+        Self {
+            from,
+            bytes: Vec::with_capacity(PAGE_BYTES),
+            is_compressed: false,
+            ends: Vec::with_capacity(PAGE_VALUES),
+        }
+    }
+
+    /// How many bytes the values take as they are encoded.
+    fn length(&self) -> usize {
+        self.ends.last().map_or(0, |(end, _)| index(*end))
+    }
+
+    /// Where the value with this number stands; 0 for those before the page.
+    fn place_of(&self, number: u64) -> usize {
+        usize::try_from(number.saturating_sub(self.from)).unwrap_or(usize::MAX)
+    }
+
     /// The bytes of all values.
     fn opened(&self) -> Cow<'_, [u8]> {
         if self.is_compressed {
-            let length = self.ends.last().map_or(0, |(end, _)| index(*end));
-            Cow::Owned(codec::decompress(&self.bytes, length))
+            Cow::Owned(codec::decompress(&self.bytes, self.length()))
         } else {
             Cow::Borrowed(&self.bytes)
         }
@@ -97,7 +111,7 @@ impl<M: Copy> Page<M> {
     }
 
     fn is_full(&self) -> bool {
-        self.ends.len() == PAGE_VALUES
+        self.ends.len() == PAGE_VALUES || self.length() >= PAGE_BYTES
     }
 }
 
@@ -124,7 +138,7 @@ impl<T: Serialize + DeserializeOwned, M: Copy> PackedQueue<T, M> {
     /// Puts `value` with its mark at the back and gives its number.
     pub fn push_back(&mut self, value: &T, mark: M) -> u64 {
         if self.pages.back().is_none_or(|page| page.is_full()) {
-            self.pages.push_back(Arc::default());
+            self.pages.push_back(Arc::new(Page::beginning_at(self.next)));
         }
         let page = Arc::make_mut(self.pages.back_mut().expect("a page was just added"));
         self.bytes += page.push(value, mark);
@@ -138,14 +152,14 @@ impl<T: Serialize + DeserializeOwned, M: Copy> PackedQueue<T, M> {
         if !(self.first..self.next).contains(&number) {
             return None;
         }
-        let place = usize::try_from(number - self.base).ok()?;
-        let page = self.pages.get(place / PAGE_VALUES)?;
-        page.opened().get(page.range(place % PAGE_VALUES)?).map(decoded)
+        let page = self.pages.get(self.pages.partition_point(|page| page.from <= number).checked_sub(1)?)?;
+        page.opened().get(page.range(page.place_of(number))?).map(decoded)
     }
 
     /// The mark of the first value.
     pub fn front_mark(&self) -> Option<M> {
-        if self.is_empty() { None } else { self.mark(self.first) }
+        let page = self.pages.front()?;
+        page.ends.get(page.place_of(self.first)).map(|(_, mark)| *mark)
     }
 
     /// Drops the first value and gives the number that it had.
@@ -154,14 +168,12 @@ impl<T: Serialize + DeserializeOwned, M: Copy> PackedQueue<T, M> {
             return None;
         }
         let number = self.first;
-        let place = usize::try_from(number - self.base).expect("a page is small");
-        let range = self.pages.front().and_then(|page| page.range(place));
-        self.bytes -= range.expect("the first value lies in the first page").len();
+        let page = self.pages.front()?;
+        let place = page.place_of(number);
+        self.bytes -= page.range(place).expect("the first value lies in the first page").len();
         self.first += 1;
-        let is_page_over = place + 1 >= PAGE_VALUES;
-        if is_page_over {
+        if place + 1 == page.ends.len() {
             self.pages.pop_front();
-            self.base = self.first;
         }
         Some(number)
     }
@@ -173,20 +185,15 @@ impl<T: Serialize + DeserializeOwned, M: Copy> PackedQueue<T, M> {
 
     /// The values of one page in `one_in`, with their numbers and marks; of another one for each `turn`.
     pub fn sampled(&self, one_in: u64, turn: u64) -> impl Iterator<Item = (u64, M, T)> {
-        let page_of = |number: u64| number / u64::try_from(PAGE_VALUES).expect("a page is small");
-        let encoded = self.encoded_where(move |number| page_of(number) % one_in == turn % one_in);
+        let encoded = self.encoded_where(move |page| page % one_in == turn % one_in);
         encoded.map(|(number, mark, encoded)| (number, mark, decoded(encoded.bytes())))
     }
 
     /// All marks with the numbers of their values, in order.
     pub fn marks(&self) -> impl Iterator<Item = (u64, M)> {
-        (self.first..self.next).filter_map(|number| Some((number, self.mark(number)?)))
-    }
-
-    fn mark(&self, number: u64) -> Option<M> {
-        let place = usize::try_from(number.checked_sub(self.base)?).ok()?;
-        let (_, mark) = self.pages.get(place / PAGE_VALUES)?.ends.get(place % PAGE_VALUES)?;
-        Some(*mark)
+        let marks =
+            self.pages.iter().flat_map(|page| (page.from..).zip(page.ends.iter().map(|(_, mark)| *mark)));
+        marks.skip_while(|(number, _)| *number < self.first)
     }
 
     /// All values in order, as they are encoded.
@@ -196,22 +203,20 @@ impl<T: Serialize + DeserializeOwned, M: Copy> PackedQueue<T, M> {
 
     /// The same, all values of a page at once.
     pub fn encoded_pages(&self) -> impl Iterator<Item = Encoded<'_>> {
-        let numbers = (self.base..).step_by(PAGE_VALUES);
-        numbers.zip(&self.pages).filter_map(|(from, page)| {
-            let first = page.range(usize::try_from(self.first.saturating_sub(from)).ok()?)?;
+        self.pages.iter().filter_map(|page| {
+            let first = page.range(page.place_of(self.first))?;
             let opened = page.opened();
             let range = first.start..opened.len();
             Some(Encoded { page: Rc::new(opened), range })
         })
     }
 
-    /// The values of those pages whose first number is wanted. Each page is opened once.
+    /// The values of those pages whose place among all is wanted. Each page is opened once.
     fn encoded_where(&self, is_wanted: impl Fn(u64) -> bool) -> impl Iterator<Item = (u64, M, Encoded<'_>)> {
-        let numbers = (self.base..).step_by(PAGE_VALUES);
-        let wanted = numbers.zip(&self.pages).filter(move |(number, _)| is_wanted(*number));
-        wanted.flat_map(|(from, page)| {
+        let wanted = (0..).zip(&self.pages).filter(move |(place, _)| is_wanted(*place));
+        wanted.flat_map(|(_, page)| {
             let opened = Rc::new(page.opened());
-            let values = (from..).zip(page.ends.iter().enumerate());
+            let values = (page.from..).zip(page.ends.iter().enumerate());
             let values = values.skip_while(|(number, _)| *number < self.first);
             values.filter_map(move |(number, (place, (_, mark)))| {
                 Some((number, *mark, Encoded { page: Rc::clone(&opened), range: page.range(place)? }))
@@ -256,14 +261,14 @@ fn decoded<T: DeserializeOwned>(bytes: &[u8]) -> T {
 
 impl<T, M> Default for PackedQueue<T, M> {
     fn default() -> Self {
-        Self { pages: VecDeque::new(), base: 0, first: 0, next: 0, bytes: 0, values: PhantomData }
+        Self { pages: VecDeque::new(), first: 0, next: 0, bytes: 0, values: PhantomData }
     }
 }
 
 impl<T, M> Clone for PackedQueue<T, M> {
     fn clone(&self) -> Self {
-        let Self { pages, base, first, next, bytes, values } = self;
-        Self { pages: pages.clone(), base: *base, first: *first, next: *next, bytes: *bytes, values: *values }
+        let Self { pages, first, next, bytes, values } = self;
+        Self { pages: pages.clone(), first: *first, next: *next, bytes: *bytes, values: *values }
     }
 }
 
@@ -291,6 +296,7 @@ mod tests {
     fn step() -> impl Strategy<Value = Step> {
         prop_oneof![
             5 => ".{0,40}".prop_map(Step::Push),
+            1 => (0..PAGE_BYTES / 4).prop_map(|length| Step::Push("x".repeat(length))),
             4 => Just(Step::Drop),
             1 => Just(Step::Clone),
         ]
@@ -329,6 +335,8 @@ mod tests {
                 let pages: Vec<Encoded<'_>> = queue.encoded_pages().collect();
                 prop_assert_eq!(queue.bytes(), encoded.len());
                 prop_assert_eq!(pages.iter().flat_map(Encoded::bytes).copied().collect::<Vec<u8>>(), encoded);
+                prop_assert!(queue.marks().map(|(_, mark)| mark).eq(model.iter().map(String::len)));
+                prop_assert!(queue.iter().all(|(number, value)| queue.get(number) == Some(value)));
                 prop_assert_eq!(values(&queue), Vec::from(model));
             }
         }
@@ -349,6 +357,16 @@ mod tests {
         }
         assert_eq!(early, late);
         assert_eq!((early.get(99), early.get(100), early.get(200)), (None, Some(100), None));
+    }
+
+    #[test]
+    fn long_values_are_compressed_as_short_ones_are() {
+        let mut queue = PackedQueue::default();
+        for _ in 0..2 * PAGE_VALUES {
+            queue.push_back(&"a slot like the others".repeat(400), ());
+        }
+        let kept: usize = queue.pages.iter().map(|page| page.bytes.capacity()).sum();
+        assert!(kept < queue.bytes() / 4, "{kept} of {}", queue.bytes());
     }
 
     #[test]
