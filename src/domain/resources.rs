@@ -5,8 +5,10 @@
 //! parse or print units (the HTTP API does), or use floats.
 
 use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
 
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::ids::Name;
 
@@ -24,33 +26,92 @@ pub struct ResourceProfile {
     /// Network memory, in bytes.
     pub network_bytes: u64,
     /// Named amounts, for example `gpu`. Private, so that no zero is ever stored.
-    #[serde(deserialize_with = "without_zeros")]
-    extended: BTreeMap<Name, u64>,
+    extended: Extended,
 }
 
-/// Leaves out the zeros that whoever wrote a record may have put in: what is free on a TaskManager would no longer equal its total less
-/// its allocations.
-fn without_zeros<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BTreeMap<Name, u64>, D::Error> {
-    let mut amounts = BTreeMap::<Name, u64>::deserialize(deserializer)?;
-    amounts.retain(|_, amount| *amount != 0);
-    Ok(amounts)
+/// Named amounts, none of which is zero. Most profiles have none, and cost no more than their five numbers to copy, compare and add then.
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct Extended(Option<Arc<BTreeMap<Name, u64>>>);
+
+impl Extended {
+    fn is_empty(&self) -> bool {
+        self.0.is_none()
+    }
+
+    fn amounts(&self) -> &BTreeMap<Name, u64> {
+        static NONE: BTreeMap<Name, u64> = BTreeMap::new();
+        self.0.as_deref().unwrap_or(&NONE)
+    }
+
+    fn amount(&self, name: &Name) -> u64 {
+        self.amounts().get(name).copied().unwrap_or(0)
+    }
+
+    fn fits_within(&self, capacity: &Self) -> bool {
+        self.amounts().iter().all(|(name, wanted)| *wanted <= capacity.amount(name))
+    }
+
+    fn combine(&self, other: &Self, operation: impl Fn(u64, u64) -> Option<u64>) -> Option<Self> {
+        let mut amounts = self.amounts().clone();
+        for (name, right) in other.amounts() {
+            amounts.insert(name.clone(), operation(self.amount(name), *right)?);
+        }
+        Some(amounts.into())
+    }
+
+    fn map(&self, operation: impl Fn(u64) -> Option<u64>) -> Option<Self> {
+        let mut amounts = self.amounts().clone();
+        for amount in amounts.values_mut() {
+            *amount = operation(*amount)?;
+        }
+        Some(amounts.into())
+    }
+}
+
+/// Leaves out zeros, also those that whoever wrote a record may have put in: what is free on a TaskManager would no longer equal its total
+/// less its allocations.
+impl From<BTreeMap<Name, u64>> for Extended {
+    fn from(mut amounts: BTreeMap<Name, u64>) -> Self {
+        amounts.retain(|_, amount| *amount != 0);
+        Self((!amounts.is_empty()).then(|| Arc::new(amounts)))
+    }
+}
+
+impl fmt::Debug for Extended {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.amounts().fmt(f)
+    }
+}
+
+impl Serialize for Extended {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.amounts().serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Extended {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        BTreeMap::deserialize(deserializer).map(Self::from)
+    }
 }
 
 impl ResourceProfile {
     /// Sets a named amount; zero removes it.
     #[must_use]
     pub fn with_extended(mut self, name: Name, amount: u64) -> Self {
+        let mut amounts = self.extended.0.map(Arc::unwrap_or_clone).unwrap_or_default();
         if amount == 0 {
-            self.extended.remove(&name);
+            amounts.remove(&name);
         } else {
-            self.extended.insert(name, amount);
+            amounts.insert(name, amount);
         }
+        self.extended = Extended((!amounts.is_empty()).then(|| Arc::new(amounts)));
         self
     }
 
     /// The named amounts, in the order of their names.
     pub fn extended(&self) -> &BTreeMap<Name, u64> {
-        &self.extended
+        self.extended.amounts()
     }
 
     /// Whether every amount is zero.
@@ -60,16 +121,14 @@ impl ResourceProfile {
 
     /// Whether every amount is at most that of `capacity`.
     pub fn fits_within(&self, capacity: &Self) -> bool {
-        let has = |name: &Name| capacity.extended.get(name).copied().unwrap_or(0);
         self.plain().into_iter().zip(capacity.plain()).all(|(wanted, has)| wanted <= has)
-            && self.extended.iter().all(|(name, wanted)| *wanted <= has(name))
+            && (self.extended.is_empty() || self.extended.fits_within(&capacity.extended))
     }
 
     /// How many times `part` fits into this profile; without end if it costs nothing.
     pub fn times(&self, part: &Self) -> u32 {
         let plain = self.plain().into_iter().zip(part.plain());
-        let has = |name: &Name| self.extended.get(name).copied().unwrap_or(0);
-        let extended = part.extended.iter().map(|(name, wanted)| (has(name), *wanted));
+        let extended = part.extended().iter().map(|(name, wanted)| (self.extended.amount(name), *wanted));
         let fits = plain.chain(extended).filter_map(|(has, wanted)| has.checked_div(wanted)).min();
         fits.map_or(u32::MAX, |fits| u32::try_from(fits).unwrap_or(u32::MAX))
     }
@@ -82,9 +141,9 @@ impl ResourceProfile {
         if let Some(((name, _), _)) = exceeded {
             return Some((*name).to_owned());
         }
-        self.extended
+        self.extended()
             .iter()
-            .find(|(name, amount)| **amount > capacity.extended.get(*name).copied().unwrap_or(0))
+            .find(|(name, amount)| **amount > capacity.extended.amount(name))
             .map(|(name, _)| name.to_string())
     }
 
@@ -134,7 +193,7 @@ impl ResourceProfile {
             task_off_heap_bytes,
             managed_bytes,
             network_bytes,
-            extended: BTreeMap::new(),
+            extended: Extended::default(),
         }
     }
 
@@ -144,16 +203,8 @@ impl ResourceProfile {
             *sum = operation(left, right)?;
         }
         let mut result = Self::from_plain(plain);
-        if other.extended.is_empty() && self.extended.is_empty() {
-            return Some(result);
-        }
-        result.extended = self.extended.clone();
-        for (name, right) in &other.extended {
-            let left = result.extended.get(name).copied().unwrap_or(0);
-            match operation(left, *right)? {
-                0 => result.extended.remove(name),
-                amount => result.extended.insert(name.clone(), amount),
-            };
+        if !(other.extended.is_empty() && self.extended.is_empty()) {
+            result.extended = self.extended.combine(&other.extended, operation)?;
         }
         Some(result)
     }
@@ -164,11 +215,8 @@ impl ResourceProfile {
             *amount = operation(*amount)?;
         }
         let mut result = Self::from_plain(plain);
-        for (name, amount) in &self.extended {
-            let amount = operation(*amount)?;
-            if amount != 0 {
-                result.extended.insert(name.clone(), amount);
-            }
+        if !self.extended.is_empty() {
+            result.extended = self.extended.map(operation)?;
         }
         Some(result)
     }
@@ -232,10 +280,7 @@ impl ResourceLimit {
         let within = |limit: &Option<u64>, amount: u64| limit.is_none_or(|limit| amount <= limit);
         within(&self.slots, usage.slots)
             && self.plain.iter().zip(usage.profile.plain()).all(|(limit, amount)| within(limit, amount))
-            && self
-                .extended
-                .iter()
-                .all(|(name, limit)| usage.profile.extended().get(name).copied().unwrap_or(0) <= *limit)
+            && self.extended.iter().all(|(name, limit)| usage.profile.extended.amount(name) <= *limit)
     }
 }
 
