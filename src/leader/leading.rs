@@ -187,9 +187,9 @@ impl Leading {
     fn propose(&mut self, sealed: SealedRound, started: Instant) {
         let metrics = &self.shared.seams.metrics.rounds;
         metrics.proposed.inc();
-        self.pace.note(sealed.commands);
         metrics.commands.observe(f64::from(u32::try_from(sealed.commands).unwrap_or(u32::MAX)));
         let planned = self.shared.seams.clock.now().saturating_duration_since(started);
+        self.pace.note(sealed.commands, planned);
         metrics.planning_seconds.observe(planned.as_secs_f64());
         self.results.push_back(self.shared.seams.log.propose(sealed.payload));
         self.proposed.push_back(ProposedRound { decided: sealed.decided, started });

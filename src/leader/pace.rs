@@ -23,10 +23,11 @@ pub(super) struct Pace {
 }
 
 impl Pace {
-    /// A round with so many commands begins now.
-    pub(super) fn note(&mut self, commands: usize) {
+    /// A round with so many commands has taken `deciding` until now, in which company has come as it does in a pause.
+    pub(super) fn note(&mut self, commands: usize, deciding: Duration) {
         let earned = PAUSE_OF_A_COMMAND * u32::try_from(commands).unwrap_or(u32::MAX).min(16);
-        self.next_at = (earned >= PAUSE_MIN).then(|| Instant::now() + earned.min(PAUSE_MAX));
+        self.next_at =
+            (earned >= PAUSE_MIN).then(|| Instant::now() + earned.min(PAUSE_MAX).saturating_sub(deciding));
     }
 
     /// How long the next round has to wait, if it has to.
@@ -44,13 +45,22 @@ mod tests {
     async fn a_lone_client_never_waits_and_a_crowd_waits_a_little() {
         let mut pace = Pace::default();
         assert_eq!(pace.pause(), None);
-        pace.note(1);
+        pace.note(1, Duration::ZERO);
         assert_eq!(pace.pause(), None);
-        pace.note(4);
+        pace.note(4, Duration::ZERO);
         assert_eq!(pace.pause(), Some(Duration::from_millis(1)));
         tokio::time::advance(Duration::from_millis(1)).await;
         assert_eq!(pace.pause(), None);
-        pace.note(usize::MAX);
+        pace.note(usize::MAX, Duration::ZERO);
         assert_eq!(pace.pause(), Some(PAUSE_MAX));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_time_that_a_round_took_to_decide_is_part_of_the_pause() {
+        let mut pace = Pace::default();
+        pace.note(100, PAUSE_MAX / 2);
+        assert_eq!(pace.pause(), Some(PAUSE_MAX / 2));
+        pace.note(100, PAUSE_MAX * 2);
+        assert_eq!(pace.pause(), None);
     }
 }
