@@ -152,9 +152,10 @@ impl App {
     pub(super) async fn submit(&self, key: Option<RequestKey>, intent: Intent) -> Result<Written, Refusal> {
         let in_progress = self.admit(&intent)?;
         let waits = matches!(&intent, Intent::Allocate(request) if request.wait_ms > 0);
-        let submitted = self.services.leader.submit(Submission { key, intent });
+        let submitted = self.services.leader.hand_in(Submission { key, intent })?;
         let outcome = if waits {
-            self.admission.count(in_progress, submitted).await
+            // In a box, so that the many that do not wait take no memory for it.
+            Box::pin(self.admission.count(in_progress, submitted)).await
         } else {
             let outcome = submitted.await;
             drop(in_progress);

@@ -105,6 +105,17 @@ impl Leader {
     /// # Errors
     /// [`SubmitError`] says what it means each time.
     pub async fn submit(&self, submission: Submission) -> Result<Outcome, SubmitError> {
+        self.hand_in(submission)?.await
+    }
+
+    /// [`Self::submit`] in two steps: `submission` is queued at once, and what waits for its outcome holds nothing of it.
+    ///
+    /// # Errors
+    /// Why it was not queued.
+    pub fn hand_in(
+        &self,
+        submission: Submission,
+    ) -> Result<impl Future<Output = Result<Outcome, SubmitError>> + use<>, SubmitError> {
         self.check_leads()?;
         if self.shared.is_disk_full.load(Ordering::Relaxed) && !submission.intent.is_release() {
             return Err(SubmitError::DiskFull { retry_after_ms: DISK_FULL_RETRY_AFTER_MS });
@@ -117,7 +128,7 @@ impl Leader {
         let (asker, pending) = asker();
         let arrived = self.shared.seams.clock.now();
         self.enqueue(Work::Submit(Queued { submission, asker, arrived }))?;
-        pending.wait(patience).await
+        Ok(pending.wait(patience))
     }
 
     /// What would be decided on `request` now, by the very planner that decides; nothing is done.

@@ -4,7 +4,7 @@
 //! ask. What it must not do: plan, read a clock, or bound itself; the round loop brings
 //! the time, the decisions and the bound.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Instant;
 
 use super::intent::{AllocationRequest, SubmitError};
@@ -55,9 +55,10 @@ pub(super) enum Attached {
 /// All waiting requests.
 #[derive(Debug, Default)]
 pub(super) struct WaitingList {
-    entries: BTreeMap<Place, Waiting>,
+    /// In boxes, because the map moves its entries whenever the first one is taken.
+    entries: BTreeMap<Place, Box<Waiting>>,
     by_deadline: BTreeSet<(Instant, Place)>,
-    by_key: BTreeMap<IdempotencyKey, Place>,
+    by_key: HashMap<IdempotencyKey, Place>,
 }
 
 impl WaitingList {
@@ -84,7 +85,7 @@ impl WaitingList {
         if let Some(key) = &waiting.key {
             self.by_key.insert(key.key.clone(), place);
         }
-        self.entries.insert(place, waiting);
+        self.entries.insert(place, Box::new(waiting));
     }
 
     /// Takes the request at `place` out of the list.
@@ -94,12 +95,12 @@ impl WaitingList {
         if let Some(key) = &waiting.key {
             self.by_key.remove(&key.key);
         }
-        Some(waiting)
+        Some(*waiting)
     }
 
     /// The request at `place`.
     pub(super) fn get_mut(&mut self, place: Place) -> Option<&mut Waiting> {
-        self.entries.get_mut(&place)
+        self.entries.get_mut(&place).map(Box::as_mut)
     }
 
     /// The places of all, the first to be served first.

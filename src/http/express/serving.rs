@@ -137,7 +137,8 @@ async fn handle(
                 return Ok(Err(Behind::Waiting));
             }
             let (path, request) = (PathParameters::of([("id", task_manager)]), JsonBody(parse_json(body)?));
-            heartbeats::heartbeat_task_manager(app, path, request).await?.into()
+            // In a box, or each request would take as much memory as a heartbeat does.
+            Box::pin(heartbeats::heartbeat_task_manager(app, path, request)).await?.into()
         }
     };
     Ok(Ok(rendered))

@@ -43,14 +43,21 @@ impl Trial<'_> {
     /// trial is good for [`Trial::placed`] only.
     pub(in super::super) fn place(&mut self, place: Place, habit: Habit, slots: u32) -> u32 {
         let given = match habit {
-            Habit::GoesRound if slots > 1 => self.go_round(&place, slots),
+            _ if slots == 1 => self.give_last(&place),
+            Habit::GoesRound => self.go_round(&place, slots),
             Habit::Stays => self.pass_and_give(place, slots),
-            Habit::IsAsked | Habit::GoesRound => self.pass_and_give(place, 1),
+            Habit::IsAsked => self.pass_and_give(place, 1),
         };
         if given < slots {
             self.tighten();
         }
         given
+    }
+
+    /// Nobody chooses from this trial again, so nothing is noted for that. Most requests are for one slot.
+    fn give_last(&mut self, place: &Place) -> u32 {
+        let profile = place.shape.takes(self.need.wanted).expect("a candidate takes the slot");
+        u32::from(self.charge(&place.member, &place.labels, profile))
     }
 
     fn pass_and_give(&mut self, place: Place, slots: u32) -> u32 {
