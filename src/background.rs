@@ -38,6 +38,8 @@ const TURN_MIN: Duration = Duration::from_micros(100);
 const WAIT_PER_TURN: u32 = 10;
 /// How long work aside rests, in times of what it has worked.
 const REST_PER_WORK: u32 = 3;
+/// The same where it may take minutes: a twenty-fifth of a processor.
+const LONG_REST_PER_WORK: u32 = 24;
 /// No turn and no rest is longer.
 const STRETCH_MAX: Duration = Duration::from_millis(5);
 
@@ -116,12 +118,21 @@ impl Pace {
     /// Rests for some times as long as the work went on since the last rest, if that was long enough. It may be called for every little
     /// step.
     pub(crate) fn rest(&self) {
+        self.rest_for(REST_PER_WORK);
+    }
+
+    /// The same with much longer rests, for work whose end nobody waits for.
+    pub(crate) fn rest_long(&self) {
+        self.rest_for(LONG_REST_PER_WORK);
+    }
+
+    fn rest_for(&self, times: u32) {
         let Some(turn) = &self.turn else { return };
         let mut current = turn.get();
         let worked = current.worked();
         turn.set(current);
         let Some(worked) = worked else { return };
-        let (asleep_at, rest) = (SystemClock.now(), rest_after(worked));
+        let (asleep_at, rest) = (SystemClock.now(), rest_after(worked, times));
         thread::sleep(rest);
         let waited = SystemClock.now().saturating_duration_since(asleep_at).saturating_sub(rest);
         turn.set(Turn::after(waited));
@@ -132,8 +143,8 @@ fn turn_after(waited: Duration) -> Duration {
     (waited / WAIT_PER_TURN).clamp(TURN_MIN, STRETCH_MAX)
 }
 
-fn rest_after(worked: Duration) -> Duration {
-    worked.saturating_mul(REST_PER_WORK).min(STRETCH_MAX)
+fn rest_after(worked: Duration, times: u32) -> Duration {
+    worked.saturating_mul(times).min(STRETCH_MAX)
 }
 
 /// Lowers the priority of this thread; where that is not allowed, its work is done all the same.
@@ -169,9 +180,9 @@ mod tests {
 
     #[test]
     fn a_rest_is_some_times_the_work_and_never_long() {
-        assert_eq!(rest_after(Duration::from_millis(1)), Duration::from_millis(3));
-        assert_eq!(rest_after(Duration::from_secs(60)), STRETCH_MAX);
-        assert_eq!(rest_after(Duration::MAX), STRETCH_MAX);
+        assert_eq!(rest_after(Duration::from_millis(1), REST_PER_WORK), Duration::from_millis(3));
+        assert_eq!(rest_after(Duration::from_secs(60), REST_PER_WORK), STRETCH_MAX);
+        assert_eq!(rest_after(Duration::MAX, LONG_REST_PER_WORK), STRETCH_MAX);
     }
 
     #[test]

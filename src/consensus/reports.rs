@@ -21,8 +21,8 @@ use crate::replica::Replica;
 
 /// A large state takes longer to hash. The report then has the hash that was taken last: whoever asks waits for a second only.
 const HASH_WITHIN: Duration = Duration::from_millis(300);
-/// How long no new pass is begun, in times of what the last one worked: three percent of one processor.
-const REST_PER_PASS: u32 = 30;
+/// How long no new pass is begun, in times of what the last one worked: one percent of one processor.
+const REST_PER_PASS: u32 = 100;
 /// A state that does not change for so long has nobody whom a pass could hold up.
 const QUIET_AFTER: Duration = Duration::from_millis(50);
 

@@ -26,7 +26,7 @@ pub(super) async fn broken(replica: Replica) -> String {
         tokio::time::sleep(pause).await;
         let (checking, before) = (replica.clone(), earlier.take());
         let checked = background::aside(move |pace| {
-            let checked = check(&checking, before, || pace.step_aside(), &|| pace.rest());
+            let checked = check(&checking, before, || pace.step_aside(), &|| pace.rest_long());
             (checked, pace.worked())
         });
         let ((state, violations), cost) = match checked.await {
