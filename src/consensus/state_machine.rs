@@ -13,6 +13,7 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
+use tokio::time::Instant;
 
 use super::types::{
     Answer, EntryPayload, LogId, Payload, Snapshot, SnapshotMeta, StoredMembership, TypeConfig, log_id,
@@ -188,9 +189,11 @@ impl Unwritten {
         let Self { view, meta, snapshots, covered } = self;
         let id = snapshot_id(meta.last_log_id);
         let body = NewBody { write: &|writer| view.write_to(writer, rest), rest };
+        let began = Instant::now();
         let bytes = snapshots.save(id, &meta_bytes(meta), &body)?;
+        let took_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
         covered.fetch_max(id.index + 1, Ordering::Relaxed);
-        tracing::info!(revision = %view.revision(), index = id.index, bytes, "snapshot saved");
+        tracing::info!(revision = %view.revision(), index = id.index, bytes, took_ms, "snapshot saved");
         Ok(Snapshot { meta: meta.clone(), snapshot: SnapshotBody::stored() })
     }
 }

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 use crate::bars::Verdict;
 use crate::etcd::Etcd;
-use crate::figures::Figures;
+use crate::figures::{Figures, medians};
 use crate::processes::load_average;
 use crate::processors::{part, parted};
 use crate::record::Recording;
@@ -45,8 +45,11 @@ pub struct Latency {
     #[arg(long, default_value_t = 1_000)]
     clients: usize,
     /// Seconds of each step
-    #[arg(long, default_value_t = 20.0)]
+    #[arg(long, default_value_t = 8.0)]
     seconds: f64,
+    /// Turns of each, on new clusters; the figures are their medians
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
+    rounds: u32,
     /// Connections that the clients of Slotkeeper share at most; those of etcd share up to a hundred
     #[arg(long, default_value_t = CONNECTIONS_MAX)]
     connections: usize,
@@ -72,19 +75,24 @@ impl Latency {
             "{:>12} {:>6} {:>9} {:>9} {:>9} {:>9} {:>7}",
             "", "SHARE", "ASKED/S", "DONE/S", "P50 MS", "P99 MS", "ERRORS"
         );
-        let theirs = if self.without_etcd { Value::Null } else { self.etcd().await? };
-        let ours = self.slotkeeper().await?;
-        let verdict = match half(&ours) {
+        let mut rounds = Vec::new();
+        for _ in 0..self.rounds {
+            let theirs = if self.without_etcd { Value::Null } else { self.etcd().await? };
+            rounds.push(json!({ "etcd": theirs, "slotkeeper": self.slotkeeper().await? }));
+        }
+        let mut results = medians(&rounds);
+        results["rounds"] = rounds.into();
+        let verdict = match half(&results["slotkeeper"]) {
             Some(p99) => Verdict::of("half-load-p99", p99),
             None => Verdict::aside("half-load-p99", None, "no step at half of the capacity"),
         };
         let samples = json!({
+            "rounds": self.rounds,
             "seconds_of_a_step": self.seconds,
             "clients": self.clients,
             "connections": self.connections,
             "processors_of_the_servers": parted().map(|parted| &parted.servers),
         });
-        let results = json!({ "etcd": theirs, "slotkeeper": ours });
         Ok(recording.end(&samples, &results, &[verdict])?)
     }
 

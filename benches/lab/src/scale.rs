@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use crate::bars::Verdict;
-use crate::figures::Figures;
+use crate::figures::{Figures, medians};
 use crate::processes::load_average;
 use crate::record::Recording;
 use crate::slotkeeper::{Slotkeeper, figures};
@@ -53,6 +53,9 @@ pub struct Scale {
     /// Seconds of each load; several snapshots should fit in
     #[arg(long, default_value_t = 30)]
     seconds: u32,
+    /// How often all is measured, each time on new clusters; the bars go by the medians
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
+    rounds: u32,
     /// Fill under idempotency keys: the cluster then remembers an answer for each thousand slots
     #[arg(long)]
     with_keys: bool,
@@ -80,6 +83,19 @@ impl Scale {
     pub async fn run(&self) -> Result<(), Failed> {
         println!("{} slots, {} clients, load average {}", self.slots, self.clients, load_average());
         let recording = Recording::begin("scale", self.record.as_deref(), Some(&self.folder));
+        let mut rounds = Vec::new();
+        for round in 1..=self.rounds {
+            println!("round {round} of {}", self.rounds);
+            rounds.push(self.round().await?);
+        }
+        let mut results = medians(&rounds);
+        let verdicts = self.verdicts(&results);
+        results["rounds"] = rounds.into();
+        let samples = json!({ "seconds_of_a_load": self.seconds, "rounds": self.rounds });
+        Ok(recording.end(&samples, &results, &verdicts)?)
+    }
+
+    async fn round(&self) -> Result<Value, Failed> {
         let small = {
             let cluster = self.cluster().await?;
             self.load(&cluster, "at 1,000 slots").await?
@@ -89,39 +105,40 @@ impl Scale {
         let large = self.load(&cluster, "filled").await?;
         let large_rate = large.figures.per_second / small.figures.per_second;
         println!("rate of the filled cluster against the small one: {large_rate:.2}");
-        let snapshot_bytes = print_snapshots(&cluster.data_dir(0))?;
         let restart_seconds = self.restart(&mut cluster).await?;
         let (learner_seconds, learner_rate) = self.learn(&mut cluster).await?;
-        let measured = [
-            ("restart", restart_seconds),
-            ("learner-time", learner_seconds),
-            ("learner-rate", learner_rate),
-            ("large-rate", large_rate),
-        ];
-        let (is_large, small_size) = (self.slots >= SLOTS_WANTED, format!("at {} slots", self.slots));
-        let mut verdicts = vec![self.stall(&large)];
-        verdicts.extend(measured.map(|(id, value)| Verdict::if_so(is_large, id, value, &small_size)));
-        let samples = json!({
-            "seconds_of_a_load": self.seconds, "restarts": 1, "learners": 1, "snapshots": large.snapshots,
-        });
-        let results = json!({
+        let snapshot = last_snapshot(&cluster.log_of(cluster.leader().await?)?);
+        if let Some((bytes, took_ms)) = snapshot {
+            println!("the leader's last snapshot: {} MiB, written in {took_ms} ms", bytes >> 20);
+        }
+        Ok(json!({
             "slots": self.slots,
             "clients": self.clients,
             "small": small.json(),
             "filled": large.json(),
+            "large_rate": large_rate,
             "memory": memory,
-            "snapshot_bytes": snapshot_bytes,
+            "snapshot_bytes": snapshot.map(|(bytes, _)| bytes),
+            "snapshot_ms": snapshot.map(|(_, took_ms)| took_ms),
             "restart_seconds": restart_seconds,
             "learner_seconds": learner_seconds,
             "learner_rate": learner_rate,
-        });
-        Ok(recording.end(&samples, &results, &verdicts)?)
+        }))
     }
 
-    fn stall(&self, filled: &Loaded) -> Verdict {
-        let is_judged = self.slots >= SLOTS_WANTED && filled.snapshots > 0;
-        let why = format!("at {} slots with {} snapshots", self.slots, filled.snapshots);
-        Verdict::if_so(is_judged, "snapshot-stall", filled.figures.longest_gap_ms, &why)
+    fn verdicts(&self, medians: &Value) -> Vec<Verdict> {
+        let number =
+            |pointer| medians.pointer(pointer).and_then(Value::as_f64).expect("every round measures it");
+        let (is_large, snapshots) = (self.slots >= SLOTS_WANTED, number("/filled/snapshots"));
+        let why = format!("at {} slots with {snapshots} snapshots", self.slots);
+        let bars = [
+            ("snapshot-stall", "/filled/longest_gap_ms", is_large && snapshots > 0.0),
+            ("restart", "/restart_seconds", is_large),
+            ("learner-time", "/learner_seconds", is_large),
+            ("learner-rate", "/learner_rate", is_large),
+            ("large-rate", "/large_rate", is_large),
+        ];
+        bars.map(|(id, pointer, is_judged)| Verdict::if_so(is_judged, id, number(pointer), &why)).into()
     }
 
     async fn cluster(&self) -> Result<Slotkeeper, Failed> {
@@ -320,14 +337,9 @@ fn has_caught_up(members: &Value, learner: usize) -> bool {
     joined.and_then(|member| member["lag"].as_u64()).is_some_and(|lag| lag < 200)
 }
 
-/// Prints the snapshots of a server and gives the size of the largest.
-fn print_snapshots(data_dir: &Path) -> Result<u64, Failed> {
-    let mut largest = 0;
-    for entry in std::fs::read_dir(data_dir.join("snapshots"))? {
-        let entry = entry?;
-        let bytes = entry.metadata()?.len();
-        println!("snapshot {}: {} KiB", entry.file_name().display(), bytes >> 10);
-        largest = largest.max(bytes);
-    }
-    Ok(largest)
+/// Bytes and milliseconds of the last snapshot that a server tells of in its log.
+fn last_snapshot(log: &str) -> Option<(u64, u64)> {
+    let line = log.lines().rfind(|line| line.contains("snapshot saved"))?;
+    let field = |name| line.split(' ').find_map(|word| word.strip_prefix(name)?.parse().ok());
+    Some((field("bytes=")?, field("took_ms=")?))
 }

@@ -84,7 +84,7 @@ impl Slotkeeper {
 
     /// Starts a server that does not run.
     pub fn start_node(&mut self, number: usize) -> Result<(), Failed> {
-        let log = self.folder.path().join(format!("server-{number}.log"));
+        let log = self.log_path(number);
         let node = &mut self.nodes[number];
         node.process = Some(Process::start(&self.binary, &node.args, &log)?);
         Ok(())
@@ -95,9 +95,13 @@ impl Slotkeeper {
         &mut self.nodes
     }
 
-    /// Where a server keeps its data.
-    pub fn data_dir(&self, number: usize) -> PathBuf {
-        self.folder.path().join(format!("data-{number}"))
+    /// What a server has logged.
+    pub fn log_of(&self, number: usize) -> std::io::Result<String> {
+        std::fs::read_to_string(self.log_path(number))
+    }
+
+    fn log_path(&self, number: usize) -> PathBuf {
+        self.folder.path().join(format!("server-{number}.log"))
     }
 
     fn servers(&self) -> String {
