@@ -16,6 +16,7 @@ use super::drill::turn;
 use super::faults::lost_task_managers;
 use super::http::Caller;
 use super::processes;
+use super::repeat::Repeat;
 
 const TASK_MANAGERS: usize = 1_000;
 /// TaskManagers that share connections.
@@ -94,7 +95,7 @@ fn most_within(length: Duration, looks: &[Look]) -> usize {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn of_a_thousand_task_managers_none_is_lost_while_leaders_die() {
-    let _turn = turn().await;
+    let (_turn, _repeat) = (turn().await, Repeat::new());
     let mut cluster = Cluster::start(env!("CARGO_BIN_EXE_slotkeeper").as_ref(), 3, &[]).await;
     let mut caller = Caller::new(&cluster.api_addrs(), 0);
     // A false verdict would still come while the test runs.

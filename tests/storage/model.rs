@@ -332,7 +332,8 @@ fn a_store_behaves_like_its_model_over_any_steps_and_reopenings() {
     let cases: u32 =
         std::env::var("SLOTKEEPER_MODEL_CASES").ok().and_then(|count| count.parse().ok()).unwrap_or(5000);
     let crashes = AtomicUsize::new(0);
-    let threads = std::thread::available_parallelism().map_or(1, |cores| u32::try_from(cores.get()).unwrap());
+    // Not by the cores, or a seed would mean other cases on another machine.
+    let threads = 2_u32;
     let repeat = Repeat::new();
     std::thread::scope(|scope| {
         for thread in 0..threads {

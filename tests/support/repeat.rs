@@ -27,8 +27,16 @@ impl Drop for Repeat {
         let thread = std::thread::current();
         if let (true, Some(test)) = (std::thread::panicking(), thread.name()) {
             let (seed, program, commit) = (self.seed, env!("CARGO_CRATE_NAME"), commit());
+            // Above all how many cases a night tries: with the usual number the one that failed does not come.
+            let given: String = std::env::vars_os()
+                .filter_map(|(name, value)| {
+                    Some((name.into_string().ok()?, value.to_str()?.parse::<u64>().ok()?))
+                })
+                .filter(|(name, _)| name.starts_with("SLOTKEEPER_") && name != "SLOTKEEPER_SEED")
+                .map(|(name, number)| format!("{name}={number} "))
+                .collect();
             eprintln!(
-                "seed {seed} failed at commit {commit}; repeat it with\n  SLOTKEEPER_SEED={seed} cargo test --test {program} -- --exact {test}"
+                "seed {seed} failed at commit {commit}; repeat it with\n  {given}SLOTKEEPER_SEED={seed} cargo test --test {program} -- --exact {test}"
             );
         }
     }
