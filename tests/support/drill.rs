@@ -5,6 +5,8 @@
 //! command that repeats it. What it must not do: inject anything itself. Shared by several test programs, which bring
 //! the modules of `chaos/` that it names.
 
+use std::fs::File;
+use std::io::{BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,7 +19,7 @@ use tokio::task::JoinHandle;
 use crate::cluster::{Cluster, SETTLE};
 use crate::http::{Answer, Caller};
 use crate::repeat::Repeat;
-use crate::{history, processes, verdict, workload};
+use crate::{processes, verdict, workload};
 
 /// Two clusters at a time: most of what these tests do is to wait, and a third one would leave too little of two cores to each.
 static TURNS: Semaphore = Semaphore::const_new(2);
@@ -80,7 +82,14 @@ impl Drill {
 
     /// Waits until so many more operations have been acknowledged.
     pub async fn wait_for_acknowledgements(&self, more: usize) {
-        let lines = || history::load(&self.report).map_or(0, |lines| lines.len());
+        // Only what is added is read, and not parsed: the last line may be half written.
+        let (mut history, mut seen) = (None, 0);
+        let mut lines = || {
+            history = history.take().or_else(|| File::open(&self.report).ok());
+            let added = history.iter().flat_map(|history| BufReader::new(history).bytes());
+            seen += added.filter(|byte| *byte.as_ref().expect("the history can be read") == b'\n').count();
+            seen
+        };
         let (deadline, least) = (Instant::now() + SETTLE, lines() + more);
         while lines() < least {
             assert!(!self.workload.is_finished(), "the workload ended early\n{}", self.cluster.all_logs());
