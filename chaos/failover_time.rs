@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use crate::cluster::{Cluster, SETTLE};
 use crate::http::{Call, Caller};
 
+const JOB: &str = "/v1/jobs/failover-job";
 const ALLOCATIONS: &str = "/v1/jobs/failover-job/allocations";
 /// After this a client asks the other server: a try may have come to one that had only just started.
 const RESTARTED_ANSWERS_WITHIN: Duration = Duration::from_secs(1);
@@ -59,6 +60,9 @@ pub async fn run(
         for client in load {
             client.abort();
         }
+        // Clients that are cut off leave their slots behind, and a hundred runs would use up all.
+        must(&mut caller, ("DELETE", JOB), &format!("end-{run}"), &Value::Null).await?;
+        must(&mut caller, ("PUT", JOB), &format!("begin-{run}"), &json!({})).await?;
     }
     gaps.sort();
     Ok(gaps)
@@ -73,15 +77,22 @@ async fn prepare(caller: &mut Caller) -> Result<(), String> {
     for (method, path, body) in [
         ("PATCH", "/v1/settings", &settings),
         ("POST", "/v1/task-managers", &task_manager),
-        ("PUT", "/v1/jobs/failover-job", &job),
+        ("PUT", JOB, &job),
     ] {
-        let answer = caller.write((method, path), &format!("prepare-{path}"), body, SETTLE).await;
-        let answer = answer.ok_or_else(|| format!("{method} {path} has no answer"))?;
-        if !answer.is_done() {
-            return Err(format!("{method} {path}: {} {}", answer.status, answer.body));
-        }
+        must(caller, (method, path), &format!("prepare-{path}"), body).await?;
     }
     Ok(())
+}
+
+async fn must(
+    caller: &mut Caller,
+    (method, path): (&str, &str),
+    key: &str,
+    body: &Value,
+) -> Result<(), String> {
+    let answer = caller.write((method, path), key, body, SETTLE).await;
+    let answer = answer.ok_or_else(|| format!("{method} {path} has no answer"))?;
+    if answer.is_done() { Ok(()) } else { Err(format!("{method} {path}: {} {}", answer.status, answer.body)) }
 }
 
 /// Ends the leader and gives the longest time without an acknowledgement, up to the first one after its process was gone. Then it starts
