@@ -23,6 +23,8 @@ use crate::store::{answer, copy_directory, directory, directory_options, log_opt
 const EARLY_REQUESTS: u64 = 700;
 const REQUESTS: u64 = 1000;
 const PAGE: usize = 4096;
+/// Pages that are drawn until a fault changes one.
+const TRIES_MAX: usize = 1_000;
 
 fn snapshot_body(index: u64) -> Vec<u8> {
     (0..20_000_u64).map(|place| ((place * 13 + index) % 251) as u8).collect()
@@ -163,8 +165,8 @@ fn file_in(home: &Path, place: &str, dice: &mut Dice) -> PathBuf {
 const FAULTS: [&str; 6] =
     ["bit flip", "zeroed page", "zeroed stretch", "truncation", "misplaced page", "stale page"];
 
-/// Damages the content in one place; gives false if the fault would change nothing.
-fn damage(content: &mut Vec<u8>, earlier: &[u8], fault: &str, dice: &mut Dice) -> bool {
+/// Damages the content in one place; gives false if the fault would change nothing. `foreign` is what another file holds.
+fn damage(content: &mut Vec<u8>, (earlier, foreign): (&[u8], &[u8]), fault: &str, dice: &mut Dice) -> bool {
     let before = content.clone();
     let place = dice.below(content.len() as u64) as usize;
     let page = place / PAGE * PAGE;
@@ -178,9 +180,10 @@ fn damage(content: &mut Vec<u8>, earlier: &[u8], fault: &str, dice: &mut Dice) -
         }
         "truncation" => content.truncate(place),
         "misplaced page" => {
-            let other = dice.below(content.len() as u64) as usize / PAGE * PAGE;
-            let length = (page_end - page).min(content.len() - other);
-            content.copy_within(other..other + length, page);
+            let source = if content.len() > PAGE { &before } else { foreign };
+            let other = dice.below(source.len() as u64) as usize / PAGE * PAGE;
+            let length = (page_end - page).min(source.len() - other);
+            content[page..page + length].copy_from_slice(&source[other..other + length]);
         }
         _ => {
             let length = page_end.min(earlier.len()).saturating_sub(page);
@@ -190,6 +193,23 @@ fn damage(content: &mut Vec<u8>, earlier: &[u8], fault: &str, dice: &mut Dice) -
         }
     }
     *content != before
+}
+
+/// What every run begins with. The small files of the engine are left to chance: they may be as they were earlier.
+fn each_fault_in_each_place() -> impl Iterator<Item = (&'static str, &'static str)> {
+    let places = PLACES.into_iter().filter(|place| *place != "engine rest");
+    places.flat_map(|place| FAULTS.map(|fault| (fault, place)))
+}
+
+/// Prints how often each fault came to each outcome, and fails if one was never made.
+fn tell(table: &BTreeMap<(String, String), u64>) {
+    for ((fault, outcome), count) in table {
+        println!("{count:4}  {fault:32} {outcome}");
+    }
+    for (fault, place) in each_fault_in_each_place() {
+        let wanted = format!("{fault} in {place}");
+        assert!(table.keys().any(|(made, _)| *made == wanted), "no {wanted} was made");
+    }
 }
 
 /// Most faults hit the engine's file, which is the largest and the least careful.
@@ -233,7 +253,9 @@ fn try_fault(subjects: &Subjects, fault: &str, place: &str, dice: &mut Dice) -> 
     let file = file_in(&home, place, dice);
     let mut content = fs::read(&file).unwrap();
     let earlier = fs::read(file_in(subjects.early.path(), place, &mut dice.clone())).unwrap_or_default();
-    if content.is_empty() || !damage(&mut content, &earlier, fault, dice) {
+    let foreign = fs::read(home.join(["tip", "journal"][dice.below(2) as usize])).unwrap();
+    if content.is_empty() || !(0..TRIES_MAX).any(|_| damage(&mut content, (&earlier, &foreign), fault, dice))
+    {
         return None;
     }
     fs::write(&file, content).unwrap();
@@ -258,9 +280,11 @@ fn a_single_fault_is_never_silent_and_never_a_panic() {
             scope.spawn(move || {
                 let mut dice = Dice::new(seed);
                 let mut done = lane;
+                let mut each = each_fault_in_each_place().skip(lane as usize).step_by(2);
                 while done < faults {
-                    let fault = FAULTS[dice.below(6) as usize];
-                    let place = drawn_place(&mut dice);
+                    let (fault, place) = each
+                        .next()
+                        .unwrap_or_else(|| (FAULTS[dice.below(6) as usize], drawn_place(&mut dice)));
                     let Some((first, second)) = try_fault(subjects, fault, place, &mut dice) else {
                         continue;
                     };
@@ -276,9 +300,7 @@ fn a_single_fault_is_never_silent_and_never_a_panic() {
             });
         }
     });
-    for ((fault, outcome), count) in table.into_inner().unwrap() {
-        println!("{count:4}  {fault:32} {outcome}");
-    }
+    tell(&table.into_inner().unwrap());
     let bad = bad.into_inner().unwrap();
     assert!(bad.is_empty(), "{bad:#?}");
 }
