@@ -48,5 +48,6 @@ mod refused_threads;
 mod restart;
 mod slow_disk;
 mod small_disk;
+mod snapshot_install;
 mod start;
 mod trace;

@@ -1,0 +1,86 @@
+//! A server that is killed while it installs the leader's snapshot, at one system call after the other: it starts again and catches up.
+//!
+//! An installation goes through several threads (the snapshot's file, then the purge of the log), and `strace` counts calls for each by
+//! itself. So it only holds each call back and tells of it; they are counted here.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use super::cluster::{Cluster, SETTLE};
+use super::drill::Drill;
+use super::tools::strace_is_here;
+
+const SHORT_LOG: [&str; 2] = ["--snapshot-interval", "100"];
+/// The calls by which something gets into the log, gets its name or becomes durable.
+const CALLS: &str = "pwrite64,fdatasync,fsync,rename";
+/// For so long each waits before it is made: time enough to see it and to kill.
+const HELD_BACK: &str = "delay_enter=40ms";
+/// Sync, name and directory of the snapshot; write and sync of the log and of the tip record.
+const POINTS: usize = 7;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_that_is_killed_while_it_installs_a_snapshot_starts_again_and_catches_up() {
+    if !strace_is_here() {
+        return;
+    }
+    let mut kinds = BTreeSet::new();
+    for point in 0..POINTS {
+        let mut drill = Drill::begin(&SHORT_LOG).await;
+        let follower = (drill.cluster.leader().await + 1) % 3;
+        leave_behind(&mut drill.cluster, follower).await;
+        let call = kill_while_it_installs(&mut drill.cluster, follower, point).await;
+        println!("killed at {call}");
+        kinds.extend(CALLS.split(',').filter(|kind| call.contains(&format!(" {kind}("))));
+        drill.cluster.start_server(follower);
+        drill.end().await;
+    }
+    assert!(kinds.len() > 1, "all kills came at {kinds:?}");
+}
+
+/// Kills `follower`, and waits until no other server has the log that it needs: that goes back to the snapshot before the newest one.
+async fn leave_behind(cluster: &mut Cluster, follower: usize) {
+    cluster.kill(follower);
+    let saved = |number| cluster.log(number).matches("snapshot saved").count();
+    // One of them may have been begun before the kill.
+    let enough = [1, 2].map(|step| (follower + step) % 3).map(|other| (other, saved(other) + 3));
+    until(cluster, || enough.iter().all(|(other, least)| saved(*other) >= *least).then_some(())).await;
+}
+
+/// Starts `follower`, and kills it at call number `point` of its installation; gives that call.
+async fn kill_while_it_installs(cluster: &mut Cluster, follower: usize, point: usize) -> String {
+    let trace = cluster.folder().join("install.trace");
+    let (traced, held) = (format!("trace={CALLS}"), format!("inject={CALLS}:{HELD_BACK}"));
+    let output = trace.display().to_string();
+    cluster.run_under(follower, &["strace", "-Dfyqq", "-s0", "-o", &output, "-e", &traced, "-e", &held]);
+    cluster.start_server(follower);
+    let call =
+        until(cluster, || call_of_the_installation(&trace, received(&cluster.log(follower))?, point)).await;
+    cluster.kill(follower);
+    cluster.run_under::<&str>(follower, &[]);
+    call
+}
+
+/// Term and index of the snapshot that a server has begun to receive last, as its log tells them.
+fn received(log: &str) -> Option<&str> {
+    let line = log.lines().rfind(|line| line.contains("receiving a snapshot"))?;
+    line.split_once("last_log:")?.1.split(',').next()
+}
+
+fn call_of_the_installation(trace: &Path, snapshot: &str, point: usize) -> Option<String> {
+    let file = format!("/snap-{}-", snapshot.replace('.', "-"));
+    let trace = std::fs::read_to_string(trace).ok()?;
+    let calls = trace.lines().filter(|line| !line.contains("resumed>"));
+    calls.skip_while(|call| !call.contains(&file)).nth(point).map(str::to_owned)
+}
+
+async fn until<T>(cluster: &Cluster, found: impl Fn() -> Option<T>) -> T {
+    let deadline = Instant::now() + SETTLE;
+    loop {
+        if let Some(found) = found() {
+            return found;
+        }
+        assert!(Instant::now() < deadline, "no snapshot is taken or installed\n{}", cluster.all_logs());
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+}
