@@ -8,6 +8,8 @@
 //! per resource holds its handlers; `express` is the shorter way to four of them. Tested in `tests/http` against real connections.
 
 mod admission;
+#[cfg(test)]
+mod admission_tests;
 mod allocations;
 mod answer;
 mod answers;
@@ -55,6 +57,7 @@ mod watched_stream;
 /// What threads meet with. `tests/concurrency` includes `told.rs` with a scheduler of its own in this place.
 mod sync {
     pub(super) use std::sync::atomic::AtomicU8;
+    pub(super) use std::sync::{Mutex, MutexGuard};
 
     pub(super) use futures::task::AtomicWaker;
 }

@@ -1,15 +1,19 @@
 //! The part of `src/http` that threads share and wait for, with the scheduler's atomics, and what must hold of it.
 
+#[path = "../../../src/http/admission.rs"]
+#[allow(dead_code)]
+mod admission;
 #[path = "../../../src/http/told.rs"]
 mod told;
 
 mod last_word;
+mod places;
 
 mod sync {
     use std::task::Waker;
 
-    use shuttle::sync::Mutex;
     pub(super) use shuttle::sync::atomic::AtomicU8;
+    pub(super) use shuttle::sync::{Mutex, MutexGuard};
 
     /// The scheduler sees nothing of the real one, and would let nobody speak between a look and the registration behind it.
     #[derive(Debug, Default)]
