@@ -38,7 +38,7 @@ const TURN_MIN: Duration = Duration::from_micros(100);
 const WAIT_PER_TURN: u32 = 10;
 /// How long work aside rests, in times of what it has worked.
 const REST_PER_WORK: u32 = 3;
-/// The same where it may take minutes: a twenty-fifth of a processor.
+/// The same where it may take minutes: a twenty-fifth of a processor, as long as its turns are short.
 const LONG_REST_PER_WORK: u32 = 24;
 /// No turn and no rest is longer.
 const STRETCH_MAX: Duration = Duration::from_millis(5);
