@@ -185,14 +185,22 @@ fn damage(content: &mut Vec<u8>, (earlier, foreign): (&[u8], &[u8]), fault: &str
             let length = (page_end - page).min(source.len() - other);
             content[page..page + length].copy_from_slice(&source[other..other + length]);
         }
-        _ => {
-            let length = page_end.min(earlier.len()).saturating_sub(page);
-            if length > 0 {
-                content[page..page + length].copy_from_slice(&earlier[page..page + length]);
-            }
-        }
+        _ => make_stale(content, earlier, dice),
     }
     *content != before
+}
+
+/// Takes one of the pages that have changed back to what it was. In a file that has only grown, that is the first one that was written since.
+fn make_stale(content: &mut [u8], earlier: &[u8], dice: &mut Dice) {
+    let (whole_pages, mut earlier) = (earlier.len() / PAGE, earlier.to_vec());
+    earlier.resize(content.len(), 0);
+    let pages = content.chunks_mut(PAGE).zip(earlier.chunks(PAGE)).enumerate();
+    let mut changed: Vec<_> = pages.filter(|(_, (page, was))| page != was).collect();
+    changed.truncate(changed.partition_point(|(number, _)| *number < whole_pages) + 1);
+    if !changed.is_empty() {
+        let (_, (page, was)) = changed.swap_remove(dice.below(changed.len() as u64) as usize);
+        page.copy_from_slice(was);
+    }
 }
 
 /// What every run begins with. The small files of the engine are left to chance: they may be as they were earlier.
