@@ -56,9 +56,7 @@ async fn a_node_whose_directory_was_emptied_does_not_come_back_under_its_id() {
         cluster.agree().await;
         cluster.kill(wiped);
         let place = &cluster.places[wiped];
-        // Waiting for the lock makes sure that the killed node has let go of its files.
-        drop(place.options(place.listen().await, Bootstrap::Existing, &cluster.settings).await);
-        place.wipe();
+        place.wipe().await;
         let list = Bootstrap::InitialCluster(list_of(&cluster.places));
         let refused = place.start(place.listen().await, list, &cluster.settings).await;
         assert!(matches!(refused, Err(StartError::ClusterExists { .. })), "{:?}", refused.err());

@@ -99,8 +99,9 @@ impl Place {
         self.directory.path().join("data")
     }
 
-    /// Empties the directory, as a replaced disk would.
-    pub fn wipe(&self) {
+    /// Empties the directory, as a replaced disk would, when its node has let go of it: the threads of one that was killed write for a moment more.
+    pub async fn wipe(&self) {
+        drop(self.free_directory(Arc::new(RealDisk)).await);
         fs::remove_dir_all(self.path()).unwrap();
     }
 
@@ -114,8 +115,7 @@ impl Place {
 
     /// Puts such a copy in the place of the directory.
     pub async fn bring_back(&self, copy: TempDir) {
-        drop(self.free_directory(Arc::new(RealDisk)).await);
-        self.wipe();
+        self.wipe().await;
         copy_directory(copy.path(), &self.path());
     }
 

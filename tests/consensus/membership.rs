@@ -94,7 +94,7 @@ async fn a_learner_whose_directory_is_lost_makes_way_for_a_new_one_at_its_addres
     let mut cluster = of_three().await;
     let joined = join(&mut cluster).await;
     let lost = cluster.kill(joined);
-    cluster.places[joined].wipe();
+    cluster.places[joined].wipe().await;
     let listener = cluster.places[joined].listen().await;
     let node = take_in(&cluster, &cluster.places[joined], listener).await;
     assert_eq!(node.id(), lost + 1);
@@ -185,7 +185,7 @@ async fn a_new_directory_at_the_address_of_a_voter_does_not_answer_for_it() {
     let mut cluster = of_three().await;
     let follower = cluster.follower().await;
     cluster.kill(follower);
-    cluster.places[follower].wipe();
+    cluster.places[follower].wipe().await;
     let alive = cluster.follower().await;
     let (leader, alive_id) = (cluster.leader().await, cluster.node(alive).id());
     let consensus = cluster.node(leader).consensus.clone();

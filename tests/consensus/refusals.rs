@@ -80,7 +80,7 @@ async fn a_node_with_another_incarnation_under_a_known_id_is_refused_by_everyone
     let place = &cluster.places[follower];
     drop(place.options(place.listen().await, Bootstrap::Existing, &cluster.settings).await);
     let details = place.identity().details;
-    place.wipe();
+    place.wipe().await;
     place.forge(status.cluster_id, id, details);
     let forged = place.restart(&cluster.settings).await;
     until("the leader's words are refused", async || {
