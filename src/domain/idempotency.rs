@@ -141,6 +141,11 @@ impl IdempotencyTable {
         self.answers.encoded_pages()
     }
 
+    /// A clone in which no key is found. New keys fall all over the index, so that a clone with it has one of its own within a second.
+    pub(super) fn without_index(&self) -> Self {
+        Self { answers: self.answers.clone(), by_key: DigestIndex::default(), weight: self.weight }
+    }
+
     /// All answers as the bytes that they are kept as.
     pub(super) fn bytes(&self) -> EncodedAnswers<'_> {
         EncodedAnswers(self)

@@ -129,12 +129,19 @@ impl State {
             queues: self.queues.clone(),
             allocations: self.allocations.clone(),
             ended: self.ended.clone(),
-            idempotency: self.idempotency.clone(),
+            idempotency: self.idempotency.without_index(),
             minted_nodes: self.minted_nodes.clone(),
             setting_changes: self.setting_changes.clone(),
             former_timeout: self.former_timeout,
             indexes: Indexes::default(),
         }
+    }
+
+    /// Only what [`State::violations_since`] asks of an earlier state. The rest is soon shared with no other copy.
+    #[must_use]
+    pub fn into_earlier(self) -> Self {
+        let (ended, idempotency, indexes) = Default::default();
+        Self { ended, idempotency, indexes, ..self }
     }
 
     /// What a state encodes, in its order: what comes before the remembered answers, these, and what comes after them. They are most of a

@@ -55,7 +55,7 @@ fn check(
     let state = replica.read().clone();
     copied();
     let violations = violations(Checked { state: &state, rest }, earlier.as_ref());
-    (state, violations)
+    (state.into_earlier(), violations)
 }
 
 fn pause_after(cost: Duration) -> Duration {

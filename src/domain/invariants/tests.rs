@@ -133,7 +133,7 @@ fn notices_since(number: u8, damage: impl FnOnce(&mut State)) {
     state.revision = state.revision.next();
     assert_eq!(state.violations_since(&previous), []);
     damage(&mut state);
-    let violations = state.violations_since(&previous);
+    let violations = state.violations_since(&previous.into_earlier());
     assert!(
         violations.iter().any(|found| found.number == number),
         "I{number} did not notice: {violations:?}"
