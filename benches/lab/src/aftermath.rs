@@ -1,7 +1,7 @@
 //! What overloads leave behind: elections, lost TaskManagers, memory, slowness.
 //!
 //! Promises: elections and losses of all clusters add up, the memory is that of the largest server of all. Must not: judge
-//! memory that the remembered keys explain, beyond what the bar grants for each, or the peak, which has no bar.
+//! memory that the remembered keys explain, beyond what the bar grants for each.
 
 use std::error::Error;
 
@@ -12,7 +12,7 @@ type Failed = Box<dyn Error>;
 
 const MEMORY_BYTES_MAX: u64 = 512 << 20;
 /// With more keys than servers remember by default, a server may take more by so much for each.
-const KEYS_BY_DEFAULT: u64 = 1_000_000;
+pub(crate) const KEYS_BY_DEFAULT: u64 = 1_000_000;
 pub(crate) const MEMORY_OF_A_KEY_BYTES_MAX: u64 = 512;
 /// What a server may take whatever the speed: this much, and so much for each key that it remembers, with the snapshot that
 /// it writes.
@@ -35,6 +35,8 @@ pub struct Aftermath {
     /// The most that one took at any moment.
     pub memory_peak_bytes: u64,
     calm_ratio: f64,
+    /// The most that one with default settings took, and the keys that it came to.
+    default_peak: Option<(u64, u64)>,
 }
 
 impl Aftermath {
@@ -72,8 +74,26 @@ impl Aftermath {
         Ok(())
     }
 
+    /// The same for a cluster with default settings, which has to keep the bar on memory at every moment and with nothing added for its keys.
+    pub async fn look_at_default(
+        &mut self,
+        cluster: &mut Slotkeeper,
+        term_before: u64,
+    ) -> Result<(), Failed> {
+        self.default_peak = Some((cluster.memory_peak(), cluster.metric(KEYS).await? / 3));
+        self.look_at(cluster, term_before).await
+    }
+
+    fn peak_verdict(&self) -> Verdict {
+        let Some((bytes, keys)) = self.default_peak else {
+            return Verdict::aside("overload-peak", None, "no step with default settings");
+        };
+        let why = format!("only {keys} keys were taken");
+        Verdict::if_so(keys >= KEYS_BY_DEFAULT, "overload-peak", (bytes >> 20) as f64, &why)
+    }
+
     /// The bars that were not met, and how all stand.
-    pub fn end(self) -> (Vec<String>, [Verdict; 4]) {
+    pub fn end(self) -> (Vec<String>, [Verdict; 5]) {
         let bars = [
             (self.is_judging_speed && self.elections > ELECTIONS_MAX, "more than one election"),
             (self.lost > 0, "a TaskManager was declared lost"),
@@ -85,11 +105,16 @@ impl Aftermath {
                 self.is_judging_speed && self.of_memory_max > 1.0,
                 "afterwards a server takes more than 512 MiB and 512 bytes for each key beyond a million",
             ),
+            (
+                self.default_peak.is_some_and(|(bytes, _)| bytes > MEMORY_BYTES_MAX),
+                "a server with default settings took more than 512 MiB",
+            ),
             (self.is_unexplained, "afterwards a server takes more than what it remembers explains"),
         ];
         let missed = bars.into_iter().filter(|(is_missed, _)| *is_missed).map(|(_, bar)| bar.to_owned());
         let verdicts = [
             Verdict::of("overload-memory", self.of_memory_max),
+            self.peak_verdict(),
             Verdict::of("overload-elections", self.elections as f64),
             Verdict::of("overload-lost", self.lost as f64),
             Verdict::of("overload-calm", self.calm_ratio),

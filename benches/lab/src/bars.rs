@@ -37,7 +37,7 @@ const SCALE: &str = "scale";
 const OVERLOAD: &str = "overload";
 
 /// All bars, in the order in which they are told.
-pub const BARS: [Bar; 30] = [
+pub const BARS: [Bar; 31] = [
     least(
         "rate-256",
         10.0,
@@ -118,6 +118,12 @@ pub const BARS: [Bar; 30] = [
         1.0,
         "of the bound",
         (OVERLOAD, "memory of a server afterwards: 512 MiB, and 512 bytes for each key beyond a million"),
+    ),
+    most(
+        "overload-peak",
+        512.0,
+        "MiB",
+        (OVERLOAD, "peak memory of a server with default settings, overloaded until all its keys are taken"),
     ),
     most("overload-elections", 1.0, "elections", (OVERLOAD, "elections during all steps")),
     most("overload-lost", 0.0, "TaskManagers", (OVERLOAD, "TaskManagers declared lost during all steps")),

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::aftermath::Aftermath;
+use crate::aftermath::{Aftermath, KEYS_BY_DEFAULT};
 use crate::bars::Verdict;
 use crate::figures::median;
 use crate::overload_step::{Step, verdicts};
@@ -27,6 +27,10 @@ type Failed = Box<dyn Error>;
 const CAPACITY_CLIENTS: u32 = 256;
 /// A fleet that no step fills, because half of the requests give back.
 const FLEET: [&str; 4] = ["--task-managers", "200", "--task-manager-slots", "512"];
+/// Minutes of full load take more keys than servers remember by default.
+const MANY_KEYS: [&str; 1] = ["idempotency_keys_max=4000000"];
+/// How long servers with default settings are overloaded, in times of what their keys last at the capacity.
+const OF_DEFAULT_KEYS: f64 = 1.5;
 /// Turns of a step, each right after the capacity is measured.
 const TURNS: u32 = 5;
 /// How long each takes at least: less would be judged by the moment.
@@ -107,7 +111,7 @@ impl Overload {
         let mut aftermath = Aftermath::new(!self.without_speed_bars);
         let (mut missed, mut steps, mut capacities) = (Vec::new(), Vec::new(), Vec::new());
         for (number, factor) in self.factors.iter().copied().enumerate() {
-            let (mut cluster, term) = self.cluster().await?;
+            let (mut cluster, term) = self.cluster(&MANY_KEYS).await?;
             let is_last = number + 1 == self.factors.len();
             let calm_ms = if is_last { Some(self.calm_before_ms(&mut cluster).await?) } else { None };
             for factor in [factor].into_iter().chain(is_last.then_some(1)) {
@@ -130,19 +134,24 @@ impl Overload {
             }
             aftermath.look_at(&mut cluster, term).await?;
         }
-        let (mut cluster, term) = self.cluster().await?;
+        let (mut cluster, term) = self.cluster(&MANY_KEYS).await?;
         let now = short.capacity(&cluster).await?;
         let crowd = short.beside_a_crowd(&mut cluster, now).await?;
         let now = short.capacity(&cluster).await?;
         let tenant = short.beside_a_greedy_tenant(&mut cluster, now).await?;
         aftermath.look_at(&mut cluster, term).await?;
+        drop(cluster);
+        let capacity = median(capacities);
+        if !self.without_speed_bars {
+            self.with_default_settings(capacity, &mut aftermath).await?;
+        }
         let memory_peak_bytes = aftermath.memory_peak_bytes;
         let (after, last) = aftermath.end();
         let beside =
             json!({ "crowd_p99_ratios": crowd.p99_ratios, "greedy_tenant_p99_ratios": tenant.p99_ratios });
         missed.extend(crowd.missed.into_iter().chain(tenant.missed).chain(after));
         let results = json!({
-            "capacity_per_second": median(capacities),
+            "capacity_per_second": capacity,
             "steps": steps.iter().map(|(factor, step)| step.json(&factor.to_string())).collect::<Vec<_>>(),
             "beside": beside,
             "memory_peak_bytes": memory_peak_bytes,
@@ -151,6 +160,17 @@ impl Overload {
         let all: Vec<Verdict> = verdicts(&steps).into_iter().chain(last).collect();
         recording.end(&self.samples(), &results, &all)?;
         if missed.is_empty() { Ok(()) } else { Err(missed.join("; ").into()) }
+    }
+
+    /// The highest multiple of the capacity in one go, until all keys are taken and beyond.
+    async fn with_default_settings(&self, capacity: f64, aftermath: &mut Aftermath) -> Result<(), Failed> {
+        let (mut cluster, term) = self.cluster(&[]).await?;
+        let long =
+            Self { seconds: (KEYS_BY_DEFAULT as f64 / capacity * OF_DEFAULT_KEYS) as u32, ..self.clone() };
+        let factor = self.factors.iter().copied().max().unwrap_or(1);
+        println!("with default settings, {factor} times the capacity for {} s:", long.seconds);
+        long.step(&mut cluster, capacity * f64::from(factor), self.clients).await?;
+        aftermath.look_at_default(&mut cluster, term).await
     }
 
     fn samples(&self) -> Value {
@@ -183,10 +203,10 @@ impl Overload {
     }
 
     /// New servers, and their term.
-    async fn cluster(&self) -> Result<(Slotkeeper, u64), Failed> {
+    async fn cluster(&self, settings: &[&str]) -> Result<(Slotkeeper, u64), Failed> {
         let binary = Path::new(&self.slotkeeper).canonicalize()?;
         let folder = tempfile::Builder::new().prefix("overload-").tempdir_in(&self.folder)?;
-        let cluster = Slotkeeper::start(binary, folder, &["idempotency_keys_max=4000000"]).await?;
+        let cluster = Slotkeeper::start(binary, folder, settings).await?;
         let term = cluster.term().await?;
         Ok((cluster, term))
     }
