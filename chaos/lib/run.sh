@@ -55,7 +55,7 @@ violation() { finish_repeatably VIOLATION "$*"; }
 # Names the commit and, if the caller has set AGAIN, the command that repeats the run.
 finish_repeatably() {
   local commit
-  commit=$(git -C "$(dirname "${BASH_SOURCE[0]}")" rev-parse --short HEAD 2>/dev/null) || commit=unknown
+  commit=$(git -C "$(dirname "${BASH_SOURCE[0]}")" describe --always --dirty --exclude='*' 2>/dev/null) || commit=unknown
   finish "$1" "$2, commit $commit${AGAIN:+; again with: $AGAIN}"
 }
 
