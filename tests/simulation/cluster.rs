@@ -17,7 +17,7 @@ use crate::trouble::Cut;
 use crate::witness::Witness;
 use crate::world::World;
 
-const TROUBLE_MS: u64 = 15_000;
+const TROUBLE_MS: u64 = 60_000;
 /// Of 10,000 writes to a peer so many are lost at most where the network is bad: those of one seed in seven.
 const BAD_LOSS_MAX: u64 = 3_000;
 /// How often a node is looked at that has nothing new to show: its picture is costly, and it takes a tenth of a run to take it each millisecond.
@@ -27,21 +27,21 @@ const RECORD: u8 = 1;
 
 /// How often 500 seeds see at least what their faults do.
 pub const EFFECTS: [(Effect, u64); 15] = [
-    (Effect::Crash, 1_500),
-    (Effect::LostTail, 200),
-    (Effect::Cut, 250),
-    (Effect::FailedWrite, 75),
-    (Effect::FullDisk, 100),
-    (Effect::Pause, 200),
-    (Effect::ClockJump, 500),
-    (Effect::Truncation, 40),
-    (Effect::InstalledSnapshot, 100),
-    (Effect::MembershipChange, 400),
-    (Effect::LeaderChange, 700),
-    (Effect::ClosedTaskManager, 50),
-    (Effect::LimitedQueue, 100),
-    (Effect::FailedStart, 150),
-    (Effect::OtherOffer, 150),
+    (Effect::Crash, 12_000),
+    (Effect::LostTail, 1_900),
+    (Effect::Cut, 2_000),
+    (Effect::FailedWrite, 450),
+    (Effect::FullDisk, 2_000),
+    (Effect::Pause, 1_300),
+    (Effect::ClockJump, 4_000),
+    (Effect::Truncation, 500),
+    (Effect::InstalledSnapshot, 600),
+    (Effect::MembershipChange, 1_900),
+    (Effect::LeaderChange, 5_000),
+    (Effect::ClosedTaskManager, 250),
+    (Effect::LimitedQueue, 450),
+    (Effect::FailedStart, 300),
+    (Effect::OtherOffer, 1_000),
 ];
 
 pub struct Cluster {

@@ -15,7 +15,7 @@ const PLACES: usize = 3;
 const TROUBLE_MS: u64 = 20_000;
 const BRIEF_TROUBLE_MS: u64 = 3_000;
 
-/// How often 500 seeds see at least what their faults do, and 2,000 brief ones.
+/// How often 500 seeds see at least what their faults do, and 4,500 brief ones.
 pub const EFFECTS: [(Effect, u64); 8] = [
     (Effect::Crash, 750),
     (Effect::Pause, 750),

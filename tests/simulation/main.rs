@@ -30,6 +30,10 @@ mod upkeep;
 mod witness;
 mod world;
 
+/// That of the program.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 #[test]
 fn jobs_and_task_managers_get_what_they_were_told_whoever_leads() {
     let test = "jobs_and_task_managers_get_what_they_were_told_whoever_leads";
@@ -39,7 +43,7 @@ fn jobs_and_task_managers_get_what_they_were_told_whoever_leads() {
 #[test]
 fn nobody_is_told_anything_else_where_the_trouble_is_brief() {
     let test = "nobody_is_told_anything_else_where_the_trouble_is_brief";
-    runner::run_seeds(test, 2_000, domain::run_briefly, &domain::EFFECTS);
+    runner::run_seeds(test, 4_500, domain::run_briefly, &domain::EFFECTS);
 }
 
 #[test]

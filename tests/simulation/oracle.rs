@@ -181,13 +181,13 @@ impl Oracle {
     }
 
     /// A replica must be at a place of the one history.
-    pub fn check_replica(&self, who: &str, replica: &Replica) {
+    pub fn check_replica(&self, place: usize, replica: &Replica) {
         let (revision, chain) = {
             let state = replica.read();
             (state.revision(), state.chain())
         };
         let known = usize::try_from(revision.0).ok().and_then(|place| self.chains.get(place));
-        assert_eq!(known, Some(&chain), "{who} has another history at revision {revision}");
+        assert_eq!(known, Some(&chain), "server {place} has another history at revision {revision}");
     }
 
     /// A replica at the end must be the reference.

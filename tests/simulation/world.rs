@@ -123,7 +123,7 @@ impl World {
         self.check_losses();
         for (place, server) in self.servers.iter().enumerate() {
             if let Some(server) = server {
-                self.oracle.check_replica(&format!("server {place}"), &server.replica);
+                self.oracle.check_replica(place, &server.replica);
             }
         }
         self.oracle.check_time(self.now_ms * (100 + self.rate_off_percent) / 100);
