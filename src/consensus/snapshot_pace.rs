@@ -23,10 +23,10 @@ const LOOK_EVERY: Duration = Duration::from_millis(10);
 /// Looks after which a snapshot that was asked for is asked for again.
 const LOOKS_MAX: u32 = 100;
 /// Bytes of entries behind the newest snapshot that call for another one, however few they are and however large it is. The entries
-/// between the two snapshots, in memory too, can be as many again.
-const LOG_BYTES_MAX: u64 = 32 << 20;
+/// between the two snapshots, in memory too, can be as many again, and sled keeps most of them a second time.
+const LOG_BYTES_MAX: u64 = 24 << 20;
 /// Bytes of entries in memory beyond which a member that was sent a snapshot has to take a newer one.
-const KEPT_BYTES_MAX: u64 = 8 * LOG_BYTES_MAX;
+const KEPT_BYTES_MAX: u64 = 256 << 20;
 /// A member that has answered nothing for so long is down.
 const KEPT_WHILE_SILENT: Duration = Duration::from_secs(30);
 /// What it costs to go through an entry again, beside its bytes: as much as so many bytes of a snapshot.
@@ -147,7 +147,7 @@ mod tests {
     #[test]
     fn a_large_state_waits_until_the_entries_cost_as_much() {
         assert!(!calls(5_000, 20 * MIB, 200 * MIB));
-        assert!(calls(180_000, 30 * MIB, 200 * MIB), "many small entries cost too");
+        assert!(calls(190_000, 20 * MIB, 200 * MIB), "many small entries cost too");
     }
 
     #[test]
@@ -182,7 +182,7 @@ mod tests {
 
     #[test]
     fn entries_that_take_much_memory_do_not_wait() {
-        assert!(calls(10, 33 * MIB, 200 * MIB));
-        assert!(!calls(10, 32 * MIB, 0));
+        assert!(calls(10, 25 * MIB, 200 * MIB));
+        assert!(!calls(10, 24 * MIB, 0));
     }
 }

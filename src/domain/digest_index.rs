@@ -6,7 +6,11 @@
 //!
 //! Digests come in no order. In an ordered map each of them is searched for through a dozen places of memory that are in no cache. A bucket
 //! is a hash table, which tells that a digest is new, as nearly all are, by a look at one place.
+//!
+//! A leader has up to four copies that share nothing, so an entry is one word: the ends of a digest and of a place. Once in a million looks
+//! among a million entries, the place of another digest is found too.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use hashbrown::HashTable;
@@ -14,8 +18,34 @@ use hashbrown::HashTable;
 /// Entries of a bucket on average. One that is about to be split has twice as many, which a table of 512 places holds.
 const FILL: usize = 192;
 
-/// A digest and a place.
-type Entry = (u64, u64);
+/// So much of a digest is kept. The other bits tell sixteen million places apart, four times the keys that a state may remember.
+const DIGEST_BITS: u32 = 40;
+const PLACES: u64 = 1 << (u64::BITS - DIGEST_BITS);
+
+/// The end of a place, above the end of a digest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Entry(u64);
+
+impl Entry {
+    fn new(digest: u64, place: u64) -> Self {
+        Self((place << DIGEST_BITS) | end_of(digest))
+    }
+
+    fn digest(self) -> u64 {
+        end_of(self.0)
+    }
+
+    /// The places `among` these that it can stand for.
+    fn places(self, among: Range<u64>) -> impl Iterator<Item = u64> {
+        let ahead = (self.0 >> DIGEST_BITS).wrapping_sub(among.start) % PLACES;
+        let all = std::iter::successors(among.start.checked_add(ahead), |place| place.checked_add(PLACES));
+        all.take_while(move |place| *place < among.end)
+    }
+}
+
+fn end_of(digest: u64) -> u64 {
+    digest % (1 << DIGEST_BITS)
+}
 
 /// Digests, each with the number of a place.
 #[derive(Debug, Clone, Default)]
@@ -31,11 +61,12 @@ impl DigestIndex {
         self.len
     }
 
-    /// The places under `digest`.
-    pub(super) fn places(&self, digest: u64) -> impl Iterator<Item = u64> {
+    /// The places `among` these that are under `digest`, and seldom another one.
+    pub(super) fn places(&self, digest: u64, among: Range<u64>) -> impl Iterator<Item = u64> {
         let bucket = bucket_of(digest, self.buckets.len()).and_then(|number| self.buckets.get(number));
         let entries = bucket.into_iter().flat_map(move |bucket| bucket.iter_hash(within_bucket(digest)));
-        entries.filter(move |(present, _)| *present == digest).map(|(_, place)| *place)
+        let alike = entries.filter(move |entry| entry.digest() == end_of(digest));
+        alike.flat_map(move |entry| entry.places(among.clone()))
     }
 
     /// Puts in an entry that is not there.
@@ -44,7 +75,7 @@ impl DigestIndex {
             self.split();
         }
         if let Some(bucket) = self.bucket_mut(digest) {
-            put(bucket, (digest, place));
+            put(bucket, Entry::new(digest, place));
             self.len += 1;
         }
     }
@@ -52,7 +83,8 @@ impl DigestIndex {
     /// Takes out an entry, if it is there.
     pub(super) fn remove(&mut self, digest: u64, place: u64) {
         let Some(bucket) = self.bucket_mut(digest) else { return };
-        let Ok(found) = bucket.find_entry(within_bucket(digest), |entry| *entry == (digest, place)) else {
+        let Ok(found) = bucket.find_entry(within_bucket(digest), |entry| *entry == Entry::new(digest, place))
+        else {
             return;
         };
         found.remove();
@@ -75,7 +107,7 @@ impl DigestIndex {
             let mut kept = HashTable::with_capacity(FILL);
             taken = HashTable::with_capacity(FILL);
             earlier.iter().for_each(|entry| {
-                let is_taken = bucket_of(entry.0, number + 1) == Some(number);
+                let is_taken = bucket_of(entry.digest(), number + 1) == Some(number);
                 put(if is_taken { &mut taken } else { &mut kept }, *entry);
             });
             *earlier = Arc::new(kept);
@@ -95,12 +127,13 @@ impl DigestIndex {
 }
 
 fn put(bucket: &mut HashTable<Entry>, entry: Entry) {
-    bucket.insert_unique(within_bucket(entry.0), entry, |(digest, _)| within_bucket(*digest));
+    bucket.insert_unique(within_bucket(entry.digest()), entry, |entry| within_bucket(entry.digest()));
 }
 
-/// What a bucket finds a digest by. The table goes by the lowest bits, which are the same for all of a bucket.
+/// What a bucket finds a digest by. The table goes by the highest bits, which are not kept, and the lowest, which are the same for all of a
+/// bucket.
 fn within_bucket(digest: u64) -> u64 {
-    digest ^ (digest >> 32)
+    end_of(digest).rotate_right(DIGEST_BITS - 12)
 }
 
 /// The bucket of `digest` among so many; none if there are none.
@@ -142,7 +175,7 @@ mod tests {
         ]
     }
 
-    fn entries(index: &DigestIndex) -> BTreeSet<(u64, u64)> {
+    fn entries(index: &DigestIndex) -> BTreeSet<Entry> {
         index.buckets.iter().flat_map(|bucket| bucket.iter().copied()).collect()
     }
 
@@ -155,7 +188,7 @@ mod tests {
                     Step::Insert(digest) => {
                         index.insert(digest, place);
                         model.insert((digest, place));
-                        let found: BTreeSet<u64> = index.places(digest).collect();
+                        let found: BTreeSet<u64> = index.places(digest, 0..PLACES).collect();
                         let there = model.range((digest, 0)..=(digest, u64::MAX));
                         prop_assert_eq!(found, there.map(|(_, place)| *place).collect());
                     }
@@ -164,7 +197,7 @@ mod tests {
                         if let Some((digest, place)) = entry {
                             index.remove(digest, place);
                             model.remove(&(digest, place));
-                            prop_assert!(index.places(digest).all(|left| left != place));
+                            prop_assert!(index.places(digest, 0..PLACES).all(|left| left != place));
                         }
                     }
                     Step::Clone => kept.push((index.clone(), model.clone())),
@@ -173,8 +206,24 @@ mod tests {
             }
             kept.push((index, model));
             for (index, model) in kept {
-                prop_assert_eq!(entries(&index), model);
+                prop_assert_eq!(entries(&index), model.iter().map(|(digest, place)| Entry::new(*digest, *place)).collect());
             }
+        }
+    }
+
+    #[test]
+    fn a_place_is_found_however_many_came_before_it() {
+        for place in [PLACES - 1, PLACES, 7 * PLACES + 3, u64::MAX - 10] {
+            let mut index = DigestIndex::default();
+            index.insert(u64::MAX, place);
+            assert!(index.places(u64::MAX, place - 10..place + 10).eq([place]));
+            assert!(
+                index
+                    .places(u64::MAX, place.saturating_sub(3 * PLACES)..place + 1)
+                    .any(|found| found == place)
+            );
+            index.remove(u64::MAX, place);
+            assert_eq!(index.len(), 0);
         }
     }
 
@@ -190,10 +239,10 @@ mod tests {
         assert!(longest.is_some_and(|longest| longest <= 4 * FILL), "{longest:?}");
         let kept = index.clone();
         for digest in &digests {
-            assert!(index.places(*digest).eq([0]));
+            assert!(index.places(*digest, 0..1).eq([0]));
             index.remove(*digest, 0);
         }
-        assert!(digests.iter().all(|digest| kept.places(*digest).eq([0])));
+        assert!(digests.iter().all(|digest| kept.places(*digest, 0..1).eq([0])));
         assert_eq!((index.len(), index.buckets.len()), (0, 1));
     }
 }

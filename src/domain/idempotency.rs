@@ -184,7 +184,7 @@ impl IdempotencyTable {
 
     fn find(&self, key: &IdempotencyKey) -> Option<(u64, Remembered)> {
         let digest = KeyDigest::from(key);
-        let places = self.by_key.places(digest.0);
+        let places = self.by_key.places(digest.0, self.answers.numbers());
         let mut answers = places.filter_map(|place| Some((place, self.answers.get(place)?)));
         answers.find(|(_, remembered)| remembered.request.key == *key)
     }
@@ -244,7 +244,7 @@ impl IdempotencyTable {
         if mark != Forgettable::from(remembered) {
             return Err("what is known of a remembered answer is not what it is".to_owned());
         }
-        let places = || self.by_key.places(mark.digest.0);
+        let places = || self.by_key.places(mark.digest.0, self.answers.numbers());
         if !places().any(|known| known == place) {
             return Err("a remembered answer is not found under its key".to_owned());
         }
@@ -344,6 +344,23 @@ mod tests {
         table.remember(remembered("key-7", 1));
         let found = (0..LOOKED_AT_ONE_IN).filter(|round| table.check(*round, &|| ()).is_err()).count();
         assert_eq!(found, 1);
+    }
+
+    #[test]
+    fn a_key_under_whose_digest_another_answer_lies_is_new() {
+        let (mut table, other) = (IdempotencyTable::default(), remembered("other", 1));
+        table.remember(remembered("key", 1));
+        table.by_key.insert(Forgettable::from(&other).digest.0, 0);
+        assert!(table.replay(&other.request).is_none());
+    }
+
+    #[test]
+    fn copies_for_snapshots_and_later_checks_hold_on_to_no_index() {
+        let mut state = crate::domain::State::new();
+        state.idempotency.remember(remembered("key", 1));
+        let copy = state.without_indexes();
+        assert_eq!((copy.hash(), copy.idempotency.by_key.len()), (state.hash(), 0));
+        assert_eq!(state.into_earlier().idempotency.by_key.len(), 0);
     }
 
     #[test]

@@ -125,6 +125,11 @@ impl<T: Serialize + DeserializeOwned, M: Copy> PackedQueue<T, M> {
         usize::try_from(self.next - self.first).expect("a length in memory fits an index")
     }
 
+    /// The numbers of all values.
+    pub fn numbers(&self) -> Range<u64> {
+        self.first..self.next
+    }
+
     /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.first == self.next
@@ -149,7 +154,7 @@ impl<T: Serialize + DeserializeOwned, M: Copy> PackedQueue<T, M> {
 
     /// The value with this number, if it is in the queue.
     pub fn get(&self, number: u64) -> Option<T> {
-        if !(self.first..self.next).contains(&number) {
+        if !self.numbers().contains(&number) {
             return None;
         }
         let page = self.pages.get(self.pages.partition_point(|page| page.from <= number).checked_sub(1)?)?;
