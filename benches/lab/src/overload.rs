@@ -63,7 +63,7 @@ pub struct Overload {
     #[arg(long, value_delimiter = ',', default_value = "1,2,5,10")]
     factors: Vec<u32>,
     /// Clients of the open loop, each with one request at a time
-    #[arg(long, default_value_t = 2_000)]
+    #[arg(long, default_value_t = 3_000)]
     pub(crate) clients: u32,
     /// Connections that they share, as behind gateways or in job masters that ask for many
     #[arg(long, default_value_t = 64)]
@@ -197,7 +197,8 @@ impl Overload {
             let capacity = brief.capacity(cluster).await?;
             capacities.push(capacity);
             let step = turn.step(cluster, capacity * f64::from(factor), self.clients).await?;
-            turns.push(Step { of_capacity: step.goodput / capacity, ..step });
+            let (of_capacity, offered_of_capacity) = (step.goodput / capacity, step.offered / capacity);
+            turns.push(Step { of_capacity, offered_of_capacity, ..step });
         }
         Ok(Step::of_turns(turns))
     }

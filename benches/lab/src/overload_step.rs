@@ -23,6 +23,8 @@ pub struct Step {
     pub goodput: f64,
     /// That in what the cluster could do just before.
     pub of_capacity: f64,
+    /// What was offered, in the same.
+    pub offered_of_capacity: f64,
     pub accepted_p99_ms: f64,
     pub refused: u64,
     pub refused_p99_ms: f64,
@@ -52,6 +54,7 @@ impl Step {
         let missed = (of(true) + of(false)) as f64 / number(&report["seconds"]).max(1e-3);
         Self {
             offered: goodput + missed,
+            offered_of_capacity: 0.0,
             goodput,
             of_capacity: 0.0,
             accepted_p99_ms: accepted.fold(0.0, f64::max),
@@ -72,6 +75,7 @@ impl Step {
         let errors: Vec<&str> = turns.iter().map(|turn| turn.errors.as_str()).collect();
         Self {
             offered: middle(|turn| turn.offered),
+            offered_of_capacity: middle(|turn| turn.offered_of_capacity),
             goodput: middle(|turn| turn.goodput),
             of_capacity: middle(|turn| turn.of_capacity),
             accepted_p99_ms: worst(|turn| turn.accepted_p99_ms),
@@ -123,6 +127,7 @@ impl Step {
         json!({
             "step": name,
             "offered_per_second": self.offered,
+        "offered_of_capacity": self.offered_of_capacity,
             "goodput_per_second": self.goodput,
             "of_capacity": self.of_capacity,
             "accepted_p99_ms": self.accepted_p99_ms,
@@ -159,7 +164,7 @@ pub fn verdicts(steps: &[(u32, Step)]) -> Vec<Verdict> {
         verdicts.extend(ids.map(|id| Verdict::aside(id, None, why.clone())));
         return verdicts;
     };
-    let offered = step.offered * step.of_capacity / step.goodput.max(1.0);
+    let offered = step.offered_of_capacity;
     let is_offered = offered >= f64::from(FACTOR_WANTED) * OFFERED_SHARE_MIN;
     let why = format!("the machine could offer {offered:.1} times the capacity beside the servers");
     verdicts.push(Verdict::if_so(is_offered, ids[0], step.of_capacity, &why));
@@ -204,15 +209,15 @@ mod tests {
             let all = verdicts(steps);
             all.into_iter().find(|verdict| verdict.id == id).unwrap().is_met()
         };
-        let offered_less = [(10, Step { of_capacity: 0.9, ..step(5_000) })];
+        let offered_less = [(10, Step { of_capacity: 0.9, offered_of_capacity: 1.4, ..step(5_000) })];
         assert_eq!(of(&offered_less, "overload-goodput"), None, "that was 1.4 times the capacity");
-        let ten = [(10, Step { of_capacity: 0.9, ..step(91_000) })];
+        let ten = [(10, Step { of_capacity: 0.9, offered_of_capacity: 10.0, ..step(91_000) })];
         assert_eq!(of(&ten, "overload-goodput"), Some(true));
         assert_eq!(of(&ten, "overload-refusal"), None, "nobody looked at a refusal");
         assert_eq!(of(&ten, "overload-header"), None, "nobody looked at a refusal");
         for (took_ms, is_soon) in [(12.0, true), (80.0, false)] {
             let probed = Refusals { times_ms: vec![took_ms], ..Refusals::default() };
-            let ten = [(10, Step { probed, of_capacity: 0.9, ..step(91_000) })];
+            let ten = [(10, Step { probed, of_capacity: 0.9, offered_of_capacity: 10.0, ..step(91_000) })];
             assert_eq!(of(&ten, "overload-refusal"), Some(is_soon));
             assert_eq!(of(&ten, "overload-header"), Some(true));
         }
