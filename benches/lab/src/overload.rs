@@ -143,7 +143,7 @@ impl Overload {
         drop(cluster);
         let capacity = median(capacities);
         if !self.without_speed_bars {
-            self.with_default_settings(capacity, &mut aftermath).await?;
+            missed.extend(self.with_default_settings(capacity, &mut aftermath).await?);
         }
         let memory_peak_bytes = aftermath.memory_peak_bytes;
         let (after, last) = aftermath.end();
@@ -162,15 +162,22 @@ impl Overload {
         if missed.is_empty() { Ok(()) } else { Err(missed.join("; ").into()) }
     }
 
-    /// The highest multiple of the capacity in one go, until all keys are taken and beyond.
-    async fn with_default_settings(&self, capacity: f64, aftermath: &mut Aftermath) -> Result<(), Failed> {
+    /// The highest multiple of the capacity in one go, until all keys are taken and beyond, when little can be served. Gives the other bars
+    /// that were not met.
+    async fn with_default_settings(
+        &self,
+        capacity: f64,
+        aftermath: &mut Aftermath,
+    ) -> Result<Vec<String>, Failed> {
         let (mut cluster, term) = self.cluster(&[]).await?;
         let long =
             Self { seconds: (KEYS_BY_DEFAULT as f64 / capacity * OF_DEFAULT_KEYS) as u32, ..self.clone() };
         let factor = self.factors.iter().copied().max().unwrap_or(1);
         println!("with default settings, {factor} times the capacity for {} s:", long.seconds);
-        long.step(&mut cluster, capacity * f64::from(factor), self.clients).await?;
-        aftermath.look_at_default(&mut cluster, term).await
+        let step = long.step(&mut cluster, capacity * f64::from(factor), self.clients).await?;
+        step.print(&factor.to_string(), capacity);
+        aftermath.look_at_default(&mut cluster, term).await?;
+        Ok(self.missed_bars(&step, "default settings", 0.0))
     }
 
     fn samples(&self) -> Value {

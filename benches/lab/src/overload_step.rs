@@ -9,7 +9,8 @@ use crate::figures::median;
 use crate::prober::Refusals;
 
 /// Answers that say that nothing was done.
-const REFUSALS: [&str; 4] = ["overloaded", "no_leader", "leadership_lost", "shutting_down"];
+const REFUSALS: [&str; 5] =
+    ["overloaded", "idempotency_table_full", "no_leader", "leadership_lost", "shutting_down"];
 /// The overload that the bars ask for.
 const FACTOR_WANTED: u32 = 10;
 /// What has to be sent of it at least.
@@ -127,7 +128,7 @@ impl Step {
         json!({
             "step": name,
             "offered_per_second": self.offered,
-        "offered_of_capacity": self.offered_of_capacity,
+            "offered_of_capacity": self.offered_of_capacity,
             "goodput_per_second": self.goodput,
             "of_capacity": self.of_capacity,
             "accepted_p99_ms": self.accepted_p99_ms,
