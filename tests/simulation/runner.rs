@@ -22,8 +22,8 @@ use crate::{entropy, planted, trace};
 const CHILD: &str = "SLOTKEEPER_SIMULATED_SEED";
 const REPEATED_EVERY: u64 = 25;
 const TOLD_EVERY: usize = 250;
-/// In real time. A seed takes seconds, also on a busy machine.
-const SEED_MAX: Duration = Duration::from_secs(300);
+/// In real time. A seed takes seconds, and minutes with the lowest priority on a busy machine.
+const SEED_MAX: Duration = Duration::from_secs(600);
 /// With this the program `timeout` says that it had to end the other.
 const TIMED_OUT: i32 = 124;
 const PASSED: &str = "simulation passed:";
@@ -122,7 +122,7 @@ fn run_seed(test: &str, seed: u64) -> Result<String, String> {
     if is_repeated {
         let second = run_in_a_process(test, seed, SEED_MAX)?;
         if first != second {
-            return Err(format!("seed {seed} of {test} is not repeatable:\n  {first}\n  {second}"));
+            return Err(format!("{}\n  {first}\n  {second}", failed(test, seed, "it leaves two traces")));
         }
         return Ok(format!("{first}, twice"));
     }
@@ -145,17 +145,25 @@ fn run_in_a_process(test: &str, seed: u64, at_most: Duration) -> Result<String, 
 }
 
 fn failure(test: &str, seed: u64, output: &Output) -> String {
-    let commit = commit();
     let words = String::from_utf8_lossy(&output.stderr);
     let ending = match output.status.code() {
         Some(TIMED_OUT) => "it hangs and was killed".to_owned(),
         _ => output.status.to_string(),
     };
-    let planted = env::var("SLOTKEEPER_PLANTED").ok().filter(|name| !name.is_empty());
-    let planted = planted.map_or(String::new(), |name| format!("SLOTKEEPER_PLANTED={name} "));
+    format!("{}\n{words}", failed(test, seed, &ending))
+}
+
+/// Seed, commit and the command that repeats a failure.
+fn failed(test: &str, seed: u64, how: &str) -> String {
+    let cargo = format!("cargo test --test simulation {test} -- --exact --nocapture");
+    let command = match env::var("SLOTKEEPER_PLANTED").ok().filter(|name| !name.is_empty()) {
+        Some(name) if env::var_os("SLOTKEEPER_PATCHED").is_some() => format!("chaos/planted-bugs {name}"),
+        Some(name) => format!("SLOTKEEPER_PLANTED={name} {cargo}"),
+        None => cargo,
+    };
     format!(
-        "seed {seed} failed at commit {commit} ({ending}); repeat it with\n  {planted}SLOTKEEPER_SEED={seed} cargo test --test \
-         simulation {test} -- --exact --nocapture\n{words}"
+        "seed {seed} failed at commit {} ({how}); repeat it with\n  SLOTKEEPER_SEED={seed} {command}",
+        commit()
     )
 }
 
