@@ -69,6 +69,14 @@ impl DigestIndex {
         alike.flat_map(move |entry| entry.places(among.clone()))
     }
 
+    /// Whether anything is under `digest`, or under one that ends alike.
+    pub(super) fn may_have(&self, digest: u64) -> bool {
+        let bucket = bucket_of(digest, self.buckets.len()).and_then(|number| self.buckets.get(number));
+        bucket
+            .and_then(|bucket| bucket.find(within_bucket(digest), |entry| entry.digest() == end_of(digest)))
+            .is_some()
+    }
+
     /// Puts in an entry that is not there.
     pub(super) fn insert(&mut self, digest: u64, place: u64) {
         if self.len >= self.buckets.len() * FILL {

@@ -80,7 +80,7 @@ impl Remembered {
 
 /// The beginning of the hash of a key. Keys with equal digests are told apart by their text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct KeyDigest(u64);
+pub(super) struct KeyDigest(u64);
 
 impl From<&IdempotencyKey> for KeyDigest {
     fn from(key: &IdempotencyKey) -> Self {
@@ -101,7 +101,12 @@ struct Forgettable {
 
 impl From<&Remembered> for Forgettable {
     fn from(remembered: &Remembered) -> Self {
-        let digest = KeyDigest::from(&remembered.request.key);
+        Self::of(remembered, KeyDigest::from(&remembered.request.key))
+    }
+}
+
+impl Forgettable {
+    fn of(remembered: &Remembered, digest: KeyDigest) -> Self {
         Self { at: remembered.at, digest, weight: remembered.weight() }
     }
 }
@@ -146,6 +151,15 @@ impl IdempotencyTable {
         Self { answers: self.answers.clone(), by_key: DigestIndex::default(), weight: self.weight }
     }
 
+    /// Takes the index of a table with the same answers, if it has them under the same numbers; tells whether it did.
+    pub(super) fn take_index_of(&mut self, equal: &mut Self) -> bool {
+        let is_numbered_alike = self.answers.numbers() == equal.answers.numbers();
+        if is_numbered_alike {
+            self.by_key = std::mem::take(&mut equal.by_key);
+        }
+        is_numbered_alike
+    }
+
     /// All answers as the bytes that they are kept as.
     pub(super) fn bytes(&self) -> EncodedAnswers<'_> {
         EncodedAnswers(self)
@@ -158,7 +172,12 @@ impl IdempotencyTable {
 
     /// The remembered answer to `request`, or the refusal because the key was used for another request.
     pub fn replay(&self, request: &RequestKey) -> Option<Outcome> {
-        let (_, remembered) = self.find(&request.key)?;
+        self.replay_under(KeyDigest::from(&request.key), request)
+    }
+
+    /// The same for who has the digest of its key.
+    pub(super) fn replay_under(&self, digest: KeyDigest, request: &RequestKey) -> Option<Outcome> {
+        let remembered = self.find(digest, &request.key)?;
         if remembered.request.fingerprint != request.fingerprint {
             let result = Arc::new(Err(Rejection::IdempotencyKeyReused));
             return Some(Outcome { result, revision: remembered.revision, replayed: false });
@@ -182,11 +201,16 @@ impl IdempotencyTable {
         u64::try_from(self.answers.bytes() / BYTES_PER_KEY).expect("a length in memory fits 64 bits")
     }
 
-    fn find(&self, key: &IdempotencyKey) -> Option<(u64, Remembered)> {
-        let digest = KeyDigest::from(key);
+    fn find(&self, digest: KeyDigest, key: &IdempotencyKey) -> Option<Remembered> {
         let places = self.by_key.places(digest.0, self.answers.numbers());
-        let mut answers = places.filter_map(|place| Some((place, self.answers.get(place)?)));
-        answers.find(|(_, remembered)| remembered.request.key == *key)
+        places.filter_map(|place| self.answers.get(place)).find(|remembered| remembered.request.key == *key)
+    }
+
+    /// Brings into the processor's cache where keys that are about to be asked for would stand. Each is in a place of its own in memory; in a
+    /// row like this they are fetched side by side, and between two commands one after the other.
+    pub(super) fn fetch(&self, digests: impl Iterator<Item = KeyDigest>) {
+        let found = digests.filter(|digest| self.by_key.may_have(digest.0));
+        std::hint::black_box(found.count());
     }
 
     /// Whether there is no room for a new key.
@@ -208,8 +232,13 @@ impl IdempotencyTable {
     }
 
     /// Remembers an answer under a key that is new.
-    pub(super) fn remember(&mut self, remembered: Remembered) {
-        let newest = Forgettable::from(&remembered);
+    fn remember(&mut self, remembered: Remembered) {
+        self.remember_under(KeyDigest::from(&remembered.request.key), remembered);
+    }
+
+    /// The same for who has the digest of that key.
+    pub(super) fn remember_under(&mut self, digest: KeyDigest, remembered: Remembered) {
+        let newest = Forgettable::of(&remembered, digest);
         let place = self.answers.push_back(&remembered, newest);
         self.by_key.insert(newest.digest.0, place);
         self.weight = self.weight.saturating_add(newest.weight);

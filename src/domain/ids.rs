@@ -7,6 +7,7 @@
 use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::fmt;
+use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize};
@@ -38,9 +39,22 @@ pub enum NameError {
 }
 
 /// A valid name: 1 to 128 of `A-Z a-z 0-9 . _ -`, and not `.` or `..`. Cheap to clone.
-#[derive(Clone, PartialEq, Eq, Hash, Serialize)]
+#[derive(Clone, Eq, Serialize)]
 #[serde(transparent)]
 pub struct Name(Arc<str>);
+
+/// Equal texts. Most names that the state compares are clones of one, whose text need not be fetched from memory.
+impl PartialEq for Name {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0) || self.0 == other.0
+    }
+}
+
+impl Hash for Name {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        self.0.hash(hasher);
+    }
+}
 
 /// The order of the text. Eight bytes at a time: names are short, and a search among ten thousand TaskManagers compares some
 /// twenty, for each of which the general comparison is a call that costs more than it compares.
@@ -327,9 +341,15 @@ impl fmt::Display for AllocationId {
 }
 
 /// A client's key for one write: 1 to 128 visible ASCII characters.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(transparent)]
 pub struct IdempotencyKey(Arc<str>);
+
+impl<'de> Deserialize<'de> for IdempotencyKey {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Text::deserialize(deserializer).map(|Text(text)| Self(Arc::from(text)))
+    }
+}
 
 impl IdempotencyKey {
     /// Checks `text`; `None` if it is empty, too long or has a character that is not visible ASCII.

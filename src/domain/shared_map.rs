@@ -83,15 +83,6 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
         Arc::make_mut(chunk).get_mut(place).map(|(_, value)| value)
     }
 
-    /// Changes every value, in order. Copies the chunks that a clone shares.
-    pub fn for_each_mut(&mut self, mut change: impl FnMut(&mut V)) {
-        for (_, chunk) in &mut self.chunks {
-            for (_, value) in Arc::make_mut(chunk) {
-                change(value);
-            }
-        }
-    }
-
     /// Puts `value` under `key`; gives back what was there.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         let last = self.chunks.back_mut().map(|(_, last)| last);
@@ -358,16 +349,28 @@ where
     V: Clone + Deserialize<'de>,
 {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_map(EntriesVisitor(PhantomData))
+        Self::deserialize_with(deserializer, |value| value)
     }
 }
 
-struct EntriesVisitor<K, V>(PhantomData<(K, V)>);
+impl<'de, K: Ord + Clone + Deserialize<'de>, V: Clone> SharedMap<K, V> {
+    /// Reads a map, and keeps what `keep` makes of each value as soon as that is read.
+    pub(super) fn deserialize_with<D: Deserializer<'de>, Read: Deserialize<'de>>(
+        deserializer: D,
+        keep: impl FnMut(Read) -> V,
+    ) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(EntriesVisitor(keep, PhantomData))
+    }
+}
 
-impl<'de, K, V> Visitor<'de> for EntriesVisitor<K, V>
+struct EntriesVisitor<K, Read, Keep>(Keep, PhantomData<(K, Read)>);
+
+impl<'de, K, V, Read, Keep> Visitor<'de> for EntriesVisitor<K, Read, Keep>
 where
     K: Ord + Clone + Deserialize<'de>,
-    V: Clone + Deserialize<'de>,
+    V: Clone,
+    Read: Deserialize<'de>,
+    Keep: FnMut(Read) -> V,
 {
     type Value = SharedMap<K, V>;
 
@@ -375,10 +378,10 @@ where
         f.write_str("a map")
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<Self::Value, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(mut self, mut access: A) -> Result<Self::Value, A::Error> {
         let mut map = SharedMap::new();
         while let Some((key, value)) = access.next_entry()? {
-            map.insert(key, value);
+            map.insert(key, self.0(value));
         }
         Ok(map)
     }

@@ -1,12 +1,17 @@
 //! Values that many allocations have in common, kept once.
 //!
-//! Applying takes names and profiles from where the state holds them already; a decoded state has a copy of each for every
-//! allocation. What it promises: nothing that can be seen changes, only what it takes. What it must not do: be needed.
+//! Applying takes names and profiles from where the state holds them already; an encoded state has a copy of each for every
+//! allocation. What it promises: nothing that can be seen changes, only what it takes, also for the moment in which a state is read.
+//! What it must not do: be needed. Tested below.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::state::State;
+use serde::Deserializer;
+
+use super::allocation::Allocation;
+use super::ids::AllocationId;
+use super::shared_map::SharedMap;
 
 /// Values of which equal ones are to be shared.
 #[derive(Debug)]
@@ -30,15 +35,49 @@ impl<T: Ord + Clone> Pool<T> {
     }
 }
 
-impl State {
-    /// Shares what equal parts of allocations have each for themselves; of use once after decoding a state.
-    pub fn share_equal_values(&mut self) {
-        let (mut jobs, mut task_managers, mut profiles) = (Pool::default(), Pool::default(), Pool::default());
-        self.allocations.for_each_mut(|allocation| {
-            let allocation = Arc::make_mut(allocation);
-            jobs.share(&mut allocation.job);
-            task_managers.share(&mut allocation.task_manager);
-            profiles.share(&mut allocation.profile);
-        });
+/// Reads the allocations of a state. Each gives up its own copies before the next is read, which then finds their memory free.
+pub(super) fn allocations<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<SharedMap<AllocationId, Arc<Allocation>>, D::Error> {
+    let (mut jobs, mut task_managers, mut profiles) = (Pool::default(), Pool::default(), Pool::default());
+    SharedMap::deserialize_with(deserializer, |mut allocation: Allocation| {
+        jobs.share(&mut allocation.job);
+        task_managers.share(&mut allocation.task_manager);
+        profiles.share(&mut allocation.profile);
+        Arc::new(allocation)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use uuid::Uuid;
+
+    use super::*;
+    use crate::codec;
+    use crate::domain::{AllocationPhase, JobId, State, TaskManagerId};
+
+    #[test]
+    fn allocations_that_are_read_share_what_is_equal_and_nothing_else() {
+        let allocation = |task_manager: &str| Allocation {
+            job: JobId::new("job").unwrap(),
+            task_manager: TaskManagerId::new(task_manager).unwrap(),
+            slot_index: 0,
+            profile: Arc::default(),
+            fencing_token: Default::default(),
+            phase: AllocationPhase::Pending,
+            requirement: None,
+            granted_at: Default::default(),
+            granted_in: Default::default(),
+        };
+        let mut state = State::new();
+        let ids = (1..).map(|number| AllocationId(Uuid::from_u128(number)));
+        state.allocations = ids.zip(["a", "b", "a"].map(allocation).map(Arc::new)).collect();
+        let encoded = codec::encode(&state).unwrap();
+        let read: State = codec::decode(&encoded, encoded.len()).unwrap();
+        assert_eq!(read.allocations, state.allocations);
+        let read: Vec<_> = read.allocations.values().collect();
+        assert!(Arc::ptr_eq(&read[0].profile, &read[1].profile));
+        assert!(std::ptr::eq(read[0].job.as_str(), read[1].job.as_str()));
+        assert!(std::ptr::eq(read[0].task_manager.as_str(), read[2].task_manager.as_str()));
     }
 }

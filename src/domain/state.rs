@@ -63,6 +63,7 @@ pub struct State {
     pub(super) task_managers: SharedMap<TaskManagerId, Arc<TaskManager>>,
     pub(super) jobs: SharedMap<JobId, Arc<Job>>,
     pub(super) queues: BTreeMap<QueueName, Queue>,
+    #[serde(deserialize_with = "super::sharing::allocations")]
     pub(super) allocations: SharedMap<AllocationId, Arc<Allocation>>,
     pub(super) ended: SharedQueue<Arc<EndedAllocation>>,
     pub(super) idempotency: IdempotencyTable,
@@ -142,6 +143,24 @@ impl State {
     pub fn into_earlier(self) -> Self {
         let (ended, idempotency, indexes) = Default::default();
         Self { ended, idempotency, indexes, ..self }
+    }
+
+    /// A clone to take the place of an equal one, by [`State::take_place_of`]. Not to be applied to before.
+    #[must_use]
+    pub fn successor(&self) -> Self {
+        Self { indexes: self.indexes.clone(), ..self.without_indexes() }
+    }
+
+    /// Puts this [successor](State::successor) in the place of `copy`, and `copy` here, if both have come to the same revision from the same
+    /// state; tells whether it did. The index of keys stays where it is: new keys fall all over it, so that one which is shared is copied
+    /// as a whole within a second, by whoever applies.
+    pub fn take_place_of(&mut self, copy: &mut Self) -> bool {
+        let is_equal = (self.revision, self.chain) == (copy.revision, copy.chain)
+            && self.idempotency.take_index_of(&mut copy.idempotency);
+        if is_equal {
+            std::mem::swap(self, copy);
+        }
+        is_equal
     }
 
     /// What a state encodes, in its order: what comes before the remembered answers, these, and what comes after them. They are most of a

@@ -157,7 +157,7 @@ impl Leading {
         }
         let replica = self.shared.seams.replica.clone();
         // With a large state this takes longer than a timer of Raft may wait.
-        let copying = background::run(move || replica.read().clone());
+        let copying = background::run(move || replica.read().successor());
         // It is not done only where the runtime ends; the old copy is as good.
         let Ok(mut state) = copying.await else { return };
         if self.deciding.speculation.renew(&mut state) {

@@ -160,15 +160,13 @@ impl Speculation {
         self.changes >= changes_max.max(u64::try_from(entries).unwrap_or(u64::MAX) / 16)
     }
 
-    /// Takes the copy anew: swaps it with `applied`, a clone of the applied state, and tells whether it did. It does not if
+    /// Takes the copy anew: swaps it with `applied`, a successor of the applied state, and tells whether it did. It does not if
     /// `applied` is not where the copy is: somebody else's round was applied then, the session is over, and whatever is
     /// proposed next will show it. The one of the two that is not needed takes time to free.
     pub(super) fn renew(&mut self, applied: &mut State) -> bool {
-        let is_where_the_copy_is =
-            (applied.revision(), applied.chain()) == (self.state.revision(), self.state.chain());
+        let is_where_the_copy_is = applied.take_place_of(&mut self.state);
         if is_where_the_copy_is {
             self.changes = 0;
-            std::mem::swap(&mut self.state, applied);
         }
         is_where_the_copy_is
     }
@@ -240,15 +238,19 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
-    use crate::domain::{AllocationId, Command, JobId};
+    use crate::domain::{AllocationId, ClusterId, Command, IdempotencyKey, JobId, RequestKey, SessionStart};
     use crate::replica::Replica;
 
     const LIMITS: RoundLimits = RoundLimits { bytes: 1 << 20, commands: 100 };
 
+    fn key_of(job: &str) -> RequestKey {
+        RequestKey { key: IdempotencyKey::new(job).unwrap(), fingerprint: [0; 16] }
+    }
+
     fn round(speculation: &mut Speculation, job: &str) -> SealedRound {
         let mut draft = Draft::new(LogicalTime(1), LIMITS);
         let id = JobId::new(job).unwrap();
-        let keyed = KeyedCommand { key: None, command: Command::DeleteJob { id } };
+        let keyed = KeyedCommand { key: Some(key_of(job)), command: Command::DeleteJob { id } };
         let measured = Measured::of(keyed);
         speculation.decide(&mut draft, measured, Vec::new());
         speculation.seal(draft).unwrap()
@@ -273,15 +275,20 @@ mod tests {
     #[test]
     fn a_copy_is_taken_anew_when_the_applied_state_is_where_it_is() {
         let replica = Replica::new();
-        let mut speculation = Speculation::new(replica.read().clone(), SessionNumber(0));
+        let start = SessionStart { cluster: ClusterId(Uuid::nil()), node_id: 1, at: LogicalTime(1) };
+        replica.apply(&replica::seal(&Record::Begin(start))).unwrap();
+        let mut speculation = Speculation::new(replica.read().clone(), SessionNumber(1));
         let first = round(&mut speculation, "a");
         assert!(speculation.is_stale(1) && !speculation.is_stale(2));
-        assert!(!speculation.renew(&mut replica.read().clone()), "the applied state is behind");
+        assert!(!speculation.renew(&mut replica.read().successor()), "the applied state is behind");
         assert!(speculation.is_stale(1));
+        assert!(speculation.state().replay(&key_of("a")).is_some());
 
         replica.apply(&first.payload).unwrap();
-        assert!(speculation.renew(&mut replica.read().clone()));
+        assert!(speculation.renew(&mut replica.read().successor()));
         assert!(!speculation.is_stale(1));
+        assert!(speculation.state().replay(&key_of("a")).is_some(), "the new copy knows the keys of the old");
+        assert_eq!(speculation.state().violations(), []);
         let second = round(&mut speculation, "b");
         assert_eq!(replica.apply(&second.payload).unwrap().chain, second.decided.chain);
     }

@@ -84,7 +84,6 @@ pub(super) fn seal_state(state: &State, writer: &mut dyn io::Write, rest: &dyn F
 pub(super) fn open_state(body: &[u8]) -> Result<State, ReplicaError> {
     let (version, body) = codec::open_known(STATE_FORMAT, body).map_err(ReplicaError::State)?;
     let (hash, mut state) = decoded(version, body).map_err(ReplicaError::State)?;
-    state.share_equal_values();
     state.rebuild_indexes();
     let found = if version < 4 { state.hash_over_values() } else { state.hash() };
     if found.0 != hash {

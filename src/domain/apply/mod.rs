@@ -24,7 +24,7 @@ use super::allocation::{FailedWork, FailureCause};
 use super::command::{Batch, Command, KeyedCommand, Record};
 use super::event::Event;
 use super::hash::ValueHasher;
-use super::idempotency::{Keeping, Remembered};
+use super::idempotency::{Keeping, KeyDigest, Remembered};
 use super::ids::{LogicalTime, Revision, SessionNumber};
 use super::limits;
 use super::outcome::{Applied, ChainHash, Outcome, Rejection, Reply};
@@ -76,8 +76,12 @@ impl State {
     /// Applies a batch; `follows` tells whether this is the state that it was decided on.
     fn apply_batch(&mut self, batch: &Batch, follows: bool, keeping: Keeping) -> Applied {
         let mut round = self.open_round(batch.session, batch.at, follows, keeping);
-        for command in &batch.commands {
-            self.apply_command(&mut round, command);
+        let digests: Vec<_> = batch.commands.iter().map(digest_of).collect();
+        self.idempotency.fetch(digests.iter().flatten().copied());
+        round.outcomes.reserve(digests.len());
+        round.events.reserve(digests.len());
+        for (keyed, digest) in batch.commands.iter().zip(digests) {
+            self.take_in(&mut round, keyed, digest);
         }
         self.end_round(round)
     }
@@ -113,10 +117,18 @@ impl State {
 
     /// Applies one command of a round, or gives the remembered answer to its key.
     pub fn apply_command(&mut self, round: &mut RoundInProgress, keyed: &KeyedCommand) -> Outcome {
-        let outcome = self.answer(round, keyed);
+        self.take_in(round, keyed, digest_of(keyed)).clone()
+    }
+
+    fn take_in<'a>(
+        &mut self,
+        round: &'a mut RoundInProgress,
+        keyed: &KeyedCommand,
+        digest: Option<KeyDigest>,
+    ) -> &'a Outcome {
+        let outcome = self.answer(round, keyed, digest);
         round.hasher.write(&(keyed, &outcome));
-        round.outcomes.push(outcome.clone());
-        outcome
+        round.outcomes.push_mut(outcome)
     }
 
     /// Ends a round: takes its revision and extends the chain hash.
@@ -128,16 +140,21 @@ impl State {
         Applied { revision, outcomes, events, chain: self.chain }
     }
 
-    fn answer(&mut self, round: &mut RoundInProgress, keyed: &KeyedCommand) -> Outcome {
+    fn answer(
+        &mut self,
+        round: &mut RoundInProgress,
+        keyed: &KeyedCommand,
+        digest: Option<KeyDigest>,
+    ) -> Outcome {
         let revision = round.revision;
         let first = |result| Outcome { result: Arc::new(result), revision, replayed: false };
         if !round.is_current {
             return first(Err(Rejection::StaleSession));
         }
-        let Some(request) = &keyed.key else {
+        let Some((request, digest)) = keyed.key.as_ref().zip(digest) else {
             return first(self.execute(round, &keyed.command));
         };
-        if let Some(outcome) = self.idempotency.replay(request) {
+        if let Some(outcome) = self.idempotency.replay_under(digest, request) {
             return outcome;
         }
         self.idempotency.forget(self.now, &self.settings, round.keeping, FORGOTTEN_PER_KEY_MAX);
@@ -148,12 +165,10 @@ impl State {
         let outcome = first(self.execute(round, &keyed.command));
         if !is_full && !matches!(&*outcome.result, Err(Rejection::StaleDecision(_))) {
             let result = outcome.result.clone();
-            self.idempotency.remember(Remembered {
-                request: request.clone(),
-                at: self.now,
-                revision,
-                result,
-            });
+            self.idempotency.remember_under(
+                digest,
+                Remembered { request: request.clone(), at: self.now, revision, result },
+            );
         }
         outcome
     }
@@ -161,6 +176,10 @@ impl State {
     fn execute(&mut self, round: &mut RoundInProgress, command: &Command) -> Result<Reply, Rejection> {
         Transaction { state: self, revision: round.revision, events: &mut round.events }.execute(command)
     }
+}
+
+fn digest_of(keyed: &KeyedCommand) -> Option<KeyDigest> {
+    keyed.key.as_ref().map(|request| KeyDigest::from(&request.key))
 }
 
 /// Old keys that one round forgets at most; more wait for the next round, so that no round stalls.

@@ -69,8 +69,12 @@ impl Transaction<'_> {
             let profile = shared_profile(self.state, place.task_manager, before, profile);
             slots.push(PlannedSlot { place: number, slot_index, profile });
         }
-        let places = places.into_found().map(|(id, place)| place.planned(id));
-        Ok(PlannedSlots { slots, places: places.collect::<Result<_, _>>()?, queue_used })
+        let found = places.into_found();
+        let mut places = Vec::with_capacity(found.len());
+        for (id, place) in found {
+            places.push(place.planned(id)?);
+        }
+        Ok(PlannedSlots { slots, places, queue_used })
     }
 }
 
