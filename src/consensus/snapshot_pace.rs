@@ -16,6 +16,7 @@ use tokio::time::sleep;
 
 use super::catching_up::CatchingUp;
 use super::types::Raft;
+use crate::replica::Replica;
 use crate::storage::LogStorage;
 
 /// Between two looks at the log, each of which costs next to nothing.
@@ -25,6 +26,9 @@ const LOOKS_MAX: u32 = 100;
 /// Bytes of entries behind the newest snapshot that call for another one, however few they are and however large it is. The entries
 /// between the two snapshots, in memory too, can be as many again, and sled keeps most of them a second time.
 const LOG_BYTES_MAX: u64 = 24 << 20;
+/// The same for each slot that is held, where that is more. A snapshot costs in proportion to the slots: with a bound that does not grow with
+/// them, a large fleet would do nothing but write one after the other.
+const LOG_BYTES_PER_SLOT: u64 = 64;
 /// Bytes of entries in memory beyond which a member that was sent a snapshot has to take a newer one.
 const KEPT_BYTES_MAX: u64 = 256 << 20;
 /// A member that has answered nothing for so long is down.
@@ -50,8 +54,8 @@ struct Behind {
 }
 
 impl SnapshotPace {
-    /// Asks for snapshots until the engine ends, and keeps the log for those who are `catching_up`.
-    pub(super) async fn run(self, catching_up: CatchingUp) {
+    /// Asks for snapshots of `replica` until the engine ends, and keeps the log for those who are `catching_up`.
+    pub(super) async fn run(self, replica: Replica, catching_up: CatchingUp) {
         let mut known = self.newest();
         loop {
             sleep(LOOK_EVERY).await;
@@ -68,7 +72,7 @@ impl SnapshotPace {
             let last = self.raft.metrics().borrow_watched().last_applied.map(|id| id.index);
             let behind = Behind::between(newest, last, self.store.as_ref());
             let behind = behind.as_counted_by(*self.raft.node_id());
-            if !behind.calls_for_another(newest_bytes, self.entries_min) {
+            if !behind.calls_for_another(newest_bytes, self.entries_min, replica.slots_held() as u64) {
                 continue;
             }
             if self.raft.trigger().snapshot().await.is_err() {
@@ -118,9 +122,10 @@ impl Behind {
         Self { entries: counted(self.entries), bytes: counted(self.bytes) }
     }
 
-    fn calls_for_another(self, newest_bytes: u64, entries_min: u64) -> bool {
+    fn calls_for_another(self, newest_bytes: u64, entries_min: u64, slots_held: u64) -> bool {
         let cost = self.bytes.saturating_add(self.entries.saturating_mul(ENTRY_COST_BYTES));
-        self.bytes > LOG_BYTES_MAX || (self.entries >= entries_min && cost >= newest_bytes)
+        self.bytes > LOG_BYTES_MAX.max(slots_held.saturating_mul(LOG_BYTES_PER_SLOT))
+            || (self.entries >= entries_min && cost >= newest_bytes)
     }
 }
 
@@ -134,7 +139,7 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     fn calls(entries: u64, bytes: u64, newest_bytes: u64) -> bool {
-        Behind { entries, bytes }.calls_for_another(newest_bytes, 5_000)
+        Behind { entries, bytes }.calls_for_another(newest_bytes, 5_000, 1_000)
     }
 
     #[test]
@@ -154,7 +159,7 @@ mod tests {
     fn members_with_neighbouring_ids_take_theirs_one_after_the_other() {
         let first_call = |node_id: u64| {
             let behind = |entries| Behind { entries, bytes: 0 }.as_counted_by(node_id);
-            (0..).find(|entries| behind(*entries).calls_for_another(0, 5_000)).unwrap()
+            (0..).find(|entries| behind(*entries).calls_for_another(0, 5_000, 0)).unwrap()
         };
         let calls = [5, 1, 2, 3, 4].map(first_call);
         assert_eq!(calls[0], 5_000);
@@ -184,5 +189,12 @@ mod tests {
     fn entries_that_take_much_memory_do_not_wait() {
         assert!(calls(10, 25 * MIB, 200 * MIB));
         assert!(!calls(10, 24 * MIB, 0));
+    }
+
+    #[test]
+    fn entries_may_take_more_memory_where_many_slots_are_held() {
+        let calls = |bytes| Behind { entries: 10, bytes }.calls_for_another(200 * MIB, 5_000, MIB);
+        assert!(!calls(64 * MIB));
+        assert!(calls(65 * MIB));
     }
 }

@@ -98,7 +98,7 @@ impl Consensus {
         server.attach(raft.clone());
         let entries_min = options.snapshot_interval_entries;
         let pace = SnapshotPace { raft: raft.clone(), store: Arc::clone(&store), newest_bytes, entries_min };
-        tasks.spawn(pace.run(peers.catching_up().clone()));
+        tasks.spawn(pace.run(replica.clone(), peers.catching_up().clone()));
         if founds {
             initialize(&raft, &standing).await.map_err(failed)?;
         }

@@ -12,6 +12,7 @@ mod recent;
 
 use std::io;
 use std::ops::Deref;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use bytes::Bytes;
@@ -40,6 +41,7 @@ struct Shared {
     revision: watch::Sender<Revision>,
     applied: broadcast::Sender<Arc<Applied>>,
     hashed: Hashed,
+    slots_held: AtomicUsize,
 }
 
 impl Default for Replica {
@@ -58,7 +60,8 @@ impl Replica {
         let (revision, _) = watch::channel(state.revision());
         let (applied, _) = broadcast::channel(SUBSCRIBER_BACKLOG);
         let (recent, hashed) = (Mutex::default(), Hashed::default());
-        let shared = Shared { state: RwLock::new(state), recent, revision, applied, hashed };
+        let slots_held = state.allocations().len().into();
+        let shared = Shared { state: RwLock::new(state), recent, revision, applied, hashed, slots_held };
         Self { shared: Arc::new(shared) }
     }
 
@@ -86,6 +89,7 @@ impl Replica {
             let mut state = self.shared.state.write().expect("a panic while applying ends the process");
             let applied = Arc::new(state.apply(&record));
             self.recent_mut().push(applied.revision, applied.chain);
+            self.shared.slots_held.store(state.allocations().len(), Ordering::Relaxed);
             applied
         };
         self.shared.revision.send_replace(applied.revision);
@@ -102,6 +106,11 @@ impl Replica {
     /// How many records have been applied.
     pub fn revision(&self) -> Revision {
         *self.shared.revision.borrow()
+    }
+
+    /// How many allocations live, for who must not wait while a record is applied.
+    pub fn slots_held(&self) -> usize {
+        self.shared.slots_held.load(Ordering::Relaxed)
     }
 
     /// Changes with every applied record and every installed snapshot; intermediate values may be skipped.
@@ -155,7 +164,7 @@ impl Replica {
     /// # Errors
     /// [`ReplicaError::OlderSnapshot`]; the state stays as it was.
     pub fn replace(&self, prepared: PreparedState) -> Result<Revision, ReplicaError> {
-        let revision = prepared.0.revision();
+        let (revision, slots_held) = (prepared.0.revision(), prepared.0.allocations().len());
         // Freeing a whole state takes longer than anybody should wait for the lock.
         let _old = {
             let mut state = self.shared.state.write().expect("a panic while applying ends the process");
@@ -167,6 +176,7 @@ impl Replica {
             self.shared.hashed.forget();
             old
         };
+        self.shared.slots_held.store(slots_held, Ordering::Relaxed);
         self.shared.revision.send_replace(revision);
         Ok(revision)
     }
