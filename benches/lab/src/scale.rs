@@ -22,6 +22,9 @@ type Failed = Box<dyn Error>;
 /// Long leases, because nobody sends heartbeats for the slots that stay.
 const SETTINGS: [&str; 3] = ["heartbeat_interval=1m", "heartbeat_timeout=1h", "idempotency_keys_max=4000000"];
 const SNAPSHOT_INDEX: &str = "slotkeeper_raft_snapshot_index";
+const APPLIED_INDEX: &str = "slotkeeper_raft_applied_index";
+/// Entries that a learner which has caught up may be behind: less than a second of the load.
+const LAG_MAX: u64 = 200;
 /// Writes of clients that the leader has answered.
 const ANSWERED: &str = "slotkeeper_http_express_total";
 /// For which the rate is taken before a learner joins.
@@ -264,7 +267,7 @@ impl Scale {
         let (at_start, before) = (cluster.metric_at(leader, ANSWERED).await?, begin.elapsed());
         let begin = Instant::now();
         let learner = cluster.join()?;
-        while !has_caught_up(&cluster.command(&["members", "list"]).await?, learner) {
+        while !has_caught_up(cluster, leader, learner).await? {
             patience(begin, "the learner does not catch up")?;
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
@@ -330,11 +333,12 @@ fn patience(begin: Instant, problem: &str) -> Result<(), Failed> {
     if begin.elapsed() > PATIENCE { Err(problem.into()) } else { Ok(()) }
 }
 
-/// Whether the member that joined last is at most a moment of entries behind.
-fn has_caught_up(members: &Value, learner: usize) -> bool {
-    let members = members["members"].as_array().or(members.as_array()).cloned().unwrap_or_default();
-    let joined = members.get(learner).filter(|member| member["role"] == "learner");
-    joined.and_then(|member| member["lag"].as_u64()).is_some_and(|lag| lag < 200)
+/// Whether the learner is at most a moment of entries behind. Read from the metrics: a program that is started ten times a second to list the
+/// members, each of which hashes its state for that, would take from the writers what is then put down to the learner.
+async fn has_caught_up(cluster: &Slotkeeper, leader: usize, learner: usize) -> Result<bool, Failed> {
+    // It tells nothing until it has started.
+    let Ok(applied) = cluster.metric_at(learner, APPLIED_INDEX).await else { return Ok(false) };
+    Ok(cluster.metric_at(leader, APPLIED_INDEX).await?.saturating_sub(applied) < LAG_MAX)
 }
 
 /// Bytes and milliseconds of the last snapshot that a server tells of in its log.

@@ -54,20 +54,28 @@ impl LeaderWatch {
     /// # Errors
     /// If nobody tells who leads.
     pub(super) async fn start(client: Client) -> Result<Self, Failure> {
-        let (address, view) = watch::channel(leader_address(&client).await?);
+        let (leader_id, found) = leader(&client).await?;
+        let (address, view) = watch::channel(found);
         let wanted = Arc::new(Notify::new());
         let mut looking = JoinSet::new();
-        looking.spawn(look(client, address, Arc::clone(&wanted)));
+        looking.spawn(look(client, (leader_id, address), Arc::clone(&wanted)));
         Ok(Self { view: LeaderView { address: view, wanted }, _looking: looking })
     }
 }
 
-async fn look(client: Client, address: watch::Sender<String>, wanted: Arc<Notify>) {
+async fn look(
+    client: Client,
+    (mut leader_id, address): (Option<u64>, watch::Sender<String>),
+    wanted: Arc<Notify>,
+) {
     let client = client.with_deadline_at_most(Duration::from_millis(500));
     loop {
-        // The time is over, or somebody asks: a look either way.
-        let _ = tokio::time::timeout(LOOK_INTERVAL, wanted.notified()).await;
-        if let Ok(found) = leader_address(&client).await {
+        let is_wanted = tokio::time::timeout(LOOK_INTERVAL, wanted.notified()).await.is_ok();
+        if !is_wanted && still_leads(&client, leader_id).await {
+            continue;
+        }
+        if let Ok((leading, found)) = leader(&client).await {
+            leader_id = leading;
             address.send_if_modified(|known| {
                 let moved = *known != found;
                 *known = found;
@@ -78,10 +86,18 @@ async fn look(client: Client, address: watch::Sender<String>, wanted: Arc<Notify
     }
 }
 
-/// The address of the leader, or of any member while nobody leads: it passes requests on.
-async fn leader_address(client: &Client) -> Result<String, ClientError> {
+/// Asked of one server. A look at the whole cluster has each of them hash its state, which would be measured too.
+async fn still_leads(client: &Client, leader_id: Option<u64>) -> bool {
+    client.readiness().await.is_ok_and(|told| told.ready && told.leader_id == leader_id)
+}
+
+/// Who leads and its address, or that of any member while nobody leads: it passes requests on.
+async fn leader(client: &Client) -> Result<(Option<u64>, String), ClientError> {
     let cluster = client.cluster().await?;
     let leading = cluster.members.iter().find(|member| Some(member.node_id) == cluster.leader_id);
     let member = leading.or(cluster.members.first());
-    Ok(member.map(|member| member.api_addr.clone()).unwrap_or_default())
+    Ok((
+        leading.map(|leader| leader.node_id),
+        member.map(|member| member.api_addr.clone()).unwrap_or_default(),
+    ))
 }
