@@ -59,10 +59,15 @@ impl SnapshotPace {
         let mut known = self.newest();
         loop {
             sleep(LOOK_EVERY).await;
-            let newest = self.newest();
+            let (newest, slots_held) = (self.newest(), replica.slots_held() as u64);
             if newest != known {
                 if let Some(before) = known
-                    && self.raft.trigger().purge_log(self.purgeable(before, &catching_up)).await.is_err()
+                    && self
+                        .raft
+                        .trigger()
+                        .purge_log(self.purgeable(before, &catching_up, slots_held))
+                        .await
+                        .is_err()
                 {
                     return;
                 }
@@ -72,7 +77,7 @@ impl SnapshotPace {
             let last = self.raft.metrics().borrow_watched().last_applied.map(|id| id.index);
             let behind = Behind::between(newest, last, self.store.as_ref());
             let behind = behind.as_counted_by(*self.raft.node_id());
-            if !behind.calls_for_another(newest_bytes, self.entries_min, replica.slots_held() as u64) {
+            if !behind.calls_for_another(newest_bytes, self.entries_min, slots_held) {
                 continue;
             }
             if self.raft.trigger().snapshot().await.is_err() {
@@ -93,7 +98,7 @@ impl SnapshotPace {
     }
 
     /// Up to where the log may go now that the snapshot after `wanted` is there.
-    fn purgeable(&self, wanted: u64, catching_up: &CatchingUp) -> u64 {
+    fn purgeable(&self, wanted: u64, catching_up: &CatchingUp, slots_held: u64) -> u64 {
         let in_memory = u64::try_from(self.store.statistics().mirror_bytes).unwrap_or(u64::MAX);
         let metrics = self.raft.metrics().borrow_watched().clone();
         let is_silent = |node_id: &u64| {
@@ -103,8 +108,17 @@ impl SnapshotPace {
         let followers = metrics.replication.iter().flatten().filter(|(node_id, _)| !is_silent(node_id));
         let matched = followers.map(|(node_id, last)| (*node_id, last.as_ref().map(|last| last.index)));
         let purgeable = catching_up.purgeable(wanted, &matched.collect());
-        if in_memory > KEPT_BYTES_MAX { wanted } else { purgeable }
+        if in_memory > kept_bytes_max(slots_held) { wanted } else { purgeable }
     }
+}
+
+fn log_bytes_max(slots_held: u64) -> u64 {
+    LOG_BYTES_MAX.max(slots_held.saturating_mul(LOG_BYTES_PER_SLOT))
+}
+
+/// Where the two stretches of the log are longer, as much is left beside them for a member that catches up.
+fn kept_bytes_max(slots_held: u64) -> u64 {
+    KEPT_BYTES_MAX + 2 * (log_bytes_max(slots_held) - LOG_BYTES_MAX)
 }
 
 impl Behind {
@@ -124,8 +138,7 @@ impl Behind {
 
     fn calls_for_another(self, newest_bytes: u64, entries_min: u64, slots_held: u64) -> bool {
         let cost = self.bytes.saturating_add(self.entries.saturating_mul(ENTRY_COST_BYTES));
-        self.bytes > LOG_BYTES_MAX.max(slots_held.saturating_mul(LOG_BYTES_PER_SLOT))
-            || (self.entries >= entries_min && cost >= newest_bytes)
+        self.bytes > log_bytes_max(slots_held) || (self.entries >= entries_min && cost >= newest_bytes)
     }
 }
 
@@ -196,5 +209,7 @@ mod tests {
         let calls = |bytes| Behind { entries: 10, bytes }.calls_for_another(200 * MIB, 5_000, MIB);
         assert!(!calls(64 * MIB));
         assert!(calls(65 * MIB));
+        let for_who_catches_up = |slots_held| kept_bytes_max(slots_held) - 2 * log_bytes_max(slots_held);
+        assert_eq!([0, MIB, 10 * MIB].map(for_who_catches_up), [208 * MIB; 3]);
     }
 }

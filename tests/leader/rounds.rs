@@ -179,6 +179,17 @@ async fn a_leader_that_takes_its_copy_anew_at_every_chance_goes_on_as_before() {
     assert!(rig.metrics.rounds.copies.get() > 2);
 }
 
+#[tokio::test]
+async fn a_replica_knows_how_many_slots_are_held_from_records_and_from_a_snapshot() {
+    let rig = Rig::with(options()).await;
+    rig.submit(register("tm", "first", 4)).await;
+    rig.submit(put_job("job", 0, None)).await;
+    rig.send(allocate("job", 3, 0)).await.unwrap().unwrap();
+    let other = slotkeeper::replica::Replica::new();
+    other.install(&rig.replica.snapshot().encode().unwrap()).unwrap();
+    assert_eq!((rig.replica.slots_held(), other.slots_held()), (3, 3));
+}
+
 fn allocation(number: u128) -> slotkeeper::domain::AllocationId {
     slotkeeper::domain::AllocationId(uuid::Uuid::from_u128(number))
 }
