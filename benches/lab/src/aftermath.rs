@@ -95,14 +95,14 @@ impl Aftermath {
     /// The bars that were not met, and how all stand.
     pub fn end(self) -> (Vec<String>, [Verdict; 5]) {
         let bars = [
-            (self.is_judging_speed && self.elections > ELECTIONS_MAX, "more than one election"),
+            (self.elections > ELECTIONS_MAX, "more than one election"),
             (self.lost > 0, "a TaskManager was declared lost"),
             (
                 self.is_judging_speed && self.calm_ratio > CALM_RATIO_MAX,
                 "a light load waits longer than before, ten seconds after the overload",
             ),
             (
-                self.is_judging_speed && self.of_memory_max > 1.0,
+                self.of_memory_max > 1.0,
                 "afterwards a server takes more than 512 MiB and 512 bytes for each key beyond a million",
             ),
             (

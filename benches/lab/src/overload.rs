@@ -48,7 +48,6 @@ const ACCEPTED_P99_MS_MAX: f64 = 500.0;
 const REFUSED_P99_MS_MAX: f64 = 50.0;
 /// The seconds of what is compared and not judged by itself: the capacity, and each turn beside something.
 const SHORT_SECONDS_MAX: u32 = 8;
-const PROBE_BODY: &str = r#"{"slots":1}"#;
 
 /// What is offered.
 #[derive(Debug, Clone, clap::Args)]
@@ -80,7 +79,7 @@ pub struct Overload {
     /// Turns of the same load alone and beside a crowd of connections, and beside a greedy tenant
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) turns: u32,
-    /// Judges what was lost, broken and remembered, and with some slack what was served of the capacity, and only prints what depends on
+    /// Judges what was lost and broken, elections and memory, and with some slack what was served of the capacity, and only prints what depends on
     /// the speed of the machine
     #[arg(long)]
     pub(crate) without_speed_bars: bool,
@@ -278,10 +277,10 @@ impl Overload {
         let leader = cluster.leader().await?;
         let address = cluster.nodes()[leader].api_addr.clone();
         let arguments = self.arguments(&more);
-        let (request, probed) = (probe_request(&address), Rc::new(RefCell::new(Refusals::default())));
+        let probed = Rc::new(RefCell::new(Refusals::default()));
         let report = tokio::select! {
             report = cluster.bench(&arguments) => report?,
-            () = probe(&address, &request, &probed) => return Err("the clients beside the load have stopped".into()),
+            () = probe(&address, &probed) => return Err("the clients beside the load have stopped".into()),
         };
         let had_election = cluster.term().await? != before;
         Ok(Step { had_election, probed: probed.take(), ..Step::of(&report) })
@@ -309,13 +308,4 @@ impl Overload {
         let missed = bars.into_iter().filter(|(is_missed, _)| *is_missed);
         missed.map(|(_, bar)| format!("at {at} {bar}")).collect()
     }
-}
-
-/// What the client beside the load asks: a job that there is not, so that it takes no slot.
-fn probe_request(address: &str) -> String {
-    format!(
-        "POST /v1/jobs/nobodys/allocations HTTP/1.1\r\nhost: {address}\r\ncontent-type: application/json\r\n\
-         content-length: {}\r\n\r\n{PROBE_BODY}",
-        PROBE_BODY.len()
-    )
 }

@@ -7,6 +7,7 @@
 use std::cell::RefCell;
 use std::io::ErrorKind;
 use std::rc::Rc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -19,6 +20,7 @@ use crate::figures::p99;
 const PROBERS: usize = 8;
 /// Between two questions of one.
 const PAUSE: Duration = Duration::from_millis(20);
+const BODY: &str = r#"{"slots":1}"#;
 /// No answer that is looked at is longer.
 const ANSWER_BYTES_MAX: usize = 64 << 10;
 
@@ -54,32 +56,42 @@ impl Refusals {
     }
 }
 
-/// Sends `request` to `address` again and again on several connections, and counts refusals, until it is dropped.
-pub async fn probe(address: &str, request: &str, refusals: &Rc<RefCell<Refusals>>) {
+/// Asks `address` for a slot again and again on several connections, and counts refusals, until it is dropped.
+pub async fn probe(address: &str, refusals: &Rc<RefCell<Refusals>>) {
     let all = LocalSet::new();
     for _ in 0..PROBERS {
-        let (address, request, refusals) = (address.to_owned(), request.to_owned(), Rc::clone(refusals));
-        all.spawn_local(async move { probe_alone(&address, &request, &refusals).await });
+        let (address, refusals) = (address.to_owned(), Rc::clone(refusals));
+        all.spawn_local(async move { probe_alone(&address, &refusals).await });
     }
     all.await;
 }
 
-async fn probe_alone(address: &str, request: &str, refusals: &Rc<RefCell<Refusals>>) {
+async fn probe_alone(address: &str, refusals: &Rc<RefCell<Refusals>>) {
     loop {
         // A connection that broke is opened again; what broke it is counted by the load.
-        let _ = ask(address, request, refusals).await;
+        let _ = ask(address, refusals).await;
         tokio::time::sleep(PAUSE).await;
     }
 }
 
-async fn ask(address: &str, request: &str, refusals: &Rc<RefCell<Refusals>>) -> std::io::Result<()> {
+async fn ask(address: &str, refusals: &Rc<RefCell<Refusals>>) -> std::io::Result<()> {
     let mut stream = TcpStream::connect(address).await?;
     loop {
         let asked = Instant::now();
-        let answer = exchange(&mut stream, request).await?;
+        let answer = exchange(&mut stream, &request(address)).await?;
         refusals.borrow_mut().count(answer.split("\r\n\r\n").next().unwrap_or_default(), asked.elapsed());
         tokio::time::sleep(PAUSE).await;
     }
+}
+
+/// For a job that there is not, so that it takes no slot, and under a new key, so that it is refused where no more are remembered.
+fn request(address: &str) -> String {
+    static MADE: AtomicU64 = AtomicU64::new(0);
+    let (key, length) = (MADE.fetch_add(1, Ordering::Relaxed), BODY.len());
+    format!(
+        "POST /v1/jobs/nobodys/allocations HTTP/1.1\r\nhost: {address}\r\ncontent-type: application/json\r\n\
+         idempotency-key: probe-{key}\r\ncontent-length: {length}\r\n\r\n{BODY}"
+    )
 }
 
 /// Sends one request and waits for its whole answer.
