@@ -1,5 +1,6 @@
 //! `bench`: a short run against three embedded replicas, and command lines that can not be meant.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use serde_json::json;
@@ -57,6 +58,11 @@ async fn leading_server(heartbeat_timeout_ms: u64) -> ScriptedServer {
     let address = Arc::new(OnceLock::<String>::new());
     let own = Arc::clone(&address);
     let server = ScriptedServer::start(move |asked: &Asked| {
+        if asked.path == "/readyz" {
+            return Reply::ok(
+                json!({"ready": true, "reasons": [], "node_id": 1, "leader_id": 1, "revision": 1}),
+            );
+        }
         let parts: Vec<&str> = asked.path.split('/').skip(2).collect();
         match (asked.method.as_str(), parts.as_slice()) {
             ("GET", ["cluster"]) => {
@@ -97,6 +103,31 @@ async fn a_cluster_is_filled_with_keys_or_without_any() {
         assert_eq!(slots, [500, 1_000, 1_000]);
         assert_eq!(filling.iter().filter(|asked| asked.key.is_some()).count(), keyed);
     }
+}
+
+#[tokio::test]
+async fn the_slots_of_a_filled_cluster_are_shared_by_as_many_jobs_as_are_asked_for() {
+    let server = leading_server(60_000).await;
+    let mut args = vec!["bench", "heartbeats", "--fill", "42", "--fill-jobs", "4", "--keep"];
+    args.extend(["--task-managers", "1", "--clients", "1", "--duration", "100ms", "--warm-up", "0s"]);
+    run(&server, &args).await.assert_status(0);
+    let mut held = BTreeMap::<String, u64>::new();
+    for asked in server.asked().iter().filter(|asked| asked.path.ends_with("-fill/allocations")) {
+        *held.entry(asked.path.clone()).or_default() += asked.body["slots"].as_u64().unwrap();
+    }
+    assert_eq!(held.into_values().collect::<Vec<_>>(), [12, 10, 10, 10]);
+    assert_eq!(server.asked().iter().filter(|asked| asked.method == "PUT").count(), 4);
+}
+
+/// Each look at the cluster has all servers hash their states.
+#[tokio::test]
+async fn a_run_does_not_look_at_the_whole_cluster_again_and_again_while_its_leader_stays() {
+    let server = leading_server(60_000).await;
+    let mut args = vec!["bench", "heartbeats", "--rate", "10", "--keep", "--task-managers", "1"];
+    args.extend(["--clients", "1", "--duration", "7s", "--warm-up", "0s"]);
+    run(&server, &args).await.assert_status(0);
+    let (whole, brief) = (server.count("GET /v1/cluster"), server.count("GET /readyz"));
+    assert!(whole <= brief, "{whole} looks at the cluster, {brief} at one server");
 }
 
 #[tokio::test]

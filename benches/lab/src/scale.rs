@@ -35,6 +35,12 @@ const LOOK_PAUSE: Duration = Duration::from_millis(250);
 const TASK_MANAGER_SLOTS: u32 = 16;
 /// What the bars ask for.
 const SLOTS_WANTED: u32 = 1_000_000;
+/// What no state may exceed, however many jobs it has: where it stands among the results, what it is, and its bound.
+const BOUNDS: [(&str, &str, f64); 3] = [
+    ("/filled/longest_gap_ms", "milliseconds of the longest stall", 200.0),
+    ("/restart_seconds", "seconds of a restart", 10.0),
+    ("/learner_seconds", "seconds until a learner has caught up", 60.0),
+];
 /// How long a replica or a learner may take.
 const PATIENCE: Duration = Duration::from_secs(300);
 
@@ -50,6 +56,9 @@ pub struct Scale {
     /// Slots to fill
     #[arg(long, default_value_t = SLOTS_WANTED)]
     slots: u32,
+    /// Jobs that share them
+    #[arg(long, default_value_t = 1)]
+    jobs: u32,
     /// Clients of the loads
     #[arg(long, default_value_t = 64)]
     clients: u32,
@@ -84,7 +93,13 @@ struct Memory {
 impl Scale {
     /// Runs everything and prints it.
     pub async fn run(&self) -> Result<(), Failed> {
-        println!("{} slots, {} clients, load average {}", self.slots, self.clients, load_average());
+        println!(
+            "{} slots of {} jobs, {} clients, load average {}",
+            self.slots,
+            self.jobs,
+            self.clients,
+            load_average()
+        );
         let recording = Recording::begin("scale", self.record.as_deref(), Some(&self.folder));
         let mut rounds = Vec::new();
         for round in 1..=self.rounds {
@@ -93,9 +108,11 @@ impl Scale {
         }
         let mut results = medians(&rounds);
         let verdicts = self.verdicts(&results);
+        let beyond = beyond_any_bound(&results);
         results["rounds"] = rounds.into();
         let samples = json!({ "seconds_of_a_load": self.seconds, "rounds": self.rounds });
-        Ok(recording.end(&samples, &results, &verdicts)?)
+        recording.end(&samples, &results, &verdicts)?;
+        if beyond.is_empty() { Ok(()) } else { Err(beyond.join("; ").into()) }
     }
 
     async fn round(&self) -> Result<Value, Failed> {
@@ -116,6 +133,7 @@ impl Scale {
         }
         Ok(json!({
             "slots": self.slots,
+            "jobs": self.jobs,
             "clients": self.clients,
             "small": small.json(),
             "filled": large.json(),
@@ -158,7 +176,8 @@ impl Scale {
         let begin = Instant::now();
         let mut args = vec!["heartbeats", "--fill", &fill, "--task-managers", &fleet];
         args.extend(["--task-manager-slots", &slots, "--keep", "--duration", "1s", "--clients", "1"]);
-        args.extend(["--timeout", "60s"]);
+        let jobs = self.jobs.to_string();
+        args.extend(["--timeout", "60s", "--fill-jobs", &jobs]);
         if !self.with_keys {
             args.push("--without-keys");
         }
@@ -329,6 +348,15 @@ async fn snapshots_of(
     }
 }
 
+/// The bounds that the medians exceed, each in words.
+fn beyond_any_bound(medians: &Value) -> Vec<String> {
+    let beyond = |(pointer, what, bound): (&str, &str, f64)| {
+        let measured = medians.pointer(pointer).and_then(Value::as_f64).expect("every round measures it");
+        (measured > bound).then(|| format!("{what}: {measured:.1}, where {bound} is the bound"))
+    };
+    BOUNDS.into_iter().filter_map(beyond).collect()
+}
+
 fn patience(begin: Instant, problem: &str) -> Result<(), Failed> {
     if begin.elapsed() > PATIENCE { Err(problem.into()) } else { Ok(()) }
 }
@@ -338,7 +366,7 @@ fn patience(begin: Instant, problem: &str) -> Result<(), Failed> {
 async fn has_caught_up(cluster: &Slotkeeper, leader: usize, learner: usize) -> Result<bool, Failed> {
     // It tells nothing until it has started.
     let Ok(applied) = cluster.metric_at(learner, APPLIED_INDEX).await else { return Ok(false) };
-    Ok(cluster.metric_at(leader, APPLIED_INDEX).await?.saturating_sub(applied) < LAG_MAX)
+    Ok(applied > 0 && cluster.metric_at(leader, APPLIED_INDEX).await?.saturating_sub(applied) < LAG_MAX)
 }
 
 /// Bytes and milliseconds of the last snapshot that a server tells of in its log.
@@ -346,4 +374,16 @@ fn last_snapshot(log: &str) -> Option<(u64, u64)> {
     let line = log.lines().rfind(|line| line.contains("snapshot saved"))?;
     let field = |name| line.split(' ').find_map(|word| word.strip_prefix(name)?.parse().ok());
     Some((field("bytes=")?, field("took_ms=")?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{beyond_any_bound, json};
+
+    #[test]
+    fn a_bound_that_is_exceeded_is_named() {
+        let medians =
+            json!({"filled": {"longest_gap_ms": 200.0}, "restart_seconds": 10.5, "learner_seconds": 3});
+        assert_eq!(beyond_any_bound(&medians), ["seconds of a restart: 10.5, where 10 is the bound"]);
+    }
 }

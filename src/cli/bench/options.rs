@@ -53,9 +53,12 @@ pub(in crate::cli) struct BenchOptions {
     /// Jobs that the clients share; with `requirements` each client has its own
     #[arg(long, value_name = "COUNT", default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub(super) jobs: u32,
-    /// Slots that another job takes before the clients begin
+    /// Slots that other jobs take before the clients begin
     #[arg(long, value_name = "COUNT", default_value_t = 0)]
     pub(super) fill: u32,
+    /// Jobs that share the slots of `--fill`
+    #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=50_000))]
+    pub(super) fill_jobs: u32,
     /// Leave the TaskManagers and jobs behind: a cluster that is filled, until the heartbeat timeout
     #[arg(long, conflicts_with = "embedded")]
     pub(super) keep: bool,

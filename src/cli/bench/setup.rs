@@ -59,9 +59,9 @@ pub(super) fn client_of_cluster(cluster: &Dev, deadline: Duration) -> Result<Cli
     client_of(servers.collect(), deadline)
 }
 
-/// The ids of all jobs of the run, the one that fills included.
+/// The ids of all jobs of the run, those that fill included.
 fn all_jobs(run: &str, options: &BenchOptions) -> Vec<String> {
-    let filling = (options.fill > 0).then(|| fill_job(run));
+    let filling = (0..options.fill_jobs.min(options.fill)).map(|turn| fill_job(run, turn, options));
     let asking = match options.workload {
         Workload::Heartbeats => 0,
         Workload::Allocate | Workload::Requirements => jobs(options),
@@ -69,8 +69,9 @@ fn all_jobs(run: &str, options: &BenchOptions) -> Vec<String> {
     (0..asking).map(|number| job_id(run, number)).chain(filling).collect()
 }
 
-fn fill_job(run: &str) -> String {
-    format!("bench-{run}-fill")
+/// The jobs that fill take turns.
+fn fill_job(run: &str, turn: u32, options: &BenchOptions) -> String {
+    format!("bench-{run}-{}-fill", turn % options.fill_jobs)
 }
 
 /// Puts the jobs of the run.
@@ -98,12 +99,12 @@ pub(super) async fn fill(
     if options.without_keys {
         return fill_without_keys(run, leader, options).await;
     }
-    let job = fill_job(run);
     stream::iter(0..fill_chunks(options))
         .map(|chunk| {
             let slots = fill_slots(chunk, options);
-            let (job, request) = (&job, AllocationRequest { slots, ..AllocationRequest::default() });
-            async move { client.allocate(job, &request).await.map(drop) }
+            let (job, request) =
+                (fill_job(run, chunk, options), AllocationRequest { slots, ..AllocationRequest::default() });
+            async move { client.allocate(&job, &request).await.map(drop) }
         })
         .buffer_unordered(FILL_AT_ONCE)
         .try_collect::<()>()
@@ -111,23 +112,28 @@ pub(super) async fn fill(
         .map_err(Failure::from)
 }
 
+/// Slots of each request but the last: few enough that each job has its turn.
+fn fill_chunk(options: &BenchOptions) -> u32 {
+    (options.fill / options.fill_jobs).clamp(1, FILL_CHUNK)
+}
+
 fn fill_chunks(options: &BenchOptions) -> u32 {
-    options.fill.div_ceil(FILL_CHUNK)
+    options.fill.div_ceil(fill_chunk(options))
 }
 
 /// How many slots one request of those that fill asks for.
 fn fill_slots(chunk: u32, options: &BenchOptions) -> u32 {
-    FILL_CHUNK.min(options.fill - chunk * FILL_CHUNK)
+    fill_chunk(options).min(options.fill - chunk * fill_chunk(options))
 }
 
 /// The same, and the cluster remembers no answer: the client of this crate always sends keys, so this does not use it.
 async fn fill_without_keys(run: &str, leader: &LeaderView, options: &BenchOptions) -> Result<(), Failure> {
-    let target = format!("/v1/jobs/{}/allocations", fill_job(run));
     stream::iter(0..FILL_AT_ONCE)
         .map(|lane| {
-            let (target, mut caller) = (&target, Caller::new(Connection::to(leader), FILL_LIMIT));
+            let mut caller = Caller::new(Connection::to(leader), FILL_LIMIT);
             async move {
                 for chunk in (0..fill_chunks(options)).skip(lane).step_by(FILL_AT_ONCE) {
+                    let target = &format!("/v1/jobs/{}/allocations", fill_job(run, chunk, options));
                     let body = format!("{{\"slots\":{}}}", fill_slots(chunk, options));
                     let request = LaneRequest { method: "POST", target, key: None, body: body.as_bytes() };
                     caller.call(request).await.map(drop).map_err(|miss| {
