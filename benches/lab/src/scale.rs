@@ -348,10 +348,11 @@ async fn snapshots_of(
     }
 }
 
-/// The bounds that the medians exceed, each in words.
+/// Prints how the medians stand to the bounds, and gives those that they exceed in words.
 fn beyond_any_bound(medians: &Value) -> Vec<String> {
     let beyond = |(pointer, what, bound): (&str, &str, f64)| {
         let measured = medians.pointer(pointer).and_then(Value::as_f64).expect("every round measures it");
+        println!("{what}: {measured:.1}, at most {bound} are allowed at any size");
         (measured > bound).then(|| format!("{what}: {measured:.1}, where {bound} is the bound"))
     };
     BOUNDS.into_iter().filter_map(beyond).collect()
