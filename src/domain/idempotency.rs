@@ -191,6 +191,14 @@ impl IdempotencyTable {
         self.weight.max(self.memory_weight())
     }
 
+    /// Whether a round at `now` may find room for a new key: there is memory, and the table is not full or has a key that is old enough to be
+    /// forgotten. Only a leader may go by it, as by [`IdempotencyTable::has_memory`].
+    pub fn may_take_a_key(&self, now: LogicalTime, settings: &Settings) -> bool {
+        let is_due = |oldest: Forgettable| Keeping::RetentionAtAnyRate.end(oldest.at, settings) < now;
+        self.has_memory(settings)
+            && (!self.is_full(settings) || self.answers.front_mark().is_some_and(is_due))
+    }
+
     /// Whether there is memory for the answer to a new key. Only a leader may go by it: `apply` has to do the same as in releases that did
     /// not ask.
     pub fn has_memory(&self, settings: &Settings) -> bool {

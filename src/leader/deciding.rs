@@ -7,6 +7,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use super::intent::AllocationRequest;
@@ -110,6 +111,7 @@ impl Deciding {
         }
         self.note_growth(&draft);
         self.place(&mut draft, watchdog).await?;
+        self.shared.lacks_room_for_keys.store(!self.speculation.may_take_a_key(&draft), Ordering::Relaxed);
         Ok(draft)
     }
 

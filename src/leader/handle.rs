@@ -91,6 +91,7 @@ impl Leader {
             session: tokio::sync::watch::channel(None).0,
             alarms: Alarms::default(),
             is_disk_full: AtomicBool::new(false),
+            lacks_room_for_keys: AtomicBool::new(false),
             fault: tokio::sync::watch::channel(None).0,
             seams,
             options,
@@ -127,8 +128,27 @@ impl Leader {
         let patience = self.shared.options.submission_deadline + Duration::from_millis(wait_ms);
         let (asker, pending) = asker();
         let arrived = self.shared.seams.clock.now();
-        self.enqueue(Work::Submit(Queued { submission, asker, arrived }))?;
+        match self.refusal_of_key(&submission) {
+            Some(refusal) => asker.answer(Ok(refusal)),
+            None => self.enqueue(Work::Submit(Queued { submission, asker, arrived }))?,
+        }
         Ok(pending.wait(patience))
+    }
+
+    /// The refusal of a new key for which the applied state has no room. Until keys have aged every client gets it, and none need wait for a
+    /// round for that.
+    fn refusal_of_key(&self, submission: &Submission) -> Option<Outcome> {
+        if !self.shared.lacks_room_for_keys.load(Ordering::Relaxed) || submission.intent.is_release() {
+            return None;
+        }
+        let (key, session) = (submission.key.as_ref()?, self.shared.session().ok()?);
+        let state = self.shared.seams.replica.read();
+        let has_room = state.idempotency().may_take_a_key(session.clock.stamp(state.now()), state.settings());
+        (!has_room && state.replay(key).is_none()).then(|| Outcome {
+            result: Arc::new(Err(Rejection::IdempotencyTableFull)),
+            revision: state.revision(),
+            replayed: false,
+        })
     }
 
     /// What would be decided on `request` now, by the very planner that decides; nothing is done.

@@ -89,6 +89,8 @@ pub(super) struct Shared {
     pub(super) alarms: Alarms,
     /// Whether clients' writes are refused because the disk is full.
     pub(super) is_disk_full: AtomicBool,
+    /// Whether the last round left no room for a key. A hint: the state has the last word.
+    pub(super) lacks_room_for_keys: AtomicBool,
     pub(super) fault: watch::Sender<Option<LeaderFault>>,
 }
 

@@ -176,15 +176,16 @@ impl Speculation {
         &self.state
     }
 
-    /// Applies the command to the copy and puts it into the round; `askers` wait for its outcome. Where there is no memory for the answer to
-    /// another key, it is refused, or not remembered if it only ends things, as `apply` does when there are too many keys.
+    /// Applies the command to the copy and puts it into the round; `askers` wait for its outcome. Where there is no room for the answer to
+    /// another key, it is refused, or not remembered if it only ends things. `apply` would do the same with too many keys, but a refusal that
+    /// is not remembered needs no log, and there are as many of them as clients ask.
     pub(super) fn decide(
         &mut self,
         draft: &mut Draft,
         mut measured: Measured,
         askers: Vec<Asker>,
     ) -> Outcome {
-        if measured.keyed.key.is_some() && !self.state.idempotency().has_memory(self.state.settings()) {
+        if measured.keyed.key.is_some() && !self.may_take_a_key(draft) {
             if !measured.keyed.command.is_release() {
                 return self.refuse_key(draft, askers);
             }
@@ -201,6 +202,11 @@ impl Speculation {
         let awaiting = askers.into_iter().map(|asker| Awaiting { source: Source::Command(position), asker });
         draft.awaiting.extend(awaiting);
         outcome
+    }
+
+    /// Whether this round may find room for a new key.
+    pub(super) fn may_take_a_key(&self, draft: &Draft) -> bool {
+        self.state.idempotency().may_take_a_key(draft.at.max(self.state.now()), self.state.settings())
     }
 
     /// A refusal that changes nothing and is not remembered.

@@ -1,7 +1,9 @@
 //! Idempotency keys through the round loop.
 
+use std::time::Duration;
+
 use slotkeeper::domain::{Command, Rejection, SettingsPatch};
-use slotkeeper::leader::Intent;
+use slotkeeper::leader::{Intent, LeaderOptions};
 
 use crate::rig::{Rig, granted, job_id, keyed, put_job, register, request};
 
@@ -76,6 +78,35 @@ async fn a_key_is_remembered_across_sessions() {
     let again = rig.leader.submit(ask("key", 1, 0)).await.unwrap();
     assert_eq!(granted(&first), granted(&again));
     assert!(again.replayed);
+}
+
+/// On a clock that leaps to the next timer.
+#[tokio::test(start_paused = true)]
+async fn new_keys_are_refused_without_the_log_while_all_are_taken_and_served_again_when_they_have_aged() {
+    let rig = Rig::with(LeaderOptions::default()).await;
+    rig.patch(SettingsPatch { idempotency_keys_max: Some(1_000), ..Default::default() }).await;
+    let put = |number: u32| keyed(&format!("key-{number}"), 1, Intent::Command(put_job("job", 0, None)));
+    let mut refused = 0;
+    for answer in (0..1_100).map(|number| rig.send(put(number))).collect::<Vec<_>>() {
+        refused +=
+            usize::from(*answer.await.unwrap().unwrap().result == Err(Rejection::IdempotencyTableFull));
+    }
+    let is_put = |command: &&Command| matches!(command, Command::PutJob { .. });
+    assert_eq!((refused, rig.rounds().iter().flatten().filter(is_put).count()), (100, 1_000));
+
+    rig.log.hold();
+    let without_key = rig.send_command(put_job("other", 0, None));
+    rig.until_held(1).await;
+    let refusal = rig.leader.submit(put(2_000)).await.unwrap();
+    assert_eq!(*refusal.result, Err(Rejection::IdempotencyTableFull), "it waits for no round");
+    rig.log.release();
+    assert!(without_key.await.unwrap().unwrap().result.is_ok());
+    assert!(rig.leader.submit(put(0)).await.unwrap().replayed);
+
+    tokio::time::sleep(Duration::from_mins(14)).await;
+    assert!(rig.leader.submit(put(2_000)).await.unwrap().result.is_err());
+    tokio::time::sleep(Duration::from_mins(12)).await;
+    assert!(rig.leader.submit(put(2_000)).await.unwrap().result.is_ok());
 }
 
 /// A thousand slots in an answer count for 126 keys, however long the addresses are.
