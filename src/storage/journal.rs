@@ -26,6 +26,8 @@ use crate::codec;
 pub(super) const ADDITIONS_BYTES_MAX: usize = 64 << 10;
 /// Most bytes of one copy, with the envelope, the numbers of the frame and the hint.
 const COPY_BYTES_MAX: usize = ADDITIONS_BYTES_MAX + 2 * BLOCK_BYTES;
+/// A stretch is cut short where one of so many of its bytes belongs to an entry. Small entries fill a block each, and never come to that.
+const STRETCH_PER_ENTRY_BYTE: usize = 4;
 /// What an entry counts beside its payload.
 const ENTRY_BYTES: usize = 32;
 
@@ -49,6 +51,8 @@ pub(super) struct Journal {
     offset: usize,
     /// Where this stretch is over, in each half.
     stretch_end: usize,
+    /// Of the entries in this stretch.
+    entry_bytes: usize,
 }
 
 impl Journal {
@@ -97,21 +101,27 @@ impl Journal {
         // The kernel keeps what was written or read in one piece as one piece, and goes through all of it for each block that is
         // written into it. Without that a step costs a fifth less. Where the advice is not taken, nothing is lost.
         let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
-        let (number, offset, stretch_end) = (0, 0, 0);
-        let mut journal = Journal { file, path, disk, end, owner, tip_counter, number, offset, stretch_end };
+        let (number, offset, stretch_end, entry_bytes) = Default::default();
+        let mut journal =
+            Journal { file, path, disk, end, owner, tip_counter, number, offset, stretch_end, entry_bytes };
         journal.begin_after(tip_counter);
         Ok((journal, additions))
     }
 
     /// Begins the stretch after a durable tip record; the frames before it are not needed any more.
     pub(super) fn begin_after(&mut self, tip_counter: u64) {
-        (self.tip_counter, self.number, self.offset) = (tip_counter, 0, BLOCK_BYTES);
+        (self.tip_counter, self.number, self.offset, self.entry_bytes) = (tip_counter, 0, BLOCK_BYTES, 0);
         self.stretch_end = stretch_end(self.owner, tip_counter);
     }
 
     /// Whether a frame of any allowed size fits behind the last one.
     pub(super) fn has_room(&self) -> bool {
         self.offset + COPY_BYTES_MAX <= self.stretch_end
+    }
+
+    /// Whether it is time that the engine gets the frames: there is no room, or more of them would keep the writer busy for milliseconds then.
+    pub(super) fn is_due(&self) -> bool {
+        !self.has_room() || self.entry_bytes > self.stretch_end / STRETCH_PER_ENTRY_BYTE
     }
 
     /// Writes the next frame; durable when this returns. Gives how many bytes it took.
@@ -131,6 +141,7 @@ impl Journal {
         self.disk.sync_data(&self.file, path).map_err(failed("sync"))?;
         self.number += 1;
         self.offset = end;
+        self.entry_bytes += bytes_of(&additions.entries);
         self.end.note(End { tip_counter: self.tip_counter, frames: self.number });
         Ok(2 * copy.len() as u64)
     }
@@ -299,6 +310,19 @@ mod tests {
         }
         assert!(frames > 5, "{frames}");
         assert_eq!(fs::metadata(Journal::path_in(directory.path())).unwrap().len(), FILE_BYTES as u64);
+    }
+
+    #[test]
+    fn large_entries_go_to_the_engine_early_and_small_ones_when_there_is_no_room() {
+        let (_directory, mut journal, _) = written();
+        for (tip_counter, payload_bytes, has_room) in [(6, 16 << 10, true), (7, 150, false)] {
+            journal.begin_after(tip_counter);
+            assert!(!journal.is_due());
+            while !journal.is_due() {
+                journal.append(&additions(1, payload_bytes)).unwrap();
+            }
+            assert_eq!(journal.has_room(), has_room, "entries of {payload_bytes} bytes");
+        }
     }
 
     #[test]

@@ -22,8 +22,8 @@ use crate::codec::{self, CodecError, ENVELOPE_BYTES};
 const TRAILER_BYTES: usize = 12;
 /// What is read at a time.
 const PIECE_BYTES: usize = 64 << 10;
-/// What is handed to the disk at a time: the syncs of the log wait behind it.
-const UNSYNCED_BYTES_MAX: usize = 4 << 20;
+/// What is handed to the disk at a time: the syncs of the log wait behind it, for some two milliseconds a megabyte.
+const UNSYNCED_BYTES_MAX: usize = 512 << 10;
 
 /// Whose snapshot it is and what it covers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -95,7 +95,7 @@ impl Writer {
                     return Err(error);
                 }
             }
-            let is_due = is_idle || !self.journal.has_room();
+            let is_due = is_idle || self.journal.is_due();
             if is_due || self.has_written {
                 self.queue.begin_upkeep();
                 if is_due {
