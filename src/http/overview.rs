@@ -2,12 +2,13 @@
 
 use axum::extract::State;
 
+use super::App;
 use super::answer::Answer;
 use super::extract::QueryParameters;
 use super::refusal::Refusal;
-use super::{App, slot_counts};
 use crate::api::overview::{Alarm, Overview, TaskManagerCounts};
-use crate::domain::{self, Condition};
+use crate::domain;
+use crate::domain::capacity::Standing;
 
 /// Counts over the whole state at one revision.
 #[utoipa::path(get, path = "/v1/overview", tag = "Cluster", responses((status = 200, body = Overview)))]
@@ -23,31 +24,20 @@ pub(super) async fn get_overview(
     Ok(Answer::read(state.revision(), Overview { alarms: alarms.collect(), ..overview(&state) }))
 }
 
-/// Counts over `state`, without alarms, which are not part of it. Costs a pass over its TaskManagers and jobs.
+/// Counts over `state`, without alarms, which are not part of it. Costs a pass over its jobs and none over its TaskManagers: applying waits meanwhile.
 pub(super) fn overview(state: &domain::State) -> Overview {
-    let mut task_managers = TaskManagerCounts::default();
-    let (mut slots_total, mut slots_free) = (0, 0);
-    for (_, task_manager) in state.task_managers().iter() {
-        task_managers.total += 1;
-        match task_manager.condition {
-            Condition::Active => task_managers.active += 1,
-            Condition::Cordoned => task_managers.cordoned += 1,
-            Condition::Draining { .. } => task_managers.draining += 1,
-            Condition::Drained => task_managers.drained += 1,
-            Condition::Lost { .. } => task_managers.lost += 1,
-        }
-        if !task_manager.is_lost() {
-            let counts = slot_counts::count(task_manager);
-            slots_total += counts.total;
-            slots_free += counts.free;
-        }
-    }
+    let capacity = state.indexes().capacity();
+    let living = [Standing::Active, Standing::Cordoned, Standing::Draining, Standing::Drained];
+    let living = living.map(|standing| capacity.totals(standing));
+    let [active, cordoned, draining, drained] = living.map(|totals| totals.task_managers.into());
+    let (total, lost) =
+        (capacity.task_managers().into(), capacity.totals(Standing::Lost).task_managers.into());
     let jobs = count(state.jobs().values().filter(|job| job.is_running()).count());
     let pending = state.indexes().pending();
     Overview {
-        task_managers,
-        slots_total,
-        slots_free,
+        task_managers: TaskManagerCounts { total, active, cordoned, draining, drained, lost },
+        slots_total: living.iter().map(|totals| totals.slots_total).sum(),
+        slots_free: living.iter().map(|totals| totals.slots_free).sum(),
         slots_allocated: count(state.allocations().len()),
         jobs,
         jobs_finished: count(state.jobs().len()) - jobs,
