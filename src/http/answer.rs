@@ -42,6 +42,20 @@ pub(super) struct Rendered {
     pub(super) body: Vec<u8>,
 }
 
+impl Rendered {
+    /// An answer whose `body` is JSON.
+    pub(super) fn json(status: StatusCode, facts: AnswerFacts, body: Vec<u8>) -> Self {
+        Self {
+            status,
+            content_type: "application/json",
+            retry_after_seconds: None,
+            facts,
+            undecided: false,
+            body,
+        }
+    }
+}
+
 impl IntoResponse for Rendered {
     fn into_response(self) -> Response {
         let mut response = Response::new(Body::from(self.body));
@@ -73,8 +87,6 @@ pub struct Answer<T> {
     status: StatusCode,
     facts: AnswerFacts,
     body: T,
-    /// Memory for it as JSON. Where that is too little, what is written is copied again and again.
-    body_bytes: usize,
 }
 
 impl<T> Answer<T> {
@@ -84,19 +96,18 @@ impl<T> Answer<T> {
             status: StatusCode::OK,
             facts: AnswerFacts { revision: Some(revision), replayed: false },
             body,
-            body_bytes: BODY_BYTES,
         }
     }
 
     /// The outcome of a write.
     pub(super) fn written(revision: Revision, replayed: bool, body: T) -> Self {
         let facts = AnswerFacts { revision: Some(revision), replayed };
-        Self { status: StatusCode::OK, facts, body, body_bytes: BODY_BYTES }
+        Self { status: StatusCode::OK, facts, body }
     }
 
     /// An answer about this node rather than about the state.
     pub(super) fn local(status: StatusCode, body: T) -> Self {
-        Self { status, facts: AnswerFacts::default(), body, body_bytes: BODY_BYTES }
+        Self { status, facts: AnswerFacts::default(), body }
     }
 
     /// Whether it was given before, under the same idempotency key.
@@ -107,13 +118,6 @@ impl<T> Answer<T> {
     /// What is answered.
     pub(super) fn body(&self) -> &T {
         &self.body
-    }
-
-    /// This answer with memory for so many bytes more.
-    #[must_use]
-    pub(super) fn longer_by(mut self, bytes: usize) -> Self {
-        self.body_bytes += bytes;
-        self
     }
 
     /// This answer with 201 if something was created.
@@ -128,16 +132,9 @@ impl<T> Answer<T> {
 
 impl<T: Serialize> From<Answer<T>> for Rendered {
     fn from(answer: Answer<T>) -> Self {
-        let mut body = Vec::with_capacity(answer.body_bytes);
+        let mut body = Vec::with_capacity(BODY_BYTES);
         serde_json::to_writer(&mut body, &answer.body).expect("an answer is plain data");
-        Self {
-            status: answer.status,
-            content_type: "application/json",
-            retry_after_seconds: None,
-            facts: answer.facts,
-            undecided: false,
-            body,
-        }
+        Self::json(answer.status, answer.facts, body)
     }
 }
 

@@ -18,7 +18,7 @@ use super::long_polls::LongPolls;
 use super::options::HttpOptions;
 use super::refusal::Refusal;
 use crate::clock::Clock;
-use crate::domain::{ClusterId, JobId, Reply, RequestKey, Revision, State, StrategyName};
+use crate::domain::{ClusterId, JobId, Outcome, Reply, RequestKey, Revision, State, StrategyName};
 use crate::leader::{Intent, Leader, Leadership, Submission, SubmitError};
 use crate::replica::Replica;
 use crate::telemetry::Metrics;
@@ -150,6 +150,19 @@ impl App {
 
     /// Hands a write to the leader's rounds and waits for what comes of it.
     pub(super) async fn submit(&self, key: Option<RequestKey>, intent: Intent) -> Result<Written, Refusal> {
+        let Outcome { result, revision, replayed } = self.outcome_of(key, intent).await?;
+        match Arc::unwrap_or_clone(result) {
+            Ok(reply) => Ok(Written { reply, revision, replayed }),
+            Err(rejection) => Err(Refusal::by_state(&rejection, revision, replayed)),
+        }
+    }
+
+    /// The same for who needs no reply of its own, and looks at a rejection itself.
+    pub(super) async fn outcome_of(
+        &self,
+        key: Option<RequestKey>,
+        intent: Intent,
+    ) -> Result<Outcome, Refusal> {
         let in_progress = self.admit(&intent)?;
         let waits = matches!(&intent, Intent::Allocate(request) if request.wait_ms > 0);
         let submitted = self.services.leader.hand_in(Submission { key, intent })?;
@@ -160,13 +173,8 @@ impl App {
             let outcome = submitted.await;
             drop(in_progress);
             outcome
-        }?;
-        let (revision, replayed) = (outcome.revision, outcome.replayed);
-        let result = Arc::try_unwrap(outcome.result).unwrap_or_else(|shared| (*shared).clone());
-        match result {
-            Ok(reply) => Ok(Written { reply, revision, replayed }),
-            Err(rejection) => Err(Refusal::by_state(&rejection, revision, replayed)),
-        }
+        };
+        Ok(outcome?)
     }
 }
 

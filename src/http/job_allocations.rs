@@ -1,19 +1,17 @@
 //! `/v1/jobs/{job_id}/allocations`: asking for slots, looking at them, giving them back.
 
 use axum::extract::State;
+use axum::http::StatusCode;
 
-use super::answer::Answer;
+use super::answer::{Answer, AnswerFacts, Rendered};
 use super::extract::{JsonBody, Key, PathParameters, QueryParameters};
 use super::pages::PageOf;
-use super::refusal::{self, Refusal};
-use super::{App, allocations, answers, requests};
+use super::refusal::Refusal;
+use super::{App, allocations, granted, requests};
 use crate::api::allocations::{Allocation, AllocationRequest, AllocationsGranted, Release, Released};
 use crate::api::{Page, ProblemCode};
-use crate::domain::{AllocationId, Command, JobId, Rejection, Reply, RequestKey, limits};
+use crate::domain::{AllocationId, Command, JobId, Outcome, Rejection, Reply, RequestKey, limits};
 use crate::leader::Intent;
-
-/// What one slot takes in the answer, unless its names are long.
-const ALLOCATION_BYTES: usize = 512;
 
 /// Asks for slots.
 ///
@@ -27,28 +25,32 @@ pub(super) async fn allocate(
     path: PathParameters,
     Key(key): Key,
     JsonBody(request): JsonBody<AllocationRequest>,
-) -> Result<Answer<AllocationsGranted>, Refusal> {
+) -> Result<Rendered, Refusal> {
     let job: JobId = path.get("job_id")?;
     app.check_strategy("strategy", request.strategy.as_ref())?;
     let request = requests::allocation(job.clone(), request)?;
     let waits = request.wait_ms > 0;
-    let submitted = app.submit(key, Intent::Allocate(request)).await;
-    if submitted.as_ref().is_err_and(|refusal| refusal.code() == ProblemCode::InsufficientResources) {
+    let answered = app.outcome_of(key, Intent::Allocate(request)).await.and_then(|outcome| answer(&outcome));
+    let refusal = match answered {
+        Ok(answer) => return Ok(answer),
+        Err(refusal) => refusal,
+    };
+    if refusal.code() == ProblemCode::InsufficientResources {
         app.hold_refusal(&job).await;
     }
     // A wait that a change of the leader ended is not begun again behind the client's back.
-    let written = submitted.map_err(|refusal| if waits { refusal.after_wait() } else { refusal })?;
-    let Reply::Allocated { allocations, missing, reasons } = written.reply else {
-        return Err(super::app::unexpected(&written.reply));
-    };
-    let bytes = allocations.len() * ALLOCATION_BYTES;
-    let body = AllocationsGranted {
-        allocations: answers::allocations(&allocations),
-        missing,
-        reasons: refusal::reasons(&reasons),
-        revision: written.revision,
-    };
-    Ok(Answer::written(written.revision, written.replayed, body).longer_by(bytes))
+    Err(if waits { refusal.after_wait() } else { refusal })
+}
+
+fn answer(&Outcome { ref result, revision, replayed }: &Outcome) -> Result<Rendered, Refusal> {
+    match &**result {
+        Ok(Reply::Allocated { allocations, missing, reasons }) => {
+            let facts = AnswerFacts { revision: Some(revision), replayed };
+            Ok(Rendered::json(StatusCode::OK, facts, granted::json(allocations, *missing, reasons, revision)))
+        }
+        Ok(reply) => Err(super::app::unexpected(reply)),
+        Err(rejection) => Err(Refusal::by_state(rejection, revision, replayed)),
+    }
 }
 
 /// Lists the living allocations of a job.

@@ -22,6 +22,7 @@ mod dispatch;
 mod express;
 mod extract;
 mod forward;
+mod granted;
 mod guests;
 mod health;
 mod heartbeats;

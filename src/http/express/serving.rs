@@ -122,7 +122,7 @@ async fn handle(
                 return Ok(Err(Behind::Waiting));
             }
             let path = PathParameters::of([("job_id", job)]);
-            job_allocations::allocate(app, path, key, JsonBody(request)).await?.into()
+            job_allocations::allocate(app, path, key, JsonBody(request)).await?
         }
         Target::Release { job } => {
             let (path, request) = (PathParameters::of([("job_id", job)]), JsonBody(parse_json(body)?));
