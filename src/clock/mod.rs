@@ -5,9 +5,13 @@
 //! What it must not do: order or expire anything; durations on the monotonic clock and stamps on the wall clock are
 //! the callers' business. Tested below.
 
+mod processors;
+
 use std::fmt;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+pub use processors::ProcessorTimes;
 
 /// Where the time comes from.
 pub trait Clock: Send + Sync + fmt::Debug {

@@ -24,4 +24,4 @@ pub use envelope::{
 };
 pub use error::CodecError;
 pub use pieces::{Pieces, seal_into};
-pub use plain::{LARGEST_DECODABLE_BYTES, decode, encode, encode_onto, encoded_bytes};
+pub use plain::{LARGEST_DECODABLE_BYTES, decode, decode_resting, encode, encode_onto, encoded_bytes};

@@ -76,33 +76,62 @@ pub(super) fn encode_into<T: Serialize + ?Sized>(writer: &mut impl io::Write, va
 /// [`CodecError::TooLarge`] before anything is read, [`CodecError::Malformed`] for bytes that are not such a value,
 /// [`CodecError::TrailingBytes`] if the value ends before the bytes do.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8], limit_bytes: usize) -> Result<T, CodecError> {
+    decode_resting(bytes, limit_bytes, || ())
+}
+
+/// The same for who is in no hurry, with `rest` after each of many small steps.
+///
+/// # Errors
+/// As [`decode`].
+pub fn decode_resting<T: DeserializeOwned>(
+    bytes: &[u8],
+    limit_bytes: usize,
+    rest: impl Fn(),
+) -> Result<T, CodecError> {
     let limit_bytes = limit_bytes.min(LARGEST_DECODABLE_BYTES);
     if bytes.len() > limit_bytes {
         return Err(CodecError::TooLarge { found_bytes: bytes.len(), limit_bytes });
     }
-    let (value, left) =
-        read_value(bytes).map_err(|error| CodecError::Malformed { reason: error.to_string() })?;
+    let (value, left) = read_value(Unread { bytes, rest })
+        .map_err(|error| CodecError::Malformed { reason: error.to_string() })?;
     match left {
         0 => Ok(value),
         left => Err(CodecError::TrailingBytes { trailing_bytes: left as u64 }),
     }
 }
 
-/// The value at the beginning of `bytes`, and how many bytes follow it.
-fn read_value<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), DecodeError> {
-    let mut decoder = DecoderImpl::new(Rest(bytes), options(), ());
+/// The value at the beginning of what is `unread`, and how many bytes follow it.
+fn read_value<T: DeserializeOwned>(unread: Unread<'_, impl Fn()>) -> Result<(T, usize), DecodeError> {
+    let bytes = unread.bytes;
+    let mut decoder = DecoderImpl::new(unread, options(), ());
     // The decoder's own limit is fixed when it is compiled. A text or a byte string is allocated at the length that it
     // announces, so this input may announce no more than it could hold of the densest integers: the rest of the limit
     // counts as used.
     decoder.claim_bytes_read(DECODER_CLAIM_LIMIT_BYTES - bytes.len() * CLAIMED_PER_BYTE)?;
     let BorrowCompat(value) = BorrowCompat::borrow_decode(&mut decoder)?;
-    Ok((value, decoder.reader().0.len()))
+    Ok((value, decoder.reader().bytes.len()))
 }
 
-/// What is still to be read.
-struct Rest<'a>(&'a [u8]);
+/// Bytes of one small step.
+const STEP_BYTES: usize = 32 << 10;
 
-impl Reader for Rest<'_> {
+/// What is still to be read.
+struct Unread<'a, R> {
+    bytes: &'a [u8],
+    rest: R,
+}
+
+impl<'a, R: Fn()> Unread<'a, R> {
+    #[inline]
+    fn leave(&mut self, left: &'a [u8]) {
+        if left.len() / STEP_BYTES != self.bytes.len() / STEP_BYTES {
+            (self.rest)();
+        }
+        self.bytes = left;
+    }
+}
+
+impl<R: Fn()> Reader for Unread<'_, R> {
     #[inline]
     fn read(&mut self, bytes: &mut [u8]) -> Result<(), DecodeError> {
         bytes.copy_from_slice(self.take_bytes(bytes.len())?);
@@ -111,22 +140,22 @@ impl Reader for Rest<'_> {
 
     #[inline]
     fn peek_read(&mut self, count: usize) -> Option<&[u8]> {
-        self.0.get(..count)
+        self.bytes.get(..count)
     }
 
     #[inline]
     fn consume(&mut self, count: usize) {
-        self.0 = self.0.get(count..).unwrap_or_default();
+        self.leave(self.bytes.get(count..).unwrap_or_default());
     }
 }
 
-impl<'a> BorrowReader<'a> for Rest<'a> {
+impl<'a, R: Fn()> BorrowReader<'a> for Unread<'a, R> {
     #[inline]
     fn take_bytes(&mut self, length: usize) -> Result<&'a [u8], DecodeError> {
-        let missing = length.saturating_sub(self.0.len());
-        let (taken, rest) =
-            self.0.split_at_checked(length).ok_or(DecodeError::UnexpectedEnd { additional: missing })?;
-        self.0 = rest;
+        let missing = length.saturating_sub(self.bytes.len());
+        let (taken, left) =
+            self.bytes.split_at_checked(length).ok_or(DecodeError::UnexpectedEnd { additional: missing })?;
+        self.leave(left);
         Ok(taken)
     }
 }
@@ -156,6 +185,14 @@ mod tests {
         let map: BTreeMap<u16, bytes::Bytes> = [(1, bytes::Bytes::from_static(b"xy"))].into();
         assert_eq!(encode(&map).unwrap(), [1, 1, 2, b'x', b'y']);
         assert_eq!(encode(&uuid::Uuid::from_u128(1)).unwrap().len(), 17);
+    }
+
+    #[test]
+    fn who_is_in_no_hurry_rests_after_each_step_and_reads_the_same() {
+        let (value, rests) = (vec![("ab".to_owned(), 7_u8); STEP_BYTES], std::cell::Cell::new(0));
+        let bytes = encode(&value).unwrap();
+        assert_eq!(decode_resting(&bytes, bytes.len(), || rests.set(rests.get() + 1)), Ok(value));
+        assert_eq!(rests.get(), 4);
     }
 
     #[test]

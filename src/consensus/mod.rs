@@ -37,6 +37,7 @@ mod membership;
 mod messages;
 mod network;
 mod new_directory;
+mod newcomer;
 mod objections;
 mod older_directory;
 mod options;

@@ -5,6 +5,7 @@
 //! the node over any other; here it is refused to its sender, and the node lives on with the state that it has. One arrives at
 //! a time. What it must not do: touch the state. Tested in `tests/consensus` and `tests/bad_input/snapshots.rs`.
 
+use std::cell::RefCell;
 use std::io;
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use tokio::time::timeout;
 
 use super::connection::{Connection, ConnectionError};
 use super::messages::{Addresses, Refusal, Reply, Request, SnapshotBegin, SnapshotEnd};
+use super::newcomer::Courtesy;
 use super::server::Server;
 use super::state_machine::SnapshotBody;
 use super::types::{LogId, Raft, Snapshot, SnapshotMeta};
@@ -103,9 +105,12 @@ async fn prepare(
         return background::run(move || replica.prepare(&body)).await.map_err(io::Error::other);
     }
     // Others may share its machine.
+    let courtesy = RefCell::new(Courtesy::new());
     background::aside(move |pace| {
         pace.step_aside();
-        replica.prepare(&body)
+        replica.prepare_resting(&body, &|| {
+            courtesy.borrow_mut().iter_mut().for_each(Courtesy::give_way_blocking)
+        })
     })
     .await
 }

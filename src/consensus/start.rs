@@ -27,6 +27,7 @@ use super::log_store::LogAdapter;
 use super::membership::Membership;
 use super::messages::Endpoint;
 use super::network::NetworkFactory;
+use super::newcomer::Newcomer;
 use super::older_directory;
 use super::options::ConsensusOptions;
 use super::peers::Peers;
@@ -60,10 +61,7 @@ impl Consensus {
         let config = engine_config(&options.timing, options.snapshot_interval_entries)?;
         let stop = Stop::new(None);
         let mut tasks = JoinSet::new();
-        let initial_cluster = match &options.bootstrap {
-            Bootstrap::InitialCluster(list) => Some(list.clone()),
-            Bootstrap::Join(_) | Bootstrap::Existing => None,
-        };
+        let initial_cluster = initial_cluster(&options.bootstrap);
         let local = LocalNode::new(options.data_dir, options.api_addr, options.peer_addr, initial_cluster)?;
         local.check()?;
         let local = Arc::new(local);
@@ -86,16 +84,19 @@ impl Consensus {
         let me = Endpoint { node_id: standing.node_id, incarnation: local.address().incarnation };
         let names = (standing.cluster_id, me);
         let peers = Peers::new(Arc::clone(&options.transport), names, options.timing, acknowledged);
-        let network = NetworkFactory::new(peers.clone());
-        let log = LogAdapter::new(Arc::clone(&store));
+        let (network, log) = (NetworkFactory::new(peers.clone()), LogAdapter::new(Arc::clone(&store)));
         let snapshots = SnapshotDisk::new(snapshots, stop.clone());
         let (snapshot_failure, newest_bytes) = (snapshots.failure(), snapshots.newest_bytes());
-        let state_machine = StateMachine::new(replica.clone(), Arc::new(snapshots));
+        let newcomer =
+            Newcomer::new(standing.node_id).filter(|_| standing.phase == JoinPhase::Joining && !is_begun);
+        let vote_watch = newcomer.as_ref().map(Newcomer::vote_watch);
+        let state_machine = StateMachine::new(replica.clone(), Arc::new(snapshots)).paced_by(newcomer);
         let raft = Raft::new(standing.node_id, Arc::new(config), network, log, state_machine).await;
         let failed = |error: String| failed_start(error, store.as_ref(), &snapshot_failure);
         let engine = Engine(raft.map_err(|error| failed(error.to_string()))?);
         let raft = engine.0.clone();
         server.attach(raft.clone());
+        tasks.extend(vote_watch.map(|watch| watch.run(raft.clone())));
         let entries_min = options.snapshot_interval_entries;
         let pace = SnapshotPace { raft: raft.clone(), store: Arc::clone(&store), newest_bytes, entries_min };
         tasks.spawn(pace.run(replica.clone(), peers.catching_up().clone()));
@@ -124,6 +125,13 @@ impl Consensus {
             stop,
         };
         Ok(running.into_handle(&standing, tasks))
+    }
+}
+
+fn initial_cluster(bootstrap: &Bootstrap) -> Option<Vec<String>> {
+    match bootstrap {
+        Bootstrap::InitialCluster(list) => Some(list.clone()),
+        Bootstrap::Join(_) | Bootstrap::Existing => None,
     }
 }
 

@@ -15,6 +15,7 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
 use tokio::time::Instant;
 
+use super::newcomer::Newcomer;
 use super::types::{
     Answer, EntryPayload, LogId, Payload, Snapshot, SnapshotMeta, StoredMembership, TypeConfig, log_id,
 };
@@ -30,6 +31,7 @@ pub struct StateMachine {
     membership: StoredMembership,
     /// How many entries the newest snapshot covers that this process knows of. The log may begin behind it, so no older one will do.
     covered: Arc<AtomicU64>,
+    newcomer: Option<Newcomer>,
 }
 
 /// The body of a snapshot: a sealed state.
@@ -62,7 +64,12 @@ impl StateMachine {
     /// A state machine that nothing has been applied to; the engine restores it from the newest snapshot and the log.
     pub fn new(replica: Replica, snapshots: Arc<dyn SnapshotStorage>) -> Self {
         let (last_applied, membership, covered) = Default::default();
-        Self { replica, snapshots, last_applied, membership, covered }
+        Self { replica, snapshots, last_applied, membership, covered, newcomer: None }
+    }
+
+    /// The same for a member that may have joined with nothing.
+    pub(super) fn paced_by(self, newcomer: Option<Newcomer>) -> Self {
+        Self { newcomer, ..self }
     }
 
     /// The newest whole snapshot on the disk, if it covers what the newest one did before this call.
@@ -125,6 +132,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             self.last_applied = Some(entry.log_id);
             if let Some(responder) = responder {
                 responder.send(answer);
+            }
+            self.newcomer.take_if(|newcomer| !newcomer.is_in_no_hurry(&self.membership));
+            if let Some(newcomer) = &mut self.newcomer {
+                newcomer.give_way().await;
             }
         }
         Ok(())

@@ -298,7 +298,12 @@ impl State {
 
     /// Derives the indexes anew; needed once after decoding a state.
     pub fn rebuild_indexes(&mut self) {
-        self.indexes = Indexes::rebuilt(self);
+        self.rebuild_indexes_resting(&|| ());
+    }
+
+    /// The same for who is in no hurry, with `rest` after each of many small steps.
+    pub fn rebuild_indexes_resting(&mut self, rest: &dyn Fn()) {
+        self.indexes = Indexes::rebuilt_resting(self, rest);
     }
 
     /// When the next drain deadline, confirmation or tombstone is due, so that `Command::ExpireDue` has work.

@@ -76,16 +76,16 @@ pub(super) fn seal_state(state: &State, writer: &mut dyn io::Write, rest: &dyn F
     codec::seal_into(STATE_FORMAT, &write_body, writer, rest)
 }
 
-/// The state that `body` holds, with its indexes rebuilt.
+/// The state that `body` holds, with its indexes rebuilt; `rest` is called after each of many small steps.
 ///
 /// # Errors
 /// [`ReplicaError::State`] names what is wrong with the bytes; [`ReplicaError::StateHash`] says that they are whole but
 /// decode to another state than the one that was written.
-pub(super) fn open_state(body: &[u8]) -> Result<State, ReplicaError> {
+pub(super) fn open_state(body: &[u8], rest: &dyn Fn()) -> Result<State, ReplicaError> {
     let (version, body) = codec::open_known(STATE_FORMAT, body).map_err(ReplicaError::State)?;
-    let (hash, mut state) = decoded(version, body).map_err(ReplicaError::State)?;
-    state.rebuild_indexes();
-    let found = if version < 4 { state.hash_over_values() } else { state.hash() };
+    let (hash, mut state) = decoded(version, body, rest).map_err(ReplicaError::State)?;
+    state.rebuild_indexes_resting(rest);
+    let found = if version < 4 { state.hash_over_values() } else { state.hash_resting(rest) };
     if found.0 != hash {
         return Err(ReplicaError::StateHash { written: StateHash(hash), found });
     }
@@ -93,17 +93,17 @@ pub(super) fn open_state(body: &[u8]) -> Result<State, ReplicaError> {
 }
 
 /// The written hash and the state, of any version that was ever written.
-fn decoded(version: u16, body: &[u8]) -> Result<([u8; 32], State), CodecError> {
+fn decoded(version: u16, body: &[u8], rest: &dyn Fn()) -> Result<([u8; 32], State), CodecError> {
     let (hash, state, setting_changes, former_timeout): Opened = match version {
         1 => {
-            let (hash, state): OpenedOne = codec::decode(body, body.len())?;
+            let (hash, state): OpenedOne = codec::decode_resting(body, body.len(), rest)?;
             (hash, state, SettingChanges::default(), None)
         }
         2 => {
-            let (hash, state, setting_changes): OpenedTwo = codec::decode(body, body.len())?;
+            let (hash, state, setting_changes): OpenedTwo = codec::decode_resting(body, body.len(), rest)?;
             (hash, state, setting_changes, None)
         }
-        _ => codec::decode(body, body.len())?,
+        _ => codec::decode_resting(body, body.len(), rest)?,
     };
     Ok((hash, state.with(setting_changes, former_timeout)))
 }
@@ -129,6 +129,10 @@ mod tests {
         sealed
     }
 
+    fn opened(body: &[u8]) -> Result<State, ReplicaError> {
+        open_state(body, &|| ())
+    }
+
     fn changed(patch: SettingsPatch) -> State {
         let mut state = begun();
         let key = Some(RequestKey { key: IdempotencyKey::new("key").unwrap(), fingerprint: [1; 16] });
@@ -140,20 +144,20 @@ mod tests {
     #[test]
     fn a_state_reads_back_with_the_changes_of_its_settings() {
         let state = changed(SettingsPatch { lease_grace_ms: Some(1), ..SettingsPatch::default() });
-        let opened = open_state(&sealed(&state)).unwrap();
-        assert_eq!(opened.setting_changes().revision_of("lease_grace"), Revision(2));
-        assert_eq!(opened.hash(), state.hash());
-        assert_ne!(opened.hash(), state.with(SettingChanges::default(), None).hash());
+        let read = opened(&sealed(&state)).unwrap();
+        assert_eq!(read.setting_changes().revision_of("lease_grace"), Revision(2));
+        assert_eq!(read.hash(), state.hash());
+        assert_ne!(read.hash(), state.with(SettingChanges::default(), None).hash());
     }
 
     #[test]
     fn a_state_reads_back_with_the_timeout_that_was_lowered() {
         let state = changed(SettingsPatch { heartbeat_timeout_ms: Some(4_000), ..SettingsPatch::default() });
         assert_eq!(state.promised_timeout_ms(), 5_000);
-        let opened = open_state(&sealed(&state)).unwrap();
-        assert_eq!(opened.former_timeout(), state.former_timeout());
-        assert_eq!(opened.hash(), state.hash());
-        assert_ne!(opened.hash(), state.clone().with(state.setting_changes().clone(), None).hash());
+        let read = opened(&sealed(&state)).unwrap();
+        assert_eq!(read.former_timeout(), state.former_timeout());
+        assert_eq!(read.hash(), state.hash());
+        assert_ne!(read.hash(), state.clone().with(state.setting_changes().clone(), None).hash());
     }
 
     #[test]
@@ -188,18 +192,18 @@ mod tests {
         let format = |version| Format { version, ..STATE_FORMAT };
         let state = begun();
         let one = codec::seal(format(1), &(state.hash_over_values().0, &state)).unwrap();
-        assert_eq!(open_state(&one).unwrap().hash(), state.hash());
+        assert_eq!(opened(&one).unwrap().hash(), state.hash());
 
         let state = changed(SettingsPatch { heartbeat_timeout_ms: Some(4_000), ..SettingsPatch::default() });
         let (changes, timeout) = (state.setting_changes(), state.former_timeout());
         let without_timeout = state.clone().with(changes.clone(), None);
         let hash = without_timeout.hash_over_values().0;
         let two = codec::seal(format(2), &(hash, &state, changes)).unwrap();
-        assert_eq!(open_state(&two).unwrap().hash(), without_timeout.hash());
+        assert_eq!(opened(&two).unwrap().hash(), without_timeout.hash());
 
         let hash = state.hash_over_values().0;
         assert_ne!(hash, state.hash().0, "the state remembers an answer");
         let three = codec::seal(format(3), &(hash, &state, changes, timeout)).unwrap();
-        assert_eq!(open_state(&three).unwrap().hash(), state.hash());
+        assert_eq!(opened(&three).unwrap().hash(), state.hash());
     }
 }

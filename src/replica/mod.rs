@@ -156,7 +156,15 @@ impl Replica {
     /// # Errors
     /// What is wrong with the body.
     pub fn prepare(&self, body: &[u8]) -> Result<PreparedState, ReplicaError> {
-        format::open_state(body).map(PreparedState)
+        self.prepare_resting(body, &|| ())
+    }
+
+    /// The same for who is in no hurry, with `rest` after each of many small steps.
+    ///
+    /// # Errors
+    /// What is wrong with the body.
+    pub fn prepare_resting(&self, body: &[u8], rest: &dyn Fn()) -> Result<PreparedState, ReplicaError> {
+        format::open_state(body, rest).map(PreparedState)
     }
 
     /// Puts a prepared state in the place of the one in force.
