@@ -73,14 +73,16 @@ pub fn effective_profile<'a>(
     offer: &'a Offer,
     wanted: Option<&'a ResourceProfile>,
 ) -> Result<&'a ResourceProfile, RefusalReason> {
-    let (profile, needed, ceiling) = match offer {
-        Offer::Static { slot_profile, .. } => (slot_profile, wanted.unwrap_or(slot_profile), slot_profile),
+    let (profile, fits) = match offer {
+        Offer::Static { slot_profile, .. } => {
+            (slot_profile, wanted.is_none_or(|wanted| wanted.fits_within(slot_profile)))
+        }
         Offer::Dynamic { total, slot_profile } => {
             let profile = wanted.unwrap_or(slot_profile);
-            (profile, profile, total)
+            (profile, profile.fits_within(total))
         }
     };
-    if needed.fits_within(ceiling) { Ok(profile) } else { Err(RefusalReason::TooSmall) }
+    if fits { Ok(profile) } else { Err(RefusalReason::TooSmall) }
 }
 
 /// The profile that a slot for `wanted` gets in this room, if a TaskManager of this condition takes new slots.

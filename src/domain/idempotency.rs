@@ -6,12 +6,11 @@
 //!
 //! Answers are remembered by the million and hardly ever asked for, so they are kept as bytes (ADR 12).
 
-use std::fmt;
+mod encoding;
+
 use std::sync::Arc;
 
-use serde::de::{SeqAccess, Visitor};
-use serde::ser::SerializeSeq;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 use super::command::RequestKey;
 use super::digest_index::DigestIndex;
@@ -160,16 +159,6 @@ impl IdempotencyTable {
         is_numbered_alike
     }
 
-    /// All answers as the bytes that they are kept as.
-    pub(super) fn bytes(&self) -> EncodedAnswers<'_> {
-        EncodedAnswers(self)
-    }
-
-    /// All answers, each decoded for the serializer.
-    pub(super) fn values(&self) -> Values<'_> {
-        Values(self)
-    }
-
     /// The remembered answer to `request`, or the refusal because the key was used for another request.
     pub fn replay(&self, request: &RequestKey) -> Option<Outcome> {
         self.replay_under(KeyDigest::from(&request.key), request)
@@ -297,63 +286,6 @@ impl IdempotencyTable {
 impl PartialEq for IdempotencyTable {
     fn eq(&self, other: &Self) -> bool {
         self.answers == other.answers
-    }
-}
-
-/// Decodes each answer; who writes a whole state takes them as they are [encoded](IdempotencyTable::encoded).
-impl Serialize for IdempotencyTable {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        self.values().serialize(serializer)
-    }
-}
-
-/// The same answers, each as a string of bytes.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct EncodedAnswers<'a>(&'a IdempotencyTable);
-
-impl Serialize for EncodedAnswers<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut sequence = serializer.serialize_seq(Some(self.0.len()))?;
-        let mut answers = self.0.answers.encoded();
-        answers.try_for_each(|encoded| sequence.serialize_element(&encoded.as_byte_string()))?;
-        sequence.end()
-    }
-}
-
-/// The same answers as values.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Values<'a>(&'a IdempotencyTable);
-
-impl Serialize for Values<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut sequence = serializer.serialize_seq(Some(self.0.len()))?;
-        self.0.iter().try_for_each(|remembered| sequence.serialize_element(&remembered))?;
-        sequence.end()
-    }
-}
-
-impl<'de> Deserialize<'de> for IdempotencyTable {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_seq(Packing)
-    }
-}
-
-/// Packs answers one by one as they are read; all of them as values take several times the memory.
-struct Packing;
-
-impl<'de> Visitor<'de> for Packing {
-    type Value = IdempotencyTable;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("remembered answers, oldest first")
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut answers: A) -> Result<Self::Value, A::Error> {
-        let mut table = IdempotencyTable::default();
-        while let Some(remembered) = answers.next_element()? {
-            table.remember(remembered);
-        }
-        Ok(table)
     }
 }
 

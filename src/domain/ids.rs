@@ -105,8 +105,11 @@ impl Name {
         if text.len() > limits::NAME_BYTES_MAX {
             return Err(NameError::TooLong { length: text.len() });
         }
-        let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
-        match text.chars().find(|c| !allowed(*c)) {
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() | matches!(byte, b'.' | b'_' | b'-');
+        // Without a branch for each byte, which the processor would guess wrong again and again in a name of letters and digits.
+        let is_name = text.bytes().fold(true, |is_name, byte| is_name & is_allowed(byte));
+        let refused = || text.chars().find(|character| !u8::try_from(*character).is_ok_and(is_allowed));
+        match (!is_name).then(refused).flatten() {
             Some(character) => Err(NameError::Character { character }),
             None => Ok(Self(Arc::from(text))),
         }
@@ -373,6 +376,8 @@ mod tests {
     fn a_name_refuses_what_a_path_or_a_log_line_would_suffer_from() {
         assert_eq!(Name::new(""), Err(NameError::Empty));
         assert_eq!(Name::new("a/b"), Err(NameError::Character { character: '/' }));
+        assert_eq!(Name::new("aš"), Err(NameError::Character { character: 'š' }));
+        assert_eq!(Name::new("aä"), Err(NameError::Character { character: 'ä' }));
         assert_eq!(Name::new("a b"), Err(NameError::Character { character: ' ' }));
         assert_eq!(Name::new(&"x".repeat(129)), Err(NameError::TooLong { length: 129 }));
         assert!(Name::new(&"x".repeat(128)).is_ok());

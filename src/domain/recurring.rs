@@ -9,10 +9,12 @@
 
 use std::collections::BTreeMap;
 
+use smallvec::SmallVec;
+
 /// What was found so far.
 #[derive(Debug)]
 pub struct Recurring<'a, K, V> {
-    found: Vec<(&'a K, V)>,
+    found: SmallVec<[(&'a K, V); 1]>,
     /// Where each is in `found`; empty as long as each came after all that are less, so that `found` is in order itself.
     by_key: BTreeMap<&'a K, usize>,
     /// What was asked for last.
@@ -23,7 +25,7 @@ pub struct Recurring<'a, K, V> {
 
 impl<K, V> Default for Recurring<'_, K, V> {
     fn default() -> Self {
-        Self { found: Vec::new(), by_key: BTreeMap::new(), last: 0, stays: false }
+        Self { found: SmallVec::new(), by_key: BTreeMap::new(), last: 0, stays: false }
     }
 }
 

@@ -57,6 +57,7 @@ pub(super) enum Attached {
 pub(super) struct WaitingList {
     /// In boxes, because the map moves its entries whenever the first one is taken.
     entries: BTreeMap<Place, Box<Waiting>>,
+    /// Without those that do not wait at all, as most: they are decided when they are tried for the first time.
     by_deadline: BTreeSet<(Instant, Place)>,
     by_key: HashMap<IdempotencyKey, Place>,
 }
@@ -81,7 +82,9 @@ impl WaitingList {
 
     /// Lets `waiting` wait at `place`.
     pub(super) fn insert(&mut self, place: Place, waiting: Waiting) {
-        self.by_deadline.insert((waiting.deadline, place));
+        if waiting.request.wait_ms > 0 {
+            self.by_deadline.insert((waiting.deadline, place));
+        }
         if let Some(key) = &waiting.key {
             self.by_key.insert(key.key.clone(), place);
         }

@@ -22,6 +22,7 @@ impl Transaction<'_> {
         }
         check_length("reasons", reasons.len(), limits::REFUSAL_REASONS_MAX)?;
         profile.iter().try_for_each(|profile| check_profile("profile", profile))?;
+        self.state.jobs.turn_to(id);
         let job = self.job_of(id, request.job_master_id.as_ref())?;
         let placed = u32::try_from(placements.len()).unwrap_or(u32::MAX);
         let missing = slots.checked_sub(placed).ok_or(Rejection::StaleDecision(StaleDecision::TooMany))?;

@@ -130,7 +130,7 @@ impl Transaction<'_> {
 
     /// A running job, if `speaker` may speak for it; who does not say who it is may.
     pub(super) fn job_of(&self, id: &JobId, speaker: Option<&JobMasterId>) -> Result<&Job, Rejection> {
-        let job = self.state.jobs.get(id).filter(|job| job.is_running());
+        let job = self.state.jobs.finder().find(id).map(|(_, job)| job).filter(|job| job.is_running());
         let job = job.ok_or_else(|| Rejection::UnknownJob(id.clone()))?;
         if speaker.is_some() && speaker != job.job_master_id.as_ref() {
             return Err(Rejection::StaleJobMaster(id.clone()));

@@ -8,6 +8,7 @@
 
 mod allocations;
 mod expiry;
+mod fetching;
 mod jobs;
 mod placing;
 mod queues;
@@ -80,8 +81,13 @@ impl State {
         self.idempotency.fetch(digests.iter().flatten().copied());
         round.outcomes.reserve(digests.len());
         round.events.reserve(digests.len());
-        for (keyed, digest) in batch.commands.iter().zip(digests) {
-            self.take_in(&mut round, keyed, digest);
+        let (mut digests, mut left) = (digests.into_iter(), batch.commands.as_slice());
+        while let (run @ [_, ..], behind) = fetching::split_run(left) {
+            self.fetch_places(run);
+            for (keyed, digest) in run.iter().zip(&mut digests) {
+                self.take_in(&mut round, keyed, digest);
+            }
+            left = behind;
         }
         self.end_round(round)
     }
@@ -117,6 +123,7 @@ impl State {
 
     /// Applies one command of a round, or gives the remembered answer to its key.
     pub fn apply_command(&mut self, round: &mut RoundInProgress, keyed: &KeyedCommand) -> Outcome {
+        self.fetch_places(std::slice::from_ref(keyed));
         self.take_in(round, keyed, digest_of(keyed)).clone()
     }
 

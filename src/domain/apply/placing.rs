@@ -5,6 +5,8 @@
 
 use std::sync::Arc;
 
+use smallvec::SmallVec;
+
 use super::Transaction;
 use crate::domain::check::{self, Room};
 use crate::domain::command::Placement;
@@ -16,12 +18,15 @@ use crate::domain::resources::{ResourceProfile, Usage};
 use crate::domain::state::State;
 use crate::domain::task_manager::TaskManager;
 
+/// A list that lasts for one command. Most commands are for one slot, and need no memory of their own for it then.
+pub(super) type MostlyOne<T> = SmallVec<[T; 1]>;
+
 /// Slots that passed every check.
 pub(super) struct PlannedSlots {
     /// In the order of the decision.
-    pub(super) slots: Vec<PlannedSlot>,
+    pub(super) slots: MostlyOne<PlannedSlot>,
     /// The TaskManagers that give them, each once.
-    pub(super) places: Vec<PlannedPlace>,
+    pub(super) places: MostlyOne<PlannedPlace>,
     /// What the queue is charged with once all are taken.
     pub(super) queue_used: Usage,
 }
@@ -54,7 +59,7 @@ impl Transaction<'_> {
         let queue = self.state.queues.get(&job.queue).expect("a running job's queue exists");
         let mut queue_used = queue.used.clone();
         let mut places = Recurring::default();
-        let mut slots: Vec<PlannedSlot> = Vec::with_capacity(placements.len());
+        let mut slots: MostlyOne<PlannedSlot> = MostlyOne::with_capacity(placements.len());
         let mut task_managers = self.state.task_managers.finder();
         for Placement { task_manager: id, epoch } in placements {
             let found = places.find(id, || {
@@ -70,7 +75,7 @@ impl Transaction<'_> {
             slots.push(PlannedSlot { place: number, slot_index, profile });
         }
         let found = places.into_found();
-        let mut places = Vec::with_capacity(found.len());
+        let mut places = MostlyOne::with_capacity(found.len());
         for (id, place) in found {
             places.push(place.planned(id)?);
         }

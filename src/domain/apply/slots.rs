@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::Transaction;
-use super::placing::{PlannedPlace, PlannedSlot, PlannedSlots};
+use super::placing::{MostlyOne, PlannedPlace, PlannedSlot, PlannedSlots};
 use crate::domain::allocation::{Allocation, AllocationPhase, EndReason, EndedAllocation};
 use crate::domain::event::Event;
 use crate::domain::ids::{AllocationId, JobId, LogicalTime, RequirementName, Revision, TaskManagerId};
@@ -37,10 +37,10 @@ impl Transaction<'_> {
         planned: PlannedSlots,
         answer: impl Fn(AllocationId, &Allocation, &PlannedPlace) -> T,
     ) -> Vec<T> {
-        let (known, _) = self.state.jobs.get_key_value(job).expect("slots are planned for a known job");
+        let (known, _) = self.state.jobs.finder().find(job).expect("slots are planned for a known job");
         let job = known.clone();
         let PlannedSlots { slots, places, queue_used } = planned;
-        let mut taken: Vec<Taken> = Vec::with_capacity(slots.len());
+        let mut taken: MostlyOne<Taken> = MostlyOne::with_capacity(slots.len());
         let mut answers = Vec::with_capacity(slots.len());
         self.events.reserve(slots.len());
         for slot in slots {
@@ -62,7 +62,7 @@ impl Transaction<'_> {
     fn enter(
         &mut self,
         line: (&JobId, Option<&RequirementName>),
-        mut taken: Vec<Taken>,
+        mut taken: MostlyOne<Taken>,
         places: &[PlannedPlace],
         queue_used: Usage,
     ) {

@@ -36,6 +36,11 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
         Finder { map: self, last: self.last_change }
     }
 
+    /// Has the next searches begin at `key`, which is about to be looked at several times.
+    pub fn turn_to(&mut self, key: &K) {
+        self.last_change = self.position(key).unwrap_or_default();
+    }
+
     /// Where `key` stands.
     pub(super) fn position_near(&self, last: Position, key: &K) -> Option<Position> {
         let (number, place) = last;
@@ -71,6 +76,7 @@ mod tests {
                         _ => prop_assert_eq!(map.insert(key, first), model.insert(key, first)),
                     }
                 }
+                map.turn_to(&(first * 2));
                 let mut finder = map.finder();
                 for key in keys.chain([first]) {
                     prop_assert_eq!(finder.find(&key), model.get_key_value(&key));

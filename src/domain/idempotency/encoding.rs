@@ -1,0 +1,81 @@
+//! The remembered answers as snapshots and hashes take them.
+//!
+//! What it promises: oldest first, whatever their numbers and their index are; answers that are read are packed one by one. What it must not
+//! do: change a byte of what earlier releases wrote or hashed. Tested in `replica/format.rs` and `tests/domain/golden.rs`.
+
+use std::fmt;
+
+use serde::de::{SeqAccess, Visitor};
+use serde::ser::SerializeSeq;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use super::IdempotencyTable;
+
+impl IdempotencyTable {
+    /// All answers as the bytes that they are kept as.
+    pub(in crate::domain) fn bytes(&self) -> EncodedAnswers<'_> {
+        EncodedAnswers(self)
+    }
+
+    /// All answers, each decoded for the serializer.
+    pub(in crate::domain) fn values(&self) -> Values<'_> {
+        Values(self)
+    }
+}
+
+/// Decodes each answer; who writes a whole state takes them as they are [encoded](IdempotencyTable::encoded).
+impl Serialize for IdempotencyTable {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.values().serialize(serializer)
+    }
+}
+
+/// The same answers, each as a string of bytes.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::domain) struct EncodedAnswers<'a>(&'a IdempotencyTable);
+
+impl Serialize for EncodedAnswers<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut sequence = serializer.serialize_seq(Some(self.0.len()))?;
+        let mut answers = self.0.answers.encoded();
+        answers.try_for_each(|encoded| sequence.serialize_element(&encoded.as_byte_string()))?;
+        sequence.end()
+    }
+}
+
+/// The same answers as values.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::domain) struct Values<'a>(&'a IdempotencyTable);
+
+impl Serialize for Values<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut sequence = serializer.serialize_seq(Some(self.0.len()))?;
+        self.0.iter().try_for_each(|remembered| sequence.serialize_element(&remembered))?;
+        sequence.end()
+    }
+}
+
+impl<'de> Deserialize<'de> for IdempotencyTable {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_seq(Packing)
+    }
+}
+
+/// Packs answers one by one as they are read; all of them as values take several times the memory.
+struct Packing;
+
+impl<'de> Visitor<'de> for Packing {
+    type Value = IdempotencyTable;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("remembered answers, oldest first")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut answers: A) -> Result<Self::Value, A::Error> {
+        let mut table = IdempotencyTable::default();
+        while let Some(remembered) = answers.next_element()? {
+            table.remember(remembered);
+        }
+        Ok(table)
+    }
+}
