@@ -17,6 +17,7 @@ use tokio::task::LocalSet;
 use super::caller::{Caller, Connection, FAILURE_PAUSE, Miss};
 use super::fleet::Registered;
 use super::leader::LeaderView;
+use super::metronome::Metronome;
 use super::options::BenchOptions;
 use super::tally::{Operation, Progress, Tally};
 use super::workload::Script;
@@ -135,17 +136,33 @@ fn run_thread(load: &Arc<Load>, (clients, connections): (Range<u32>, usize)) -> 
     let tally = Rc::new(RefCell::new(Tally::default()));
     let all = LocalSet::new();
     let connections: Vec<_> = (0..connections).map(|_| Connection::to(&load.leader)).collect();
+    let metronome = Rc::new(Metronome::default());
     for (number, connection) in clients.zip(connections.iter().cycle()) {
         let caller = Caller::new(Arc::clone(connection), load.limit);
-        all.spawn_local(run_client(Arc::clone(load), (number, caller), Rc::clone(&tally)));
+        all.spawn_local(run_client(
+            Arc::clone(load),
+            (number, caller),
+            Rc::clone(&tally),
+            Rc::clone(&metronome),
+        ));
     }
-    runtime.block_on(all);
+    runtime.block_on(async {
+        tokio::select! {
+            () = all => Ok(()),
+            error = metronome.run() => Err(Failure::new(Exit::Unavailable, format!("no timer to send by: {error}"))),
+        }
+    })?;
     let mut tally = tally.take();
     tally.cpu = thread_cpu();
     Ok(tally)
 }
 
-async fn run_client(load: Arc<Load>, (number, mut caller): (u32, Caller), tally: Rc<RefCell<Tally>>) {
+async fn run_client(
+    load: Arc<Load>,
+    (number, mut caller): (u32, Caller),
+    tally: Rc<RefCell<Tally>>,
+    metronome: Rc<Metronome>,
+) {
     let mut script = Script::new(&load.run, number, &load.options, &load.fleet);
     let mut target = String::new();
     // A connection that can not be made now is made by the first request, which says so.
@@ -155,7 +172,7 @@ async fn run_client(load: Arc<Load>, (number, mut caller): (u32, Caller), tally:
         let ticket = load.tickets.fetch_add(1, Ordering::Relaxed);
         let due = load.due_at(ticket);
         if let Some(due) = due.filter(|due| *due > SystemClock.now()) {
-            tokio::time::sleep_until(due.min(load.window.ends).into()).await;
+            metronome.wait_until(due.min(load.window.ends)).await;
             if load.has_ended(SystemClock.now()) {
                 return;
             }

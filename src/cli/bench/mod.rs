@@ -9,6 +9,7 @@ mod fleet;
 mod hardware;
 mod leader;
 mod load;
+mod metronome;
 mod options;
 mod report;
 mod setup;

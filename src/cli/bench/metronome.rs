@@ -1,0 +1,127 @@
+//! Wakes the clients of an open loop when their requests are due.
+//!
+//! The timers of the runtime round up to a millisecond twice, and all of that would count as the latency of the server. Promises: nobody
+//! is woken before the time, and on Linux nobody more than half a millisecond after it, if the thread has a processor; it costs nothing while
+//! nobody waits. Must not: be given a time before one that it was given earlier.
+
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::io;
+use std::time::{Duration, Instant};
+
+use tokio::sync::{Notify, oneshot};
+
+use crate::clock::{Clock as _, SystemClock};
+
+/// The least time between two beats. Each takes the processor from the servers, where they share it.
+const BEAT: Duration = Duration::from_micros(500);
+
+/// Those who wait, the earliest first.
+#[derive(Debug, Default)]
+pub(super) struct Metronome {
+    waiting: RefCell<VecDeque<(Instant, oneshot::Sender<()>)>>,
+    has_come: Notify,
+}
+
+impl Metronome {
+    /// Waits until `due`, as long as [`Metronome::run`] goes on.
+    pub(super) async fn wait_until(&self, due: Instant) {
+        let (wake, woken) = oneshot::channel();
+        if self.waiting.borrow().is_empty() {
+            self.has_come.notify_one();
+        }
+        self.waiting.borrow_mut().push_back((due, wake));
+        // The sender goes only by sending.
+        let _ = woken.await;
+    }
+
+    /// Beats until it is dropped; gives why it can not.
+    pub(super) async fn run(&self) -> io::Error {
+        let timer = match Timer::new() {
+            Ok(timer) => timer,
+            Err(error) => return error,
+        };
+        loop {
+            let Some(until_next) = self.wake_who_is_due() else {
+                self.has_come.notified().await;
+                continue;
+            };
+            if let Err(error) = timer.sleep(until_next.max(BEAT)).await {
+                return error;
+            }
+        }
+    }
+
+    /// Gives how long it is until the next one is, if anybody waits.
+    fn wake_who_is_due(&self) -> Option<Duration> {
+        let (now, mut waiting) = (SystemClock.now(), self.waiting.borrow_mut());
+        while let Some((_, wake)) = waiting.pop_front_if(|(due, _)| *due <= now) {
+            let _ = wake.send(());
+        }
+        waiting.front().map(|(due, _)| due.saturating_duration_since(now))
+    }
+}
+
+#[cfg(target_os = "linux")]
+struct Timer(tokio::io::unix::AsyncFd<std::os::fd::OwnedFd>);
+
+#[cfg(target_os = "linux")]
+impl Timer {
+    fn new() -> io::Result<Self> {
+        use rustix::time::{TimerfdClockId, TimerfdFlags, timerfd_create};
+        let timer =
+            timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC)?;
+        // It is unsound for what may change its descriptor, which an `OwnedFd` never does; what takes its place is `unsafe`.
+        #[allow(deprecated)]
+        tokio::io::unix::AsyncFd::new(timer).map(Self)
+    }
+
+    async fn sleep(&self, duration: Duration) -> io::Result<()> {
+        use rustix::time::{Itimerspec, TimerfdTimerFlags, Timespec, timerfd_settime};
+        let it_value = Timespec::try_from(duration).map_err(io::Error::other)?;
+        let once = Itimerspec { it_interval: Timespec::default(), it_value };
+        // Setting it forgets that it has run out before.
+        timerfd_settime(&self.0, TimerfdTimerFlags::empty(), &once)?;
+        self.0.readable().await?.clear_ready();
+        Ok(())
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+struct Timer;
+
+#[cfg(not(target_os = "linux"))]
+impl Timer {
+    fn new() -> io::Result<Self> {
+        Ok(Self)
+    }
+
+    async fn sleep(&self, duration: Duration) -> io::Result<()> {
+        tokio::time::sleep(duration).await;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn everybody_is_woken_and_nobody_before_the_time_also_after_nobody_has_waited() {
+        let metronome = Metronome::default();
+        let wait = async |due: Instant| {
+            metronome.wait_until(due).await;
+            assert!(SystemClock.now() >= due);
+        };
+        let twice = async {
+            for _ in 0..2 {
+                let begun = SystemClock.now();
+                futures::future::join_all((0..20).map(|number| wait(begun + BEAT * number / 3))).await;
+            }
+        };
+        tokio::select! {
+            done = tokio::time::timeout(Duration::from_secs(60), twice) => done.unwrap(),
+            error = metronome.run() => panic!("{error}"),
+        }
+    }
+}
