@@ -14,6 +14,7 @@ mod hand_over;
 mod heartbeats;
 mod latency;
 mod limits;
+mod memory;
 mod others;
 mod overload;
 mod overload_beside;

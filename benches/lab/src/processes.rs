@@ -5,8 +5,10 @@
 use std::fs::File;
 use std::io;
 use std::net::TcpListener;
+use std::ops::Range;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use crate::processors::{Parted, parted};
@@ -76,9 +78,18 @@ impl Drop for Process {
     }
 }
 
-/// A port of loopback that nobody has at the moment.
+/// A port of loopback that nobody has at the moment, and that was not given before. None of those that the kernel chooses from: until its
+/// server has started, a connection of another server could get it.
 pub fn free_port() -> io::Result<u16> {
-    Ok(TcpListener::bind(("127.0.0.1", 0))?.local_addr()?.port())
+    const PORTS: Range<u32> = 10_000..30_000;
+    static TRIED: AtomicU32 = AtomicU32::new(0);
+    // Runs side by side begin far from each other.
+    let first = std::process::id().wrapping_mul(613);
+    let mut ports = PORTS.filter_map(|_| {
+        let number = first.wrapping_add(TRIED.fetch_add(1, Ordering::Relaxed));
+        u16::try_from(PORTS.start + number % (PORTS.end - PORTS.start)).ok()
+    });
+    ports.find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok()).ok_or(io::ErrorKind::AddrInUse.into())
 }
 
 /// The load average of the last minute.

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 
 use crate::bars::Verdict;
 use crate::figures::{Figures, medians};
+use crate::memory::Memory;
 use crate::processes::load_average;
 use crate::record::Recording;
 use crate::slotkeeper::{Slotkeeper, figures};
@@ -80,14 +81,6 @@ pub struct Scale {
 struct Loaded {
     figures: Figures,
     snapshots: usize,
-}
-
-/// What the servers take.
-struct Memory {
-    resident: Vec<u64>,
-    /// The part of the log that is held in memory.
-    log: Vec<u64>,
-    keys: u64,
 }
 
 impl Scale {
@@ -184,37 +177,7 @@ impl Scale {
         cluster.bench(&args).await?;
         println!("filled in {:.1} s", begin.elapsed().as_secs_f64());
         let after = Memory::of(cluster).await?;
-        Ok(self.told(&before, &after))
-    }
-
-    /// Prints what filling took, split into what can be told apart from outside.
-    fn told(&self, before: &Memory, after: &Memory) -> Value {
-        let per_slot = |bytes: u64| bytes as f64 / f64::from(self.slots);
-        let mut servers = Vec::new();
-        for number in 0..before.resident.len().min(after.resident.len()) {
-            let (empty, full) = (before.resident[number], after.resident[number]);
-            let grown = full.saturating_sub(empty);
-            let log = after.log[number].saturating_sub(before.log[number]);
-            let rest = grown.saturating_sub(log);
-            println!(
-                "server {number}: {} MiB empty, {} MiB filled: {:.0} bytes a slot, of which {:.0} the log in memory, {:.0} state \
-                 (TaskManagers included), sled's cache and what the allocator holds",
-                empty >> 20,
-                full >> 20,
-                per_slot(grown),
-                per_slot(log),
-                per_slot(rest),
-            );
-            servers.push(json!({
-                "empty_bytes": empty, "filled_bytes": full, "log_bytes": log, "bytes_a_slot": per_slot(grown),
-                "bytes_a_slot_without_log": per_slot(rest),
-            }));
-        }
-        let keys = after.keys.saturating_sub(before.keys);
-        println!(
-            "{keys} answers were remembered by filling; the state alone: `cargo bench --bench scheduler -- --memory`"
-        );
-        json!({ "servers": servers, "keys": keys, "filled_with_keys": self.with_keys })
+        Ok(Memory::told(&before, &after, self.slots, self.with_keys))
     }
 
     fn load_args<'a>(&self, clients: &'a str, duration: &'a str) -> Vec<&'a str> {
@@ -315,17 +278,6 @@ impl Loaded {
             "errors": self.figures.errors,
             "snapshots": self.snapshots,
         })
-    }
-}
-
-impl Memory {
-    async fn of(cluster: &Slotkeeper) -> Result<Self, Failed> {
-        let (resident, mut log, mut keys) = (cluster.memory(), Vec::new(), 0);
-        for number in 0..resident.len() {
-            log.push(cluster.metric_at(number, "slotkeeper_log_mirror_bytes").await?);
-            keys = keys.max(cluster.metric_at(number, "slotkeeper_idempotency_keys").await?);
-        }
-        Ok(Self { resident, log, keys })
     }
 }
 

@@ -129,10 +129,12 @@ impl Slotkeeper {
     /// Waits until every server is ready.
     pub async fn wait_until_whole(&self) -> Result<(), Failed> {
         let deadline = Instant::now() + READY_DEADLINE;
-        for node in &self.nodes {
+        for (number, node) in self.nodes.iter().enumerate() {
             while self.command_at(&node.api_addr, &["status", "--local"]).await.is_err() {
                 if Instant::now() > deadline {
-                    return Err(format!("{} does not serve", node.api_addr).into());
+                    let log = self.log_of(number)?;
+                    let last = log.lines().last().unwrap_or("nothing");
+                    return Err(format!("{} does not serve; it has said last: {last}", node.api_addr).into());
                 }
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
