@@ -185,7 +185,7 @@ fn a_large_snapshot_is_handed_to_the_disk_in_parts() {
             &|writer| body.chunks(piece_bytes).try_for_each(|piece| writer.write_all(piece));
         store.save(id(index), b"", write_body).unwrap();
         let syncs = disk.take_events().iter().filter(|event| matches!(event, Event::Sync(_))).count();
-        assert_eq!(syncs, 3, "9 MiB by {piece_bytes}: after four, after eight, and at the end");
+        assert_eq!(syncs, 19, "9 MiB by {piece_bytes}: after each half of one, and at the end");
     }
 }
 
