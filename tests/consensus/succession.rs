@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures::future::select_all;
 use slotkeeper::consensus::{Bootstrap, FreshBits, RecoveryPlan, StartError, StopReason, recover};
 use slotkeeper::domain::{ClusterId, LogicalTime, Record, SessionStart};
 use slotkeeper::replica::seal;
@@ -47,9 +48,12 @@ async fn a_majority_that_was_lost_and_comes_back_ends_for_ever_where_it_finds_th
     for place in [1, 2] {
         old.restart(place).await;
     }
-    for place in [1, 2] {
-        let ended = timeout(DEADLINE, old.node(place).consensus.stopped()).await;
-        let reason = ended.expect("it finds the new cluster");
+    // In the order in which they end, as their processes would: who follows the other one asks nobody else until that has gone.
+    let mut left = vec![1, 2];
+    while !left.is_empty() {
+        let ends = left.iter().map(|place| Box::pin(old.node(*place).consensus.stopped()));
+        let (reason, first, _) = timeout(DEADLINE, select_all(ends)).await.expect("it finds the new cluster");
+        let place = left.remove(first);
         let StopReason::Succeeded { cluster_id, .. } = reason else { panic!("{reason}") };
         assert_eq!(cluster_id, new.consensus.status().cluster_id);
         old.kill(place);
