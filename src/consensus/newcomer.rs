@@ -1,9 +1,9 @@
 //! A member that has just joined, and goes through all that was decided before it came.
 //!
 //! That takes whole processors for seconds, and nobody waits for it. What it promises: on a machine that others keep busy, which may be the
-//! servers that clients do wait for, it takes just under a fifth of the processors; it never rests on a machine of its own, nor once it has a vote, nor for
-//! longer than half a minute over a snapshot and as long over the log. What it must not do: hold back what was decided since it came, which it might never get through.
-//! Tested below; `benches/scale` measures it.
+//! servers that clients do wait for, it takes just under a fifth of the processors; it never rests on a machine of its own, nor
+//! over the log once it has a vote, nor for longer than half a minute over a snapshot and as long over the log. What it must not do: hold back
+//! what was decided since it came, which it might never get through. Tested below; `benches/scale` measures it.
 
 use std::thread;
 use std::time::{Duration, Instant};
