@@ -3,9 +3,10 @@
 //! What it promises: answers come in the order of the requests; at most [`IN_FLIGHT_MAX`] are owed; a peer that owes
 //! an answer for too long ends the stream with an error; a connection is kept for reuse only if no answer is lost by
 //! it; a follower that has lost what it acknowledged ends it too; news of what is committed wait a moment for entries to go
-//! with, and an answer to those stands for both. What it must not do: interpret answers beyond that. Tested
+//! with, and an answer to those stands for both; an answer that is later than a lease does not pass for one to such news. What it must not do: interpret answers beyond that. Tested
 //! below and through `tests/consensus`.
 
+use std::collections::VecDeque;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -30,6 +31,12 @@ const OWED_MAX: usize = 16;
 
 type Answer = Result<StreamAppendResult<TypeConfig>, CallError>;
 
+/// A request whose answer is owed.
+struct Sent {
+    at: Instant,
+    has_entries: bool,
+}
+
 /// Requests in, answers out.
 pub(super) struct AppendStream<S> {
     peers: Peers,
@@ -41,8 +48,8 @@ pub(super) struct AppendStream<S> {
     input: Option<S>,
     /// The term of the leader that sends; it is the same for the whole stream.
     term: u64,
-    /// Unanswered requests of this stream.
-    in_flight: usize,
+    /// Unanswered requests of this stream, oldest first.
+    in_flight: VecDeque<Sent>,
     /// Runs while an answer is owed.
     deadline: Pin<Box<Sleep>>,
     /// What only says what is committed, and waits for entries to go with.
@@ -65,7 +72,7 @@ impl<S> AppendStream<S> {
         let deadline = Box::pin(tokio::time::sleep(peers.timing().answer_timeout()));
         let (connection, input) = (Some(connection), Some(input));
         let news_wait = Box::pin(tokio::time::sleep(NEWS_WAIT));
-        let (term, in_flight, news) = (0, 0, None);
+        let (term, in_flight, news) = (0, VecDeque::new(), None);
         let mut stream = Self {
             peers,
             target,
@@ -97,6 +104,31 @@ impl<S> AppendStream<S> {
         self.deadline.as_mut().reset(at);
     }
 
+    /// Takes the answer to the oldest request. Nothing comes of it where the answer to a later one is to stand for both.
+    fn take_answer(&mut self, reply: Reply) -> Result<Option<AppendReply>, CallError> {
+        let Reply::Append(reply) = self.peers.checked(&self.target, reply)? else {
+            return Err(CallError::Unexpected);
+        };
+        let sent = self.in_flight.pop_front().ok_or(CallError::Unexpected)?;
+        self.restart_deadline();
+        let is_accepted = matches!(reply, AppendReply::Matched(_));
+        if self.purpose == Purpose::Heartbeat && is_accepted {
+            self.peers.followed().note(self.target.node_id, self.began_at);
+        }
+        self.peers.acknowledged(&self.target, self.term, &reply)?;
+        Ok((!is_accepted || !self.would_pass_for_recent(&sent)).then_some(reply))
+    }
+
+    /// The engine dates an answer by the newest request that ends at the same entry, and news of what is committed do. An answer that is too
+    /// late for a lease would give one that way: just long enough to begin another session, so that a leader that can serve nobody is never
+    /// silent and never replaced. Where entries follow, the leader does serve, and what they wait for must not be held up.
+    fn would_pass_for_recent(&self, answered: &Sent) -> bool {
+        let is_followed = self.news.is_some() || !self.in_flight.is_empty();
+        is_followed
+            && !self.in_flight.iter().any(|sent| sent.has_entries)
+            && answered.at.elapsed() >= self.peers.timing().lease()
+    }
+
     /// Ends the stream; the connection is dropped with it.
     fn fail(&mut self, error: CallError) -> Poll<Option<Answer>> {
         self.connection = None;
@@ -111,7 +143,7 @@ where
 {
     /// Moves requests from the input to the connection, as far as both allow.
     fn poll_send(&mut self, context: &mut Context<'_>) -> Result<(), ConnectionError> {
-        while self.in_flight < IN_FLIGHT_MAX {
+        while self.in_flight.len() < IN_FLIGHT_MAX {
             let Some(connection) = &mut self.connection else { break };
             match Sink::<Bytes>::poll_ready(Pin::new(&mut connection.frames), context) {
                 Poll::Pending => break,
@@ -163,15 +195,16 @@ where
     fn start_send(&mut self, request: AppendEntriesRequest<TypeConfig>) -> Result<(), ConnectionError> {
         let Some(connection) = &mut self.connection else { return Err(ConnectionError::Closed) };
         self.term = request.vote.leader_id.term;
+        let sent = Sent { at: Instant::now(), has_entries: !request.entries.is_empty() };
         let request = match self.purpose {
             Purpose::Heartbeat => Request::Heartbeat(request),
             _ => Request::Append(request),
         };
         Pin::new(&mut connection.frames).start_send(seal_request(self.addresses, &request))?;
-        if self.in_flight == 0 {
+        if self.in_flight.is_empty() {
             self.restart_deadline();
         }
-        self.in_flight += 1;
+        self.in_flight.push_back(sent);
         Ok(())
     }
 
@@ -209,27 +242,20 @@ where
         if let Err(error) = this.poll_send(context) {
             return this.fail(error.into());
         }
-        if this.input.is_none() && this.news.is_none() && this.in_flight == 0 {
+        if this.input.is_none() && this.news.is_none() && this.in_flight.is_empty() {
             return Poll::Ready(None);
         }
         match this.poll_answer(context) {
-            Poll::Ready(Ok(reply)) => match this.peers.checked(&this.target, reply) {
-                Ok(Reply::Append(reply)) if this.in_flight > 0 => {
-                    this.in_flight -= 1;
-                    this.restart_deadline();
-                    if this.purpose == Purpose::Heartbeat && matches!(reply, AppendReply::Matched(_)) {
-                        this.peers.followed().note(this.target.node_id, this.began_at);
-                    }
-                    match this.peers.acknowledged(&this.target, this.term, &reply) {
-                        Ok(()) => Poll::Ready(Some(Ok(reply.into()))),
-                        Err(error) => this.fail(error),
-                    }
+            Poll::Ready(Ok(reply)) => match this.take_answer(reply) {
+                Ok(Some(reply)) => Poll::Ready(Some(Ok(reply.into()))),
+                Ok(None) => {
+                    context.waker().wake_by_ref();
+                    Poll::Pending
                 }
-                Ok(_) => this.fail(CallError::Unexpected),
                 Err(error) => this.fail(error),
             },
             Poll::Ready(Err(error)) => this.fail(error.into()),
-            Poll::Pending if this.in_flight > 0 => {
+            Poll::Pending if !this.in_flight.is_empty() => {
                 ready!(this.deadline.as_mut().poll(context));
                 let waited = this.peers.timing().answer_timeout();
                 this.fail(CallError::Timeout(waited))
@@ -242,13 +268,13 @@ where
 impl<S> Drop for AppendStream<S> {
     fn drop(&mut self) {
         let Some(mut connection) = self.connection.take() else { return };
-        let is_finished = self.input.is_none() && self.in_flight == 0;
+        let is_finished = self.input.is_none() && self.in_flight.is_empty();
         // A heartbeat that is given up after its interval leaves its answer owed; tearing the connection down for it
         // would make a slow follower slower.
         let is_heartbeat =
-            self.purpose == Purpose::Heartbeat && connection.owed.len() + self.in_flight <= OWED_MAX;
+            self.purpose == Purpose::Heartbeat && connection.owed.len() + self.in_flight.len() <= OWED_MAX;
         if is_finished || is_heartbeat {
-            connection.owed.extend(std::iter::repeat_n(self.began_at, self.in_flight));
+            connection.owed.extend(std::iter::repeat_n(self.began_at, self.in_flight.len()));
             self.peers.keep(&self.target, self.purpose, connection);
         }
     }

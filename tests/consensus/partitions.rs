@@ -167,7 +167,9 @@ async fn a_leader_that_is_answered_too_late_to_take_anything_is_replaced_althoug
     let old = cluster.leader().await;
     // Later than the next heartbeat, when the engine waits no more, and sooner than anybody else gives up.
     let late = Duration::from_millis(TIMING.heartbeat_ms * 3);
-    switch.delay_answers(&cluster.places[old].peer_addr, late);
+    for peer in addresses(&cluster) {
+        switch.delay_answers(&cluster.places[old].peer_addr, &peer, late);
+    }
     let lonely = cluster.node(old);
     // Nothing is proposed meanwhile: the answers to entries do count, and would keep its lease.
     until_true("its lease has run out", || {
@@ -176,6 +178,33 @@ async fn a_leader_that_is_answered_too_late_to_take_anything_is_replaced_althoug
     })
     .await;
     let new = another_leader(&cluster, old).await;
+    until("the next one takes it", async || cluster.node(new).consensus.propose(record(3_000)).await.ok())
+        .await;
+    switch.heal();
+    cluster.agree().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_is_answered_later_than_its_lease_is_replaced_although_it_goes_on_proposing() {
+    let (cluster, switch) = of_three().await;
+    let old = cluster.leader().await;
+    // One answer commits an entry, and the other one comes after the news of that have gone out.
+    for (distance, tenths) in [(1, 11), (2, 13)] {
+        let (own, peer) = (&cluster.places[old], &cluster.places[(old + distance) % 3]);
+        switch.delay_answers(&own.peer_addr, &peer.peer_addr, TIMING.lease() * tenths / 10);
+    }
+    // One at a time and again when it is refused, as who opens a session.
+    let proposing = async {
+        let mut tries = tokio::time::interval(Duration::from_millis(10));
+        loop {
+            let _ = cluster.node(old).consensus.propose(record(2_000)).await;
+            tries.tick().await;
+        }
+    };
+    let new = tokio::select! {
+        new = another_leader(&cluster, old) => new,
+        () = proposing => unreachable!(),
+    };
     until("the next one takes it", async || cluster.node(new).consensus.propose(record(3_000)).await.ok())
         .await;
     switch.heal();
@@ -248,7 +277,9 @@ async fn a_change_of_the_voters_that_its_leader_could_not_finish_is_finished_by_
     // Answers to the leader come late, and then none comes back: the change is begun and never confirmed to it. Until then the answers
     // to what is proposed keep its lease.
     let own = cluster.places[old].peer_addr.clone();
-    switch.delay_answers(&own, TIMING.lease() / 2);
+    for peer in addresses(&cluster) {
+        switch.delay_answers(&own, &peer, TIMING.lease() / 2);
+    }
     let consensus = cluster.node(old).consensus.clone();
     let proposing = consensus.clone();
     let proposing = tokio::spawn(async move {

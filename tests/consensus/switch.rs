@@ -13,11 +13,11 @@ use slotkeeper::consensus::{BoxedStream, PeerListener, TcpTransport, Transport};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
 
-/// The links that are cut, from one peer address to another, and the nodes whose answers are late.
+/// The links that are cut, from one peer address to another, and those on which answers are late.
 #[derive(Debug, Clone, Default)]
 pub struct Switch {
     cut: Arc<Mutex<BTreeSet<(String, String)>>>,
-    late: Arc<Mutex<BTreeMap<String, Duration>>>,
+    late: Arc<Mutex<BTreeMap<(String, String), Duration>>>,
 }
 
 impl Switch {
@@ -39,9 +39,9 @@ impl Switch {
         }
     }
 
-    /// From now on, what others answer to `node` comes so much later; what it says comes in time.
-    pub fn delay_answers(&self, node: &str, late: Duration) {
-        self.late.lock().unwrap().insert(node.to_owned(), late);
+    /// From now on, what `peer` answers to `node` comes so much later; what `node` says comes in time.
+    pub fn delay_answers(&self, node: &str, peer: &str, late: Duration) {
+        self.late.lock().unwrap().insert((node.to_owned(), peer.to_owned()), late);
     }
 
     pub fn heal(&self) {
@@ -49,8 +49,8 @@ impl Switch {
         self.late.lock().unwrap().clear();
     }
 
-    fn lateness(&self, node: &str) -> Duration {
-        self.late.lock().unwrap().get(node).copied().unwrap_or_default()
+    fn lateness(&self, node: &str, peer: &str) -> Duration {
+        self.late.lock().unwrap().get(&(node.to_owned(), peer.to_owned())).copied().unwrap_or_default()
     }
 
     fn is_cut(&self, from: &str, to: &str) -> bool {
@@ -148,7 +148,7 @@ impl AsyncRead for Link {
             return Poll::Pending;
         }
         self.reset_if_lost()?;
-        let late = self.switch.lateness(&self.own);
+        let late = self.switch.lateness(&self.own, &self.peer);
         if late.is_zero() && self.held.is_empty() {
             return Pin::new(&mut self.stream).poll_read(context, buffer);
         }
