@@ -32,6 +32,7 @@ pub(super) struct Courtesy {
     until: Instant,
     looked_at: Instant,
     counted_from: Option<(Instant, ProcessorTimes)>,
+    has_rested: bool,
 }
 
 impl Courtesy {
@@ -39,7 +40,7 @@ impl Courtesy {
     pub(super) fn new() -> Option<Self> {
         let now = SystemClock.now();
         let is_real = Handle::current().runtime_flavor() != RuntimeFlavor::CurrentThread;
-        is_real.then(|| Self { until: now + PATIENCE, looked_at: now, counted_from: None })
+        is_real.then(|| Self { until: now + PATIENCE, looked_at: now, counted_from: None, has_rested: false })
     }
 
     /// Lets this thread rest for as long as the process has more than its share. It may be called for every little step.
@@ -63,6 +64,13 @@ impl Courtesy {
         let is_crowding = crowds_others(times.since(earlier));
         let is_forgotten = !is_crowding && now >= since + MEMORY;
         self.counted_from = Some(if is_forgotten { (now, times) } else { (since, earlier) });
+        if is_crowding && !std::mem::replace(&mut self.has_rested, true) {
+            tracing::info!(
+                share_percent = OWN_PERCENT,
+                for_at_most = ?PATIENCE,
+                "others keep this machine busy, so this new member catches up with a share of its processors only"
+            );
+        }
         is_crowding
     }
 }
