@@ -55,6 +55,7 @@ mod snapshot_sender;
 mod start;
 mod state_machine;
 mod status;
+mod stored_snapshots;
 mod strangers;
 mod succession;
 mod timing;

@@ -199,16 +199,22 @@ impl NetSnapshot<TypeConfig> for Network {
         option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let within = option.soft_ttl().max(self.peers.timing().answer_timeout());
-        let last = snapshot.meta.last_log_id;
+        let Snapshot { meta, snapshot } = snapshot;
+        let last = meta.last_log_id;
         let (term, holds) = (vote.leader_id.term, AppendReply::Matched(last));
         let catching_up = self.peers.catching_up().clone();
         catching_up.begins(self.target.node_id, last.map_or(0, |last| last.index));
+        // The engine tries again, with the one that is the newest then.
+        let body = snapshot.read(&meta).await.map_err(|error| {
+            catching_up.failed(self.target.node_id);
+            RPCError::from(NetworkError::new(&error))
+        })?;
         let sending = async {
-            let sent = snapshot_sender::send(&self.peers, &self.target, (vote, snapshot), within).await;
+            let sent = snapshot_sender::send(&self.peers, &self.target, (vote, meta, body), within).await;
             if sent.is_err() {
                 catching_up.failed(self.target.node_id);
             }
-            // The engine has the whole snapshot read again for each try, and applies nothing meanwhile.
+            // The whole snapshot is read again for each try.
             match &sent {
                 Ok(_) => {}
                 Err(CallError::Refused(Refusal::UnsoundSnapshot | Refusal::LaterRelease | Refusal::Busy)) => {

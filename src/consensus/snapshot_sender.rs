@@ -6,12 +6,13 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::time::timeout;
 
 use super::connection::{Connection, seal_request};
 use super::messages::{Reply, Request, SnapshotBegin, SnapshotEnd};
 use super::peers::{CallError, Peers, Purpose, Target};
-use super::types::{Snapshot, Vote};
+use super::types::{SnapshotMeta, Vote};
 
 /// Bytes of one piece. Each has a time limit, and a slow link must be able to keep it.
 const PIECE_BYTES: usize = 128 << 10;
@@ -25,24 +26,25 @@ const BYTES_PER_SECOND_LEAST: usize = 4 << 20;
 pub(super) async fn send(
     peers: &Peers,
     target: &Target,
-    (vote, snapshot): (Vote, Snapshot),
+    (vote, meta, body): (Vote, SnapshotMeta, Bytes),
     within: Duration,
 ) -> Result<Vote, CallError> {
     let (mut connection, _) = peers.connection(target, Purpose::Snapshot).await?;
     let addresses = peers.addresses_to(target);
-    let body = snapshot.snapshot.sealed;
-    let begin = SnapshotBegin { vote, meta: snapshot.meta, body_bytes: body.len() as u64 };
+    let begin = SnapshotBegin { vote, meta, body_bytes: body.len() as u64 };
     let mut sent =
         send_step(&mut connection, seal_request(addresses, &Request::SnapshotBegin(begin)), within).await;
+    let mut body_checksum = 0;
     for start in (0..body.len()).step_by(PIECE_BYTES) {
         if sent.is_err() {
             break;
         }
         let piece = body.slice(start..body.len().min(start + PIECE_BYTES));
+        body_checksum = crc32c::crc32c_append(body_checksum, &piece);
         sent =
             send_step(&mut connection, seal_request(addresses, &Request::SnapshotPiece(piece)), within).await;
     }
-    let end = SnapshotEnd { body_checksum: crc32c::crc32c(&body) };
+    let end = SnapshotEnd { body_checksum };
     if sent.is_ok() {
         sent = send_step(&mut connection, seal_request(addresses, &Request::SnapshotEnd(end)), within).await;
     }
@@ -66,11 +68,7 @@ pub(super) async fn send(
     }
 }
 
-async fn send_step(
-    connection: &mut Connection,
-    message: bytes::Bytes,
-    within: Duration,
-) -> Result<(), CallError> {
+async fn send_step(connection: &mut Connection, message: Bytes, within: Duration) -> Result<(), CallError> {
     match timeout(within, connection.send(message)).await {
         Ok(sent) => Ok(sent?),
         Err(_) => Err(CallError::Timeout(within)),

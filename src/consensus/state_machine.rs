@@ -6,7 +6,6 @@
 //! in the snapshot. Tested by the engine's suite in `tests/consensus/suite.rs` and over clusters beside it.
 
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
@@ -16,6 +15,7 @@ use openraft::{OptionalSend, RaftSnapshotBuilder};
 use tokio::time::Instant;
 
 use super::newcomer::Newcomer;
+use super::stored_snapshots::StoredSnapshots;
 use super::types::{
     Answer, EntryPayload, LogId, Payload, Snapshot, SnapshotMeta, StoredMembership, TypeConfig, log_id,
 };
@@ -26,66 +26,64 @@ use crate::{background, codec};
 /// The replica of this node, and up to where the log has reached it.
 pub struct StateMachine {
     replica: Replica,
-    snapshots: Arc<dyn SnapshotStorage>,
+    snapshots: Arc<StoredSnapshots>,
     last_applied: Option<LogId>,
     membership: StoredMembership,
-    /// How many entries the newest snapshot covers that this process knows of. The log may begin behind it, so no older one will do.
-    covered: Arc<AtomicU64>,
     newcomer: Option<Newcomer>,
 }
 
 /// The body of a snapshot: a sealed state.
 pub struct SnapshotBody {
-    /// Its bytes. None of one that was just built: the disk has them, and the engine asks for its description only.
-    pub sealed: Bytes,
-    /// The state that they hold, if they were opened before the engine got them. It moves on when the snapshot is installed,
+    sealed: Sealed,
+    /// The state that it holds, if it was opened before the engine got it. It moves on when the snapshot is installed,
     /// so that there is one of it.
     prepared: Option<PreparedState>,
 }
 
+/// Where the bytes of a snapshot are.
+enum Sealed {
+    InMemory(Bytes),
+    OnDisk(Arc<StoredSnapshots>),
+}
+
 impl SnapshotBody {
-    /// What is on the disk.
-    fn stored() -> Self {
-        Self::own(Bytes::new())
+    /// What is on the disk, and is read by who needs it.
+    fn stored(snapshots: &Arc<StoredSnapshots>) -> Self {
+        Self { sealed: Sealed::OnDisk(Arc::clone(snapshots)), prepared: None }
     }
 
     /// Bytes that this node has written itself.
     pub(super) fn own(sealed: Bytes) -> Self {
-        Self { sealed, prepared: None }
+        Self { sealed: Sealed::InMemory(sealed), prepared: None }
     }
 
     /// Bytes that somebody has sent, and the state that they were found to hold.
     pub(super) fn received(sealed: Bytes, prepared: PreparedState) -> Self {
-        Self { sealed, prepared: Some(prepared) }
+        Self { sealed: Sealed::InMemory(sealed), prepared: Some(prepared) }
+    }
+
+    /// The bytes of the snapshot that `meta` describes; see [`StoredSnapshots::read`].
+    pub(super) async fn read(&self, meta: &SnapshotMeta) -> io::Result<Bytes> {
+        match &self.sealed {
+            Sealed::InMemory(sealed) => Ok(sealed.clone()),
+            Sealed::OnDisk(snapshots) => {
+                let (snapshots, meta) = (Arc::clone(snapshots), meta.clone());
+                in_background(move || snapshots.read(&meta)).await
+            }
+        }
     }
 }
 
 impl StateMachine {
     /// A state machine that nothing has been applied to; the engine restores it from the newest snapshot and the log.
     pub fn new(replica: Replica, snapshots: Arc<dyn SnapshotStorage>) -> Self {
-        let (last_applied, membership, covered) = Default::default();
-        Self { replica, snapshots, last_applied, membership, covered, newcomer: None }
+        let (last_applied, membership) = Default::default();
+        Self { replica, snapshots: StoredSnapshots::new(snapshots), last_applied, membership, newcomer: None }
     }
 
     /// The same for a member that may have joined with nothing.
     pub(super) fn paced_by(self, newcomer: Option<Newcomer>) -> Self {
         Self { newcomer, ..self }
-    }
-
-    /// The newest whole snapshot on the disk, if it covers what the newest one did before this call.
-    async fn stored_snapshot(&self) -> io::Result<Option<Snapshot>> {
-        // Another one may be saved beside this, which takes nothing from the one that is read.
-        let covered_before = self.covered.load(Ordering::Relaxed);
-        let snapshots = self.snapshots.clone();
-        let newest = in_background(move || Ok(snapshots.newest(None)?)).await?;
-        let Some(stored) = newest else { return Ok(None) };
-        let covered = stored.id.index + 1;
-        self.covered.fetch_max(covered, Ordering::Relaxed);
-        if covered < covered_before {
-            return Ok(None);
-        }
-        let meta = codec::decode(&stored.meta, stored.meta.len()).map_err(unreadable)?;
-        Ok(Some(Snapshot { meta, snapshot: SnapshotBody::own(stored.body) }))
     }
 
     /// The snapshot of this moment.
@@ -95,8 +93,7 @@ impl StateMachine {
         let taken = in_background(move || Ok(replica.snapshot())).await;
         let view = taken.unwrap_or_else(|_| self.replica.snapshot());
         let meta = SnapshotMeta { last_log_id: self.last_applied, last_membership: self.membership.clone() };
-        let (snapshots, covered) = (self.snapshots.clone(), self.covered.clone());
-        Unwritten { view, meta, snapshots, covered }
+        Unwritten { view, meta, snapshots: self.snapshots.clone() }
     }
 
     fn apply_payload(&mut self, log_id: LogId, payload: &EntryPayload) -> io::Result<Answer> {
@@ -147,11 +144,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotBody) -> io::Result<()> {
         let (replica, snapshots, meta_bytes) =
-            (self.replica.clone(), self.snapshots.clone(), meta_bytes(meta));
+            (self.replica.clone(), self.snapshots.disk.clone(), meta_bytes(meta));
+        let sealed = snapshot.read(meta).await?;
         let id = snapshot_id(meta.last_log_id);
         in_background(move || {
-            let SnapshotBody { sealed, prepared } = snapshot;
-            let prepared = match prepared {
+            let prepared = match snapshot.prepared {
                 Some(prepared) => prepared,
                 None => replica.prepare(&sealed).map_err(unreadable)?,
             };
@@ -163,7 +160,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             replica.replace(prepared).map(drop).map_err(unreadable)
         })
         .await?;
-        self.covered.fetch_max(id.index + 1, Ordering::Relaxed);
+        self.snapshots.note(meta);
         self.last_applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
         tracing::info!(%meta, revision = %self.replica.revision(), "installed a snapshot");
@@ -171,9 +168,15 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        let stored = self.stored_snapshot().await?;
-        if stored.is_some() || self.covered.load(Ordering::Relaxed) == 0 {
-            return Ok(stored);
+        if let Some(meta) = self.snapshots.described() {
+            return Ok(Some(Snapshot { meta, snapshot: SnapshotBody::stored(&self.snapshots) }));
+        }
+        let snapshots = self.snapshots.clone();
+        if let Some((meta, sealed)) = in_background(move || snapshots.read_newest()).await? {
+            return Ok(Some(Snapshot { meta, snapshot: SnapshotBody::own(sealed) }));
+        }
+        if !self.snapshots.has_known_any() {
+            return Ok(None);
         }
         // The engine would stop over it, and with it the only member that can help the one that asks.
         tracing::warn!(
@@ -181,8 +184,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         );
         let unwritten = self.unwritten().await;
         // Nothing is applied meanwhile, so it neither steps aside nor rests.
-        in_background(move || unwritten.write(&|| ())).await?;
-        self.stored_snapshot().await
+        in_background(move || unwritten.write(&|| ())).await.map(Some)
     }
 }
 
@@ -190,22 +192,21 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 struct Unwritten {
     view: SnapshotView,
     meta: SnapshotMeta,
-    snapshots: Arc<dyn SnapshotStorage>,
-    covered: Arc<AtomicU64>,
+    snapshots: Arc<StoredSnapshots>,
 }
 
 impl Unwritten {
     /// Writes it, with `rest` after each of many small steps.
     fn write(&self, rest: &dyn Fn()) -> io::Result<Snapshot> {
-        let Self { view, meta, snapshots, covered } = self;
+        let Self { view, meta, snapshots } = self;
         let id = snapshot_id(meta.last_log_id);
         let body = NewBody { write: &|writer| view.write_to(writer, rest), rest };
         let began = Instant::now();
-        let bytes = snapshots.save(id, &meta_bytes(meta), &body)?;
+        let bytes = snapshots.disk.save(id, &meta_bytes(meta), &body)?;
         let took_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
-        covered.fetch_max(id.index + 1, Ordering::Relaxed);
+        snapshots.note(meta);
         tracing::info!(revision = %view.revision(), index = id.index, bytes, took_ms, "snapshot saved");
-        Ok(Snapshot { meta: meta.clone(), snapshot: SnapshotBody::stored() })
+        Ok(Snapshot { meta: meta.clone(), snapshot: SnapshotBody::stored(snapshots) })
     }
 }
 
@@ -286,6 +287,30 @@ mod tests {
         }
     }
 
+    /// What a member is sent, at the second try where the first one finds damage.
+    async fn sent(machine: &mut StateMachine) -> Option<LogId> {
+        for _ in 0..2 {
+            let Snapshot { meta, snapshot } = machine.get_current_snapshot().await.unwrap().unwrap();
+            if snapshot.read(&meta).await.is_ok() {
+                return meta.last_log_id;
+            }
+        }
+        panic!("none can be read");
+    }
+
+    #[tokio::test]
+    async fn a_snapshot_is_not_sent_under_the_description_of_the_one_before() {
+        let home = tempfile::tempdir().unwrap();
+        let mut machine = StateMachine::new(Replica::new(), Arc::new(store(home.path())));
+        let mut built = Vec::new();
+        for index in [10, 20] {
+            machine.last_applied = Some(log_id(1, index));
+            built.push(machine.get_snapshot_builder().await.build_snapshot().await.unwrap());
+        }
+        assert!(built[0].snapshot.read(&built[0].meta).await.is_err());
+        assert_eq!(sent(&mut machine).await, Some(log_id(1, 20)));
+    }
+
     #[tokio::test]
     async fn a_damaged_newest_snapshot_is_written_anew_and_no_older_one_takes_its_place() {
         let home = tempfile::tempdir().unwrap();
@@ -298,8 +323,7 @@ mod tests {
         }
         for damaged in [1, 2] {
             damage(&store, damaged);
-            let current = machine.get_current_snapshot().await.unwrap().expect("memory has it");
-            assert_eq!(current.meta.last_log_id, Some(log_id(1, 20)));
+            assert_eq!(sent(&mut machine).await, Some(log_id(1, 20)), "memory has it");
         }
     }
 
@@ -347,7 +371,7 @@ mod tests {
         machine.last_applied = Some(log_id(1, 10));
         machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
         damage(&store, 1);
-        assert!(machine.get_current_snapshot().await.unwrap().is_some());
+        assert_eq!(sent(&mut machine).await, Some(log_id(1, 10)));
         assert_eq!(*noting.are_aside.lock().unwrap(), [true, false]);
     }
 
@@ -361,8 +385,7 @@ mod tests {
         machine.last_applied = Some(log_id(1, 20));
         let next = machine.unwritten().await;
         *noting.next.lock().unwrap() = Some(next);
-        let current = machine.get_current_snapshot().await.unwrap().unwrap();
-        assert_eq!(current.meta.last_log_id, Some(log_id(1, 10)));
+        assert_eq!(sent(&mut machine).await, Some(log_id(1, 10)));
         assert_eq!(noting.are_aside.lock().unwrap().len(), 2, "none is written anew");
     }
 

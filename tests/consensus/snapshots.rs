@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use async_trait::async_trait;
@@ -19,7 +19,7 @@ use slotkeeper::storage::{
     StorageError, Stores,
 };
 
-use super::cluster::{Cluster, Settings, record, session, until_true};
+use super::cluster::{Cluster, DEADLINE, Settings, record, session, until_true};
 
 fn short_log() -> Settings {
     Settings { snapshot_interval_entries: 20, ..Settings::default() }
@@ -93,13 +93,14 @@ async fn who_is_down_and_needs_a_snapshot_does_not_have_it_read_again_and_again(
     assert!(reads < 10, "the snapshot was read {reads} times for nothing");
 }
 
-/// Takes as long to save a snapshot in one directory as the test wants.
+/// Takes as long to save a snapshot in one directory, or to read one, as the test wants.
 #[derive(Clone, Default)]
 struct Slow(Arc<Mutex<Hold>>);
 
 #[derive(Default)]
 struct Hold {
     directory: Option<PathBuf>,
+    is_for_reading: bool,
     has_begun: bool,
 }
 
@@ -110,8 +111,17 @@ impl Slow {
         self.0.lock().unwrap().directory = directory;
     }
 
-    fn holds(&self, directory: &Path) -> bool {
-        self.0.lock().unwrap().directory.as_deref() == Some(directory)
+    fn wait_while_held(&self, directory: &Path, reads: bool) {
+        let began = Instant::now();
+        while began.elapsed() < DEADLINE * 2 {
+            let mut hold = self.0.lock().unwrap();
+            if hold.directory.as_deref() != Some(directory) || hold.is_for_reading != reads {
+                return;
+            }
+            hold.has_begun = true;
+            drop(hold);
+            std::thread::sleep(Duration::from_millis(5));
+        }
     }
 }
 
@@ -124,12 +134,8 @@ impl Stores for Slow {
 
 impl SnapshotStorage for SlowSnapshots {
     fn save(&self, id: SnapshotId, meta: &[u8], body: &NewBody<'_>) -> Result<u64, StorageError> {
-        let Self(snapshots, slow, directory) = self;
-        while slow.holds(directory) {
-            slow.0.lock().unwrap().has_begun = true;
-            std::thread::sleep(Duration::from_millis(5));
-        }
-        snapshots.save(id, meta, body)
+        self.1.wait_while_held(&self.2, false);
+        self.0.save(id, meta, body)
     }
 
     fn newest_id(&self) -> Result<Option<SnapshotId>, StorageError> {
@@ -137,8 +143,27 @@ impl SnapshotStorage for SlowSnapshots {
     }
 
     fn newest(&self, log_purged_through: Option<u64>) -> Result<Option<Snapshot>, StorageError> {
+        self.1.wait_while_held(&self.2, true);
         self.0.newest(log_purged_through)
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn writes_are_acknowledged_while_the_leader_reads_a_snapshot_for_a_member() {
+    let slow = Slow::default();
+    let mut cluster = Cluster::of_three(Settings { stores: Arc::new(slow.clone()), ..short_log() }).await;
+    cluster.apply(session(1)).await;
+    let (follower, leader) = (cluster.follower().await, cluster.leader().await);
+    slow.0.lock().unwrap().is_for_reading = true;
+    slow.hold(Some(cluster.places[leader].path()));
+    cluster.kill(follower);
+    apply_until_purged(&cluster, leader, 20).await;
+    cluster.restart(follower).await;
+    until_true("the leader reads", || slow.0.lock().unwrap().has_begun).await;
+    cluster.apply(record(5_000)).await;
+    slow.hold(None);
+    cluster.agree().await;
+    assert!(cluster.node(follower).consensus.received().snapshots > 0, "no snapshot was sent");
 }
 
 #[tokio::test(flavor = "multi_thread")]
