@@ -86,6 +86,13 @@ impl StateMachine {
         Self { newcomer, ..self }
     }
 
+    /// See [`StoredSnapshots::read_newest`].
+    async fn stored_snapshot(&self) -> io::Result<Option<Snapshot>> {
+        let snapshots = self.snapshots.clone();
+        let newest = in_background(move || snapshots.read_newest()).await?;
+        Ok(newest.map(|(meta, sealed)| Snapshot { meta, snapshot: SnapshotBody::own(sealed) }))
+    }
+
     /// The snapshot of this moment.
     async fn unwritten(&self) -> Unwritten {
         // Copying a large state takes long enough to delay heartbeats, so it leaves this thread.
@@ -171,12 +178,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         if let Some(meta) = self.snapshots.described() {
             return Ok(Some(Snapshot { meta, snapshot: SnapshotBody::stored(&self.snapshots) }));
         }
-        let snapshots = self.snapshots.clone();
-        if let Some((meta, sealed)) = in_background(move || snapshots.read_newest()).await? {
-            return Ok(Some(Snapshot { meta, snapshot: SnapshotBody::own(sealed) }));
-        }
-        if !self.snapshots.has_known_any() {
-            return Ok(None);
+        let stored = self.stored_snapshot().await?;
+        if stored.is_some() || !self.snapshots.has_known_any() {
+            return Ok(stored);
         }
         // The engine would stop over it, and with it the only member that can help the one that asks.
         tracing::warn!(
@@ -184,7 +188,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         );
         let unwritten = self.unwritten().await;
         // Nothing is applied meanwhile, so it neither steps aside nor rests.
-        in_background(move || unwritten.write(&|| ())).await.map(Some)
+        in_background(move || unwritten.write(&|| ())).await?;
+        // A disk that spoils this one too ends the node, which would otherwise write one after the other.
+        self.stored_snapshot().await
     }
 }
 
