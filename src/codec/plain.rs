@@ -9,6 +9,7 @@ use std::io;
 use bincode::config::{self, Configuration, Limit, LittleEndian, Varint};
 use bincode::de::read::{BorrowReader, Reader};
 use bincode::de::{BorrowDecode, Decoder, DecoderImpl};
+use bincode::enc::write::Writer;
 use bincode::error::{DecodeError, EncodeError};
 use bincode::serde::BorrowCompat;
 use serde::Serialize;
@@ -35,8 +36,8 @@ fn options() -> Configuration<LittleEndian, Varint, Limit<DECODER_CLAIM_LIMIT_BY
 /// # Errors
 /// [`CodecError::Unencodable`] if the type's own serialization refuses.
 pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, CodecError> {
-    bincode::serde::encode_to_vec(value, options())
-        .map_err(|error| CodecError::Unencodable { reason: error.to_string() })
+    let mut bytes = Vec::new();
+    encode_onto(&mut bytes, value).map(|()| bytes)
 }
 
 /// Appends the bytes of `value` to `bytes`.
@@ -44,9 +45,19 @@ pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, CodecError> {
 /// # Errors
 /// [`CodecError::Unencodable`] if the type's own serialization refuses; `bytes` may have grown.
 pub fn encode_onto<T: Serialize + ?Sized>(bytes: &mut Vec<u8>, value: &T) -> Result<(), CodecError> {
-    bincode::serde::encode_into_std_write(value, bytes, options())
-        .map(drop)
+    bincode::serde::encode_into_writer(value, Appending(bytes), options())
         .map_err(|error| CodecError::Unencodable { reason: error.to_string() })
+}
+
+/// A writer of which the compiler sees that it can not fail, and leaves out the check behind each integer.
+struct Appending<'a>(&'a mut Vec<u8>);
+
+impl Writer for Appending<'_> {
+    #[inline(always)]
+    fn write(&mut self, bytes: &[u8]) -> Result<(), EncodeError> {
+        self.0.extend_from_slice(bytes);
+        Ok(())
+    }
 }
 
 /// How many bytes [`encode`] gives for `value`.
@@ -152,9 +163,10 @@ impl<R: Fn()> Reader for Unread<'_, R> {
 impl<'a, R: Fn()> BorrowReader<'a> for Unread<'a, R> {
     #[inline]
     fn take_bytes(&mut self, length: usize) -> Result<&'a [u8], DecodeError> {
-        let missing = length.saturating_sub(self.bytes.len());
-        let (taken, left) =
-            self.bytes.split_at_checked(length).ok_or(DecodeError::UnexpectedEnd { additional: missing })?;
+        // Not `ok_or`: an error that is made for each byte is dropped for each, by a call.
+        let Some((taken, left)) = self.bytes.split_at_checked(length) else {
+            return Err(DecodeError::UnexpectedEnd { additional: length - self.bytes.len() });
+        };
         self.leave(left);
         Ok(taken)
     }

@@ -3,13 +3,14 @@
 //! What it promises: kept up to date in O(log n) per change, and equal to an index built anew from the same
 //! TaskManagers; what a walk over it shows depends on the TaskManagers only, never on the order of the changes. What it
 //! must not do: decide anything; `check` says what fits and the scheduler chooses. It is derived and never encoded.
-//! Tested here and by invariant (the index equals a rebuild).
+//! Tested beside it and by invariant (the index equals a rebuild).
 //!
 //! TaskManagers that differ only in their names are one entry of a walk: groups of equal shape (offer and what is
 //! taken of it), and within them groups of equal labels. So the cost of a decision depends on the number of different
 //! situations, not on the number of TaskManagers.
 
 mod groups;
+mod reseating;
 mod shape;
 mod shared;
 
@@ -66,18 +67,18 @@ pub struct Totals {
 }
 
 impl Totals {
-    /// Counts what a TaskManager has.
-    fn add(&mut self, shape: &Shape) {
+    /// Counts what so many TaskManagers of one shape have.
+    fn add(&mut self, shape: &Shape, count: u64) {
         let free = u64::from(shape.slots_free());
-        self.slots_total += u64::from(shape.slots_used()) + free;
-        self.slots_free += free;
+        self.slots_total += (u64::from(shape.slots_used()) + free) * count;
+        self.slots_free += free * count;
     }
 
     /// Undoes [`Self::add`].
-    fn remove(&mut self, shape: &Shape) {
+    fn remove(&mut self, shape: &Shape, count: u64) {
         let free = u64::from(shape.slots_free());
-        self.slots_total -= u64::from(shape.slots_used()) + free;
-        self.slots_free -= free;
+        self.slots_total -= (u64::from(shape.slots_used()) + free) * count;
+        self.slots_free -= free * count;
     }
 }
 
@@ -145,7 +146,7 @@ impl Capacity {
         };
         let totals = self.totals.entry(standing).or_default();
         totals.task_managers += 1;
-        totals.add(&shape);
+        totals.add(&shape, 1);
         let seat = Seat { epoch: task_manager.epoch, standing, shape, labels };
         self.history.note_insert(earlier.as_ref(), &seat);
         self.seats.insert(id.clone(), seat);
@@ -171,22 +172,9 @@ impl Capacity {
     /// Takes in that slots of a known TaskManager were taken or given back, and that nothing else about it changed: moves it to
     /// where what is taken of it puts it.
     pub fn update_slots(&mut self, id: &TaskManagerId, task_manager: &TaskManager) {
-        let present = self.seats.get_mut(id).expect("a TaskManager that has slots is known");
-        let Seat { epoch, standing, shape: before, labels } = present;
-        let shape = Shape::of(task_manager, before.offer().clone());
-        self.history.note(*standing == Standing::Active && shape.grew_from(before));
-        let totals = self.totals.entry(*standing).or_default();
-        totals.remove(before);
-        totals.add(&shape);
-        *before = if *standing == Standing::Active {
-            let member = Placement { task_manager: id.clone(), epoch: *epoch };
-            let groups = if before.has_free_slot() { &mut self.open } else { &mut self.full };
-            groups.remove(&member, before, labels);
-            let groups = if shape.has_free_slot() { &mut self.open } else { &mut self.full };
-            groups.add(member, groups.shared(shape), labels)
-        } else {
-            Shared::new(shape)
-        };
+        let mut reseating = self.reseating();
+        reseating.update(id, task_manager);
+        reseating.finish();
     }
 
     fn groups_of(&mut self, shape: &Shape) -> &mut Groups {
@@ -208,7 +196,7 @@ impl Capacity {
         self.labels.release(&seat.labels);
         if let Some(totals) = self.totals.get_mut(&seat.standing) {
             totals.task_managers -= 1;
-            totals.remove(&seat.shape);
+            totals.remove(&seat.shape, 1);
             if totals.task_managers == 0 {
                 self.totals.remove(&seat.standing);
             }
@@ -293,139 +281,4 @@ impl History {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::collections::BTreeMap;
-    use std::sync::Arc;
-
-    use proptest::prelude::*;
-
-    use super::*;
-    use crate::domain::ids::{
-        AllocationId, Epoch, Generation, LogicalTime, Name, Revision, TaskManagerSession,
-    };
-
-    fn cpu(cpu_millis: u64) -> ResourceProfile {
-        let mut profile = ResourceProfile::default();
-        profile.cpu_millis = cpu_millis;
-        profile
-    }
-
-    fn id(number: u8) -> TaskManagerId {
-        TaskManagerId::new(&format!("tm-{number}")).unwrap()
-    }
-
-    /// A TaskManager in one of many situations, few enough that groups are shared.
-    fn task_manager(kind: u8, slots: u32, zone: u8, condition: u8) -> TaskManager {
-        let offer = match kind {
-            0 => Offer::Static { slots: 4, slot_profile: cpu(0) },
-            1 => Offer::Static { slots: 4, slot_profile: cpu(500) },
-            _ => Offer::Dynamic { total: cpu(2000), slot_profile: cpu(500) },
-        };
-        let taken = if kind == 2 { cpu(500) } else { offer.slot_profile().clone() };
-        let free = offer.total().unwrap().checked_sub(&taken.checked_mul(u64::from(slots)).unwrap()).unwrap();
-        TaskManager {
-            session: TaskManagerSession::new("session").unwrap(),
-            epoch: Epoch(1),
-            address: Arc::from("localhost:1"),
-            offer,
-            labels: BTreeMap::from([(Name::new("zone").unwrap(), zone.to_string())]),
-            condition: match condition {
-                0 => Condition::Cordoned,
-                1 => Condition::Lost { since: LogicalTime(1) },
-                _ => Condition::Active,
-            },
-            returns_as: None,
-            generation: Generation(1),
-            slots: (0..slots).map(|index| (index, AllocationId(uuid::Uuid::nil()))).collect(),
-            free,
-            registered_at: LogicalTime(1),
-            registered_in: Revision(1),
-        }
-    }
-
-    fn rebuilt(task_managers: &BTreeMap<TaskManagerId, TaskManager>) -> Capacity {
-        let mut capacity = Capacity::default();
-        for (id, task_manager) in task_managers.iter().rev() {
-            capacity.insert(id, task_manager);
-        }
-        capacity
-    }
-
-    type Step = (u8, Option<(u8, u32, u8, u8)>);
-
-    fn steps() -> impl Strategy<Value = Vec<Step>> {
-        prop::collection::vec(
-            (0_u8..20, prop::option::weighted(0.8, (0_u8..3, 0_u32..=4, 0_u8..2, 0_u8..5))),
-            1..80,
-        )
-    }
-
-    proptest! {
-        #[test]
-        fn the_index_equals_a_rebuild_after_any_changes(steps in steps()) {
-            let (mut capacity, mut task_managers) = (Capacity::default(), BTreeMap::new());
-            for (number, step) in steps {
-                let earlier = capacity.clone();
-                match step {
-                    None => {
-                        capacity.remove(&id(number));
-                        task_managers.remove(&id(number));
-                    }
-                    Some((kind, slots, zone, condition)) => {
-                        let task_manager = task_manager(kind, slots, zone, condition);
-                        capacity.update(&id(number), &task_manager);
-                        task_managers.insert(id(number), task_manager);
-                    }
-                }
-                prop_assert_eq!(&capacity, &rebuilt(&task_managers));
-                if capacity.growth() == earlier.growth() {
-                    prop_assert!(slots_free(&capacity) <= slots_free(&earlier));
-                }
-            }
-            prop_assert_eq!(u64::from(capacity.task_managers()), u64::try_from(task_managers.len()).unwrap());
-        }
-    }
-
-    fn slots_free(capacity: &Capacity) -> u64 {
-        capacity.totals(Standing::Active).slots_free
-    }
-
-    #[test]
-    fn the_walk_goes_from_the_least_to_the_most_loaded_and_leaves_out_who_has_no_free_slot() {
-        let mut capacity = Capacity::default();
-        for (number, slots) in [(1, 4), (2, 3), (3, 0), (4, 1), (5, 0)] {
-            capacity.insert(&id(number), &task_manager(1, slots, 0, 9));
-        }
-        let loads: Vec<u32> = capacity.open().iter().map(|(shape, _)| shape.load().0).collect();
-        assert_eq!(loads, [0, 250_000, 750_000]);
-        let members: Vec<u32> = capacity.open().iter().map(|(_, group)| group.len()).collect();
-        assert_eq!(members, [2, 1, 1]);
-        assert_eq!(
-            capacity.totals(Standing::Active),
-            Totals { task_managers: 5, slots_total: 20, slots_free: 12 }
-        );
-    }
-
-    #[test]
-    fn who_went_and_comes_back_is_growth() {
-        let mut capacity = Capacity::default();
-        let task_manager = task_manager(1, 0, 0, 9);
-        capacity.insert(&id(1), &task_manager);
-        capacity.remove(&id(1));
-        let growth = capacity.growth();
-        capacity.insert(&id(1), &task_manager);
-        assert!(capacity.growth() > growth);
-    }
-
-    #[test]
-    fn taking_slots_is_a_change_but_no_growth() {
-        let mut capacity = Capacity::default();
-        capacity.insert(&id(1), &task_manager(2, 0, 0, 9));
-        let (changes, growth) = (capacity.changes(), capacity.growth());
-        capacity.update(&id(1), &task_manager(2, 1, 0, 9));
-        assert!(capacity.changes() > changes);
-        assert_eq!(capacity.growth(), growth);
-        capacity.update(&id(1), &task_manager(2, 0, 0, 9));
-        assert!(capacity.growth() > growth);
-    }
-}
+mod tests;

@@ -107,6 +107,7 @@ pub fn accepts<'a>(
 ///
 /// # Errors
 /// `QueueStopped`, or `QueueMaximum` if the ceiling would be exceeded.
+#[inline]
 pub fn queue_admits(queue: &Queue, used: &Usage, profile: &ResourceProfile) -> Result<Usage, RefusalReason> {
     if queue.phase == QueuePhase::Stopped {
         return Err(RefusalReason::QueueStopped);

@@ -3,7 +3,7 @@
 //! What it promises: equal values give equal hashes in every process and release that has the same types; the bytes
 //! are written straight into the hash, never collected. Integers are fixed-width little endian; every length,
 //! variant and absence is written too, so different values never give the same bytes. What it must not do: skip a
-//! field, or depend on anything but the value. Tested below and by the golden log in `tests/domain`.
+//! field, or depend on anything but the value. Tested beside it and by the golden log in `tests/domain`.
 
 use std::fmt;
 
@@ -40,65 +40,60 @@ impl<R: Fn()> ValueHasher<R> {
 
     /// Adds `value`.
     pub(super) fn write<T: Serialize + ?Sized>(&mut self, value: &T) {
-        value.serialize(self).expect("values of the domain serialize: lengths are known and no type refuses");
+        self.item(value).expect("values of the domain serialize: lengths are known and no type refuses");
     }
 
     /// The hash of all that was written.
-    pub(super) fn finish(mut self) -> [u8; 32] {
-        if self.hasher.is_none() {
-            return *blake3::hash(&self.buffer).as_bytes();
-        }
-        self.flush();
-        *self.hasher.unwrap_or_default().finalize().as_bytes()
+    pub(super) fn finish(self) -> [u8; 32] {
+        let Some(mut hasher) = self.hasher else { return *blake3::hash(&self.buffer).as_bytes() };
+        hasher.update(&self.buffer);
+        (self.rest)();
+        *hasher.finalize().as_bytes()
     }
 
     /// Inlined, so that an integer is one store and not a call.
     #[inline]
     fn bytes(&mut self, bytes: &[u8]) {
-        if bytes.len() <= self.room() {
-            self.buffer.extend_from_slice(bytes);
-        } else {
-            self.make_room_for(bytes);
-        }
-    }
-
-    /// How many bytes go into the buffer now.
-    fn room(&self) -> usize {
-        self.buffer_max.saturating_sub(self.buffer.len())
-    }
-
-    /// Fills the buffer to its last byte before it is hashed: the hash takes many blocks at once only behind a whole number of as
-    /// many.
-    #[cold]
-    fn make_room_for(&mut self, mut bytes: &[u8]) {
-        while let Some((fitting, rest)) = bytes.split_at_checked(self.room()) {
-            self.buffer.extend_from_slice(fitting);
-            self.flush();
-            bytes = rest;
-        }
         self.buffer.extend_from_slice(bytes);
     }
 
-    fn flush(&mut self) {
-        self.hasher.get_or_insert_default().update(&self.buffer);
-        self.buffer.clear();
-        (self.rest)();
+    /// Adds a whole value, or an item of a list or a map. Only these come in any number, so the buffer is looked at behind them alone.
+    #[inline]
+    fn item<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Unhashable> {
+        value.serialize(&mut *self)?;
+        if self.buffer.len() >= self.buffer_max {
+            self.hash_pieces();
+        }
+        Ok(())
     }
 
+    /// Hashes whole pieces only: the hash takes many blocks at once only behind a whole number of as many.
+    #[cold]
+    fn hash_pieces(&mut self) {
+        let pieces = self.buffer.chunks_exact(self.buffer_max);
+        let hashed = self.buffer.len() - pieces.remainder().len();
+        for piece in pieces {
+            self.hasher.get_or_insert_default().update(piece);
+            (self.rest)();
+        }
+        self.buffer.drain(..hashed);
+    }
+
+    #[inline]
     fn length(&mut self, length: usize) {
         let length = u64::try_from(length).expect("a length in memory fits 64 bits");
         self.bytes(&length.to_le_bytes());
     }
 }
 
-/// Why a value can not be hashed; no type of the domain gives a reason.
+/// Why a value can not be hashed; no type of the domain gives a reason. It holds nothing, because each field of each value returns one or none.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub(super) struct Unhashable(String);
+#[error("a float, a list of unknown length, or a type that refuses")]
+pub(super) struct Unhashable;
 
 impl ser::Error for Unhashable {
-    fn custom<T: fmt::Display>(message: T) -> Self {
-        Self(message.to_string())
+    fn custom<T: fmt::Display>(_message: T) -> Self {
+        Self
     }
 }
 
@@ -132,11 +127,11 @@ impl<R: Fn()> ser::Serializer for &mut ValueHasher<R> {
     }
 
     fn serialize_f32(self, _value: f32) -> Result<(), Unhashable> {
-        Err(Unhashable("the domain has no floats".to_owned()))
+        Err(Unhashable)
     }
 
     fn serialize_f64(self, _value: f64) -> Result<(), Unhashable> {
-        Err(Unhashable("the domain has no floats".to_owned()))
+        Err(Unhashable)
     }
 
     fn serialize_char(self, value: char) -> Result<(), Unhashable> {
@@ -199,7 +194,7 @@ impl<R: Fn()> ser::Serializer for &mut ValueHasher<R> {
     }
 
     fn serialize_seq(self, length: Option<usize>) -> Result<Self, Unhashable> {
-        let length = length.ok_or_else(|| Unhashable("a length must be known beforehand".to_owned()))?;
+        let length = length.ok_or(Unhashable)?;
         self.length(length);
         Ok(self)
     }
@@ -265,7 +260,6 @@ macro_rules! write_elements {
 }
 
 write_elements! {
-    SerializeSeq: serialize_element,
     SerializeTuple: serialize_element,
     SerializeTupleStruct: serialize_field,
     SerializeTupleVariant: serialize_field,
@@ -294,6 +288,19 @@ macro_rules! write_fields {
 
 write_fields! { SerializeStruct, SerializeStructVariant }
 
+impl<R: Fn()> ser::SerializeSeq for &mut ValueHasher<R> {
+    type Ok = ();
+    type Error = Unhashable;
+
+    fn serialize_element<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Unhashable> {
+        self.item(value)
+    }
+
+    fn end(self) -> Result<(), Unhashable> {
+        Ok(())
+    }
+}
+
 impl<R: Fn()> ser::SerializeMap for &mut ValueHasher<R> {
     type Ok = ();
     type Error = Unhashable;
@@ -303,7 +310,7 @@ impl<R: Fn()> ser::SerializeMap for &mut ValueHasher<R> {
     }
 
     fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Unhashable> {
-        value.serialize(&mut **self)
+        self.item(value)
     }
 
     fn end(self) -> Result<(), Unhashable> {
@@ -312,44 +319,4 @@ impl<R: Fn()> ser::SerializeMap for &mut ValueHasher<R> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use std::collections::BTreeMap;
-
-    fn hash<T: Serialize>(value: &T) -> [u8; 32] {
-        let mut hasher = ValueHasher::default();
-        hasher.write(value);
-        hasher.finish()
-    }
-
-    #[test]
-    fn neighbours_can_not_trade_bytes() {
-        assert_ne!(hash(&("ab", "c")), hash(&("a", "bc")));
-        assert_ne!(hash(&(vec![1_u8], vec![2_u8, 3])), hash(&(vec![1_u8, 2], vec![3_u8])));
-        assert_ne!(hash(&Some(0_u8)), hash(&None::<u8>));
-        assert_ne!(hash(&BTreeMap::from([(1_u8, 2_u8)])), hash(&BTreeMap::from([(2_u8, 1_u8)])));
-    }
-
-    #[test]
-    fn the_size_of_a_write_does_not_matter() {
-        let text = "x".repeat(5 * BUFFER_BYTES + 7);
-        let length = u64::try_from(text.len()).unwrap().to_le_bytes();
-        let mut split = ValueHasher::default();
-        split.bytes(&length);
-        for part in text.as_bytes().chunks(333) {
-            split.bytes(part);
-        }
-        let whole = blake3::hash(&[&length[..], text.as_bytes()].concat());
-        assert_eq!((hash(&text), split.finish()), (*whole.as_bytes(), *whole.as_bytes()));
-    }
-
-    #[test]
-    fn there_is_a_rest_whenever_the_buffer_was_hashed() {
-        let rests = std::cell::Cell::new(0);
-        let mut hasher = ValueHasher::resting(100, || rests.set(rests.get() + 1));
-        hasher.write(&"x".repeat(342));
-        assert_eq!(rests.get(), 3);
-        hasher.finish();
-        assert_eq!(rests.get(), 4);
-    }
-}
+mod tests;

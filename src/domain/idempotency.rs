@@ -8,6 +8,7 @@
 
 mod encoding;
 
+use std::hash::{DefaultHasher, Hasher as _};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -77,15 +78,15 @@ impl Remembered {
     }
 }
 
-/// The beginning of the hash of a key. Keys with equal digests are told apart by their text.
+/// The hash of a key. Keys with equal digests are told apart by their text, and no digest leaves the process, so nothing depends on which hash it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct KeyDigest(u64);
 
 impl From<&IdempotencyKey> for KeyDigest {
     fn from(key: &IdempotencyKey) -> Self {
-        let hash = blake3::hash(key.as_str().as_bytes());
-        let (beginning, _) = hash.as_bytes().split_first_chunk().expect("a hash has 32 bytes");
-        Self(u64::from_le_bytes(*beginning))
+        let mut hasher = DefaultHasher::new();
+        hasher.write(key.as_str().as_bytes());
+        Self(hasher.finish())
     }
 }
 

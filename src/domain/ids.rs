@@ -56,29 +56,11 @@ impl Hash for Name {
     }
 }
 
-/// The order of the text. Eight bytes at a time: names are short, and a search among ten thousand TaskManagers compares some
-/// twenty, for each of which the general comparison is a call that costs more than it compares.
+/// The order of the text, with the same short cut.
 impl Ord for Name {
+    #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
-        let (left, right) = (self.0.as_bytes(), other.0.as_bytes());
-        let (mut left_rest, mut right_rest) = (left, right);
-        while let (Some((left_eight, left_next)), Some((right_eight, right_next))) =
-            (left_rest.split_first_chunk(), right_rest.split_first_chunk())
-        {
-            if left_eight != right_eight {
-                return u64::from_be_bytes(*left_eight).cmp(&u64::from_be_bytes(*right_eight));
-            }
-            (left_rest, right_rest) = (left_next, right_next);
-        }
-        // Fewer than eight are left of one of them. With what stands before those, which is equal, there are eight again.
-        let common = left.len().min(right.len());
-        let last_eight = |bytes: &[u8]| bytes.get(..common)?.last_chunk().copied().map(u64::from_be_bytes);
-        match (last_eight(left), last_eight(right)) {
-            (Some(left_last), Some(right_last)) => {
-                left_last.cmp(&right_last).then(left.len().cmp(&right.len()))
-            }
-            _ => left_rest.iter().cmp(right_rest),
-        }
+        if Arc::ptr_eq(&self.0, &other.0) { Ordering::Equal } else { self.0.cmp(&other.0) }
     }
 }
 

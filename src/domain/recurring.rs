@@ -33,21 +33,29 @@ impl<'a, K: Ord, V> Recurring<'a, K, V> {
     /// The answer for `key`, and its number in the order of the first questions. What `search` finds is taken when a key comes
     /// for the first time; it may be asked again later.
     pub fn find(&mut self, key: &K, search: impl FnOnce() -> Option<(&'a K, V)>) -> Option<(usize, &mut V)> {
-        let number = match self.guess(key) {
-            Some(number) => number,
-            None => self.number_of(search()?),
+        let number = if !self.stays && self.is_above_all(key) {
+            self.found.push(search()?);
+            self.found.len() - 1
+        } else if let Some(number) = self.guess(key) {
+            number
+        } else {
+            self.number_of(search()?)
         };
         self.stays = number == self.last;
         self.last = number;
         self.found.get_mut(number).map(|(_, value)| (number, value))
     }
 
+    /// Whether keys have come in order so far, and `key` keeps that order: as on the first way round.
+    fn is_above_all(&self, key: &K) -> bool {
+        self.by_key.is_empty() && self.found.last().is_none_or(|(last, _)| *last < key)
+    }
+
     /// The number that a key has or gets.
     fn number_of(&mut self, (key, value): (&'a K, V)) -> usize {
         let next = self.found.len();
-        let is_in_order = self.by_key.is_empty();
-        if !is_in_order || self.found.last().is_some_and(|(last, _)| *last >= key) {
-            if is_in_order {
+        if !self.is_above_all(key) {
+            if self.by_key.is_empty() {
                 if let Ok(number) = self.found.binary_search_by(|(known, _)| known.cmp(&key)) {
                     return number;
                 }

@@ -51,6 +51,7 @@ impl Extended {
         self.amounts().iter().all(|(name, wanted)| *wanted <= capacity.amount(name))
     }
 
+    #[inline(never)]
     fn combine(&self, other: &Self, operation: impl Fn(u64, u64) -> Option<u64>) -> Option<Self> {
         let mut amounts = self.amounts().clone();
         for (name, right) in other.amounts() {
@@ -59,6 +60,7 @@ impl Extended {
         Some(amounts.into())
     }
 
+    #[inline(never)]
     fn map(&self, operation: impl Fn(u64) -> Option<u64>) -> Option<Self> {
         let mut amounts = self.amounts().clone();
         for amount in amounts.values_mut() {
@@ -149,18 +151,21 @@ impl ResourceProfile {
 
     /// The sum, or `None` if an amount would exceed 64 bits.
     #[must_use]
+    #[inline]
     pub fn checked_add(&self, other: &Self) -> Option<Self> {
         self.combine(other, u64::checked_add)
     }
 
     /// The difference, or `None` if an amount would fall below zero.
     #[must_use]
+    #[inline]
     pub fn checked_sub(&self, other: &Self) -> Option<Self> {
         self.combine(other, u64::checked_sub)
     }
 
     /// This profile `count` times, or `None` beyond 64 bits.
     #[must_use]
+    #[inline]
     pub fn checked_mul(&self, count: u64) -> Option<Self> {
         self.map(|amount| amount.checked_mul(count))
     }
@@ -197,6 +202,7 @@ impl ResourceProfile {
         }
     }
 
+    #[inline]
     fn combine(&self, other: &Self, operation: impl Fn(u64, u64) -> Option<u64>) -> Option<Self> {
         let mut plain = [0; 5];
         for ((sum, left), right) in plain.iter_mut().zip(self.plain()).zip(other.plain()) {
@@ -209,6 +215,7 @@ impl ResourceProfile {
         Some(result)
     }
 
+    #[inline]
     fn map(&self, operation: impl Fn(u64) -> Option<u64>) -> Option<Self> {
         let mut plain = self.plain();
         for amount in &mut plain {
@@ -263,6 +270,7 @@ impl Usage {
 
     /// This usage and one more slot of `profile`, or `None` beyond 64 bits.
     #[must_use]
+    #[inline]
     pub fn checked_with(&self, profile: &ResourceProfile) -> Option<Self> {
         Some(Self { slots: self.slots.checked_add(1)?, profile: self.profile.checked_add(profile)? })
     }
@@ -276,6 +284,7 @@ impl Usage {
 
 impl ResourceLimit {
     /// Whether `usage` stays within this ceiling in every named dimension.
+    #[inline]
     pub fn admits(&self, usage: &Usage) -> bool {
         let within = |limit: &Option<u64>, amount: u64| limit.is_none_or(|limit| amount <= limit);
         within(&self.slots, usage.slots)

@@ -3,19 +3,16 @@
 //! What it promises: the order of the keys and nothing else is visible, so two maps with equal entries are equal, print
 //! alike and encode to equal bytes however they came to be; `clone` costs one reference count per chunk; a write
 //! costs O(log n), now and then a move of references to chunks, and copies at most one chunk that a clone still shares. What it must not do: order by anything
-//! but `Ord`. Tested below against `BTreeMap`.
+//! but `Ord`. Tested beside it against `BTreeMap`.
 
+mod encoding;
 mod finder;
 
 use std::collections::{VecDeque, vec_deque};
 use std::fmt;
 use std::iter::FlatMap;
-use std::marker::PhantomData;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
-
-use serde::de::{MapAccess, Visitor};
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 pub use finder::Finder;
 use finder::Position;
@@ -297,10 +294,27 @@ impl<'a, K, V> IntoIterator for &'a SharedMap<K, V> {
 impl<K: Ord + Clone, V: Clone> FromIterator<(K, V)> for SharedMap<K, V> {
     fn from_iter<I: IntoIterator<Item = (K, V)>>(entries: I) -> Self {
         let mut map = Self::new();
-        for (key, value) in entries {
-            map.insert(key, value);
-        }
+        map.extend(entries);
         map
+    }
+}
+
+/// Keys that only grow fill a chunk in one go.
+impl<K: Ord + Clone, V: Clone> Extend<(K, V)> for SharedMap<K, V> {
+    fn extend<I: IntoIterator<Item = (K, V)>>(&mut self, entries: I) {
+        let mut entries = entries.into_iter().peekable();
+        while let Some((key, value)) = entries.next() {
+            self.insert(key, value);
+            let last = entries.peek().and(self.chunks.back_mut());
+            let Some(last) = last.and_then(|(_, last)| Arc::get_mut(last)) else { continue };
+            let is_above = |last: &Chunk<K, V>, key: &K| last.last().is_some_and(|(last, _)| last < key);
+            while last.len() < CHUNK_MAX
+                && let Some(entry) = entries.next_if(|(key, _)| is_above(last, key))
+            {
+                last.push(entry);
+                self.len += 1;
+            }
+        }
     }
 }
 
@@ -318,161 +332,5 @@ impl<K: fmt::Debug, V: fmt::Debug> fmt::Debug for SharedMap<K, V> {
     }
 }
 
-impl<K: Serialize, V: Serialize> Serialize for SharedMap<K, V> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_map(ExactEntries { entries: self.into_iter(), left: self.len })
-    }
-}
-
-/// Tells the serializer how many entries there are, which formats without an end mark need beforehand.
-struct ExactEntries<'a, K, V> {
-    entries: Iter<'a, K, V>,
-    left: usize,
-}
-
-impl<'a, K, V> Iterator for ExactEntries<'a, K, V> {
-    type Item = (&'a K, &'a V);
-
-    fn next(&mut self) -> Option<Self::Item> {
-        self.left = self.left.saturating_sub(1);
-        self.entries.next()
-    }
-
-    fn size_hint(&self) -> (usize, Option<usize>) {
-        (self.left, Some(self.left))
-    }
-}
-
-impl<'de, K, V> Deserialize<'de> for SharedMap<K, V>
-where
-    K: Ord + Clone + Deserialize<'de>,
-    V: Clone + Deserialize<'de>,
-{
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Self::deserialize_with(deserializer, |value| value)
-    }
-}
-
-impl<'de, K: Ord + Clone + Deserialize<'de>, V: Clone> SharedMap<K, V> {
-    /// Reads a map, and keeps what `keep` makes of each value as soon as that is read.
-    pub(super) fn deserialize_with<D: Deserializer<'de>, Read: Deserialize<'de>>(
-        deserializer: D,
-        keep: impl FnMut(Read) -> V,
-    ) -> Result<Self, D::Error> {
-        deserializer.deserialize_map(EntriesVisitor(keep, PhantomData))
-    }
-}
-
-struct EntriesVisitor<K, Read, Keep>(Keep, PhantomData<(K, Read)>);
-
-impl<'de, K, V, Read, Keep> Visitor<'de> for EntriesVisitor<K, Read, Keep>
-where
-    K: Ord + Clone + Deserialize<'de>,
-    V: Clone,
-    Read: Deserialize<'de>,
-    Keep: FnMut(Read) -> V,
-{
-    type Value = SharedMap<K, V>;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a map")
-    }
-
-    fn visit_map<A: MapAccess<'de>>(mut self, mut access: A) -> Result<Self::Value, A::Error> {
-        let mut map = SharedMap::new();
-        while let Some((key, value)) = access.next_entry()? {
-            map.insert(key, self.0(value));
-        }
-        Ok(map)
-    }
-}
-
 #[cfg(test)]
-mod tests {
-    use std::collections::BTreeMap;
-
-    use proptest::prelude::*;
-
-    use super::*;
-
-    fn check(map: &SharedMap<u16, u16>, model: &BTreeMap<u16, u16>) {
-        assert_eq!(map.len(), model.len());
-        assert!(map.iter().eq(model.iter()));
-        assert!(map.iter().rev().eq(model.iter().rev()));
-        assert!(map.chunks.iter().all(|(_, chunk)| !chunk.is_empty() && chunk.len() <= CHUNK_MAX));
-        assert!(map.chunks.iter().all(|(bound, chunk)| chunk.iter().all(|(key, _)| bound <= key)));
-    }
-
-    proptest! {
-        #[test]
-        fn it_does_what_a_btree_map_does(
-            steps in prop::collection::vec((0_u16..400, any::<u16>(), 0_u8..5), 0..1500),
-            probe in 0_u16..400,
-        ) {
-            let (mut map, mut model) = (SharedMap::new(), BTreeMap::new());
-            for (key, value, step) in steps {
-                match step {
-                    0 | 1 => prop_assert_eq!(map.remove(&key), model.remove(&key)),
-                    _ => prop_assert_eq!(map.insert(key, value), model.insert(key, value)),
-                }
-                prop_assert_eq!(map.get(&key), model.get(&key));
-                prop_assert_eq!(map.len(), model.len());
-            }
-            check(&map, &model);
-            prop_assert!(map.range(probe..).eq(model.range(probe..)));
-            prop_assert!(map.range(..probe).eq(model.range(..probe)));
-            let after = (Bound::Excluded(probe), Bound::Included(probe.saturating_add(90)));
-            prop_assert!(map.range(after).eq(model.range(after)));
-            // What was removed has left its bounds behind.
-            let (mut below, mut above) = (map.clone(), map.clone());
-            for key in model.keys() {
-                if *key < probe { above.remove(key) } else { below.remove(key) };
-            }
-            let mut turned = above.clone();
-            turned.append(below.clone());
-            below.append(above);
-            check(&below, &model);
-            check(&turned, &model);
-        }
-
-        #[test]
-        fn what_one_clone_writes_the_other_does_not_see(keys in prop::collection::vec(0_u16..200, 1..300)) {
-            let map: SharedMap<u16, u16> = (0..200).map(|key| (key, key)).collect();
-            let model: BTreeMap<u16, u16> = (0..200).map(|key| (key, key)).collect();
-            let mut clone = map.clone();
-            for key in keys {
-                clone.remove(&key);
-                clone.insert(key.wrapping_add(1000), 0);
-                if let Some(value) = clone.get_mut(&0) {
-                    *value += 1;
-                }
-            }
-            check(&map, &model);
-        }
-    }
-
-    #[test]
-    fn a_key_below_all_others_is_found() {
-        let mut map = SharedMap::from_iter([(5, 'b')]);
-        map.insert(3, 'a');
-        assert_eq!(map.get(&3), Some(&'a'));
-        assert_eq!(map.remove(&3), Some('a'));
-        assert_eq!(map.get(&3), None);
-    }
-
-    #[test]
-    fn growing_keys_fill_their_chunks() {
-        let map: SharedMap<u32, ()> = (0..6_400).map(|key| (key, ())).collect();
-        assert_eq!(map.chunks.len(), 100);
-    }
-
-    #[test]
-    fn removing_nearly_everything_leaves_few_chunks() {
-        let mut map: SharedMap<u32, ()> = (0..6_400).map(|key| (key, ())).collect();
-        (0..6_400).filter(|key| key % 64 != 0).for_each(|key| {
-            map.remove(&key);
-        });
-        assert_eq!(map.len(), 100);
-        assert!(map.chunks.len() <= 20, "{} chunks", map.chunks.len());
-    }
-}
+mod tests;

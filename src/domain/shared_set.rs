@@ -60,9 +60,7 @@ impl<T: Ord + Clone> SharedSet<T> {
 
 impl<T: Ord + Clone> Extend<T> for SharedSet<T> {
     fn extend<I: IntoIterator<Item = T>>(&mut self, values: I) {
-        for value in values {
-            self.insert(value);
-        }
+        self.0.extend(values.into_iter().map(|value| (value, ())));
     }
 }
 

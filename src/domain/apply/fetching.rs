@@ -45,7 +45,8 @@ impl State {
     }
 }
 
-fn placements_of(keyed: &KeyedCommand) -> &[Placement] {
+/// Where a command takes slots.
+pub(super) fn placements_of(keyed: &KeyedCommand) -> &[Placement] {
     match &keyed.command {
         Command::Allocate(allocate) => &allocate.placements,
         Command::Fulfil(fulfil) => &fulfil.placements,

@@ -14,11 +14,14 @@ use super::Transaction;
 use super::placing::{MostlyOne, PlannedPlace, PlannedSlot, PlannedSlots};
 use crate::domain::allocation::{Allocation, AllocationPhase, EndReason, EndedAllocation};
 use crate::domain::event::Event;
-use crate::domain::ids::{AllocationId, JobId, LogicalTime, RequirementName, Revision, TaskManagerId};
+use crate::domain::ids::{
+    AllocationId, Generation, JobId, LogicalTime, RequirementName, Revision, TaskManagerId,
+};
 use crate::domain::indexes::PendingLine;
 use crate::domain::job::RequirementState;
 use crate::domain::limits;
 use crate::domain::resources::Usage;
+use crate::domain::shared_map::SharedMap;
 use crate::domain::shared_set::SharedSet;
 use crate::domain::task_manager::{Condition, TaskManager};
 
@@ -41,6 +44,7 @@ impl Transaction<'_> {
         let job = known.clone();
         let PlannedSlots { slots, places, queue_used } = planned;
         let mut taken: MostlyOne<Taken> = MostlyOne::with_capacity(slots.len());
+        let mut begun = MostlyOne::with_capacity(slots.len());
         let mut answers = Vec::with_capacity(slots.len());
         self.events.reserve(slots.len());
         for slot in slots {
@@ -49,9 +53,10 @@ impl Transaction<'_> {
             taken.push((slot.place, slot.slot_index, id));
             let allocation = self.begin_allocation(id, (&job, requirement), place, slot);
             answers.push(answer(id, &allocation, place));
-            self.state.allocations.insert(id, Arc::new(allocation));
-            self.state.indexes.unconfirmed.insert(id, ());
+            begun.push((id, Arc::new(allocation)));
         }
+        self.state.indexes.unconfirmed.extend(begun.iter().map(|(id, _)| (*id, ())));
+        self.state.allocations.extend(begun);
         if !taken.is_empty() {
             self.enter((&job, requirement), taken, &places, queue_used);
         }
@@ -74,10 +79,7 @@ impl Transaction<'_> {
         self.change_job(line, charge, |held| held.extend(taken.iter().map(|(_, _, id)| *id)));
         // Stable, so the slots of each stay in order.
         taken.sort_by_key(|(place, ..)| *place);
-        for slots in taken.chunk_by(|(left, ..), (right, ..)| left == right) {
-            let place = slots.first().and_then(|(place, ..)| places.get(*place));
-            self.fill(place.expect("a planned slot has its place"), slots);
-        }
+        self.fill(places, &taken);
     }
 
     /// The record of a planned slot, with the next token, and the event that tells of it.
@@ -111,15 +113,20 @@ impl Transaction<'_> {
         }
     }
 
-    /// Writes down on the TaskManager what was taken of it.
-    fn fill(&mut self, place: &PlannedPlace, taken: &[Taken]) {
-        self.change_slots(&place.id, true, |record| {
-            for (_, slot_index, id) in taken {
+    /// Writes down on each TaskManager what was taken of it. Each gives a slot, and `taken` is in their order.
+    fn fill(&mut self, places: &[PlannedPlace], taken: &[Taken]) {
+        let generation = self.generation();
+        let mut reseating = self.state.indexes.capacity.reseating();
+        for (place, slots) in places.iter().zip(taken.chunk_by(|(left, ..), (right, ..)| left == right)) {
+            let record = to_change(&mut self.state.task_managers, &place.id, generation);
+            for (_, slot_index, id) in slots {
                 let before = record.slots.insert(*slot_index, *id);
                 assert!(before.is_none(), "a planned slot is free");
             }
             record.free.clone_from(&place.free);
-        });
+            reseating.update(&place.id, record);
+        }
+        reseating.finish();
     }
 
     /// Ends a living allocation. A TaskManager that drains is drained when its last one ends.
@@ -178,14 +185,18 @@ impl Transaction<'_> {
         });
     }
 
-    /// Frees the slot on its TaskManager; says whether that was the last one that a drain waited for.
+    /// Frees the slot on its TaskManager; says whether that was the last one that a drain waited for. `is_last` if the command frees no more there,
+    /// so that the index can follow.
     fn vacate(&mut self, allocation: &Allocation, is_last: bool) -> bool {
-        self.change_slots(&allocation.task_manager, is_last, |record| {
-            record.slots.remove(allocation.slot_index);
-            let free = record.free.checked_add(&allocation.profile);
-            record.free = free.expect("what was taken from the total fits into it");
-            is_drained(record)
-        })
+        let generation = self.generation();
+        let record = to_change(&mut self.state.task_managers, &allocation.task_manager, generation);
+        record.slots.remove(allocation.slot_index);
+        let free = record.free.checked_add(&allocation.profile);
+        record.free = free.expect("what was taken from the total fits into it");
+        if is_last {
+            self.state.indexes.capacity.update_slots(&allocation.task_manager, record);
+        }
+        is_drained(record)
     }
 
     fn tell_end(&mut self, id: AllocationId, allocation: &Allocation, reason: &EndReason) {
@@ -220,25 +231,6 @@ impl Transaction<'_> {
             self.state.counters.allocation.checked_add(1).expect("a 64-bit counter is never exhausted");
         self.state.counters.allocation = counter;
         AllocationId::minted(self.state.cluster.expect("a session in force belongs to a cluster"), counter)
-    }
-
-    /// Changes which slots of a TaskManager are taken; `is_last` if the command changes no more of them, so that the index
-    /// can follow.
-    fn change_slots<T>(
-        &mut self,
-        id: &TaskManagerId,
-        is_last: bool,
-        change: impl FnOnce(&mut TaskManager) -> T,
-    ) -> T {
-        let generation = self.generation();
-        let record = self.state.task_managers.get_mut(id).expect("an allocation's TaskManager is known");
-        let record = Arc::make_mut(record);
-        let result = change(record);
-        record.generation = generation;
-        if is_last {
-            self.state.indexes.capacity.update_slots(id, record);
-        }
-        result
     }
 
     /// Changes what a job holds and, if that serves a requirement line, what the line holds; first what the job and its queue
@@ -284,6 +276,17 @@ impl Transaction<'_> {
             self.state.indexes.ended_by_id.remove(&oldest.id);
         }
     }
+}
+
+/// The record of a TaskManager whose slots change in `generation`.
+fn to_change<'a>(
+    task_managers: &'a mut SharedMap<TaskManagerId, Arc<TaskManager>>,
+    id: &TaskManagerId,
+    generation: Generation,
+) -> &'a mut TaskManager {
+    let record = Arc::make_mut(task_managers.get_mut(id).expect("an allocation's TaskManager is known"));
+    record.generation = generation;
+    record
 }
 
 fn is_drained(record: &TaskManager) -> bool {

@@ -55,22 +55,35 @@ impl Groups {
     }
 
     /// Adds TaskManagers that are in no group and have the same shape and labels.
-    pub fn add_all(&mut self, added: Vec<Placement>, shape: &Shared<Shape>, labels: &Shared<Labels>) {
+    pub fn add_all(
+        &mut self,
+        added: impl IntoIterator<Item = Placement>,
+        shape: &Shared<Shape>,
+        labels: &Shared<Labels>,
+    ) {
         let group = self.0.entry(shape.clone()).or_default();
         let members = group.members.entry(labels.clone()).or_default();
         let before = members.len();
-        for member in added {
-            members.insert(member, ());
-        }
+        members.extend(added.into_iter().map(|member| (member, ())));
         group.len += u32::try_from(members.len() - before).unwrap_or(u32::MAX);
     }
 
     /// Takes a TaskManager out of the group where it stands.
     pub fn remove(&mut self, member: &Placement, shape: &Shared<Shape>, labels: &Shared<Labels>) {
+        self.remove_all(std::slice::from_ref(member), shape, labels);
+    }
+
+    /// The same for many that have the same shape and labels.
+    pub(super) fn remove_all(
+        &mut self,
+        removed: &[Placement],
+        shape: &Shared<Shape>,
+        labels: &Shared<Labels>,
+    ) {
         let Some(group) = self.0.get_mut(shape) else { return };
         let Some(members) = group.members.get_mut(labels) else { return };
-        if members.remove(member).is_some() {
-            group.len -= 1;
+        for member in removed {
+            group.len -= u32::from(members.remove(member).is_some());
         }
         if members.is_empty() {
             group.members.remove(labels);

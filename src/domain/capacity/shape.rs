@@ -108,6 +108,13 @@ impl Shape {
         (slots_used <= self.offer.slots_max()).then(|| Self::new(self.offer.clone(), slots_used, free))
     }
 
+    /// Whether this is the shape of `task_manager`, given that their offers are the same.
+    pub(super) fn has_as_much_taken_as(&self, task_manager: &TaskManager) -> bool {
+        let is_static = matches!(*self.offer, Offer::Static { .. });
+        usize::try_from(self.slots_used) == Ok(task_manager.slots.len())
+            && (is_static || self.free == task_manager.free)
+    }
+
     /// Whether `self` may have room for something that `earlier` had no room for.
     pub(super) fn grew_from(&self, earlier: &Self) -> bool {
         let is_shrunk = self.slots_used >= earlier.slots_used && self.free.fits_within(&earlier.free);

@@ -1,0 +1,83 @@
+//! Moving TaskManagers within the index when slots of them were taken or given back.
+//!
+//! The slots of one request mostly go to neighbours in one group, one to each, and so these are neighbours in another group afterwards.
+//! What it promises: the index is what it would be had each moved by itself; what such a row has in common is looked up and counted once. What
+//! it must not do: let anybody see the index in between. Tested in `tests.rs` against a rebuild.
+
+use smallvec::SmallVec;
+
+use super::super::command::Placement;
+use super::super::constraint::Labels;
+use super::super::ids::TaskManagerId;
+use super::super::task_manager::TaskManager;
+use super::{Capacity, Seat, Shape, Shared, Standing};
+
+/// The index while TaskManagers move in it.
+#[must_use = "the last row moves with `finish`"]
+pub(in super::super) struct Reseating<'a> {
+    capacity: &'a mut Capacity,
+    row: Option<Row>,
+}
+
+/// TaskManagers that were alike and are alike again. Their seats say so already, their groups and the totals not yet.
+struct Row {
+    standing: Standing,
+    labels: Shared<Labels>,
+    before: Shared<Shape>,
+    after: Shared<Shape>,
+    members: SmallVec<[Placement; 1]>,
+}
+
+impl Row {
+    fn takes(&self, seat: &Seat, task_manager: &TaskManager) -> bool {
+        (self.standing, &self.labels, &self.before) == (seat.standing, &seat.labels, &seat.shape)
+            && self.after.has_as_much_taken_as(task_manager)
+    }
+}
+
+impl Reseating<'_> {
+    /// As [`Capacity::update_slots`].
+    pub(in super::super) fn update(&mut self, id: &TaskManagerId, task_manager: &TaskManager) {
+        let Capacity { seats, open, full, .. } = self.capacity;
+        let seat = seats.get_mut(id).expect("a TaskManager that has slots is known");
+        let member = Placement { task_manager: id.clone(), epoch: seat.epoch };
+        if let Some(row) = self.row.as_mut().filter(|row| row.takes(seat, task_manager)) {
+            seat.shape = row.after.clone();
+            row.members.push(member);
+            return;
+        }
+        let after = Shape::of(task_manager, seat.shape.offer().clone());
+        let after = if after.has_free_slot() { open } else { full }.shared(after);
+        let before = std::mem::replace(&mut seat.shape, after.clone());
+        let (standing, labels, members) = (seat.standing, seat.labels.clone(), [member].into());
+        if let Some(row) = self.row.replace(Row { standing, labels, before, after, members }) {
+            self.capacity.move_row(row);
+        }
+    }
+
+    /// Makes the index whole again.
+    pub(in super::super) fn finish(self) {
+        if let Some(row) = self.row {
+            self.capacity.move_row(row);
+        }
+    }
+}
+
+impl Capacity {
+    /// For [`Capacity::update_slots`] on many TaskManagers.
+    pub(in super::super) fn reseating(&mut self) -> Reseating<'_> {
+        Reseating { capacity: self, row: None }
+    }
+
+    fn move_row(&mut self, Row { standing, labels, before, after, members }: Row) {
+        let count = u64::try_from(members.len()).expect("a length in memory fits 64 bits");
+        self.history.note(standing == Standing::Active && after.grew_from(&before));
+        let totals = self.totals.entry(standing).or_default();
+        totals.remove(&before, count);
+        totals.add(&after, count);
+        if standing == Standing::Active {
+            self.groups_of(&before).remove_all(&members, &before, &labels);
+            self.groups_of(&after).add_all(members, &after, &labels);
+        }
+    }
+}
