@@ -1,7 +1,7 @@
 //! A member that has just joined, and goes through all that was decided before it came.
 //!
 //! That takes whole processors for seconds, and nobody waits for it. What it promises: on a machine that others keep busy, which may be the
-//! servers that clients do wait for, it takes just under a fifth of the processors; it never rests on a machine of its own, nor
+//! servers that clients do wait for, it takes a sixth of the processors; it never rests on a machine of its own, nor
 //! over the log once it has a vote, nor for longer than half a minute over a snapshot and as long over the log. What it must not do: hold back
 //! what was decided since it came, which it might never get through. Tested below; `benches/scale` measures it.
 
@@ -16,7 +16,7 @@ use super::types::{Raft, StoredMembership};
 use crate::clock::{Clock as _, ProcessorTimes, SystemClock};
 
 /// So much of the machine is the newcomer's.
-const OWN_PERCENT: u64 = 19;
+const OWN_PERCENT: u64 = 17;
 /// Others that take more keep the machine busy.
 const OTHERS_PERCENT: u64 = 33;
 /// The kernel counts in steps of this length.
@@ -167,7 +167,7 @@ mod tests {
         assert_eq!(worked(400, 5), 400, "the machine is its own");
         worked(600, 50);
         let share = worked(1_000, 50);
-        assert!((360..=400).contains(&share), "{share} steps of 1,000 on one of two processors");
+        assert!((320..=360).contains(&share), "{share} steps of 1,000 on one of two processors");
         worked(1_000, 50);
         assert_eq!(worked(100, 50), 100, "it has given way enough");
     }

@@ -9,7 +9,7 @@ use std::cell::RefCell;
 use std::io;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::timeout;
 
@@ -26,6 +26,8 @@ use crate::replica::{PreparedState, Replica, ReplicaError};
 
 /// A sender that is silent for so long has given up.
 const PIECE_WITHIN: Duration = Duration::from_secs(30);
+/// A sender is believed that so much will come: a state of some seven million slots.
+const BELIEVED_BYTES_MAX: u64 = 1 << 30;
 
 /// Receives what `begin` announces and gives the answer to it.
 pub(super) async fn receive(
@@ -148,12 +150,20 @@ fn refuse(server: &Server, addresses: &Addresses, begin: &SnapshotBegin, error: 
     Reply::Refused(refusal)
 }
 
+/// Addresses for what is announced, which take memory only as it arrives. A body that grows is copied into new pages each time it doubles.
+fn room_for(body_bytes: u64) -> Vec<u8> {
+    let mut body = Vec::new();
+    // Where there are not as many it grows all the same; the announcement may be wrong.
+    let _ = body.try_reserve_exact(usize::try_from(body_bytes.min(BELIEVED_BYTES_MAX)).unwrap_or_default());
+    body
+}
+
 async fn receive_body(
     connection: &mut Connection,
     expected: &Addresses,
     body_bytes: u64,
 ) -> Result<Result<Bytes, String>, ConnectionError> {
-    let mut body = BytesMut::new();
+    let mut body = room_for(body_bytes);
     loop {
         let next = timeout(PIECE_WITHIN, connection.next_request()).await;
         let envelope = next.map_err(|_| ConnectionError::Closed)??.ok_or(ConnectionError::Closed)?;
@@ -168,7 +178,7 @@ async fn receive_body(
             Request::SnapshotEnd(SnapshotEnd { body_checksum }) => {
                 let is_whole = body.len() as u64 == body_bytes && crc32c::crc32c(&body) == body_checksum;
                 let damaged = || "the snapshot arrived damaged".to_owned();
-                return Ok(is_whole.then(|| body.freeze()).ok_or_else(damaged));
+                return Ok(is_whole.then(|| body.into()).ok_or_else(damaged));
             }
             _ => return Ok(Err("a snapshot was interrupted by another message".to_owned())),
         }
@@ -183,6 +193,12 @@ mod tests {
 
     use super::super::types::{StoredMembership, log_id};
     use super::*;
+
+    #[test]
+    fn room_is_made_for_the_whole_snapshot_but_not_for_any_that_is_announced() {
+        assert_eq!(room_for(1_000_000).capacity(), 1_000_000);
+        assert!(room_for(LARGEST_DECODABLE_BYTES as u64).capacity() as u64 <= BELIEVED_BYTES_MAX);
+    }
 
     #[test]
     fn a_member_without_a_state_is_counted_on_if_it_has_a_vote() {
