@@ -22,7 +22,7 @@ const SETTINGS: [&str; 3] =
 /// Fail-overs that the bar asks for.
 const KILLS_WANTED: usize = 30;
 /// A fleet that no run fills.
-const FLEET: [&str; 4] = ["--task-managers", "2000", "--task-manager-slots", "512"];
+const FLEET: [&str; 4] = ["--task-managers", "2000", "--task-manager-slots", "1024"];
 
 /// What is compared.
 #[derive(Debug, clap::Args)]
@@ -51,6 +51,9 @@ pub struct Compare {
     /// Have Slotkeeper remember no answers; etcd has nothing like it
     #[arg(long)]
     without_keys: bool,
+    /// Where Slotkeeper puts slots, in place of its default; the bars are not judged then
+    #[arg(long, value_name = "NAME")]
+    strategy: Option<String>,
     /// Leaves half of the processors to the servers of both, so that they do not wait for the load
     #[arg(long)]
     apart: bool,
@@ -87,7 +90,9 @@ impl Compare {
     async fn clusters(&self) -> Result<(Etcd, Slotkeeper), Failed> {
         let binary = Path::new(&self.slotkeeper).canonicalize()?;
         let etcd = Etcd::start(self.temporary("compare-etcd-")?).await?;
-        let slotkeeper = Slotkeeper::start(binary, self.temporary("compare-slotkeeper-")?, &SETTINGS).await?;
+        let strategy = self.strategy.as_ref().map(|name| format!("strategy={name}"));
+        let settings: Vec<&str> = SETTINGS.into_iter().chain(strategy.as_deref()).collect();
+        let slotkeeper = Slotkeeper::start(binary, self.temporary("compare-slotkeeper-")?, &settings).await?;
         Ok((etcd, slotkeeper))
     }
 
@@ -145,10 +150,11 @@ impl Compare {
         });
         let results = json!({
             "keys": !self.without_keys,
+            "strategy": self.strategy,
             "rows": rows.iter().map(Row::json).collect::<Vec<_>>(),
             "fail_over_ms": { "etcd": fail_overs.theirs_ms, "slotkeeper": fail_overs.ours_ms },
         });
-        let mut verdicts = verdicts(&rows);
+        let mut verdicts = verdicts(&rows, self.strategy.is_none());
         verdicts.extend(fail_overs.verdicts());
         Ok(recording.end(&samples, &results, &verdicts)?)
     }
@@ -257,11 +263,11 @@ fn turns(figures: &[Figures]) -> Value {
     })
 }
 
-fn verdicts(rows: &[Row]) -> Vec<Verdict> {
+fn verdicts(rows: &[Row], is_default: bool) -> Vec<Verdict> {
     let of = |id: &str, clients: usize, slots: u32, value: fn(&Figures) -> f64| {
         let found = rows.iter().find(|row| row.clients == clients && row.slots == slots);
         match found {
-            Some(row) => Verdict::of(id, row.ratio(value)),
+            Some(row) => Verdict::if_so(is_default, id, row.ratio(value), "not with the default strategy"),
             None => Verdict::aside(id, None, format!("no row with {clients} clients")),
         }
     };
