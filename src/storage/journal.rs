@@ -27,7 +27,7 @@ pub(super) const ADDITIONS_BYTES_MAX: usize = 64 << 10;
 /// Most bytes of one copy, with the envelope, the numbers of the frame and the hint.
 const COPY_BYTES_MAX: usize = ADDITIONS_BYTES_MAX + 2 * BLOCK_BYTES;
 /// A stretch is cut short where one of so many of its bytes belongs to an entry. Small entries fill a block each, and never come to that.
-const STRETCH_PER_ENTRY_BYTE: usize = 4;
+const STRETCH_PER_ENTRY_BYTE: usize = 12;
 /// What an entry counts beside its payload.
 const ENTRY_BYTES: usize = 32;
 
