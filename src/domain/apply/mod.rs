@@ -80,9 +80,8 @@ impl State {
         let digests: Vec<_> = batch.commands.iter().map(digest_of).collect();
         self.idempotency.fetch(digests.iter().flatten().copied());
         round.outcomes.reserve(digests.len());
-        round
-            .events
-            .reserve(batch.commands.iter().map(|keyed| fetching::placements_of(keyed).len().max(1)).sum());
+        let events = batch.commands.iter().map(|keyed| fetching::placements_of(keyed).len().max(1));
+        round.events.reserve(events.sum());
         let (mut digests, mut left) = (digests.into_iter(), batch.commands.as_slice());
         while let (run @ [_, ..], behind) = fetching::split_run(left) {
             self.fetch_places(run);
