@@ -197,7 +197,7 @@ mod tests {
     #[test]
     fn room_is_made_for_the_whole_snapshot_but_not_for_any_that_is_announced() {
         assert_eq!(room_for(1_000_000).capacity(), 1_000_000);
-        assert!(room_for(LARGEST_DECODABLE_BYTES as u64).capacity() as u64 <= BELIEVED_BYTES_MAX);
+        assert!(room_for(2 * BELIEVED_BYTES_MAX).capacity() as u64 <= BELIEVED_BYTES_MAX);
     }
 
     #[test]
