@@ -95,17 +95,18 @@ impl RequirementWalk {
 
     /// Goes on within the round after as many lines as its budget had; false if there is nothing left to look at or to give.
     pub fn look_further(&mut self, lines: u32) -> bool {
-        if self.is_through() || self.slots_left == 0 {
+        if self.is_finished || self.is_held || self.slots_left == 0 {
             return false;
         }
         self.passes_left = lines.saturating_mul(PASSED_PER_LINE);
         true
     }
 
-    /// Gives the rest of the round to those behind where a change had the walk begin again; false if there are none. Where something
-    /// changes in every round, nobody would look at them otherwise.
+    /// Gives the rest of the round to those behind where a change had the walk begin again; false if there are none, or if they are
+    /// held. Where something changes in every round, nobody would look at them otherwise.
     pub fn turn_to_those_behind(&mut self) -> bool {
-        let Some(behind) = self.behind.take() else { return false };
+        let is_let = |behind: &mut Position| self.floor.is_none() || behind.priority <= self.floor;
+        let Some(behind) = self.behind.take_if(is_let) else { return false };
         if behind > self.at {
             self.front = Some(std::mem::replace(&mut self.at, behind));
         }
@@ -131,9 +132,10 @@ impl RequirementWalk {
         self.is_finished
     }
 
-    /// Whether there is nobody left for now: the walk is finished, or held at lines of lower priority.
+    /// Whether there is nobody left for now: the walk is finished, or held at lines of lower priority. That those behind are held says
+    /// nothing of the lines before them.
     pub fn is_through(&self) -> bool {
-        self.is_finished || self.is_held
+        self.is_finished || (self.is_held && self.front.is_none())
     }
 
     /// The next line that can be served, with where; `None` at the end of the budget or of the lines. Apply it to

@@ -303,6 +303,32 @@ fn a_walk_that_is_held_begins_at_the_top_when_something_has_changed_there() {
 }
 
 #[test]
+fn a_walk_is_not_through_because_those_behind_are_held() {
+    // The change finds the walk among the lines that are let, or among those that are held.
+    for lines_before_the_change in [8, 24] {
+        let mut world = World::with(&["tm-1"], &static_offer(9));
+        world.put_job("urgent", "default", 5);
+        world.put_job("waiting", "default", 5);
+        world.declare("urgent", 1, hopeless_lines());
+        world.declare("job", 1, (0..30).map(|number| in_a_zone(line(&format!("l{number}"), 1, 1))).collect());
+        let mut walk = RequirementWalk::default();
+        assert_eq!(world.serve(&mut walk, WalkBudget { slots: 10, lines: lines_before_the_change }), []);
+        world.declare("waiting", 1, vec![line("a", 1, 1)]);
+        walk.note_change();
+        walk.hold_below(Some(5));
+        let is_through = (0..20).any(|_| {
+            world.serve(&mut walk, WalkBudget { slots: 10, lines: 2 });
+            if walk.turn_to_those_behind() && walk.look_further(10) {
+                world.serve_on(&mut walk);
+            }
+            walk.is_through()
+        });
+        assert!(is_through);
+        assert_eq!(world.held("waiting").len(), 1, "a request of its priority would go first");
+    }
+}
+
+#[test]
 fn a_line_spreads_over_its_own_slots_only() {
     let mut world = World::new();
     world.put_job("job", "default", 0);
