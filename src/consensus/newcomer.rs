@@ -160,16 +160,22 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn it_keeps_to_its_share_while_others_are_busy_and_until_its_patience_is_over() {
+    async fn it_keeps_to_its_share_while_others_are_busy_says_so_once_and_ends_with_its_patience() {
+        let log = tempfile::NamedTempFile::new().unwrap();
+        let subscriber = tracing_subscriber::fmt().with_writer(log.reopen().unwrap()).finish();
+        let _logging = tracing::subscriber::set_default(subscriber);
+        let times_said = || std::fs::read_to_string(log.path()).unwrap().matches("machine busy").count();
         let (mut courtesy, mut times) =
             (Courtesy::new().unwrap(), ProcessorTimes { all: 0, busy: 0, own: 0 });
         let mut worked = |steps, others| steps_worked(&mut courtesy, &mut times, steps, others);
         assert_eq!(worked(400, 5), 400, "the machine is its own");
+        assert_eq!(times_said(), 0);
         worked(600, 50);
         let share = worked(1_000, 50);
         assert!((320..=360).contains(&share), "{share} steps of 1,000 on one of two processors");
         worked(1_000, 50);
         assert_eq!(worked(100, 50), 100, "it has given way enough");
+        assert_eq!(times_said(), 1);
     }
 
     fn members(ids: &[u64]) -> StoredMembership {
