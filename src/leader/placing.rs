@@ -57,8 +57,9 @@ impl Deciding {
                 let is_cut = self.fulfil(draft, watchdog, declared_down_to).await?;
                 began += clock.now().saturating_duration_since(paused);
                 if is_cut {
+                    // Declarations of lower priority wait as long as the request does, or they would get its slots.
                     self.to_try.insert(place);
-                    break;
+                    return Ok(());
                 }
             }
             if self.try_one(draft, place, now) == Tried::NoRoom {

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use slotkeeper::domain::{Command, Constraint, LabelOperator, Name, Rejection, Reply, RequirementName};
+use slotkeeper::domain::{
+    Command, Constraint, LabelOperator, Name, PlacementRules, Rejection, Reply, RequirementName,
+};
 use slotkeeper::leader::{Intent, LeaderOptions, Submission, SubmitError};
 
 use crate::rig::{
@@ -114,9 +116,22 @@ async fn a_declaration_of_many_slots_gets_all_that_there_is_room_for() {
 }
 
 /// Asks for a label that nobody has.
-fn zoned(requirement: &mut slotkeeper::domain::PlacementRules) {
-    let (label, operator) = (Name::new("zone").unwrap(), LabelOperator::Exists);
-    requirement.constraints.push(Constraint::Label { label, operator, values: Vec::new() });
+fn zoned(rules: &mut PlacementRules) {
+    labelled(rules, "zone");
+}
+
+fn labelled(rules: &mut PlacementRules, label: &str) {
+    let (label, operator) = (Name::new(label).unwrap(), LabelOperator::Exists);
+    rules.constraints.push(Constraint::Label { label, operator, values: Vec::new() });
+}
+
+fn in_zone(id: &str, slots: u32, zone: &str) -> Command {
+    let Command::RegisterTaskManager { id, session, address, offer, .. } = register(id, "first", slots)
+    else {
+        unreachable!("it registers")
+    };
+    let labels = [(Name::new("zone").unwrap(), zone.to_owned())].into();
+    Command::RegisterTaskManager { id, session, address, offer, labels }
 }
 
 #[tokio::test]
@@ -178,21 +193,50 @@ async fn who_stands_behind_thousands_that_can_not_be_served_has_a_turn_too() {
 async fn a_declaration_behind_thousands_that_can_not_be_served_has_a_turn_too() {
     let rig = Rig::new().await;
     rig.task_manager("tm", 4).await;
-    let names: Vec<_> = (0..256).map(|number| format!("line-{number}")).collect();
-    let lines: Vec<_> = names.iter().map(|name| (name.as_str(), 1, 1)).collect();
     for number in 0..12 {
-        let job = format!("hopeless-{number}");
-        rig.job(&job, 5).await;
-        let mut hopeless = declare(&job, 1, &lines);
-        let Intent::PutRequirements(put) = &mut hopeless.intent else { unreachable!("it declares") };
-        put.requirements.iter_mut().for_each(|line| zoned(&mut line.rules));
-        rig.leader.submit(hopeless).await.unwrap();
+        wanting_label(&rig, (&format!("hopeless-{number}"), 5), "zone").await;
     }
     let others = others(&rig);
     rig.job("job", 0).await;
     rig.leader.submit(declare("job", 1, &[("line", 1, 1)])).await.unwrap();
     rig.until("the last line is served", |state| holds(state, "job") == 1).await;
     others.iter().for_each(tokio::task::JoinHandle::abort);
+}
+
+/// A job with 256 lines that want a slot where there is this label.
+async fn wanting_label(rig: &Rig, (job, priority): (&str, i32), label: &str) {
+    let names: Vec<_> = (0..256).map(|number| format!("line-{number}")).collect();
+    let lines: Vec<_> = names.iter().map(|name| (name.as_str(), 1, 1)).collect();
+    let mut declaration = declare(job, 1, &lines);
+    let Intent::PutRequirements(put) = &mut declaration.intent else { unreachable!("it declares") };
+    put.requirements.iter_mut().for_each(|line| labelled(&mut line.rules, label));
+    rig.job(job, priority).await;
+    rig.leader.submit(declaration).await.unwrap();
+}
+
+#[tokio::test]
+async fn while_a_request_waits_for_thousands_of_declarations_no_lower_priority_gets_its_slot() {
+    let rig = Rig::manual().await;
+    rig.task_manager("unlabelled", 1).await;
+    for number in 0..8 {
+        wanting_label(&rig, (&format!("hopeless-{number}"), 5), "nowhere").await;
+        wanting_label(&rig, (&format!("low-{number}"), 0), "zone").await;
+    }
+    rig.job("asking", 5).await;
+    // The slot comes while the walk after another change is at one place or another.
+    for (number, turns) in (0..600).step_by(100).enumerate() {
+        let mut asked = allocate("asking", 1, 30_000);
+        let Intent::Allocate(request) = &mut asked.intent else { unreachable!("it allocates") };
+        zoned(&mut request.rules);
+        let _waiting = rig.send(asked);
+        rig.job(&format!("other-{number}"), 0).await;
+        for _ in 0..turns {
+            tokio::task::yield_now().await;
+        }
+        rig.submit(in_zone(&format!("tm-{number}"), 1, "a")).await;
+        rig.until("the slot is given", |state| state.allocations().len() == number + 1).await;
+        assert_eq!(holds(&rig.replica.read(), "asking"), number + 1, "after {turns} turns");
+    }
 }
 
 #[tokio::test]
@@ -212,15 +256,7 @@ async fn a_minimum_that_no_entry_of_the_log_can_hold_stops_nobody_else() {
 async fn a_spread_is_looked_at_again_when_a_cordoned_task_manager_moves_elsewhere() {
     let rig = Rig::new().await;
     rig.job("job", 0).await;
-    let in_zone = |id: &str, zone: &str| {
-        let Command::RegisterTaskManager { id, session, address, offer, .. } = register(id, "first", 4)
-        else {
-            unreachable!("it registers")
-        };
-        let labels = [(Name::new("zone").unwrap(), zone.to_owned())].into();
-        Command::RegisterTaskManager { id, session, address, offer, labels }
-    };
-    rig.submit(in_zone("one", "a")).await;
+    rig.submit(in_zone("one", 4, "a")).await;
     let mut declaration = declare("job", 1, &[("line", 0, 2)]);
     let Intent::PutRequirements(put) = &mut declaration.intent else { unreachable!("it declares") };
     let spread = Constraint::SpreadBy { label: Name::new("zone").unwrap(), per_value_max: 1 };
@@ -228,8 +264,8 @@ async fn a_spread_is_looked_at_again_when_a_cordoned_task_manager_moves_elsewher
     rig.leader.submit(declaration).await.unwrap();
     rig.until("one slot is given", |state| holds(state, "job") == 1).await;
     rig.submit(Command::Cordon { id: tm_id("one") }).await;
-    rig.submit(in_zone("two", "a")).await;
+    rig.submit(in_zone("two", 4, "a")).await;
     assert_eq!(holds(&rig.replica.read(), "job"), 1, "one for each zone");
-    rig.submit(in_zone("one", "b")).await;
+    rig.submit(in_zone("one", 4, "b")).await;
     rig.until("the other slot is given", |state| holds(state, "job") == 2).await;
 }
