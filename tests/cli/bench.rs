@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use serde_json::json;
 
-use crate::answers::{cluster, job};
+use crate::answers::{cluster, job, overview};
 use crate::run::{run, run_alone};
 use crate::scripted_server::{Asked, Reply, ScriptedServer};
 
@@ -55,6 +55,11 @@ async fn a_run_in_the_open_loop_sends_what_is_due_and_prints_a_table() {
 
 /// A server that leads and answers what a run asks, and gives up a TaskManager that it does not hear for so long.
 async fn leading_server(heartbeat_timeout_ms: u64) -> ScriptedServer {
+    leading_server_with(heartbeat_timeout_ms, 0, 0).await
+}
+
+/// The same with slots and jobs of others.
+async fn leading_server_with(heartbeat_timeout_ms: u64, slots: u64, jobs: u64) -> ScriptedServer {
     let address = Arc::new(OnceLock::<String>::new());
     let own = Arc::clone(&address);
     let server = ScriptedServer::start(move |asked: &Asked| {
@@ -68,6 +73,11 @@ async fn leading_server(heartbeat_timeout_ms: u64) -> ScriptedServer {
             ("GET", ["cluster"]) => {
                 let mut answer = cluster(Some(1));
                 answer["members"][0]["api_addr"] = json!(own.get());
+                Reply::ok(answer)
+            }
+            ("GET", ["overview"]) => {
+                let mut answer = overview();
+                (answer["slots_total"], answer["jobs"]) = (json!(slots), json!(jobs));
                 Reply::ok(answer)
             }
             ("POST", ["task-managers"]) => Reply::ok(json!({
@@ -137,6 +147,39 @@ async fn a_fleet_is_registered_although_its_heartbeats_take_longer_than_it_can_w
     args.extend(["--duration", "100ms", "--warm-up", "0s"]);
     run(&server, &args).await.assert_status(0);
     assert_eq!(server.count("POST /v1/task-managers"), 40);
+}
+
+const BRIEF: [&str; 5] = ["bench", "--task-managers=1", "--clients=1", "--duration=100ms", "--warm-up=0s"];
+
+#[tokio::test]
+async fn a_cluster_that_others_use_is_measured_only_with_consent() {
+    for (slots, jobs) in [(16, 0), (0, 1)] {
+        let server = leading_server_with(60_000, slots, jobs).await;
+        let refused = run(&server, &BRIEF).await;
+        refused.assert_status(2).assert_out(&[]);
+        for part in [&format!("slots: {slots}, jobs: {jobs}"), "--yes"] {
+            assert!(refused.err.contains(part), "`{part}` is missing: {}", refused.err);
+        }
+        assert!(server.asked().iter().all(|asked| asked.method == "GET"));
+        run(&server, &[&BRIEF[..], &["--keep", "--yes"]].concat()).await.assert_status(0);
+    }
+}
+
+#[tokio::test]
+async fn what_was_measured_is_printed_although_the_fleet_can_not_be_removed() {
+    let server = leading_server(60_000).await;
+    let run = run(&server, &BRIEF).await;
+    run.assert_status(1);
+    assert!(run.out.contains("OPERATION"), "{}", run.out);
+    assert!(run.err.contains("may be left"), "{}", run.err);
+}
+
+#[tokio::test]
+async fn a_run_that_has_used_up_its_slots_says_that_its_rate_is_no_capacity() {
+    let run = bench(&["--task-manager-slots", "1", "--fill", "4"]).await;
+    run.assert_status(0);
+    assert!(run.out.contains("insufficient_resources"), "{}", run.out);
+    assert!(run.err.contains("all slots were taken before the end"), "{}", run.err);
 }
 
 #[tokio::test]

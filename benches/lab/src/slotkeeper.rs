@@ -24,6 +24,9 @@ const PROGRESS: &str = " requests/s, ";
 /// Connections that suit clients best which ask for one slot after the other.
 pub const CONNECTIONS_MAX: usize = 32;
 
+/// What else is in these clusters is of other runs of the laboratory.
+const BENCH: [&str; 2] = ["bench", "--yes"];
+
 const READY_DEADLINE: Duration = Duration::from_secs(60);
 
 /// The cluster.
@@ -203,14 +206,14 @@ impl Slotkeeper {
 
     /// Runs `slotkeeper bench` with `args` and gives its report.
     pub async fn bench(&self, args: &[&str]) -> Result<Value, Failed> {
-        let mut all = vec!["bench"];
+        let mut all = BENCH.to_vec();
         all.extend(args);
         self.command(&all).await
     }
 
     /// Starts `slotkeeper bench` with `args`, so that something can be looked at meanwhile.
     pub fn started_bench(&self, args: &[&str]) -> Result<Child, Failed> {
-        let mut all = vec!["bench"];
+        let mut all = BENCH.to_vec();
         all.extend(args);
         Ok(self.line(&self.servers(), &all).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?)
     }

@@ -1,7 +1,7 @@
 //! `slotkeeper bench`: measures a cluster under load.
 //!
-//! Promises: it touches only TaskManagers and jobs of its own and removes them at the end unless `--keep` says
-//! otherwise, also after Ctrl-C; every request that was sent in the measured time is in the report, as a success or under the code of its failure. Must
+//! Promises: it brings TaskManagers and jobs of its own and removes them at the end unless `--keep` says otherwise, also after
+//! Ctrl-C; where others have any, with whom they would mix, it asks first; every request that was sent in the measured time is in the report, as a success or under the code of its failure. Must
 //! not: do in a measured request what a client would not do. `docs/performance.md` says how to read what it prints.
 
 mod caller;
@@ -31,6 +31,7 @@ use super::context::Context;
 use super::exit::Exit;
 use super::failure::Failure;
 use super::printer::Printer;
+use crate::api::overview::Overview;
 use crate::client::Client;
 use crate::clock::{Clock as _, SystemClock};
 use crate::server::open_files;
@@ -46,6 +47,7 @@ pub(super) async fn run(options: &BenchOptions, context: &Context) -> Result<(),
     // Each client has a connection of its own.
     open_files::raise();
     if !options.embedded {
+        ask_if_in_use(context).await?;
         return measure(options, &context.client, context).await;
     }
     let cluster = setup::embedded_cluster().await?;
@@ -55,7 +57,22 @@ pub(super) async fn run(options: &BenchOptions, context: &Context) -> Result<(),
     measured
 }
 
-/// Sets up, measures, tidies up, and prints.
+/// Nothing keeps the slots of a run from other jobs, nor its jobs from other slots: constraints would change what is measured.
+async fn ask_if_in_use(context: &Context) -> Result<(), Failure> {
+    if context.yes {
+        return Ok(());
+    }
+    let Overview { slots_total, jobs, .. } = context.client.overview().await?;
+    if slots_total == 0 && jobs == 0 {
+        return Ok(());
+    }
+    context.confirm(&format!(
+        "This cluster is in use (slots: {slots_total}, jobs: {jobs}). The load takes its slots and idempotency keys, \
+         and its jobs may be given slots that run nothing. Measure all the same?"
+    ))
+}
+
+/// Sets up, measures, prints, and tidies up.
 async fn measure(options: &BenchOptions, client: &Client, context: &Context) -> Result<(), Failure> {
     let mut signals = StopSignals::listen()
         .map_err(|error| Failure::new(Exit::Unavailable, format!("signals can not be received: {error}")))?;
@@ -66,12 +83,20 @@ async fn measure(options: &BenchOptions, client: &Client, context: &Context) -> 
         report = begin(&run, options, client, (&leader, context, hardware)) => report,
         _ = signals.next() => Err(Failure::new(Exit::Unavailable, "asked to stop before the end")),
     };
+    if let Ok(report) = &begun {
+        context.printer.data(report, Report::render);
+        report.warnings().for_each(|warning| context.printer.talk(&format!("bench: {warning}")));
+    }
     if !options.keep {
         context.printer.talk("bench: removing its TaskManagers and jobs");
-        setup::remove(&run, client, options).await?;
+        setup::remove(&run, client, options).await.map_err(|failure| {
+            failure.with_hint(format!(
+                "what begins with `bench-{run}-` may be left: TaskManagers are lost after the heartbeat timeout, \
+                 and `slotkeeper jobs delete` ends a job"
+            ))
+        })?;
     }
-    context.printer.data(&begun?, Report::render);
-    Ok(())
+    begun.map(drop)
 }
 
 async fn begin(

@@ -10,7 +10,7 @@ use crate::api::units::DurationText;
 #[command(
     name = "bench",
     after_help = "It brings TaskManagers and jobs of its own, whose ids begin with `bench-`, and removes them at the end. \
-                  See docs/performance.md."
+                  They mix with all others, so it asks before it measures a cluster that is in use. See docs/performance.md."
 )]
 pub(in crate::cli) struct BenchOptions {
     /// What the clients ask for

@@ -12,7 +12,21 @@ use serde::Serialize;
 use super::hardware::Hardware;
 use super::options::BenchOptions;
 use super::tally::{Operation, Tally};
+use crate::api::ProblemCode;
 use crate::cli::table::{Details, Table};
+
+/// Codes that say that the run has used something up, and what that means for its figures.
+const WARNINGS: [(ProblemCode, &str); 2] = [
+    (
+        ProblemCode::InsufficientResources,
+        "all slots were taken before the end, so the cluster can do more: take more `--task-managers`, or `--releases`",
+    ),
+    (
+        ProblemCode::IdempotencyTableFull,
+        "all idempotency keys were taken before the end, so the cluster can do more: raise `idempotency_keys_max`, \
+         or take `--without-keys`",
+    ),
+];
 
 /// A run.
 #[derive(Debug, Serialize)]
@@ -118,6 +132,12 @@ impl Report {
             longest_gap_ms: rounded(measured.longest_gap.as_secs_f64() * 1e3),
             generator_cpu_us_per_request: tally.cpu.map(per_request).map(rounded),
         }
+    }
+
+    /// Why the rate is not that of the cluster, if it is not.
+    pub(super) fn warnings(&self) -> impl Iterator<Item = &'static str> {
+        let applying = WARNINGS.into_iter().filter(|(code, _)| self.errors.contains_key(code.as_str()));
+        applying.map(|(_, warning)| warning)
     }
 
     /// The table for people.
