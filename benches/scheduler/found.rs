@@ -33,6 +33,8 @@ pub struct Found {
     pub decisions: Vec<Decision>,
     /// Fleets, and slots a second of a full replan.
     pub replans: Vec<(u32, f64)>,
+    /// Fleets, and how long it takes to apply the loss of a TaskManager and to replace its slots.
+    pub losses: Vec<(u32, Duration)>,
 }
 
 fn us(duration: Duration) -> f64 {
@@ -53,9 +55,11 @@ impl Found {
             })
         };
         let replan = |(fleet, rate): &(u32, f64)| json!({ "task_managers": fleet, "slots_per_second": rate });
+        let loss = |(fleet, took): &(u32, Duration)| json!({ "task_managers": fleet, "took_us": us(*took) });
         json!({
             "decisions": self.decisions.iter().map(decision).collect::<Vec<_>>(),
             "replans": self.replans.iter().map(replan).collect::<Vec<_>>(),
+            "losses": self.losses.iter().map(loss).collect::<Vec<_>>(),
         })
     }
 

@@ -88,7 +88,7 @@ fn for_all(sizes: &[u32], found: &mut Found) {
         constraint_heavy(size, &fleet(size, Mix::OwnLabels), found);
         misfit_heavy(size, &fleet(size, Mix::Fragmented), found);
         found.replans.push((size, replan(size, &state)));
-        lost_task_manager(size, &state);
+        found.losses.push((size, lost_task_manager(size, &state)));
         hopeless(size, &state);
     }
 }
@@ -181,8 +181,8 @@ fn misfit_heavy(size: u32, state: &State, found: &mut Found) {
     );
 }
 
-/// Serves all lines that wait, and says how fast, in slots a second.
-fn serve_all(size: u32, case: &str, state: &mut State) -> f64 {
+/// Serves all lines that wait, and says how long that took.
+fn serve_all(size: u32, case: &str, state: &mut State) -> Duration {
     let (mut walk, registry) = (RequirementWalk::default(), Registry::default());
     let (begin, mut slots) = (Instant::now(), 0);
     loop {
@@ -198,21 +198,22 @@ fn serve_all(size: u32, case: &str, state: &mut State) -> f64 {
     let took = begin.elapsed();
     let rate = slots as f64 / took.as_secs_f64();
     println!("{size:>7}  {case:44} {took:>10.1?} for {slots} slots, {rate:.0} slots/s, decided and applied");
-    rate
+    took
 }
 
-/// Every slot of the fleet is wanted at once.
+/// Every slot of the fleet is wanted at once; says how many are given in a second.
 fn replan(size: u32, state: &State) -> f64 {
     let mut state = state.clone();
     let wanted = size * SLOTS;
     let lines: Vec<_> =
         (0..wanted.div_ceil(100_000)).map(|line| ((wanted - line * 100_000).min(100_000), None)).collect();
     declare(&mut state, "job", &lines);
-    serve_all(size, "full replan", &mut state)
+    let took = serve_all(size, "full replan", &mut state);
+    state.allocations().len() as f64 / took.as_secs_f64()
 }
 
-/// A TaskManager with 16 declared slots dies, and they go elsewhere.
-fn lost_task_manager(size: u32, state: &State) {
+/// A TaskManager with 16 declared slots dies, and they go elsewhere; says how long both take.
+fn lost_task_manager(size: u32, state: &State) -> Duration {
     let mut state = state.clone();
     declare(&mut state, "job", &[((size * SLOTS / 2).min(100_000), None)]);
     let (mut walk, registry) = (RequirementWalk::default(), Registry::default());
@@ -225,8 +226,9 @@ fn lost_task_manager(size: u32, state: &State) {
     let epoch = state.task_managers().get(&id).expect("it holds a slot").epoch;
     let begin = Instant::now();
     assert!(apply(&mut state, Command::ExpireTaskManager { id, epoch }).result.is_ok());
-    println!("{size:>7}  {:44} {:>10.1?}", "lost TaskManager, applied", begin.elapsed());
-    serve_all(size, "lost TaskManager, replaced", &mut state);
+    let applying = begin.elapsed();
+    println!("{size:>7}  {:44} {applying:>10.1?}", "lost TaskManager, applied");
+    applying + serve_all(size, "lost TaskManager, replaced", &mut state)
 }
 
 /// Many lines that wait for what there is not: what one round spends on them.

@@ -86,7 +86,7 @@ pub const BARS: [Bar; 31] = [
         "memory-slot",
         300.0,
         "bytes",
-        ("memory", "memory per allocated slot at 1,000,000, all indexes, without keys"),
+        ("memory", "memory per allocated slot at 1,000,000: the state alone, all indexes, without keys"),
     ),
     most(
         "snapshot-stall",
@@ -160,6 +160,9 @@ pub fn command(kind: &str) -> String {
     }
 }
 
+/// Rounds whose median a bar goes by, at least.
+const ROUNDS_WANTED: usize = 5;
+
 /// What came of a bar.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Verdict {
@@ -205,6 +208,12 @@ impl Verdict {
     /// [`Self::of`] if the conditions hold, else [`Self::aside`].
     pub fn if_so(is_so: bool, id: &str, measured: f64, otherwise: &str) -> Self {
         if is_so { Self::of(id, measured) } else { Self::aside(id, Some(measured), otherwise) }
+    }
+
+    /// This one as the median of so many rounds, which is not judged if they are too few.
+    pub fn over(self, rounds: usize) -> Self {
+        let too_few = (rounds < ROUNDS_WANTED).then(|| format!("{rounds} of {ROUNDS_WANTED} rounds"));
+        Self { not_judged: self.not_judged.or(too_few), ..self }
     }
 
     /// Whether the bar is met; `None` if it is not judged.
@@ -273,6 +282,15 @@ mod tests {
         assert_eq!(Verdict::of("restart", 0.1).is_met(), Some(true));
         assert_eq!(Verdict::of("restart", 9.0).is_met(), Some(false));
         assert_eq!(Verdict::aside("restart", None, "no replica").is_met(), None);
+    }
+
+    #[test]
+    fn a_median_of_fewer_than_five_rounds_is_not_judged() {
+        assert_eq!(
+            [4, 5].map(|rounds| Verdict::of("restart", 0.1).over(rounds).is_met()),
+            [None, Some(true)]
+        );
+        assert_eq!(Verdict::aside("restart", Some(0.1), "at 1,000 slots").over(5).is_met(), None);
     }
 
     #[test]

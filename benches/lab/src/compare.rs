@@ -267,7 +267,8 @@ fn verdicts(rows: &[Row], is_default: bool) -> Vec<Verdict> {
     let of = |id: &str, clients: usize, slots: u32, value: fn(&Figures) -> f64| {
         let found = rows.iter().find(|row| row.clients == clients && row.slots == slots);
         match found {
-            Some(row) => Verdict::if_so(is_default, id, row.ratio(value), "not with the default strategy"),
+            Some(row) => Verdict::if_so(is_default, id, row.ratio(value), "not with the default strategy")
+                .over(row.ours.len()),
             None => Verdict::aside(id, None, format!("no row with {clients} clients")),
         }
     };

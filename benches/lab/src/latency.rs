@@ -83,7 +83,7 @@ impl Latency {
         let mut results = medians(&rounds);
         results["rounds"] = rounds.into();
         let verdict = match half(&results["slotkeeper"]) {
-            Some(p99) => Verdict::of("half-load-p99", p99),
+            Some(p99) => Verdict::of("half-load-p99", p99).over(self.rounds as usize),
             None => Verdict::aside("half-load-p99", None, "no step at half of the capacity"),
         };
         let samples = json!({

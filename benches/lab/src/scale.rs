@@ -152,7 +152,9 @@ impl Scale {
             ("learner-rate", "/learner_rate", is_large),
             ("large-rate", "/large_rate", is_large),
         ];
-        bars.map(|(id, pointer, is_judged)| Verdict::if_so(is_judged, id, number(pointer), &why)).into()
+        let verdicts =
+            bars.map(|(id, pointer, is_judged)| Verdict::if_so(is_judged, id, number(pointer), &why));
+        verdicts.map(|verdict| verdict.over(self.rounds as usize)).into()
     }
 
     async fn cluster(&self) -> Result<Slotkeeper, Failed> {
