@@ -212,7 +212,7 @@ fn replan(size: u32, state: &State) -> f64 {
     state.allocations().len() as f64 / took.as_secs_f64()
 }
 
-/// A TaskManager with 16 declared slots dies, and they go elsewhere; says how long both take.
+/// A TaskManager with declared slots dies, and they go elsewhere; says how long both take.
 fn lost_task_manager(size: u32, state: &State) -> Duration {
     let mut state = state.clone();
     declare(&mut state, "job", &[((size * SLOTS / 2).min(100_000), None)]);
