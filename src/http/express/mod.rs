@@ -12,7 +12,7 @@ mod queue;
 mod request;
 mod serving;
 
-use std::pin::pin;
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
@@ -219,10 +219,7 @@ impl Lane<'_> {
     }
 
     async fn next_that_is_there(&mut self) -> Option<Answer> {
-        match futures::poll!(pin!(self.under_way.next())) {
-            Poll::Ready(next) => next,
-            Poll::Pending => None,
-        }
+        poll_fn(|context| Poll::Ready(self.under_way.next_that_is_there(context))).await
     }
 
     /// Reads on behind the last answer until the client has seen it: what nobody reads makes the kernel break the connection, and answers

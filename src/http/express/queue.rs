@@ -1,15 +1,14 @@
 //! The requests of one connection that have begun, and their answers in the order of the requests.
 //!
-//! What it promises: all that are under way go on side by side; an answer that was there at once takes no task, so that a leader that is
-//! asked for many times what it can do refuses at little cost. What it must not do: answer.
+//! What it promises: all that are under way go on side by side, in the task of the connection; an answer that was there at once is only
+//! put in line, so that a leader that is asked for many times what it can do refuses at little cost. What it must not do: answer, or wake its
+//! own task, as `FuturesOrdered` does after each new request: the runtime rouses another thread for that. Tested below and in `tests/http/express.rs`.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::pin::Pin;
-use std::task::{Context, Poll, ready};
-
-use futures::stream::{FuturesOrdered, StreamExt};
+use std::task::{Context, Poll};
 
 use super::Behind;
 use super::serving::Answered;
@@ -20,62 +19,113 @@ pub(super) type Answering<'a> = Pin<Box<dyn Future<Output = Result<Answered, Beh
 /// An answer with the bytes that its request has.
 pub(super) type Answer = (usize, Answered);
 
-/// The requests that have begun and are not answered yet.
+/// The requests that have begun and are not answered yet, each with its bytes. They are no more than fit into the buffer of a connection, so
+/// all are looked at whenever one may have gone on.
 #[derive(Default)]
-pub(super) struct Queue<'a> {
-    /// One for each; nothing for the next of those that are under way.
-    places: VecDeque<Option<Answer>>,
-    under_way: FuturesOrdered<UnderWay<'a>>,
+pub(super) struct Queue<'a>(VecDeque<(usize, Progress<'a>)>);
+
+/// How far a request is.
+enum Progress<'a> {
+    UnderWay(Answering<'a>),
+    Answered(Answered),
+}
+
+impl Progress<'_> {
+    /// Lets the request go on, and says whether its answer is there.
+    fn poll_is_answered(&mut self, context: &mut Context<'_>) -> bool {
+        if let Self::UnderWay(answering) = self
+            && let Poll::Ready(answered) = answering.as_mut().poll(context)
+        {
+            *self = Self::Answered(answered.expect("what can not begin says so at the first poll"));
+        }
+        matches!(self, Self::Answered(_))
+    }
 }
 
 impl<'a> Queue<'a> {
     pub(super) fn is_empty(&self) -> bool {
-        self.places.is_empty()
+        self.0.is_empty()
     }
 
     /// A request that is answered already stands behind the others.
-    pub(super) fn push_answered(&mut self, answer: Answer) {
-        self.places.push_back(Some(answer));
+    pub(super) fn push_answered(&mut self, (bytes, answered): Answer) {
+        self.0.push_back((bytes, Progress::Answered(answered)));
     }
 
     /// So does one of `bytes` that has begun.
     pub(super) fn push_begun(&mut self, bytes: usize, answering: Answering<'a>) {
-        self.places.push_back(None);
-        self.under_way.push_back(UnderWay { bytes, answering });
+        self.0.push_back((bytes, Progress::UnderWay(answering)));
     }
 
     /// The next answer, as soon as it is there; nothing if there is no request. Who stops waiting loses none.
     pub(super) async fn next(&mut self) -> Option<Answer> {
-        let answer = match self.places.front_mut()? {
-            Some(_) => return self.places.pop_front()?,
-            None => self.under_way.next().await,
-        };
-        self.places.pop_front();
-        answer
+        poll_fn(|context| match self.next_that_is_there(context) {
+            None if !self.is_empty() => self.poll_from(1, context),
+            next => Poll::Ready(next),
+        })
+        .await
+    }
+
+    /// The next answer if it is there now; those behind it are not looked at.
+    pub(super) fn next_that_is_there(&mut self, context: &mut Context<'_>) -> Option<Answer> {
+        match self.0.pop_front_if(|(_, first)| first.poll_is_answered(context))? {
+            (bytes, Progress::Answered(answered)) => Some((bytes, answered)),
+            (_, Progress::UnderWay(_)) => unreachable!("it was taken because it is answered"),
+        }
     }
 
     /// Lets the requests under way go on while the client takes its answers, and never ends: they have places among those that are served, and
     /// who reads nothing would keep them from all others.
     pub(super) async fn go_on(&mut self) -> Infallible {
-        while let Some(answer) = self.under_way.next().await {
-            let place = self.places.iter_mut().find(|place| place.is_none());
-            *place.expect("each of them has one") = Some(answer);
+        poll_fn(|context| self.poll_from(0, context)).await
+    }
+
+    /// Lets all go on from this place on; never ready.
+    fn poll_from<T>(&mut self, first: usize, context: &mut Context<'_>) -> Poll<T> {
+        for (_, request) in self.0.range_mut(first..) {
+            request.poll_is_answered(context);
         }
-        std::future::pending().await
+        Poll::Pending
     }
 }
 
-/// A request that is under way.
-struct UnderWay<'a> {
-    bytes: usize,
-    answering: Answering<'a>,
-}
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::task::{Wake, Waker};
 
-impl Future for UnderWay<'_> {
-    type Output = Answer;
+    use tokio::sync::oneshot;
 
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let answered = ready!(self.answering.as_mut().poll(context));
-        Poll::Ready((self.bytes, answered.expect("what can not begin says so at the first poll")))
+    use super::*;
+
+    #[derive(Default)]
+    struct Wakings(AtomicUsize);
+
+    impl Wake for Wakings {
+        fn wake(self: Arc<Self>) {
+            self.0.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    #[test]
+    fn answers_keep_their_order_and_nothing_but_an_answer_wakes_the_connection() {
+        let (wakings, mut queue) = (Arc::new(Wakings::default()), Queue::default());
+        let waker = Waker::from(Arc::clone(&wakings));
+        let [first, second] = [1, 2].map(|bytes| {
+            let (answer, answered) = oneshot::channel();
+            queue.push_begun(bytes, Box::pin(async { Ok(answered.await.unwrap()) }));
+            answer
+        });
+        let mut next = || {
+            let next = pin!(queue.next()).poll(&mut Context::from_waker(&waker));
+            (next.map(|next| next.map(|(bytes, _)| bytes)), wakings.0.load(Ordering::Relaxed))
+        };
+        assert_eq!(next(), (Poll::Pending, 0));
+        second.send(Answered::TurnedAway { retry_after_ms: 1 }).unwrap();
+        assert_eq!(next(), (Poll::Pending, 1));
+        first.send(Answered::TurnedAway { retry_after_ms: 1 }).unwrap();
+        assert_eq!([next(), next(), next()], [Some(1), Some(2), None].map(|bytes| (Poll::Ready(bytes), 2)));
     }
 }
