@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use serde_json::json;
+use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use crate::answers::{cluster, job, overview};
-use crate::run::{run, run_alone};
+use crate::run::{end_of, interrupt, program, run, run_alone};
 use crate::scripted_server::{Asked, Reply, ScriptedServer};
 
 const SMALL: [&str; 8] =
@@ -55,11 +56,19 @@ async fn a_run_in_the_open_loop_sends_what_is_due_and_prints_a_table() {
 
 /// A server that leads and answers what a run asks, and gives up a TaskManager that it does not hear for so long.
 async fn leading_server(heartbeat_timeout_ms: u64) -> ScriptedServer {
-    leading_server_with(heartbeat_timeout_ms, 0, 0).await
+    leading_server_with(heartbeat_timeout_ms, (0, 0), granted()).await
 }
 
-/// The same with slots and jobs of others.
-async fn leading_server_with(heartbeat_timeout_ms: u64, slots: u64, jobs: u64) -> ScriptedServer {
+fn granted() -> Reply {
+    Reply::ok(json!({"allocations": [], "missing": 0, "revision": 1}))
+}
+
+/// The same with slots and jobs of others, and with this answer to who asks for slots.
+async fn leading_server_with(
+    heartbeat_timeout_ms: u64,
+    (slots, jobs): (u64, u64),
+    allocated: Reply,
+) -> ScriptedServer {
     let address = Arc::new(OnceLock::<String>::new());
     let own = Arc::clone(&address);
     let server = ScriptedServer::start(move |asked: &Asked| {
@@ -86,9 +95,7 @@ async fn leading_server_with(heartbeat_timeout_ms: u64, slots: u64, jobs: u64) -
             })),
             ("POST", ["task-managers", _, "heartbeat"]) => Reply::ok(json!({"generation": 1})),
             ("PUT", ["jobs", _]) => Reply::ok(job()),
-            ("POST", ["jobs", _, "allocations"]) => {
-                Reply::ok(json!({"allocations": [], "missing": 0, "revision": 1}))
-            }
+            ("POST", ["jobs", _, "allocations"]) => allocated.clone(),
             _ => Reply::problem(404, "not_found", false),
         }
     })
@@ -154,7 +161,7 @@ const BRIEF: [&str; 5] = ["bench", "--task-managers=1", "--clients=1", "--durati
 #[tokio::test]
 async fn a_cluster_that_others_use_is_measured_only_with_consent() {
     for (slots, jobs) in [(16, 0), (0, 1)] {
-        let server = leading_server_with(60_000, slots, jobs).await;
+        let server = leading_server_with(60_000, (slots, jobs), granted()).await;
         let refused = run(&server, &BRIEF).await;
         refused.assert_status(2).assert_out(&[]);
         for part in [&format!("slots: {slots}, jobs: {jobs}"), "--yes"] {
@@ -180,6 +187,36 @@ async fn a_run_that_has_used_up_its_slots_says_that_its_rate_is_no_capacity() {
     run.assert_status(0);
     assert!(run.out.contains("insufficient_resources"), "{}", run.out);
     assert!(run.err.contains("all slots were taken before the end"), "{}", run.err);
+}
+
+#[tokio::test]
+async fn refusals_of_the_warm_up_are_in_the_report_if_they_keep_clients_away_beyond_it() {
+    let Reply::Json(status, mut problem) = Reply::problem(429, "idempotency_table_full", true) else {
+        unreachable!()
+    };
+    problem["retry_after_ms"] = json!(600_000);
+    let server = leading_server_with(60_000, (0, 0), Reply::Json(status, problem)).await;
+    let mut args = vec!["bench", "--task-managers=1", "--clients=3", "--keep", "--output=json"];
+    args.extend(["--warm-up=2s", "--duration=100ms"]);
+    let run = run(&server, &args).await;
+    assert_eq!(run.assert_status(0).json()["errors"], json!({"idempotency_table_full": 3}));
+    assert!(run.err.contains("all idempotency keys were taken before the end"), "{}", run.err);
+}
+
+#[tokio::test]
+async fn ctrl_c_prints_what_was_measured_until_then_and_tidies_up() {
+    let mut args = vec!["bench", "heartbeats", "--embedded", "--task-managers=2", "--output=json"];
+    args.extend(["--clients=2", "--rate=10", "--warm-up=0s", "--duration=10m"]);
+    let mut child = program(&args).spawn().unwrap();
+    let mut said = BufReader::new(child.stderr.take().unwrap()).lines();
+    let tells_of_successes = |line: &str| line.contains("requests/s") && !line.contains(" 0 requests/s");
+    while !tells_of_successes(&said.next_line().await.unwrap().unwrap()) {}
+    interrupt(&child);
+    let report = end_of(child).await.assert_status(3).json();
+    assert!(report["operations"][0]["count"].as_u64().unwrap() > 0, "{report:#}");
+    let (seconds, not_sent) = (report["seconds"].as_f64().unwrap(), report["not_sent"].as_f64().unwrap());
+    assert!(seconds < 600.0 && not_sent <= seconds * 10.0, "it speaks of time that never came: {report:#}");
+    while !said.next_line().await.unwrap().expect("it tidies up").contains("removing its TaskManagers") {}
 }
 
 #[tokio::test]

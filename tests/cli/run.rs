@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tokio::io::AsyncWriteExt as _;
-use tokio::process::Command;
+use tokio::process::{Child, Command};
 
 use crate::scripted_server::{Asked, Reply, ScriptedServer};
 
@@ -57,6 +57,19 @@ pub fn program(args: &[&str]) -> Command {
     command
 }
 
+/// Ctrl-C.
+pub fn interrupt(child: &Child) {
+    let pid = i32::try_from(child.id().unwrap()).unwrap();
+    let pid = rustix::process::Pid::from_raw(pid).unwrap();
+    rustix::process::kill_process(pid, rustix::process::Signal::INT).unwrap();
+}
+
+/// Waits for the end of a program that was started.
+pub async fn end_of(child: Child) -> Run {
+    let output = tokio::time::timeout(PATIENCE, child.wait_with_output()).await;
+    as_run(output.expect("the program ends").unwrap())
+}
+
 pub async fn run_command(mut command: Command) -> Run {
     let output = tokio::time::timeout(PATIENCE, command.output()).await;
     as_run(output.expect("the program ends").unwrap())
@@ -90,8 +103,7 @@ pub async fn run_with_input(server: &ScriptedServer, args: &[&str], input: &str)
     let mut stdin = child.stdin.take().unwrap();
     stdin.write_all(input.as_bytes()).await.unwrap();
     drop(stdin);
-    let output = tokio::time::timeout(PATIENCE, child.wait_with_output()).await;
-    as_run(output.expect("the program ends").unwrap())
+    end_of(child).await
 }
 
 /// A server that gives one answer to one kind of request and 404 to every other.

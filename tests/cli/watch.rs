@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, BufReader};
 
 use crate::answers::{job, page};
-use crate::run::{program, run};
+use crate::run::{interrupt, program, run};
 use crate::scripted_server::{Reply, ScriptedServer};
 
 #[tokio::test]
@@ -26,12 +26,6 @@ async fn json_comes_line_by_line_through_an_outage_until_the_reader_ends_it() {
     }
     interrupt(&child);
     assert_eq!(child.wait().await.unwrap().code(), Some(0), "Ctrl-C is how a watch ends");
-}
-
-fn interrupt(child: &tokio::process::Child) {
-    let pid = i32::try_from(child.id().unwrap()).unwrap();
-    let pid = rustix::process::Pid::from_raw(pid).unwrap();
-    rustix::process::kill_process(pid, rustix::process::Signal::INT).unwrap();
 }
 
 #[tokio::test]

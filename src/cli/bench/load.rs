@@ -9,10 +9,11 @@ use std::cell::RefCell;
 use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use tokio::task::LocalSet;
+use tokio_util::sync::CancellationToken;
 
 use super::caller::{Caller, Connection, FAILURE_PAUSE, Miss};
 use super::fleet::Registered;
@@ -46,8 +47,8 @@ pub(super) struct Load {
     pub(super) limit: Duration,
     pub(super) window: Window,
     pub(super) progress: Arc<Progress>,
-    /// Whether to end before the time.
-    pub(super) stop: AtomicBool,
+    /// Ends the load before its time; what is under way then is not counted.
+    pub(super) stop: CancellationToken,
     /// The number of the next request.
     pub(super) tickets: AtomicU64,
 }
@@ -66,7 +67,7 @@ impl Load {
             let (load, (told, ended)) = (Arc::clone(self), tokio::sync::oneshot::channel());
             std::thread::Builder::new()
                 .name(format!("bench-{thread}"))
-                // Nobody waits for it any more after Ctrl-C.
+                // Nobody waits for it any more where another one has failed.
                 .spawn(move || drop(told.send(run_thread(&load, own))))
                 .map_err(|error| {
                     Failure::new(Exit::Unavailable, format!("no thread to send from: {error}"))
@@ -81,10 +82,10 @@ impl Load {
         Ok(sum)
     }
 
-    /// Requests of the open loop that were due from the first one to the end; `None` in the closed loop.
-    pub(super) fn due(&self) -> Option<u64> {
+    /// Requests of the open loop that were due from the first one to `end`; `None` in the closed loop.
+    pub(super) fn due(&self, end: Instant) -> Option<u64> {
         let rate = self.options.rate?;
-        let lasts = self.window.ends.saturating_duration_since(self.window.starts);
+        let lasts = self.window.ends.min(end).saturating_duration_since(self.window.starts);
         u64::try_from((lasts.as_nanos() * u128::from(rate)).div_ceil(1_000_000_000)).ok()
     }
 
@@ -105,7 +106,9 @@ impl Load {
         let now = SystemClock.now();
         tally.requests += 1;
         // By the end of a request, not by when it was due: an open loop beyond the capacity is behind by ever more.
-        if now < self.window.counts {
+        // A refusal of the warm-up that keeps its client away beyond it is why that one is missing in the figures.
+        let stays_away = called.as_ref().err().and_then(|miss| self.pause_after(miss)).unwrap_or_default();
+        if now + stays_away < self.window.counts {
             return;
         }
         let service = now.saturating_duration_since(sent);
@@ -124,8 +127,14 @@ impl Load {
         }
     }
 
+    /// Who is refused stays away for as long as it is asked to, as every good client does; in the open loop the others ask in its place.
+    fn pause_after(&self, miss: &Miss) -> Option<Duration> {
+        let is_refusal = miss.pause > FAILURE_PAUSE;
+        (!(self.options.impatient && is_refusal)).then_some(miss.pause)
+    }
+
     fn has_ended(&self, now: Instant) -> bool {
-        now >= self.window.ends || self.stop.load(Ordering::Relaxed)
+        now >= self.window.ends
     }
 }
 
@@ -149,6 +158,7 @@ fn run_thread(load: &Arc<Load>, (clients, connections): (Range<u32>, usize)) -> 
     runtime.block_on(async {
         tokio::select! {
             () = all => Ok(()),
+            () = load.stop.cancelled() => Ok(()),
             error = metronome.run() => Err(Failure::new(Exit::Unavailable, format!("no timer to send by: {error}"))),
         }
     })?;
@@ -183,13 +193,9 @@ async fn run_client(
         load.count(&mut tally.borrow_mut(), (script.operation(), due, sent), &called);
         match called {
             Ok(body) => script.answered(body),
-            // Who is refused stays away for as long as it is asked to, as every good client does; in the open loop the others ask
-            // in its place.
             Err(miss) => {
-                let is_refusal = miss.pause > FAILURE_PAUSE;
-                if !(load.options.impatient && is_refusal) {
-                    let again = (SystemClock.now() + miss.pause).min(load.window.ends);
-                    tokio::time::sleep_until(again.into()).await;
+                if let Some(pause) = load.pause_after(&miss) {
+                    tokio::time::sleep_until((SystemClock.now() + pause).min(load.window.ends).into()).await;
                 }
             }
         }

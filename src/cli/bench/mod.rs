@@ -1,7 +1,7 @@
 //! `slotkeeper bench`: measures a cluster under load.
 //!
 //! Promises: it brings TaskManagers and jobs of its own and removes them at the end unless `--keep` says otherwise, also after
-//! Ctrl-C; where others have any, with whom they would mix, it asks first; every request that was sent in the measured time is in the report, as a success or under the code of its failure. Must
+//! Ctrl-C, which prints what was measured until then; where others have any, with whom they would mix, it asks first; every request that was sent in the measured time is in the report, as a success or under the code of its failure. Must
 //! not: do in a measured request what a client would not do. `docs/performance.md` says how to read what it prints.
 
 mod caller;
@@ -16,9 +16,12 @@ mod setup;
 mod tally;
 mod workload;
 
+use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
+
+use tokio_util::sync::CancellationToken;
 
 use self::fleet::Fleet;
 use self::hardware::Hardware;
@@ -79,9 +82,14 @@ async fn measure(options: &BenchOptions, client: &Client, context: &Context) -> 
     let run = format!("{:08x}", rand::random::<u32>());
     let hardware = Hardware::read();
     let leader = LeaderWatch::start(client.clone()).await?;
+    let stop = CancellationToken::new();
+    let mut running = pin!(begin(&run, options, client, (&leader, context, hardware), &stop));
     let begun = tokio::select! {
-        report = begin(&run, options, client, (&leader, context, hardware)) => report,
-        _ = signals.next() => Err(Failure::new(Exit::Unavailable, "asked to stop before the end")),
+        report = &mut running => report,
+        _ = signals.next() => {
+            stop.cancel();
+            running.await
+        }
     };
     if let Ok(report) = &begun {
         context.printer.data(report, Report::render);
@@ -96,7 +104,25 @@ async fn measure(options: &BenchOptions, client: &Client, context: &Context) -> 
             ))
         })?;
     }
-    begun.map(drop)
+    begun?;
+    if stop.is_cancelled() { Err(stopped()) } else { Ok(()) }
+}
+
+fn stopped() -> Failure {
+    Failure::new(Exit::Unavailable, "asked to stop before the end")
+}
+
+/// Brings the TaskManagers and jobs, and takes the slots that are to be taken before.
+async fn set_up(
+    run: &str,
+    options: &BenchOptions,
+    client: &Client,
+    leader: &LeaderWatch,
+) -> Result<Fleet, Failure> {
+    let fleet = Fleet::start(run, &leader.view, options).await?;
+    setup::put_jobs(run, client, options).await?;
+    setup::fill(run, (client, &leader.view), options).await?;
+    Ok(fleet)
 }
 
 async fn begin(
@@ -104,12 +130,12 @@ async fn begin(
     options: &BenchOptions,
     client: &Client,
     (leader, context, hardware): (&LeaderWatch, &Context, Hardware),
+    stop: &CancellationToken,
 ) -> Result<Report, Failure> {
     let printer = &context.printer;
     printer.talk(&format!("bench: registering {} TaskManagers", options.task_managers));
-    let fleet = Fleet::start(run, &leader.view, options).await?;
-    setup::put_jobs(run, client, options).await?;
-    setup::fill(run, (client, &leader.view), options).await?;
+    let fleet =
+        stop.run_until_cancelled(set_up(run, options, client, leader)).await.ok_or_else(stopped)??;
     let starts = SystemClock.now() + CONNECT_PAUSE;
     let counts = starts + options.warm_up();
     let load = Arc::new(Load {
@@ -120,32 +146,26 @@ async fn begin(
         limit: context.deadline,
         window: Window { starts, counts, ends: counts + options.duration() },
         progress: Arc::new(Progress::new(counts)),
-        stop: AtomicBool::new(false),
+        stop: stop.child_token(),
         tickets: AtomicU64::new(0),
     });
-    let _stopped = StopOnDrop(Arc::clone(&load));
+    let _ends_all_threads = load.stop.clone().drop_guard();
     let tally = tokio::select! {
         tally = load.run() => tally?,
         never = tell_progress(&load, printer) => match never {},
     };
     let end = SystemClock.now();
+    if end < counts {
+        return Err(stopped());
+    }
     let measured = Measured {
         hardware,
         servers: if options.embedded { "embedded".to_owned() } else { context.servers.join(",") },
         lasted: end.saturating_duration_since(load.window.counts),
         longest_gap: load.progress.longest_gap(end),
-        due: load.due(),
+        due: load.due(end),
     };
     Ok(Report::new(options, measured, &tally))
-}
-
-/// Ends the load when nobody waits for it any more.
-struct StopOnDrop(Arc<Load>);
-
-impl Drop for StopOnDrop {
-    fn drop(&mut self) {
-        self.0.stop.store(true, Ordering::Relaxed);
-    }
 }
 
 async fn tell_progress(load: &Load, printer: &Printer) -> std::convert::Infallible {
