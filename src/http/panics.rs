@@ -9,8 +9,7 @@
 use std::cell::Cell;
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::{Pin, pin};
-use std::task::{Context, Poll};
+use std::pin::pin;
 
 thread_local! {
     /// Whether this thread is polling the future of a request.
@@ -32,19 +31,14 @@ pub fn is_contained() -> bool {
 /// [`Panicked`]; the panic hook has told where and why.
 pub async fn contain<T>(serving: impl Future<Output = T>) -> Result<T, Panicked> {
     let mut serving = pin!(serving);
-    std::future::poll_fn(move |context| poll_contained(serving.as_mut(), context)).await
+    // After a panic the future is not polled again, only dropped.
+    std::future::poll_fn(move |context| contain_now(|| serving.as_mut().poll(context))?.map(Ok)).await
 }
 
-fn poll_contained<T>(
-    serving: Pin<&mut impl Future<Output = T>>,
-    context: &mut Context<'_>,
-) -> Poll<Result<T, Panicked>> {
+/// The same for a part of the work that does not wait.
+pub(super) fn contain_now<T>(work: impl FnOnce() -> T) -> Result<T, Panicked> {
     let _mark = Mark { outer: IS_CONTAINED.replace(true) };
-    // After a panic the future is not polled again, only dropped.
-    match catch_unwind(AssertUnwindSafe(|| serving.poll(context))) {
-        Ok(polled) => polled.map(Ok),
-        Err(_) => Poll::Ready(Err(Panicked)),
-    }
+    catch_unwind(AssertUnwindSafe(work)).map_err(|_| Panicked)
 }
 
 /// Puts the mark back when the poll ends in any way.

@@ -7,7 +7,8 @@
 //! is O(log n), finding who is due is O(log n + due). What it must not do: read a clock, touch the log, or decide how
 //! many may be lost at once (`verdicts.rs` does). Tested below.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap};
+use std::hash::Hash;
 use std::time::{Duration, Instant};
 
 use crate::domain::Epoch;
@@ -37,16 +38,17 @@ pub(super) enum Renewal {
 /// The leases of one kind of holder.
 #[derive(Debug)]
 pub(super) struct Leases<Holder> {
-    leases: BTreeMap<Holder, Lease>,
+    /// Never gone through, so its order shows nowhere. A search by name would be a miss of the cache at each step.
+    leases: HashMap<Holder, Lease>,
     /// Leases that are not judged, by due time.
     by_due: BTreeSet<(Instant, Holder)>,
     /// Until when nobody is judged, whatever the leases say.
     spared_until: Option<Instant>,
 }
 
-impl<Holder: Ord + Clone> Leases<Holder> {
+impl<Holder: Ord + Hash + Clone> Leases<Holder> {
     pub(super) fn new() -> Self {
-        Self { leases: BTreeMap::new(), by_due: BTreeSet::new(), spared_until: None }
+        Self { leases: HashMap::new(), by_due: BTreeSet::new(), spared_until: None }
     }
 
     pub(super) fn len(&self) -> usize {

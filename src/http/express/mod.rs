@@ -23,7 +23,7 @@ use tokio::net::TcpStream;
 use tokio::time::Instant;
 
 use self::answer::{NodeFacts, Piece};
-use self::queue::{Answer, Answering, Queue};
+use self::queue::{Answer, Queue};
 use self::request::Begun;
 use super::App;
 use super::connection::{Activity, Serving};
@@ -174,13 +174,13 @@ impl Lane<'_> {
             if let Some(turned_away) = serving::turn_away(self.app, &request, arrived) {
                 self.under_way.push_answered((bytes, turned_away));
             } else {
-                // In a box, which is gone while the connection is idle: it is many times as large as all else here.
-                let serving = serving::serve(self.app, rest[..bytes].to_vec(), arrived, is_alone);
-                let mut answering: Answering<'_> = Box::pin(serving);
+                let mut answering = match serving::take_on(self.app, &request, arrived, is_alone) {
+                    Ok(answering) => answering,
+                    Err(behind) => return behind,
+                };
                 match futures::poll!(answering.as_mut()) {
                     Poll::Pending => self.under_way.push_begun(bytes, answering),
-                    Poll::Ready(Err(behind)) => return behind,
-                    Poll::Ready(Ok(answered)) => self.under_way.push_answered((bytes, answered)),
+                    Poll::Ready(answered) => self.under_way.push_answered((bytes, answered)),
                 }
             }
             self.begun_bytes += bytes;

@@ -10,11 +10,10 @@ use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use super::Behind;
 use super::serving::Answered;
 
-/// What becomes of a request; at the first poll, why it can not begin now.
-pub(super) type Answering<'a> = Pin<Box<dyn Future<Output = Result<Answered, Behind>> + Send + 'a>>;
+/// What becomes of a request.
+pub(super) type Answering<'a> = Pin<Box<dyn Future<Output = Answered> + Send + 'a>>;
 
 /// An answer with the bytes that its request has.
 pub(super) type Answer = (usize, Answered);
@@ -36,7 +35,7 @@ impl Progress<'_> {
         if let Self::UnderWay(answering) = self
             && let Poll::Ready(answered) = answering.as_mut().poll(context)
         {
-            *self = Self::Answered(answered.expect("what can not begin says so at the first poll"));
+            *self = Self::Answered(answered);
         }
         matches!(self, Self::Answered(_))
     }
@@ -115,7 +114,7 @@ mod tests {
         let waker = Waker::from(Arc::clone(&wakings));
         let [first, second] = [1, 2].map(|bytes| {
             let (answer, answered) = oneshot::channel();
-            queue.push_begun(bytes, Box::pin(async { Ok(answered.await.unwrap()) }));
+            queue.push_begun(bytes, Box::pin(async { answered.await.unwrap() }));
             answer
         });
         let mut next = || {

@@ -14,8 +14,10 @@ use super::super::extract::{JsonBody, Key, PathParameters, parse_json};
 use super::super::refusal::{self, Refusal};
 use super::super::{App, dispatch, heartbeats, idempotency, job_allocations, panics};
 use super::Behind;
-use super::request::{self, Begun, Request, Target};
-use crate::api::allocations::AllocationRequest;
+use super::queue::Answering;
+use super::request::{Request, Target};
+use crate::api::allocations::{AllocationRequest, Release};
+use crate::api::task_managers::Heartbeat;
 use crate::domain::TaskManagerId;
 
 /// An answer that lists more slots, of some 300 bytes each, is a long one, and is only made when those before it are taken: of who sends on and
@@ -75,73 +77,93 @@ pub(super) fn count_turned_away(app: &App, count: u64) {
     metrics.observe_at_once((asked.method(), asked.route()), StatusCode::TOO_MANY_REQUESTS.as_u16(), count);
 }
 
-/// Serves, where this node leads, the request that `bytes` are; `is_alone` if the client has taken the answers to all before it.
+/// Takes `request` on, where this node leads; `is_alone` if the client has taken the answers to all before it. What serves it holds none of
+/// its bytes.
 ///
 /// # Errors
-/// At the first poll, with nothing done: it is for the ordinary way, or has to wait until it is alone.
-pub(super) async fn serve(
-    app: &App,
-    bytes: Vec<u8>,
+/// With nothing done: it is for the ordinary way, or has to wait until it is alone.
+pub(super) fn take_on<'a>(
+    app: &'a App,
+    request: &Request<'_>,
     arrived: Instant,
     is_alone: bool,
-) -> Result<Answered, Behind> {
-    // The connection has read it to know that it is whole. What was read borrows the bytes, and reading is cheap beside owning each part.
-    let Begun::Whole(request) = request::read(&bytes, &app.options) else { return Err(Behind::Other) };
+) -> Result<Answering<'a>, Behind> {
     let (method, route) = (request.target.method(), request.target.route());
-    let _in_flight = dispatch::count_in_flight(app);
-    // Pinned where they are made: each is too large to be moved from hand to hand.
-    let handling = pin!(handle(app, &request, is_alone));
-    let served = pin!(tokio::time::timeout(app.options.request_timeout, handling));
-    let answer = match panics::contain(served).await {
-        Ok(Ok(handled)) => handled.unwrap_or_else(|refusal| Ok(refusal.into()))?,
-        Ok(Err(_)) => refusal::outcome_unknown().into(),
-        Err(panics::Panicked) => dispatch::panicked(app, method, Some(route)).into(),
-    };
-    let elapsed = app.services.clock.now().saturating_duration_since(arrived);
-    // Who has waited for a leader for as long as anybody does is told so, and does not wait again.
-    let is_for_next_leader = answer.undecided && elapsed < app.options.leader_wait;
-    Ok(Answered::Served(Served { answer, is_for_next_leader, method, route, elapsed }))
+    let panicked = move || dispatch::panicked(app, method, Some(route));
+    let call = panics::contain_now(|| Call::of(request)).unwrap_or_else(|_| Err(panicked()));
+    if let Ok((call, _)) = &call {
+        call.may_begin(app, request.target, is_alone)?;
+    }
+    // In a box, which is gone while the connection is idle: it is many times as large as all else there.
+    Ok(Box::pin(async move {
+        let _in_flight = dispatch::count_in_flight(app);
+        // Pinned where they are made: each is too large to be moved from hand to hand.
+        let handling = pin!(handle(app, call));
+        let served = pin!(tokio::time::timeout(app.options.request_timeout, handling));
+        let handled = match panics::contain(served).await {
+            Ok(handled) => handled.unwrap_or_else(|_| Err(refusal::outcome_unknown())),
+            Err(panics::Panicked) => Err(panicked()),
+        };
+        let answer = handled.unwrap_or_else(Rendered::from);
+        let elapsed = app.services.clock.now().saturating_duration_since(arrived);
+        // Who has waited for a leader for as long as anybody does is told so, and does not wait again.
+        let is_for_next_leader = answer.undecided && elapsed < app.options.leader_wait;
+        Answered::Served(Served { answer, is_for_next_leader, method, route, elapsed })
+    }))
 }
 
-/// Takes a request to its handler, unless it may wait long, which the ordinary way is made for, or its answer may be long and others come first.
-async fn handle(
-    app: &App,
-    request: &Request<'_>,
-    is_alone: bool,
-) -> Result<Result<Rendered, Behind>, Refusal> {
-    let Request { method, path, body, .. } = *request;
-    let key = request.key.map(|key| idempotency::key_of(key, method, path, body)).transpose()?;
-    let (app, key) = (State(app.clone()), Key(key));
-    let rendered = match request.target {
-        Target::Allocate { job } => {
-            let request: AllocationRequest = parse_json(body)?;
-            if request.wait.ms > 0 {
-                return Ok(Err(Behind::Other));
+/// A request as its handler takes it.
+enum Call {
+    Allocate(PathParameters, AllocationRequest),
+    Release(PathParameters, Release),
+    ReleaseOne(PathParameters),
+    Heartbeat(PathParameters, Heartbeat),
+}
+
+impl Call {
+    fn of(&Request { method, path, target, key, body, .. }: &Request<'_>) -> Result<(Self, Key), Refusal> {
+        let key = key.map(|key| idempotency::key_of(key, method, path, body)).transpose()?;
+        let of_job = |job| PathParameters::of([("job_id", job)]);
+        let call = match target {
+            Target::Allocate { job } => Self::Allocate(of_job(job), parse_json(body)?),
+            Target::Release { job } => Self::Release(of_job(job), parse_json(body)?),
+            Target::ReleaseOne { job, allocation } => {
+                Self::ReleaseOne(PathParameters::of([("job_id", job), ("allocation_id", allocation)]))
             }
-            if !is_alone && request.slots as usize > SLOTS_BESIDE_OTHERS_MAX {
-                return Ok(Err(Behind::Waiting));
+            Target::Heartbeat { task_manager } => {
+                Self::Heartbeat(PathParameters::of([("id", task_manager)]), parse_json(body)?)
             }
-            let path = PathParameters::of([("job_id", job)]);
-            job_allocations::allocate(app, path, key, JsonBody(request)).await?
+        };
+        Ok((call, Key(key)))
+    }
+
+    /// Not if it may wait long, which the ordinary way is made for, or if its answer may be long and others come first.
+    fn may_begin(&self, app: &App, target: Target<'_>, is_alone: bool) -> Result<(), Behind> {
+        let slots = match (self, target) {
+            (Self::Allocate(_, request), _) if request.wait.ms > 0 => return Err(Behind::Other),
+            _ if is_alone => return Ok(()),
+            (Self::Allocate(_, request), _) => request.slots as usize,
+            (_, Target::Heartbeat { task_manager }) => slots_held_by(app, task_manager),
+            _ => 0,
+        };
+        if slots > SLOTS_BESIDE_OTHERS_MAX { Err(Behind::Waiting) } else { Ok(()) }
+    }
+}
+
+/// Takes a request to its handler.
+async fn handle(app: &App, call: Result<(Call, Key), Refusal>) -> Result<Rendered, Refusal> {
+    let (app, (call, key)) = (State(app.clone()), call?);
+    Ok(match call {
+        Call::Allocate(path, request) => job_allocations::allocate(app, path, key, JsonBody(request)).await?,
+        Call::Release(path, request) => {
+            job_allocations::release_allocations(app, path, key, JsonBody(request)).await?.into()
         }
-        Target::Release { job } => {
-            let (path, request) = (PathParameters::of([("job_id", job)]), JsonBody(parse_json(body)?));
-            job_allocations::release_allocations(app, path, key, request).await?.into()
+        Call::ReleaseOne(path) => job_allocations::release_allocation(app, path, key).await?.into(),
+        // In a box, or each request would take as much memory as a heartbeat does.
+        Call::Heartbeat(path, request) => {
+            Box::pin(heartbeats::heartbeat_task_manager(app, path, JsonBody(request))).await?.into()
         }
-        Target::ReleaseOne { job, allocation } => {
-            let path = PathParameters::of([("job_id", job), ("allocation_id", allocation)]);
-            job_allocations::release_allocation(app, path, key).await?.into()
-        }
-        Target::Heartbeat { task_manager } => {
-            if !is_alone && slots_held_by(&app, task_manager) > SLOTS_BESIDE_OTHERS_MAX {
-                return Ok(Err(Behind::Waiting));
-            }
-            let (path, request) = (PathParameters::of([("id", task_manager)]), JsonBody(parse_json(body)?));
-            // In a box, or each request would take as much memory as a heartbeat does.
-            Box::pin(heartbeats::heartbeat_task_manager(app, path, request)).await?.into()
-        }
-    };
-    Ok(Ok(rendered))
+    })
 }
 
 /// How many slots a heartbeat may be told to hold.
