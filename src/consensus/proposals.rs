@@ -14,7 +14,7 @@ use openraft::impls::OneshotResponder;
 use openraft::raft::ClientWriteResult;
 use openraft::type_config::alias::OneshotOf;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
 use bytes::Bytes;
 
@@ -29,12 +29,14 @@ pub const RECORD_BYTES_MAX: usize = 4 << 20;
 const WAITING_MAX: usize = 1_024;
 
 type Result<T> = std::result::Result<T, ProposeError>;
+type Responder = OneshotResponder<TypeConfig, ClientWriteResult<TypeConfig>>;
 type Written = <OneshotOf<TypeConfig> as Oneshot>::Receiver<ClientWriteResult<TypeConfig>>;
 
 struct Proposal {
     payload: Bytes,
-    /// Told where the result will come, once the engine has the proposal.
-    taken: oneshot::Sender<Result<Written>>,
+    responder: Responder,
+    /// Told if the engine has ended before it took the proposal.
+    not_taken: oneshot::Sender<()>,
 }
 
 /// Where proposals go in.
@@ -52,18 +54,20 @@ impl Proposals {
         (Self { raft: raft.clone(), waiting, within }, submit_in_order(raft, taken))
     }
 
-    /// Proposes. The place in the log is fixed by this call, not by awaiting the result.
+    /// Proposes. The place in the log and the deadline are fixed by this call, not by awaiting the result.
     pub(super) fn propose(
         &self,
         payload: Bytes,
     ) -> impl Future<Output = Result<Arc<Applied>>> + Send + use<> {
-        let (taken, written) = oneshot::channel();
-        let queued = self.queue(Proposal { payload, taken });
-        let (raft, within) = (self.raft.clone(), self.within);
+        let ((responder, written), (not_taken, was_not_taken)) = (Responder::new_pair(), oneshot::channel());
+        let queued = self.queue(Proposal { payload, responder, not_taken });
+        let (raft, deadline) = (self.raft.clone(), Instant::now() + self.within);
         async move {
             queued?;
             // Beyond the deadline, and when the engine ends with the proposal in its hands, nobody knows.
-            timeout(within, outcome(raft, written)).await.unwrap_or(Err(ProposeError::Unknown))
+            timeout_at(deadline, outcome(raft, written, was_not_taken))
+                .await
+                .unwrap_or(Err(ProposeError::Unknown))
         }
     }
 }
@@ -83,19 +87,20 @@ impl Proposals {
 
 /// The engine takes a proposal within the call, so the loop keeps the order without waiting for any result.
 async fn submit_in_order(raft: Raft, mut waiting: mpsc::Receiver<Proposal>) {
-    while let Some(Proposal { payload, taken }) = waiting.recv().await {
-        let (responder, written) = OneshotResponder::<TypeConfig, ClientWriteResult<TypeConfig>>::new_pair();
-        let submitted = raft.client_write_ff(Payload(payload), Some(responder)).await;
-        // Nobody waiting is not an error.
-        let _ = taken.send(submitted.map(|()| written).map_err(|_| ProposeError::Stopped));
+    while let Some(Proposal { payload, responder, not_taken }) = waiting.recv().await {
+        if raft.client_write_ff(Payload(payload), Some(responder)).await.is_err() {
+            // Nobody waiting is not an error.
+            let _ = not_taken.send(());
+        }
     }
 }
 
-async fn outcome(raft: Raft, taken: oneshot::Receiver<Result<Written>>) -> Result<Arc<Applied>> {
-    let written = taken.await.unwrap_or(Err(ProposeError::Unknown))?;
+/// Who waits is woken once, by the result.
+async fn outcome(raft: Raft, written: Written, was_not_taken: oneshot::Receiver<()>) -> Result<Arc<Applied>> {
     match written.await {
         Ok(Ok(response)) => applied(response.data),
         Ok(Err(error)) => Err(refusal(&raft, error)),
+        Err(_) if was_not_taken.await.is_ok() => Err(ProposeError::Stopped),
         Err(_) => Err(ProposeError::Unknown),
     }
 }

@@ -19,8 +19,10 @@ use super::types::Raft;
 use crate::replica::Replica;
 use crate::storage::LogStorage;
 
-/// Between two looks at the log, each of which costs next to nothing.
+/// Between two looks at a log that grows.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
+/// So much more while it does not: then each look wakes a thread for nothing.
+const IDLE_PAUSE: Duration = Duration::from_millis(100);
 /// Looks after which a snapshot that was asked for is asked for again.
 const LOOKS_MAX: u32 = 100;
 /// Bytes of entries behind the newest snapshot that call for another one, however few they are and however large it is. The entries
@@ -58,7 +60,7 @@ impl SnapshotPace {
     pub(super) async fn run(self, replica: Replica, catching_up: CatchingUp) {
         let mut known = self.newest();
         loop {
-            sleep(LOOK_EVERY).await;
+            self.pause().await;
             let (newest, slots_held) = (self.newest(), replica.slots_held() as u64);
             if newest != known {
                 if let Some(before) = known
@@ -74,8 +76,7 @@ impl SnapshotPace {
                 known = newest;
             }
             let newest_bytes = self.newest_bytes.load(Ordering::Relaxed);
-            let last = self.raft.metrics().borrow_watched().last_applied.map(|id| id.index);
-            let behind = Behind::between(newest, last, self.store.as_ref());
+            let behind = Behind::between(newest, self.last_applied(), self.store.as_ref());
             let behind = behind.as_counted_by(*self.raft.node_id());
             if !behind.calls_for_another(newest_bytes, self.entries_min, slots_held) {
                 continue;
@@ -90,6 +91,19 @@ impl SnapshotPace {
                 sleep(LOOK_EVERY).await;
             }
         }
+    }
+
+    /// Waits for the next look.
+    async fn pause(&self) {
+        let before = self.last_applied();
+        sleep(LOOK_EVERY).await;
+        if self.last_applied() == before {
+            sleep(IDLE_PAUSE).await;
+        }
+    }
+
+    fn last_applied(&self) -> Option<u64> {
+        self.raft.metrics().borrow_watched().last_applied.map(|id| id.index)
     }
 
     /// The index of the newest snapshot.

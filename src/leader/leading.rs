@@ -12,7 +12,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::{BoxFuture, FutureExt};
-use futures::stream::{FuturesOrdered, StreamExt};
 use tokio_util::sync::CancellationToken;
 
 use super::answers::{self, ProposedRound, RoundResult};
@@ -28,14 +27,15 @@ use crate::background;
 /// A read barrier under way, or none.
 type Proof = Option<BoxFuture<'static, Result<(), SubmitError>>>;
 
+/// What is proposed and not answered, oldest first, each with its result.
+type Proposed = VecDeque<(ProposedRound, BoxFuture<'static, RoundResult>)>;
+
 /// One session being served.
 pub(super) struct Leading {
     shared: Arc<Shared>,
     session: Arc<Session>,
     deciding: Deciding,
-    /// What is proposed and not answered, oldest first, and their results in the same order.
-    proposed: VecDeque<ProposedRound>,
-    results: FuturesOrdered<BoxFuture<'static, RoundResult>>,
+    proposed: Proposed,
     watchdog: Watchdog,
     pace: Pace,
 }
@@ -54,8 +54,7 @@ impl Leading {
     pub(super) fn new(shared: Arc<Shared>, session: Arc<Session>, speculation: Speculation) -> Self {
         let watchdog = Watchdog::new(shared.seams.clock.clone());
         let deciding = Deciding::new(shared.clone(), session.clone(), speculation);
-        let (proposed, results) = (VecDeque::new(), FuturesOrdered::new());
-        Self { shared, session, deciding, proposed, results, watchdog, pace: Pace::default() }
+        Self { shared, session, deciding, proposed: Proposed::new(), watchdog, pace: Pace::default() }
     }
 
     /// Serves until the session ends, and answers everybody who waited in it.
@@ -64,8 +63,7 @@ impl Leading {
         self.session.end.cancel();
         self.shared.session.send_replace(None);
         self.deciding.refuse_waiting(&SubmitError::LeadershipLost);
-        while let Some(Some(result)) = self.results.next().now_or_never() {
-            let round = self.oldest_round();
+        while let Some((round, result)) = oldest_settled(&mut self.proposed).now_or_never() {
             answers::settle_after_the_end(&self.shared, round, result);
         }
         // What is left is not known to have happened; its callers are told so when it is dropped.
@@ -98,7 +96,7 @@ impl Leading {
                 _ = leadership.wait_for(|now| now.term != Some(session.term)) => {
                     Wake::Over(SessionEnd::LeadershipLost)
                 }
-                Some(result) = self.results.next() => Wake::Settled(self.oldest_round(), result),
+                (round, result) = oldest_settled(&mut self.proposed) => Wake::Settled(round, result),
                 proved = wait_for(&mut proof) => Wake::Proved(proved),
                 _ = ticks.tick() => Wake::Tick,
                 () = sleep(until_date), if has_slot => Wake::Arrival,
@@ -109,11 +107,6 @@ impl Leading {
                 return end;
             }
         }
-    }
-
-    /// The round that the result just taken belongs to.
-    fn oldest_round(&mut self) -> ProposedRound {
-        self.proposed.pop_front().expect("every result belongs to a proposed round")
     }
 
     fn wake(&mut self, wake: Wake, proof: &mut Proof) -> Result<(), SessionEnd> {
@@ -191,14 +184,14 @@ impl Leading {
         let planned = self.shared.seams.clock.now().saturating_duration_since(started);
         self.pace.note(sealed.commands, planned);
         metrics.planning_seconds.observe(planned.as_secs_f64());
-        self.results.push_back(self.shared.seams.log.propose(sealed.payload));
-        self.proposed.push_back(ProposedRound { decided: sealed.decided, started });
+        let result = self.shared.seams.log.propose(sealed.payload);
+        self.proposed.push_back((ProposedRound { decided: sealed.decided, started }, result));
     }
 
     /// Lets those who wait for answers that are known already wait for the rounds in flight, which the answers may rest
     /// on; without such rounds the answers are as good as applied.
     fn carry(&mut self, riders: Vec<Awaiting>) {
-        if let Some(last) = self.proposed.back_mut() {
+        if let Some((last, _)) = self.proposed.back_mut() {
             last.decided.awaiting.extend(riders);
             return;
         }
@@ -209,6 +202,14 @@ impl Leading {
             }
         }
     }
+}
+
+/// Takes the oldest round once its result is there; never without one. Who stops waiting loses none.
+async fn oldest_settled(proposed: &mut Proposed) -> (ProposedRound, RoundResult) {
+    let Some((_, result)) = proposed.front_mut() else { return future::pending().await };
+    let result = result.await;
+    let (round, _) = proposed.pop_front().expect("its result has just come");
+    (round, result)
 }
 
 /// Sleeps for `duration`, or for ever.
