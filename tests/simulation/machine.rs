@@ -3,18 +3,26 @@
 //! A crash is the end of the runtime: every task of the node is gone at that moment, as after kill -9. A pause is time in
 //! which the driver does not step the machine; afterwards its clock jumps, as after SIGSTOP and SIGCONT.
 
+use std::cell::RefCell;
 use std::future::Future;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
 use slotkeeper::clock::Clock;
 use tokio::runtime::{Builder, Runtime};
+use tokio::time::Sleep;
 
 /// The wall clock at the beginning of every run.
 pub const START_WALL_MS: u64 = 1_700_000_000_000;
 
+const STEP: Duration = Duration::from_millis(1);
+
 pub struct Machine {
+    /// The ends of this step and of the next. A timer that is the first one when it is set makes the runtime go through all of them once more, and
+    /// most steps do nothing else; so each is set a step ahead.
+    ends: RefCell<[Pin<Box<Sleep>>; 2]>,
     runtime: Runtime,
     clock: Arc<MachineClock>,
 }
@@ -48,7 +56,10 @@ impl Machine {
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         let boot = runtime.block_on(async { tokio::time::Instant::now().into_std() });
         let wall_offset_ms = AtomicI64::new(wall_offset_ms);
+        let ends =
+            runtime.block_on(async { [STEP, 2 * STEP].map(|after| Box::pin(tokio::time::sleep(after))) });
         Self {
+            ends: RefCell::new(ends),
             runtime,
             clock: Arc::new(MachineClock { boot, boot_ms: now_ms, rate_percent, wall_offset_ms }),
         }
@@ -65,7 +76,17 @@ impl Machine {
     /// Lets the machine run for the millisecond that begins at `now_ms`; by its own clock that may be none or two.
     pub fn step(&self, now_ms: u64) {
         for _ in self.local_ms(now_ms)..self.local_ms(now_ms + 1) {
-            self.runtime.block_on(async { tokio::time::sleep(Duration::from_millis(1)).await });
+            let ends = &mut *self.ends.borrow_mut();
+            self.runtime.block_on(async {
+                let now = tokio::time::Instant::now();
+                for (end, at) in ends.iter_mut().zip([now + STEP, now + 2 * STEP]) {
+                    if end.deadline() != at {
+                        end.as_mut().reset(at);
+                    }
+                }
+                ends[0].as_mut().await;
+            });
+            ends.swap(0, 1);
         }
     }
 
