@@ -1,6 +1,6 @@
 //! A fleet that only says that it is alive: what that takes of the leader, and that it leaves nothing in the log.
 //!
-//! Promises: processor time and log entries are those of a window in which every TaskManager is registered and nothing but
+//! Promises: processor time and log entries are those of windows in which every TaskManager is registered and nothing but
 //! heartbeats comes; an idle window before shows what is no heartbeat's. Must not: count registrations.
 
 use std::error::Error;
@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use crate::bars::Verdict;
+use crate::figures::median;
 use crate::processes::load_average;
 use crate::record::Recording;
 use crate::slotkeeper::Slotkeeper;
@@ -44,6 +45,9 @@ pub struct Heartbeats {
     /// Seconds of a window
     #[arg(long, default_value_t = 30)]
     seconds: u32,
+    /// Windows, one after the other; the share of a core is their median
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
+    rounds: u32,
     /// Where to write what was measured, as JSON
     #[arg(long, value_name = "FILE")]
     record: Option<PathBuf>,
@@ -57,7 +61,7 @@ struct Window {
 }
 
 impl Heartbeats {
-    /// Runs both windows and prints them.
+    /// Runs all windows and prints them.
     pub async fn run(&self) -> Result<(), Failed> {
         let recording = Recording::begin("heartbeats", self.record.as_deref(), Some(&self.folder));
         let binary = Path::new(&self.slotkeeper).canonicalize()?;
@@ -68,7 +72,8 @@ impl Heartbeats {
         let leader = cluster.leader().await?;
         let idle = self.window(&mut cluster, leader).await?;
         println!("idle: {}", idle.text());
-        let busy = self.under_heartbeats(&mut cluster, leader).await?;
+        let rounds = self.under_heartbeats(&mut cluster, leader).await?;
+        let busy = Window::of_all(&rounds);
         let asked = f64::from(self.task_managers) / f64::from(self.interval);
         println!(
             "{} TaskManagers, one heartbeat each in {} s ({asked:.0} a second): {}, load average {}",
@@ -77,12 +82,13 @@ impl Heartbeats {
             busy.text(),
             load_average()
         );
-        let samples = json!({ "heartbeats": busy.heartbeats, "seconds_of_a_window": self.seconds });
+        let samples = json!({ "heartbeats": busy.heartbeats, "seconds_of_a_window": self.seconds, "rounds": self.rounds });
         let results = json!({
             "task_managers": self.task_managers,
             "interval_seconds": self.interval,
             "idle": idle.json(),
             "heartbeats": busy.json(),
+            "rounds": rounds.iter().map(Window::json).collect::<Vec<_>>(),
         });
         Ok(recording.end(&samples, &results, &self.verdicts(&idle, &busy, asked))?)
     }
@@ -94,28 +100,33 @@ impl Heartbeats {
         let why = format!("{} TaskManagers, {served:.0} heartbeats a second came", self.task_managers);
         let more = busy.entries.saturating_sub(idle.entries);
         [
-            Verdict::if_so(is_as_wanted, "heartbeat-core", busy.core_share, &why),
+            Verdict::if_so(is_as_wanted, "heartbeat-core", busy.core_share, &why).over(self.rounds as usize),
             Verdict::if_so(is_as_wanted, "heartbeat-entries", more as f64, &why),
         ]
     }
 
-    /// A window in the middle of a load of heartbeats.
-    async fn under_heartbeats(&self, cluster: &mut Slotkeeper, leader: usize) -> Result<Window, Failed> {
+    /// The windows, in the middle of a load of heartbeats.
+    async fn under_heartbeats(&self, cluster: &mut Slotkeeper, leader: usize) -> Result<Vec<Window>, Failed> {
         let rate = (self.task_managers / self.interval.max(1)).max(1);
         // Each connection is used within a second: a server closes one on which nothing ever begins.
         let (clients, rate) = (self.clients.min(rate).to_string(), rate.to_string());
         let fleet = self.task_managers.to_string();
-        let duration = format!("{}s", self.seconds + 2 * MARGIN);
+        let duration = format!("{}s", self.seconds * self.rounds + 2 * MARGIN);
         let mut args = vec!["heartbeats", "--clients", &clients, "--task-managers", &fleet, "--rate", &rate];
         args.extend(["--task-manager-slots", "16", "--duration", &duration, "--keep", "--timeout", "60s"]);
         let load = cluster.started_bench(&args)?;
         self.wait_until_beating(cluster, leader).await?;
-        let window = self.window(cluster, leader).await?;
+        let mut windows = Vec::new();
+        for round in 1..=self.rounds {
+            let window = self.window(cluster, leader).await?;
+            println!("round {round}: {}", window.text());
+            windows.push(window);
+        }
         let report = Slotkeeper::report_of(load).await?;
         if report["errors"].as_object().is_some_and(|errors| !errors.is_empty()) {
             return Err(format!("heartbeats failed: {}", report["errors"]).into());
         }
-        Ok(window)
+        Ok(windows)
     }
 
     /// Waits until all are registered and heartbeats have come for some seconds.
@@ -151,6 +162,15 @@ impl Heartbeats {
 }
 
 impl Window {
+    /// The median of the processor time, and the worst of the rest: no window may have entries, or lack heartbeats.
+    fn of_all(windows: &[Self]) -> Self {
+        Self {
+            core_share: median(windows.iter().map(|window| window.core_share)),
+            entries: windows.iter().map(|window| window.entries).max().unwrap_or_default(),
+            heartbeats: windows.iter().map(|window| window.heartbeats).min().unwrap_or_default(),
+        }
+    }
+
     fn text(&self) -> String {
         let Self { core_share, entries, heartbeats } = self;
         format!(
