@@ -22,6 +22,8 @@ const TROUBLE_MS: u64 = 60_000;
 const BAD_LOSS_MAX: u64 = 3_000;
 /// How often a node is looked at that has nothing new to show: its picture is costly, and it takes a tenth of a run to take it each millisecond.
 const QUIET_LOOK_MS: u64 = 10;
+/// At so many looks a node may still run after a write has failed.
+const LOOKS_AFTER_FAILURE_MAX: u32 = 5;
 /// The kind of an entry that holds a record of the domain, as its first byte says.
 const RECORD: u8 = 1;
 
@@ -69,6 +71,8 @@ pub struct Seat {
     /// Up to where it was compared with the log.
     compared: u64,
     revision: Option<Revision>,
+    /// How often it was seen to run after a write had failed.
+    looks_after_failure: u32,
 }
 
 pub fn run(seed: u64) -> String {
@@ -136,6 +140,7 @@ impl Cluster {
             booting: None,
             compared: 0,
             revision: None,
+            looks_after_failure: 0,
         });
     }
 
@@ -152,7 +157,7 @@ impl Cluster {
         (world.servers[place], world.paused[place]) = (None, None);
         let seat = &mut self.seats[place];
         (seat.running, seat.booting) = (None, None);
-        (seat.compared, seat.revision) = (0, None);
+        (seat.compared, seat.revision, seat.looks_after_failure) = (0, None, 0);
         seat.place.disk.crash();
         self.witness.crashed(place, seat.place.disk.promises());
     }
@@ -207,6 +212,11 @@ impl Cluster {
         if ending.is_none() && !has_news && !world.now_ms.is_multiple_of(QUIET_LOOK_MS) {
             return;
         }
+        seat.looks_after_failure += u32::from(seat.place.disk.has_failed());
+        assert!(
+            seat.looks_after_failure <= LOOKS_AFTER_FAILURE_MAX,
+            "server {place} outlives a failed write"
+        );
         running.standing.mark_unchanged();
         let status = running.consensus.status();
         self.witness.look(place, &status, &seat.place.disk.promises());
@@ -219,13 +229,13 @@ impl Cluster {
         }
     }
 
-    /// A node has ended by itself. Only who was removed may, and who can not write.
+    /// A node has ended by itself. Only who was removed may, and whose write has failed; who stood still then learns it when there may be space again.
     fn ended(&mut self, world: &mut World, place: usize, ending: Ending) {
         match ending {
             Ending::Stopped(StopReason::Removed) if self.operator.removes(place) => {
                 self.switch_off(world, place, "has learned it");
             }
-            Ending::Stopped(StopReason::Storage(error)) if self.seats[place].space_at_ms.is_some() => {
+            Ending::Stopped(StopReason::Storage(error)) if self.seats[place].place.disk.has_failed() => {
                 trace::note(&format!("server {place} ends: {error}"));
                 self.end(world, place, false);
                 self.seats[place].back_at_ms = Some(world.now_ms);

@@ -96,6 +96,11 @@ impl SimulatedDisk {
         self.lock().is_full = is_full;
     }
 
+    /// Whether a write has failed since the last crash.
+    pub fn has_failed(&self) -> bool {
+        self.lock().failed.borrow().is_some()
+    }
+
     /// Ends syncs that are due and begins new ones.
     pub fn tick(&self, now_ms: u64) {
         let mut answered = Vec::new();
