@@ -216,7 +216,10 @@ async fn ctrl_c_prints_what_was_measured_until_then_and_tidies_up() {
     assert!(report["operations"][0]["count"].as_u64().unwrap() > 0, "{report:#}");
     let (seconds, not_sent) = (report["seconds"].as_f64().unwrap(), report["not_sent"].as_f64().unwrap());
     assert!(seconds < 600.0 && not_sent <= seconds * 10.0, "it speaks of time that never came: {report:#}");
-    while !said.next_line().await.unwrap().expect("it tidies up").contains("removing its TaskManagers") {}
+    // The second is only said where the removal has succeeded.
+    for part in ["removing its TaskManagers", "asked to stop before the end"] {
+        while !said.next_line().await.unwrap().expect(part).contains(part) {}
+    }
 }
 
 #[tokio::test]
