@@ -24,6 +24,7 @@ async fn a_run_in_the_closed_loop_says_what_it_measured() {
     run.assert_status(0);
     let report = run.json();
     assert_eq!(report["errors"], serde_json::json!({}), "{report:#}");
+    assert_eq!(report["interrupted"], false);
     assert!(report["hardware"]["cores"].as_u64().unwrap() > 0);
     assert_eq!(report["configuration"]["clients"], 4);
     assert_eq!(report["configuration"]["connections"], 2);
@@ -213,6 +214,7 @@ async fn ctrl_c_prints_what_was_measured_until_then_and_tidies_up() {
     while !tells_of_successes(&said.next_line().await.unwrap().unwrap()) {}
     interrupt(&child);
     let report = end_of(child).await.assert_status(3).json();
+    assert_eq!(report["interrupted"], true);
     assert!(report["operations"][0]["count"].as_u64().unwrap() > 0, "{report:#}");
     let (seconds, not_sent) = (report["seconds"].as_f64().unwrap(), report["not_sent"].as_f64().unwrap());
     assert!(seconds < 600.0 && not_sent <= seconds * 10.0, "it speaks of time that never came: {report:#}");

@@ -162,6 +162,7 @@ async fn begin(
         hardware,
         servers: if options.embedded { "embedded".to_owned() } else { context.servers.join(",") },
         lasted: end.saturating_duration_since(load.window.counts),
+        is_interrupted: stop.is_cancelled(),
         longest_gap: load.progress.longest_gap(end),
         due: load.due(end),
     };

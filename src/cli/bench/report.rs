@@ -36,6 +36,8 @@ pub(super) struct Report {
     configuration: Configuration,
     /// How long it was measured.
     seconds: f64,
+    /// Whether a signal ended it before `--duration` was over.
+    interrupted: bool,
     operations: Vec<OperationReport>,
     /// Requests that were not done, by code.
     errors: BTreeMap<String, u64>,
@@ -102,6 +104,7 @@ pub(super) struct Measured {
     pub(super) hardware: Hardware,
     pub(super) servers: String,
     pub(super) lasted: Duration,
+    pub(super) is_interrupted: bool,
     pub(super) longest_gap: Duration,
     /// Requests of the open loop that were due.
     pub(super) due: Option<u64>,
@@ -125,6 +128,7 @@ impl Report {
             hardware: measured.hardware,
             configuration: configuration(options, measured.servers),
             seconds: rounded(seconds),
+            interrupted: measured.is_interrupted,
             operations,
             errors: tally.misses.clone(),
             error_latency_ms: tally.miss_latencies_us.as_ref().map(latency),
@@ -159,6 +163,7 @@ impl Report {
             "{} TaskManagers with {} slots, {} slots taken before",
             configuration.task_managers, configuration.task_manager_slots, configuration.fill
         );
+        let ending = if self.interrupted { ", interrupted" } else { "" };
         let details = Details::default()
             .with("hardware", format!("{cores} cores, {cpu}, Linux {kernel}, load average {load_average}"))
             .with("servers", &configuration.servers)
@@ -166,7 +171,7 @@ impl Report {
             .with("clients", format!("{}, {loop_kind}", configuration.clients))
             .with("connections", configuration.connections)
             .with("fleet", fleet)
-            .with("measured", format!("{:.1} s", self.seconds))
+            .with("measured", format!("{:.1} s{ending}", self.seconds))
             .with("longest gap", format!("{:.1} ms without a success", self.longest_gap_ms))
             .with_some("not sent", self.not_sent.map(|count| format!("{count} requests that were due")))
             .with_some(
