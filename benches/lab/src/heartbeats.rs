@@ -191,3 +191,16 @@ fn cpu(cluster: &mut Slotkeeper, leader: usize) -> Duration {
 fn cpu_since(cluster: &mut Slotkeeper, leader: usize, before: Duration) -> Duration {
     cpu(cluster, leader).saturating_sub(before)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_busy_window_does_not_count_and_one_with_entries_or_too_few_heartbeats_does() {
+        let windows = [(0.9, 0, 60), (0.1, 7, 60), (0.125, 0, 5)]
+            .map(|(core_share, entries, heartbeats)| Window { core_share, entries, heartbeats });
+        let all = Window::of_all(&windows);
+        assert_eq!((all.core_share, all.entries, all.heartbeats), (0.125, 7, 5));
+    }
+}
