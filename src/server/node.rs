@@ -237,6 +237,7 @@ impl Node {
 
     /// Waits until the node can not go on, and says why.
     pub async fn failed(&self) -> ServerError {
+        let node_id = self.consensus.status().node_id;
         tokio::select! {
             reason = self.consensus.stopped() => reason.into(),
             fault = self.leader.fault() => fault.into(),
@@ -248,7 +249,7 @@ impl Node {
                 }
                 ServerError::Divergence(reason)
             }
-            violations = soundness::broken(self.replica.clone()) => ServerError::Broken(violations),
+            violations = soundness::broken(self.replica.clone(), node_id) => ServerError::Broken(violations),
         }
     }
 

@@ -13,15 +13,18 @@ use crate::replica::Replica;
 
 /// The least time between two checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// Between the checks of members that were started together. For some tenths of a second after a check has begun, whoever applies copies
+/// most of what it changes: not all of them shall have less time for requests at once.
+const STAGGER: Duration = Duration::from_secs(1);
 /// After much work for a check, the pause is this many times as long: one percent of one processor.
 const PAUSE_PER_COST: u32 = 100;
 /// Violations that are named.
 const NAMED_MAX: usize = 5;
 
 /// Checks until an invariant is broken, and gives the sentence that says so.
-pub(super) async fn broken(replica: Replica) -> String {
+pub(super) async fn broken(replica: Replica, node_id: u64) -> String {
     let mut earlier: Option<State> = None;
-    let mut pause = CHECK_INTERVAL;
+    let mut pause = first_pause(node_id);
     loop {
         tokio::time::sleep(pause).await;
         let (checking, before) = (replica.clone(), earlier.take());
@@ -56,6 +59,10 @@ fn check(
     copied();
     let violations = violations(Checked { state: &state, rest }, earlier.as_ref());
     (state.into_earlier(), violations)
+}
+
+fn first_pause(node_id: u64) -> Duration {
+    CHECK_INTERVAL + STAGGER * u32::try_from(node_id % 5).expect("a remainder is small")
 }
 
 fn pause_after(cost: Duration) -> Duration {
@@ -117,6 +124,21 @@ mod tests {
         let violations = |state, earlier| violations(Checked { state, rest: &|| () }, Some(earlier));
         assert_eq!(violations(&later, &earlier), None);
         assert!(violations(&earlier, &later).is_some_and(|sentence| sentence.contains("I8 ")));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn members_that_were_started_together_check_one_after_the_other() {
+        let replica = Replica::new();
+        replica.replace(PreparedState::unchecked(unsound())).unwrap();
+        let started = tokio::time::Instant::now();
+        let found_after = async |node_id| {
+            broken(replica.clone(), node_id).await;
+            started.elapsed()
+        };
+        let mut found = futures::future::join_all((1..=5).map(found_after)).await;
+        found.sort();
+        assert!(found.windows(2).all(|pair| pair[1] - pair[0] >= STAGGER), "{found:?}");
+        assert!(found[4] < CHECK_INTERVAL * 2, "{found:?}");
     }
 
     #[test]
