@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 use super::types::{Raft, TypeConfig};
 
 /// What `find` finds in the state of the engine; nothing if the engine has ended.
-pub(super) async fn look<T: Send + 'static>(
+pub(crate) async fn look<T: Send + 'static>(
     raft: &Raft,
     find: impl FnOnce(&RaftState<TypeConfig>) -> T + Send + 'static,
 ) -> Option<T> {

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use thiserror::Error;
 use uuid::Uuid;
 
-use super::messages::Refusal;
+use super::rpc::messages::Refusal;
 use super::status::Member;
 use super::timing::TimingError;
 use crate::domain::RecoveryRefused;

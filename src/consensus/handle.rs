@@ -18,14 +18,14 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use uuid::Uuid;
 
-use super::barrier::Barriers;
 use super::errors::{BarrierError, MembershipError, ProposeError, StopReason};
 use super::membership::{BEHIND_MAX, Membership, NodeIdMinter, entries_behind};
-use super::messages::{AppliedChain, PeerReport, Refusal, Reply, Request};
-use super::peers::{Peers, Target};
 use super::proposals::Proposals;
-use super::received::ReceivedCounts;
-use super::server::Server;
+use super::read_index::Barriers;
+use super::rpc::client::{Peers, Target};
+use super::rpc::counters::ReceivedCounts;
+use super::rpc::messages::{AppliedChain, PeerReport, Refusal, Reply, Request};
+use super::rpc::server::Server;
 use super::status::{Member, Status, status_of};
 use super::types::{Metrics, NodeAddress, Raft};
 use crate::background;
@@ -40,29 +40,29 @@ const REPORT_WITHIN: Duration = Duration::from_secs(1);
 /// A running node. Clones share it; when the last one is dropped, everything it runs is ended.
 #[derive(Clone)]
 pub struct Consensus {
-    pub(super) shared: Arc<Shared>,
+    pub(crate) shared: Arc<Shared>,
 }
 
-pub(super) struct Shared {
-    pub(super) engine: Engine,
-    pub(super) cluster_id: Uuid,
-    pub(super) replica: Replica,
-    pub(super) store: Arc<dyn LogStorage>,
-    pub(super) snapshot_failure: watch::Receiver<Option<StorageError>>,
-    pub(super) peers: Peers,
-    pub(super) server: Arc<Server>,
-    pub(super) proposals: Proposals,
-    pub(super) barriers: Barriers,
-    pub(super) membership: Arc<Membership>,
-    pub(super) status: watch::Receiver<Status>,
-    pub(super) stop: watch::Sender<Option<StopReason>>,
+pub(crate) struct Shared {
+    pub(crate) engine: Engine,
+    pub(crate) cluster_id: Uuid,
+    pub(crate) replica: Replica,
+    pub(crate) store: Arc<dyn LogStorage>,
+    pub(crate) snapshot_failure: watch::Receiver<Option<StorageError>>,
+    pub(crate) peers: Peers,
+    pub(crate) server: Arc<Server>,
+    pub(crate) proposals: Proposals,
+    pub(crate) barriers: Barriers,
+    pub(crate) membership: Arc<Membership>,
+    pub(crate) status: watch::Receiver<Status>,
+    pub(crate) stop: watch::Sender<Option<StopReason>>,
     /// The last entry of the log that this node was started with.
-    pub(super) started_with: Option<u64>,
-    pub(super) tasks: Mutex<JoinSet<()>>,
+    pub(crate) started_with: Option<u64>,
+    pub(crate) tasks: Mutex<JoinSet<()>>,
 }
 
 /// Ends the engine when it is dropped.
-pub(super) struct Engine(pub(super) Raft);
+pub(crate) struct Engine(pub(crate) Raft);
 
 impl Drop for Engine {
     fn drop(&mut self) {

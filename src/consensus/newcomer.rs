@@ -28,7 +28,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Keeps this process within its share of a busy machine.
 #[derive(Debug)]
-pub(super) struct Courtesy {
+pub(crate) struct Courtesy {
     until: Instant,
     looked_at: Instant,
     counted_from: Option<(Instant, ProcessorTimes)>,
@@ -37,14 +37,14 @@ pub(super) struct Courtesy {
 
 impl Courtesy {
     /// Nothing on a runtime of one thread: whoever chose that wants the same to happen each time.
-    pub(super) fn new() -> Option<Self> {
+    pub(crate) fn new() -> Option<Self> {
         let now = SystemClock.now();
         let is_real = Handle::current().runtime_flavor() != RuntimeFlavor::CurrentThread;
         is_real.then(|| Self { until: now + PATIENCE, looked_at: now, counted_from: None, has_rested: false })
     }
 
     /// Lets this thread rest for as long as the process has more than its share. It may be called for every little step.
-    pub(super) fn give_way_blocking(&mut self) {
+    pub(crate) fn give_way_blocking(&mut self) {
         while self.calls_for_a_rest() {
             thread::sleep(STEP);
         }
@@ -77,7 +77,7 @@ impl Courtesy {
 
 /// Paces the applying on a member that has joined with nothing.
 #[derive(Debug)]
-pub(super) struct Newcomer {
+pub(crate) struct Newcomer {
     node_id: u64,
     has_vote: CancellationToken,
     courtesy: Courtesy,
@@ -85,22 +85,22 @@ pub(super) struct Newcomer {
 
 impl Newcomer {
     /// Nothing where there is no [`Courtesy`].
-    pub(super) fn new(node_id: u64) -> Option<Self> {
+    pub(crate) fn new(node_id: u64) -> Option<Self> {
         Some(Self { node_id, has_vote: CancellationToken::new(), courtesy: Courtesy::new()? })
     }
 
     /// Tells this one, as soon as the log of the engine names it as a voter, that it may be elected, and clients would wait for it.
-    pub(super) fn vote_watch(&self) -> VoteWatch {
+    pub(crate) fn vote_watch(&self) -> VoteWatch {
         VoteWatch(self.has_vote.clone())
     }
 
     /// Whether it has no vote and is still going through the past, with `applied` as the members that it has come to.
-    pub(super) fn is_in_no_hurry(&self, applied: &StoredMembership) -> bool {
+    pub(crate) fn is_in_no_hurry(&self, applied: &StoredMembership) -> bool {
         applied.membership().get_node(&self.node_id).is_none() && !self.has_vote.is_cancelled()
     }
 
     /// Rests for as long as the process has more than its share.
-    pub(super) async fn give_way(&mut self) {
+    pub(crate) async fn give_way(&mut self) {
         while !self.has_vote.is_cancelled() && self.courtesy.calls_for_a_rest() {
             tokio::time::sleep(STEP).await;
         }
@@ -112,11 +112,11 @@ fn crowds_others(ProcessorTimes { all, busy, own }: ProcessorTimes) -> bool {
 }
 
 /// See [`Newcomer::vote_watch`].
-pub(super) struct VoteWatch(CancellationToken);
+pub(crate) struct VoteWatch(CancellationToken);
 
 impl VoteWatch {
     /// Ends with the vote, or with the engine.
-    pub(super) async fn run(self, raft: Raft) {
+    pub(crate) async fn run(self, raft: Raft) {
         let (mut metrics, node_id) = (raft.server_metrics(), *raft.node_id());
         while !metrics.borrow_watched().membership_config.voter_ids().any(|voter| voter == node_id) {
             if metrics.changed().await.is_err() {

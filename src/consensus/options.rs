@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use uuid::Uuid;
 
-use super::bootstrap::Bootstrap;
+use super::membership::bootstrap::Bootstrap;
+use super::rpc::transport::{PeerListener, TcpTransport, Transport};
 use super::timing::Timing;
-use super::transport::{PeerListener, TcpTransport, Transport};
 use crate::storage::{DataDir, DiskStores, Stores};
 
 /// Entries after which a node takes a snapshot, if nobody says otherwise.
@@ -30,7 +30,7 @@ pub struct ConsensusOptions {
     pub bootstrap: Bootstrap,
     /// How patient it is; the same on all nodes.
     pub timing: Timing,
-    /// Entries after which it takes a snapshot; more of a large state, see `snapshot_pace.rs`.
+    /// Entries after which it takes a snapshot; more of a large state, see `snapshot/policy.rs`.
     pub snapshot_interval_entries: u64,
     /// How it reaches other nodes.
     pub transport: Arc<dyn Transport>,

@@ -41,7 +41,7 @@ struct Proposal {
 
 /// Where proposals go in.
 #[derive(Clone)]
-pub(super) struct Proposals {
+pub(crate) struct Proposals {
     raft: Raft,
     waiting: mpsc::Sender<Proposal>,
     within: Duration,
@@ -49,13 +49,13 @@ pub(super) struct Proposals {
 
 impl Proposals {
     /// A queue, and the task that empties it into the engine.
-    pub(super) fn new(raft: Raft, within: Duration) -> (Self, impl Future<Output = ()>) {
+    pub(crate) fn new(raft: Raft, within: Duration) -> (Self, impl Future<Output = ()>) {
         let (waiting, taken) = mpsc::channel(WAITING_MAX);
         (Self { raft: raft.clone(), waiting, within }, submit_in_order(raft, taken))
     }
 
     /// Proposes. The place in the log and the deadline are fixed by this call, not by awaiting the result.
-    pub(super) fn propose(
+    pub(crate) fn propose(
         &self,
         payload: Bytes,
     ) -> impl Future<Output = Result<Arc<Applied>>> + Send + use<> {
@@ -122,7 +122,7 @@ fn refusal(raft: &Raft, error: ClientWriteError<TypeConfig>) -> ProposeError {
 }
 
 /// The member to turn to, unless it is this node.
-pub(super) fn leader(raft: &Raft, forward: &ForwardToLeader<TypeConfig>) -> Option<Member> {
+pub(crate) fn leader(raft: &Raft, forward: &ForwardToLeader<TypeConfig>) -> Option<Member> {
     let node_id = forward.leader_id.filter(|leader| leader != raft.node_id())?;
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();

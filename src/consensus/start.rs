@@ -14,30 +14,30 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::acknowledged::Acknowledged;
-use super::barrier::Barriers;
-use super::bootstrap::{Bootstrap, RequestMembership, Settling};
-use super::entry_bytes;
+use super::adapter::entry_codec;
+use super::adapter::log_store::LogAdapter;
+use super::adapter::state_machine::StateMachine;
+use super::election::fast_failover;
 use super::errors::{StartError, StopReason};
-use super::fast_path;
-use super::founder;
 use super::handle::{Consensus, Engine, Shared};
-use super::local_node::{JoinPhase, LocalNode, Standing};
-use super::log_store::LogAdapter;
+use super::identity::{JoinPhase, LocalNode, Standing};
 use super::membership::Membership;
-use super::messages::Endpoint;
-use super::network::NetworkFactory;
+use super::membership::bootstrap::{Bootstrap, RequestMembership, Settling};
+use super::membership::removal_probe;
+use super::membership::rollback_guard;
+use super::membership::superseded_guard;
 use super::newcomer::Newcomer;
-use super::older_directory;
 use super::options::ConsensusOptions;
-use super::peers::Peers;
 use super::proposals::Proposals;
-use super::server::Server;
-use super::snapshot_disk::SnapshotDisk;
-use super::snapshot_pace::SnapshotPace;
-use super::state_machine::StateMachine;
+use super::read_index::Barriers;
+use super::rpc::client::Peers;
+use super::rpc::match_index::Acknowledged;
+use super::rpc::messages::Endpoint;
+use super::rpc::network::NetworkFactory;
+use super::rpc::server::Server;
+use super::snapshot::disk::SnapshotDisk;
+use super::snapshot::policy::SnapshotPace;
 use super::status::{self, status_of};
-use super::succession;
 use super::timing::engine_config;
 use super::types::Raft;
 use crate::background;
@@ -49,7 +49,7 @@ const JOIN_EVERY: Duration = Duration::from_secs(3);
 /// Between two looks for a change of the membership that was left unfinished.
 const FINISH_EVERY: Duration = Duration::from_secs(1);
 
-pub(super) type Stop = watch::Sender<Option<StopReason>>;
+pub(crate) type Stop = watch::Sender<Option<StopReason>>;
 
 impl Consensus {
     /// Starts the node. Returns when it has an identity and its engine runs, which for a new node means that the
@@ -175,15 +175,15 @@ impl Running {
         tasks.spawn(submitting);
         tasks.spawn(answering);
         tasks.spawn(status::publish(raft.clone(), cluster_id, published));
-        tasks.spawn(fast_path::run(raft.clone(), server.contacts().clone(), peers.clone()));
+        tasks.spawn(fast_failover::run(raft.clone(), server.contacts().clone(), peers.clone()));
         tasks.spawn(finish_changes(Arc::clone(&membership)));
         let asking = (raft.clone(), peers.clone());
-        tasks.spawn(older_directory::watch(server.suspicions(), asking, Arc::clone(&local), stop.clone()));
-        tasks.spawn(succession::watch(peers.clone(), Arc::clone(&local), stop.clone()));
+        tasks.spawn(rollback_guard::watch(server.suspicions(), asking, Arc::clone(&local), stop.clone()));
+        tasks.spawn(superseded_guard::watch(peers.clone(), Arc::clone(&local), stop.clone()));
         tasks.spawn(watch_membership(raft.clone(), local, stop.clone()));
         tasks.spawn(watch_for_removal(server.removed(), stop.clone()));
         tasks.spawn(watch_for_removal(peers.removed(), stop.clone()));
-        tasks.spawn(founder::ask_whether_it_was_removed(raft.clone(), peers.clone(), standing.clone()));
+        tasks.spawn(removal_probe::ask_whether_it_was_removed(raft.clone(), peers.clone(), standing.clone()));
         tasks.spawn(watch_health(raft.clone(), Arc::clone(&store), stop.clone()));
         let tasks = Mutex::new(tasks);
         let shared = Shared {
@@ -211,7 +211,7 @@ async fn open(local: &LocalNode, stores: Arc<dyn Stores>) -> Result<OpenStores, 
     let directory = local.directory().clone();
     let opened = background::run(move || {
         let (store, snapshots) = stores.open(&directory)?;
-        store.entries(0, u64::MAX, None)?.iter().try_for_each(entry_bytes::check_release)?;
+        store.entries(0, u64::MAX, None)?.iter().try_for_each(entry_codec::check_release)?;
         let newest = snapshots.newest(store.bounds().purged.map(|(index, _, _)| index))?;
         newest.map_or(Ok(()), |snapshot| replica::check_release(&snapshot.body)).map_err(|error| {
             StorageError::OtherRelease { path: "the newest snapshot".into(), reason: error.to_string() }
@@ -239,7 +239,7 @@ async fn initialize(raft: &Raft, standing: &Standing) -> Result<(), String> {
     }
 }
 
-async fn serve(server: Arc<Server>, listener: Box<dyn super::transport::PeerListener>, stop: Stop) {
+async fn serve(server: Arc<Server>, listener: Box<dyn super::rpc::transport::PeerListener>, stop: Stop) {
     let error = server.run(listener).await;
     end(&stop, StopReason::PeerPort(error.to_string()));
 }
@@ -332,7 +332,7 @@ async fn finish_changes(membership: Arc<Membership>) {
 }
 
 /// The first reason stands.
-pub(super) fn end(stop: &Stop, reason: StopReason) {
+pub(crate) fn end(stop: &Stop, reason: StopReason) {
     let is_first = stop.send_if_modified(|standing| {
         let is_first = standing.is_none();
         if is_first {

@@ -30,7 +30,7 @@ pub struct Member {
 }
 
 impl Member {
-    pub(super) fn new(node_id: u64, address: &NodeAddress) -> Self {
+    pub(crate) fn new(node_id: u64, address: &NodeAddress) -> Self {
         let NodeAddress { api_addr, peer_addr, incarnation } = address.clone();
         Self { node_id, api_addr, peer_addr, incarnation }
     }
@@ -111,7 +111,7 @@ impl Status {
 }
 
 /// The picture that the engine's figures give.
-pub(super) fn status_of(cluster_id: Uuid, metrics: &Metrics) -> Status {
+pub(crate) fn status_of(cluster_id: Uuid, metrics: &Metrics) -> Status {
     let role = match (&metrics.running_state, metrics.state) {
         (Err(_), _) | (_, ServerState::Shutdown) => Role::Stopped,
         (_, ServerState::Learner) => Role::Learner,
@@ -148,7 +148,7 @@ pub(super) fn status_of(cluster_id: Uuid, metrics: &Metrics) -> Status {
 }
 
 /// Publishes the status whenever role, leader, term or membership change, and when the engine stops.
-pub(super) async fn publish(raft: Raft, cluster_id: Uuid, status: watch::Sender<Status>) {
+pub(crate) async fn publish(raft: Raft, cluster_id: Uuid, status: watch::Sender<Status>) {
     let (mut server, all) = (raft.server_metrics(), raft.metrics());
     loop {
         let mut metrics: Metrics = all.borrow_watched().clone();

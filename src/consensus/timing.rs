@@ -88,15 +88,15 @@ impl Timing {
         Duration::from_millis(self.election_max_ms)
     }
 
-    pub(super) fn connect_timeout(&self) -> Duration {
+    pub(crate) fn connect_timeout(&self) -> Duration {
         Duration::from_millis(self.connect_timeout_ms)
     }
 
-    pub(super) fn answer_timeout(&self) -> Duration {
+    pub(crate) fn answer_timeout(&self) -> Duration {
         Duration::from_millis(self.answer_timeout_ms)
     }
 
-    pub(super) fn retry(&self) -> Duration {
+    pub(crate) fn retry(&self) -> Duration {
         Duration::from_millis(self.retry_ms)
     }
 
@@ -154,7 +154,7 @@ const SILENT_LEASES: u64 = 5;
 ///
 /// # Errors
 /// [`TimingError::Inconsistent`] for figures that do not fit together.
-pub(super) fn engine_config(
+pub(crate) fn engine_config(
     timing: &Timing,
     snapshot_interval_entries: u64,
 ) -> Result<openraft::Config, TimingError> {
@@ -173,7 +173,7 @@ pub(super) fn engine_config(
         max_payload_entries: 64,
         max_append_entries: Some(4_096),
         api_batch_linger_ms: 0,
-        // `snapshot_pace.rs` asks for snapshots, and for the log behind them to be purged.
+        // `snapshot/policy.rs` asks for snapshots, and for the log behind them to be purged.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
         // A learner that is no further behind counts as caught up.

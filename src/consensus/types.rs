@@ -3,7 +3,7 @@
 //! What it promises: one leader per term (the standard leader id, which must never change on existing data), opaque
 //! entries that are encoded once by the proposer and shared afterwards, answers that share what the replica applied.
 //! What it must not do: hold behaviour. Stored and sent layouts of these types are pinned by golden bytes in
-//! `entry_bytes.rs`, `snapshot_meta.rs` and `messages.rs`.
+//! `adapter/entry_codec.rs`, `snapshot_meta.rs` and `rpc/messages.rs`.
 
 use std::fmt;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use uuid::Uuid;
 
 use crate::domain::Applied;
 
-use super::state_machine::StateMachine;
+use super::adapter::state_machine::StateMachine;
 
 /// The choice of types for the engine.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,18 +50,18 @@ impl RaftTypeConfig for TypeConfig {
 }
 
 /// The engine over our state machine.
-pub(super) type Raft = openraft::Raft<TypeConfig, StateMachine>;
-pub(super) type Vote = alias::VoteOf<TypeConfig>;
-pub(super) type Entry = alias::EntryOf<TypeConfig>;
-pub(super) type EntryPayload = alias::PayloadOf<TypeConfig>;
-pub(super) type LogId = alias::LogIdOf<TypeConfig>;
-pub(super) type StoredMembership = alias::StoredMembershipOf<TypeConfig>;
-pub(super) type SnapshotMeta = alias::SnapshotMetaOf<TypeConfig>;
-pub(super) type Snapshot = alias::SmSnapshotOf<TypeConfig, StateMachine>;
-pub(super) type Metrics = openraft::RaftMetrics<TypeConfig>;
+pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
+pub(crate) type Vote = alias::VoteOf<TypeConfig>;
+pub(crate) type Entry = alias::EntryOf<TypeConfig>;
+pub(crate) type EntryPayload = alias::PayloadOf<TypeConfig>;
+pub(crate) type LogId = alias::LogIdOf<TypeConfig>;
+pub(crate) type StoredMembership = alias::StoredMembershipOf<TypeConfig>;
+pub(crate) type SnapshotMeta = alias::SnapshotMetaOf<TypeConfig>;
+pub(crate) type Snapshot = alias::SmSnapshotOf<TypeConfig, StateMachine>;
+pub(crate) type Metrics = openraft::RaftMetrics<TypeConfig>;
 
 /// The log id of an entry of `term` at `index`.
-pub(super) fn log_id(term: u64, index: u64) -> LogId {
+pub(crate) fn log_id(term: u64, index: u64) -> LogId {
     LogId { leader_id: leader_id_std::LeaderId::new(term, 0).to_committed(), index }
 }
 

@@ -3,7 +3,7 @@
 //! The log of a member that does not start is no use to that member, but what is whole in it can fill what others have lost. So the
 //! engine's file is read as bytes, value by value: each has its own envelope and each entry its own checksum. It promises that every entry
 //! that it gives is as it was written, and that it names no entry as the one before it that was not. What it must not do:
-//! put logs together (`consensus/joined_log.rs` does), or write. Tested in `tests/storage/remains.rs`.
+//! put logs together (`consensus/recovery/log_merge.rs` does), or write. Tested in `tests/storage/remains.rs`.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs;

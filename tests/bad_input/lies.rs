@@ -1,6 +1,6 @@
 //! Messages between peers that are whole, in the name of the real leader, and can not be true.
 //!
-//! Each is written in the layout of `src/consensus/messages.rs`, by hand. What is asserted: none is agreed to, no state
+//! Each is written in the layout of `src/consensus/rpc/messages.rs`, by hand. What is asserted: none is agreed to, no state
 //! changes, no node ends, and what is written next gets the next revision.
 
 use std::time::Duration;

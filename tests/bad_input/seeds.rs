@@ -173,7 +173,7 @@ fn body<T: DeserializeOwned>(which: u8, json: &str) -> Vec<u8> {
     [&[which], json.as_bytes()].concat()
 }
 
-/// Requests and answers as `src/consensus/messages.rs` lays them out, with the golden records as entries.
+/// Requests and answers as `src/consensus/rpc/messages.rs` lays them out, with the golden records as entries.
 fn messages(records: &[Vec<u8>]) -> Vec<Vec<u8>> {
     let id = [&[16_u8][..], &[0; 16]].concat();
     let head = [&id[..], &[1], &id, &[2], &id].concat();

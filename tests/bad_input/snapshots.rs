@@ -10,7 +10,7 @@ use crate::consensus_cluster::record;
 use crate::lies::{Truth, snapshot, vote};
 use crate::peers::listened_cluster;
 
-/// How a refusal of such a snapshot is answered; see the golden bytes in `src/consensus/messages.rs`.
+/// How a refusal of such a snapshot is answered; see the golden bytes in `src/consensus/rpc/messages.rs`.
 const UNSOUND: [u8; 2] = [7, 8];
 /// How one is answered that only a later release can read.
 const LATER_RELEASE: [u8; 2] = [7, 9];

@@ -1,0 +1,5 @@
+//! openraft's storage traits, implemented over `storage` and `replica`.
+
+pub(crate) mod entry_codec;
+pub(crate) mod log_store;
+pub(crate) mod state_machine;

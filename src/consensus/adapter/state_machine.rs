@@ -1,0 +1,272 @@
+//! The state machine as the Raft engine wants it, over the replica and the snapshot files.
+//!
+//! What it promises: entries are applied in log order and answered at once; a snapshot is the state at exactly the
+//! entry that it names, built beside the applying; an installed snapshot is checked, then durable, then in force, in
+//! this order; what an entry does to the state is the replica's business. What it must not do: keep state that is not
+//! in the snapshot. Tested by the engine's suite in `tests/consensus/suite.rs` and over clusters beside it.
+
+use std::io;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use bytes::Bytes;
+use futures::{Stream, StreamExt};
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::{OptionalSend, RaftSnapshotBuilder};
+use tokio::time::Instant;
+
+use crate::consensus::newcomer::Newcomer;
+use crate::consensus::snapshot::catalog::StoredSnapshots;
+use crate::consensus::types::{
+    Answer, EntryPayload, LogId, Payload, Snapshot, SnapshotMeta, StoredMembership, TypeConfig, log_id,
+};
+use crate::replica::{PreparedState, Replica, SnapshotView};
+use crate::storage::{NewBody, SnapshotId, SnapshotStorage};
+use crate::{background, codec};
+
+/// The replica of this node, and up to where the log has reached it.
+pub struct StateMachine {
+    replica: Replica,
+    snapshots: Arc<StoredSnapshots>,
+    last_applied: Option<LogId>,
+    membership: StoredMembership,
+    newcomer: Option<Newcomer>,
+}
+
+/// The body of a snapshot: a sealed state.
+pub struct SnapshotBody {
+    sealed: Sealed,
+    /// The state that it holds, if it was opened before the engine got it. It moves on when the snapshot is installed,
+    /// so that there is one of it.
+    prepared: Option<PreparedState>,
+}
+
+/// Where the bytes of a snapshot are.
+enum Sealed {
+    InMemory(Bytes),
+    OnDisk(Arc<StoredSnapshots>),
+}
+
+impl SnapshotBody {
+    /// What is on the disk, and is read by who needs it.
+    fn stored(snapshots: &Arc<StoredSnapshots>) -> Self {
+        Self { sealed: Sealed::OnDisk(Arc::clone(snapshots)), prepared: None }
+    }
+
+    /// Bytes that this node has written itself.
+    pub(crate) fn own(sealed: Bytes) -> Self {
+        Self { sealed: Sealed::InMemory(sealed), prepared: None }
+    }
+
+    /// Bytes that somebody has sent, and the state that they were found to hold.
+    pub(crate) fn received(sealed: Bytes, prepared: PreparedState) -> Self {
+        Self { sealed: Sealed::InMemory(sealed), prepared: Some(prepared) }
+    }
+
+    /// The bytes of the snapshot that `meta` describes; see [`StoredSnapshots::read`].
+    pub(crate) async fn read(&self, meta: &SnapshotMeta) -> io::Result<Bytes> {
+        match &self.sealed {
+            Sealed::InMemory(sealed) => Ok(sealed.clone()),
+            Sealed::OnDisk(snapshots) => {
+                let (snapshots, meta) = (Arc::clone(snapshots), meta.clone());
+                in_background(move || snapshots.read(&meta)).await
+            }
+        }
+    }
+}
+
+impl StateMachine {
+    /// A state machine that nothing has been applied to; the engine restores it from the newest snapshot and the log.
+    pub fn new(replica: Replica, snapshots: Arc<dyn SnapshotStorage>) -> Self {
+        let (last_applied, membership) = Default::default();
+        Self { replica, snapshots: StoredSnapshots::new(snapshots), last_applied, membership, newcomer: None }
+    }
+
+    /// The same for a member that may have joined with nothing.
+    pub(crate) fn paced_by(self, newcomer: Option<Newcomer>) -> Self {
+        Self { newcomer, ..self }
+    }
+
+    /// See [`StoredSnapshots::read_newest`].
+    async fn stored_snapshot(&self) -> io::Result<Option<Snapshot>> {
+        let snapshots = self.snapshots.clone();
+        let newest = in_background(move || snapshots.read_newest()).await?;
+        Ok(newest.map(|(meta, sealed)| Snapshot { meta, snapshot: SnapshotBody::own(sealed) }))
+    }
+
+    /// The snapshot of this moment.
+    async fn unwritten(&self) -> Unwritten {
+        // Copying a large state takes long enough to delay heartbeats, so it leaves this thread.
+        let replica = self.replica.clone();
+        let taken = in_background(move || Ok(replica.snapshot())).await;
+        let view = taken.unwrap_or_else(|_| self.replica.snapshot());
+        let meta = SnapshotMeta { last_log_id: self.last_applied, last_membership: self.membership.clone() };
+        Unwritten { view, meta, snapshots: self.snapshots.clone() }
+    }
+
+    fn apply_payload(&mut self, log_id: LogId, payload: &EntryPayload) -> io::Result<Answer> {
+        match payload {
+            EntryPayload::Blank => Ok(Answer(None)),
+            EntryPayload::Normal(Payload(record)) => {
+                let applied = self.replica.apply(record).map_err(unreadable)?;
+                Ok(Answer(Some(applied)))
+            }
+            EntryPayload::Membership(membership) => {
+                self.membership = StoredMembership::new(Some(log_id), membership.clone());
+                Ok(Answer(None))
+            }
+        }
+    }
+}
+
+impl RaftStateMachine<TypeConfig> for StateMachine {
+    type SnapshotData = SnapshotBody;
+    type SnapshotBuilder = SnapshotBuilder;
+
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
+        Ok((self.last_applied, self.membership.clone()))
+    }
+
+    async fn apply<Strm>(&mut self, mut entries: Strm) -> io::Result<()>
+    where
+        Strm: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
+    {
+        while let Some(next) = entries.next().await {
+            let (entry, responder) = next?;
+            let answer = self.apply_payload(entry.log_id, &entry.payload)?;
+            self.last_applied = Some(entry.log_id);
+            if let Some(responder) = responder {
+                responder.send(answer);
+            }
+            self.newcomer.take_if(|newcomer| !newcomer.is_in_no_hurry(&self.membership));
+            if let Some(newcomer) = &mut self.newcomer {
+                newcomer.give_way().await;
+            }
+        }
+        Ok(())
+    }
+
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
+        SnapshotBuilder(Arc::new(Mutex::new(Some(self.unwritten().await))))
+    }
+
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotBody) -> io::Result<()> {
+        let (replica, snapshots, meta_bytes) =
+            (self.replica.clone(), self.snapshots.disk.clone(), meta_bytes(meta));
+        let sealed = snapshot.read(meta).await?;
+        let id = snapshot_id(meta.last_log_id);
+        in_background(move || {
+            let prepared = match snapshot.prepared {
+                Some(prepared) => prepared,
+                None => replica.prepare(&sealed).map_err(unreadable)?,
+            };
+            let is_stored = snapshots.newest_id()? == Some(id);
+            if !is_stored {
+                let body = NewBody { write: &|writer| writer.write_all(&sealed), rest: &|| () };
+                snapshots.save(id, &meta_bytes, &body)?;
+            }
+            replica.replace(prepared).map(drop).map_err(unreadable)
+        })
+        .await?;
+        self.snapshots.note(meta);
+        self.last_applied = meta.last_log_id;
+        self.membership = meta.last_membership.clone();
+        tracing::info!(%meta, revision = %self.replica.revision(), "installed a snapshot");
+        Ok(())
+    }
+
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
+        if let Some(meta) = self.snapshots.described() {
+            return Ok(Some(Snapshot { meta, snapshot: SnapshotBody::stored(&self.snapshots) }));
+        }
+        let stored = self.stored_snapshot().await?;
+        if stored.is_some() || !self.snapshots.has_known_any() {
+            return Ok(stored);
+        }
+        // The engine would stop over it, and with it the only member that can help the one that asks.
+        tracing::warn!(
+            "the newest snapshot on the disk is not whole any more; what it held is in memory, and is written anew"
+        );
+        let unwritten = self.unwritten().await;
+        // Nothing is applied meanwhile, so it neither steps aside nor rests.
+        in_background(move || unwritten.write(&|| ())).await?;
+        // A disk that spoils this one too ends the node, which would otherwise write one after the other.
+        self.stored_snapshot().await
+    }
+}
+
+/// A snapshot that is not on the disk yet.
+struct Unwritten {
+    view: SnapshotView,
+    meta: SnapshotMeta,
+    snapshots: Arc<StoredSnapshots>,
+}
+
+impl Unwritten {
+    /// Writes it, with `rest` after each of many small steps.
+    fn write(&self, rest: &dyn Fn()) -> io::Result<Snapshot> {
+        let Self { view, meta, snapshots } = self;
+        let id = snapshot_id(meta.last_log_id);
+        let body = NewBody { write: &|writer| view.write_to(writer, rest), rest };
+        let began = Instant::now();
+        let bytes = snapshots.disk.save(id, &meta_bytes(meta), &body)?;
+        let took_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
+        snapshots.note(meta);
+        tracing::info!(revision = %view.revision(), index = id.index, bytes, took_ms, "snapshot saved");
+        Ok(Snapshot { meta: meta.clone(), snapshot: SnapshotBody::stored(snapshots) })
+    }
+}
+
+/// Builds one snapshot, beside the applying; holds nothing once it is written.
+pub struct SnapshotBuilder(Arc<Mutex<Option<Unwritten>>>);
+
+impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
+    type SnapshotData = SnapshotBody;
+
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
+        let unwritten = Arc::clone(&self.0);
+        let written = background::aside(move |pace| {
+            pace.step_aside();
+            write_once(&unwritten, &|| pace.rest())
+        });
+        let reason = match written.await {
+            Ok(written) => return written,
+            Err(reason) => reason,
+        };
+        // All entries since the last snapshot stay in memory until there is another one, and the system may refuse threads for days.
+        tracing::warn!(%reason, "a snapshot can not be written aside, and is written at full priority");
+        let unwritten = Arc::clone(&self.0);
+        in_background(move || write_once(&unwritten, &|| ())).await
+    }
+}
+
+/// Writes a snapshot and frees the state that it held.
+fn write_once(unwritten: &Mutex<Option<Unwritten>>, rest: &dyn Fn()) -> io::Result<Snapshot> {
+    let mut place = unwritten.lock().unwrap_or_else(PoisonError::into_inner);
+    let unwritten = place.as_ref().ok_or_else(|| io::Error::other("a builder builds one snapshot"))?;
+    let written = unwritten.write(rest);
+    *place = None;
+    written
+}
+
+/// A snapshot of a state to which nothing was applied counts as one of the place before the log.
+pub(crate) fn snapshot_id(last_log_id: Option<LogId>) -> SnapshotId {
+    let LogId { leader_id, index } = last_log_id.unwrap_or_else(|| log_id(0, 0));
+    SnapshotId { index, term: leader_id.term }
+}
+
+pub(crate) fn meta_bytes(meta: &SnapshotMeta) -> Vec<u8> {
+    codec::encode(meta).expect("the description of a snapshot has an encoded form")
+}
+
+fn unreadable(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, error)
+}
+
+async fn in_background<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    background::run(work).await.unwrap_or_else(|error| Err(io::Error::other(error)))
+}
+
+#[cfg(test)]
+mod tests;

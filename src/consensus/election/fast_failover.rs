@@ -1,0 +1,92 @@
+//! Standing for election as soon as the leader's process has died, instead of waiting for a random time.
+//!
+//! What it promises: when the last stream from the current leader ends, this node asks for a pre-vote as soon as its lease is over, and
+//! again until the leader or the term changes, the leader is back, or the ordinary timers are due anyway. Where the leader's machine says
+//! that nobody listens at its address any more, the lease is over at once (ADR 18). The lowest id begins and the others follow at a
+//! distance, so that two followers do not split the vote. It can not disturb a living leader: a pre-vote is refused, here and elsewhere,
+//! while any lease is valid. What it must not do: start an election without a pre-vote, or disturb a vote that is under way. Tested in
+//! `tests/consensus/failover.rs`.
+
+use std::time::Duration;
+
+use openraft::ServerState;
+use openraft::async_runtime::WatchReceiver;
+use openraft::raft::TransferLeaderRequest;
+use tokio::sync::broadcast::error::RecvError;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::consensus::engine_state;
+use crate::consensus::rpc::client::{Peers, Target};
+use crate::consensus::rpc::peer_streams::Contacts;
+use crate::consensus::types::{Metrics, Raft, Vote};
+
+/// Between two questions: whether the leader's process has ended, and whether this node may lead.
+const ASK_EVERY: Duration = Duration::from_millis(10);
+
+/// Watches over the leader until the engine ends.
+pub(crate) async fn run(raft: Raft, contacts: Contacts, peers: Peers) {
+    let mut losses = contacts.losses();
+    loop {
+        match losses.recv().await {
+            Ok(lost) => {
+                let Some(vote) = orphaned(&raft, lost).await else { continue };
+                let term = vote.leader_id.term;
+                tracing::info!(leader = lost, term, "the streams from the leader have ended");
+                end_lease(&raft, &peers, lost, vote).await;
+                stand_for(&raft, &contacts, &peers, lost, vote).await;
+            }
+            Err(RecvError::Lagged(_)) => {}
+            Err(RecvError::Closed) => return,
+        }
+    }
+}
+
+/// Ends the lease of the leader `lost` here once its process is known to have ended. Where that can not be seen, it ends by itself.
+async fn end_lease(raft: &Raft, peers: &Peers, lost: u64, vote: Vote) {
+    let address = raft.metrics().borrow_watched().membership_config.membership().get_node(&lost).cloned();
+    let Some(address) = address else { return };
+    let leader = Target { node_id: lost, address };
+    let over_at = Instant::now() + peers.timing().lease();
+    while Instant::now() < over_at {
+        if timeout_at(over_at, peers.has_ended(&leader)).await == Ok(true) {
+            tracing::info!(leader = lost, "nobody listens at the leader's address; its lease is over");
+            // The engine ends a lease where a leader hands over, which this one would do if it could; to whom, the votes decide.
+            let _ = raft.handle_transfer_leader(TransferLeaderRequest::new(vote, lost, None)).await;
+            return;
+        }
+        sleep(ASK_EVERY).await;
+        if orphaned(raft, lost).await != Some(vote) {
+            return;
+        }
+    }
+}
+
+/// Asks for pre-votes in the place of the leader `lost`.
+async fn stand_for(raft: &Raft, contacts: &Contacts, peers: &Peers, lost: u64, vote: Vote) {
+    let lease = peers.timing().lease();
+    let distance = lease / 10 * rank(raft, lost);
+    let give_up = Instant::now() + lease * 4;
+    sleep(distance).await;
+    while Instant::now() < give_up && !contacts.has(lost) && orphaned(raft, lost).await == Some(vote) {
+        if raft.trigger().elect(true).await.is_err() {
+            return;
+        }
+        sleep(ASK_EVERY + distance).await;
+    }
+}
+
+/// The vote that `lost` leads by, if this node follows it and may stand. The engine itself is asked: its metrics stay as they were while
+/// it writes its vote for itself to the disk, and whoever goes by them has it stand again, in another term, before that vote is counted.
+async fn orphaned(raft: &Raft, lost: u64) -> Option<Vote> {
+    let (role, vote) = engine_state::look(raft, |state| (state.server_state, *state.vote_ref())).await?;
+    let follows = role == ServerState::Follower && vote.committed && vote.leader_id.voted_for == lost;
+    follows.then_some(vote)
+}
+
+/// How many voters but `lost` stand before this one.
+fn rank(raft: &Raft, lost: u64) -> u32 {
+    let metrics: Metrics = raft.metrics().borrow_watched().clone();
+    let membership = metrics.membership_config.membership();
+    let before = membership.voter_ids().filter(|voter| *voter != lost && *voter < metrics.id).count();
+    u32::try_from(before).unwrap_or(u32::MAX)
+}

@@ -1,0 +1,4 @@
+//! Additions to Raft elections: fast failover and leadership transfer.
+
+pub(crate) mod fast_failover;
+pub(crate) mod transfer;

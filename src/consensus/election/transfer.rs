@@ -1,0 +1,93 @@
+//! Making another voter the leader.
+//!
+//! What it promises: only a voter that answers is chosen, and the caller hears who leads in the end. What it must not do: step
+//! down where nobody can take over. Tested in `tests/consensus/membership.rs`.
+
+use openraft::async_runtime::{Instant as _, WatchReceiver};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use crate::consensus::errors::{MembershipConflict, MembershipError};
+use crate::consensus::membership::{Membership, entries_behind, leader_other_than};
+use crate::consensus::status::Member;
+use crate::consensus::timing::Timing;
+use crate::consensus::types::Metrics;
+
+type Result<T> = std::result::Result<T, MembershipError>;
+
+impl Membership {
+    /// Makes another voter the leader: this one, or the one with the longest log. Gives the new leader. Who leads already
+    /// goes on: the request may be a retry.
+    pub(crate) async fn transfer(&self, to: Option<u64>) -> Result<Member> {
+        let _changing = self.begin_change().await?;
+        self.ensure_leader()?;
+        let metrics = self.metrics();
+        let own = metrics.membership_config.membership().get_node(&metrics.id);
+        if let Some(address) = own.filter(|_| to == Some(metrics.id)) {
+            return Ok(Member::new(metrics.id, address));
+        }
+        self.hand_over(to).await
+    }
+
+    pub(crate) async fn hand_over(&self, to: Option<u64>) -> Result<Member> {
+        let successor = self.wait_for_successor(to).await?;
+        self.raft.trigger().transfer_leader(successor).await.map_err(|_| MembershipError::Stopped)?;
+        // If the successor can not take over, its peers elect someone within this time.
+        let within = self.timing.lease() * 5;
+        let mut metrics = self.raft.metrics();
+        let own = *self.raft.node_id();
+        let changed = timeout(within, async {
+            loop {
+                if let Some(member) = leader_other_than(&metrics.borrow_watched(), own) {
+                    return Ok(member);
+                }
+                metrics.changed().await.map_err(|_| MembershipError::Stopped)?;
+            }
+        });
+        changed.await.unwrap_or_else(|_| {
+            Err(no_successor(format!("node {successor} did not take over within {within:?}")))
+        })
+    }
+
+    /// Who is to lead. A leader that was just elected has not heard of everybody yet, so it listens for a moment before it says that there is
+    /// nobody.
+    async fn wait_for_successor(&self, to: Option<u64>) -> Result<u64> {
+        let (mut metrics, deadline) = (self.raft.metrics(), Instant::now() + self.timing.lease());
+        loop {
+            let known = self.metrics();
+            let found = successor(&known, to, &self.timing);
+            let is_missing =
+                matches!(found, Err(MembershipError::Conflict(MembershipConflict::NoSuccessor(_))));
+            let may_come = is_missing && known.membership_config.voter_ids().any(|voter| voter != known.id);
+            if !may_come || !matches!(timeout_at(deadline, metrics.changed()).await, Ok(Ok(()))) {
+                return found;
+            }
+        }
+    }
+}
+
+/// Whether a voter has answered the leader recently.
+fn is_live(metrics: &Metrics, voter: u64, timing: &Timing) -> bool {
+    let heard = metrics.heartbeat.as_ref().and_then(|heartbeat| *heartbeat.get(&voter)?);
+    voter == metrics.id || heard.is_some_and(|heard| heard.into_inner().elapsed() < timing.lease() * 2)
+}
+
+/// The answering voter with the longest log, or the one that was asked for.
+fn successor(metrics: &Metrics, to: Option<u64>, timing: &Timing) -> Result<u64> {
+    let voters = metrics.membership_config.voter_ids().filter(|voter| *voter != metrics.id);
+    let mut live: Vec<u64> = voters.filter(|voter| is_live(metrics, *voter, timing)).collect();
+    match to {
+        Some(to) if live.contains(&to) => Ok(to),
+        Some(to) if metrics.membership_config.membership().get_node(&to).is_none() => {
+            Err(MembershipError::UnknownMember(to))
+        }
+        Some(to) => Err(no_successor(format!("node {to} is no other voter that answers"))),
+        None => {
+            live.sort_by_key(|voter| (entries_behind(metrics, *voter).unwrap_or(u64::MAX), *voter));
+            live.first().copied().ok_or_else(|| no_successor("no other voter answers".to_owned()))
+        }
+    }
+}
+
+fn no_successor(reason: String) -> MembershipError {
+    MembershipConflict::NoSuccessor(reason).into()
+}

@@ -1,0 +1,311 @@
+//! Beginning anew from what is left of a cluster that has lost a majority of its disks. Offline: no node runs.
+//!
+//! What it promises: of the logs that are left, the longest is taken, its entries that were perhaps never acknowledged
+//! included, and what damage has taken from it is filled from the others; the new directory appears whole or not at all, under a new cluster id
+//! and with one voter; the directories that are left keep all that they hold, and no server starts on them any more. What it must not do: run while a quorum is left, take a log that
+//! may lack what was acknowledged last, or begin again from logs in whose place a new cluster goes on already, unless it is told to; or say what is missing as if it knew. Tested in `tests/drills`.
+
+pub(crate) mod log_merge;
+pub(crate) mod preflight;
+pub(crate) mod source_dir;
+pub(crate) mod target_dir;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use uuid::Uuid;
+
+use self::log_merge::{JoinedLog, join};
+use self::preflight::{WhoAnswers, check_end, check_quorum, check_silence, check_succession};
+use self::source_dir::{Opened, Survivor, in_directory, open, replay};
+use self::target_dir::{beside, write};
+use super::errors::RecoveryError;
+use super::types::StoredMembership;
+use crate::domain::LogicalTime;
+use crate::storage::DataDir;
+
+/// What is to be done.
+#[derive(Debug, Clone)]
+pub struct RecoveryPlan {
+    /// The data directories that are left.
+    pub from: Vec<PathBuf>,
+    /// The data directory to make.
+    pub into: PathBuf,
+    /// Where clients will reach the new server.
+    pub api_addr: String,
+    /// Where other servers will reach it.
+    pub peer_addr: String,
+    /// Go on although a quorum is left.
+    pub although_quorum: bool,
+    /// Go on although the log that can be had may lack what was acknowledged.
+    pub although_incomplete: bool,
+    /// Go on although a new cluster was begun from these logs before, and lose what that one has acknowledged.
+    pub although_recovered: bool,
+    /// The wall clock of this moment.
+    pub begun_at: LogicalTime,
+}
+
+/// What was done.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Recovery {
+    /// What was left; the log of the first one was taken.
+    pub survivors: Vec<Survivor>,
+    /// Directories that were named and hold no data.
+    pub empty: Vec<PathBuf>,
+    /// The voters of the former cluster, by id, with their API addresses.
+    pub voters: BTreeMap<u64, String>,
+    /// The former cluster.
+    pub former_cluster_id: Uuid,
+    /// The restore epoch of the last cluster that was begun from the same logs before, if one was: what that has acknowledged is lost.
+    pub dropped_epoch: Option<u64>,
+    /// The new one.
+    pub cluster_id: Uuid,
+    /// How often the cluster was restored or recovered, this time included: the upper bits of new fencing tokens.
+    pub restore_epoch: u64,
+    /// The last entry that was taken.
+    pub last_log_index: u64,
+    /// The last fencing token of the former cluster that is known.
+    pub last_fencing_token: u64,
+    /// The last revision of the former cluster that is known.
+    pub last_revision: u64,
+    /// When it was written, by the former leader's clock, in milliseconds since the Unix epoch.
+    pub last_written_at_ms: u64,
+}
+
+/// 64 random bits at each call.
+pub type FreshBits = Arc<dyn Fn() -> u64 + Send + Sync>;
+
+/// Makes the directory of a new cluster out of what is left. Blocks.
+///
+/// # Errors
+/// [`RecoveryError`]; the new directory does not exist then.
+pub fn recover(
+    plan: &RecoveryPlan,
+    fresh: &FreshBits,
+    who_answers: WhoAnswers<'_>,
+) -> Result<Recovery, RecoveryError> {
+    if let Some(taken) = [&plan.into, &beside(&plan.into)].into_iter().find(|path| path.exists()) {
+        return Err(RecoveryError::Taken(taken.clone()));
+    }
+    let (mut opened, empty) = open_all(plan, fresh)?;
+    let former_cluster_id = one_cluster(&opened)?;
+    let dropped_epoch = check_succession(plan, &opened)?;
+    opened.sort_by_key(|opened| std::cmp::Reverse(witness(&opened.survivor)));
+    let log = one_log(&opened)?;
+    let (last_log, gap) = (log.last, log.gap);
+    let outcome = replay(log)?;
+    let voters = voters_of(&outcome.membership);
+    let vote_term = opened.iter().map(|opened| opened.vote_term).max().unwrap_or(0).max(last_log.0);
+    let (directories, survivors): (Vec<DataDir>, Vec<Survivor>) =
+        opened.into_iter().map(|opened| (opened.directory, opened.survivor)).unzip();
+    let silence = check_silence(&voters, former_cluster_id, who_answers);
+    // Nobody is told to start an old majority beside the cluster that has taken its place.
+    if dropped_epoch.is_none() && !matches!(silence, Err(RecoveryError::OtherAnswers { .. })) {
+        check_quorum(plan, &survivors, &voters)?;
+    }
+    check_end(plan, &survivors, gap)?;
+    silence?;
+    let former = {
+        let state = outcome.replica.read();
+        (state.counters().fencing_token.0, state.revision().0, state.now().0)
+    };
+    let recovered = outcome.replica.recovered(fresh(), dropped_epoch.unwrap_or(0), plan.begun_at)?;
+    let (cluster_id, restore_epoch) = {
+        let state = recovered.read();
+        (state.cluster().expect("a recovered state has a cluster").0, state.restore_epoch())
+    };
+    let directory = write(plan, &recovered, (cluster_id, last_log, vote_term), fresh)?;
+    for left in &directories {
+        left.note_successor(restore_epoch).map_err(in_directory(left.path()))?;
+    }
+    directory.rename_to(&plan.into).map_err(in_directory(&plan.into))?;
+    let (last_fencing_token, last_revision, last_written_at_ms) = former;
+    Ok(Recovery {
+        survivors,
+        empty,
+        voters,
+        former_cluster_id,
+        dropped_epoch,
+        cluster_id,
+        restore_epoch,
+        last_log_index: last_log.1,
+        last_fencing_token,
+        last_revision,
+        last_written_at_ms,
+    })
+}
+
+/// Opens what was named, and names what holds nothing: a server that never got in leaves such a directory.
+fn open_all(plan: &RecoveryPlan, fresh: &FreshBits) -> Result<(Vec<Opened>, Vec<PathBuf>), RecoveryError> {
+    let (mut opened, mut empty) = (Vec::new(), Vec::new());
+    for path in &plan.from {
+        match open(path, fresh) {
+            Err(RecoveryError::NoMember(path)) if path.is_dir() => empty.push(path),
+            result => opened.push(result?),
+        }
+    }
+    // Named without the others, it is taken for the one that is right.
+    if opened.iter().any(|opened| !opened.differs) {
+        opened.iter_mut().filter(|opened| opened.differs).for_each(Opened::forget_snapshots);
+    }
+    match empty.first() {
+        Some(path) if opened.is_empty() => Err(RecoveryError::NoMember(path.clone())),
+        _ => Ok((opened, empty)),
+    }
+}
+
+/// The cluster that all of them are of.
+fn one_cluster(opened: &[Opened]) -> Result<Uuid, RecoveryError> {
+    let first = opened.first().map(|first| first.cluster_id).unwrap_or_default();
+    match opened.iter().find(|opened| opened.cluster_id != first) {
+        Some(Opened { survivor, cluster_id, .. }) => {
+            let (path, found) = (survivor.path.clone(), *cluster_id);
+            Err(RecoveryError::OtherCluster { path, found, first })
+        }
+        None => Ok(first),
+    }
+}
+
+/// What their logs come to, if there is anything.
+fn one_log(opened: &[Opened]) -> Result<JoinedLog, RecoveryError> {
+    let log = join(opened).map_err(|error| RecoveryError::Log { reason: error.to_string() })?;
+    if log.gap.is_some() && log.snapshot.is_none() && log.entries.is_empty() {
+        let reason =
+            "no directory that was named has a whole snapshot, or the log from its first entry on".to_owned();
+        return Err(RecoveryError::Log { reason });
+    }
+    Ok(log)
+}
+
+/// How much a directory is worth: of two whose logs end alike the whole one is the better witness.
+fn witness(survivor: &Survivor) -> impl Ord + use<> {
+    (survivor.last_log, !survivor.may_lack_its_end, survivor.damage.is_none(), survivor.node_id)
+}
+
+fn voters_of(membership: &StoredMembership) -> BTreeMap<u64, String> {
+    let address = |id: u64| {
+        let node = membership.membership().get_node(&id);
+        node.map(|node| node.api_addr.clone()).unwrap_or_default()
+    };
+    membership.voter_ids().map(|id| (id, address(id))).collect()
+}
+
+#[cfg(test)]
+impl RecoveryPlan {
+    /// One that goes on although nothing.
+    pub(crate) fn strict(from: &[&std::path::Path], into: PathBuf) -> Self {
+        let address = || "127.0.0.1:1".to_owned();
+        Self {
+            from: from.iter().map(|path| path.to_path_buf()).collect(),
+            into,
+            api_addr: address(),
+            peer_addr: address(),
+            although_quorum: false,
+            although_incomplete: false,
+            although_recovered: false,
+            begun_at: LogicalTime(2_000),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use bytes::Bytes;
+
+    use super::super::types::{Entry, EntryPayload, Payload, SnapshotMeta, log_id};
+    use super::target_dir::durably;
+    use super::*;
+    use crate::consensus::adapter::entry_codec::to_stored;
+    use crate::consensus::adapter::state_machine::{meta_bytes, snapshot_id};
+    use crate::consensus::identity::LocalNode;
+    use crate::consensus::rpc::messages::Adoption;
+    use crate::domain::{ClusterId, Record, SessionStart};
+    use crate::replica::{Replica, seal};
+    use crate::storage::{DataDirOptions, LogOptions, LogStore, SnapshotStore};
+
+    fn begun(plan: &RecoveryPlan) -> Result<Recovery, RecoveryError> {
+        let fresh: FreshBits = Arc::new(|| 7);
+        recover(plan, &fresh, &|_| None)
+    }
+
+    fn recovered(from: &[&Path], into: PathBuf) -> Recovery {
+        begun(&RecoveryPlan::strict(from, into)).unwrap()
+    }
+
+    fn begin(at: u64) -> Bytes {
+        let cluster = ClusterId(Uuid::from_u128(9 << 64));
+        seal(&Record::Begin(SessionStart { cluster, node_id: 1, at: LogicalTime(at) }))
+    }
+
+    /// A member's directory, whose log has one entry of this time.
+    fn member(home: &Path, node_id: u64, at: u64) -> LocalNode {
+        let mut options = DataDirOptions::new(Uuid::new_v4);
+        options.free_space_floor_bytes = Some(0);
+        let directory = DataDir::open(home, options).unwrap();
+        let address = || format!("127.0.0.1:{node_id}");
+        let local = LocalNode::new(directory, address(), address(), None).unwrap();
+        let (cluster_id, members) = (Uuid::from_u128(1), BTreeMap::new());
+        local.adopt(&Adoption { cluster_id, node_id, members, is_founding: false }).unwrap().unwrap();
+        let log = LogStore::open(local.directory(), LogOptions::default()).unwrap();
+        let entry = Entry { log_id: log_id(1, 0), payload: EntryPayload::Normal(Payload(begin(at))) };
+        durably(|done| log.append(vec![to_stored(&entry)], done)).unwrap();
+        log.shutdown();
+        local
+    }
+
+    #[test]
+    fn the_new_directory_may_be_named_with_a_slash_at_its_end() {
+        let home = tempfile::tempdir().unwrap();
+        let left = home.path().join("left");
+        drop(member(&left, 1, 1_000));
+        recovered(&[&left], home.path().join("new/"));
+        assert!(home.path().join("new/identity").exists());
+    }
+
+    #[test]
+    fn the_state_of_a_replica_that_differs_is_taken_only_where_no_other_is_named() {
+        let home = tempfile::tempdir().unwrap();
+        let (whole, odd) = (home.path().join("whole"), home.path().join("odd"));
+        drop(member(&whole, 1, 1_000));
+        let local = member(&odd, 2, 1_000);
+        let replica = Replica::new();
+        replica.apply(&begin(9_000)).unwrap();
+        let last_log_id = Some(log_id(1, 0));
+        let meta = meta_bytes(&SnapshotMeta { last_log_id, last_membership: StoredMembership::default() });
+        let (view, snapshots) = (replica.snapshot(), SnapshotStore::open(local.directory()).unwrap());
+        snapshots.save(snapshot_id(last_log_id), &meta, &|writer| view.write_to(writer, &|| ())).unwrap();
+        local.note_differing().unwrap();
+        drop((snapshots, local));
+        let both = recovered(&[&whole, &odd], home.path().join("of-both"));
+        assert_eq!((both.last_written_at_ms, both.dropped_epoch), (1_000, None));
+        let alone = RecoveryPlan::strict(&[&odd], home.path().join("of-the-odd-one"));
+        let alone = begun(&RecoveryPlan { although_recovered: true, ..alone }).unwrap();
+        assert_eq!((alone.last_written_at_ms, alone.dropped_epoch), (9_000, Some(1)));
+    }
+
+    #[test]
+    fn logs_in_whose_place_a_new_cluster_was_begun_are_taken_again_only_by_who_says_so() {
+        let home = tempfile::tempdir().unwrap();
+        let (first, second) = (home.path().join("first"), home.path().join("second"));
+        drop((member(&first, 1, 1_000), member(&second, 2, 1_000)));
+        recovered(&[&first], home.path().join("new"));
+        let again = RecoveryPlan::strict(&[&second, &first], home.path().join("newer"));
+        let refused = begun(&again).unwrap_err();
+        assert!(matches!(&refused, RecoveryError::Succeeded { path, restore_epoch: 1 } if *path == first));
+        assert!(!again.into.exists());
+        let taken = begun(&RecoveryPlan { although_recovered: true, ..again }).unwrap();
+        assert_eq!((taken.restore_epoch, taken.dropped_epoch), (2, Some(1)));
+    }
+
+    #[test]
+    fn of_two_whose_logs_end_alike_the_whole_one_is_the_better_witness() {
+        let whole = Survivor::whole(1);
+        let damaged = Survivor { damage: Some("its tip".to_owned()), ..Survivor::whole(2) };
+        let longer = Survivor { last_log: (2, 10), may_lack_its_end: true, ..damaged.clone() };
+        assert!(witness(&whole) > witness(&damaged));
+        assert!(witness(&longer) > witness(&whole));
+    }
+}

@@ -1,0 +1,87 @@
+//! The data directory of the cluster that begins anew, written beside its name.
+//!
+//! What it promises: a server starts on it as on that of the only member of a cluster, whose log begins behind the snapshot. What it must not do:
+//! take its name; `recovery/mod.rs` has it do so when all else is durable. Tested there.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::mpsc;
+
+use bytes::Bytes;
+use uuid::Uuid;
+
+use super::source_dir::{fresh_id, in_directory};
+use super::{FreshBits, RecoveryPlan};
+use crate::codec;
+use crate::consensus::adapter::state_machine::{meta_bytes, snapshot_id};
+use crate::consensus::errors::RecoveryError;
+use crate::consensus::identity::LocalNode;
+use crate::consensus::rpc::messages::Adoption;
+use crate::consensus::types::{NodeAddress, SnapshotMeta, StoredMembership, Vote, log_id};
+use crate::replica::Replica;
+use crate::storage::{DataDir, DataDirOptions, Done, LogOptions, LogStore, SnapshotStore, StorageError};
+
+/// The only member of the new cluster.
+const FIRST_NODE: u64 = 1;
+
+/// Where the new directory is until it is whole.
+pub(crate) fn beside(into: &Path) -> PathBuf {
+    // Without the slash that a name may end with: behind it would be another place.
+    let mut beside = PathBuf::from_iter(into.components()).into_os_string();
+    beside.push(".recovering");
+    PathBuf::from(beside)
+}
+
+/// Writes the new directory beside its name.
+pub(crate) fn write(
+    plan: &RecoveryPlan,
+    replica: &Replica,
+    (cluster_id, last_log, vote_term): (Uuid, (u64, u64), u64),
+    fresh: &FreshBits,
+) -> Result<DataDir, RecoveryError> {
+    let beside = beside(&plan.into);
+    let incarnation = fresh_id(fresh);
+    let directory =
+        DataDir::open(&beside, DataDirOptions::new(move || incarnation)).map_err(in_directory(&beside))?;
+    let address =
+        NodeAddress { api_addr: plan.api_addr.clone(), peer_addr: plan.peer_addr.clone(), incarnation };
+    fill(&directory, replica, (cluster_id, last_log, vote_term), &address).map_err(in_directory(&beside))?;
+    Ok(directory)
+}
+
+fn fill(
+    directory: &DataDir,
+    replica: &Replica,
+    (cluster_id, (term, index), vote_term): (Uuid, (u64, u64), u64),
+    address: &NodeAddress,
+) -> Result<(), StorageError> {
+    let refused = |reason: String| StorageError::Refused { reason };
+    let members = BTreeMap::from([(FIRST_NODE, address.clone())]);
+    let (api_addr, peer_addr) = (address.api_addr.clone(), address.peer_addr.clone());
+    let local = LocalNode::new(directory.clone(), api_addr, peer_addr, None)?;
+    let adoption = Adoption { cluster_id, node_id: FIRST_NODE, members: members.clone(), is_founding: false };
+    local.adopt(&adoption)?.map_err(|refusal| refused(refusal.to_string()))?;
+    local.note_member()?;
+    let voters = vec![BTreeSet::from([FIRST_NODE])];
+    let membership =
+        openraft::Membership::new(voters, members).map_err(|error| refused(error.to_string()))?;
+    let last_log_id = Some(log_id(term, index));
+    let meta = SnapshotMeta { last_log_id, last_membership: StoredMembership::new(last_log_id, membership) };
+    let view = replica.snapshot();
+    let snapshots = SnapshotStore::open(directory)?;
+    snapshots.save(snapshot_id(last_log_id), &meta_bytes(&meta), &|writer| view.write_to(writer, &|| ()))?;
+    let store = LogStore::open(directory, LogOptions::default())?;
+    let vote =
+        codec::encode(&Vote::new(vote_term, FIRST_NODE)).map_err(|error| refused(error.to_string()))?;
+    durably(|done| store.save_vote(vote.into(), done))?;
+    durably(|done| store.purge_through(index, term, Bytes::new(), done))?;
+    store.shutdown();
+    Ok(())
+}
+
+/// Submits a request and waits until it is durable.
+pub(crate) fn durably(submit: impl FnOnce(Done)) -> Result<(), StorageError> {
+    let (answer, result) = mpsc::channel();
+    submit(Box::new(move |done| drop(answer.send(done))));
+    result.recv().unwrap_or(Err(StorageError::Closed))
+}

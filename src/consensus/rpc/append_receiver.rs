@@ -1,0 +1,253 @@
+//! Receiving a stream of entries or heartbeats and handing it to the engine.
+//!
+//! What it promises: requests reach the engine in order and answers go back in order, many under way at once; after a
+//! conflict or a higher vote that answer is sent and the stream ends, as the sender expects; entries that no leader can send, and
+//! those that only a later release can apply, never reach the engine: they are not acknowledged, and the process would end over
+//! them. What it must not do: let a stream change its sender. Tested below, in `tests/bad_input/peers.rs`, and through
+//! `tests/consensus`.
+
+use std::pin::pin;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::stream::{self, BoxStream, SplitSink};
+use futures::{SinkExt, Stream, StreamExt};
+use openraft::raft::AppendEntriesRequest;
+use tokio::sync::oneshot;
+use tokio::time::sleep;
+
+use super::connection::{Connection, ConnectionError, Frames, open_request, seal_reply};
+use super::messages::{Addresses, AppendReply, Envelope, Refusal, Reply, Request};
+use super::server::Server;
+use crate::codec::{check_version, sealed_bytes};
+use crate::consensus::engine_state;
+use crate::consensus::types::{EntryPayload, Payload, Raft, TypeConfig};
+use crate::replica::RECORD_FORMAT;
+
+/// Answers that are sent together if they are ready together.
+const BATCH_MAX: usize = 64;
+/// How long a leader waits to hear that only a later release can apply what it sends: its engine sends it again at once, and nothing
+/// but an upgrade helps. Less than the time in which an answer is due.
+const UPGRADE_WAIT: Duration = Duration::from_secs(1);
+
+/// Why entries do not reach the engine.
+#[derive(Debug, PartialEq, Eq)]
+enum Unfit {
+    /// No leader can have sent them.
+    Impossible(String),
+    /// One of them holds what only a later release can apply.
+    LaterRelease(String),
+}
+
+/// Serves the stream that `first` has opened until it ends.
+pub(crate) async fn serve(
+    server: Arc<Server>,
+    raft: &Raft,
+    connection: Connection,
+    (addresses, first): (Addresses, AppendEntriesRequest<TypeConfig>),
+) -> Result<(), ConnectionError> {
+    let (mut answers, requests) = connection.frames.split();
+    let counting = Arc::clone(&server);
+    let following = requests.scan((), move |(), message| {
+        let message = message.inspect_err(|error| tracing::debug!(%error, "a stream of entries broke")).ok();
+        let next = message.and_then(|message| next_append(&addresses, &message));
+        let next = next.inspect(|_| counting.received().count_append());
+        std::future::ready(next)
+    });
+    let unfit = Arc::new(OnceLock::new());
+    let found = Arc::clone(&unfit);
+    let fit = stream::once(std::future::ready(first)).chain(following).take_while(move |append| {
+        let checked = check(append).map_err(|reason| found.set(reason));
+        std::future::ready(checked.is_ok())
+    });
+    if !relay_all(raft, fit.boxed(), &mut answers).await? {
+        return Ok(());
+    }
+    let Some(reason) = unfit.get() else { return Ok(()) };
+    let refusal = refuse(&server, &addresses, reason).await;
+    Ok(answers.send(seal_reply(&refusal)).await?)
+}
+
+/// The answer to entries that end a stream, once it is due.
+async fn refuse(server: &Server, addresses: &Addresses, reason: &Unfit) -> Reply {
+    let from = addresses.from;
+    match reason {
+        Unfit::Impossible(reason) => {
+            tracing::warn!(%from, reason, "a stream of entries is refused");
+            Reply::Failed(reason.clone())
+        }
+        Unfit::LaterRelease(reason) => {
+            if server.is_first(from.node_id, Refusal::LaterRelease) {
+                tracing::error!(
+                    %from,
+                    reason,
+                    "upgrade this server: the leader runs a newer release and writes what this one can not apply. It takes no \
+                     more entries, and stays behind, until the newer release is started on its data directory"
+                );
+            }
+            sleep(UPGRADE_WAIT).await;
+            Reply::Refused(Refusal::LaterRelease)
+        }
+    }
+}
+
+/// Hands all requests to the engine and its answers to the sender. Whether the stream goes on after them.
+async fn relay_all(
+    raft: &Raft,
+    mut requests: BoxStream<'static, AppendEntriesRequest<TypeConfig>>,
+    answers: &mut SplitSink<Frames, Bytes>,
+) -> Result<bool, ConnectionError> {
+    // An engine that has stopped says so at the first request.
+    let known = engine_state::look(raft, |state| state.log_ids.last().map(|last| last.index)).await.flatten();
+    // What the log has already goes in alone: the engine puts a note about it off until earlier writes are done, and a request
+    // with newer entries would overtake the note, which the engine's own checks take for a fault.
+    while let Some(request) = requests.next().await {
+        let is_new = last_index(&request) > known;
+        let input = stream::once(std::future::ready(request));
+        if is_new {
+            return relay(raft, input.chain(requests), answers).await;
+        }
+        if !relay(raft, input, answers).await? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// Hands `input` to the engine and its answers to the sender. Whether the stream goes on after it.
+async fn relay(
+    raft: &Raft,
+    input: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + 'static,
+    answers: &mut SplitSink<Frames, Bytes>,
+) -> Result<bool, ConnectionError> {
+    // The engine reads the input in a task of its own; it must not outlive this stream.
+    let (_ended, end) = oneshot::channel::<()>();
+    let mut batches = pin!(raft.stream_append(input.take_until(end)).ready_chunks(BATCH_MAX));
+    while let Some(batch) = batches.next().await {
+        for result in batch {
+            let (reply, goes_on) = match result {
+                Ok(result) => (Reply::Append(AppendReply::from(result.clone())), result.is_ok()),
+                Err(fatal) => (Reply::Failed(fatal.to_string()), false),
+            };
+            answers.feed(seal_reply(&reply)).await?;
+            if !goes_on {
+                answers.flush().await?;
+                return Ok(false);
+            }
+        }
+        answers.flush().await?;
+    }
+    Ok(true)
+}
+
+/// Up to where the log is known to the leader after this request.
+fn last_index(append: &AppendEntriesRequest<TypeConfig>) -> Option<u64> {
+    append.entries.last().map(|entry| entry.log_id).or(append.prev_log_id).map(|last| last.index)
+}
+
+fn next_append(expected: &Addresses, message: &bytes::BytesMut) -> Option<AppendEntriesRequest<TypeConfig>> {
+    match open_request(message) {
+        Ok(Envelope { addresses, body: Request::Append(append) }) if addresses == *expected => Some(append),
+        Ok(_) => {
+            tracing::warn!(from = %expected.from, "a stream of entries carried something else and is closed");
+            None
+        }
+        Err(error) => {
+            tracing::warn!(from = %expected.from, %error, "a stream of entries is closed");
+            None
+        }
+    }
+}
+
+/// Whether a leader can have sent this: each entry follows the one before it, in a term that can follow, and holds a whole
+/// envelope; and whether this release can read that. What is in the envelope is checked when it is applied.
+fn check(append: &AppendEntriesRequest<TypeConfig>) -> Result<(), Unfit> {
+    let mut before = append.prev_log_id;
+    for entry in &append.entries {
+        let (index, term) = (entry.log_id.index, entry.log_id.leader_id.term);
+        let follows = match before {
+            None => index == 0,
+            Some(before) => before.index.checked_add(1) == Some(index) && term >= before.leader_id.term,
+        };
+        if !follows || term > append.vote.leader_id.term {
+            let reason = format!("no leader of {} sends {} after {before:?}", append.vote, entry.log_id);
+            return Err(Unfit::Impossible(reason));
+        }
+        if let EntryPayload::Normal(Payload(bytes)) = &entry.payload {
+            if sealed_bytes(bytes) != Some(bytes.len()) {
+                let reason = format!("{} holds {} bytes that are no record", entry.log_id, bytes.len());
+                return Err(Unfit::Impossible(reason));
+            }
+            check_version(RECORD_FORMAT, bytes)
+                .map_err(|error| Unfit::LaterRelease(format!("entry {index}: {error}")))?;
+        }
+        before = Some(entry.log_id);
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec::{Format, seal_bytes};
+    use crate::consensus::types::{Entry, Vote, log_id};
+
+    fn append(before: Option<(u64, u64)>, entries: &[(u64, u64)]) -> AppendEntriesRequest<TypeConfig> {
+        let record = seal_bytes(RECORD_FORMAT, b"record");
+        let entry = |(term, index): &(u64, u64)| Entry {
+            log_id: log_id(*term, *index),
+            payload: EntryPayload::Normal(Payload(record.clone())),
+        };
+        AppendEntriesRequest {
+            vote: Vote::new_committed(5, 1),
+            prev_log_id: before.map(|(term, index)| log_id(term, index)),
+            entries: entries.iter().map(entry).collect(),
+            leader_commit: None,
+        }
+    }
+
+    #[test]
+    fn what_a_leader_sends_passes() {
+        assert_eq!(check(&append(None, &[(1, 0), (1, 1), (4, 2), (5, 3)])), Ok(()));
+        assert_eq!(check(&append(Some((4, 9)), &[(4, 10), (5, 11)])), Ok(()));
+        assert_eq!(check(&append(Some((4, 9)), &[])), Ok(()));
+    }
+
+    #[test]
+    fn holes_reversed_ranges_and_terms_that_can_not_be_are_refused() {
+        for (before, entries) in [
+            (None, &[(1, 1)][..]),
+            (Some((4, 9)), &[(4, 11)]),
+            (Some((4, 9)), &[(4, 10), (4, 12)]),
+            (Some((4, 9)), &[(4, 11), (4, 10)]),
+            (Some((4, 9)), &[(4, 9)]),
+            (Some((4, 9)), &[(3, 10)]),
+            (Some((4, 9)), &[(5, 10), (4, 11)]),
+            (Some((4, 9)), &[(6, 10)]),
+            (Some((4, u64::MAX)), &[(4, 0)]),
+        ] {
+            assert!(check(&append(before, entries)).is_err(), "{entries:?} after {before:?}");
+        }
+    }
+
+    #[test]
+    fn an_entry_that_holds_no_whole_envelope_is_refused() {
+        let whole = append(Some((4, 9)), &[(4, 10)]);
+        for bytes in [Bytes::new(), Bytes::from_static(b"SKrc"), Bytes::from(vec![0; 1 << 20])] {
+            let mut changed = whole.clone();
+            changed.entries[0].payload = EntryPayload::Normal(Payload(bytes));
+            let checked = check(&changed);
+            assert!(matches!(&checked, Err(Unfit::Impossible(reason)) if reason.contains("no record")));
+        }
+    }
+
+    #[test]
+    fn an_entry_that_only_a_later_release_can_apply_is_refused_as_that() {
+        let mut later = append(Some((4, 9)), &[(4, 10), (4, 11)]);
+        let format = Format { version: RECORD_FORMAT.version + 1, ..RECORD_FORMAT };
+        later.entries[1].payload = EntryPayload::Normal(Payload(seal_bytes(format, b"record")));
+        let checked = check(&later);
+        assert!(matches!(&checked, Err(Unfit::LaterRelease(reason)) if reason.contains("entry 11")));
+    }
+}

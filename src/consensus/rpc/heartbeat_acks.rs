@@ -1,0 +1,82 @@
+//! When each peer has last followed this node, as its answers to heartbeats say.
+//!
+//! The engine also takes answers to entries for a proof of leadership, and dates them by the newest request that ends at the same entry, be it
+//! one that the peer has not seen. An old answer that arrives late would then prove that this node leads now, when another one does. A heartbeat
+//! and its answer belong together.
+//!
+//! What it promises: whoever is said to have followed since a moment had seen no later leader at that moment. What it must not do: count
+//! anything but heartbeats. Tested below.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+/// The newest heartbeat that each peer has accepted, by when it was sent.
+#[derive(Debug)]
+pub(crate) struct Followed(watch::Sender<BTreeMap<u64, Instant>>);
+
+impl Default for Followed {
+    fn default() -> Self {
+        Self(watch::Sender::new(BTreeMap::new()))
+    }
+}
+
+impl Followed {
+    /// `peer` has accepted a heartbeat that was sent at `sent_at`.
+    pub(crate) fn note(&self, peer: u64, sent_at: Instant) {
+        self.0.send_modify(|newest| {
+            let known = newest.entry(peer).or_insert(sent_at);
+            *known = sent_at.max(*known);
+        });
+    }
+
+    /// Waits until a majority in each of these sets of voters has accepted a heartbeat that was sent after `since`. Node `own` follows
+    /// itself.
+    pub(crate) async fn by_majorities(&self, voters: &[BTreeSet<u64>], own: u64, since: Instant) {
+        let is_proved = |newest: &BTreeMap<u64, Instant>| {
+            let follows = |voter: &u64| *voter == own || newest.get(voter).is_some_and(|at| *at >= since);
+            let has_majority = |voters: &BTreeSet<u64>| {
+                voters.iter().filter(|voter| follows(voter)).count() * 2 > voters.len()
+            };
+            voters.iter().all(has_majority)
+        };
+        let mut newest = self.0.subscribe();
+        newest.wait_for(is_proved).await.map(drop).expect("this holds the sender");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_heartbeats_that_were_sent_after_the_question_answer_it() {
+        let (followed, now) = (Followed::default(), Instant::now());
+        let question = now + Duration::from_millis(10);
+        let voters = [BTreeSet::from([1, 2, 3])];
+        let is_proved = || followed.by_majorities(&voters, 1, question).now_or_never().is_some();
+        followed.note(2, now);
+        followed.note(3, now);
+        assert!(!is_proved(), "what was sent before proves nothing");
+        followed.note(2, question);
+        followed.note(2, now);
+        assert!(is_proved(), "an older answer takes nothing back");
+    }
+
+    #[tokio::test]
+    async fn while_the_voters_change_both_sets_have_to_follow() {
+        let (followed, now) = (Followed::default(), Instant::now());
+        let voters = [BTreeSet::from([1, 2, 3]), BTreeSet::from([3, 4, 5])];
+        let is_proved = || followed.by_majorities(&voters, 1, now).now_or_never().is_some();
+        followed.note(3, now);
+        assert!(!is_proved());
+        followed.note(4, now);
+        assert!(is_proved());
+        assert!(followed.by_majorities(&[BTreeSet::from([1])], 1, now).now_or_never().is_some());
+    }
+}

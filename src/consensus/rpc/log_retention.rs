@@ -1,0 +1,70 @@
+//! Members that were sent a snapshot, and need the log behind it.
+//!
+//! What it promises: on a link so slow that others take snapshots of their own meanwhile, the log still goes on where the snapshot that was
+//! sent ends, so that one is enough. What it must not do: keep the log for a member that is down, which gets a newer snapshot.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+/// The last entry that each of them has, or will have once its snapshot has arrived.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct CatchingUp(Arc<Mutex<BTreeMap<u64, u64>>>);
+
+impl CatchingUp {
+    /// A snapshot that ends with entry `index` is on its way to `node_id`.
+    pub(crate) fn begins(&self, node_id: u64, index: u64) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(node_id, index);
+    }
+
+    /// It did not arrive.
+    pub(crate) fn failed(&self, node_id: u64) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&node_id);
+    }
+
+    /// Up to where the log may go, of the entries up to `wanted`. `matched` says which entry each follower is known to have; who is not
+    /// there needs nothing, and neither does anybody who has come as far as `wanted`.
+    pub(crate) fn purgeable(&self, wanted: u64, matched: &BTreeMap<u64, Option<u64>>) -> u64 {
+        let mut members = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        members.retain(|node_id, index| {
+            let Some(matched) = matched.get(node_id) else { return false };
+            *index = matched.unwrap_or(0).max(*index);
+            matched.is_none_or(|matched| matched < wanted)
+        });
+        members.values().copied().fold(wanted, u64::min)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_log_behind_a_snapshot_stays_until_its_receiver_has_come_further() {
+        let members = CatchingUp::default();
+        let purgeable = |wanted, matched: &[(u64, Option<u64>)]| {
+            members.purgeable(wanted, &matched.iter().copied().collect())
+        };
+        assert_eq!(
+            purgeable(50, &[(2, Some(9)), (3, None)]),
+            50,
+            "who was sent nothing is waited for by nobody"
+        );
+        members.begins(3, 40);
+        assert_eq!(purgeable(40, &[(2, Some(9)), (3, None)]), 40);
+        assert_eq!(purgeable(50, &[(2, Some(9)), (3, Some(7))]), 40);
+        assert_eq!(purgeable(70, &[(2, Some(9)), (3, Some(60))]), 60);
+        assert_eq!(purgeable(90, &[(2, Some(9)), (3, Some(95))]), 90);
+        assert_eq!(purgeable(120, &[(2, Some(9)), (3, Some(95))]), 120, "it keeps up like everybody else");
+    }
+
+    #[test]
+    fn nothing_is_kept_for_who_did_not_get_its_snapshot_or_is_no_member_any_more() {
+        let members = CatchingUp::default();
+        members.begins(3, 40);
+        members.failed(3);
+        assert_eq!(members.purgeable(50, &BTreeMap::from([(3, None)])), 50);
+        members.begins(3, 40);
+        assert_eq!(members.purgeable(50, &BTreeMap::from([(2, None)])), 50);
+        assert_eq!(members.purgeable(50, &BTreeMap::from([(3, None)])), 50);
+    }
+}

@@ -1,0 +1,86 @@
+//! The snapshots on the disk, and what this process knows of the newest one without reading it.
+//!
+//! The engine asks the state machine for the snapshot that a member needs, and applies nothing until it has it. To read one of a million
+//! slots takes half a second; so the engine gets its description, and whoever needs the bytes reads them.
+//!
+//! What it promises: nothing older is described or read than the newest snapshot that this process knows of, because the log may begin behind
+//! that one; what was found damaged is not described again. What it must not do: write a snapshot anew; only the state machine has the state.
+//! Tested with it, and in `tests/consensus/snapshots.rs`.
+
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+
+use crate::codec;
+use crate::consensus::types::SnapshotMeta;
+use crate::storage::SnapshotStorage;
+
+/// The snapshots of this node.
+pub(crate) struct StoredSnapshots {
+    pub(crate) disk: Arc<dyn SnapshotStorage>,
+    newest: Mutex<Option<Newest>>,
+}
+
+struct Newest {
+    meta: SnapshotMeta,
+    /// As far as is known.
+    is_whole: bool,
+}
+
+impl StoredSnapshots {
+    pub(crate) fn new(disk: Arc<dyn SnapshotStorage>) -> Arc<Self> {
+        Arc::new(Self { disk, newest: Mutex::default() })
+    }
+
+    /// The disk has this snapshot, whole.
+    pub(crate) fn note(&self, meta: &SnapshotMeta) {
+        let mut newest = self.newest();
+        if newest.as_ref().is_none_or(|newest| newest.meta.last_log_id <= meta.last_log_id) {
+            *newest = Some(Newest { meta: meta.clone(), is_whole: true });
+        }
+    }
+
+    /// Whether this process has ever written or read one.
+    pub(crate) fn has_known_any(&self) -> bool {
+        self.newest().is_some()
+    }
+
+    /// The newest one, unless it is known to be damaged.
+    pub(crate) fn described(&self) -> Option<SnapshotMeta> {
+        self.newest().as_ref().filter(|newest| newest.is_whole).map(|newest| newest.meta.clone())
+    }
+
+    /// The newest whole snapshot on the disk, if it covers what the newest one did before this call. Blocks.
+    pub(crate) fn read_newest(&self) -> io::Result<Option<(SnapshotMeta, Bytes)>> {
+        // Another one may be saved beside this, which takes nothing from the one that is read.
+        let covered = self.newest().as_ref().and_then(|newest| newest.meta.last_log_id);
+        if let Some(stored) = self.disk.newest(None)? {
+            let meta: SnapshotMeta = codec::decode(&stored.meta, stored.meta.len())
+                .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+            if meta.last_log_id >= covered {
+                self.note(&meta);
+                return Ok(Some((meta, stored.body)));
+            }
+        }
+        if let Some(newest) = self.newest().as_mut().filter(|newest| newest.meta.last_log_id == covered) {
+            newest.is_whole = false;
+        }
+        Ok(None)
+    }
+
+    /// The bytes of what was `described`. Blocks.
+    ///
+    /// # Errors
+    /// Also if it is damaged, or there is a newer one by now; who asks the state machine again gets another.
+    pub(crate) fn read(&self, described: &SnapshotMeta) -> io::Result<Bytes> {
+        let found = self.read_newest()?.filter(|(meta, _)| meta.last_log_id == described.last_log_id);
+        let gone =
+            || io::Error::other(format!("the snapshot {described} is not the newest whole one any more"));
+        found.map(|(_, sealed)| sealed).ok_or_else(gone)
+    }
+
+    fn newest(&self) -> MutexGuard<'_, Option<Newest>> {
+        self.newest.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,229 @@
+//! When this node takes a snapshot, and how much of the log stays behind it.
+//!
+//! What it promises: not before a number of entries; not before the entries behind the newest snapshot cost as much to go
+//! through again as that snapshot does, so that snapshots cost no more than what they save; and, whatever they cost, before the
+//! entries, all of which are in memory, take too much of it; and not when the other members take theirs, so that not all of them
+//! have less time for requests at once. The log goes back to the snapshot before the newest one, which is kept too: where the newest
+//! file turns out to be damaged, the node still starts by itself. It goes back further for a member that is being sent an older one, as
+//! long as there is memory for it. What it must not do: build a snapshot.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use openraft::async_runtime::{Instant as _, WatchReceiver};
+use tokio::time::sleep;
+
+use crate::consensus::rpc::log_retention::CatchingUp;
+use crate::consensus::types::Raft;
+use crate::replica::Replica;
+use crate::storage::LogStorage;
+
+/// Between two looks at a log that grows.
+const LOOK_EVERY: Duration = Duration::from_millis(10);
+/// So much more while it does not: then each look wakes a thread for nothing.
+const IDLE_PAUSE: Duration = Duration::from_millis(100);
+/// Looks after which a snapshot that was asked for is asked for again.
+const LOOKS_MAX: u32 = 100;
+/// Bytes of entries behind the newest snapshot that call for another one, however few they are and however large it is. The entries
+/// between the two snapshots, in memory too, can be as many again, and sled keeps most of them a second time.
+const LOG_BYTES_MAX: u64 = 24 << 20;
+/// The same for each slot that is held, where that is more. A snapshot costs in proportion to the slots: with a bound that does not grow with
+/// them, a large fleet would do nothing but write one after the other.
+const LOG_BYTES_PER_SLOT: u64 = 64;
+/// Bytes of entries in memory beyond which a member that was sent a snapshot has to take a newer one.
+const KEPT_BYTES_MAX: u64 = 256 << 20;
+/// A member that has answered nothing for so long is down.
+const KEPT_WHILE_SILENT: Duration = Duration::from_secs(30);
+/// What it costs to go through an entry again, beside its bytes: as much as so many bytes of a snapshot.
+const ENTRY_COST_BYTES: u64 = 1 << 10;
+
+/// What decides when a snapshot is taken.
+pub(crate) struct SnapshotPace {
+    pub(crate) raft: Raft,
+    pub(crate) store: Arc<dyn LogStorage>,
+    /// Bytes of the newest snapshot.
+    pub(crate) newest_bytes: Arc<AtomicU64>,
+    /// Entries behind the newest snapshot that call for another one at the earliest.
+    pub(crate) entries_min: u64,
+}
+
+/// The entries behind the newest snapshot.
+#[derive(Debug, Clone, Copy)]
+struct Behind {
+    entries: u64,
+    bytes: u64,
+}
+
+impl SnapshotPace {
+    /// Asks for snapshots of `replica` until the engine ends, and keeps the log for those who are `catching_up`.
+    pub(crate) async fn run(self, replica: Replica, catching_up: CatchingUp) {
+        let mut known = self.newest();
+        loop {
+            self.pause().await;
+            let (newest, slots_held) = (self.newest(), replica.slots_held() as u64);
+            if newest != known {
+                if let Some(before) = known
+                    && self
+                        .raft
+                        .trigger()
+                        .purge_log(self.purgeable(before, &catching_up, slots_held))
+                        .await
+                        .is_err()
+                {
+                    return;
+                }
+                known = newest;
+            }
+            let newest_bytes = self.newest_bytes.load(Ordering::Relaxed);
+            let behind = Behind::between(newest, self.last_applied(), self.store.as_ref());
+            let behind = behind.as_counted_by(*self.raft.node_id());
+            if !behind.calls_for_another(newest_bytes, self.entries_min, slots_held) {
+                continue;
+            }
+            if self.raft.trigger().snapshot().await.is_err() {
+                return;
+            }
+            for _ in 0..LOOKS_MAX {
+                if self.newest() != newest {
+                    break;
+                }
+                sleep(LOOK_EVERY).await;
+            }
+        }
+    }
+
+    /// Waits for the next look.
+    async fn pause(&self) {
+        let before = self.last_applied();
+        sleep(LOOK_EVERY).await;
+        if self.last_applied() == before {
+            sleep(IDLE_PAUSE).await;
+        }
+    }
+
+    fn last_applied(&self) -> Option<u64> {
+        self.raft.metrics().borrow_watched().last_applied.map(|id| id.index)
+    }
+
+    /// The index of the newest snapshot.
+    fn newest(&self) -> Option<u64> {
+        self.raft.metrics().borrow_watched().snapshot.map(|id| id.index)
+    }
+
+    /// Up to where the log may go now that the snapshot after `wanted` is there.
+    fn purgeable(&self, wanted: u64, catching_up: &CatchingUp, slots_held: u64) -> u64 {
+        let in_memory = u64::try_from(self.store.statistics().mirror_bytes).unwrap_or(u64::MAX);
+        let metrics = self.raft.metrics().borrow_watched().clone();
+        let is_silent = |node_id: &u64| {
+            let heard = metrics.heartbeat.as_ref().and_then(|heard| *heard.get(node_id)?);
+            heard.is_some_and(|heard| heard.into_inner().elapsed() > KEPT_WHILE_SILENT)
+        };
+        let followers = metrics.replication.iter().flatten().filter(|(node_id, _)| !is_silent(node_id));
+        let matched = followers.map(|(node_id, last)| (*node_id, last.as_ref().map(|last| last.index)));
+        let purgeable = catching_up.purgeable(wanted, &matched.collect());
+        if in_memory > kept_bytes_max(slots_held) { wanted } else { purgeable }
+    }
+}
+
+fn log_bytes_max(slots_held: u64) -> u64 {
+    LOG_BYTES_MAX.max(slots_held.saturating_mul(LOG_BYTES_PER_SLOT))
+}
+
+/// Where the two stretches of the log are longer, as much is left beside them for a member that catches up.
+fn kept_bytes_max(slots_held: u64) -> u64 {
+    KEPT_BYTES_MAX + 2 * (log_bytes_max(slots_held) - LOG_BYTES_MAX)
+}
+
+impl Behind {
+    /// What `store` holds behind the `newest` snapshot, up to the `last` entry that was applied.
+    fn between(newest: Option<u64>, last: Option<u64>, store: &dyn LogStorage) -> Self {
+        let (newest, last) = (newest.unwrap_or_default(), last.unwrap_or_default());
+        let bytes = u64::try_from(store.bytes_between(newest, last)).unwrap_or(u64::MAX);
+        Self { entries: last.saturating_sub(newest), bytes }
+    }
+
+    /// All members have the same log and would come to the same point at once. So each counts a little less than there is, up to a
+    /// fifth, by its own measure.
+    fn as_counted_by(self, node_id: u64) -> Self {
+        let counted = |amount: u64| amount - amount / 20 * (node_id % 5);
+        Self { entries: counted(self.entries), bytes: counted(self.bytes) }
+    }
+
+    fn calls_for_another(self, newest_bytes: u64, entries_min: u64, slots_held: u64) -> bool {
+        let cost = self.bytes.saturating_add(self.entries.saturating_mul(ENTRY_COST_BYTES));
+        self.bytes > log_bytes_max(slots_held) || (self.entries >= entries_min && cost >= newest_bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use uuid::Uuid;
+
+    use super::*;
+    use crate::storage::{DataDir, DataDirOptions, Identity, LogEntry, LogOptions, LogStore};
+
+    const MIB: u64 = 1 << 20;
+
+    fn calls(entries: u64, bytes: u64, newest_bytes: u64) -> bool {
+        Behind { entries, bytes }.calls_for_another(newest_bytes, 5_000, 1_000)
+    }
+
+    #[test]
+    fn a_small_state_is_written_after_a_number_of_entries() {
+        assert!(!calls(4_999, MIB, 0));
+        assert!(calls(5_000, MIB, 0));
+        assert!(calls(5_000, MIB, 2 * MIB));
+    }
+
+    #[test]
+    fn a_large_state_waits_until_the_entries_cost_as_much() {
+        assert!(!calls(5_000, 20 * MIB, 200 * MIB));
+        assert!(calls(190_000, 20 * MIB, 200 * MIB), "many small entries cost too");
+    }
+
+    #[test]
+    fn members_with_neighbouring_ids_take_theirs_one_after_the_other() {
+        let first_call = |node_id: u64| {
+            let behind = |entries| Behind { entries, bytes: 0 }.as_counted_by(node_id);
+            (0..).find(|entries| behind(*entries).calls_for_another(0, 5_000, 0)).unwrap()
+        };
+        let calls = [5, 1, 2, 3, 4].map(first_call);
+        assert_eq!(calls[0], 5_000);
+        assert!(calls.windows(2).all(|pair| pair[1] > pair[0] + 250), "{calls:?}");
+    }
+
+    #[test]
+    fn small_entries_behind_a_snapshot_are_counted_as_small_whatever_came_before_it() {
+        let home = tempfile::tempdir().unwrap();
+        let directory = DataDir::open(home.path(), DataDirOptions::new(Uuid::new_v4)).unwrap();
+        let (cluster_id, incarnation) = (Uuid::new_v4(), directory.incarnation());
+        directory
+            .save_identity(&Identity { cluster_id, node_id: 1, incarnation, details: Vec::new() })
+            .unwrap();
+        let store = LogStore::open(&directory, LogOptions::default()).unwrap();
+        let entry = |index, bytes| LogEntry { index, term: 1, payload: vec![0; bytes].into() };
+        let large = (1..=50).map(|index| entry(index, 48 << 10));
+        let small = (51..=150).map(|index| entry(index, 100));
+        store.append(large.chain(small).collect(), Box::new(drop));
+        let behind = |newest| Behind::between(newest, Some(150), &store);
+        assert_eq!((behind(None).entries, behind(Some(50)).entries), (150, 100));
+        assert!(behind(None).bytes > 2 * MIB);
+        assert!(behind(Some(50)).bytes < 100 << 10, "{:?}", behind(Some(50)));
+    }
+
+    #[test]
+    fn entries_that_take_much_memory_do_not_wait() {
+        assert!(calls(10, 25 * MIB, 200 * MIB));
+        assert!(!calls(10, 24 * MIB, 0));
+    }
+
+    #[test]
+    fn entries_may_take_more_memory_where_many_slots_are_held() {
+        let calls = |bytes| Behind { entries: 10, bytes }.calls_for_another(200 * MIB, 5_000, MIB);
+        assert!(!calls(64 * MIB));
+        assert!(calls(65 * MIB));
+        let for_who_catches_up = |slots_held| kept_bytes_max(slots_held) - 2 * log_bytes_max(slots_held);
+        assert_eq!([0, MIB, 10 * MIB].map(for_who_catches_up), [208 * MIB; 3]);
+    }
+}

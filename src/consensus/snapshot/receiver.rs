@@ -1,0 +1,212 @@
+//! Receiving a snapshot from the leader and handing it to the engine.
+//!
+//! What it promises: a snapshot reaches the engine only whole, with the announced length and checksum, under a vote that may
+//! have made it, and opened: it holds the state that it names, and none from before what it would replace. The engine ends
+//! the node over any other; here it is refused to its sender, and the node lives on with the state that it has. One arrives at
+//! a time. What it must not do: touch the state. Tested in `tests/consensus` and `tests/bad_input/snapshots.rs`.
+
+use std::cell::RefCell;
+use std::io;
+use std::time::Duration;
+
+use bytes::Bytes;
+use openraft::async_runtime::WatchReceiver;
+use tokio::time::timeout;
+
+use crate::background;
+use crate::codec::{CodecError, LARGEST_DECODABLE_BYTES};
+use crate::consensus::adapter::state_machine::SnapshotBody;
+use crate::consensus::newcomer::Courtesy;
+use crate::consensus::rpc::connection::{Connection, ConnectionError};
+use crate::consensus::rpc::messages::{Addresses, Refusal, Reply, Request, SnapshotBegin, SnapshotEnd};
+use crate::consensus::rpc::server::Server;
+use crate::consensus::types::{LogId, Raft, Snapshot, SnapshotMeta};
+use crate::domain::Revision;
+use crate::replica::{PreparedState, Replica, ReplicaError};
+
+/// A sender that is silent for so long has given up.
+const PIECE_WITHIN: Duration = Duration::from_secs(30);
+/// A sender is believed that so much will come: a state of some seven million slots.
+const BELIEVED_BYTES_MAX: u64 = 1 << 30;
+
+/// Receives what `begin` announces and gives the answer to it.
+pub(crate) async fn receive(
+    server: &Server,
+    raft: &Raft,
+    connection: &mut Connection,
+    (addresses, begin): (Addresses, SnapshotBegin),
+) -> Result<Reply, ConnectionError> {
+    let Ok(_slot) = server.snapshot_slot.try_acquire() else { return Ok(Reply::Refused(Refusal::Busy)) };
+    if let Err(reason) = check(&begin, committed(raft)) {
+        return Ok(Reply::Failed(reason));
+    }
+    tracing::info!(from = %addresses.from, meta = %begin.meta, bytes = begin.body_bytes, "receiving a snapshot");
+    let revision = server.replica().revision();
+    let body = match receive_body(connection, &addresses, begin.body_bytes).await? {
+        Ok(body) => body,
+        Err(reason) => return Ok(Reply::Failed(reason)),
+    };
+    let is_spare = is_spare(revision, &begin.meta, *raft.node_id());
+    let prepared = match prepare(server.replica(), body.clone(), is_spare).await {
+        Ok(opened) => opened.and_then(|prepared| check_age(raft, &begin, revision, prepared)),
+        Err(panicked) => return Ok(Reply::Failed(panicked.to_string())),
+    };
+    let body = match prepared {
+        // The engine puts it aside, on a thread that must not free a whole state.
+        Ok(prepared) if begin.meta.last_log_id <= committed(raft) => {
+            drop(background::run(move || drop(prepared)));
+            SnapshotBody::own(body)
+        }
+        Ok(prepared) => SnapshotBody::received(body, prepared),
+        Err(error) => return Ok(refuse(server, &addresses, &begin, &error)),
+    };
+    let snapshot = Snapshot { meta: begin.meta, snapshot: body };
+    Ok(match raft.install_full_snapshot(begin.vote, snapshot).await {
+        Ok(response) => Reply::Snapshot(response.vote),
+        Err(fatal) => Reply::Failed(fatal.to_string()),
+    })
+}
+
+fn committed(raft: &Raft) -> Option<LogId> {
+    let metrics = raft.metrics();
+    let metrics = metrics.borrow_watched();
+    metrics.local_committed.max(metrics.last_applied)
+}
+
+/// The engine ends the process over a snapshot that its own sender's vote can not have made, or that contradicts what is
+/// committed; better not to show it one.
+fn check(begin: &SnapshotBegin, committed: Option<LogId>) -> Result<(), String> {
+    if begin.body_bytes > LARGEST_DECODABLE_BYTES as u64 {
+        return Err(format!("a snapshot of {} bytes is more than can be read", begin.body_bytes));
+    }
+    match begin.meta.last_log_id {
+        Some(last) if last.leader_id.term > begin.vote.leader_id.term => {
+            Err(format!("a leader of term {} has no entry of {last}", begin.vote.leader_id.term))
+        }
+        Some(last) if committed.is_some_and(|known| last > known && last.index <= known.index) => {
+            Err(format!("{last} is not what is committed there"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Whether nobody counts on this member until it has the snapshot: it has nothing yet, and no vote. What a voter misses, a commit may wait
+/// for.
+fn is_spare(revision: Revision, meta: &SnapshotMeta, node_id: u64) -> bool {
+    revision == Revision::default() && meta.last_membership.voter_ids().all(|voter| voter != node_id)
+}
+
+/// Opens the state beside the serving threads. It is not kept twice: what is opened here is what the engine installs.
+async fn prepare(
+    replica: &Replica,
+    body: Bytes,
+    is_spare: bool,
+) -> io::Result<Result<PreparedState, ReplicaError>> {
+    let replica = replica.clone();
+    if !is_spare {
+        return background::run(move || replica.prepare(&body)).await.map_err(io::Error::other);
+    }
+    // Others may share its machine.
+    let courtesy = RefCell::new(Courtesy::new());
+    background::aside(move |pace| {
+        pace.step_aside();
+        replica.prepare_resting(&body, &|| {
+            courtesy.borrow_mut().iter_mut().for_each(Courtesy::give_way_blocking)
+        })
+    })
+    .await
+}
+
+/// A snapshot that reaches further than what is committed here can hold no state from before `revision`, which was applied
+/// when the snapshot began to arrive. One that does not reach further is put aside by the engine, whatever it holds.
+fn check_age(
+    raft: &Raft,
+    begin: &SnapshotBegin,
+    revision: Revision,
+    prepared: PreparedState,
+) -> Result<PreparedState, ReplicaError> {
+    let snapshot = prepared.revision();
+    if begin.meta.last_log_id > committed(raft) && snapshot < revision {
+        return Err(ReplicaError::OlderSnapshot { snapshot, current: revision });
+    }
+    Ok(prepared)
+}
+
+fn refuse(server: &Server, addresses: &Addresses, begin: &SnapshotBegin, error: &ReplicaError) -> Reply {
+    let refusal = match error {
+        ReplicaError::State(CodecError::NewerVersion { .. }) => Refusal::LaterRelease,
+        _ => Refusal::UnsoundSnapshot,
+    };
+    if server.is_first(addresses.from.node_id, refusal) {
+        tracing::error!(
+            from = %addresses.from,
+            meta = %begin.meta,
+            %error,
+            "the leader's snapshot is refused; this node keeps its state and stays behind. If the leader runs a newer release, \
+             start that here; if not, let another member lead (`slotkeeper transfer-leadership`) and replace the one that \
+             sent this"
+        );
+    }
+    Reply::Refused(refusal)
+}
+
+/// Addresses for what is announced, which take memory only as it arrives. A body that grows is copied into new pages each time it doubles.
+fn room_for(body_bytes: u64) -> Vec<u8> {
+    let mut body = Vec::new();
+    // Where there are not as many it grows all the same; the announcement may be wrong.
+    let _ = body.try_reserve_exact(usize::try_from(body_bytes.min(BELIEVED_BYTES_MAX)).unwrap_or_default());
+    body
+}
+
+async fn receive_body(
+    connection: &mut Connection,
+    expected: &Addresses,
+    body_bytes: u64,
+) -> Result<Result<Bytes, String>, ConnectionError> {
+    let mut body = room_for(body_bytes);
+    loop {
+        let next = timeout(PIECE_WITHIN, connection.next_request()).await;
+        let envelope = next.map_err(|_| ConnectionError::Closed)??.ok_or(ConnectionError::Closed)?;
+        if envelope.addresses != *expected {
+            return Ok(Err("the sender changed within a snapshot".to_owned()));
+        }
+        match envelope.body {
+            Request::SnapshotPiece(piece) if (body.len() + piece.len()) as u64 <= body_bytes => {
+                body.extend_from_slice(&piece);
+            }
+            Request::SnapshotPiece(_) => return Ok(Err("the snapshot is longer than announced".to_owned())),
+            Request::SnapshotEnd(SnapshotEnd { body_checksum }) => {
+                let is_whole = body.len() as u64 == body_bytes && crc32c::crc32c(&body) == body_checksum;
+                let damaged = || "the snapshot arrived damaged".to_owned();
+                return Ok(is_whole.then(|| body.into()).ok_or_else(damaged));
+            }
+            _ => return Ok(Err("a snapshot was interrupted by another message".to_owned())),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use openraft::Membership;
+
+    use super::*;
+    use crate::consensus::types::{StoredMembership, log_id};
+
+    #[test]
+    fn room_is_made_for_the_whole_snapshot_but_not_for_any_that_is_announced() {
+        assert_eq!(room_for(1_000_000).capacity(), 1_000_000);
+        assert!(room_for(2 * BELIEVED_BYTES_MAX).capacity() as u64 <= BELIEVED_BYTES_MAX);
+    }
+
+    #[test]
+    fn a_member_without_a_state_is_counted_on_if_it_has_a_vote() {
+        let membership = Membership::new_with_defaults(vec![BTreeSet::from([1, 2])], [1, 2, 3]);
+        let last_log_id = Some(log_id(1, 9));
+        let meta = SnapshotMeta { last_log_id, last_membership: StoredMembership::new(None, membership) };
+        let is_spare = |revision, node_id| is_spare(Revision(revision), &meta, node_id);
+        assert!(is_spare(0, 3) && is_spare(0, 4), "learners, whether the snapshot knows them or not");
+        assert!(!is_spare(0, 2) && !is_spare(1, 3));
+    }
+}
