@@ -10,13 +10,13 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::admission::{Admission, InProgress};
 use super::cluster_view::ClusterView;
-use super::forward::Forwarder;
-use super::insistence::Insistence;
-use super::long_polls::LongPolls;
+use super::handlers::long_polls::LongPolls;
+use super::middleware::admission::{Admission, InProgress};
+use super::middleware::forward::Forwarder;
+use super::middleware::refusal_throttle::Insistence;
 use super::options::HttpOptions;
-use super::refusal::Refusal;
+use super::response::error::Refusal;
 use crate::clock::Clock;
 use crate::domain::{ClusterId, JobId, Outcome, Reply, RequestKey, Revision, State, StrategyName};
 use crate::leader::{Intent, Leader, Leadership, Submission, SubmitError};
@@ -44,16 +44,16 @@ pub struct App(Arc<Shared>);
 
 /// The inside of [`App`].
 pub struct Shared {
-    pub(super) services: Services,
-    pub(super) options: HttpOptions,
-    pub(super) forwarder: Forwarder,
-    pub(super) leadership: watch::Receiver<Leadership>,
-    pub(super) long_polls: LongPolls,
+    pub(crate) services: Services,
+    pub(crate) options: HttpOptions,
+    pub(crate) forwarder: Forwarder,
+    pub(crate) leadership: watch::Receiver<Leadership>,
+    pub(crate) long_polls: LongPolls,
     admission: Admission,
     insistence: Insistence,
-    pub(super) stopping: CancellationToken,
+    pub(crate) stopping: CancellationToken,
     /// Set once this node has applied again what it had applied before it was started.
-    pub(super) has_recovered: OnceLock<()>,
+    pub(crate) has_recovered: OnceLock<()>,
     node_id: OnceLock<u64>,
     cluster_id: OnceLock<ClusterId>,
 }
@@ -68,10 +68,10 @@ impl Deref for App {
 
 /// A write that the state has taken.
 #[derive(Debug)]
-pub(super) struct Written {
-    pub(super) reply: Reply,
-    pub(super) revision: Revision,
-    pub(super) replayed: bool,
+pub(crate) struct Written {
+    pub(crate) reply: Reply,
+    pub(crate) revision: Revision,
+    pub(crate) replayed: bool,
 }
 
 impl App {
@@ -97,7 +97,7 @@ impl App {
     }
 
     /// This node; 0 before it has an id. A node never changes its id.
-    pub(super) fn node_id(&self) -> u64 {
+    pub(crate) fn node_id(&self) -> u64 {
         if let Some(node_id) = self.node_id.get() {
             return *node_id;
         }
@@ -110,7 +110,7 @@ impl App {
     }
 
     /// The cluster of this node, once it belongs to one. A node never changes its cluster.
-    pub(super) fn cluster_id(&self) -> Option<ClusterId> {
+    pub(crate) fn cluster_id(&self) -> Option<ClusterId> {
         if self.cluster_id.get().is_none()
             && let Some(cluster_id) = self.services.cluster.picture().cluster_id
         {
@@ -121,27 +121,27 @@ impl App {
     }
 
     /// The id of the node that leads, if this node knows and hears it: a leader that has died is not named.
-    pub(super) fn leader_id(&self) -> Option<u64> {
+    pub(crate) fn leader_id(&self) -> Option<u64> {
         self.last_leader_id().filter(|_| self.services.cluster.hears_leader())
     }
 
     /// The id of the node that leads as far as anybody has told this node, heard or not.
-    pub(super) fn last_leader_id(&self) -> Option<u64> {
+    pub(crate) fn last_leader_id(&self) -> Option<u64> {
         self.leadership.borrow().leader.as_ref().map(|leader| leader.node_id)
     }
 
     /// Whether this node leads, as far as anybody has told it.
-    pub(super) fn leads(&self) -> bool {
+    pub(crate) fn leads(&self) -> bool {
         self.last_leader_id() == Some(self.node_id())
     }
 
     /// The applied state under a read lock; never held across an await.
-    pub(super) fn state(&self) -> impl Deref<Target = State> + '_ {
+    pub(crate) fn state(&self) -> impl Deref<Target = State> + '_ {
         self.services.replica.read()
     }
 
     /// Refuses a strategy that this release does not know.
-    pub(super) fn check_strategy(&self, field: &str, strategy: Option<&StrategyName>) -> Result<(), Refusal> {
+    pub(crate) fn check_strategy(&self, field: &str, strategy: Option<&StrategyName>) -> Result<(), Refusal> {
         let strategies = self.services.leader.strategies();
         let Some(unknown) = strategy.filter(|name| strategies.get(name).is_none()) else { return Ok(()) };
         let known = strategies.names().collect::<Vec<_>>().join(", ");
@@ -149,7 +149,7 @@ impl App {
     }
 
     /// Hands a write to the leader's rounds and waits for what comes of it.
-    pub(super) async fn submit(&self, key: Option<RequestKey>, intent: Intent) -> Result<Written, Refusal> {
+    pub(crate) async fn submit(&self, key: Option<RequestKey>, intent: Intent) -> Result<Written, Refusal> {
         let Outcome { result, revision, replayed } = self.outcome_of(key, intent).await?;
         match Arc::unwrap_or_clone(result) {
             Ok(reply) => Ok(Written { reply, revision, replayed }),
@@ -158,7 +158,7 @@ impl App {
     }
 
     /// The same for who needs no reply of its own, and looks at a rejection itself.
-    pub(super) async fn outcome_of(
+    pub(crate) async fn outcome_of(
         &self,
         key: Option<RequestKey>,
         intent: Intent,
@@ -180,7 +180,7 @@ impl App {
 
 impl App {
     /// Waits before a job is told that there are not enough slots, if its queue was told so again and again just now.
-    pub(super) async fn hold_refusal(&self, job: &JobId) {
+    pub(crate) async fn hold_refusal(&self, job: &JobId) {
         let queue = self.state().jobs().get(job).map(|job| job.queue.clone());
         let held = queue.and_then(|queue| self.insistence.refused(queue, self.services.clock.now()));
         if let Some(rest_of_window) = held {
@@ -200,7 +200,7 @@ impl App {
     }
 
     /// After how many milliseconds a write that asks for more is to come again, if there is no room for one at `now`.
-    pub(super) fn turn_away(&self, now: Instant) -> Option<u64> {
+    pub(crate) fn turn_away(&self, now: Instant) -> Option<u64> {
         self.admission.turn_away(now).map(|retry_after| self.turned_away_for_ms(retry_after))
     }
 
@@ -211,7 +211,7 @@ impl App {
 }
 
 /// The answer to a reply of the wrong kind, which only a bug can cause.
-pub(super) fn unexpected(reply: &Reply) -> Refusal {
+pub(crate) fn unexpected(reply: &Reply) -> Refusal {
     tracing::error!(?reply, "the state answered a command with a reply of another kind");
     Refusal::new(crate::api::ProblemCode::InternalError, "the state answered with a reply of another kind")
 }

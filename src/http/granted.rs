@@ -9,7 +9,8 @@ use std::ops::Range;
 use serde::Serialize;
 use uuid::fmt::Hyphenated;
 
-use super::{answers, refusal};
+use super::response::error;
+use super::response::render;
 use crate::api::resources::Profile;
 use crate::domain::{Grant, RefusalCount, ResourceProfile, Revision};
 
@@ -17,7 +18,7 @@ use crate::domain::{Grant, RefusalCount, ResourceProfile, Revision};
 const GRANT_BYTES: usize = 416;
 
 /// The JSON of `grants`, beside which so many are `missing` for these `reasons`.
-pub(super) fn json(grants: &[Grant], missing: u32, reasons: &[RefusalCount], revision: Revision) -> Vec<u8> {
+pub(crate) fn json(grants: &[Grant], missing: u32, reasons: &[RefusalCount], revision: Revision) -> Vec<u8> {
     let mut json = Json { bytes: Vec::with_capacity(64 + grants.len() * GRANT_BYTES), last_profile: None };
     json.plain("{\"allocations\":[");
     for (number, grant) in grants.iter().enumerate() {
@@ -25,7 +26,7 @@ pub(super) fn json(grants: &[Grant], missing: u32, reasons: &[RefusalCount], rev
     }
     json.plain("],\"missing\":").value(&missing);
     if !reasons.is_empty() {
-        json.plain(",\"reasons\":").value(&refusal::reasons(reasons));
+        json.plain(",\"reasons\":").value(&error::reasons(reasons));
     }
     json.plain(",\"revision\":").value(&revision).plain("}");
     json.bytes
@@ -50,7 +51,7 @@ impl<'a> Json<'a> {
         self.plain(",\"slot_index\":").value(slot_index);
         self.plain(",\"profile\":").profile(profile);
         self.plain(",\"fencing_token\":").value(fencing_token);
-        self.plain(",\"state\":").value(&answers::allocation_state(*phase));
+        self.plain(",\"state\":").value(&render::allocation_state(*phase));
         if let Some(requirement) = requirement {
             self.plain(",\"requirement\":").value(requirement);
         }
@@ -121,7 +122,7 @@ mod tests {
         ) {
             let count = |task_managers| RefusalCount { reason: RefusalReason::NoFreeSlot, task_managers };
             let counts: Vec<_> = (0..missing).map(count).collect();
-            let (allocations, reasons) = (answers::allocations(&grants), refusal::reasons(&counts));
+            let (allocations, reasons) = (render::allocations(&grants), error::reasons(&counts));
             let general = serde_json::to_string(&AllocationsGranted { allocations, missing, reasons, revision });
             prop_assert_eq!(String::from_utf8(json(&grants, missing, &counts, revision)).unwrap(), general.unwrap());
         }

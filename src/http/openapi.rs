@@ -31,7 +31,7 @@ pub fn openapi_json() -> &'static str {
 
 /// The OpenAPI document of this server.
 #[utoipa::path(get, path = "/openapi.json", tag = "Node", responses((status = 200, description = "This document")))]
-pub(super) async fn get_openapi() -> Response {
+pub(crate) async fn get_openapi() -> Response {
     let mut response = Body::from(openapi_json()).into_response();
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
     response

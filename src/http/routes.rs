@@ -12,18 +12,30 @@ use axum::routing;
 use utoipa::OpenApi;
 
 use super::App;
-use super::dispatch::{dispatch, method_not_allowed, not_found};
-use super::{
-    allocations, cluster, health, heartbeats, index, job_allocations, jobs, members, metrics, openapi,
-    overview, plan, queues, requirements, settings, task_managers,
-};
+use super::handlers::allocations;
+use super::handlers::cluster;
+use super::handlers::health;
+use super::handlers::heartbeats;
+use super::handlers::index;
+use super::handlers::job_allocations;
+use super::handlers::jobs;
+use super::handlers::members;
+use super::handlers::metrics;
+use super::handlers::overview;
+use super::handlers::plan;
+use super::handlers::queues;
+use super::handlers::requirements;
+use super::handlers::settings;
+use super::handlers::task_managers;
+use super::middleware::dispatch::{dispatch, method_not_allowed, not_found};
+use super::openapi;
 use crate::api::Problem;
 use crate::api::allocations::ALLOCATION_WAIT_MS_MAX;
 use crate::api::task_managers::LONG_POLL_WAIT_MS_MAX;
 
 /// Where a request is served.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Place {
+pub(crate) enum Place {
     /// By the node that was asked.
     Here,
     /// By the leader behind a read barrier, or here if the client says `consistency=stale`.
@@ -34,16 +46,16 @@ pub(super) enum Place {
 
 /// One route.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Route {
-    pub(super) method: &'static str,
-    pub(super) path: &'static str,
-    pub(super) place: Place,
+pub(crate) struct Route {
+    pub(crate) method: &'static str,
+    pub(crate) path: &'static str,
+    pub(crate) place: Place,
 }
 
 macro_rules! routes {
     ($($method:ident $path:literal $place:ident $module:ident::$handler:ident;)*) => {
         /// Every route.
-        pub(super) const ROUTES: &[Route] = &[
+        pub(crate) const ROUTES: &[Route] = &[
             $(Route { method: stringify!($method), path: $path, place: Place::$place },)*
         ];
 
@@ -55,7 +67,7 @@ macro_rules! routes {
         /// The descriptions of the handlers.
         #[derive(OpenApi)]
         #[openapi(paths($($module::$handler,)*), components(schemas(Problem)))]
-        pub(super) struct Described;
+        pub(crate) struct Described;
     };
 }
 
@@ -114,7 +126,7 @@ pub fn router(app: App) -> Router {
 }
 
 /// Where a request for the pattern `path` is served; what is in no table is refused by the node that was asked.
-pub(super) fn place(method: &Method, path: Option<&str>) -> Place {
+pub(crate) fn place(method: &Method, path: Option<&str>) -> Place {
     let method = if method == Method::HEAD { "GET" } else { method.as_str() };
     let known = path.and_then(|path| {
         ROUTES.iter().find(|route| route.path == path && route.method.eq_ignore_ascii_case(method))
@@ -124,12 +136,12 @@ pub(super) fn place(method: &Method, path: Option<&str>) -> Place {
 
 /// Whether a read of `path` is about the replicas themselves, each with how far it is, rather than about what they hold.
 /// People need it most where nobody leads.
-pub(super) fn is_about_replicas(path: &str) -> bool {
+pub(crate) fn is_about_replicas(path: &str) -> bool {
     path == "/v1/cluster"
 }
 
 /// The longest time that a request may ask to wait; none if it names no wait.
-pub(super) fn longest_wait(method: &Method, uri: &Uri, body: &[u8]) -> Duration {
+pub(crate) fn longest_wait(method: &Method, uri: &Uri, body: &[u8]) -> Duration {
     let waits_ms = match *method {
         Method::POST if names_wait(body) => ALLOCATION_WAIT_MS_MAX,
         Method::GET if names_wait(uri.query().unwrap_or_default().as_bytes()) => LONG_POLL_WAIT_MS_MAX,
@@ -144,12 +156,12 @@ fn names_wait(text: &[u8]) -> bool {
 }
 
 /// Whether a write takes parameters in its query.
-pub(super) fn takes_parameters(method: &Method, path: &str) -> bool {
+pub(crate) fn takes_parameters(method: &Method, path: &str) -> bool {
     *method == Method::DELETE && path.starts_with("/v1/task-managers/")
 }
 
 /// The name of a method as metrics show it; one name for all that are not used here.
-pub(super) fn method_name(method: &Method) -> &'static str {
+pub(crate) fn method_name(method: &Method) -> &'static str {
     match method.as_str() {
         "GET" => "GET",
         "HEAD" => "HEAD",

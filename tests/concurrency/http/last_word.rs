@@ -6,7 +6,7 @@ use shuttle::future::block_on;
 use shuttle::sync::Arc;
 use shuttle::thread;
 
-use super::told::{LastWord, Told};
+use super::close_signal::{LastWord, Told};
 use crate::schedules;
 
 #[test]

@@ -1,30 +1,30 @@
 //! The part of `src/http` that threads share and wait for, with the scheduler's atomics, and what must hold of it.
 
-#[path = "../../../src/http/admission.rs"]
+#[path = "../../../src/http/middleware/admission.rs"]
 #[allow(dead_code)]
 mod admission;
-#[path = "../../../src/http/told.rs"]
-mod told;
+#[path = "../../../src/http/server/close_signal.rs"]
+mod close_signal;
 
 mod last_word;
 mod places;
 
-mod sync {
+pub(crate) mod sync {
     use std::task::Waker;
 
-    pub(super) use shuttle::sync::atomic::AtomicU8;
-    pub(super) use shuttle::sync::{Mutex, MutexGuard};
+    pub(crate) use shuttle::sync::atomic::AtomicU8;
+    pub(crate) use shuttle::sync::{Mutex, MutexGuard};
 
     /// The scheduler sees nothing of the real one, and would let nobody speak between a look and the registration behind it.
     #[derive(Debug, Default)]
-    pub(super) struct AtomicWaker(Mutex<Option<Waker>>);
+    pub(crate) struct AtomicWaker(Mutex<Option<Waker>>);
 
     impl AtomicWaker {
-        pub(super) fn register(&self, waker: &Waker) {
+        pub(crate) fn register(&self, waker: &Waker) {
             *self.0.lock().unwrap() = Some(waker.clone());
         }
 
-        pub(super) fn wake(&self) {
+        pub(crate) fn wake(&self) {
             let waker = self.0.lock().unwrap().take();
             if let Some(waker) = waker {
                 waker.wake();

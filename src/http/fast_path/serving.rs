@@ -1,0 +1,178 @@
+//! One request of the express lane, from its bytes to its answer.
+//!
+//! What it promises: it goes to the handler that it would go to on the ordinary way, under the same limits and with the same
+//! metrics. What it must not do: wait for another leader, or know the connection.
+
+use std::pin::pin;
+use std::time::{Duration, Instant};
+
+use axum::extract::State;
+use axum::http::StatusCode;
+
+use super::super::App;
+use super::Behind;
+use super::queue::Answering;
+use super::request::{Request, Target};
+use crate::api::allocations::{AllocationRequest, Release};
+use crate::api::task_managers::Heartbeat;
+use crate::domain::TaskManagerId;
+use crate::http::handlers::heartbeats;
+use crate::http::handlers::job_allocations;
+use crate::http::middleware::dispatch;
+use crate::http::middleware::panics;
+use crate::http::request::extract::{JsonBody, Key, PathParameters, parse_json};
+use crate::http::request::idempotency;
+use crate::http::response::Rendered;
+use crate::http::response::error::{self, Refusal};
+
+/// An answer that lists more slots, of some 300 bytes each, is a long one, and is only made when those before it are taken: of who sends on and
+/// reads nothing there are as many answers in memory as requests fit into the buffer.
+const SLOTS_BESIDE_OTHERS_MAX: usize = 100;
+
+/// What came of a request.
+#[derive(Debug)]
+pub(super) enum Answered {
+    /// There is no room for it now.
+    TurnedAway {
+        retry_after_ms: u64,
+    },
+    Served(Served),
+}
+
+/// The answer of a handler.
+#[derive(Debug)]
+pub(super) struct Served {
+    pub(super) answer: Rendered,
+    /// Nothing was decided because this node leads no more, and the next leader may still be waited for.
+    is_for_next_leader: bool,
+    method: &'static str,
+    route: &'static str,
+    elapsed: Duration,
+}
+
+impl Answered {
+    /// Whether the next leader may give another answer.
+    pub(super) fn is_for_next_leader(&self) -> bool {
+        matches!(self, Self::Served(served) if served.is_for_next_leader)
+    }
+
+    /// Counts the request if a handler has answered it; for the others there is [`count_turned_away`].
+    pub(super) fn count(&self, app: &App) {
+        let Self::Served(served) = self else { return };
+        let (metrics, status) = (&app.services.metrics.http, served.answer.status.as_u16());
+        metrics.express.inc();
+        metrics.observe(served.method, served.route, status, served.elapsed.as_secs_f64());
+    }
+}
+
+/// The answer to a request that asks for more where there is no room for it. That is seen before anything of it is understood, because there are
+/// the more of these the less the server can afford them.
+pub(super) fn turn_away(app: &App, request: &Request<'_>, arrived: Instant) -> Option<Answered> {
+    let asks_for_more = matches!(request.target, Target::Allocate { .. });
+    if !asks_for_more {
+        return None;
+    }
+    Some(Answered::TurnedAway { retry_after_ms: app.turn_away(arrived)? })
+}
+
+/// Counts so many requests that [`turn_away`] has answered.
+pub(super) fn count_turned_away(app: &App, count: u64) {
+    let (metrics, asked) = (&app.services.metrics.http, Target::Allocate { job: "" });
+    metrics.express.inc_by(count);
+    metrics.observe_at_once((asked.method(), asked.route()), StatusCode::TOO_MANY_REQUESTS.as_u16(), count);
+}
+
+/// Takes `request` on, where this node leads; `is_alone` if the client has taken the answers to all before it. What serves it holds none of
+/// its bytes.
+///
+/// # Errors
+/// With nothing done: it is for the ordinary way, or has to wait until it is alone.
+pub(super) fn take_on<'a>(
+    app: &'a App,
+    request: &Request<'_>,
+    arrived: Instant,
+    is_alone: bool,
+) -> Result<Answering<'a>, Behind> {
+    let (method, route) = (request.target.method(), request.target.route());
+    let panicked = move || dispatch::panicked(app, method, Some(route));
+    let call = panics::contain_now(|| Call::of(request)).unwrap_or_else(|_| Err(panicked()));
+    if let Ok((call, _)) = &call {
+        call.may_begin(app, request.target, is_alone)?;
+    }
+    // In a box, which is gone while the connection is idle: it is many times as large as all else there.
+    Ok(Box::pin(async move {
+        let _in_flight = dispatch::count_in_flight(app);
+        // Pinned where they are made: each is too large to be moved from hand to hand.
+        let handling = pin!(handle(app, call));
+        let served = pin!(tokio::time::timeout(app.options.request_timeout, handling));
+        let handled = match panics::contain(served).await {
+            Ok(handled) => handled.unwrap_or_else(|_| Err(error::outcome_unknown())),
+            Err(panics::Panicked) => Err(panicked()),
+        };
+        let answer = handled.unwrap_or_else(Rendered::from);
+        let elapsed = app.services.clock.now().saturating_duration_since(arrived);
+        // Who has waited for a leader for as long as anybody does is told so, and does not wait again.
+        let is_for_next_leader = answer.undecided && elapsed < app.options.leader_wait;
+        Answered::Served(Served { answer, is_for_next_leader, method, route, elapsed })
+    }))
+}
+
+/// A request as its handler takes it.
+enum Call {
+    Allocate(PathParameters, AllocationRequest),
+    Release(PathParameters, Release),
+    ReleaseOne(PathParameters),
+    Heartbeat(PathParameters, Heartbeat),
+}
+
+impl Call {
+    fn of(&Request { method, path, target, key, body, .. }: &Request<'_>) -> Result<(Self, Key), Refusal> {
+        let key = key.map(|key| idempotency::key_of(key, method, path, body)).transpose()?;
+        let of_job = |job| PathParameters::of([("job_id", job)]);
+        let call = match target {
+            Target::Allocate { job } => Self::Allocate(of_job(job), parse_json(body)?),
+            Target::Release { job } => Self::Release(of_job(job), parse_json(body)?),
+            Target::ReleaseOne { job, allocation } => {
+                Self::ReleaseOne(PathParameters::of([("job_id", job), ("allocation_id", allocation)]))
+            }
+            Target::Heartbeat { task_manager } => {
+                Self::Heartbeat(PathParameters::of([("id", task_manager)]), parse_json(body)?)
+            }
+        };
+        Ok((call, Key(key)))
+    }
+
+    /// Not if it may wait long, which the ordinary way is made for, or if its answer may be long and others come first.
+    fn may_begin(&self, app: &App, target: Target<'_>, is_alone: bool) -> Result<(), Behind> {
+        let slots = match (self, target) {
+            (Self::Allocate(_, request), _) if request.wait.ms > 0 => return Err(Behind::Other),
+            _ if is_alone => return Ok(()),
+            (Self::Allocate(_, request), _) => request.slots as usize,
+            (_, Target::Heartbeat { task_manager }) => slots_held_by(app, task_manager),
+            _ => 0,
+        };
+        if slots > SLOTS_BESIDE_OTHERS_MAX { Err(Behind::Waiting) } else { Ok(()) }
+    }
+}
+
+/// Takes a request to its handler.
+async fn handle(app: &App, call: Result<(Call, Key), Refusal>) -> Result<Rendered, Refusal> {
+    let (app, (call, key)) = (State(app.clone()), call?);
+    Ok(match call {
+        Call::Allocate(path, request) => job_allocations::allocate(app, path, key, JsonBody(request)).await?,
+        Call::Release(path, request) => {
+            job_allocations::release_allocations(app, path, key, JsonBody(request)).await?.into()
+        }
+        Call::ReleaseOne(path) => job_allocations::release_allocation(app, path, key).await?.into(),
+        // In a box, or each request would take as much memory as a heartbeat does.
+        Call::Heartbeat(path, request) => {
+            Box::pin(heartbeats::heartbeat_task_manager(app, path, JsonBody(request))).await?.into()
+        }
+    })
+}
+
+/// How many slots a heartbeat may be told to hold.
+fn slots_held_by(app: &App, task_manager: &str) -> usize {
+    let Ok(id) = task_manager.parse::<TaskManagerId>() else { return 0 };
+    app.state().task_managers().get(&id).map_or(0, |known| known.slots.len())
+}

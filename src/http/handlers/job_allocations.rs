@@ -1,0 +1,133 @@
+//! `/v1/jobs/{job_id}/allocations`: asking for slots, looking at them, giving them back.
+
+use axum::extract::State;
+use axum::http::StatusCode;
+
+use super::allocations;
+use crate::api::allocations::{Allocation, AllocationRequest, AllocationsGranted, Release, Released};
+use crate::api::{Page, ProblemCode};
+use crate::domain::{AllocationId, Command, JobId, Outcome, Rejection, Reply, RequestKey, limits};
+use crate::http::request::convert;
+use crate::http::request::extract::{JsonBody, Key, PathParameters, QueryParameters};
+use crate::http::request::pagination::PageOf;
+use crate::http::response::error::Refusal;
+use crate::http::response::{Answer, AnswerFacts, Rendered};
+use crate::http::{App, granted};
+use crate::leader::Intent;
+
+/// Asks for slots.
+///
+/// All of them or none, unless `mode` is `best_effort`. With `wait`, the request waits for capacity; a change of the
+/// leader ends the wait with a retryable 503. Not enough and the wait over: 409 `insufficient_resources` with reasons.
+#[utoipa::path(post, path = "/v1/jobs/{job_id}/allocations", tag = "Allocations", request_body = AllocationRequest,
+    params(("job_id" = String, Path, description = "The job")),
+    responses((status = 200, body = AllocationsGranted)))]
+pub(crate) async fn allocate(
+    State(app): State<App>,
+    path: PathParameters,
+    Key(key): Key,
+    JsonBody(request): JsonBody<AllocationRequest>,
+) -> Result<Rendered, Refusal> {
+    let job: JobId = path.get("job_id")?;
+    app.check_strategy("strategy", request.strategy.as_ref())?;
+    let request = convert::allocation(job.clone(), request)?;
+    let waits = request.wait_ms > 0;
+    let answered = app.outcome_of(key, Intent::Allocate(request)).await.and_then(|outcome| answer(&outcome));
+    let refusal = match answered {
+        Ok(answer) => return Ok(answer),
+        Err(refusal) => refusal,
+    };
+    if refusal.code() == ProblemCode::InsufficientResources {
+        app.hold_refusal(&job).await;
+    }
+    // A wait that a change of the leader ended is not begun again behind the client's back.
+    Err(if waits { refusal.after_wait() } else { refusal })
+}
+
+fn answer(&Outcome { ref result, revision, replayed }: &Outcome) -> Result<Rendered, Refusal> {
+    match &**result {
+        Ok(Reply::Allocated { allocations, missing, reasons }) => {
+            let facts = AnswerFacts { revision: Some(revision), replayed };
+            Ok(Rendered::json(StatusCode::OK, facts, granted::json(allocations, *missing, reasons, revision)))
+        }
+        Ok(reply) => Err(crate::http::app::unexpected(reply)),
+        Err(rejection) => Err(Refusal::by_state(rejection, revision, replayed)),
+    }
+}
+
+/// Lists the living allocations of a job.
+#[utoipa::path(get, path = "/v1/jobs/{job_id}/allocations", tag = "Allocations", params(
+        ("job_id" = String, Path, description = "The job"),
+        ("task_manager" = Option<String>, Query, description = "Only on this TaskManager"),
+        ("queue" = Option<String>, Query, description = "Only in this queue"),
+        ("state" = Option<crate::api::allocations::AllocationState>, Query, description = "Only in this state"),
+        ("limit" = Option<u32>, Query, description = "Items of a page, 1 to 1000, default 100"),
+        ("cursor" = Option<String>, Query, description = "`next_cursor` of the page before")),
+    responses((status = 200, body = Page<Allocation>)))]
+pub(crate) async fn list_job_allocations(
+    State(app): State<App>,
+    path: PathParameters,
+    mut query: QueryParameters,
+) -> Result<Answer<Page<Allocation>>, Refusal> {
+    let id: JobId = path.get("job_id")?;
+    let page = PageOf::<allocations::AllocationKey>::take(&mut query)?;
+    let filter = allocations::Filter::take(&mut query)?;
+    query.finish()?;
+    let state = app.state();
+    let job = state.jobs().get(&id).ok_or_else(|| Refusal::from(&Rejection::UnknownJob(id.clone())))?;
+    let held = job.allocations.range(page.after_allocation()).map(|id| (*id, ()));
+    let body = page.fill(held, |id, ()| filter.show(&state, *id));
+    Ok(Answer::read(state.revision(), body))
+}
+
+/// Gives one slot back. Again: 200. Never existed: 404.
+#[utoipa::path(delete, path = "/v1/jobs/{job_id}/allocations/{allocation_id}", tag = "Allocations", params(
+        ("job_id" = String, Path, description = "The job"),
+        ("allocation_id" = uuid::Uuid, Path, description = "The allocation")),
+    responses((status = 200, body = Released)))]
+pub(crate) async fn release_allocation(
+    State(app): State<App>,
+    path: PathParameters,
+    Key(key): Key,
+) -> Result<Answer<Released>, Refusal> {
+    let job: JobId = path.get("job_id")?;
+    let id = allocations::allocation_id(&path, "allocation_id")?;
+    let answer = release(&app, key, job, vec![id]).await?;
+    if answer.body().unknown.contains(&id) {
+        let revision = answer.body().revision;
+        return Err(Refusal::by_state(&Rejection::UnknownAllocation(id), revision, answer.is_replayed()));
+    }
+    Ok(answer)
+}
+
+/// Gives slots back. What the job never held is named in the answer.
+#[utoipa::path(post, path = "/v1/jobs/{job_id}/release", tag = "Allocations", request_body = Release,
+    params(("job_id" = String, Path, description = "The job")), responses((status = 200, body = Released)))]
+pub(crate) async fn release_allocations(
+    State(app): State<App>,
+    path: PathParameters,
+    Key(key): Key,
+    JsonBody(request): JsonBody<Release>,
+) -> Result<Answer<Released>, Refusal> {
+    let job: JobId = path.get("job_id")?;
+    convert::check_count(
+        "allocation_ids",
+        request.allocation_ids.len(),
+        limits::ALLOCATIONS_PER_REQUEST_MAX,
+    )?;
+    release(&app, key, job, request.allocation_ids).await
+}
+
+async fn release(
+    app: &App,
+    key: Option<RequestKey>,
+    job: JobId,
+    allocations: Vec<AllocationId>,
+) -> Result<Answer<Released>, Refusal> {
+    let written = app.submit(key, Intent::Command(Command::Release { job, allocations })).await?;
+    let Reply::Released { released, unknown } = written.reply else {
+        return Err(crate::http::app::unexpected(&written.reply));
+    };
+    let body = Released { released, unknown, revision: written.revision };
+    Ok(Answer::written(written.revision, written.replayed, body))
+}

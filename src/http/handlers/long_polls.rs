@@ -1,0 +1,221 @@
+//! Who waits for a change of which TaskManager.
+//!
+//! What it promises: what is applied wakes only those who wait for the TaskManagers that it touches, so thousands of
+//! long polls cost a busy cluster nothing; whoever registers before it looks at the state misses no change. What it
+//! must not do: know generations; who is woken looks for itself.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::sync::broadcast::Receiver;
+use tokio::sync::broadcast::error::RecvError;
+use tokio::sync::futures::Notified;
+
+use crate::domain::{Applied, Event, Revision, TaskManagerId};
+use crate::replica::Replica;
+
+/// How often to look for revisions that came without a record, as a snapshot from the leader brings them.
+const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// All that wait. Clones share them.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct LongPolls {
+    waiting: Arc<Mutex<BTreeMap<TaskManagerId, Waiting>>>,
+    /// Told when somebody waits where nobody did.
+    first: Arc<Notify>,
+}
+
+#[derive(Debug, Default)]
+struct Waiting {
+    notify: Arc<Notify>,
+    polls: usize,
+}
+
+/// One that waits, until it is dropped.
+#[derive(Debug)]
+pub(crate) struct LongPoll {
+    polls: LongPolls,
+    id: TaskManagerId,
+    notify: Arc<Notify>,
+}
+
+impl LongPoll {
+    /// Resolves when the TaskManager is touched after this future was enabled.
+    pub(crate) fn touched(&self) -> Notified<'_> {
+        self.notify.notified()
+    }
+}
+
+impl Drop for LongPoll {
+    fn drop(&mut self) {
+        let mut waiting = self.polls.waiting();
+        if let Some(entry) = waiting.get_mut(&self.id) {
+            entry.polls -= 1;
+            if entry.polls == 0 {
+                waiting.remove(&self.id);
+            }
+        }
+    }
+}
+
+impl LongPolls {
+    /// Waits for changes of `id` from now on.
+    pub(crate) fn register(&self, id: &TaskManagerId) -> LongPoll {
+        let mut waiting = self.waiting();
+        if waiting.is_empty() {
+            self.first.notify_one();
+        }
+        let entry = waiting.entry(id.clone()).or_default();
+        entry.polls += 1;
+        LongPoll { polls: self.clone(), id: id.clone(), notify: Arc::clone(&entry.notify) }
+    }
+
+    /// Wakes whom `replica`'s changes concern. Runs until it is dropped. While nobody waits, it hears of no change: to be woken by each
+    /// would cost a follower, which nobody asks, a tenth of its processor time.
+    pub(crate) async fn follow(self, replica: Replica) {
+        loop {
+            self.first.notified().await;
+            let applied = replica.subscribe();
+            let seen = replica.revision();
+            // Whoever looked at the state before we listened looks again.
+            self.wake_all();
+            if self.follow_while_somebody_waits(&replica, applied, seen).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    async fn follow_while_somebody_waits(
+        &self,
+        replica: &Replica,
+        mut applied: Receiver<Arc<Applied>>,
+        mut seen: Revision,
+    ) -> Result<(), RecvError> {
+        let mut looks = tokio::time::interval(LOOK_INTERVAL);
+        while !self.waiting().is_empty() {
+            tokio::select! {
+                received = applied.recv() => match received {
+                    Ok(record) => {
+                        self.wake(&record, seen);
+                        seen = record.revision;
+                    }
+                    Err(RecvError::Lagged(_)) => self.wake_all(),
+                    Err(closed) => return Err(closed),
+                },
+                _ = looks.tick() => {
+                    if applied.is_empty() && replica.revision() > seen {
+                        seen = replica.revision();
+                        self.wake_all();
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn wake(&self, record: &Applied, before: Revision) {
+        if record.revision != before.next() {
+            return self.wake_all();
+        }
+        let waiting = self.waiting();
+        if waiting.is_empty() {
+            return;
+        }
+        for id in record.events.iter().filter_map(touched) {
+            if let Some(entry) = waiting.get(id) {
+                entry.notify.notify_waiters();
+            }
+        }
+    }
+
+    fn wake_all(&self) {
+        self.waiting().values().for_each(|entry| entry.notify.notify_waiters());
+    }
+
+    fn waiting(&self) -> MutexGuard<'_, BTreeMap<TaskManagerId, Waiting>> {
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The TaskManager whose allocations an event may have changed.
+fn touched(event: &Event) -> Option<&TaskManagerId> {
+    match event {
+        Event::TaskManagerRegistered { id, .. }
+        | Event::TaskManagerChanged { id, .. }
+        | Event::TaskManagerRemoved { id }
+        | Event::AllocationGranted { task_manager: id, .. }
+        | Event::AllocationEnded { task_manager: id, .. } => Some(id),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use futures::FutureExt;
+
+    use super::*;
+    use crate::domain::{ClusterId, LogicalTime, Record, SessionStart};
+    use crate::replica::seal;
+
+    fn id(name: &str) -> TaskManagerId {
+        TaskManagerId::new(name).unwrap()
+    }
+
+    fn removal(name: &str, revision: u64) -> Applied {
+        let events = vec![Event::TaskManagerRemoved { id: id(name) }];
+        Applied { revision: Revision(revision), events, ..Applied::default() }
+    }
+
+    fn begin() -> Bytes {
+        let cluster = ClusterId(uuid::Uuid::from_u128(1 << 64));
+        seal(&Record::Begin(SessionStart { cluster, node_id: 1, at: LogicalTime(1) }))
+    }
+
+    #[test]
+    fn only_those_whom_it_concerns_are_woken() {
+        let polls = LongPolls::default();
+        let (one, other) = (polls.register(&id("one")), polls.register(&id("other")));
+        let (mut woken, mut asleep) = (Box::pin(one.touched()), Box::pin(other.touched()));
+        woken.as_mut().enable();
+        asleep.as_mut().enable();
+        polls.wake(&removal("one", 2), Revision(1));
+        assert!(woken.now_or_never().is_some());
+        assert!(asleep.as_mut().now_or_never().is_none());
+        polls.wake(&removal("one", 5), Revision(2));
+        assert!(asleep.now_or_never().is_some(), "a gap may have touched anybody");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn changes_are_heard_again_when_somebody_waits_again() {
+        let (polls, replica, leader) = (LongPolls::default(), Replica::new(), Replica::new());
+        let following = tokio::spawn(polls.clone().follow(replica.clone()));
+        let within = 10 * LOOK_INTERVAL;
+        for _ in 0..3 {
+            let poll = polls.register(&id("one"));
+            tokio::time::timeout(within, poll.touched())
+                .await
+                .expect("who may have missed something looks again");
+            let mut touched = Box::pin(poll.touched());
+            touched.as_mut().enable();
+            leader.apply(&begin()).unwrap();
+            replica.install(&leader.snapshot().encode().unwrap()).unwrap();
+            tokio::time::timeout(within, touched).await.expect("a change is heard");
+            drop(poll);
+            tokio::time::sleep(2 * LOOK_INTERVAL).await;
+        }
+        following.abort();
+    }
+
+    #[test]
+    fn who_no_longer_waits_leaves_nothing_behind() {
+        let polls = LongPolls::default();
+        let (first, second) = (polls.register(&id("one")), polls.register(&id("one")));
+        drop(first);
+        assert_eq!(polls.waiting().len(), 1);
+        drop(second);
+        assert!(polls.waiting().is_empty());
+    }
+}

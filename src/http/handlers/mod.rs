@@ -1,0 +1,18 @@
+//! The HTTP handlers, one file for each resource.
+
+pub(crate) mod allocations;
+pub(crate) mod cluster;
+pub(crate) mod health;
+pub(crate) mod heartbeats;
+pub(crate) mod index;
+pub(crate) mod job_allocations;
+pub(crate) mod jobs;
+pub(crate) mod long_polls;
+pub(crate) mod members;
+pub(crate) mod metrics;
+pub(crate) mod overview;
+pub(crate) mod plan;
+pub(crate) mod queues;
+pub(crate) mod requirements;
+pub(crate) mod settings;
+pub(crate) mod task_managers;

@@ -1,0 +1,60 @@
+//! `/v1/overview`: the cluster in a few numbers.
+
+use axum::extract::State;
+
+use crate::api::overview::{Alarm, Overview, TaskManagerCounts};
+use crate::domain;
+use crate::domain::capacity::Standing;
+use crate::http::App;
+use crate::http::request::extract::QueryParameters;
+use crate::http::response::Answer;
+use crate::http::response::error::Refusal;
+
+/// Counts over the whole state at one revision.
+#[utoipa::path(get, path = "/v1/overview", tag = "Cluster", responses((status = 200, body = Overview)))]
+pub(crate) async fn get_overview(
+    State(app): State<App>,
+    query: QueryParameters,
+) -> Result<Answer<Overview>, Refusal> {
+    query.finish()?;
+    let raised = app.services.leader.alarms();
+    let alarms =
+        raised.iter().map(|alarm| Alarm { code: alarm.code().to_owned(), detail: alarm.to_string() });
+    let state = app.state();
+    Ok(Answer::read(state.revision(), Overview { alarms: alarms.collect(), ..overview(&state) }))
+}
+
+/// Counts over `state`, without alarms, which are not part of it. Costs a pass over its jobs and none over its TaskManagers: applying waits meanwhile.
+pub(crate) fn overview(state: &domain::State) -> Overview {
+    let capacity = state.indexes().capacity();
+    let living = [Standing::Active, Standing::Cordoned, Standing::Draining, Standing::Drained];
+    let living = living.map(|standing| capacity.totals(standing));
+    let [active, cordoned, draining, drained] = living.map(|totals| totals.task_managers.into());
+    let (total, lost) =
+        (capacity.task_managers().into(), capacity.totals(Standing::Lost).task_managers.into());
+    let jobs = count(state.jobs().values().filter(|job| job.is_running()).count());
+    let pending = state.indexes().pending();
+    Overview {
+        task_managers: TaskManagerCounts { total, active, cordoned, draining, drained, lost },
+        slots_total: living.iter().map(|totals| totals.slots_total).sum(),
+        slots_free: living.iter().map(|totals| totals.slots_free).sum(),
+        slots_allocated: count(state.allocations().len()),
+        jobs,
+        jobs_finished: count(state.jobs().len()) - jobs,
+        pending_requirements: count(pending.len()),
+        pending_slots: pending.iter().filter_map(|line| pending_slots(state, line)).sum(),
+        queues: count(state.queues().len()),
+        revision: state.revision(),
+        alarms: Vec::new(),
+    }
+}
+
+fn pending_slots(state: &domain::State, line: &domain::PendingLine) -> Option<u64> {
+    let line = state.jobs().get(&line.job)?.requirements.get(&line.requirement)?;
+    Some(u64::from(line.pending()))
+}
+
+/// A count in memory fits 64 bits.
+fn count(length: usize) -> u64 {
+    u64::try_from(length).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,59 @@
+//! `/v1/settings`: the replicated settings.
+
+use axum::extract::State;
+
+use crate::api::settings::{PatchSettings, Settings};
+use crate::domain::{Command, Rejection, Reply, RequestKey, SettingsPatch};
+use crate::http::App;
+use crate::http::request::convert;
+use crate::http::request::extract::{JsonBody, Key, QueryParameters};
+use crate::http::response::Answer;
+use crate::http::response::error::Refusal;
+use crate::http::response::render;
+use crate::leader::Intent;
+
+/// The settings in force, with defaults and ranges.
+#[utoipa::path(get, path = "/v1/settings", tag = "Settings", responses((status = 200, body = Settings)))]
+pub(crate) async fn get_settings(
+    State(app): State<App>,
+    query: QueryParameters,
+) -> Result<Answer<Settings>, Refusal> {
+    query.finish()?;
+    let state = app.state();
+    Ok(Answer::read(
+        state.revision(),
+        render::settings(state.settings(), state.setting_changes(), app.services.leader.strategies().names()),
+    ))
+}
+
+/// Changes settings, all of what is given or nothing. A setting that keeps its value counts as unchanged.
+#[utoipa::path(patch, path = "/v1/settings", tag = "Settings", request_body = PatchSettings,
+    responses((status = 200, body = Settings)))]
+pub(crate) async fn patch_settings(
+    State(app): State<App>,
+    Key(key): Key,
+    JsonBody(request): JsonBody<PatchSettings>,
+) -> Result<Answer<Settings>, Refusal> {
+    app.check_strategy("strategy", request.strategy.as_ref())?;
+    let patch = convert::settings_patch(request);
+    // A leader that has just begun may not have applied the settings that stand.
+    app.services.cluster.read_barrier().await?;
+    refuse_early(&app, key.as_ref(), &patch)?;
+    let written = app.submit(key, Intent::Command(Command::ChangeSettings(patch))).await?;
+    let Reply::SettingsChanged { settings, changes } = &written.reply else {
+        return Err(crate::http::app::unexpected(&written.reply));
+    };
+    let body = render::settings(settings, changes, app.services.leader.strategies().names());
+    Ok(Answer::written(written.revision, written.replayed, body))
+}
+
+/// What is out of range now is refused before it costs an entry of the log, unless it has an answer already. Applying
+/// checks again.
+fn refuse_early(app: &App, key: Option<&RequestKey>, patch: &SettingsPatch) -> Result<(), Refusal> {
+    let state = app.state();
+    if key.is_some_and(|key| state.replay(key).is_some()) {
+        return Ok(());
+    }
+    let patched = state.settings().patched(patch);
+    patched.map(|_| ()).map_err(|error| Refusal::from(&Rejection::InvalidSetting(error)))
+}

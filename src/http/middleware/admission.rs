@@ -1,0 +1,181 @@
+//! Turning work away before it waits too long.
+//!
+//! A server that takes more than it can do answers everybody late, and no bounded queue alone helps: what waits may wait anywhere,
+//! also between the leader's answer and the thread that writes it. So what counts is how many writes are between their first look
+//! and their answer, and by Little's law that is what ends in a second times how long each takes.
+//!
+//! What it promises: while there is more to do than can be done, no more writes are in progress than end in the time that
+//! [`in_progress_target`](crate::http::options::HttpOptions::in_progress_target) allows; what is turned away is told when to come again,
+//! each a little later than the one before, so that those who listen do not come all at once; what gives back, keeps alive or
+//! manages is counted and never turned away. What it must not do: turn away anything while everything ends in time.
+
+use std::pin::pin;
+use std::sync::{Arc, PoisonError};
+use std::time::{Duration, Instant};
+
+use crate::clock::Clock;
+use crate::http::sync::{Mutex, MutexGuard};
+
+/// How often the limit follows what ends.
+pub(crate) const WINDOW: Duration = Duration::from_millis(100);
+/// Writes that may be in progress while nobody has to be turned away.
+pub(crate) const LIMIT_AT_FIRST: u64 = 1_024;
+const LIMIT_MAX: u64 = 1 << 20;
+/// After so long without a write, what could end in time before it says nothing of now.
+const SILENCE: Duration = Duration::from_secs(1);
+/// What is reckoned to end in a second at least. Where each write takes much longer than the target, by the way that it has to go, fewer
+/// in progress would mean that fewer end, and so on down.
+pub(crate) const ENDED_PER_SECOND_MIN: u64 = 8_000;
+/// For so many writes that end, one may be turned away: each takes about a quarter of the time of a write that is served.
+const ENDED_PER_TURNED_AWAY: u64 = 8;
+/// Times the target after which a write that may wait is taken to wait.
+pub(crate) const WAITS_AFTER_TARGETS: u32 = 4;
+pub(crate) const RETRY_AFTER_MIN: Duration = Duration::from_millis(500);
+pub(crate) const RETRY_AFTER_MAX: Duration = Duration::from_secs(10);
+
+/// Who is let in.
+#[derive(Debug)]
+pub(crate) struct Admission {
+    clock: Arc<dyn Clock>,
+    target: Duration,
+    counts: Mutex<Counts>,
+}
+
+#[derive(Debug)]
+struct Counts {
+    in_progress: u64,
+    limit: u64,
+    window_began: Instant,
+    ended: u64,
+    turned_away: u64,
+    /// When the next one that is turned away is to come again.
+    next_return: Instant,
+    /// Between two of those.
+    return_spacing: Duration,
+}
+
+/// A write in progress, counted until it is dropped.
+#[derive(Debug)]
+pub(crate) struct InProgress<'a>(&'a Admission);
+
+impl Drop for InProgress<'_> {
+    fn drop(&mut self) {
+        let now = self.0.clock.now();
+        let mut counts = self.0.counts();
+        counts.in_progress = counts.in_progress.saturating_sub(1);
+        counts.ended += 1;
+        counts.follow(now, self.0.target);
+    }
+}
+
+impl Admission {
+    /// Nobody is in yet.
+    pub(crate) fn new(clock: Arc<dyn Clock>, target: Duration) -> Self {
+        Self::with_limit(clock, target, LIMIT_AT_FIRST)
+    }
+
+    /// The same with room for `limit` writes until it is known how many end.
+    pub(crate) fn with_limit(clock: Arc<dyn Clock>, target: Duration, limit: u64) -> Self {
+        let now = clock.now();
+        let counts = Counts {
+            in_progress: 0,
+            limit,
+            window_began: now,
+            ended: 0,
+            turned_away: 0,
+            next_return: now,
+            return_spacing: spacing(ENDED_PER_SECOND_MIN, Duration::from_secs(1)),
+        };
+        Self { clock, target, counts: Mutex::new(counts) }
+    }
+
+    /// Counts a write in that is never turned away.
+    pub(crate) fn enter(&self) -> InProgress<'_> {
+        self.counts().in_progress += 1;
+        InProgress(self)
+    }
+
+    /// Counts a write in if there is room; if not, says after how long it is to come again.
+    pub(crate) fn admit(&self) -> Result<InProgress<'_>, Duration> {
+        let now = self.clock.now();
+        let mut counts = self.counts();
+        counts.room(now, self.target)?;
+        counts.in_progress += 1;
+        Ok(InProgress(self))
+    }
+
+    /// Says after how long a write is to come again if there is no room for it at `now`, and nothing if there is: what is surely turned away
+    /// need not be understood first.
+    pub(crate) fn turn_away(&self, now: Instant) -> Option<Duration> {
+        self.counts().room(now, self.target).err()
+    }
+
+    /// Gives what `write` gives. One that is not done after some times the target waits for something else than its turn, for
+    /// capacity, and is no longer counted.
+    pub(crate) async fn count<T>(&self, in_progress: InProgress<'_>, write: impl Future<Output = T>) -> T {
+        let mut write = pin!(write);
+        if let Ok(done) = tokio::time::timeout(WAITS_AFTER_TARGETS * self.target, &mut write).await {
+            return done;
+        }
+        drop(in_progress);
+        write.await
+    }
+
+    #[cfg(test)]
+    pub(crate) fn in_progress(&self) -> u64 {
+        self.counts().in_progress
+    }
+
+    fn counts(&self) -> MutexGuard<'_, Counts> {
+        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Counts {
+    /// Whether there is room for one more; if not, after how long it is to come again.
+    fn room(&mut self, now: Instant, target: Duration) -> Result<(), Duration> {
+        // Window by window the limit would grow back only after the next crowd has come.
+        if self.in_progress == 0 && now.saturating_duration_since(self.window_began) >= SILENCE {
+            self.limit = self.limit.max(LIMIT_AT_FIRST);
+        }
+        self.follow(now, target);
+        if self.in_progress < self.limit { Ok(()) } else { Err(self.turn_away(now)) }
+    }
+
+    /// At the end of a window: the limit is what can end in time if somebody had to be turned away, and grows back if nobody had. It does so, too,
+    /// if half of the places are free again: a crowd has come and is served, and what ended is what there was to do, not what can be done.
+    fn follow(&mut self, now: Instant, target: Duration) {
+        let elapsed = now.saturating_duration_since(self.window_began);
+        if elapsed < WINDOW {
+            return;
+        }
+        if self.turned_away == 0 || self.in_progress < self.limit / 2 {
+            self.limit = self.limit.max((self.limit + self.limit / 8).min(LIMIT_AT_FIRST));
+        } else {
+            let ended_min = share_of(ENDED_PER_SECOND_MIN, target, Duration::from_secs(1));
+            self.limit = share_of(self.ended, target, elapsed).clamp(ended_min, LIMIT_MAX);
+            self.return_spacing = spacing(self.limit, target);
+        }
+        (self.window_began, self.ended, self.turned_away) = (now, 0, 0);
+    }
+
+    fn turn_away(&mut self, now: Instant) -> Duration {
+        self.turned_away += 1;
+        let earliest = now + RETRY_AFTER_MIN;
+        let at = (self.next_return + self.return_spacing).clamp(earliest, now + RETRY_AFTER_MAX);
+        self.next_return = at;
+        at.saturating_duration_since(now)
+    }
+}
+
+/// How many of `ended` fall into `part`, if they end evenly in the `whole`.
+pub(crate) fn share_of(ended: u64, part: Duration, whole: Duration) -> u64 {
+    let share = u128::from(ended) * part.as_micros() / whole.as_micros().max(1);
+    u64::try_from(share).unwrap_or(LIMIT_MAX)
+}
+
+/// Between two that are turned away if `ended` writes end in `elapsed`.
+fn spacing(ended: u64, elapsed: Duration) -> Duration {
+    let per_refusal = elapsed.as_nanos() * u128::from(ENDED_PER_TURNED_AWAY) / u128::from(ended.max(1));
+    Duration::from_nanos(u64::try_from(per_refusal).unwrap_or(u64::MAX))
+}

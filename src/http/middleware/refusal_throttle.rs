@@ -1,0 +1,63 @@
+//! Answering a little later who asks again and again for what is not there.
+//!
+//! A refusal costs the leader nearly as much as a grant, and a client that does not wait between two gets hundreds in a second on each of its
+//! connections, at the cost of everybody else.
+//!
+//! What it promises: the first refusals of a queue in a tenth of a second are told at once, the others at its end. What it must not do:
+//! change an answer, hold one for longer, or let one queue's refusals hold up another queue's.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use crate::domain::QueueName;
+
+const WINDOW: Duration = Duration::from_millis(100);
+/// Refusals that a queue gets at once in each window.
+const AT_ONCE_MAX: u32 = 10;
+
+/// The refusals of the present window.
+#[derive(Debug)]
+pub(crate) struct Insistence(Mutex<Window>);
+
+#[derive(Debug)]
+struct Window {
+    began: Instant,
+    refused: BTreeMap<QueueName, u32>,
+}
+
+impl Insistence {
+    /// Nobody was refused yet.
+    pub(crate) fn new(now: Instant) -> Self {
+        Self(Mutex::new(Window { began: now, refused: BTreeMap::new() }))
+    }
+
+    /// Counts a refusal of a queue; says how long it is to be held, if it is.
+    pub(crate) fn refused(&self, queue: QueueName, now: Instant) -> Option<Duration> {
+        let mut window = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if now.saturating_duration_since(window.began) >= WINDOW {
+            *window = Window { began: now, refused: BTreeMap::new() };
+        }
+        let count = window.refused.entry(queue).or_default();
+        *count = count.saturating_add(1);
+        (*count > AT_ONCE_MAX).then(|| (window.began + WINDOW).saturating_duration_since(now))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn who_insists_is_answered_at_the_end_of_the_window_and_nobody_else_is() {
+        let start = Instant::now();
+        let (insistence, greedy) = (Insistence::new(start), QueueName::new("greedy").unwrap());
+        let later = start + Duration::from_millis(30);
+        for _ in 0..AT_ONCE_MAX {
+            assert_eq!(insistence.refused(greedy.clone(), later), None);
+        }
+        assert_eq!(insistence.refused(greedy.clone(), later), Some(Duration::from_millis(70)));
+        assert_eq!(insistence.refused(QueueName::new("other").unwrap(), later), None);
+        assert_eq!(insistence.refused(greedy, start + WINDOW), None);
+    }
+}

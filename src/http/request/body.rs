@@ -1,0 +1,54 @@
+//! Reading request bodies under limits.
+//!
+//! What it promises: a body is read once, whole, within its size and its time, before anything is decided; a client that
+//! announces too much, or a body in a coding, is refused before it sends it. What it must not do: look into the body.
+
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::{HeaderMap, HeaderValue, header};
+use bytes::Bytes;
+use http_body_util::{BodyExt, LengthLimitError, Limited};
+
+use crate::api::{Problem, ProblemCode};
+use crate::http::options::HttpOptions;
+use crate::http::response::error::Refusal;
+
+/// Reads the whole body.
+///
+/// # Errors
+/// 413 beyond the limit, 408 after the time, 400 for a coding and if the client breaks off.
+pub(crate) async fn read(headers: &HeaderMap, body: Body, options: &HttpOptions) -> Result<Bytes, Refusal> {
+    refuse_codings(headers)?;
+    let announced =
+        headers.get(header::CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
+    let limit = options.body_bytes_max;
+    if announced.is_some_and(|length| usize::try_from(length).map_or(true, |length| length > limit)) {
+        return Err(too_large(limit));
+    }
+    match tokio::time::timeout(options.body_timeout, Limited::new(body, limit).collect()).await {
+        Ok(Ok(collected)) => Ok(collected.to_bytes()),
+        Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large(limit)),
+        Ok(Err(_)) => Err(Refusal::invalid("body", "it did not arrive whole")),
+        Err(_) => Err(too_slow(options.body_timeout)),
+    }
+}
+
+/// What is small may become anything when it is decompressed.
+fn refuse_codings(headers: &HeaderMap) -> Result<(), Refusal> {
+    let is_plain = |coding: &HeaderValue| coding.as_bytes().eq_ignore_ascii_case(b"identity");
+    if headers.get_all(header::CONTENT_ENCODING).iter().all(is_plain) {
+        return Ok(());
+    }
+    let problem = "bodies are not decompressed; send this one as it is, without the header";
+    Err(Refusal::invalid("content-encoding", problem))
+}
+
+fn too_large(limit: usize) -> Refusal {
+    Refusal::new(ProblemCode::BodyTooLarge, format!("a body has at most {limit} bytes"))
+}
+
+fn too_slow(timeout: Duration) -> Refusal {
+    let detail = format!("the body did not arrive within {} ms", timeout.as_millis());
+    Problem::new(ProblemCode::RequestTimeout, detail).with_retry_after_ms(1_000).into()
+}

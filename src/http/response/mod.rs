@@ -1,0 +1,149 @@
+//! Answers: a body and the facts that every answer carries in its headers.
+//!
+//! What it promises: `slotkeeper-revision` is the revision that the body reflects, read under the same lock as the body
+//! or taken from the outcome of the write; an answer is rendered once, whichever way it goes out. What it must not do: know any
+//! resource.
+
+pub(crate) mod error;
+pub(crate) mod render;
+pub(crate) mod slot_counts;
+
+use axum::body::Body;
+use axum::http::{HeaderName, HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use serde::Serialize;
+
+use crate::api::headers;
+use crate::domain::Revision;
+
+pub(crate) const REVISION: HeaderName = HeaderName::from_static(headers::REVISION);
+pub(crate) const LEADER: HeaderName = HeaderName::from_static(headers::LEADER);
+pub(crate) const NODE: HeaderName = HeaderName::from_static(headers::NODE);
+pub(crate) const REPLAYED: HeaderName = HeaderName::from_static(headers::REPLAYED);
+
+/// What an answer says about itself beside its body.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct AnswerFacts {
+    /// The revision that the body reflects.
+    pub(crate) revision: Option<Revision>,
+    /// Whether this is the first answer to an idempotency key given again.
+    pub(crate) replayed: bool,
+}
+
+/// Marks an answer behind which nothing was decided because this node does not lead: it may be asked again elsewhere.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Undecided;
+
+/// An answer or a refusal as it goes out: through the HTTP library, or as the bytes that `express` writes.
+#[derive(Debug)]
+pub(crate) struct Rendered {
+    pub(crate) status: StatusCode,
+    pub(crate) content_type: &'static str,
+    pub(crate) retry_after_seconds: Option<u64>,
+    pub(crate) facts: AnswerFacts,
+    /// See [`Undecided`].
+    pub(crate) undecided: bool,
+    pub(crate) body: Vec<u8>,
+}
+
+impl Rendered {
+    /// An answer whose `body` is JSON.
+    pub(crate) fn json(status: StatusCode, facts: AnswerFacts, body: Vec<u8>) -> Self {
+        Self {
+            status,
+            content_type: "application/json",
+            retry_after_seconds: None,
+            facts,
+            undecided: false,
+            body,
+        }
+    }
+}
+
+impl IntoResponse for Rendered {
+    fn into_response(self) -> Response {
+        let mut response = Response::new(Body::from(self.body));
+        *response.status_mut() = self.status;
+        let headers = response.headers_mut();
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(self.content_type));
+        if let Some(seconds) = self.retry_after_seconds {
+            headers.insert(header::RETRY_AFTER, HeaderValue::from(seconds));
+        }
+        if let Some(revision) = self.facts.revision {
+            headers.insert(REVISION, HeaderValue::from(revision.0));
+        }
+        if self.facts.replayed {
+            headers.insert(REPLAYED, HeaderValue::from_static("true"));
+        }
+        if self.undecided {
+            response.extensions_mut().insert(Undecided);
+        }
+        response
+    }
+}
+
+/// What most answers take in JSON.
+const BODY_BYTES: usize = 128;
+
+/// A JSON answer.
+#[derive(Debug)]
+pub struct Answer<T> {
+    status: StatusCode,
+    facts: AnswerFacts,
+    body: T,
+}
+
+impl<T> Answer<T> {
+    /// A read of the state at `revision`.
+    pub(crate) fn read(revision: Revision, body: T) -> Self {
+        Self {
+            status: StatusCode::OK,
+            facts: AnswerFacts { revision: Some(revision), replayed: false },
+            body,
+        }
+    }
+
+    /// The outcome of a write.
+    pub(crate) fn written(revision: Revision, replayed: bool, body: T) -> Self {
+        let facts = AnswerFacts { revision: Some(revision), replayed };
+        Self { status: StatusCode::OK, facts, body }
+    }
+
+    /// An answer about this node rather than about the state.
+    pub(crate) fn local(status: StatusCode, body: T) -> Self {
+        Self { status, facts: AnswerFacts::default(), body }
+    }
+
+    /// Whether it was given before, under the same idempotency key.
+    pub(crate) fn is_replayed(&self) -> bool {
+        self.facts.replayed
+    }
+
+    /// What is answered.
+    pub(crate) fn body(&self) -> &T {
+        &self.body
+    }
+
+    /// This answer with 201 if something was created.
+    #[must_use]
+    pub(crate) fn created(mut self, created: bool) -> Self {
+        if created {
+            self.status = StatusCode::CREATED;
+        }
+        self
+    }
+}
+
+impl<T: Serialize> From<Answer<T>> for Rendered {
+    fn from(answer: Answer<T>) -> Self {
+        let mut body = Vec::with_capacity(BODY_BYTES);
+        serde_json::to_writer(&mut body, &answer.body).expect("an answer is plain data");
+        Self::json(answer.status, answer.facts, body)
+    }
+}
+
+impl<T: Serialize> IntoResponse for Answer<T> {
+    fn into_response(self) -> Response {
+        Rendered::from(self).into_response()
+    }
+}

@@ -1,0 +1,100 @@
+//! What a server answers while it does not belong to a cluster yet: that it lives, that it is not ready and why, and its figures.
+//!
+//! What it promises: whoever asks is told at once, also when the server waits for hours for those that it founds its cluster
+//! with; a start that takes a moment is waited for. What it must not do: serve anything of the cluster, or outlive the start.
+//! Tested in `tests/server`.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::Body;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use hyper::server::conn::http1;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio::task::{AbortHandle, JoinSet};
+
+use crate::api::cluster::Readiness;
+use crate::domain::Revision;
+use crate::http::HttpOptions;
+use crate::http::handlers::health;
+use crate::http::response::error::Refusal;
+use crate::http::response::{Answer, NODE};
+use crate::telemetry::Metrics;
+
+/// A start that takes less is waited for: clients would only come again.
+const PATIENCE: Duration = Duration::from_secs(1);
+/// Connections at once; each has one request. Beyond it: the oldest one is closed.
+const CONNECTIONS_MAX: usize = 256;
+
+/// Answers on `listener` until it is dropped; `reason` is a sentence for the operator, as it is at that moment.
+pub async fn serve_unsettled(
+    listener: &TcpListener,
+    metrics: &Metrics,
+    reason: watch::Receiver<String>,
+    options: &HttpOptions,
+) -> Infallible {
+    tokio::time::sleep(PATIENCE).await;
+    let router = router(metrics.clone(), reason);
+    let (mut connections, mut oldest_first) = (JoinSet::new(), VecDeque::<AbortHandle>::new());
+    loop {
+        match listener.accept().await {
+            Ok((stream, _)) => {
+                while connections.try_join_next().is_some() {}
+                if oldest_first.len() == CONNECTIONS_MAX
+                    && let Some(oldest) = oldest_first.pop_front()
+                {
+                    oldest.abort();
+                }
+                let served = tokio::time::timeout(options.header_timeout, serve_once(stream, router.clone()));
+                oldest_first.push_back(connections.spawn(served));
+            }
+            Err(error) => {
+                tracing::warn!(%error, "a connection could not be accepted");
+                tokio::time::sleep(PATIENCE).await;
+            }
+        }
+    }
+}
+
+async fn serve_once(stream: TcpStream, router: Router) {
+    let mut builder = http1::Builder::new();
+    builder.timer(TokioTimer::new()).keep_alive(false);
+    let connection = builder.serve_connection(TokioIo::new(stream), TowerToHyperService::new(router));
+    if let Err(error) = connection.await {
+        tracing::debug!(%error, "a connection failed");
+    }
+}
+
+fn router(metrics: Metrics, reason: watch::Receiver<String>) -> Router {
+    let told = reason.clone();
+    let ready = move || std::future::ready(not_ready(told.borrow().clone()));
+    let figures = move || {
+        let headers = [(header::CONTENT_TYPE, Metrics::media_type())];
+        std::future::ready((headers, Body::from(metrics.encode())).into_response())
+    };
+    Router::new()
+        .route("/livez", get(health::livez))
+        .route("/readyz", get(ready))
+        .route("/metrics", get(figures))
+        .fallback(move || std::future::ready(Refusal::no_leader(reason.borrow().clone())))
+        .layer(axum::middleware::map_response(with_node))
+}
+
+fn not_ready(reason: String) -> Answer<Readiness> {
+    let revision = Revision::default();
+    let readiness = Readiness { ready: false, reasons: vec![reason], node_id: 0, leader_id: None, revision };
+    Answer::local(StatusCode::SERVICE_UNAVAILABLE, readiness)
+}
+
+/// A server without a cluster has no id.
+async fn with_node(mut response: Response) -> Response {
+    response.headers_mut().insert(NODE, 0.into());
+    response
+}
