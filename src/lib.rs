@@ -17,6 +17,7 @@ pub mod cli;
 pub mod client;
 pub mod clock;
 pub mod codec;
+mod collections;
 pub mod consensus;
 pub mod domain;
 pub mod http;

@@ -7,8 +7,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// A room, and the rooms that it may use besides itself.
-const ROOMS: [(&str, &[&str]); 16] = [
-    ("domain", &["codec"]),
+const ROOMS: [(&str, &[&str]); 17] = [
+    ("collections", &["codec"]),
+    ("domain", &["codec", "collections"]),
     ("scheduler", &["domain"]),
     ("codec", &[]),
     ("clock", &[]),
@@ -196,7 +197,7 @@ fn a_crate_is_named_only_in_its_home() {
 fn the_pure_rooms_name_no_clock_no_task_and_no_socket() {
     let mut findings = Vec::new();
     for source in sources_below("src").iter().filter(|source| !source.is_test()) {
-        if !matches!(source.room().as_deref(), Some("domain" | "scheduler")) {
+        if !matches!(source.room().as_deref(), Some("collections" | "domain" | "scheduler")) {
             continue;
         }
         for (number, line) in source.code_lines() {

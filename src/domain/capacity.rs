@@ -20,8 +20,8 @@ use super::command::Placement;
 use super::constraint::Labels;
 use super::ids::{Epoch, TaskManagerId};
 use super::resources::ResourceProfile;
-use super::shared_map::SharedMap;
 use super::task_manager::{Condition, Offer, TaskManager};
+use crate::collections::cow_map::SharedMap;
 
 pub use groups::{Group, Groups, add_all};
 pub use shape::{Load, Shape};

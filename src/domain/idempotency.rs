@@ -14,11 +14,11 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::command::RequestKey;
-use super::digest_index::DigestIndex;
 use super::ids::{IdempotencyKey, LogicalTime, Revision};
 use super::outcome::{Outcome, Rejection, Reply};
-use super::packed::{Encoded, PackedQueue};
 use super::settings::Settings;
+use crate::collections::digest_index::DigestIndex;
+use crate::collections::packed_queue::{Encoded, PackedQueue};
 
 /// A remembered answer.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

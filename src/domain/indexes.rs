@@ -11,9 +11,9 @@ use super::allocation::{AllocationPhase, EndedAllocation};
 use super::capacity::Capacity;
 use super::ids::{AllocationId, JobId, LogicalTime, RequirementName, Revision, TaskManagerId};
 use super::job::{Job, JobPhase, RequirementState};
-use super::shared_map::SharedMap;
 use super::state::State;
 use super::task_manager::{Condition, TaskManager};
+use crate::collections::cow_map::SharedMap;
 
 /// A requirement line with slots missing. Its order is the order in which lines are served: higher priority first,
 /// then the longer wait.

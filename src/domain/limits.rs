@@ -1,7 +1,7 @@
 //! Every bound of the state, with what happens beyond it.
 //!
 //! Nothing in the state grows without one of these. Limits that operators may want to move are settings
-//! (`settings.rs`); the bounds here protect the format and the machine and are fixed for a release.
+//! (`model/settings.rs`); the bounds here protect the format and the machine and are fixed for a release.
 
 /// Bytes of a name. Beyond it: `invalid_request`.
 pub const NAME_BYTES_MAX: usize = 128;

@@ -17,37 +17,27 @@
 )]
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]
 
-pub mod allocation;
 pub mod apply;
 pub mod capacity;
 pub mod check;
-pub mod command;
-pub mod constraint;
-mod digest_index;
-pub mod event;
-pub mod hash;
 pub mod idempotency;
-pub mod ids;
 pub mod indexes;
 pub mod invariants;
-pub mod job;
 pub mod limits;
-pub mod outcome;
-mod packed;
-pub mod queue;
+mod log;
+mod model;
 pub mod recovery;
-pub mod recurring;
-pub mod resources;
-pub mod settings;
-pub mod shared_map;
-mod shared_queue;
-mod shared_set;
-mod sharing;
 pub mod state;
 mod state_hash;
-mod taken_slots;
-pub mod task_manager;
 
+pub use crate::collections::{cow_map as shared_map, lookup_cache as recurring};
+pub use log::{command, event, hash, outcome};
+pub use model::{allocation, constraint, ids, job, queue, resources, settings, task_manager};
+
+pub use crate::collections::cow_map::SharedMap;
+pub use crate::collections::cow_queue::SharedQueue;
+pub use crate::collections::cow_set::SharedSet;
+pub use crate::collections::lookup_cache::Recurring;
 pub use allocation::{Allocation, AllocationPhase, EndReason, EndedAllocation, FailedWork, FailureCause};
 pub use apply::RoundInProgress;
 pub use command::{
@@ -64,19 +54,15 @@ pub use ids::{
 pub use indexes::{Indexes, PendingLine};
 pub use invariants::{Checked, Violation};
 pub use job::{Job, JobEnd, JobPhase, JobSummary, Requirement, RequirementState};
+pub use model::taken_slots::TakenSlots;
 pub use outcome::{
     Applied, ChainHash, Grant, Outcome, RefusalCount, RefusalReason, Rejection, Reply, RequirementStatus,
     StaleDecision,
 };
 pub use queue::{Queue, QueuePhase};
 pub use recovery::RecoveryRefused;
-pub use recurring::Recurring;
 pub use resources::{ResourceLimit, ResourceProfile, Usage};
 pub use settings::{FormerTimeout, SettingChanges, SettingError, Settings, SettingsPatch};
-pub use shared_map::SharedMap;
-pub use shared_queue::SharedQueue;
-pub use shared_set::SharedSet;
 pub use state::{Counters, MintedNode, State};
 pub use state_hash::StateHash;
-pub use taken_slots::TakenSlots;
 pub use task_manager::{Condition, Offer, TaskManager};

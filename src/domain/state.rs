@@ -21,9 +21,9 @@ use super::job::Job;
 use super::outcome::{ChainHash, Grant, Outcome};
 use super::queue::Queue;
 use super::settings::{FormerTimeout, SettingChanges, Settings};
-use super::shared_map::SharedMap;
-use super::shared_queue::SharedQueue;
 use super::task_manager::TaskManager;
+use crate::collections::cow_map::SharedMap;
+use crate::collections::cow_queue::SharedQueue;
 
 /// The last values of everything that the state mints. None of them ever falls.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,7 +63,7 @@ pub struct State {
     pub(super) task_managers: SharedMap<TaskManagerId, Arc<TaskManager>>,
     pub(super) jobs: SharedMap<JobId, Arc<Job>>,
     pub(super) queues: BTreeMap<QueueName, Queue>,
-    #[serde(deserialize_with = "super::sharing::allocations")]
+    #[serde(deserialize_with = "super::model::interning::allocations")]
     pub(super) allocations: SharedMap<AllocationId, Arc<Allocation>>,
     pub(super) ended: SharedQueue<Arc<EndedAllocation>>,
     pub(super) idempotency: IdempotencyTable,

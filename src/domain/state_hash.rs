@@ -2,7 +2,7 @@
 //!
 //! What it promises: equal states give equal hashes, also over releases as long as the types stay (`tests/domain/golden.rs`). What it
 //! must not do: leave a field out, depend on what is derived, or decode the remembered answers, which are most of a
-//! state. The rules of the bytes are in `hash.rs`.
+//! state. The rules of the bytes are in `log/hash.rs`.
 
 use std::fmt;
 

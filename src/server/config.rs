@@ -3,7 +3,7 @@
 //! What it promises: a `ServerConfig` that exists is complete and consistent in itself; every refusal names the option
 //! and says what to write instead. What it must not do: touch the disk or the network (a taken port or a foreign data
 //! directory shows when the server starts), or hold anything that must be equal on all servers and may change while
-//! they run: that is `domain/settings.rs`.
+//! they run: that is `domain/model/settings.rs`.
 
 use std::path::PathBuf;
 use std::time::Duration;

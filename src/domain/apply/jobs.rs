@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use super::Transaction;
 use super::shape::check_room;
+use crate::collections::cow_set::SharedSet;
 use crate::domain::allocation::EndReason;
 use crate::domain::event::Event;
 use crate::domain::ids::{Epoch, JobId, JobMasterId, QueueName};
@@ -17,7 +18,6 @@ use crate::domain::limits;
 use crate::domain::outcome::{Rejection, Reply};
 use crate::domain::queue::Queue;
 use crate::domain::resources::Usage;
-use crate::domain::shared_set::SharedSet;
 
 /// What a put says of a job.
 pub(super) struct JobPut<'a> {

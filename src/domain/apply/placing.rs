@@ -8,12 +8,12 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 
 use super::Transaction;
+use crate::collections::lookup_cache::Recurring;
 use crate::domain::check::{self, Room};
 use crate::domain::command::Placement;
 use crate::domain::ids::TaskManagerId;
 use crate::domain::job::Job;
 use crate::domain::outcome::StaleDecision;
-use crate::domain::recurring::Recurring;
 use crate::domain::resources::{ResourceProfile, Usage};
 use crate::domain::state::State;
 use crate::domain::task_manager::TaskManager;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use super::Transaction;
 use super::shape::{check_length, check_requirement, invalid};
 use super::slots::wait_from;
+use crate::collections::cow_set::SharedSet;
 use crate::domain::allocation::EndReason;
 use crate::domain::command::{Fulfil, PutRequirements};
 use crate::domain::event::Event;
@@ -16,7 +17,6 @@ use crate::domain::ids::{AllocationId, JobId, LogicalTime, RequirementName, Revi
 use crate::domain::job::{Job, Requirement, RequirementState};
 use crate::domain::limits;
 use crate::domain::outcome::{Rejection, Reply, RequirementStatus, StaleDecision};
-use crate::domain::shared_set::SharedSet;
 
 impl Transaction<'_> {
     pub(super) fn put_requirements(&mut self, put: &PutRequirements) -> Result<Reply, Rejection> {

@@ -1,7 +1,7 @@
 //! Changing the settings.
 //!
 //! What it promises: a patch is taken as a whole or not at all; a heartbeat timeout that is lowered is remembered for as
-//! long as somebody may count on it. What it must not do: know ranges; `domain/settings.rs`
+//! long as somebody may count on it. What it must not do: know ranges; `domain/model/settings.rs`
 //! does.
 
 use super::Transaction;

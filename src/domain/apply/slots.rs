@@ -12,6 +12,8 @@ use std::sync::Arc;
 
 use super::Transaction;
 use super::placing::{MostlyOne, PlannedPlace, PlannedSlot, PlannedSlots};
+use crate::collections::cow_map::SharedMap;
+use crate::collections::cow_set::SharedSet;
 use crate::domain::allocation::{Allocation, AllocationPhase, EndReason, EndedAllocation};
 use crate::domain::event::Event;
 use crate::domain::ids::{
@@ -21,8 +23,6 @@ use crate::domain::indexes::PendingLine;
 use crate::domain::job::RequirementState;
 use crate::domain::limits;
 use crate::domain::resources::Usage;
-use crate::domain::shared_map::SharedMap;
-use crate::domain::shared_set::SharedSet;
 use crate::domain::task_manager::{Condition, TaskManager};
 
 /// An allocation that has just been taken out of the state.

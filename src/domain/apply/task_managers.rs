@@ -12,8 +12,8 @@ use crate::domain::constraint::Labels;
 use crate::domain::event::Event;
 use crate::domain::ids::{AllocationId, Epoch, TaskManagerId, TaskManagerSession};
 use crate::domain::limits;
+use crate::domain::model::taken_slots::TakenSlots;
 use crate::domain::outcome::{Rejection, Reply};
-use crate::domain::taken_slots::TakenSlots;
 use crate::domain::task_manager::{Condition, Offer, TaskManager};
 
 /// What a TaskManager says of itself when it registers.

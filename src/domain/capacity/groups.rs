@@ -9,9 +9,9 @@ use std::ops::Bound;
 
 use super::super::command::Placement;
 use super::super::constraint::Labels;
-use super::super::shared_map::SharedMap;
 use super::shape::Shape;
 use super::shared::Shared;
+use crate::collections::cow_map::SharedMap;
 
 /// Groups in the order of their shapes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

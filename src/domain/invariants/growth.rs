@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use super::{Checked, Finding, require};
-use crate::domain::shared_set::SharedSet;
+use crate::collections::cow_set::SharedSet;
 use crate::domain::state::State;
 
 pub(super) fn numbers_only_grow(previous: &State, state: &Checked<'_>) -> Finding {

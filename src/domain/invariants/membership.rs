@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 
 use super::{Checked, Finding, require};
+use crate::collections::cow_set::SharedSet;
 use crate::domain::indexes::Indexes;
-use crate::domain::shared_set::SharedSet;
 use crate::domain::task_manager::Condition;
 
 pub(super) fn one_allocation_per_slot(state: &Checked<'_>) -> Finding {

@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use super::constraint::Labels;
 use super::ids::{Epoch, Generation, LogicalTime, Revision, TaskManagerSession};
-use super::limits;
 use super::resources::ResourceProfile;
 use super::taken_slots::TakenSlots;
+use crate::domain::limits;
 
 /// What a TaskManager offers.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

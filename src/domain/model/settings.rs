@@ -82,7 +82,7 @@ impl SettingChanges {
         self.0.is_empty()
     }
 
-    pub(super) fn note(&mut self, setting: &str, revision: Revision) {
+    pub(in crate::domain) fn note(&mut self, setting: &str, revision: Revision) {
         self.0.insert(setting.to_owned(), revision);
     }
 }

@@ -8,18 +8,18 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::allocation::FailedWork;
-use super::constraint::Labels;
-use super::ids::{
+use super::outcome::RefusalCount;
+use crate::domain::allocation::FailedWork;
+use crate::domain::constraint::Labels;
+use crate::domain::ids::{
     AllocationId, ClusterId, Epoch, IdempotencyKey, JobId, JobMasterId, LogicalTime, QueueName,
     RequirementName, RequirementVersion, Revision, SessionNumber, TaskManagerId, TaskManagerSession,
 };
-use super::job::Requirement;
-use super::outcome::RefusalCount;
-use super::queue::QueuePhase;
-use super::resources::{ResourceLimit, ResourceProfile};
-use super::settings::SettingsPatch;
-use super::task_manager::Offer;
+use crate::domain::job::Requirement;
+use crate::domain::queue::QueuePhase;
+use crate::domain::resources::{ResourceLimit, ResourceProfile};
+use crate::domain::settings::SettingsPatch;
+use crate::domain::task_manager::Offer;
 
 /// One entry of the log.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

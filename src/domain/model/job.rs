@@ -13,7 +13,7 @@ use super::ids::{
     AllocationId, Epoch, JobMasterId, LogicalTime, QueueName, RequirementName, RequirementVersion, Revision,
 };
 use super::resources::{ResourceProfile, Usage};
-use super::shared_set::SharedSet;
+use crate::collections::cow_set::SharedSet;
 
 /// Whether a job may hold slots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

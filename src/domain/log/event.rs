@@ -4,12 +4,12 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::allocation::EndReason;
-use super::ids::{
+use crate::domain::allocation::EndReason;
+use crate::domain::ids::{
     AllocationId, Epoch, FencingToken, JobId, QueueName, RequirementVersion, SessionNumber, TaskManagerId,
 };
-use super::job::JobEnd;
-use super::task_manager::Condition;
+use crate::domain::job::JobEnd;
+use crate::domain::task_manager::Condition;
 
 /// One change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

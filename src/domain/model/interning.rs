@@ -11,7 +11,7 @@ use serde::Deserializer;
 
 use super::allocation::Allocation;
 use super::ids::AllocationId;
-use super::shared_map::SharedMap;
+use crate::collections::cow_map::SharedMap;
 
 /// Values of which equal ones are to be shared.
 #[derive(Debug)]
@@ -36,7 +36,7 @@ impl<T: Ord + Clone> Pool<T> {
 }
 
 /// Reads the allocations of a state. Each gives up its own copies before the next is read, which then finds their memory free.
-pub(super) fn allocations<'de, D: Deserializer<'de>>(
+pub(in crate::domain) fn allocations<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<SharedMap<AllocationId, Arc<Allocation>>, D::Error> {
     let (mut jobs, mut task_managers, mut profiles) = (Pool::default(), Pool::default(), Pool::default());

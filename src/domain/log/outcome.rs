@@ -7,16 +7,16 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::allocation::{Allocation, AllocationPhase};
 use super::event::Event;
-use super::ids::{
+use crate::domain::allocation::{Allocation, AllocationPhase};
+use crate::domain::ids::{
     AllocationId, Epoch, FencingToken, Generation, JobId, QueueName, RequirementName, RequirementVersion,
     Revision, TaskManagerId,
 };
-use super::job::JobSummary;
-use super::queue::Queue;
-use super::resources::ResourceProfile;
-use super::settings::{SettingChanges, SettingError, Settings};
+use crate::domain::job::JobSummary;
+use crate::domain::queue::Queue;
+use crate::domain::resources::ResourceProfile;
+use crate::domain::settings::{SettingChanges, SettingError, Settings};
 
 /// What applying one record gave.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -71,7 +71,7 @@ pub struct Grant {
 
 impl Grant {
     /// An allocation on a TaskManager that is reached at `address`.
-    pub(super) fn of(id: AllocationId, allocation: &Allocation, address: &Arc<str>) -> Self {
+    pub(in crate::domain) fn of(id: AllocationId, allocation: &Allocation, address: &Arc<str>) -> Self {
         Self {
             id,
             job: allocation.job.clone(),

@@ -6,7 +6,7 @@
 use serde::ser::SerializeSeq as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::shared_map::SharedMap;
+use super::cow_map::SharedMap;
 
 /// A queue whose clones share what neither of them has changed.
 #[derive(Debug, Clone)]

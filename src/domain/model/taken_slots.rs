@@ -11,7 +11,7 @@ use serde::ser::SerializeMap as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::ids::AllocationId;
-use super::limits;
+use crate::domain::limits;
 
 /// Who holds which slot index.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -11,7 +11,7 @@ use serde::{Serialize, ser};
 
 /// Hashes any number of values, one after the other.
 #[derive(Debug, Clone)]
-pub(super) struct ValueHasher<R = fn()> {
+pub(in crate::domain) struct ValueHasher<R = fn()> {
     /// What the buffer did not hold went in here. Most rounds are small and never need it, which spares them its 2 KB.
     hasher: Option<Box<blake3::Hasher>>,
     buffer: Vec<u8>,
@@ -33,18 +33,18 @@ impl Default for ValueHasher {
 
 impl<R: Fn()> ValueHasher<R> {
     /// Collects up to so many bytes before it hashes them, and calls `rest` each time.
-    pub(super) fn resting(buffer_max: usize, rest: R) -> Self {
+    pub(in crate::domain) fn resting(buffer_max: usize, rest: R) -> Self {
         let buffer = Vec::with_capacity(SMALL_ROUND_BYTES);
         Self { hasher: None, buffer, buffer_max, rest }
     }
 
     /// Adds `value`.
-    pub(super) fn write<T: Serialize + ?Sized>(&mut self, value: &T) {
+    pub(in crate::domain) fn write<T: Serialize + ?Sized>(&mut self, value: &T) {
         self.item(value).expect("values of the domain serialize: lengths are known and no type refuses");
     }
 
     /// The hash of all that was written.
-    pub(super) fn finish(self) -> [u8; 32] {
+    pub(in crate::domain) fn finish(self) -> [u8; 32] {
         let Some(mut hasher) = self.hasher else { return *blake3::hash(&self.buffer).as_bytes() };
         hasher.update(&self.buffer);
         (self.rest)();
@@ -89,7 +89,7 @@ impl<R: Fn()> ValueHasher<R> {
 /// Why a value can not be hashed; no type of the domain gives a reason. It holds nothing, because each field of each value returns one or none.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("a float, a list of unknown length, or a type that refuses")]
-pub(super) struct Unhashable;
+pub(in crate::domain) struct Unhashable;
 
 impl ser::Error for Unhashable {
     fn custom<T: fmt::Display>(_message: T) -> Self {

@@ -49,7 +49,7 @@ fn end_of(digest: u64) -> u64 {
 
 /// Digests, each with the number of a place.
 #[derive(Debug, Clone, Default)]
-pub(super) struct DigestIndex {
+pub(crate) struct DigestIndex {
     /// Bucket `n` holds the digests that end with `n`; while their number is no power of two, the last ones are halves of earlier ones.
     buckets: Vec<Arc<HashTable<Entry>>>,
     len: usize,
@@ -57,12 +57,12 @@ pub(super) struct DigestIndex {
 
 impl DigestIndex {
     /// How many entries there are.
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len
     }
 
     /// The places `among` these that are under `digest`, and seldom another one.
-    pub(super) fn places(&self, digest: u64, among: Range<u64>) -> impl Iterator<Item = u64> {
+    pub(crate) fn places(&self, digest: u64, among: Range<u64>) -> impl Iterator<Item = u64> {
         let bucket = bucket_of(digest, self.buckets.len()).and_then(|number| self.buckets.get(number));
         let entries = bucket.into_iter().flat_map(move |bucket| bucket.iter_hash(within_bucket(digest)));
         let alike = entries.filter(move |entry| entry.digest() == end_of(digest));
@@ -70,7 +70,7 @@ impl DigestIndex {
     }
 
     /// Whether anything is under `digest`, or under one that ends alike.
-    pub(super) fn may_have(&self, digest: u64) -> bool {
+    pub(crate) fn may_have(&self, digest: u64) -> bool {
         let bucket = bucket_of(digest, self.buckets.len()).and_then(|number| self.buckets.get(number));
         bucket
             .and_then(|bucket| bucket.find(within_bucket(digest), |entry| entry.digest() == end_of(digest)))
@@ -78,7 +78,7 @@ impl DigestIndex {
     }
 
     /// Puts in an entry that is not there.
-    pub(super) fn insert(&mut self, digest: u64, place: u64) {
+    pub(crate) fn insert(&mut self, digest: u64, place: u64) {
         if self.len >= self.buckets.len() * FILL {
             self.split();
         }
@@ -89,7 +89,7 @@ impl DigestIndex {
     }
 
     /// Takes out an entry, if it is there.
-    pub(super) fn remove(&mut self, digest: u64, place: u64) {
+    pub(crate) fn remove(&mut self, digest: u64, place: u64) {
         let Some(bucket) = self.bucket_mut(digest) else { return };
         let Ok(found) = bucket.find_entry(within_bucket(digest), |entry| *entry == Entry::new(digest, place))
         else {

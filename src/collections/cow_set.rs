@@ -9,7 +9,7 @@ use std::ops::RangeBounds;
 use serde::ser::SerializeSeq as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::shared_map::SharedMap;
+use super::cow_map::SharedMap;
 
 /// An ordered set whose clones share what neither of them has changed.
 #[derive(Clone, PartialEq, Eq)]

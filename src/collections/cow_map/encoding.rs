@@ -48,7 +48,7 @@ where
 
 impl<'de, K: Ord + Clone + Deserialize<'de>, V: Clone> SharedMap<K, V> {
     /// Reads a map, and keeps what `keep` makes of each value as soon as that is read.
-    pub(in super::super) fn deserialize_with<D: Deserializer<'de>, Read: Deserialize<'de>>(
+    pub(crate) fn deserialize_with<D: Deserializer<'de>, Read: Deserialize<'de>>(
         deserializer: D,
         keep: impl FnMut(Read) -> V,
     ) -> Result<Self, D::Error> {

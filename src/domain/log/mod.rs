@@ -1,0 +1,6 @@
+//! What the Raft log holds and what applying it produces: commands, outcomes, events and hashes.
+
+pub mod command;
+pub mod event;
+pub mod hash;
+pub mod outcome;
