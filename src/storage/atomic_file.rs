@@ -2,7 +2,7 @@
 //!
 //! A reader finds the old content or the new one, never a mixture, also after a power cut: the new content is
 //! written beside the old, synced, renamed over it, and the directory is synced. Must not be used for anything
-//! written often. Tested through `identity.rs` and `tests/storage/faults.rs`.
+//! written often. Tested through `data_dir/identity.rs` and `tests/storage/faults.rs`.
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
@@ -12,7 +12,7 @@ use super::StorageError;
 use super::disk::Disk;
 
 /// Replaces the file at `path` by one that holds `content`, durable when this returns.
-pub(super) fn replace(disk: &dyn Disk, path: &Path, content: &[u8]) -> Result<(), StorageError> {
+pub(crate) fn replace(disk: &dyn Disk, path: &Path, content: &[u8]) -> Result<(), StorageError> {
     let directory = path.parent().expect("a file of the data directory has a parent");
     let beside = path.with_extension("tmp");
     let mut file = File::create(&beside).map_err(|error| StorageError::io("create", &beside, &error))?;
@@ -23,7 +23,7 @@ pub(super) fn replace(disk: &dyn Disk, path: &Path, content: &[u8]) -> Result<()
 }
 
 /// The content of a file, or nothing if there is no such file.
-pub(super) fn read(path: &Path) -> Result<Option<Vec<u8>>, StorageError> {
+pub(crate) fn read(path: &Path) -> Result<Option<Vec<u8>>, StorageError> {
     match fs::read(path) {
         Ok(content) => Ok(Some(content)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),

@@ -2,34 +2,34 @@
 //!
 //! The hash of an entry covers the hash before it, its index, its term and its payload, so one hash at the tip
 //! vouches for every entry since the last start of the chain. The chain is local: it starts anew where the log was
-//! purged beyond its end, so hashes of two nodes must not be compared. Tested below and in `recovery.rs`.
+//! purged beyond its end, so hashes of two nodes must not be compared. Tested below and in `log/verify.rs`.
 
 use serde::{Deserialize, Serialize};
 
 /// The hash of one entry and of everything before it; 128 bits of BLAKE3.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Hash)]
-pub(super) struct ChainHash(pub(super) [u8; 16]);
+pub(crate) struct ChainHash(pub(crate) [u8; 16]);
 
 impl ChainHash {
     /// What comes before the very first entry of a log.
-    pub(super) const START: ChainHash = ChainHash([0; 16]);
+    pub(crate) const START: ChainHash = ChainHash([0; 16]);
 
     /// The hash of an entry that follows the one with this hash.
-    pub(super) fn followed_by(self, index: u64, term: u64, payload: &[u8]) -> ChainHash {
+    pub(crate) fn followed_by(self, index: u64, term: u64, payload: &[u8]) -> ChainHash {
         let mut hasher = blake3::Hasher::new();
         hasher.update(&self.0).update(&index.to_le_bytes()).update(&term.to_le_bytes()).update(payload);
         ChainHash::shortened(&hasher)
     }
 
     /// What stands for everything up to an entry that this node never had, because a snapshot replaced it.
-    pub(super) fn restarted_at(index: u64, term: u64) -> ChainHash {
+    pub(crate) fn restarted_at(index: u64, term: u64) -> ChainHash {
         let mut hasher = blake3::Hasher::new();
         hasher.update(b"purged").update(&index.to_le_bytes()).update(&term.to_le_bytes());
         ChainHash::shortened(&hasher)
     }
 
     /// The hash of bytes that stand outside the chain, such as a vote.
-    pub(super) fn of_bytes(bytes: &[u8]) -> ChainHash {
+    pub(crate) fn of_bytes(bytes: &[u8]) -> ChainHash {
         let mut hasher = blake3::Hasher::new();
         hasher.update(bytes);
         ChainHash::shortened(&hasher)

@@ -81,7 +81,7 @@ pub enum StorageError {
 }
 
 impl StorageError {
-    pub(super) fn io(operation: &'static str, path: &Path, error: &io::Error) -> StorageError {
+    pub(crate) fn io(operation: &'static str, path: &Path, error: &io::Error) -> StorageError {
         StorageError::Io { operation, path: path.to_owned(), kind: error.kind(), message: error.to_string() }
     }
 
@@ -90,11 +90,11 @@ impl StorageError {
         matches!(self, StorageError::Locked { .. })
     }
 
-    pub(super) fn refused(reason: impl Into<String>) -> StorageError {
+    pub(crate) fn refused(reason: impl Into<String>) -> StorageError {
         StorageError::Refused { reason: reason.into() }
     }
 
-    pub(super) fn quarantine(damage: Damage, detail: impl Into<String>) -> StorageError {
+    pub(crate) fn quarantine(damage: Damage, detail: impl Into<String>) -> StorageError {
         StorageError::Quarantine(Box::new(Quarantine { damage, detail: detail.into() }))
     }
 

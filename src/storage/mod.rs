@@ -10,56 +10,33 @@
 
 mod atomic_file;
 mod chain;
-mod damaged_snapshots;
-mod directory;
-mod directory_lock;
+mod data_dir;
 mod disk;
-mod engine;
 mod error;
 mod format;
-mod identity;
-mod image;
-mod journal;
-mod journal_end;
-mod journal_frames;
-mod ledger;
 mod log;
-mod mirror;
-mod original;
-mod owner;
-mod queue;
-mod record;
-mod recovery;
-mod remains;
 mod snapshot;
-mod snapshot_file;
-mod space;
-mod statistics;
-mod stores;
-mod succession;
-mod tip;
-mod watchdog;
-mod writer;
+mod traits;
 
 /// What threads meet with. `tests/concurrency` includes the queue with a scheduler of its own in this place.
 mod sync {
     pub(super) use std::sync::{Condvar, Mutex, MutexGuard};
 }
 
-pub use directory::{DataDir, DataDirOptions};
+pub use data_dir::identity::Identity;
+pub use data_dir::space::{Space, SpaceState};
+pub use data_dir::{DataDir, DataDirOptions};
 pub use disk::{Disk, RealDisk};
 pub use error::{Damage, Quarantine, StorageError};
-pub use identity::Identity;
+pub use log::salvage::{RemainingEntry, Remains};
+pub use log::sled::record::RECORD_CAP_BYTES;
+pub use log::statistics::LogStatistics;
 #[cfg(fuzzing)]
-pub use journal_frames::is_frame;
+pub use log::wal::checkpoint::is_tip;
+#[cfg(fuzzing)]
+pub use log::wal::frames::is_frame;
 pub use log::{Done, LogBounds, LogEntry, LogOptions, LogStore};
-pub use record::RECORD_CAP_BYTES;
-pub use remains::{RemainingEntry, Remains};
 pub use snapshot::{
     IncomingSnapshot, NewBody, SavedSnapshot, Snapshot, SnapshotId, SnapshotStore, WriteBody,
 };
-pub use space::{Space, SpaceState};
-pub use statistics::LogStatistics;
-pub use stores::{DiskStores, LogStorage, OpenStores, SnapshotStorage, Stores};
-#[cfg(fuzzing)]
-pub use tip::is_tip;
+pub use traits::{DiskStores, LogStorage, OpenStores, SnapshotStorage, Stores};

@@ -108,13 +108,13 @@ fn snapshot(log: &[Record]) -> Vec<u8> {
     codec::open_bytes(STATE_FORMAT, &sealed).unwrap().to_vec()
 }
 
-/// Frames as `src/storage/journal.rs` lays them out: with a hint, a vote and an entry, and with two entries alone.
+/// Frames as `src/storage/log/wal/mod.rs` lays them out: with a hint, a vote and an entry, and with two entries alone.
 fn frames() -> Vec<Vec<u8>> {
     let whole = [&[7, 3, 1, 1][..], b"c", &[1, 2], b"vo", &[1, 9, 2, 2], b"xy"].concat();
     vec![whole, vec![7, 4, 0, 0, 2, 10, 2, 0, 11, 2, 1, b'z']]
 }
 
-/// Slots as `src/storage/tip.rs` lays them out: empty, with a vote, with entries, with a purged log.
+/// Slots as `src/storage/log/wal/checkpoint.rs` lays them out: empty, with a vote, with entries, with a purged log.
 fn tips() -> Vec<Vec<u8>> {
     let id = |last: u8| [&[16][..], &[0; 15], &[last]].concat();
     let head = [&[9][..], &id(1), &[2], &id(3), &[10]].concat();

@@ -1,6 +1,6 @@
 //! The queue between the callers of the log, its writer and its watchdog, in thousands of interleavings.
 //!
-//! The writer here does what `src/storage/writer.rs` does, on a disk that is a list. What it promises: a caller that is
+//! The writer here does what `src/storage/log/writer.rs` does, on a disk that is a list. What it promises: a caller that is
 //! never answered, or a thread that is never woken, is a deadlock that the scheduler finds; every answer is held against
 //! what was on the disk when it came.
 
@@ -11,8 +11,8 @@ use bytes::Bytes;
 use shuttle::sync::{Arc, Mutex, mpsc};
 use shuttle::thread;
 
-use super::mirror::Mirror;
-use super::queue::{Queue, Queued, Request, Work};
+use super::cache::Mirror;
+use super::write_queue::{Queue, Queued, Request, Work};
 use super::{LogEntry, StorageError};
 use crate::schedules;
 

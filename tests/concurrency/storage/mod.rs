@@ -1,25 +1,25 @@
 //! The part of `src/storage` that threads share, with the scheduler's locks, and what must hold of it.
 
+#[path = "../../../src/storage/log/cache.rs"]
+#[allow(dead_code)]
+mod cache;
 #[path = "../../../src/storage/error.rs"]
 #[allow(dead_code)]
 mod error;
-#[path = "../../../src/storage/mirror.rs"]
-#[allow(dead_code)]
-mod mirror;
-#[path = "../../../src/storage/queue.rs"]
-#[allow(dead_code)]
-mod queue;
-#[path = "../../../src/storage/statistics.rs"]
+#[path = "../../../src/storage/log/statistics.rs"]
 mod statistics;
+#[path = "../../../src/storage/log/write_queue.rs"]
+#[allow(dead_code)]
+mod write_queue;
 
 mod log_queue;
 
-use error::StorageError;
-use slotkeeper::storage::{LogBounds, LogEntry};
-use statistics::LogStatistics;
+pub(crate) use error::StorageError;
+pub(crate) use slotkeeper::storage::{LogBounds, LogEntry};
+pub(crate) use statistics::LogStatistics;
 
-type Done = Box<dyn FnOnce(Result<(), StorageError>) + Send>;
+pub(crate) type Done = Box<dyn FnOnce(Result<(), StorageError>) + Send>;
 
-mod sync {
-    pub(super) use shuttle::sync::{Condvar, Mutex, MutexGuard};
+pub(crate) mod sync {
+    pub(crate) use shuttle::sync::{Condvar, Mutex, MutexGuard};
 }

@@ -12,15 +12,15 @@ use std::path::Path;
 
 use bytes::{Bytes, BytesMut};
 
-use super::chain::ChainHash;
-use super::journal_end::JournalEnd;
-use super::journal_frames::{self, Frames};
-use super::original;
-use super::owner::Owner;
-use super::record::{Chunk, LogRecord, PurgeMark, RECORD_CAP_BYTES, RecordContent, StoredEntry};
-use super::tip::{self, Position, TipState};
-use super::{DataDir, LogEntry, LogStore, StorageError, format};
+use super::sled::pre_open_backup;
+use super::sled::record::{Chunk, LogRecord, PurgeMark, RECORD_CAP_BYTES, RecordContent, StoredEntry};
+use super::wal::checkpoint::{self, Position, TipState};
+use super::wal::end_marker::JournalEnd;
+use super::wal::frames::{self, Frames};
 use crate::codec::{self, ENVELOPE_BYTES};
+use crate::storage::chain::ChainHash;
+use crate::storage::data_dir::owner::Owner;
+use crate::storage::{DataDir, LogEntry, LogStore, StorageError, format};
 
 /// What the magics of all stored formats begin with.
 const MAGIC_PREFIX: &[u8] = b"SK";
@@ -73,13 +73,14 @@ impl Remains {
         let mut reader = Reader::default();
         let identity = directory.identity();
         let owner = identity.as_ref().map(Owner::of).ok_or_else(|| StorageError::refused("nobody's log"))?;
-        reader.take_values(&read_file(&original::whole_or_copy(&directory.log_directory().join("db")))?);
+        reader
+            .take_values(&read_file(&pre_open_backup::whole_or_copy(&directory.log_directory().join("db")))?);
         let log_owner = reader.owner.unwrap_or(owner);
         if !log_owner.is_of_cluster_of(owner) {
             reader = Reader::default();
         }
         // What came from another directory says nothing about this one.
-        let tip = tip::remaining(directory.path()).filter(|(found, _, _)| *found == owner);
+        let tip = checkpoint::remaining(directory.path()).filter(|(found, _, _)| *found == owner);
         for position in tip.iter().flat_map(|(_, _, state)| [state.last, state.purged]).flatten() {
             reader.positions.insert(position.chain, position);
         }
@@ -133,11 +134,11 @@ fn read_file(path: &Path) -> Result<Bytes, StorageError> {
 fn journaled(directory: &Path, owner: Owner, tip_counter: u64) -> Result<(Frames, bool), StorageError> {
     let path = directory.join("journal");
     let journal = read_file(&path)?;
-    let found = journal_frames::owner_of(&journal);
+    let found = frames::owner_of(&journal);
     if found.as_ref().is_ok_and(|found| *found != owner) {
         return Ok((Frames::new(), false));
     }
-    let frames = journal_frames::whole_frames(&journal, &path).unwrap_or_default();
+    let frames = frames::whole_frames(&journal, &path).unwrap_or_default();
     let is_there = JournalEnd::read(directory, owner).is_ok_and(|said| {
         let is_needed = said.tip_counter >= tip_counter && said.frames > 0;
         !is_needed || frames.contains_key(&(said.tip_counter, said.frames - 1))

@@ -4,7 +4,7 @@
 //! a small record of what the engine must now hold is written and synced here. What was acknowledged since is in the journal. Two slots are
 //! written in turn, in blocks of their own, so that a torn write harms only the older of the two. A slot is
 //! 512 bytes: a sealed envelope over a length and the encoded [`Tip`], padded with zeros. What it means when log
-//! and tip differ is decided in `recovery.rs`. Tested below and in `tests/storage/quarantine.rs`.
+//! and tip differ is decided in `log/verify.rs`. Tested below and in `tests/storage/quarantine.rs`.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind};
@@ -15,11 +15,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use serde::{Deserialize, Serialize};
 
-use super::chain::ChainHash;
-use super::disk::Disk;
-use super::owner::Owner;
-use super::{Damage, StorageError, format};
 use crate::codec::{self, CodecError, ENVELOPE_BYTES};
+use crate::storage::chain::ChainHash;
+use crate::storage::data_dir::owner::Owner;
+use crate::storage::disk::Disk;
+use crate::storage::{Damage, StorageError, format};
 
 const SLOT_BYTES: usize = 512;
 const BODY_BYTES: usize = SLOT_BYTES - ENVELOPE_BYTES;
@@ -29,23 +29,23 @@ const FILE_BYTES: u64 = 2 * SLOT_DISTANCE_BYTES;
 
 /// A place in the log with the hash of everything up to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Position {
-    pub(super) index: u64,
-    pub(super) term: u64,
-    pub(super) chain: ChainHash,
+pub(crate) struct Position {
+    pub(crate) index: u64,
+    pub(crate) term: u64,
+    pub(crate) chain: ChainHash,
 }
 
 /// What the engine holds, at least.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub(super) struct TipState {
+pub(crate) struct TipState {
     /// The sequence number of the last value that was written to the engine.
-    pub(super) sequence: u64,
+    pub(crate) sequence: u64,
     /// The hash of the vote.
-    pub(super) vote: Option<ChainHash>,
+    pub(crate) vote: Option<ChainHash>,
     /// The last entry, or the purge mark if nothing follows it.
-    pub(super) last: Option<Position>,
+    pub(crate) last: Option<Position>,
     /// Up to where the log is purged.
-    pub(super) purged: Option<Position>,
+    pub(crate) purged: Option<Position>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,16 +60,16 @@ struct Slot {
 
 /// Where the tip file is and what it must agree with.
 #[derive(Debug, Clone)]
-pub(super) struct TipHome {
-    pub(super) directory: PathBuf,
-    pub(super) disk: Arc<dyn Disk>,
+pub(crate) struct TipHome {
+    pub(crate) directory: PathBuf,
+    pub(crate) disk: Arc<dyn Disk>,
     /// The revision of the durable identity; grows while the file is open.
-    pub(super) identity_revision: Arc<AtomicU64>,
+    pub(crate) identity_revision: Arc<AtomicU64>,
 }
 
 /// The open tip file.
 #[derive(Debug)]
-pub(super) struct TipFile {
+pub(crate) struct TipFile {
     file: File,
     path: PathBuf,
     disk: Arc<dyn Disk>,
@@ -78,13 +78,13 @@ pub(super) struct TipFile {
 }
 
 impl TipFile {
-    pub(super) fn path_in(directory: &Path) -> PathBuf {
+    pub(crate) fn path_in(directory: &Path) -> PathBuf {
         directory.join("tip")
     }
 
     /// Creates the file with an empty state, durable when this returns. It gets its name when it is whole, so that a
     /// crash leaves none or one that is unused, and never one that looks damaged.
-    pub(super) fn create(directory: &Path, disk: Arc<dyn Disk>, owner: Owner) -> Result<(), StorageError> {
+    pub(crate) fn create(directory: &Path, disk: Arc<dyn Disk>, owner: Owner) -> Result<(), StorageError> {
         let path = TipFile::path_in(directory);
         let beside = path.with_extension("tmp");
         let failed = |operation| {
@@ -100,11 +100,11 @@ impl TipFile {
         }
         disk.sync_data(&file, &beside).map_err(failed("sync"))?;
         disk.rename(&beside, &path).map_err(failed("rename"))?;
-        super::directory::sync_directory(disk.as_ref(), directory)
+        crate::storage::data_dir::sync_directory(disk.as_ref(), directory)
     }
 
     /// Opens the file and reads its newest slot.
-    pub(super) fn open(home: TipHome) -> Result<TipFile, StorageError> {
+    pub(crate) fn open(home: TipHome) -> Result<TipFile, StorageError> {
         let path = TipFile::path_in(&home.directory);
         let file = OpenOptions::new().read(true).write(true).open(&path).map_err(|error| {
             if error.kind() == ErrorKind::NotFound {
@@ -123,7 +123,7 @@ impl TipFile {
     }
 
     /// Whether the file is there and says that nothing was ever acknowledged.
-    pub(super) fn is_unused(directory: &Path) -> Result<bool, StorageError> {
+    pub(crate) fn is_unused(directory: &Path) -> Result<bool, StorageError> {
         let path = TipFile::path_in(directory);
         let file = File::open(&path).map_err(|error| StorageError::io("open", &path, &error))?;
         match read_newest(&file, &path) {
@@ -133,16 +133,16 @@ impl TipFile {
         }
     }
 
-    pub(super) fn counter(&self) -> u64 {
+    pub(crate) fn counter(&self) -> u64 {
         self.newest.counter
     }
 
-    pub(super) fn state(&self) -> &TipState {
+    pub(crate) fn state(&self) -> &TipState {
         &self.newest.state
     }
 
     /// Writes the state into the older slot; durable when this returns.
-    pub(super) fn write(&mut self, state: TipState) -> Result<(), StorageError> {
+    pub(crate) fn write(&mut self, state: TipState) -> Result<(), StorageError> {
         let next = Slot {
             counter: self.newest.counter + 1,
             owner: self.newest.owner,
@@ -161,7 +161,7 @@ impl TipFile {
 }
 
 /// Whose file it is, the counter and the state of its newest slot that is whole, whatever else is damaged.
-pub(super) fn remaining(directory: &Path) -> Option<(Owner, u64, TipState)> {
+pub(crate) fn remaining(directory: &Path) -> Option<(Owner, u64, TipState)> {
     let path = TipFile::path_in(directory);
     let newest = File::open(&path).ok().and_then(|file| read_newest(&file, &path).ok())?;
     Some((newest.owner, newest.counter, newest.state))

@@ -9,11 +9,11 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::StorageError;
-use super::queue::Queue;
+use super::write_queue::Queue;
+use crate::storage::StorageError;
 
 /// Watches until the store is closed or has failed.
-pub(super) fn watch(queue: &Arc<Queue>, limit: Duration) {
+pub(crate) fn watch(queue: &Arc<Queue>, limit: Duration) {
     let pause = (limit / 8).max(Duration::from_millis(1));
     let mut seen = SeenStep::new(pause * 2, Instant::now());
     while queue.wait_while_open(pause) {

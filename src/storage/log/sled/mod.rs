@@ -6,6 +6,11 @@
 //! checked to stay empty; files that it leaves half-written when it is killed while opening are removed first. Nothing
 //! else may name sled. Values come and go as bytes; what they mean is not known here. Tested in `tests/storage/`.
 
+pub(crate) mod index;
+pub(crate) mod pre_open_backup;
+pub(crate) mod record;
+pub(crate) mod scan;
+
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::panic::{self, AssertUnwindSafe};
@@ -16,10 +21,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::directory::{create_durably, sync_directory};
-use super::disk::Disk;
-use super::record::Key;
-use super::{Damage, StorageError};
+use self::record::Key;
+use crate::storage::data_dir::{create_durably, sync_directory};
+use crate::storage::disk::Disk;
+use crate::storage::{Damage, StorageError};
 
 /// Pages up to a quarter of this stay in the synced file; part of the stored format.
 const SEGMENT_BYTES: usize = 8 << 20;
@@ -29,17 +34,17 @@ const ENGINE_THREADS: &str = "sled-io";
 
 /// How the engine is opened.
 #[derive(Debug, Clone)]
-pub(super) struct EngineOptions {
-    pub(super) directory: PathBuf,
-    pub(super) disk: Arc<dyn Disk>,
+pub(crate) struct EngineOptions {
+    pub(crate) directory: PathBuf,
+    pub(crate) disk: Arc<dyn Disk>,
     /// Memory for pages.
-    pub(super) cache_bytes: u64,
+    pub(crate) cache_bytes: u64,
     /// How long opening and reading everything may take.
-    pub(super) open_limit: Duration,
+    pub(crate) open_limit: Duration,
 }
 
 /// An open engine. All writes come from one thread.
-pub(super) struct Engine {
+pub(crate) struct Engine {
     database: sled::Db,
     file: File,
     file_path: PathBuf,
@@ -48,14 +53,14 @@ pub(super) struct Engine {
 }
 
 /// All keys and values, in order of the keys.
-pub(super) type Values = Vec<(Vec<u8>, Bytes)>;
+pub(crate) type Values = Vec<(Vec<u8>, Bytes)>;
 
 impl Engine {
     /// Opens or creates the engine and reads everything that it holds.
     ///
     /// # Errors
     /// [`StorageError::Quarantine`] for whatever sled cannot or will not read, [`StorageError::Io`].
-    pub(super) fn open(options: EngineOptions) -> Result<(Engine, Values), StorageError> {
+    pub(crate) fn open(options: EngineOptions) -> Result<(Engine, Values), StorageError> {
         create_durably(options.disk.as_ref(), &options.directory)?;
         remove_unfinished_snapshots(&options)?;
         remove_unfinished_settings(&options)?;
@@ -96,17 +101,17 @@ impl Engine {
     }
 
     /// Stores one value; durable after the next [`Engine::sync`].
-    pub(super) fn insert(&self, key: Key, value: &Bytes) -> Result<(), StorageError> {
+    pub(crate) fn insert(&self, key: Key, value: &Bytes) -> Result<(), StorageError> {
         self.database.insert(key.to_bytes(), value.as_ref()).map(drop).map_err(failed)
     }
 
     /// Removes one value; durable after the next [`Engine::sync`].
-    pub(super) fn remove(&self, key: Key) -> Result<(), StorageError> {
+    pub(crate) fn remove(&self, key: Key) -> Result<(), StorageError> {
         self.database.remove(key.to_bytes()).map(drop).map_err(failed)
     }
 
     /// Stores and removes all of these or, after a crash, none.
-    pub(super) fn apply(&self, changes: Vec<(Key, Option<Bytes>)>) -> Result<(), StorageError> {
+    pub(crate) fn apply(&self, changes: Vec<(Key, Option<Bytes>)>) -> Result<(), StorageError> {
         let mut batch = sled::Batch::default();
         for (key, value) in changes {
             match value {
@@ -118,14 +123,14 @@ impl Engine {
     }
 
     /// Reads one value.
-    pub(super) fn get(&self, key: Key) -> Result<Option<Bytes>, StorageError> {
+    pub(crate) fn get(&self, key: Key) -> Result<Option<Bytes>, StorageError> {
         let value = self.database.get(key.to_bytes()).map_err(failed)?;
         Ok(value.map(|value| Bytes::copy_from_slice(&value)))
     }
 
     /// Makes every earlier change durable. After an error nothing may be acknowledged and nothing tried again: the
     /// kernel may have dropped the pages that it could not write.
-    pub(super) fn sync(&self) -> Result<(), StorageError> {
+    pub(crate) fn sync(&self) -> Result<(), StorageError> {
         self.database.flush().map_err(failed)?;
         self.disk
             .sync_data(&self.file, &self.file_path)
@@ -134,14 +139,14 @@ impl Engine {
     }
 
     /// Closes the engine where a panic cannot escape. Nothing depends on what closing still writes.
-    pub(super) fn close(self) {
+    pub(crate) fn close(self) {
         if let Err(panic) = panic::catch_unwind(AssertUnwindSafe(|| drop(self))) {
             tracing::warn!(reason = panic_text(panic.as_ref()), "the log engine panicked while closing");
         }
     }
 
     /// Lets go of the engine without the writes and syncs that closing it would do.
-    pub(super) fn abandon(self) {
+    pub(crate) fn abandon(self) {
         std::mem::forget(self.database);
     }
 }
@@ -269,7 +274,7 @@ fn unreadable(error: &sled::Error, options: &EngineOptions) -> StorageError {
 }
 
 /// What a panic said.
-pub(super) fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
+pub(crate) fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
     text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_else(|| "no message".to_owned())
 }

@@ -10,50 +10,50 @@ use std::collections::BTreeMap;
 use bytes::{Bytes, BytesMut};
 use serde::de::DeserializeOwned;
 
-use super::chain::ChainHash;
-use super::engine::Values;
-use super::owner::Owner;
+use super::Values;
 use super::record::{
     Chunk, Key, LogRecord, PurgeMark, RecordContent, Stamp, StoredEntry, TruncationMark, VoteRecord,
 };
-use super::{Damage, StorageError, format};
 use crate::codec::{self, CodecError, ENVELOPE_BYTES, Format};
+use crate::storage::chain::ChainHash;
+use crate::storage::data_dir::owner::Owner;
+use crate::storage::{Damage, StorageError, format};
 
 /// Where a record lies: its entries and how many chunks belong to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct RecordSpan {
-    pub(super) first: u64,
-    pub(super) last: u64,
-    pub(super) chunks: u32,
+pub(crate) struct RecordSpan {
+    pub(crate) first: u64,
+    pub(crate) last: u64,
+    pub(crate) chunks: u32,
 }
 
 /// Everything the engine holds.
 #[derive(Debug, Default)]
-pub(super) struct Image {
+pub(crate) struct Image {
     /// The highest sequence number of any value.
-    pub(super) sequence: u64,
+    pub(crate) sequence: u64,
     /// The highest counter of a tip record that any value was written after.
-    pub(super) tip_counter: u64,
+    pub(crate) tip_counter: u64,
     /// The hint beside the highest sequence number.
-    pub(super) committed: Option<Bytes>,
-    pub(super) vote: Option<VoteRecord>,
-    pub(super) purged: Option<PurgeMark>,
-    pub(super) truncation: Option<TruncationMark>,
+    pub(crate) committed: Option<Bytes>,
+    pub(crate) vote: Option<VoteRecord>,
+    pub(crate) purged: Option<PurgeMark>,
+    pub(crate) truncation: Option<TruncationMark>,
     /// Whose log it is; one of before 2026-12 does not say so.
-    pub(super) owner: Option<Owner>,
+    pub(crate) owner: Option<Owner>,
     /// Entries above the purge mark, without a hole.
-    pub(super) entries: Vec<StoredEntry>,
+    pub(crate) entries: Vec<StoredEntry>,
     /// Records that hold at least one live entry.
-    pub(super) spans: Vec<RecordSpan>,
+    pub(crate) spans: Vec<RecordSpan>,
     /// Keys that are not needed any more.
-    pub(super) leftovers: Vec<Key>,
+    pub(crate) leftovers: Vec<Key>,
     /// Chunks of entries behind the last one, whose record a crash has left out. Entries that are to come have the same keys.
-    pub(super) strays: Vec<Key>,
+    pub(crate) strays: Vec<Key>,
 }
 
 impl Image {
     /// Reads and checks all values, which come in order of their keys.
-    pub(super) fn read(values: Values) -> Result<Image, StorageError> {
+    pub(crate) fn read(values: Values) -> Result<Image, StorageError> {
         let mut image = Image::default();
         let mut records = BTreeMap::new();
         let mut chunks = BTreeMap::new();

@@ -4,8 +4,11 @@
 //! and older ones go. What does not read back is an error as one that could not be written, and never a snapshot. The
 //! newest two are kept. Reading checks every byte: a damaged newest snapshot is set aside under another name and the one
 //! before it is used, but only if the log still goes back to it; otherwise the node is in quarantine. Meta and body are
-//! the caller's bytes. The layout of a file is in `snapshot_file.rs`. Tested below, in
+//! the caller's bytes. The layout of a file is in `snapshot/file.rs`. Tested below, in
 //! `tests/storage/snapshots.rs` and with faults in `tests/storage/faults.rs`.
+
+pub(crate) mod file;
+pub(crate) mod quarantine;
 
 use std::fs;
 use std::io::{self, Write};
@@ -15,10 +18,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use bytes::Bytes;
 use uuid::Uuid;
 
-use super::damaged_snapshots;
-use super::directory::create_durably;
+use self::file::{Found, SnapshotHead, SnapshotWriter};
+use super::data_dir::create_durably;
 use super::disk::Disk;
-use super::snapshot_file::{self, Found, SnapshotHead, SnapshotWriter};
 use super::{Damage, DataDir, StorageError};
 
 /// How many snapshots stay: the newest, and one to fall back to.
@@ -88,7 +90,7 @@ struct Shared {
 
 /// A file of the store, by its name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Listed {
+pub(crate) struct Listed {
     id: SnapshotId,
     number: u64,
     path: PathBuf,
@@ -158,7 +160,7 @@ impl SnapshotStore {
         let _changing = self.changing();
         let mut number = self.listed()?.iter().map(|file| file.number + 1).max().unwrap_or(1);
         let path_of = |number| self.shared.path.join(format!("snap-{}-{}-{number}", id.term, id.index));
-        while snapshot_file::unfinished_path(&path_of(number)).exists() {
+        while file::unfinished_path(&path_of(number)).exists() {
             number += 1;
         }
         let head = SnapshotHead {
@@ -185,7 +187,7 @@ impl SnapshotStore {
     /// [`StorageError::Io`].
     pub fn own(&self) -> Result<Vec<SnapshotId>, StorageError> {
         let is_foreign = |file: &Listed| {
-            snapshot_file::verify(&file.path, &|| ())
+            file::verify(&file.path, &|| ())
                 .is_ok_and(|found| found.head.cluster_id != self.shared.cluster_id)
         };
         Ok(self.listed()?.into_iter().filter(|file| !is_foreign(file)).map(|file| file.id).collect())
@@ -231,7 +233,7 @@ impl SnapshotStore {
                 Err(StorageError::Quarantine(quarantine)) if quarantine.damage == Damage::SnapshotLost => {
                     tracing::warn!(damage = quarantine.detail, "a snapshot is damaged and is set aside");
                     problems.push(quarantine.detail);
-                    damaged_snapshots::set_aside(self.shared.disk.as_ref(), &file.path)?;
+                    quarantine::set_aside(self.shared.disk.as_ref(), &file.path)?;
                 }
                 Err(error) => return Err(error),
             }
@@ -243,7 +245,7 @@ impl SnapshotStore {
     }
 
     fn lost(&self, purged: u64, mut problems: Vec<String>) -> Result<StorageError, StorageError> {
-        let kept = damaged_snapshots::list(&self.shared.path)?;
+        let kept = quarantine::list(&self.shared.path)?;
         problems
             .extend(kept.iter().map(|path| format!("{} is damaged and kept for a report", path.display())));
         if problems.is_empty() {
@@ -266,7 +268,7 @@ impl SnapshotStore {
     }
 
     fn load(&self, file: &Listed) -> Result<Snapshot, StorageError> {
-        let (Found { head, body_checksum, .. }, body) = snapshot_file::read(&file.path)?;
+        let (Found { head, body_checksum, .. }, body) = file::read(&file.path)?;
         if head.cluster_id != self.shared.cluster_id {
             let detail = format!("{} is of cluster {}", file.path.display(), head.cluster_id);
             return Err(StorageError::quarantine(Damage::SnapshotLost, detail));
@@ -360,14 +362,14 @@ impl Write for Body {
     }
 }
 
-pub(super) fn files_of(directory: &Path) -> Result<Vec<PathBuf>, StorageError> {
+pub(crate) fn files_of(directory: &Path) -> Result<Vec<PathBuf>, StorageError> {
     let listing = |error: std::io::Error| StorageError::io("list", directory, &error);
     let files = fs::read_dir(directory).map_err(listing)?;
     files.map(|file| file.map(|file| file.path()).map_err(listing)).collect()
 }
 
 /// `snap-<term>-<index>-<number>` and nothing else.
-pub(super) fn parse_name(path: PathBuf) -> Option<Listed> {
+pub(crate) fn parse_name(path: PathBuf) -> Option<Listed> {
     let mut parts = path.file_name()?.to_str()?.strip_prefix("snap-")?.split('-').map(str::parse::<u64>);
     let (term, index, number) = (parts.next()?.ok()?, parts.next()?.ok()?, parts.next()?.ok()?);
     match parts.next() {

@@ -9,20 +9,20 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::chain::ChainHash;
-use super::image::{Image, RecordSpan};
 use super::record::{self, Key, PurgeMark, Stamp, StoredEntry, TruncationMark, VoteRecord};
-use super::recovery;
-use super::tip::{Position, TipState};
-use super::{LogEntry, StorageError, format};
+use super::scan::{Image, RecordSpan};
 use crate::codec::{self, CodecError};
+use crate::storage::chain::ChainHash;
+use crate::storage::log::verify;
+use crate::storage::log::wal::checkpoint::{Position, TipState};
+use crate::storage::{LogEntry, StorageError, format};
 
 /// A value to store, in the order given.
-pub(super) type Write = (Key, Bytes);
+pub(crate) type Write = (Key, Bytes);
 
 /// The writer's view of the engine.
 #[derive(Debug)]
-pub(super) struct Ledger {
+pub(crate) struct Ledger {
     state: TipState,
     /// The counter of the last durable tip record.
     tip_counter: u64,
@@ -36,24 +36,24 @@ pub(super) struct Ledger {
 
 /// How a truncation changes the engine.
 #[derive(Debug)]
-pub(super) struct Truncation {
+pub(crate) struct Truncation {
     /// The record that holds entries on both sides of the cut, as it must be afterwards.
-    pub(super) boundary: Option<RecordSpan>,
+    pub(crate) boundary: Option<RecordSpan>,
     /// Keys that go.
-    pub(super) removed: Vec<Key>,
+    pub(crate) removed: Vec<Key>,
     /// The mark, to be stored in the same step.
-    pub(super) mark: TruncationMark,
+    pub(crate) mark: TruncationMark,
 }
 
 impl Ledger {
-    pub(super) fn new(image: &Image, tip_counter: u64) -> Ledger {
+    pub(crate) fn new(image: &Image, tip_counter: u64) -> Ledger {
         let positions = image.entries.iter().map(|entry| Position {
             index: entry.index,
             term: entry.term,
             chain: entry.hash(),
         });
         Ledger {
-            state: recovery::tip_state_of(image),
+            state: verify::tip_state_of(image),
             tip_counter,
             committed: image.committed.clone(),
             spans: image.spans.iter().copied().collect(),
@@ -63,19 +63,19 @@ impl Ledger {
     }
 
     /// What the tip record must say once the changes made so far are durable.
-    pub(super) fn tip_state(&self) -> TipState {
+    pub(crate) fn tip_state(&self) -> TipState {
         self.state
     }
 
-    pub(super) fn note_tip(&mut self, counter: u64) {
+    pub(crate) fn note_tip(&mut self, counter: u64) {
         self.tip_counter = counter;
     }
 
-    pub(super) fn note_committed(&mut self, committed: Bytes) {
+    pub(crate) fn note_committed(&mut self, committed: Bytes) {
         self.committed = Some(committed);
     }
 
-    pub(super) fn committed(&self) -> Option<Bytes> {
+    pub(crate) fn committed(&self) -> Option<Bytes> {
         self.committed.clone()
     }
 
@@ -89,7 +89,7 @@ impl Ledger {
     }
 
     /// The values that hold these entries, which follow the last one.
-    pub(super) fn append(&mut self, entries: &[LogEntry]) -> Result<Vec<Write>, StorageError> {
+    pub(crate) fn append(&mut self, entries: &[LogEntry]) -> Result<Vec<Write>, StorageError> {
         let mut previous = self.state.last.map_or(ChainHash::START, |last| last.chain);
         let mut stored = Vec::with_capacity(entries.len());
         for entry in entries {
@@ -114,14 +114,14 @@ impl Ledger {
     }
 
     /// The value that holds this vote.
-    pub(super) fn vote(&mut self, vote: Bytes) -> Result<Write, StorageError> {
+    pub(crate) fn vote(&mut self, vote: Bytes) -> Result<Write, StorageError> {
         self.state.vote = Some(ChainHash::of_bytes(&vote));
         let record = VoteRecord { stamp: self.next_stamp(), vote };
         Ok((Key::Vote, codec::seal(format::VOTE, &record).map_err(unencodable)?))
     }
 
     /// The value of the purge mark; what it covers becomes removable.
-    pub(super) fn purge(&mut self, index: u64, term: u64, opaque: Bytes) -> Result<Write, StorageError> {
+    pub(crate) fn purge(&mut self, index: u64, term: u64, opaque: Bytes) -> Result<Write, StorageError> {
         let chain = self.chain_at(index).unwrap_or_else(|| ChainHash::restarted_at(index, term));
         while self.positions.front().is_some_and(|position| position.index <= index) {
             self.positions.pop_front();
@@ -138,7 +138,7 @@ impl Ledger {
     }
 
     /// How to drop every live entry after `kept`, or every one; nothing if there is none.
-    pub(super) fn truncate(&mut self, kept: Option<u64>) -> Option<Truncation> {
+    pub(crate) fn truncate(&mut self, kept: Option<u64>) -> Option<Truncation> {
         let goes = |index: u64| kept.is_none_or(|kept| index > kept);
         let cut_last = self.positions.back().copied().filter(|last| goes(last.index))?;
         while self.positions.back().is_some_and(|position| goes(position.index)) {
@@ -166,12 +166,12 @@ impl Ledger {
     }
 
     /// Up to `most` keys whose removal nobody waits for.
-    pub(super) fn take_removable(&mut self, most: usize) -> Vec<Key> {
+    pub(crate) fn take_removable(&mut self, most: usize) -> Vec<Key> {
         let count = self.removable.len().min(most);
         self.removable.drain(..count).collect()
     }
 
-    pub(super) fn has_removable(&self) -> bool {
+    pub(crate) fn has_removable(&self) -> bool {
         !self.removable.is_empty()
     }
 }

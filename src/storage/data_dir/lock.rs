@@ -1,16 +1,16 @@
 //! The lock of a data directory: one process uses it at a time.
 //!
 //! It promises that the lock ends with its value, whatever child processes still hold. What it must not do: replace its file, by which a
-//! directory is known again. Tested in `directory.rs` and `tests/storage/`.
+//! directory is known again. Tested in `data_dir/mod.rs` and `tests/storage/`.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::path::{Path, PathBuf};
 
-use super::StorageError;
+use crate::storage::StorageError;
 
 /// The lock of a directory, which ends with this, also where opening is given up after it was taken.
-pub(super) struct Lock {
-    pub(super) file: File,
+pub(crate) struct Lock {
+    pub(crate) file: File,
     path: PathBuf,
 }
 
@@ -24,7 +24,7 @@ impl Drop for Lock {
     }
 }
 
-pub(super) fn lock_path(directory: &Path) -> PathBuf {
+pub(crate) fn lock_path(directory: &Path) -> PathBuf {
     directory.join("lock")
 }
 
@@ -32,7 +32,7 @@ pub(super) fn lock_path(directory: &Path) -> PathBuf {
 ///
 /// # Errors
 /// [`StorageError::Locked`] if another process has it, [`StorageError::Io`].
-pub(super) fn lock(directory: &Path) -> Result<Lock, StorageError> {
+pub(crate) fn lock(directory: &Path) -> Result<Lock, StorageError> {
     let path = lock_path(directory);
     let file = OpenOptions::new()
         .create(true)

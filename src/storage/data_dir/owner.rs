@@ -10,13 +10,14 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::identity::{self, Identity};
-use super::journal::Journal;
-use super::journal_end::JournalEnd;
-use super::{Damage, StorageError, tip};
+use crate::storage::log::wal::Journal;
+use crate::storage::log::wal::checkpoint;
+use crate::storage::log::wal::end_marker::JournalEnd;
+use crate::storage::{Damage, StorageError};
 
 /// A directory's cluster, node and life; the same for as long as it exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(super) struct Owner {
+pub(crate) struct Owner {
     cluster_id: Uuid,
     node_id: u64,
     incarnation: Uuid,
@@ -30,18 +31,18 @@ impl fmt::Display for Owner {
 }
 
 impl Owner {
-    pub(super) fn of(identity: &Identity) -> Owner {
+    pub(crate) fn of(identity: &Identity) -> Owner {
         let Identity { cluster_id, node_id, incarnation, .. } = *identity;
         Owner { cluster_id, node_id, incarnation }
     }
 
     /// Whether both are directories of one cluster.
-    pub(super) fn is_of_cluster_of(self, other: Owner) -> bool {
+    pub(crate) fn is_of_cluster_of(self, other: Owner) -> bool {
         self.cluster_id == other.cluster_id
     }
 
     /// Refuses a file that names another directory than this one, in which it is.
-    pub(super) fn check(self, path: &Path, found: Owner) -> Result<(), StorageError> {
+    pub(crate) fn check(self, path: &Path, found: Owner) -> Result<(), StorageError> {
         if found == self {
             return Ok(());
         }
@@ -51,12 +52,12 @@ impl Owner {
 }
 
 /// The identity of a damaged directory, as most of its files say; without its details where its own file is lost.
-pub(super) fn identity_said_by_most(directory: &Path) -> Option<Identity> {
+pub(crate) fn identity_said_by_most(directory: &Path) -> Option<Identity> {
     let stored = identity::read_identity(directory).ok().flatten().map(|stored| stored.identity);
     let said = [
         JournalEnd::owner_in(directory),
         Journal::owner_in(directory),
-        tip::remaining(directory).map(|(owner, _, _)| owner),
+        checkpoint::remaining(directory).map(|(owner, _, _)| owner),
         stored.as_ref().map(Owner::of),
     ];
     let said: Vec<Owner> = said.into_iter().flatten().collect();

@@ -2,7 +2,7 @@
 //!
 //! sled takes whatever follows the first damage in its newest segment for the torn end of a write, and writes zeros over it when it
 //! opens. So a copy is kept until the log is found to have everything, and put back where something is missing: what is whole behind
-//! the damage can be had then (`remains.rs`). It promises that a start which is killed meanwhile loses nothing either: the copy has its name only
+//! the damage can be had then (`log/salvage.rs`). It promises that a start which is killed meanwhile loses nothing either: the copy has its name only
 //! once it is whole and durable, the next start begins with it, and it is gone before anything new is written. Without room for a copy nothing is
 //! opened. Tested in `tests/storage/remains.rs`.
 
@@ -11,12 +11,12 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::StorageError;
-use super::directory::sync_directory;
-use super::disk::Disk;
+use crate::storage::StorageError;
+use crate::storage::data_dir::sync_directory;
+use crate::storage::disk::Disk;
 
 /// A copy of the file. Dropped, it stays for the next start.
-pub(super) struct Original {
+pub(crate) struct Original {
     file: PathBuf,
     copy: PathBuf,
     disk: Arc<dyn Disk>,
@@ -27,7 +27,7 @@ impl Original {
     ///
     /// # Errors
     /// [`StorageError::Io`], also if there is no room for a second one.
-    pub(super) fn keep(file: PathBuf, disk: Arc<dyn Disk>) -> Result<Option<Original>, StorageError> {
+    pub(crate) fn keep(file: PathBuf, disk: Arc<dyn Disk>) -> Result<Option<Original>, StorageError> {
         let original = Original { copy: copy_of(&file), file, disk };
         if original.copy.exists() {
             original.put_back()?;
@@ -52,14 +52,14 @@ impl Original {
     }
 
     /// Gives the engine's file its former content, durably. The engine must not be used any more.
-    pub(super) fn put_back(&self) -> Result<(), StorageError> {
+    pub(crate) fn put_back(&self) -> Result<(), StorageError> {
         let renamed = self.disk.rename(&self.copy, &self.file);
         renamed.map_err(|error| StorageError::io("rename", &self.copy, &error))?;
         sync_directory(self.disk.as_ref(), folder_of(&self.file))
     }
 
     /// Removes the copy, durably: nothing is missing, and what is written from now on is not in it.
-    pub(super) fn discard(self) -> Result<(), StorageError> {
+    pub(crate) fn discard(self) -> Result<(), StorageError> {
         self.remove(&self.copy)?;
         sync_directory(self.disk.as_ref(), folder_of(&self.file))
     }
@@ -74,13 +74,13 @@ fn copy_of(file: &Path) -> PathBuf {
 }
 
 /// What copies take that a killed start has left; the next one replaces or removes them.
-pub(super) fn left_bytes(log_directory: &Path) -> u64 {
+pub(crate) fn left_bytes(log_directory: &Path) -> u64 {
     let copies = ["db.kept", "db.original"].map(|name| fs::metadata(log_directory.join(name)));
     copies.into_iter().flatten().map(|file| file.len()).sum()
 }
 
 /// Where the content of the engine's file is: in the copy, if a start was killed that had one.
-pub(super) fn whole_or_copy(file: &Path) -> PathBuf {
+pub(crate) fn whole_or_copy(file: &Path) -> PathBuf {
     let copy = copy_of(file);
     if copy.exists() { copy } else { file.to_owned() }
 }

@@ -16,14 +16,14 @@
 //! engine itself could not read behind its last sync, and the comparison proves that nothing acknowledged was in it.
 //! Tested in `tests/storage/quarantine.rs`, `faults.rs` and `power_cut.rs`.
 
-use super::chain::ChainHash;
-use super::image::Image;
-use super::journal_frames::Additions;
-use super::tip::{Position, TipFile, TipState};
-use super::{Damage, StorageError};
+use super::sled::scan::Image;
+use super::wal::checkpoint::{Position, TipFile, TipState};
+use super::wal::frames::Additions;
+use crate::storage::chain::ChainHash;
+use crate::storage::{Damage, StorageError};
 
 /// The tip state that belongs to an image.
-pub(super) fn tip_state_of(image: &Image) -> TipState {
+pub(crate) fn tip_state_of(image: &Image) -> TipState {
     let purged =
         image.purged.as_ref().map(|mark| Position { index: mark.index, term: mark.term, chain: mark.chain });
     let last = image
@@ -39,7 +39,7 @@ pub(super) fn tip_state_of(image: &Image) -> TipState {
 ///
 /// # Errors
 /// [`StorageError::Quarantine`] that names what is missing.
-pub(super) fn compare(image: &Image, tip: &TipFile) -> Result<(), StorageError> {
+pub(crate) fn compare(image: &Image, tip: &TipFile) -> Result<(), StorageError> {
     let acknowledged = tip.state();
     if image.tip_counter > tip.counter() {
         let detail = format!("the log has seen tip {}, the file has {}", image.tip_counter, tip.counter());
@@ -147,7 +147,7 @@ fn was_cut_on_purpose(image: &Image, acknowledged: &TipState, last: Position) ->
 ///
 /// # Errors
 /// [`StorageError::Quarantine`] if the two do not belong together.
-pub(super) fn lacking(
+pub(crate) fn lacking(
     image: &Image,
     acknowledged: &TipState,
     mut additions: Additions,

@@ -3,9 +3,13 @@
 //! A step that only adds entries or a vote is written here as one [`Additions`] and synced once; the engine gets it later,
 //! together with many others. Every frame stands twice, once in each half of the file, so that damage in one place,
 //! however it ends, loses nothing; one of which neither copy is whole was never acknowledged, or damage that the gap
-//! before its successor or `journal_end.rs` gives away. Frames belong to the stretch after one tip record: when the next
+//! before its successor or `log/wal/end_marker.rs` gives away. Frames belong to the stretch after one tip record: when the next
 //! one is written, the engine has them all, and the file is written from its beginning again. A head that never changes says whose file it is. What it
-//! must not do: decide what the engine lacks (`recovery.rs` does). What a frame is: `journal_frames.rs`. Tested below and in `tests/storage/`.
+//! must not do: decide what the engine lacks (`log/verify.rs` does). What a frame is: `log/wal/frames.rs`. Tested below and in `tests/storage/`.
+
+pub(crate) mod checkpoint;
+pub(crate) mod end_marker;
+pub(crate) mod frames;
 
 use std::fs::{self, File, OpenOptions};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -13,17 +17,17 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::disk::Disk;
-use super::journal_end::{End, JournalEnd};
-use super::journal_frames::{
-    self, Additions, BLOCK_BYTES, Frame, HALF_BYTES, additions_after, check_head, in_blocks, whole_frames,
+use self::end_marker::{End, JournalEnd};
+use self::frames::{
+    Additions, BLOCK_BYTES, Frame, HALF_BYTES, additions_after, check_head, in_blocks, whole_frames,
 };
-use super::owner::Owner;
-use super::{Damage, LogEntry, StorageError, format};
 use crate::codec;
+use crate::storage::data_dir::owner::Owner;
+use crate::storage::disk::Disk;
+use crate::storage::{Damage, LogEntry, StorageError, format};
 
 /// Most bytes of entries and vote in one frame; more goes to the engine at once, which then costs little for each.
-pub(super) const ADDITIONS_BYTES_MAX: usize = 64 << 10;
+pub(crate) const ADDITIONS_BYTES_MAX: usize = 64 << 10;
 /// Most bytes of one copy, with the envelope, the numbers of the frame and the hint.
 const COPY_BYTES_MAX: usize = ADDITIONS_BYTES_MAX + 2 * BLOCK_BYTES;
 /// A stretch is cut short where one of so many of its bytes belongs to an entry. Small entries fill a block each, and never come to that.
@@ -32,13 +36,13 @@ const STRETCH_PER_ENTRY_BYTE: usize = 12;
 const ENTRY_BYTES: usize = 32;
 
 /// What entries take in a frame, at most.
-pub(super) fn bytes_of(entries: &[LogEntry]) -> usize {
+pub(crate) fn bytes_of(entries: &[LogEntry]) -> usize {
     entries.iter().map(|entry| entry.payload.len() + ENTRY_BYTES).sum()
 }
 
 /// The open journal.
 #[derive(Debug)]
-pub(super) struct Journal {
+pub(crate) struct Journal {
     file: File,
     path: PathBuf,
     disk: Arc<dyn Disk>,
@@ -61,24 +65,24 @@ impl Journal {
     }
 
     /// Whose journal it is, if that can be read.
-    pub(super) fn owner_in(directory: &Path) -> Option<Owner> {
-        journal_frames::owner_of(&fs::read(Journal::path_in(directory)).ok()?).ok()
+    pub(crate) fn owner_in(directory: &Path) -> Option<Owner> {
+        frames::owner_of(&fs::read(Journal::path_in(directory)).ok()?).ok()
     }
 
     /// Creates the file without frames, durable when this returns.
-    pub(super) fn create(directory: &Path, disk: &dyn Disk, owner: Owner) -> Result<(), StorageError> {
+    pub(crate) fn create(directory: &Path, disk: &dyn Disk, owner: Owner) -> Result<(), StorageError> {
         JournalEnd::create(directory, disk, owner, End::default())?;
         let head = codec::seal(format::JOURNAL_HEAD, &owner).expect("an owner has only plain fields");
         let mut half = head.to_vec();
         half.resize(HALF_BYTES, 0);
-        super::atomic_file::replace(disk, &Journal::path_in(directory), &half.repeat(2))
+        crate::storage::atomic_file::replace(disk, &Journal::path_in(directory), &half.repeat(2))
     }
 
     /// Opens the file and gives what was added since the tip record with this counter.
     ///
     /// # Errors
     /// [`StorageError::Quarantine`] if the file is missing, damaged, of another directory, or newer than the tip record.
-    pub(super) fn open(
+    pub(crate) fn open(
         directory: &Path,
         disk: Arc<dyn Disk>,
         owner: Owner,
@@ -109,23 +113,23 @@ impl Journal {
     }
 
     /// Begins the stretch after a durable tip record; the frames before it are not needed any more.
-    pub(super) fn begin_after(&mut self, tip_counter: u64) {
+    pub(crate) fn begin_after(&mut self, tip_counter: u64) {
         (self.tip_counter, self.number, self.offset, self.entry_bytes) = (tip_counter, 0, BLOCK_BYTES, 0);
         self.stretch_end = stretch_end(self.owner, tip_counter);
     }
 
     /// Whether a frame of any allowed size fits behind the last one.
-    pub(super) fn has_room(&self) -> bool {
+    pub(crate) fn has_room(&self) -> bool {
         self.offset + COPY_BYTES_MAX <= self.stretch_end
     }
 
     /// Whether it is time that the engine gets the frames: there is no room, or more of them would keep the writer busy for milliseconds then.
-    pub(super) fn is_due(&self) -> bool {
+    pub(crate) fn is_due(&self) -> bool {
         !self.has_room() || self.entry_bytes > self.stretch_end / STRETCH_PER_ENTRY_BYTE
     }
 
     /// Writes the next frame; durable when this returns. Gives how many bytes it took.
-    pub(super) fn append(&mut self, additions: &Additions) -> Result<u64, StorageError> {
+    pub(crate) fn append(&mut self, additions: &Additions) -> Result<u64, StorageError> {
         let frame = Frame { tip_counter: self.tip_counter, number: self.number, additions };
         let sealed = codec::seal(format::JOURNAL_FRAME, &frame)
             .map_err(|error| StorageError::refused(error.to_string()))?;
@@ -162,8 +166,8 @@ mod tests {
 
     use super::*;
     use crate::storage::RealDisk;
-    use crate::storage::identity::Identity;
-    use crate::storage::journal_frames::FILE_BYTES;
+    use crate::storage::data_dir::identity::Identity;
+    use crate::storage::log::wal::frames::FILE_BYTES;
     use uuid::Uuid;
 
     fn owner(node_id: u64) -> Owner {

@@ -5,6 +5,16 @@
 //! journal, or engine and tip record, are synced. After the first error every later request is answered with it. The store
 //! knows neither what entries mean nor who leads. Tested in `tests/storage/`.
 
+pub(crate) mod cache;
+pub(crate) mod salvage;
+pub(crate) mod sled;
+pub(crate) mod statistics;
+pub(crate) mod verify;
+pub(crate) mod wal;
+pub(crate) mod watchdog;
+pub(crate) mod write_queue;
+pub(crate) mod writer;
+
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
@@ -14,19 +24,19 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use super::engine::{Engine, EngineOptions, Values};
-use super::image::Image;
-use super::journal::Journal;
-use super::journal_frames::Additions;
-use super::ledger::Ledger;
-use super::mirror::{Mirror, MirrorStart};
-use super::original::Original;
-use super::owner::Owner;
-use super::queue::{Queue, Request};
-use super::record::StoredEntry;
-use super::tip::{TipFile, TipHome};
-use super::writer::Writer;
-use super::{Damage, DataDir, LogStatistics, StorageError, recovery, watchdog};
+use self::cache::{Mirror, MirrorStart};
+use self::sled::index::Ledger;
+use self::sled::pre_open_backup::Original;
+use self::sled::record::StoredEntry;
+use self::sled::scan::Image;
+use self::sled::{Engine, EngineOptions, Values};
+use self::wal::Journal;
+use self::wal::checkpoint::{TipFile, TipHome};
+use self::wal::frames::Additions;
+use self::write_queue::{Queue, Request};
+use self::writer::Writer;
+use super::data_dir::owner::Owner;
+use super::{Damage, DataDir, LogStatistics, StorageError};
 
 /// One entry of the log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -313,8 +323,8 @@ fn accept(
 ) -> Result<(Image, Additions), StorageError> {
     let image = Image::read(values)?;
     image.owner.map_or(Ok(()), |found| owner.check(file, found))?;
-    recovery::compare(&image, tip)?;
-    let journaled = recovery::lacking(&image, tip.state(), journaled)?;
+    verify::compare(&image, tip)?;
+    let journaled = verify::lacking(&image, tip.state(), journaled)?;
     Ok((image, journaled))
 }
 

@@ -6,8 +6,8 @@
 
 use std::path::PathBuf;
 
-use super::{DataDir, StorageError, atomic_file, format};
 use crate::codec;
+use crate::storage::{DataDir, StorageError, atomic_file, format};
 
 /// A person who knows that the new cluster never served may remove it.
 const FILE_NAME: &str = "succeeded";

@@ -7,9 +7,9 @@
 use std::fs;
 use std::path::Path;
 
-use super::StorageError;
-use super::disk::Disk;
-use super::original;
+use crate::storage::StorageError;
+use crate::storage::disk::Disk;
+use crate::storage::log::sled::pre_open_backup;
 
 const SMALLEST_FLOOR_BYTES: u64 = 512 << 20;
 
@@ -36,7 +36,7 @@ pub struct Space {
 }
 
 impl Space {
-    pub(super) fn measure(
+    pub(crate) fn measure(
         disk: &dyn Disk,
         directory: &Path,
         floor_bytes: Option<u64>,
@@ -44,7 +44,7 @@ impl Space {
         let free_bytes = disk
             .free_bytes(directory)
             .map_err(|error| StorageError::io("measure free space", directory, &error))?;
-        let left_bytes = original::left_bytes(&directory.join("log"));
+        let left_bytes = pre_open_backup::left_bytes(&directory.join("log"));
         let (free_bytes, data_bytes) =
             (free_bytes.saturating_add(left_bytes), data_bytes(directory).saturating_sub(left_bytes));
         let floor_bytes =

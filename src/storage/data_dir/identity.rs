@@ -4,7 +4,7 @@
 //! directory can be told from the original. The identity follows when the node has joined a cluster; it contains
 //! the incarnation and replaces its file. Both files are sealed and replaced as a whole. Each saved identity has the
 //! next revision, which the tip record repeats, so that an old file in the place of a newer one is noticed. This
-//! module only reads and writes them; what a mismatch means is decided in `directory.rs` and `log.rs`. Tested below
+//! module only reads and writes them; what a mismatch means is decided in `data_dir/mod.rs` and `log/mod.rs`. Tested below
 //! and in `tests/storage/`.
 
 use std::path::{Path, PathBuf};
@@ -12,9 +12,9 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::disk::Disk;
-use super::{Damage, StorageError, atomic_file, format};
 use crate::codec::{self, CodecError};
+use crate::storage::disk::Disk;
+use crate::storage::{Damage, StorageError, atomic_file, format};
 
 /// Who a data directory belongs to. Only `details` may change once it is saved.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,7 +23,7 @@ pub struct Identity {
     pub cluster_id: Uuid,
     /// The node's id in consensus; never used again for another directory.
     pub node_id: u64,
-    /// The life of the directory, see [`super::DataDir::incarnation`].
+    /// The life of the directory, see [`crate::storage::DataDir::incarnation`].
     pub incarnation: Uuid,
     /// Bytes of the caller, opaque to storage.
     pub details: Vec<u8>,
@@ -31,13 +31,13 @@ pub struct Identity {
 
 /// An identity as it is stored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct StoredIdentity {
-    pub(super) identity: Identity,
+pub(crate) struct StoredIdentity {
+    pub(crate) identity: Identity,
     /// Counts the saved identities of the directory, from 1.
-    pub(super) revision: u64,
+    pub(crate) revision: u64,
 }
 
-pub(super) fn identity_path(directory: &Path) -> PathBuf {
+pub(crate) fn identity_path(directory: &Path) -> PathBuf {
     directory.join("identity")
 }
 
@@ -45,14 +45,14 @@ fn incarnation_path(directory: &Path) -> PathBuf {
     directory.join("incarnation")
 }
 
-pub(super) fn read_identity(directory: &Path) -> Result<Option<StoredIdentity>, StorageError> {
+pub(crate) fn read_identity(directory: &Path) -> Result<Option<StoredIdentity>, StorageError> {
     let path = identity_path(directory);
     let Some(content) = atomic_file::read(&path)? else { return Ok(None) };
     codec::open(format::IDENTITY, &content).map(Some).map_err(|error| unreadable(&path, error))
 }
 
 /// Durable when this returns. The incarnation file has served its purpose and goes.
-pub(super) fn write_identity(
+pub(crate) fn write_identity(
     disk: &dyn Disk,
     directory: &Path,
     identity: &StoredIdentity,
@@ -69,13 +69,13 @@ pub(super) fn write_identity(
     }
 }
 
-pub(super) fn read_incarnation(directory: &Path) -> Result<Option<Uuid>, StorageError> {
+pub(crate) fn read_incarnation(directory: &Path) -> Result<Option<Uuid>, StorageError> {
     let path = incarnation_path(directory);
     let Some(content) = atomic_file::read(&path)? else { return Ok(None) };
     codec::open(format::INCARNATION, &content).map(Some).map_err(|error| unreadable(&path, error))
 }
 
-pub(super) fn write_incarnation(
+pub(crate) fn write_incarnation(
     disk: &dyn Disk,
     directory: &Path,
     incarnation: Uuid,

@@ -13,12 +13,12 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use tokio::sync::watch;
 
-use super::mirror::Mirror;
-use super::sync::{Condvar, Mutex, MutexGuard};
-use super::{Done, LogEntry, LogStatistics, StorageError};
+use super::cache::Mirror;
+use crate::storage::sync::{Condvar, Mutex, MutexGuard};
+use crate::storage::{Done, LogEntry, LogStatistics, StorageError};
 
 /// A request for the writer.
-pub(super) enum Request {
+pub(crate) enum Request {
     Append(Vec<LogEntry>),
     Vote(Bytes),
     Truncate(Option<u64>),
@@ -32,15 +32,15 @@ pub(super) enum Request {
 }
 
 /// A request and whom to answer.
-pub(super) struct Queued {
-    pub(super) request: Request,
-    pub(super) done: Done,
+pub(crate) struct Queued {
+    pub(crate) request: Request,
+    pub(crate) done: Done,
 }
 
 /// What the writer takes at once.
-pub(super) struct Work {
-    pub(super) queued: VecDeque<Queued>,
-    pub(super) committed: Option<Bytes>,
+pub(crate) struct Work {
+    pub(crate) queued: VecDeque<Queued>,
+    pub(crate) committed: Option<Bytes>,
 }
 
 #[derive(Default)]
@@ -66,7 +66,7 @@ impl State {
 }
 
 /// The shared part of a log store.
-pub(super) struct Queue {
+pub(crate) struct Queue {
     state: Mutex<State>,
     /// Signalled when there is work for the writer, or an end to it.
     work: Condvar,
@@ -76,7 +76,7 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    pub(super) fn new(mirror: Mirror) -> Queue {
+    pub(crate) fn new(mirror: Mirror) -> Queue {
         let state = State { mirror, ..State::default() };
         Queue {
             state: Mutex::new(state),
@@ -90,17 +90,17 @@ impl Queue {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn fatal(&self) -> watch::Receiver<Option<StorageError>> {
+    pub(crate) fn fatal(&self) -> watch::Receiver<Option<StorageError>> {
         self.fatal.subscribe()
     }
 
     /// Reads the mirror.
-    pub(super) fn read<T>(&self, read: impl FnOnce(&Mirror) -> T) -> T {
+    pub(crate) fn read<T>(&self, read: impl FnOnce(&Mirror) -> T) -> T {
         read(&self.lock().mirror)
     }
 
     /// Reads the mirror unless the store has failed.
-    pub(super) fn read_checked<T>(
+    pub(crate) fn read_checked<T>(
         &self,
         read: impl FnOnce(&Mirror) -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
@@ -111,7 +111,7 @@ impl Queue {
         }
     }
 
-    pub(super) fn statistics(&self) -> LogStatistics {
+    pub(crate) fn statistics(&self) -> LogStatistics {
         let state = self.lock();
         LogStatistics {
             mirror_bytes: state.mirror.bytes(),
@@ -122,7 +122,7 @@ impl Queue {
     }
 
     /// Changes the mirror and queues the request that `change` makes; a refusal is answered at once.
-    pub(super) fn submit(
+    pub(crate) fn submit(
         &self,
         done: Done,
         change: impl FnOnce(&mut Mirror) -> Result<Request, StorageError>,
@@ -146,7 +146,7 @@ impl Queue {
         }
     }
 
-    pub(super) fn set_committed(&self, committed: Bytes) {
+    pub(crate) fn set_committed(&self, committed: Bytes) {
         let mut state = self.lock();
         state.mirror.set_committed(committed.clone());
         state.committed = Some(committed);
@@ -154,7 +154,7 @@ impl Queue {
 
     /// Everything that is queued. Without work, waits for some, unless `idle_work` is there to be done meanwhile.
     /// Gives nothing when the store is closing and all is done, or has failed.
-    pub(super) fn take(&self, idle_work: bool) -> Option<Work> {
+    pub(crate) fn take(&self, idle_work: bool) -> Option<Work> {
         let mut state = self.lock();
         while state.queued.is_empty() && !state.closing && state.fatal.is_none() && !idle_work {
             state = self.work.wait(state).unwrap_or_else(PoisonError::into_inner);
@@ -167,14 +167,14 @@ impl Queue {
     }
 
     /// Notes that a step begins whose callbacks are these.
-    pub(super) fn begin(&self, callbacks: Vec<Done>) {
+    pub(crate) fn begin(&self, callbacks: Vec<Done>) {
         let mut state = self.lock();
         state.under_way = callbacks;
         state.began = Some(Instant::now());
     }
 
     /// Notes that the step under way is durable, and answers its callers unless the store has failed meanwhile.
-    pub(super) fn complete(&self, written_bytes: u64) -> Result<(), StorageError> {
+    pub(crate) fn complete(&self, written_bytes: u64) -> Result<(), StorageError> {
         let mut state = self.lock();
         if let Some(error) = &state.fatal {
             return Err(error.clone());
@@ -193,7 +193,7 @@ impl Queue {
     }
 
     /// Notes that the writer has nothing under way.
-    pub(super) fn rest(&self) {
+    pub(crate) fn rest(&self) {
         let mut state = self.lock();
         state.began = None;
         if state.is_over() {
@@ -202,13 +202,13 @@ impl Queue {
     }
 
     /// Notes that the writer is at work that nobody waits for, but that must not hang either.
-    pub(super) fn begin_upkeep(&self) {
+    pub(crate) fn begin_upkeep(&self) {
         self.lock().began = Some(Instant::now());
     }
 
     /// Latches the first fatal error and answers everybody who waits, now and later, with it. `rest` are requests
     /// that the writer has taken and not begun.
-    pub(super) fn fail(&self, error: StorageError, rest: Vec<Done>) {
+    pub(crate) fn fail(&self, error: StorageError, rest: Vec<Done>) {
         let mut state = self.lock();
         let error = state.fatal.get_or_insert(error).clone();
         state.began = None;
@@ -230,14 +230,14 @@ impl Queue {
     }
 
     /// Takes no more requests; the writer ends when it has done those that it has.
-    pub(super) fn close(&self) {
+    pub(crate) fn close(&self) {
         self.lock().closing = true;
         self.work.notify_all();
         self.closed.notify_all();
     }
 
     /// Waits until the store is closed and idle or has failed, or for a while; gives false when it is over.
-    pub(super) fn wait_while_open(&self, at_most: Duration) -> bool {
+    pub(crate) fn wait_while_open(&self, at_most: Duration) -> bool {
         let (state, _) = self
             .closed
             .wait_timeout_while(self.lock(), at_most, |state| !state.is_over())
@@ -246,7 +246,7 @@ impl Queue {
     }
 
     /// When the step under way began.
-    pub(super) fn step_began(&self) -> Option<Instant> {
+    pub(crate) fn step_began(&self) -> Option<Instant> {
         self.lock().began
     }
 }

@@ -7,14 +7,14 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::{LogBounds, LogEntry, StorageError};
+use crate::storage::{LogBounds, LogEntry, StorageError};
 
 /// What an entry takes beside its payload.
 const ENTRY_BYTES: usize = std::mem::size_of::<LogEntry>() + std::mem::size_of::<usize>();
 
 /// The live log, as far as it is known to this process.
 #[derive(Debug, Default)]
-pub(super) struct Mirror {
+pub(crate) struct Mirror {
     purged: Option<(u64, u64, Bytes)>,
     entries: VecDeque<LogEntry>,
     /// For each entry the bytes up to its end, counted from the first entry that ever was here: so those of any range are known at once.
@@ -26,40 +26,40 @@ pub(super) struct Mirror {
 }
 
 /// What was read at open, to start from.
-pub(super) struct MirrorStart {
-    pub(super) purged: Option<(u64, u64, Bytes)>,
-    pub(super) entries: VecDeque<LogEntry>,
-    pub(super) vote: Option<Bytes>,
-    pub(super) committed: Option<Bytes>,
+pub(crate) struct MirrorStart {
+    pub(crate) purged: Option<(u64, u64, Bytes)>,
+    pub(crate) entries: VecDeque<LogEntry>,
+    pub(crate) vote: Option<Bytes>,
+    pub(crate) committed: Option<Bytes>,
 }
 
 impl Mirror {
-    pub(super) fn new(start: MirrorStart) -> Mirror {
+    pub(crate) fn new(start: MirrorStart) -> Mirror {
         let MirrorStart { purged, entries, vote, committed } = start;
         let ends = ends_of(&entries, 0).collect();
         Mirror { purged, entries, ends, purged_bytes: 0, vote, committed }
     }
 
-    pub(super) fn bounds(&self) -> LogBounds {
+    pub(crate) fn bounds(&self) -> LogBounds {
         let last = self.entries.back().map(|entry| (entry.index, entry.term));
         let purged = self.purged.as_ref().map(|(index, term, _)| (*index, *term));
         LogBounds { purged: self.purged.clone(), last: last.or(purged) }
     }
 
-    pub(super) fn vote(&self) -> Option<Bytes> {
+    pub(crate) fn vote(&self) -> Option<Bytes> {
         self.vote.clone()
     }
 
-    pub(super) fn committed(&self) -> Option<Bytes> {
+    pub(crate) fn committed(&self) -> Option<Bytes> {
         self.committed.clone()
     }
 
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes_before(self.entries.len()) - self.purged_bytes
     }
 
     /// Bytes of the entries after `after` up to `through` that are there.
-    pub(super) fn bytes_between(&self, after: u64, through: u64) -> usize {
+    pub(crate) fn bytes_between(&self, after: u64, through: u64) -> usize {
         let bytes_through = |index: u64| self.bytes_before(self.place(index.saturating_add(1)));
         bytes_through(through).saturating_sub(bytes_through(after))
     }
@@ -69,20 +69,20 @@ impl Mirror {
         last.copied().unwrap_or(self.purged_bytes)
     }
 
-    pub(super) fn entry_count(&self) -> usize {
+    pub(crate) fn entry_count(&self) -> usize {
         self.entries.len()
     }
 
-    pub(super) fn set_vote(&mut self, vote: Bytes) {
+    pub(crate) fn set_vote(&mut self, vote: Bytes) {
         self.vote = Some(vote);
     }
 
-    pub(super) fn set_committed(&mut self, committed: Bytes) {
+    pub(crate) fn set_committed(&mut self, committed: Bytes) {
         self.committed = Some(committed);
     }
 
     /// Entries of `from..until` that are there; at least one if any is, and no more once `limit_bytes` is reached.
-    pub(super) fn entries(
+    pub(crate) fn entries(
         &self,
         from: u64,
         until: u64,
@@ -113,7 +113,7 @@ impl Mirror {
     }
 
     /// Takes entries in that follow the last one and each other.
-    pub(super) fn append(&mut self, entries: &[LogEntry]) -> Result<(), StorageError> {
+    pub(crate) fn append(&mut self, entries: &[LogEntry]) -> Result<(), StorageError> {
         let mut expected = self.bounds().last.map(|(index, _)| index + 1);
         for entry in entries {
             if expected.is_some_and(|expected| entry.index != expected) || entry.index == u64::MAX {
@@ -129,7 +129,7 @@ impl Mirror {
     }
 
     /// Drops entries after `kept`, or all of them.
-    pub(super) fn truncate_after(&mut self, kept: Option<u64>) -> Result<(), StorageError> {
+    pub(crate) fn truncate_after(&mut self, kept: Option<u64>) -> Result<(), StorageError> {
         if let (Some(kept), Some((purged, _, _))) = (kept, &self.purged)
             && kept < *purged
         {
@@ -144,7 +144,7 @@ impl Mirror {
     }
 
     /// Drops entries up to `index`; gives false if the log is purged that far already.
-    pub(super) fn purge_through(
+    pub(crate) fn purge_through(
         &mut self,
         index: u64,
         term: u64,

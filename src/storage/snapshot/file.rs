@@ -14,10 +14,10 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::directory::sync_directory;
-use super::disk::Disk;
-use super::{Damage, StorageError, format};
 use crate::codec::{self, CodecError, ENVELOPE_BYTES};
+use crate::storage::data_dir::sync_directory;
+use crate::storage::disk::Disk;
+use crate::storage::{Damage, StorageError, format};
 
 const TRAILER_BYTES: usize = 12;
 /// What is read at a time.
@@ -27,20 +27,20 @@ const UNSYNCED_BYTES_MAX: usize = 512 << 10;
 
 /// Whose snapshot it is and what it covers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct SnapshotHead {
-    pub(super) cluster_id: Uuid,
-    pub(super) index: u64,
-    pub(super) term: u64,
-    pub(super) meta: Vec<u8>,
+pub(crate) struct SnapshotHead {
+    pub(crate) cluster_id: Uuid,
+    pub(crate) index: u64,
+    pub(crate) term: u64,
+    pub(crate) meta: Vec<u8>,
 }
 
 /// The name under which a file is written until it is whole.
-pub(super) fn unfinished_path(path: &Path) -> PathBuf {
+pub(crate) fn unfinished_path(path: &Path) -> PathBuf {
     path.with_extension("tmp")
 }
 
 /// A file being written.
-pub(super) struct SnapshotWriter {
+pub(crate) struct SnapshotWriter {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     file: File,
@@ -52,7 +52,7 @@ pub(super) struct SnapshotWriter {
 }
 
 impl SnapshotWriter {
-    pub(super) fn create(
+    pub(crate) fn create(
         disk: Arc<dyn Disk>,
         path: PathBuf,
         head: SnapshotHead,
@@ -92,22 +92,22 @@ impl SnapshotWriter {
             .map_err(|error| StorageError::io("sync", &unfinished, &error))
     }
 
-    pub(super) fn append(&mut self, piece: &[u8]) -> Result<(), StorageError> {
+    pub(crate) fn append(&mut self, piece: &[u8]) -> Result<(), StorageError> {
         self.written.body_checksum = crc32c::crc32c_append(self.written.body_checksum, piece);
         self.written.body_bytes += piece.len() as u64;
         self.write(piece)
     }
 
-    pub(super) fn body_bytes(&self) -> u64 {
+    pub(crate) fn body_bytes(&self) -> u64 {
         self.written.body_bytes
     }
 
-    pub(super) fn body_checksum(&self) -> u32 {
+    pub(crate) fn body_checksum(&self) -> u32 {
         self.written.body_checksum
     }
 
     /// Ends the file, makes it durable and reads all of it back, with `rest` after each piece.
-    pub(super) fn finish(mut self, rest: &dyn Fn()) -> Result<WholeFile, StorageError> {
+    pub(crate) fn finish(mut self, rest: &dyn Fn()) -> Result<WholeFile, StorageError> {
         self.write(&self.written.body_bytes.to_le_bytes())?;
         self.write(&self.checksum.to_le_bytes())?;
         self.sync()?;
@@ -125,11 +125,11 @@ impl SnapshotWriter {
 }
 
 /// A file that was read back and lacks nothing but its name.
-pub(super) struct WholeFile(SnapshotWriter);
+pub(crate) struct WholeFile(SnapshotWriter);
 
 impl WholeFile {
     /// Gives the file its name; durable when this returns.
-    pub(super) fn publish(mut self) -> Result<PathBuf, StorageError> {
+    pub(crate) fn publish(mut self) -> Result<PathBuf, StorageError> {
         let SnapshotWriter { disk, path, published, .. } = &mut self.0;
         disk.rename(&unfinished_path(path), path)
             .map_err(|error| StorageError::io("rename", path, &error))?;
@@ -151,14 +151,14 @@ impl Drop for SnapshotWriter {
 
 /// What a file was found to hold, all of it checked.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Found {
-    pub(super) head: SnapshotHead,
-    pub(super) body_bytes: u64,
-    pub(super) body_checksum: u32,
+pub(crate) struct Found {
+    pub(crate) head: SnapshotHead,
+    pub(crate) body_bytes: u64,
+    pub(crate) body_checksum: u32,
 }
 
 /// Reads a file and checks all of it.
-pub(super) fn read(path: &Path) -> Result<(Found, Bytes), StorageError> {
+pub(crate) fn read(path: &Path) -> Result<(Found, Bytes), StorageError> {
     let mut body = Vec::new();
     let found = scan_file(path, |file_bytes, piece| {
         if body.capacity() == 0 {
@@ -170,7 +170,7 @@ pub(super) fn read(path: &Path) -> Result<(Found, Bytes), StorageError> {
 }
 
 /// Checks all of a file without holding it, with `rest` after each piece.
-pub(super) fn verify(path: &Path, rest: &dyn Fn()) -> Result<Found, StorageError> {
+pub(crate) fn verify(path: &Path, rest: &dyn Fn()) -> Result<Found, StorageError> {
     scan_file(path, |_, _| rest())
 }
 

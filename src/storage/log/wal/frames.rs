@@ -1,7 +1,7 @@
 //! What a journal file holds: a head that says whose it is, and frames, each of them twice.
 //!
 //! It promises that of everything that is there in one whole copy nothing is passed over. What it must not do: write, or
-//! judge by anything but the bytes; `journal.rs` writes, `remains.rs` reads what damage has left. Tested in `journal.rs`.
+//! judge by anything but the bytes; `log/wal/mod.rs` writes, `log/salvage.rs` reads what damage has left. Tested in `log/wal/mod.rs`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -9,36 +9,36 @@ use std::path::Path;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::journal_end::End;
-use super::owner::Owner;
-use super::{Damage, LogEntry, StorageError, format};
+use super::end_marker::End;
 use crate::codec::{self, CodecError, ENVELOPE_BYTES};
+use crate::storage::data_dir::owner::Owner;
+use crate::storage::{Damage, LogEntry, StorageError, format};
 
 /// A physical block: two frames never share one.
-pub(super) const BLOCK_BYTES: usize = 4096;
+pub(crate) const BLOCK_BYTES: usize = 4096;
 /// Written as a whole when the file is created, because a sync is cheapest where the file system has nothing to note.
-pub(super) const FILE_BYTES: usize = 2 << 20;
+pub(crate) const FILE_BYTES: usize = 2 << 20;
 /// Both halves hold the same. So far apart are two copies: a lost end of the file would look like a torn frame if it took both.
-pub(super) const HALF_BYTES: usize = FILE_BYTES / 2;
+pub(crate) const HALF_BYTES: usize = FILE_BYTES / 2;
 
 /// What a step adds to the log; the parts have no order among themselves, because they become durable together.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Additions {
+pub(crate) struct Additions {
     /// The caller's newest hint about what is committed.
-    pub(super) committed: Option<Bytes>,
-    pub(super) vote: Option<Bytes>,
+    pub(crate) committed: Option<Bytes>,
+    pub(crate) vote: Option<Bytes>,
     /// Entries that follow each other and the last one before them.
-    pub(super) entries: Vec<LogEntry>,
+    pub(crate) entries: Vec<LogEntry>,
 }
 
 impl Additions {
     /// Whether there is anything that somebody waits for.
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.vote.is_none() && self.entries.is_empty()
     }
 
     /// Takes later additions into these.
-    pub(super) fn extend(&mut self, later: Additions) {
+    pub(crate) fn extend(&mut self, later: Additions) {
         self.committed = later.committed.or(self.committed.take());
         self.vote = later.vote.or(self.vote.take());
         self.entries.extend(later.entries);
@@ -47,19 +47,19 @@ impl Additions {
 
 /// A frame as it is stored.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Frame<T> {
+pub(crate) struct Frame<T> {
     /// The counter of the tip record after which it was written.
-    pub(super) tip_counter: u64,
+    pub(crate) tip_counter: u64,
     /// Its place in the stretch, from 0.
-    pub(super) number: u64,
-    pub(super) additions: T,
+    pub(crate) number: u64,
+    pub(crate) additions: T,
 }
 
 /// What whole frames add, by the tip record after which they were written and their place after it.
-pub(super) type Frames = BTreeMap<(u64, u64), Additions>;
+pub(crate) type Frames = BTreeMap<(u64, u64), Additions>;
 
 /// Filled up to whole blocks.
-pub(super) fn in_blocks(sealed: &[u8]) -> Vec<u8> {
+pub(crate) fn in_blocks(sealed: &[u8]) -> Vec<u8> {
     let mut copy = sealed.to_vec();
     copy.resize(sealed.len().next_multiple_of(BLOCK_BYTES), 0);
     copy
@@ -72,7 +72,7 @@ fn whole_at(content: &[u8], offset: usize, format: codec::Format) -> Result<&[u8
     codec::open_bytes(format, &rest[..length])
 }
 
-pub(super) fn damaged(path: &Path, detail: &str) -> StorageError {
+pub(crate) fn damaged(path: &Path, detail: &str) -> StorageError {
     StorageError::quarantine(Damage::JournalDamaged, format!("{}: {detail}", path.display()))
 }
 
@@ -81,7 +81,7 @@ fn other_release(path: &Path, error: &CodecError) -> StorageError {
 }
 
 /// Whose file it is, from whichever copy of the head is whole.
-pub(super) fn owner_of(content: &[u8]) -> Result<Owner, CodecError> {
+pub(crate) fn owner_of(content: &[u8]) -> Result<Owner, CodecError> {
     let mut found = Err(CodecError::Malformed { reason: "no head was read".to_owned() });
     for offset in [0, HALF_BYTES] {
         found = found.or_else(|_| {
@@ -92,7 +92,7 @@ pub(super) fn owner_of(content: &[u8]) -> Result<Owner, CodecError> {
     found
 }
 
-pub(super) fn check_head(content: &[u8], owner: Owner, path: &Path) -> Result<(), StorageError> {
+pub(crate) fn check_head(content: &[u8], owner: Owner, path: &Path) -> Result<(), StorageError> {
     if content.len() != FILE_BYTES {
         return Err(damaged(path, &format!("it has {} of {FILE_BYTES} bytes", content.len())));
     }
@@ -104,7 +104,7 @@ pub(super) fn check_head(content: &[u8], owner: Owner, path: &Path) -> Result<()
 }
 
 /// Every frame of which a copy is whole, those of earlier stretches included that nothing has been written over.
-pub(super) fn whole_frames(content: &[u8], path: &Path) -> Result<Frames, StorageError> {
+pub(crate) fn whole_frames(content: &[u8], path: &Path) -> Result<Frames, StorageError> {
     let mut frames = Frames::new();
     let mut offset = 0;
     while offset < content.len() {
@@ -129,7 +129,7 @@ pub(super) fn whole_frames(content: &[u8], path: &Path) -> Result<Frames, Storag
 ///
 /// # Errors
 /// [`StorageError::Quarantine`] if one of them is missing, or the file has seen a later tip record.
-pub(super) fn additions_after(
+pub(crate) fn additions_after(
     tip_counter: u64,
     frames: Frames,
     said: End,

@@ -11,26 +11,26 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::disk::Disk;
-use super::owner::Owner;
-use super::{Damage, StorageError, atomic_file, format};
 use crate::codec::{self, CodecError};
+use crate::storage::data_dir::owner::Owner;
+use crate::storage::disk::Disk;
+use crate::storage::{Damage, StorageError, atomic_file, format};
 
 /// The file never grows: a power cut could leave it longer than what was written into it.
 const FILE_BYTES: usize = 128;
 
 /// A place in the journal.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct End {
+pub(crate) struct End {
     /// The counter of the tip record after which the frames were written.
-    pub(super) tip_counter: u64,
+    pub(crate) tip_counter: u64,
     /// How many were durable.
-    pub(super) frames: u64,
+    pub(crate) frames: u64,
 }
 
 /// The open file.
 #[derive(Debug)]
-pub(super) struct JournalEnd {
+pub(crate) struct JournalEnd {
     file: File,
     owner: Owner,
 }
@@ -41,7 +41,7 @@ impl JournalEnd {
     }
 
     /// Creates the file, durable when this returns.
-    pub(super) fn create(
+    pub(crate) fn create(
         directory: &Path,
         disk: &dyn Disk,
         owner: Owner,
@@ -51,7 +51,7 @@ impl JournalEnd {
     }
 
     /// Whose file it is, if that can be read.
-    pub(super) fn owner_in(directory: &Path) -> Option<Owner> {
+    pub(crate) fn owner_in(directory: &Path) -> Option<Owner> {
         let content = atomic_file::read(&JournalEnd::path_in(directory)).ok()??;
         decode(&content).ok()?.0
     }
@@ -60,7 +60,7 @@ impl JournalEnd {
     ///
     /// # Errors
     /// As [`JournalEnd::read`].
-    pub(super) fn open(directory: &Path, disk: &dyn Disk, owner: Owner) -> Result<(Self, End), StorageError> {
+    pub(crate) fn open(directory: &Path, disk: &dyn Disk, owner: Owner) -> Result<(Self, End), StorageError> {
         let path = JournalEnd::path_in(directory);
         let end = JournalEnd::read(directory, owner)?;
         if path.metadata().is_ok_and(|metadata| metadata.len() != FILE_BYTES as u64) {
@@ -77,7 +77,7 @@ impl JournalEnd {
     ///
     /// # Errors
     /// [`StorageError::Quarantine`] if it is missing, another directory's, or can not be read: a lost end of the journal would not be seen.
-    pub(super) fn read(directory: &Path, owner: Owner) -> Result<End, StorageError> {
+    pub(crate) fn read(directory: &Path, owner: Owner) -> Result<End, StorageError> {
         let path = JournalEnd::path_in(directory);
         let refused = |found: String| {
             let detail =
@@ -96,7 +96,7 @@ impl JournalEnd {
     }
 
     /// Says that the journal is durable up to here.
-    pub(super) fn note(&self, end: End) {
+    pub(crate) fn note(&self, end: End) {
         // What is not noted is seen as far as it was.
         let _ = self.file.write_at(&sealed(self.owner, end), 0);
     }

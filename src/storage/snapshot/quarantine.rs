@@ -4,16 +4,16 @@
 
 use std::path::{Path, PathBuf};
 
-use super::StorageError;
-use super::directory::sync_directory;
-use super::disk::Disk;
-use super::snapshot::{files_of, parse_name};
+use super::{files_of, parse_name};
+use crate::storage::StorageError;
+use crate::storage::data_dir::sync_directory;
+use crate::storage::disk::Disk;
 
 const EXTENSION: &str = "damaged";
 const KEPT: usize = 2;
 
 /// Gives a damaged snapshot its other name; of those before it the oldest go.
-pub(super) fn set_aside(disk: &dyn Disk, path: &Path) -> Result<(), StorageError> {
+pub(crate) fn set_aside(disk: &dyn Disk, path: &Path) -> Result<(), StorageError> {
     let directory = path.parent().expect("a snapshot is in a directory");
     let aside = path.with_extension(EXTENSION);
     disk.rename(path, &aside).map_err(|error| StorageError::io("rename", path, &error))?;
@@ -24,7 +24,7 @@ pub(super) fn set_aside(disk: &dyn Disk, path: &Path) -> Result<(), StorageError
 }
 
 /// Those that are there, oldest first.
-pub(super) fn list(directory: &Path) -> Result<Vec<PathBuf>, StorageError> {
+pub(crate) fn list(directory: &Path) -> Result<Vec<PathBuf>, StorageError> {
     let mut files = files_of(directory)?;
     files.retain(|path| path.extension().is_some_and(|extension| extension == EXTENSION));
     files.sort_by_key(|path| parse_name(path.with_extension("")));

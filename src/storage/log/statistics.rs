@@ -26,7 +26,7 @@ pub struct LogStatistics {
 }
 
 impl LogStatistics {
-    pub(super) fn note_sync(&mut self, took: Duration, written_bytes: u64) {
+    pub(crate) fn note_sync(&mut self, took: Duration, written_bytes: u64) {
         self.syncs += 1;
         self.written_bytes += written_bytes;
         self.sync_time += took;

@@ -13,16 +13,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::engine::{Engine, panic_text};
-use super::journal::{self, ADDITIONS_BYTES_MAX, Journal};
-use super::journal_frames::Additions;
-use super::ledger::{Ledger, Truncation};
-use super::owner::Owner;
-use super::queue::{Queue, Queued, Request, Work};
-use super::record::{self, Key, LogRecord, RecordContent};
-use super::tip::TipFile;
-use super::{Damage, Done, LogEntry, StorageError, format};
+use super::sled::index::{Ledger, Truncation};
+use super::sled::record::{self, Key, LogRecord, RecordContent};
+use super::sled::{Engine, panic_text};
+use super::wal::checkpoint::TipFile;
+use super::wal::frames::Additions;
+use super::wal::{self, ADDITIONS_BYTES_MAX, Journal};
+use super::write_queue::{Queue, Queued, Request, Work};
 use crate::codec;
+use crate::storage::data_dir::owner::Owner;
+use crate::storage::{Damage, Done, LogEntry, StorageError, format};
 
 /// With so much in a step, what else is queued is for the next one. Until a step is synced, the engine moves what it had written before to
 /// the end of its file and takes the old place for something else, and the kernel may write that place before it notes that the file has
@@ -30,24 +30,24 @@ use crate::codec;
 const STEP_BYTES_MAX: usize = 1 << 20;
 
 /// What the writer owns.
-pub(super) struct Writer {
-    pub(super) queue: Arc<Queue>,
-    pub(super) engine: Engine,
-    pub(super) journal: Journal,
+pub(crate) struct Writer {
+    pub(crate) queue: Arc<Queue>,
+    pub(crate) engine: Engine,
+    pub(crate) journal: Journal,
     /// What is acknowledged and only in the journal.
-    pub(super) journaled: Additions,
-    pub(super) tip: TipFile,
-    pub(super) ledger: Ledger,
+    pub(crate) journaled: Additions,
+    pub(crate) tip: TipFile,
+    pub(crate) ledger: Ledger,
     /// Most keys removed between two steps.
-    pub(super) removals_per_step: usize,
+    pub(crate) removals_per_step: usize,
     /// Whether the engine was written since keys were removed last.
-    pub(super) has_written: bool,
+    pub(crate) has_written: bool,
 }
 
 impl Writer {
     /// Removes what a crash has left in the engine, says whose log it is where nothing does, and gives the engine what only the
     /// journal has.
-    pub(super) fn begin(&mut self, strays: Vec<Key>, unclaimed: Option<Owner>) -> Result<(), StorageError> {
+    pub(crate) fn begin(&mut self, strays: Vec<Key>, unclaimed: Option<Owner>) -> Result<(), StorageError> {
         self.remove(strays)?;
         if let Some(owner) = unclaimed {
             let sealed = codec::seal(format::LOG_OWNER, &owner).expect("an owner has only plain fields");
@@ -57,7 +57,7 @@ impl Writer {
     }
 
     /// Works until the store is closed or fails.
-    pub(super) fn run(mut self) {
+    pub(crate) fn run(mut self) {
         let outcome = panic::catch_unwind(AssertUnwindSafe(|| self.work()));
         let error = match outcome {
             Ok(Ok(())) => return self.engine.close(),
@@ -139,7 +139,7 @@ impl Writer {
     }
 
     /// Gives the engine what only the journal holds.
-    pub(super) fn settle(&mut self) -> Result<(), StorageError> {
+    pub(crate) fn settle(&mut self) -> Result<(), StorageError> {
         if self.journaled.is_empty() {
             return Ok(());
         }
@@ -147,7 +147,7 @@ impl Writer {
     }
 
     /// Gives the engine all that it lacks, and these requests.
-    pub(super) fn write_through(&mut self, requests: Vec<Request>) -> Result<u64, StorageError> {
+    pub(crate) fn write_through(&mut self, requests: Vec<Request>) -> Result<u64, StorageError> {
         let Additions { vote, entries, .. } = std::mem::take(&mut self.journaled);
         let journaled = vote.map(Request::Vote).into_iter().chain([Request::Append(entries)]);
         let written_bytes = self.write(journaled.chain(requests))?;
@@ -261,7 +261,7 @@ impl Writer {
 /// What a request adds to the log; nothing if it does something else.
 fn added_bytes(request: &Request) -> Option<usize> {
     match request {
-        Request::Append(entries) => Some(journal::bytes_of(entries)),
+        Request::Append(entries) => Some(wal::bytes_of(entries)),
         Request::Vote(vote) => Some(vote.len()),
         Request::Barrier => Some(0),
         Request::Truncate(_) | Request::Purge { .. } => None,

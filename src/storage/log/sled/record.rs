@@ -8,10 +8,10 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::LogEntry;
-use super::chain::ChainHash;
-use super::format;
 use crate::codec::{self, CodecError};
+use crate::storage::LogEntry;
+use crate::storage::chain::ChainHash;
+use crate::storage::format;
 
 /// Most payload bytes in one value of the engine.
 pub const RECORD_CAP_BYTES: usize = 48 << 10;
@@ -21,27 +21,27 @@ const ENTRY_OVERHEAD_BYTES: usize = 48;
 
 /// When a value was written, and what else was known then.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Stamp {
+pub(crate) struct Stamp {
     /// Counts every value written to the engine, from 1.
-    pub(super) sequence: u64,
+    pub(crate) sequence: u64,
     /// The counter of the last tip record that was durable at that time.
-    pub(super) tip_counter: u64,
+    pub(crate) tip_counter: u64,
     /// The caller's newest hint about what is committed.
-    pub(super) committed: Option<Bytes>,
+    pub(crate) committed: Option<Bytes>,
 }
 
 /// One entry inside a record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct StoredEntry {
-    pub(super) index: u64,
-    pub(super) term: u64,
-    pub(super) checksum: u32,
-    pub(super) previous: ChainHash,
-    pub(super) payload: Bytes,
+pub(crate) struct StoredEntry {
+    pub(crate) index: u64,
+    pub(crate) term: u64,
+    pub(crate) checksum: u32,
+    pub(crate) previous: ChainHash,
+    pub(crate) payload: Bytes,
 }
 
 impl StoredEntry {
-    pub(super) fn new(entry: &LogEntry, previous: ChainHash) -> StoredEntry {
+    pub(crate) fn new(entry: &LogEntry, previous: ChainHash) -> StoredEntry {
         let checksum = checksum(entry.index, entry.term, &entry.payload);
         StoredEntry {
             index: entry.index,
@@ -52,15 +52,15 @@ impl StoredEntry {
         }
     }
 
-    pub(super) fn is_whole(&self) -> bool {
+    pub(crate) fn is_whole(&self) -> bool {
         self.checksum == checksum(self.index, self.term, &self.payload)
     }
 
-    pub(super) fn hash(&self) -> ChainHash {
+    pub(crate) fn hash(&self) -> ChainHash {
         self.previous.followed_by(self.index, self.term, &self.payload)
     }
 
-    pub(super) fn into_log_entry(self) -> LogEntry {
+    pub(crate) fn into_log_entry(self) -> LogEntry {
         LogEntry { index: self.index, term: self.term, payload: self.payload }
     }
 }
@@ -72,14 +72,14 @@ fn checksum(index: u64, term: u64, payload: &[u8]) -> u32 {
 
 /// The value under a record key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct LogRecord {
-    pub(super) stamp: Stamp,
-    pub(super) content: RecordContent,
+pub(crate) struct LogRecord {
+    pub(crate) stamp: Stamp,
+    pub(crate) content: RecordContent,
 }
 
 /// What a record holds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum RecordContent {
+pub(crate) enum RecordContent {
     /// One or more entries in a row.
     Entries(Vec<StoredEntry>),
     /// One entry whose payload lies in `chunks` chunk values; the payload here is empty.
@@ -88,41 +88,41 @@ pub(super) enum RecordContent {
 
 /// A piece of the payload of a large entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Chunk {
-    pub(super) stamp: Stamp,
-    pub(super) index: u64,
-    pub(super) number: u32,
-    pub(super) bytes: Bytes,
+pub(crate) struct Chunk {
+    pub(crate) stamp: Stamp,
+    pub(crate) index: u64,
+    pub(crate) number: u32,
+    pub(crate) bytes: Bytes,
 }
 
 /// The caller's vote.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct VoteRecord {
-    pub(super) stamp: Stamp,
-    pub(super) vote: Bytes,
+pub(crate) struct VoteRecord {
+    pub(crate) stamp: Stamp,
+    pub(crate) vote: Bytes,
 }
 
 /// Up to where the log is purged.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct PurgeMark {
-    pub(super) stamp: Stamp,
-    pub(super) index: u64,
-    pub(super) term: u64,
-    pub(super) chain: ChainHash,
-    pub(super) opaque: Bytes,
+pub(crate) struct PurgeMark {
+    pub(crate) stamp: Stamp,
+    pub(crate) index: u64,
+    pub(crate) term: u64,
+    pub(crate) chain: ChainHash,
+    pub(crate) opaque: Bytes,
 }
 
 /// What the last truncation cut off: the proof that a shorter log than the tip's is meant.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct TruncationMark {
-    pub(super) stamp: Stamp,
+pub(crate) struct TruncationMark {
+    pub(crate) stamp: Stamp,
     /// Index and hash of the last entry before the truncation.
-    pub(super) cut_last: Option<(u64, ChainHash)>,
+    pub(crate) cut_last: Option<(u64, ChainHash)>,
 }
 
 /// Where a value lies in the engine. Keys sort by kind, then index, a record before its chunks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Key {
+pub(crate) enum Key {
     Vote,
     PurgeMark,
     TruncationMark,
@@ -135,7 +135,7 @@ const MARK_PREFIX: u8 = 1;
 const LOG_PREFIX: u8 = 2;
 
 impl Key {
-    pub(super) fn to_bytes(self) -> Vec<u8> {
+    pub(crate) fn to_bytes(self) -> Vec<u8> {
         match self {
             Key::Vote => vec![MARK_PREFIX, 1],
             Key::PurgeMark => vec![MARK_PREFIX, 2],
@@ -148,7 +148,7 @@ impl Key {
         }
     }
 
-    pub(super) fn from_bytes(bytes: &[u8]) -> Option<Key> {
+    pub(crate) fn from_bytes(bytes: &[u8]) -> Option<Key> {
         match bytes {
             [MARK_PREFIX, 1] => Some(Key::Vote),
             [MARK_PREFIX, 2] => Some(Key::PurgeMark),
@@ -168,7 +168,7 @@ impl Key {
 }
 
 /// Cuts entries that follow each other into runs, each of which becomes one record.
-pub(super) fn packed(entries: Vec<StoredEntry>) -> Vec<Vec<StoredEntry>> {
+pub(crate) fn packed(entries: Vec<StoredEntry>) -> Vec<Vec<StoredEntry>> {
     let mut runs: Vec<Vec<StoredEntry>> = Vec::new();
     let mut run_bytes = 0;
     for entry in entries {
@@ -189,7 +189,7 @@ pub(super) fn packed(entries: Vec<StoredEntry>) -> Vec<Vec<StoredEntry>> {
 
 /// The values that hold one run, in the order in which they must be written: the record comes last, so that a
 /// record without all its chunks is damage and chunks without a record are an unfinished write.
-pub(super) fn values_of_run(
+pub(crate) fn values_of_run(
     mut run: Vec<StoredEntry>,
     stamp: Stamp,
 ) -> Result<Vec<(Key, Bytes)>, CodecError> {

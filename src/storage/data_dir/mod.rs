@@ -15,6 +15,12 @@
 //! the lock, which is let go when the last of them and of the stores opened from them is dropped. Tested below and
 //! in `tests/storage/quarantine.rs`.
 
+pub(crate) mod identity;
+pub(crate) mod lock;
+pub(crate) mod owner;
+pub(crate) mod space;
+pub(crate) mod superseded_marker;
+
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -24,13 +30,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use uuid::Uuid;
 
-use super::directory_lock::{Lock, lock, lock_path};
+use self::identity::{Identity, StoredIdentity};
+use self::lock::{Lock, lock, lock_path};
+use self::owner::Owner;
+use self::space::{Space, SpaceState};
 use super::disk::{Disk, RealDisk};
-use super::identity::{self, Identity, StoredIdentity};
-use super::journal::Journal;
-use super::owner::{self, Owner};
-use super::space::{Space, SpaceState};
-use super::tip::{self, TipFile};
+use super::log::wal::Journal;
+use super::log::wal::checkpoint::{self, TipFile};
 use super::{Damage, StorageError};
 
 /// How a data directory is opened.
@@ -223,19 +229,19 @@ impl DataDir {
     }
 
     /// The revision of the durable identity, for the tip record to repeat.
-    pub(super) fn identity_revision(&self) -> Arc<AtomicU64> {
+    pub(crate) fn identity_revision(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.shared.identity_revision)
     }
 
-    pub(super) fn disk(&self) -> Arc<dyn Disk> {
+    pub(crate) fn disk(&self) -> Arc<dyn Disk> {
         Arc::clone(&self.shared.disk)
     }
 
-    pub(super) fn log_directory(&self) -> PathBuf {
+    pub(crate) fn log_directory(&self) -> PathBuf {
         self.path().join("log")
     }
 
-    pub(super) fn snapshot_directory(&self) -> PathBuf {
+    pub(crate) fn snapshot_directory(&self) -> PathBuf {
         self.path().join("snapshots")
     }
 }
@@ -256,7 +262,7 @@ fn refuse_without_space(options: &DataDirOptions, path: &Path) -> Result<(), Sto
 /// Whose a damaged tip record is shows when the log is opened.
 fn refuse_foreign(identity: &Identity, path: &Path) -> Result<(), StorageError> {
     let said = Owner::of(identity);
-    let found = tip::remaining(path).map_or(said, |(owner, _, _)| owner);
+    let found = checkpoint::remaining(path).map_or(said, |(owner, _, _)| owner);
     if found == said {
         return Ok(());
     }
@@ -297,7 +303,7 @@ fn first_data_file(directory: &Path) -> Result<Option<PathBuf>, StorageError> {
 }
 
 /// Creates a directory and those above it, and makes each new name durable in its parent.
-pub(super) fn create_durably(disk: &dyn Disk, path: &Path) -> Result<(), StorageError> {
+pub(crate) fn create_durably(disk: &dyn Disk, path: &Path) -> Result<(), StorageError> {
     if path.is_dir() {
         return Ok(());
     }
@@ -312,6 +318,6 @@ pub(super) fn create_durably(disk: &dyn Disk, path: &Path) -> Result<(), Storage
     parent.map_or(Ok(()), |parent| sync_directory(disk, parent))
 }
 
-pub(super) fn sync_directory(disk: &dyn Disk, path: &Path) -> Result<(), StorageError> {
+pub(crate) fn sync_directory(disk: &dyn Disk, path: &Path) -> Result<(), StorageError> {
     disk.sync_directory(path).map_err(|error| StorageError::io("sync", path, &error))
 }
