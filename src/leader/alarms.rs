@@ -50,16 +50,16 @@ impl std::fmt::Display for Alarm {
 
 /// The alarms of this node.
 #[derive(Debug, Default)]
-pub(super) struct Alarms(Mutex<Option<Alarm>>);
+pub(crate) struct Alarms(Mutex<Option<Alarm>>);
 
 impl Alarms {
     /// What is raised.
-    pub(super) fn raised(&self) -> Vec<Alarm> {
+    pub(crate) fn raised(&self) -> Vec<Alarm> {
         self.current().iter().copied().collect()
     }
 
     /// Sets or clears the alarm.
-    pub(super) fn set(&self, alarm: Option<Alarm>, metrics: &LeaseMetrics) {
+    pub(crate) fn set(&self, alarm: Option<Alarm>, metrics: &LeaseMetrics) {
         let before = std::mem::replace(&mut *self.current(), alarm);
         metrics.mass_loss_guard.set(i64::from(alarm.is_some()));
         match (before, alarm) {

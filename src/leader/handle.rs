@@ -12,16 +12,16 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::alarms::{Alarm, Alarms};
-use super::duties::Duties;
+use super::context::{LeaderOptions, LeaderSeams, Shared};
 use super::fault::LeaderFault;
-use super::held;
 use super::intent::{AllocationRequest, Intent, Submission, SubmitError, WAIT_MAX_MS};
-use super::keeper::{Heartbeat, HeartbeatAnswer};
-use super::lanes::{LaneEnds, Lanes};
-use super::queue::{PlanQuestion, Queued, RETRY_AFTER_MS, Work, asker};
-use super::rounds::RoundLoop;
+use super::internal_queue::Duties;
+use super::liveness::reconcile;
+use super::liveness::{Heartbeat, HeartbeatAnswer};
+use super::round::inbox::{LaneEnds, Lanes};
+use super::round::submission::{PlanQuestion, Queued, RETRY_AFTER_MS, Work, asker};
+use super::round::supervisor::RoundLoop;
 use super::session::Session;
-use super::shared::{LeaderOptions, LeaderSeams, Shared};
 use crate::domain::{
     AllocationId, Command, JobId, JobMasterId, Outcome, RefusalCount, Rejection, RequirementName, State,
     TaskManagerId,
@@ -41,7 +41,7 @@ pub struct Leader {
 
 /// A [`Leader`] that does not keep alive what is behind it.
 #[derive(Clone)]
-pub(super) struct WeakLeader {
+pub(crate) struct WeakLeader {
     shared: Weak<Shared>,
     lanes: LaneEnds,
     stop: CancellationToken,
@@ -49,7 +49,7 @@ pub(super) struct WeakLeader {
 
 impl WeakLeader {
     /// The handle, if the node has not gone.
-    pub(super) fn upgrade(&self) -> Option<Leader> {
+    pub(crate) fn upgrade(&self) -> Option<Leader> {
         let shared = self.shared.upgrade()?;
         Some(Leader { shared, lanes: self.lanes.clone(), stop: self.stop.clone() })
     }
@@ -176,7 +176,7 @@ impl Leader {
         let metrics = &self.shared.seams.metrics.leases;
         let arrived = self.shared.seams.clock.now();
         // Before the barrier, so that no confirmation counts which was on its way when the heartbeat arrived.
-        let left_out = held::left_out(&self.shared.seams.replica.read(), &heartbeat);
+        let left_out = reconcile::left_out(&self.shared.seams.replica.read(), &heartbeat);
         let answer = self
             .prove_then(async |session: &Session| {
                 let answer = session.leases.heartbeat(&heartbeat, arrived).await?;
@@ -291,7 +291,7 @@ impl Leader {
     }
 
     /// This handle without its share in what is behind it, for what lives below the leader.
-    pub(super) fn downgrade(&self) -> WeakLeader {
+    pub(crate) fn downgrade(&self) -> WeakLeader {
         WeakLeader {
             shared: Arc::downgrade(&self.shared),
             lanes: self.lanes.clone(),

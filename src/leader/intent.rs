@@ -43,7 +43,7 @@ impl Intent {
     }
 
     /// Whether it only ends things, so that it is served also where the disk is full.
-    pub(super) fn is_release(&self) -> bool {
+    pub(crate) fn is_release(&self) -> bool {
         matches!(self, Self::Command(command) if command.is_release())
     }
 }

@@ -11,39 +11,25 @@
 //! anything grow without a bound. Tested in the files and, against an in-memory log, in `tests/leader`.
 
 mod alarms;
-mod answers;
-mod barriers;
 mod consensus_log;
-mod deciding;
-mod duties;
-mod expiry;
+mod context;
 mod fault;
 mod handle;
-mod held;
 mod intent;
-mod keeper;
-mod lanes;
-mod leading;
-mod leases;
+mod internal_queue;
+mod liveness;
 mod log;
-mod pace;
-mod placing;
-mod planning;
-mod queue;
-mod rounds;
+mod read_index;
+mod round;
+mod scheduling;
 mod session;
-mod shared;
-mod speculation;
-mod start_failures;
 mod state_clock;
-mod verdicts;
-mod waiting;
 
 pub use alarms::Alarm;
 pub use consensus_log::{ConsensusLog, LogMinter};
+pub use context::{LeaderOptions, LeaderSeams};
 pub use fault::{ChainText, LeaderFault};
 pub use handle::{HeartbeatError, Leader, LeaderTask};
 pub use intent::{AllocationRequest, Intent, Submission, SubmitError, WAIT_MAX_MS};
-pub use keeper::{Heartbeat, HeartbeatAnswer};
+pub use liveness::{Heartbeat, HeartbeatAnswer};
 pub use log::{BarrierFailed, LeaderAddress, Leadership, Log, NodeIdentity, ProposalError};
-pub use shared::{LeaderOptions, LeaderSeams};

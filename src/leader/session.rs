@@ -8,40 +8,40 @@ use std::time::{Duration, Instant};
 
 use tokio_util::sync::CancellationToken;
 
-use super::barriers::Barriers;
-use super::keeper::LeaseKeeper;
-use super::start_failures::StartFailures;
+use super::liveness::LeaseKeeper;
+use super::read_index::Barriers;
+use super::scheduling::blocklist::StartFailures;
 use super::state_clock::StateClock;
 use crate::clock::Clock;
 use crate::domain::SessionNumber;
 
 /// The longest silence between two looks at the clock. Beyond it the process was stopped or starved, what happened
 /// meanwhile is not known, and the session ends.
-pub(super) const GAP_MAX: Duration = Duration::from_secs(2);
+pub(crate) const GAP_MAX: Duration = Duration::from_secs(2);
 
 /// One leadership session.
 #[derive(Debug)]
-pub(super) struct Session {
-    pub(super) number: SessionNumber,
-    pub(super) term: u64,
-    pub(super) clock: StateClock,
-    pub(super) leases: LeaseKeeper,
-    pub(super) barriers: Barriers,
-    pub(super) start_failures: Mutex<StartFailures>,
+pub(crate) struct Session {
+    pub(crate) number: SessionNumber,
+    pub(crate) term: u64,
+    pub(crate) clock: StateClock,
+    pub(crate) leases: LeaseKeeper,
+    pub(crate) barriers: Barriers,
+    pub(crate) start_failures: Mutex<StartFailures>,
     /// Cancelled when the session is over.
-    pub(super) end: CancellationToken,
+    pub(crate) end: CancellationToken,
 }
 
 impl Session {
     /// Where work failed to start in this session.
-    pub(super) fn start_failures(&self) -> MutexGuard<'_, StartFailures> {
+    pub(crate) fn start_failures(&self) -> MutexGuard<'_, StartFailures> {
         self.start_failures.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Why a session ended.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(super) enum SessionEnd {
+pub(crate) enum SessionEnd {
     #[error("another node leads, or this one in another term")]
     LeadershipLost,
     #[error("a later session has begun")]
@@ -62,13 +62,13 @@ pub(super) enum SessionEnd {
 
 /// Notices when nobody looked at the clock for longer than [`GAP_MAX`].
 #[derive(Debug)]
-pub(super) struct Watchdog {
+pub(crate) struct Watchdog {
     clock: Arc<dyn Clock>,
     last: Mutex<Instant>,
 }
 
 impl Watchdog {
-    pub(super) fn new(clock: Arc<dyn Clock>) -> Self {
+    pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
         let last = Mutex::new(clock.now());
         Self { clock, last }
     }
@@ -77,7 +77,7 @@ impl Watchdog {
     ///
     /// # Errors
     /// The time since the last look, if it is too long.
-    pub(super) fn look(&self) -> Result<Instant, Duration> {
+    pub(crate) fn look(&self) -> Result<Instant, Duration> {
         let now = self.clock.now();
         let last = std::mem::replace(&mut *self.last.lock().unwrap_or_else(PoisonError::into_inner), now);
         let gap = now.saturating_duration_since(last);

@@ -15,7 +15,7 @@ use crate::domain::{LogicalTime, limits};
 
 /// The clock of one leadership session.
 #[derive(Debug)]
-pub(super) struct StateClock {
+pub(crate) struct StateClock {
     clock: Arc<dyn Clock>,
     last: Mutex<Reading>,
 }
@@ -30,14 +30,14 @@ struct Reading {
 impl StateClock {
     /// Goes on from `reached`, the time of the state in which the session begins. It was stamped before this call, so
     /// counting from now can only be late.
-    pub(super) fn begin(clock: Arc<dyn Clock>, reached: LogicalTime) -> Self {
+    pub(crate) fn begin(clock: Arc<dyn Clock>, reached: LogicalTime) -> Self {
         let last = Reading { at: clock.now(), since_epoch: Duration::from_millis(reached.0) };
         Self { clock, last: Mutex::new(last) }
     }
 
     /// The stamp for a round on a state at `recorded`. Never more than one step of `apply` beyond that: the rest
     /// would not be taken, and the next rounds would make up for it at once.
-    pub(super) fn stamp(&self, recorded: LogicalTime) -> LogicalTime {
+    pub(crate) fn stamp(&self, recorded: LogicalTime) -> LogicalTime {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         // Read under the lock, so that readings follow each other as the stamps do.
         let at = self.clock.now();
@@ -51,7 +51,7 @@ impl StateClock {
     }
 
     /// How far the wall clock is ahead of `stamp`, in seconds.
-    pub(super) fn offset_seconds(&self, stamp: LogicalTime) -> f64 {
+    pub(crate) fn offset_seconds(&self, stamp: LogicalTime) -> f64 {
         let wall_ms = self.clock.wall_ms();
         let ahead = Duration::from_millis(wall_ms.saturating_sub(stamp.0));
         let behind = Duration::from_millis(stamp.0.saturating_sub(wall_ms));

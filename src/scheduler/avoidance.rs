@@ -2,7 +2,7 @@
 //!
 //! What it promises: plain sets; asking costs O(log n), and a plan pays for the TaskManagers that its own job avoids and
 //! for those that everybody avoids. What it must not do: know why or for how long; whoever fills it does
-//! (`leader/start_failures.rs`).
+//! (`leader/scheduling/blocklist.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -9,11 +9,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
-use super::keeper::Heartbeat;
+use super::Heartbeat;
 use crate::domain::{AllocationId, AllocationPhase, Epoch, State, TaskManagerId};
 
 /// What the TaskManager has confirmed, should hold, knew of when it sent the heartbeat, and does not name in it.
-pub(super) fn left_out(state: &State, heartbeat: &Heartbeat) -> BTreeSet<AllocationId> {
+pub(crate) fn left_out(state: &State, heartbeat: &Heartbeat) -> BTreeSet<AllocationId> {
     let Some(held) = &heartbeat.held else { return BTreeSet::new() };
     let task_manager = state.task_managers().get(&heartbeat.id);
     let task_manager = task_manager.filter(|found| found.epoch == heartbeat.epoch);
@@ -27,7 +27,7 @@ pub(super) fn left_out(state: &State, heartbeat: &Heartbeat) -> BTreeSet<Allocat
 }
 
 /// Whether the TaskManager names what it should not hold.
-pub(super) fn holds_too_much(state: &State, heartbeat: &Heartbeat) -> bool {
+pub(crate) fn holds_too_much(state: &State, heartbeat: &Heartbeat) -> bool {
     let is_wanted = |id: &AllocationId| {
         state.allocations().get(id).is_some_and(|allocation| allocation.task_manager == heartbeat.id)
     };
@@ -44,12 +44,12 @@ struct Suspicion {
 
 /// Who left something out of the last heartbeat that said what is held.
 #[derive(Debug, Default)]
-pub(super) struct Suspicions(BTreeMap<TaskManagerId, Suspicion>);
+pub(crate) struct Suspicions(BTreeMap<TaskManagerId, Suspicion>);
 
 impl Suspicions {
     /// Takes in a heartbeat that arrived at `arrived` and is answered at `now`. Gives what was left out for the second
     /// time.
-    pub(super) fn note(
+    pub(crate) fn note(
         &mut self,
         heartbeat: &Heartbeat,
         left_out: BTreeSet<AllocationId>,
@@ -76,7 +76,7 @@ impl Suspicions {
     }
 
     /// Forgets what a TaskManager left out.
-    pub(super) fn forget(&mut self, id: &TaskManagerId) {
+    pub(crate) fn forget(&mut self, id: &TaskManagerId) {
         self.0.remove(id);
     }
 }

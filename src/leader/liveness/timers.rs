@@ -8,10 +8,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::duties::Duties;
-use super::session::Session;
-use super::shared::Shared;
 use crate::domain::{Command, limits};
+use crate::leader::context::Shared;
+use crate::leader::internal_queue::Duties;
+use crate::leader::session::Session;
 
 /// The time is put into the log at least this often: at its fastest it stays below one step of `apply`.
 const RECORDED_EVERY_MS: u64 = limits::TIME_STEP_MAX_MS / 2;
@@ -23,7 +23,7 @@ const SLEEP_MAX: Duration = Duration::from_secs(10);
 const LOOK_SPACING: Duration = Duration::from_millis(50);
 
 /// Submits expiries until the session ends.
-pub(super) async fn run(shared: Arc<Shared>, session: Arc<Session>, duties: Duties) {
+pub(crate) async fn run(shared: Arc<Shared>, session: Arc<Session>, duties: Duties) {
     tokio::select! {
         () = session.end.cancelled() => {}
         () = expire(&shared, &session, &duties) => {}

@@ -8,13 +8,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::alarms::Alarm;
-use super::duties::Duties;
-use super::keeper::{self, Held};
 use super::leases::RateLimit;
-use super::session::{Session, Watchdog};
-use super::shared::Shared;
 use crate::domain::{Command, Epoch, JobId, Settings, TaskManagerId};
+use crate::leader::alarms::Alarm;
+use crate::leader::context::Shared;
+use crate::leader::internal_queue::Duties;
+use crate::leader::liveness::{self, Held};
+use crate::leader::session::{Session, Watchdog};
 
 /// Fewer silent TaskManagers than this are never taken for a mass loss.
 const MASS_LOSS_MIN: usize = 3;
@@ -25,7 +25,7 @@ const LATE_LOOKS: u32 = 3;
 
 /// Who was judged, in which epoch.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(crate) enum Verdict {
     TaskManager(TaskManagerId, Epoch),
     Job(JobId, Epoch),
 }
@@ -48,7 +48,7 @@ impl Verdict {
 
 /// What the judge remembers between two looks.
 #[derive(Debug, Default)]
-pub(super) struct Judge {
+pub(crate) struct Judge {
     task_managers: RateLimit,
     jobs: RateLimit,
     /// Whether too many were silent at the last look.
@@ -57,13 +57,13 @@ pub(super) struct Judge {
 
 impl Judge {
     /// Who is lost at `now`, and the alarm if too many are silent. The judged are marked in `held`.
-    pub(super) fn judge(
+    pub(crate) fn judge(
         &mut self,
         held: &mut Held,
         settings: &Settings,
         now: Instant,
     ) -> (Vec<Verdict>, Option<Alarm>) {
-        held.note_timeout(keeper::timeout(settings), now);
+        held.note_timeout(liveness::timeout(settings), now);
         let mut verdicts = Vec::new();
         let alarm = mass_loss(held, settings, now);
         let rate = settings.expiries_per_second_max;
@@ -121,7 +121,7 @@ impl Attention {
 }
 
 /// Judges until the session ends.
-pub(super) async fn run(shared: Arc<Shared>, session: Arc<Session>, duties: Duties) {
+pub(crate) async fn run(shared: Arc<Shared>, session: Arc<Session>, duties: Duties) {
     let mut judge = Judge::default();
     let watchdog = Watchdog::new(shared.seams.clock.clone());
     let interval = shared.options.lease_check_interval;
@@ -185,7 +185,7 @@ mod tests {
     use super::*;
 
     fn held(task_managers: usize, due: Instant) -> Held {
-        let mut held = Held::new(keeper::timeout(&Settings::default()));
+        let mut held = Held::new(liveness::timeout(&Settings::default()));
         for number in 0..task_managers {
             held.task_managers.start(&TaskManagerId::new(&format!("tm-{number}")).unwrap(), Epoch(1), due);
         }

@@ -1,10 +1,18 @@
 //! The loop of one session: take what arrived, decide it as one round, propose it, answer when it is applied.
 //!
 //! What it promises: an idle loop decides at once, a busy one decides everything that arrived meanwhile as one round, and
-//! rounds keep the distance that `pace.rs` asks for;
+//! rounds keep the distance that `round/pace.rs` asks for;
 //! at most `rounds_in_flight_max` rounds are proposed and not answered; answers are given only from what was applied
 //! here; when the session ends, everybody who waits is answered and told whether something may have happened. What it
 //! must not do: keep a lone caller waiting. Tested in `tests/leader`.
+
+pub(crate) mod builder;
+pub(crate) mod commit;
+pub(crate) mod inbox;
+pub(crate) mod pace;
+pub(crate) mod speculation;
+pub(crate) mod submission;
+pub(crate) mod supervisor;
 
 use std::collections::VecDeque;
 use std::future;
@@ -14,14 +22,14 @@ use std::time::{Duration, Instant};
 use futures::future::{BoxFuture, FutureExt};
 use tokio_util::sync::CancellationToken;
 
-use super::answers::{self, ProposedRound, RoundResult};
-use super::deciding::Deciding;
+use self::builder::Deciding;
+use self::commit::{ProposedRound, RoundResult};
+use self::inbox::Lanes;
+use self::pace::Pace;
+use self::speculation::{Awaiting, SealedRound, Source, Speculation};
+use super::context::Shared;
 use super::intent::SubmitError;
-use super::lanes::Lanes;
-use super::pace::Pace;
 use super::session::{Session, SessionEnd, Watchdog};
-use super::shared::Shared;
-use super::speculation::{Awaiting, SealedRound, Source, Speculation};
 use crate::background;
 
 /// A read barrier under way, or none.
@@ -31,7 +39,7 @@ type Proof = Option<BoxFuture<'static, Result<(), SubmitError>>>;
 type Proposed = VecDeque<(ProposedRound, BoxFuture<'static, RoundResult>)>;
 
 /// One session being served.
-pub(super) struct Leading {
+pub(crate) struct Leading {
     shared: Arc<Shared>,
     session: Arc<Session>,
     deciding: Deciding,
@@ -51,20 +59,20 @@ enum Wake {
 }
 
 impl Leading {
-    pub(super) fn new(shared: Arc<Shared>, session: Arc<Session>, speculation: Speculation) -> Self {
+    pub(crate) fn new(shared: Arc<Shared>, session: Arc<Session>, speculation: Speculation) -> Self {
         let watchdog = Watchdog::new(shared.seams.clock.clone());
         let deciding = Deciding::new(shared.clone(), session.clone(), speculation);
         Self { shared, session, deciding, proposed: Proposed::new(), watchdog, pace: Pace::default() }
     }
 
     /// Serves until the session ends, and answers everybody who waited in it.
-    pub(super) async fn run(mut self, lanes: &mut Lanes, stop: &CancellationToken) -> SessionEnd {
+    pub(crate) async fn run(mut self, lanes: &mut Lanes, stop: &CancellationToken) -> SessionEnd {
         let end = self.serve(lanes, stop).await;
         self.session.end.cancel();
         self.shared.session.send_replace(None);
         self.deciding.refuse_waiting(&SubmitError::LeadershipLost);
         while let Some((round, result)) = oldest_settled(&mut self.proposed).now_or_never() {
-            answers::settle_after_the_end(&self.shared, round, result);
+            commit::settle_after_the_end(&self.shared, round, result);
         }
         // What is left is not known to have happened; its callers are told so when it is dropped.
         let unknown = u64::try_from(self.proposed.len()).unwrap_or(u64::MAX);
@@ -112,13 +120,13 @@ impl Leading {
     fn wake(&mut self, wake: Wake, proof: &mut Proof) -> Result<(), SessionEnd> {
         if let Err(gap) = self.watchdog.look() {
             if let Wake::Settled(round, result) = wake {
-                answers::settle_after_the_end(&self.shared, round, result);
+                commit::settle_after_the_end(&self.shared, round, result);
             }
             return Err(SessionEnd::Gap(gap));
         }
         match wake {
             Wake::Over(end) => Err(end),
-            Wake::Settled(round, result) => answers::settle(&self.shared, &self.session, round, result),
+            Wake::Settled(round, result) => commit::settle(&self.shared, &self.session, round, result),
             Wake::Proved(Ok(())) => {
                 *proof = None;
                 Ok(())

@@ -10,15 +10,15 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
-use super::intent::{AllocationRequest, Submission, SubmitError};
 use crate::domain::{Outcome, Rejection};
+use crate::leader::intent::{AllocationRequest, Submission, SubmitError};
 use crate::scheduler::Plan;
 
 /// What a caller gets.
-pub(super) type Answer = Result<Outcome, SubmitError>;
+pub(crate) type Answer = Result<Outcome, SubmitError>;
 
 /// What a caller of a dry run gets; a refusal of the planner is an answer too.
-pub(super) type PlanAnswer = Result<Result<Plan, Rejection>, SubmitError>;
+pub(crate) type PlanAnswer = Result<Result<Plan, Rejection>, SubmitError>;
 
 const OPEN: u8 = 0;
 const CLAIMED: u8 = 1;
@@ -47,38 +47,38 @@ impl Claim {
 
 /// The loop's end: who waits for an answer.
 #[derive(Debug)]
-pub(super) struct Asker {
+pub(crate) struct Asker {
     claim: Claim,
     answer: oneshot::Sender<Answer>,
 }
 
 impl Asker {
     /// Takes the submission for a round; `false` if its caller has gone.
-    pub(super) fn claim(&self) -> bool {
+    pub(crate) fn claim(&self) -> bool {
         !self.answer.is_closed() && self.claim.settle(CLAIMED)
     }
 
     /// Whether nobody waits any more.
-    pub(super) fn has_gone(&self) -> bool {
+    pub(crate) fn has_gone(&self) -> bool {
         self.answer.is_closed() || self.claim.0.load(Ordering::Acquire) == ABANDONED
     }
 
     /// Answers; a caller that has gone misses it.
-    pub(super) fn answer(self, answer: Answer) {
+    pub(crate) fn answer(self, answer: Answer) {
         let _ = self.answer.send(answer);
     }
 }
 
 /// The caller's end.
 #[derive(Debug)]
-pub(super) struct Pending {
+pub(crate) struct Pending {
     claim: Claim,
     answer: oneshot::Receiver<Answer>,
 }
 
 impl Pending {
     /// Waits for the answer, for at most `patience`.
-    pub(super) async fn wait(mut self, patience: Duration) -> Answer {
+    pub(crate) async fn wait(mut self, patience: Duration) -> Answer {
         if let Ok(answer) = tokio::time::timeout(patience, &mut self.answer).await {
             return answer.unwrap_or_else(|_| Err(self.claim.without_answer()));
         }
@@ -89,17 +89,17 @@ impl Pending {
     }
 
     /// Waits for the answer for as long as it takes.
-    pub(super) async fn answered(self) -> Answer {
+    pub(crate) async fn answered(self) -> Answer {
         let Self { claim, answer } = self;
         answer.await.unwrap_or_else(|_| Err(claim.without_answer()))
     }
 }
 
 /// When to try again after a refusal at a full queue.
-pub(super) const RETRY_AFTER_MS: u64 = 500;
+pub(crate) const RETRY_AFTER_MS: u64 = 500;
 
 /// The two ends of one answer.
-pub(super) fn asker() -> (Asker, Pending) {
+pub(crate) fn asker() -> (Asker, Pending) {
     let claim = Claim::default();
     let (sender, receiver) = oneshot::channel();
     (Asker { claim: claim.clone(), answer: sender }, Pending { claim, answer: receiver })
@@ -107,29 +107,29 @@ pub(super) fn asker() -> (Asker, Pending) {
 
 /// A submission in the queue.
 #[derive(Debug)]
-pub(super) struct Queued {
-    pub(super) submission: Submission,
-    pub(super) asker: Asker,
-    pub(super) arrived: Instant,
+pub(crate) struct Queued {
+    pub(crate) submission: Submission,
+    pub(crate) asker: Asker,
+    pub(crate) arrived: Instant,
 }
 
 /// A question for the planner, in the queue.
 #[derive(Debug)]
-pub(super) struct PlanQuestion {
-    pub(super) request: AllocationRequest,
-    pub(super) answer: oneshot::Sender<PlanAnswer>,
+pub(crate) struct PlanQuestion {
+    pub(crate) request: AllocationRequest,
+    pub(crate) answer: oneshot::Sender<PlanAnswer>,
 }
 
 /// What the round loop is given to do.
 #[derive(Debug)]
-pub(super) enum Work {
+pub(crate) enum Work {
     Submit(Queued),
     Plan(PlanQuestion),
 }
 
 impl Work {
     /// Answers that it is not done.
-    pub(super) fn refuse(self, error: SubmitError) {
+    pub(crate) fn refuse(self, error: SubmitError) {
         match self {
             Self::Submit(queued) => queued.asker.answer(Err(error)),
             Self::Plan(question) => {

@@ -8,13 +8,13 @@
 use std::ops::Bound;
 use std::time::{Duration, Instant};
 
-use super::deciding::Deciding;
-use super::intent::SubmitError;
-use super::queue::RETRY_AFTER_MS;
-use super::session::Watchdog;
-use super::speculation::{Draft, Measured};
-use super::waiting::{Place, Waiting};
+use super::wait_queue::{Place, Waiting};
 use crate::domain::{Command, KeyedCommand, Outcome, Rejection};
+use crate::leader::intent::SubmitError;
+use crate::leader::round::builder::Deciding;
+use crate::leader::round::speculation::{Draft, Measured};
+use crate::leader::round::submission::RETRY_AFTER_MS;
+use crate::leader::session::Watchdog;
 use crate::scheduler::{Explains, Plan};
 
 /// Waiting requests that one round tries at most, and for how long. Who is answered by an earlier round waits meanwhile.
@@ -34,7 +34,7 @@ enum Tried {
 
 impl Deciding {
     /// Gives out slots to whoever is to be looked at.
-    pub(super) async fn place(&mut self, draft: &mut Draft, watchdog: &Watchdog) -> Result<(), Duration> {
+    pub(crate) async fn place(&mut self, draft: &mut Draft, watchdog: &Watchdog) -> Result<(), Duration> {
         let clock = self.shared.seams.clock.clone();
         let now = clock.now();
         self.to_try.extend(self.waiting.due(now));

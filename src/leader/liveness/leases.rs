@@ -5,7 +5,7 @@
 //! all are spared; a verdict that is on
 //! its way to the log is remembered until it is known, so that no heartbeat is answered behind its back. Every operation
 //! is O(log n), finding who is due is O(log n + due). What it must not do: read a clock, touch the log, or decide how
-//! many may be lost at once (`verdicts.rs` does). Tested below.
+//! many may be lost at once (`liveness/failure_detector.rs` does). Tested below.
 
 use std::collections::{BTreeSet, HashMap};
 use std::hash::Hash;
@@ -15,20 +15,20 @@ use crate::domain::Epoch;
 
 /// One lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Lease {
+pub(crate) struct Lease {
     /// The registration that it stands for.
-    pub(super) epoch: Epoch,
+    pub(crate) epoch: Epoch,
     /// When it runs out.
-    pub(super) due: Instant,
+    pub(crate) due: Instant,
     /// The last message in this session.
-    pub(super) last_seen: Option<Instant>,
+    pub(crate) last_seen: Option<Instant>,
     /// Whether the verdict is on its way to the log.
-    pub(super) is_judged: bool,
+    pub(crate) is_judged: bool,
 }
 
 /// What came of a renewal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Renewal {
+pub(crate) enum Renewal {
     /// The lease goes on.
     Renewed,
     /// The verdict is on its way; whether it stands is not known yet.
@@ -37,7 +37,7 @@ pub(super) enum Renewal {
 
 /// The leases of one kind of holder.
 #[derive(Debug)]
-pub(super) struct Leases<Holder> {
+pub(crate) struct Leases<Holder> {
     /// Never gone through, so its order shows nowhere. A search by name would be a miss of the cache at each step.
     leases: HashMap<Holder, Lease>,
     /// Leases that are not judged, by due time.
@@ -47,20 +47,20 @@ pub(super) struct Leases<Holder> {
 }
 
 impl<Holder: Ord + Hash + Clone> Leases<Holder> {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { leases: HashMap::new(), by_due: BTreeSet::new(), spared_until: None }
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.leases.len()
     }
 
-    pub(super) fn get(&self, holder: &Holder) -> Option<&Lease> {
+    pub(crate) fn get(&self, holder: &Holder) -> Option<&Lease> {
         self.leases.get(holder)
     }
 
     /// Starts the lease of `holder`, or replaces the one of another epoch. The lease of the same epoch stays as it is.
-    pub(super) fn start(&mut self, holder: &Holder, epoch: Epoch, due: Instant) {
+    pub(crate) fn start(&mut self, holder: &Holder, epoch: Epoch, due: Instant) {
         if self.leases.get(holder).is_some_and(|lease| lease.epoch == epoch) {
             return;
         }
@@ -71,7 +71,7 @@ impl<Holder: Ord + Hash + Clone> Leases<Holder> {
 
     /// A message of `holder` under `epoch` arrived at `arrived` and is good for `timeout` from there. Starts the lease
     /// if there is none of that epoch.
-    pub(super) fn renew(
+    pub(crate) fn renew(
         &mut self,
         holder: &Holder,
         epoch: Epoch,
@@ -94,31 +94,31 @@ impl<Holder: Ord + Hash + Clone> Leases<Holder> {
     }
 
     /// Lets nobody be due before `until`.
-    pub(super) fn spare_all(&mut self, until: Instant) {
+    pub(crate) fn spare_all(&mut self, until: Instant) {
         self.spared_until = self.spared_until.max(Some(until));
     }
 
     /// Forgets the lease of `holder`.
-    pub(super) fn end(&mut self, holder: &Holder) {
+    pub(crate) fn end(&mut self, holder: &Holder) {
         if let Some(lease) = self.leases.remove(holder) {
             self.by_due.remove(&(lease.due, holder.clone()));
         }
     }
 
     /// How many leases run out until `until`, those that are judged included.
-    pub(super) fn due_until(&self, until: Instant) -> usize {
+    pub(crate) fn due_until(&self, until: Instant) -> usize {
         let judged = self.leases.len() - self.by_due.len();
         self.by_due.iter().take_while(|(due, _)| *due <= until).count() + judged
     }
 
     /// Whether a lease that is not judged has run out at `now`.
-    pub(super) fn is_any_due(&self, now: Instant) -> bool {
+    pub(crate) fn is_any_due(&self, now: Instant) -> bool {
         self.spared_until.is_none_or(|until| until <= now)
             && self.by_due.first().is_some_and(|(due, _)| *due <= now)
     }
 
     /// Judges the lease that ran out first, if one has at `now`.
-    pub(super) fn judge_next(&mut self, now: Instant) -> Option<(Holder, Epoch)> {
+    pub(crate) fn judge_next(&mut self, now: Instant) -> Option<(Holder, Epoch)> {
         if !self.is_any_due(now) {
             return None;
         }
@@ -130,13 +130,13 @@ impl<Holder: Ord + Hash + Clone> Leases<Holder> {
 
     /// As [`Leases::renew`], and takes back a verdict that has not reached the log: the caller sees to it that it never
     /// does.
-    pub(super) fn revive(&mut self, holder: &Holder, epoch: Epoch, arrived: Instant, timeout: Duration) {
+    pub(crate) fn revive(&mut self, holder: &Holder, epoch: Epoch, arrived: Instant, timeout: Duration) {
         self.acquit(holder, epoch);
         self.renew(holder, epoch, arrived, timeout);
     }
 
     /// The verdict on `epoch` did not become true; the lease stands and is due at once.
-    pub(super) fn acquit(&mut self, holder: &Holder, epoch: Epoch) {
+    pub(crate) fn acquit(&mut self, holder: &Holder, epoch: Epoch) {
         if let Some(lease) =
             self.leases.get_mut(holder).filter(|lease| lease.epoch == epoch && lease.is_judged)
         {
@@ -148,13 +148,13 @@ impl<Holder: Ord + Hash + Clone> Leases<Holder> {
 
 /// At most so many events in any second.
 #[derive(Debug, Default)]
-pub(super) struct RateLimit {
+pub(crate) struct RateLimit {
     last_second: std::collections::VecDeque<Instant>,
 }
 
 impl RateLimit {
     /// Counts one event at `now`, unless `per_second_max` were counted within the second before.
-    pub(super) fn admits(&mut self, now: Instant, per_second_max: u32) -> bool {
+    pub(crate) fn admits(&mut self, now: Instant, per_second_max: u32) -> bool {
         while self.last_second.front().is_some_and(|at| now.duration_since(*at) >= Duration::from_secs(1)) {
             self.last_second.pop_front();
         }

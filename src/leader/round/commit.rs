@@ -6,30 +6,30 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::fault::{ChainText, LeaderFault};
-use super::intent::SubmitError;
-use super::log::ProposalError;
-use super::session::{Session, SessionEnd};
-use super::shared::Shared;
 use super::speculation::{Awaiting, Decided, Source};
 use crate::domain::{Applied, Rejection};
+use crate::leader::context::Shared;
+use crate::leader::fault::{ChainText, LeaderFault};
+use crate::leader::intent::SubmitError;
+use crate::leader::log::ProposalError;
+use crate::leader::session::{Session, SessionEnd};
 
 /// What a proposal came to.
-pub(super) type RoundResult = Result<Arc<Applied>, ProposalError>;
+pub(crate) type RoundResult = Result<Arc<Applied>, ProposalError>;
 
 /// A round that is proposed and not answered.
 #[derive(Debug)]
-pub(super) struct ProposedRound {
-    pub(super) decided: Decided,
+pub(crate) struct ProposedRound {
+    pub(crate) decided: Decided,
     /// When its first submission was taken.
-    pub(super) started: Instant,
+    pub(crate) started: Instant,
 }
 
 /// Takes in the result of the oldest round and answers its callers.
 ///
 /// # Errors
 /// Why the session is over; later rounds rest on this one and are lost with it.
-pub(super) fn settle(
+pub(crate) fn settle(
     shared: &Shared,
     session: &Session,
     round: ProposedRound,
@@ -72,7 +72,7 @@ pub(super) fn settle(
 
 /// Takes in the result of a round that became known when its session was over already. The copy that it was decided on
 /// rested on a round that is lost, so only the applied result counts.
-pub(super) fn settle_after_the_end(shared: &Shared, round: ProposedRound, result: RoundResult) {
+pub(crate) fn settle_after_the_end(shared: &Shared, round: ProposedRound, result: RoundResult) {
     match result {
         Ok(applied) if is_stale(&applied) => {
             refuse_all(round.decided.awaiting, &SubmitError::LeadershipLost);

@@ -3,7 +3,12 @@
 //! What it promises: a heartbeat is answered from the applied state and only while no verdict on its sender is on its
 //! way; a lease exists for every TaskManager that is not lost and for every running job with a lease. What it must not
 //! do: answer a heartbeat that no read barrier followed (`heartbeats.rs` brings it), or decide how many may be lost at
-//! once (`verdicts.rs` does). Locks: leases first, then the state, both for microseconds.
+//! once (`liveness/failure_detector.rs` does). Locks: leases first, then the state, both for microseconds.
+
+pub(crate) mod failure_detector;
+pub(crate) mod leases;
+pub(crate) mod reconcile;
+pub(crate) mod timers;
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -11,8 +16,8 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::Notify;
 
-use super::held::{self, Suspicions};
-use super::leases::{Leases, Renewal};
+use self::leases::{Leases, Renewal};
+use self::reconcile::Suspicions;
 use crate::domain::{
     AllocationId, Epoch, Event, Generation, Grant, Job, JobId, JobMasterId, Rejection, Revision, Settings,
     State, TaskManager, TaskManagerId,
@@ -47,14 +52,14 @@ pub struct HeartbeatAnswer {
 
 /// What happened to the holders of leases in one round.
 #[derive(Debug, Default)]
-pub(super) struct Touched {
+pub(crate) struct Touched {
     task_managers: BTreeSet<TaskManagerId>,
     jobs: BTreeSet<JobId>,
 }
 
 impl Touched {
     /// The holders that `events` speak of.
-    pub(super) fn by(events: &[Event]) -> Self {
+    pub(crate) fn by(events: &[Event]) -> Self {
         let mut touched = Self::default();
         for event in events {
             match event {
@@ -79,21 +84,21 @@ impl Touched {
 
 /// The leases, behind one lock.
 #[derive(Debug)]
-pub(super) struct Held {
-    pub(super) task_managers: Leases<TaskManagerId>,
-    pub(super) jobs: Leases<JobId>,
+pub(crate) struct Held {
+    pub(crate) task_managers: Leases<TaskManagerId>,
+    pub(crate) jobs: Leases<JobId>,
     /// The timeout in force when leases were looked at last.
     timeout: Duration,
 }
 
 impl Held {
-    pub(super) fn new(timeout: Duration) -> Self {
+    pub(crate) fn new(timeout: Duration) -> Self {
         Self { task_managers: Leases::new(), jobs: Leases::new(), timeout }
     }
 
     /// Takes in the timeout that was in force before `now`. The answer to a registration tells the timeout of its own
     /// moment, so that one which has been raised since the registration may be told for a lease that is shorter.
-    pub(super) fn note_timeout(&mut self, timeout: Duration, now: Instant) {
+    pub(crate) fn note_timeout(&mut self, timeout: Duration, now: Instant) {
         if timeout > self.timeout {
             self.task_managers.spare_all(now + timeout);
             // Who raises it has TaskManagers that are not heard, and the job masters may be behind the same network.
@@ -105,7 +110,7 @@ impl Held {
 
 /// The leases of one session.
 #[derive(Debug)]
-pub(super) struct LeaseKeeper {
+pub(crate) struct LeaseKeeper {
     replica: Replica,
     held: Mutex<Held>,
     suspicions: Mutex<Suspicions>,
@@ -114,7 +119,7 @@ pub(super) struct LeaseKeeper {
 }
 
 /// How long a silent TaskManager keeps its slots.
-pub(super) fn timeout(settings: &Settings) -> Duration {
+pub(crate) fn timeout(settings: &Settings) -> Duration {
     Duration::from_millis(settings.heartbeat_timeout_ms)
 }
 
@@ -125,7 +130,7 @@ fn lease_of(job: &Job) -> Option<Duration> {
 impl LeaseKeeper {
     /// Leases for everybody in `state`, with full time and grace from `now`; also for those who were told a longer time
     /// than the one in force by a leader before.
-    pub(super) fn begin(replica: Replica, state: &State, now: Instant) -> Self {
+    pub(crate) fn begin(replica: Replica, state: &State, now: Instant) -> Self {
         let grace = Duration::from_millis(state.settings().lease_grace_ms);
         let promised = Duration::from_millis(state.promised_timeout_ms());
         let mut held = Held::new(timeout(state.settings()));
@@ -142,7 +147,7 @@ impl LeaseKeeper {
         Self { replica, held: Mutex::new(held), suspicions: Mutex::default(), verdict_known: Notify::new() }
     }
 
-    pub(super) fn held(&self) -> MutexGuard<'_, Held> {
+    pub(crate) fn held(&self) -> MutexGuard<'_, Held> {
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -151,7 +156,7 @@ impl LeaseKeeper {
     }
 
     /// What is not held after all, now that a heartbeat which left it out is answered; as `Suspicions::note`.
-    pub(super) fn not_held(
+    pub(crate) fn not_held(
         &self,
         heartbeat: &Heartbeat,
         left_out: BTreeSet<AllocationId>,
@@ -162,7 +167,7 @@ impl LeaseKeeper {
     }
 
     /// Takes over what a round changed, after it was applied.
-    pub(super) fn follow(&self, touched: &Touched, now: Instant) {
+    pub(crate) fn follow(&self, touched: &Touched, now: Instant) {
         if touched.is_empty() {
             return;
         }
@@ -187,7 +192,7 @@ impl LeaseKeeper {
     }
 
     /// Gives every job its full lease again, as if it had just been heard of.
-    pub(super) fn renew_jobs(&self, now: Instant) {
+    pub(crate) fn renew_jobs(&self, now: Instant) {
         let mut held = self.held();
         let state = self.replica.read();
         for (id, job) in state.jobs() {
@@ -199,7 +204,7 @@ impl LeaseKeeper {
 
     /// A registration is about to enter the log: it counts as a sign of life, and a verdict on the same epoch that has
     /// not entered the log yet never will.
-    pub(super) fn registration_decided(
+    pub(crate) fn registration_decided(
         &self,
         id: &TaskManagerId,
         epoch: Epoch,
@@ -211,36 +216,36 @@ impl LeaseKeeper {
     }
 
     /// Whether the verdict on `epoch` of `id` still stands. Asked just before it enters the log.
-    pub(super) fn verdict_stands(&self, id: &TaskManagerId, epoch: Epoch) -> bool {
+    pub(crate) fn verdict_stands(&self, id: &TaskManagerId, epoch: Epoch) -> bool {
         self.held().task_managers.get(id).is_some_and(|lease| lease.epoch == epoch && lease.is_judged)
     }
 
     /// As [`LeaseKeeper::verdict_stands`], for a job.
-    pub(super) fn job_verdict_stands(&self, id: &JobId, epoch: Epoch) -> bool {
+    pub(crate) fn job_verdict_stands(&self, id: &JobId, epoch: Epoch) -> bool {
         self.held().jobs.get(id).is_some_and(|lease| lease.epoch == epoch && lease.is_judged)
     }
 
     /// The verdict on a TaskManager did not become true.
-    pub(super) fn acquit_task_manager(&self, id: &TaskManagerId, epoch: Epoch) {
+    pub(crate) fn acquit_task_manager(&self, id: &TaskManagerId, epoch: Epoch) {
         self.held().task_managers.acquit(id, epoch);
         self.verdict_known.notify_waiters();
     }
 
     /// The verdict on a job did not become true.
-    pub(super) fn acquit_job(&self, id: &JobId, epoch: Epoch) {
+    pub(crate) fn acquit_job(&self, id: &JobId, epoch: Epoch) {
         self.held().jobs.acquit(id, epoch);
         self.verdict_known.notify_waiters();
     }
 
     /// How long ago the last heartbeat of `id` arrived; `None` if none did in this session.
-    pub(super) fn silent_for(&self, id: &TaskManagerId, now: Instant) -> Option<Duration> {
+    pub(crate) fn silent_for(&self, id: &TaskManagerId, now: Instant) -> Option<Duration> {
         let last_seen = self.held().task_managers.get(id)?.last_seen?;
         Some(now.saturating_duration_since(last_seen))
     }
 
     /// Answers a heartbeat that arrived at `arrived` and that a read barrier followed. Waits while a verdict on its
     /// sender is on its way.
-    pub(super) async fn heartbeat(
+    pub(crate) async fn heartbeat(
         &self,
         heartbeat: &Heartbeat,
         arrived: Instant,
@@ -271,7 +276,7 @@ impl LeaseKeeper {
                 generation: task_manager.generation,
                 deadline_ms: state.settings().heartbeat_timeout_ms,
                 allocations: (task_manager.generation != heartbeat.generation
-                    || held::holds_too_much(&state, heartbeat))
+                    || reconcile::holds_too_much(&state, heartbeat))
                 .then(|| state.assigned(&heartbeat.id)),
                 revision: state.revision(),
             })),
@@ -279,7 +284,7 @@ impl LeaseKeeper {
     }
 
     /// Answers the heartbeat of a job's leader; as [`LeaseKeeper::heartbeat`].
-    pub(super) async fn job_heartbeat(
+    pub(crate) async fn job_heartbeat(
         &self,
         id: &JobId,
         master: Option<&JobMasterId>,

@@ -39,7 +39,7 @@ struct Failures {
 
 /// All failures of one session.
 #[derive(Debug, Default)]
-pub(super) struct StartFailures {
+pub(crate) struct StartFailures {
     failures: BTreeMap<Subject, Failures>,
     by_date: BTreeSet<(Instant, Subject)>,
     /// Jobs that failed on a TaskManager since anything last started there; never more than it takes.
@@ -50,17 +50,17 @@ pub(super) struct StartFailures {
 
 impl StartFailures {
     /// Whom to keep away from where now.
-    pub(super) fn avoidance(&self) -> &Avoidance {
+    pub(crate) fn avoidance(&self) -> &Avoidance {
         &self.avoidance
     }
 
     /// When [`Self::pass_time`] has something to do next.
-    pub(super) fn next_date(&self) -> Option<Instant> {
+    pub(crate) fn next_date(&self) -> Option<Instant> {
         self.by_date.first().map(|(date, _)| *date)
     }
 
     /// Ends the rests that are over at `now`, and forgets what was long ago.
-    pub(super) fn pass_time(&mut self, now: Instant) {
+    pub(crate) fn pass_time(&mut self, now: Instant) {
         while self.next_date().is_some_and(|date| date <= now) {
             let (_, subject) = self.by_date.pop_first().expect("it was just seen");
             let failures = self.failures.get_mut(&subject).expect("every date belongs to failures");
@@ -76,7 +76,7 @@ impl StartFailures {
     }
 
     /// Takes in what happened in a round; `state` is as it is after these events.
-    pub(super) fn note(&mut self, events: &[Event], state: &State, now: Instant) {
+    pub(crate) fn note(&mut self, events: &[Event], state: &State, now: Instant) {
         for event in events {
             match event {
                 Event::AllocationEnded { job, task_manager, reason, .. }
@@ -99,7 +99,7 @@ impl StartFailures {
     }
 
     /// Whether somebody was allowed back since this was asked last.
-    pub(super) fn take_allowed(&mut self) -> bool {
+    pub(crate) fn take_allowed(&mut self) -> bool {
         std::mem::take(&mut self.has_allowed)
     }
 

@@ -2,7 +2,7 @@
 //!
 //! What it promises: exactly one loop per node; every submission that reaches it is answered; a session opens only
 //! after its `Begin` record is applied here, on a copy of exactly that state. What it must not do: plan or decide
-//! (`leading.rs` does, within a session).
+//! (`round/mod.rs` does, within a session).
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -10,20 +10,21 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::barriers::Barriers;
-use super::duties::Duties;
-use super::fault::LeaderFault;
-use super::intent::SubmitError;
-use super::keeper::LeaseKeeper;
-use super::lanes::Lanes;
-use super::leading::Leading;
-use super::log::Leadership;
-use super::session::{Session, SessionEnd};
-use super::shared::Shared;
+use super::Leading;
+use super::inbox::Lanes;
 use super::speculation::Speculation;
-use super::state_clock::StateClock;
-use super::{expiry, verdicts};
 use crate::domain::{LogicalTime, Record, Rejection, SessionNumber, SessionStart, State};
+use crate::leader::context::Shared;
+use crate::leader::fault::LeaderFault;
+use crate::leader::intent::SubmitError;
+use crate::leader::internal_queue::Duties;
+use crate::leader::liveness::LeaseKeeper;
+use crate::leader::liveness::failure_detector;
+use crate::leader::liveness::timers;
+use crate::leader::log::Leadership;
+use crate::leader::read_index::Barriers;
+use crate::leader::session::{Session, SessionEnd};
+use crate::leader::state_clock::StateClock;
 use crate::{background, replica};
 
 /// How long to wait before a session is tried again, first and at most. A leader that was just elected is refused until a
@@ -34,16 +35,16 @@ const RETRY_AFTER: (Duration, Duration) = (Duration::from_millis(2), Duration::f
 const OPENING_PATIENCE: Duration = Duration::from_millis(500);
 
 /// The loop, between sessions.
-pub(super) struct RoundLoop {
-    pub(super) shared: Arc<Shared>,
-    pub(super) lanes: Lanes,
-    pub(super) duties: Duties,
-    pub(super) stop: CancellationToken,
+pub(crate) struct RoundLoop {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) lanes: Lanes,
+    pub(crate) duties: Duties,
+    pub(crate) stop: CancellationToken,
 }
 
 impl RoundLoop {
     /// Runs until the node stops or finds a fault.
-    pub(super) async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         let mut leadership = self.shared.leadership.clone();
         while !self.stop.is_cancelled() && self.shared.fault.borrow().is_none() {
             let term = leadership.borrow_and_update().term;
@@ -105,8 +106,8 @@ impl RoundLoop {
         tracing::info!(term = session.term, session = %session.number, "a leadership session begins");
         self.shared.seams.metrics.rounds.sessions.inc();
         let duties = [
-            tokio::spawn(verdicts::run(self.shared.clone(), session.clone(), self.duties.clone())),
-            tokio::spawn(expiry::run(self.shared.clone(), session.clone(), self.duties.clone())),
+            tokio::spawn(failure_detector::run(self.shared.clone(), session.clone(), self.duties.clone())),
+            tokio::spawn(timers::run(self.shared.clone(), session.clone(), self.duties.clone())),
         ];
         self.shared.session.send_replace(Some(session.clone()));
         let speculation = Speculation::new(state, session.number);

@@ -9,18 +9,18 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::keeper::Touched;
-use super::queue::Asker;
+use super::submission::Asker;
 use crate::consensus::RECORD_BYTES_MAX;
 use crate::domain::{
     Applied, Batch, ChainHash, Event, KeyedCommand, LogicalTime, Outcome, Record, Rejection, Revision,
     RoundAfter, RoundInProgress, SessionNumber, State,
 };
+use crate::leader::liveness::Touched;
 use crate::replica;
 
 /// The copy.
 #[derive(Debug)]
-pub(super) struct Speculation {
+pub(crate) struct Speculation {
     state: State,
     session: SessionNumber,
     /// Commands decided since the copy was taken, and what they changed.
@@ -29,7 +29,7 @@ pub(super) struct Speculation {
 
 /// Where an answer comes from.
 #[derive(Debug)]
-pub(super) enum Source {
+pub(crate) enum Source {
     /// The command of this position in the round.
     Command(usize),
     /// An answer that was given before, or that is not the state's; it waits for the round that it may rest on.
@@ -38,16 +38,16 @@ pub(super) enum Source {
 
 /// Who waits for a round, and for what of it.
 #[derive(Debug)]
-pub(super) struct Awaiting {
-    pub(super) source: Source,
-    pub(super) asker: Asker,
+pub(crate) struct Awaiting {
+    pub(crate) source: Source,
+    pub(crate) asker: Asker,
 }
 
 /// Bounds of a round.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct RoundLimits {
-    pub(super) bytes: usize,
-    pub(super) commands: usize,
+pub(crate) struct RoundLimits {
+    pub(crate) bytes: usize,
+    pub(crate) commands: usize,
 }
 
 /// What a record takes besides its commands, generously.
@@ -55,7 +55,7 @@ const RECORD_HEAD_BYTES: usize = 1 << 10;
 
 /// A round that is being decided.
 #[derive(Debug)]
-pub(super) struct Draft {
+pub(crate) struct Draft {
     at: LogicalTime,
     limits: RoundLimits,
     progress: Option<RoundInProgress>,
@@ -66,14 +66,14 @@ pub(super) struct Draft {
 
 /// A command and how many bytes it adds to a round.
 #[derive(Debug)]
-pub(super) struct Measured {
-    pub(super) keyed: KeyedCommand,
+pub(crate) struct Measured {
+    pub(crate) keyed: KeyedCommand,
     bytes: usize,
 }
 
 impl Measured {
     /// Measures `keyed`.
-    pub(super) fn of(keyed: KeyedCommand) -> Self {
+    pub(crate) fn of(keyed: KeyedCommand) -> Self {
         let bytes = replica::command_bytes(&keyed);
         Self { keyed, bytes }
     }
@@ -81,30 +81,30 @@ impl Measured {
 
 /// A round that is decided.
 #[derive(Debug)]
-pub(super) struct SealedRound {
-    pub(super) payload: Bytes,
-    pub(super) commands: usize,
-    pub(super) decided: Decided,
+pub(crate) struct SealedRound {
+    pub(crate) payload: Bytes,
+    pub(crate) commands: usize,
+    pub(crate) decided: Decided,
 }
 
 /// What a round must give when it is applied, and who waits for it.
 #[derive(Debug)]
-pub(super) struct Decided {
-    pub(super) revision: Revision,
-    pub(super) chain: ChainHash,
-    pub(super) touched: Touched,
-    pub(super) awaiting: Vec<Awaiting>,
+pub(crate) struct Decided {
+    pub(crate) revision: Revision,
+    pub(crate) chain: ChainHash,
+    pub(crate) touched: Touched,
+    pub(crate) awaiting: Vec<Awaiting>,
 }
 
 impl Draft {
     /// An empty round with the stamp `at`.
-    pub(super) fn new(at: LogicalTime, limits: RoundLimits) -> Self {
+    pub(crate) fn new(at: LogicalTime, limits: RoundLimits) -> Self {
         Self { at, limits, progress: None, commands: Vec::new(), bytes: 0, awaiting: Vec::new() }
     }
 
     /// Whether `measured` still goes into this round. One that takes more than half of what a round should may end it, so that it waits for no
     /// round with few others, which may never come.
-    pub(super) fn has_room(&self, measured: &Measured) -> bool {
+    pub(crate) fn has_room(&self, measured: &Measured) -> bool {
         let is_within = self.bytes + measured.bytes <= self.limits.bytes;
         let is_last = measured.bytes > self.limits.bytes / 2 && self.bytes <= self.limits.bytes;
         self.commands.is_empty()
@@ -113,27 +113,27 @@ impl Draft {
     }
 
     /// Whether the log can take the round with `measured` in it.
-    pub(super) fn fits_with(&self, measured: &Measured) -> bool {
+    pub(crate) fn fits_with(&self, measured: &Measured) -> bool {
         self.bytes + measured.bytes + RECORD_HEAD_BYTES <= RECORD_BYTES_MAX
     }
 
     /// Whether one more command may be in this round, if the log can take it.
-    pub(super) fn takes_a_command(&self) -> bool {
+    pub(crate) fn takes_a_command(&self) -> bool {
         self.commands.len() < self.limits.commands
     }
 
     /// Whether commands of common sizes still go into this round, with room left for what is larger.
-    pub(super) fn is_roomy(&self) -> bool {
+    pub(crate) fn is_roomy(&self) -> bool {
         self.commands.len() < self.limits.commands && self.bytes < self.limits.bytes / 2
     }
 
     /// Whether what is not about new slots has its share of this round. Declarations go on up to half of its bytes.
-    pub(super) fn has_its_share_of_commands(&self) -> bool {
+    pub(crate) fn has_its_share_of_commands(&self) -> bool {
         self.commands.len() >= self.limits.commands.div_ceil(2) || self.bytes >= self.limits.bytes / 4
     }
 
     /// Lets `asker` wait for this round with an answer that is known already.
-    pub(super) fn ride(&mut self, asker: Asker, outcome: Outcome) {
+    pub(crate) fn ride(&mut self, asker: Asker, outcome: Outcome) {
         if !asker.claim() {
             return;
         }
@@ -141,21 +141,21 @@ impl Draft {
     }
 
     /// What has changed in this round so far.
-    pub(super) fn events(&self) -> &[Event] {
+    pub(crate) fn events(&self) -> &[Event] {
         self.progress.as_ref().map_or(&[], RoundInProgress::events)
     }
 }
 
 impl Speculation {
     /// A copy for rounds of `session`.
-    pub(super) fn new(state: State, session: SessionNumber) -> Self {
+    pub(crate) fn new(state: State, session: SessionNumber) -> Self {
         Self { state, session, changes: 0 }
     }
 
     /// Whether so much was decided on the copy that it shares little with the applied state any more. Taking it anew costs
     /// time in proportion to the state, so a large state waits for a sixteenth of its entries: the cost of a command
     /// stays the same, and what is kept twice stays small beside what is kept.
-    pub(super) fn is_stale(&self, changes_max: u64) -> bool {
+    pub(crate) fn is_stale(&self, changes_max: u64) -> bool {
         let entries = self.state.allocations().len() + self.state.idempotency().len();
         self.changes >= changes_max.max(u64::try_from(entries).unwrap_or(u64::MAX) / 16)
     }
@@ -163,7 +163,7 @@ impl Speculation {
     /// Takes the copy anew: swaps it with `applied`, a successor of the applied state, and tells whether it did. It does not if
     /// `applied` is not where the copy is: somebody else's round was applied then, the session is over, and whatever is
     /// proposed next will show it. The one of the two that is not needed takes time to free.
-    pub(super) fn renew(&mut self, applied: &mut State) -> bool {
+    pub(crate) fn renew(&mut self, applied: &mut State) -> bool {
         let is_where_the_copy_is = applied.take_place_of(&mut self.state);
         if is_where_the_copy_is {
             self.changes = 0;
@@ -172,14 +172,14 @@ impl Speculation {
     }
 
     /// The copy.
-    pub(super) fn state(&self) -> &State {
+    pub(crate) fn state(&self) -> &State {
         &self.state
     }
 
     /// Applies the command to the copy and puts it into the round; `askers` wait for its outcome. Where there is no room for the answer to
     /// another key, it is refused, or not remembered if it only ends things. `apply` would do the same with too many keys, but a refusal that
     /// is not remembered needs no log, and there are as many of them as clients ask.
-    pub(super) fn decide(
+    pub(crate) fn decide(
         &mut self,
         draft: &mut Draft,
         mut measured: Measured,
@@ -205,12 +205,12 @@ impl Speculation {
     }
 
     /// Whether this round may find room for a new key.
-    pub(super) fn may_take_a_key(&self, draft: &Draft) -> bool {
+    pub(crate) fn may_take_a_key(&self, draft: &Draft) -> bool {
         self.state.idempotency().may_take_a_key(draft.at.max(self.state.now()), self.state.settings())
     }
 
     /// A refusal that changes nothing and is not remembered.
-    pub(super) fn refusal(&self, rejection: Rejection) -> Outcome {
+    pub(crate) fn refusal(&self, rejection: Rejection) -> Outcome {
         Outcome { result: Arc::new(Err(rejection)), revision: self.state.revision(), replayed: false }
     }
 
@@ -225,7 +225,7 @@ impl Speculation {
     ///
     /// # Errors
     /// Gives back those who wait for a round in which nothing was decided.
-    pub(super) fn seal(&mut self, draft: Draft) -> Result<SealedRound, Vec<Awaiting>> {
+    pub(crate) fn seal(&mut self, draft: Draft) -> Result<SealedRound, Vec<Awaiting>> {
         let Some(progress) = draft.progress else {
             return Err(draft.awaiting);
         };

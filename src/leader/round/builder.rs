@@ -1,7 +1,7 @@
 //! Deciding one round: what arrived, then whoever wants slots.
 //!
 //! What it promises: within a round commands come first, in their order of arrival, because what they free is given out
-//! in the same round; then everybody who wants slots, in the order of `placing.rs`. A key that was answered before is
+//! in the same round; then everybody who wants slots, in the order of `scheduling/pass.rs`. A key that was answered before is
 //! answered the same, and a key that waits waits once. What it must not do: propose, or answer from anything that a
 //! failed round could take back.
 
@@ -10,45 +10,45 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use super::intent::AllocationRequest;
-use super::intent::{Intent, Submission, SubmitError, WAIT_MAX_MS};
-use super::keeper;
-use super::lanes::Lanes;
-use super::planning::Planning;
-use super::queue::{Asker, PlanQuestion, Queued, RETRY_AFTER_MS, Work};
-use super::session::{Session, Watchdog};
-use super::shared::Shared;
+use super::inbox::Lanes;
 use super::speculation::{Awaiting, Draft, Measured, RoundLimits, SealedRound, Speculation};
-use super::waiting::{Attached, Place, Waiting, WaitingList};
+use super::submission::{Asker, PlanQuestion, Queued, RETRY_AFTER_MS, Work};
 use crate::domain::{
     Command, Event, KeyedCommand, LogicalTime, Outcome, Rejection, Reply, RequestKey, TaskManager,
     TaskManagerId,
 };
+use crate::leader::context::Shared;
+use crate::leader::intent::AllocationRequest;
+use crate::leader::intent::{Intent, Submission, SubmitError, WAIT_MAX_MS};
+use crate::leader::liveness;
+use crate::leader::scheduling::budget::Planning;
+use crate::leader::scheduling::wait_queue::{Attached, Place, Waiting, WaitingList};
+use crate::leader::session::{Session, Watchdog};
 use crate::scheduler::Explains;
 
 /// Decisions after which the loop lets other tasks run.
 const YIELD_AFTER: usize = 32;
 
 /// Decides the rounds of one session.
-pub(super) struct Deciding {
-    pub(super) shared: Arc<Shared>,
-    pub(super) session: Arc<Session>,
-    pub(super) speculation: Speculation,
-    pub(super) planning: Planning,
-    pub(super) waiting: WaitingList,
+pub(crate) struct Deciding {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) session: Arc<Session>,
+    pub(crate) speculation: Speculation,
+    pub(crate) planning: Planning,
+    pub(crate) waiting: WaitingList,
     /// Waiting requests that are to be tried: they are new, or capacity has grown since.
-    pub(super) to_try: BTreeSet<Place>,
+    pub(crate) to_try: BTreeSet<Place>,
     /// Who was tried last out of order, where there were too many for one round.
-    pub(super) last_turn: Option<Place>,
+    pub(crate) last_turn: Option<Place>,
     /// Whether declarations are to be planned, for the same reasons.
-    pub(super) is_fulfilling_due: bool,
+    pub(crate) is_fulfilling_due: bool,
     /// Requests for slots that have arrived in this session.
     arrivals: u64,
     steps: usize,
 }
 
 impl Deciding {
-    pub(super) fn new(shared: Arc<Shared>, session: Arc<Session>, speculation: Speculation) -> Self {
+    pub(crate) fn new(shared: Arc<Shared>, session: Arc<Session>, speculation: Speculation) -> Self {
         let planning = Planning::new(shared.seams.strategies.clone());
         Self {
             shared,
@@ -65,7 +65,7 @@ impl Deciding {
     }
 
     /// Whether a round would have anything to look at.
-    pub(super) fn has_work(&self, lanes: &Lanes) -> bool {
+    pub(crate) fn has_work(&self, lanes: &Lanes) -> bool {
         lanes.waiting() > 0
             || !self.to_try.is_empty()
             || self.is_fulfilling_due
@@ -79,7 +79,7 @@ impl Deciding {
     }
 
     /// How long until a round has something to look at, whether or not anything arrives.
-    pub(super) fn until_next_date(&self) -> Option<Duration> {
+    pub(crate) fn until_next_date(&self) -> Option<Duration> {
         let date = self.next_date()?;
         Some(date.saturating_duration_since(self.shared.seams.clock.now()))
     }
@@ -88,7 +88,7 @@ impl Deciding {
     ///
     /// # Errors
     /// The time for which the process stood still, if it did; nothing of the round may be proposed then.
-    pub(super) async fn decide_round(
+    pub(crate) async fn decide_round(
         &mut self,
         lanes: &mut Lanes,
         watchdog: &Watchdog,
@@ -124,18 +124,18 @@ impl Deciding {
     }
 
     /// Ends the round. Gives back those who wait for a round in which nothing was decided.
-    pub(super) fn seal(&mut self, draft: Draft) -> Result<SealedRound, Vec<Awaiting>> {
+    pub(crate) fn seal(&mut self, draft: Draft) -> Result<SealedRound, Vec<Awaiting>> {
         self.speculation.seal(draft)
     }
 
     /// Ends every wait for capacity with `error`.
-    pub(super) fn refuse_waiting(&mut self, error: &SubmitError) {
+    pub(crate) fn refuse_waiting(&mut self, error: &SubmitError) {
         self.to_try.clear();
         self.waiting.refuse_all(error);
     }
 
     /// Lets other tasks run now and then, and notices when the process stood still.
-    pub(super) async fn step(&mut self, watchdog: &Watchdog) -> Result<(), Duration> {
+    pub(crate) async fn step(&mut self, watchdog: &Watchdog) -> Result<(), Duration> {
         self.steps += 1;
         if self.steps.is_multiple_of(YIELD_AFTER) {
             tokio::task::yield_now().await;
@@ -263,7 +263,7 @@ impl Deciding {
         let state = self.speculation.state();
         let is_in_force = |present: &TaskManager| present.epoch == *epoch && !present.is_lost();
         if state.task_managers().get(id).is_some_and(|present| is_in_force(present)) {
-            let timeout = keeper::timeout(state.settings());
+            let timeout = liveness::timeout(state.settings());
             self.session.leases.registration_decided(id, *epoch, self.shared.seams.clock.now(), timeout);
         }
     }

@@ -7,43 +7,43 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Instant;
 
-use super::intent::{AllocationRequest, SubmitError};
-use super::queue::Asker;
 use crate::domain::{IdempotencyKey, RequestKey};
+use crate::leader::intent::{AllocationRequest, SubmitError};
+use crate::leader::round::submission::Asker;
 
 /// The place of a waiting request: higher priority first, then earlier arrival.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Place {
+pub(crate) struct Place {
     priority: std::cmp::Reverse<i32>,
     arrival: u64,
 }
 
 impl Place {
-    pub(super) fn new(priority: i32, arrival: u64) -> Self {
+    pub(crate) fn new(priority: i32, arrival: u64) -> Self {
         Self { priority: std::cmp::Reverse(priority), arrival }
     }
 
     /// The priority that orders first.
-    pub(super) fn priority(self) -> i32 {
+    pub(crate) fn priority(self) -> i32 {
         self.priority.0
     }
 }
 
 /// One waiting request.
 #[derive(Debug)]
-pub(super) struct Waiting {
-    pub(super) key: Option<RequestKey>,
-    pub(super) request: AllocationRequest,
-    pub(super) askers: Vec<Asker>,
+pub(crate) struct Waiting {
+    pub(crate) key: Option<RequestKey>,
+    pub(crate) request: AllocationRequest,
+    pub(crate) askers: Vec<Asker>,
     /// When it is decided with what there is.
-    pub(super) deadline: Instant,
+    pub(crate) deadline: Instant,
     /// Whether it was never tried.
-    pub(super) is_new: bool,
+    pub(crate) is_new: bool,
 }
 
 /// What came of attaching to a waiting request with the same key.
 #[derive(Debug)]
-pub(super) enum Attached {
+pub(crate) enum Attached {
     /// It waits with the other.
     Joined,
     /// The key waits with another request.
@@ -54,7 +54,7 @@ pub(super) enum Attached {
 
 /// All waiting requests.
 #[derive(Debug, Default)]
-pub(super) struct WaitingList {
+pub(crate) struct WaitingList {
     /// In boxes, because the map moves its entries whenever the first one is taken.
     entries: BTreeMap<Place, Box<Waiting>>,
     /// Without those that do not wait at all, as most: they are decided when they are tried for the first time.
@@ -63,12 +63,12 @@ pub(super) struct WaitingList {
 }
 
 impl WaitingList {
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.entries.len()
     }
 
     /// Lets `asker` wait with the request that already waits under `key`.
-    pub(super) fn attach(&mut self, key: &RequestKey, asker: Asker) -> Attached {
+    pub(crate) fn attach(&mut self, key: &RequestKey, asker: Asker) -> Attached {
         let Some(waiting) = self.by_key.get(&key.key).and_then(|place| self.entries.get_mut(place)) else {
             return Attached::NotWaiting(asker);
         };
@@ -81,7 +81,7 @@ impl WaitingList {
     }
 
     /// Lets `waiting` wait at `place`.
-    pub(super) fn insert(&mut self, place: Place, waiting: Waiting) {
+    pub(crate) fn insert(&mut self, place: Place, waiting: Waiting) {
         if waiting.request.wait_ms > 0 {
             self.by_deadline.insert((waiting.deadline, place));
         }
@@ -92,7 +92,7 @@ impl WaitingList {
     }
 
     /// Takes the request at `place` out of the list.
-    pub(super) fn remove(&mut self, place: Place) -> Option<Waiting> {
+    pub(crate) fn remove(&mut self, place: Place) -> Option<Waiting> {
         let waiting = self.entries.remove(&place)?;
         self.by_deadline.remove(&(waiting.deadline, place));
         if let Some(key) = &waiting.key {
@@ -102,27 +102,27 @@ impl WaitingList {
     }
 
     /// The request at `place`.
-    pub(super) fn get_mut(&mut self, place: Place) -> Option<&mut Waiting> {
+    pub(crate) fn get_mut(&mut self, place: Place) -> Option<&mut Waiting> {
         self.entries.get_mut(&place).map(Box::as_mut)
     }
 
     /// The places of all, the first to be served first.
-    pub(super) fn places(&self) -> impl Iterator<Item = Place> + '_ {
+    pub(crate) fn places(&self) -> impl Iterator<Item = Place> + '_ {
         self.entries.keys().copied()
     }
 
     /// When the next wait is over.
-    pub(super) fn next_deadline(&self) -> Option<Instant> {
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.by_deadline.first().map(|(deadline, _)| *deadline)
     }
 
     /// The places of requests whose wait is over at `now`.
-    pub(super) fn due(&self, now: Instant) -> impl Iterator<Item = Place> + '_ {
+    pub(crate) fn due(&self, now: Instant) -> impl Iterator<Item = Place> + '_ {
         self.by_deadline.iter().take_while(move |(deadline, _)| *deadline <= now).map(|(_, place)| *place)
     }
 
     /// Ends every wait with `error`.
-    pub(super) fn refuse_all(&mut self, error: &SubmitError) {
+    pub(crate) fn refuse_all(&mut self, error: &SubmitError) {
         self.by_deadline.clear();
         self.by_key.clear();
         for waiting in std::mem::take(&mut self.entries).into_values() {

@@ -5,8 +5,8 @@
 
 use std::time::{Duration, Instant};
 
-use super::intent::AllocationRequest;
 use crate::domain::{Allocate, Fulfil, Rejection, State};
+use crate::leader::intent::AllocationRequest;
 use crate::scheduler::{self, Avoidance, Explains, Plan, Planner, Registry, RequirementWalk, WalkBudget};
 
 /// Slots that one round gives to declarations at most, and lines that it looks at in one go: each may cost a look at every label that
@@ -20,7 +20,7 @@ const HOLDING_UP_MAX: Duration = Duration::from_secs(1);
 
 /// The planner of one session.
 #[derive(Debug)]
-pub(super) struct Planning {
+pub(crate) struct Planning {
     planner: Planner,
     walk: RequirementWalk,
     /// What is left to this round: looks, and until when.
@@ -33,13 +33,13 @@ pub(super) struct Planning {
 }
 
 impl Planning {
-    pub(super) fn new(registry: Registry) -> Self {
+    pub(crate) fn new(registry: Registry) -> Self {
         let (planner, walk) = (Planner::new(registry), RequirementWalk::default());
         Self { planner, walk, looks_left: 0, looks_until: None, has_served: false, holds_up_since: None }
     }
 
     /// Where the slots of `request` would go now.
-    pub(super) fn plan(
+    pub(crate) fn plan(
         &mut self,
         state: &State,
         request: &AllocationRequest,
@@ -50,19 +50,19 @@ impl Planning {
     }
 
     /// Says that declarations may be served that could not be before.
-    pub(super) fn note_growth(&mut self) {
+    pub(crate) fn note_growth(&mut self) {
         self.walk.note_change();
     }
 
     /// Begins this round's share of serving declarations.
-    pub(super) fn begin_fulfilling(&mut self) {
+    pub(crate) fn begin_fulfilling(&mut self) {
         self.walk.begin_round(WALK_BUDGET);
         (self.looks_left, self.looks_until) = (LOOKS_PER_ROUND_MAX, None);
     }
 
     /// Whether another look may find somebody in this round after one has found nobody else. When half of the looks or of the time is over and
     /// the last one has served nobody, those behind have their turn: one look at least, however long the others took.
-    pub(super) fn looks_further(&mut self, now: Instant) -> bool {
+    pub(crate) fn looks_further(&mut self, now: Instant) -> bool {
         let time_left = self.looks_until.get_or_insert(now + LOOKING_MAX).saturating_duration_since(now);
         let is_over = self.looks_left == 0 || time_left.is_zero();
         let is_half_over = self.looks_left <= LOOKS_PER_ROUND_MAX / 2 || time_left <= LOOKING_MAX / 2;
@@ -74,12 +74,12 @@ impl Planning {
     }
 
     /// Lets declarations below `priority` wait for now.
-    pub(super) fn hold_below(&mut self, priority: Option<i32>) {
+    pub(crate) fn hold_below(&mut self, priority: Option<i32>) {
         self.walk.hold_below(priority);
     }
 
     /// The next grant to a declaration. It must be applied to the copy before the next one is asked for.
-    pub(super) fn next_fulfil(&mut self, state: &State, avoidance: &Avoidance) -> Option<Fulfil> {
+    pub(crate) fn next_fulfil(&mut self, state: &State, avoidance: &Avoidance) -> Option<Fulfil> {
         let next = self.walk.next(state, self.planner.registry(), avoidance);
         self.has_served |= next.is_some();
         next
@@ -87,7 +87,7 @@ impl Planning {
 
     /// Whether requests have to wait at `now`, because declarations of their priority are left for the next round: the one that could be served may
     /// be the next. Where there is always something new to look at, they do not wait for ever.
-    pub(super) fn holds_up_requests(&mut self, has_given: bool, now: Instant) -> bool {
+    pub(crate) fn holds_up_requests(&mut self, has_given: bool, now: Instant) -> bool {
         if self.walk.is_through() {
             self.holds_up_since = None;
             return false;
@@ -97,7 +97,7 @@ impl Planning {
     }
 
     /// Whether every line has been looked at since the last change.
-    pub(super) fn is_fulfilling_finished(&self) -> bool {
+    pub(crate) fn is_fulfilling_finished(&self) -> bool {
         self.walk.is_finished()
     }
 }
@@ -116,7 +116,7 @@ impl AllocationRequest {
     }
 
     /// The command that decides this request with `plan`.
-    pub(super) fn decided(&self, plan: Plan) -> Allocate {
+    pub(crate) fn decided(&self, plan: Plan) -> Allocate {
         Allocate {
             job: self.job.clone(),
             job_master_id: self.job_master_id.clone(),
@@ -130,7 +130,7 @@ impl AllocationRequest {
 
     /// Whether capacity is all that this request lacks. A request of a job that is not running, or of a leader that
     /// does not speak for it, is refused at once however long it would wait.
-    pub(super) fn may_be_served(&self, state: &State) -> bool {
+    pub(crate) fn may_be_served(&self, state: &State) -> bool {
         let job = state.jobs().get(&self.job).filter(|job| job.is_running());
         job.is_some_and(|job| self.job_master_id.is_none() || self.job_master_id == job.job_master_id)
     }

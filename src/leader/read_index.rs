@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::intent::SubmitError;
 use super::log::{BarrierFailed, Log};
-use super::queue::RETRY_AFTER_MS;
+use super::round::submission::RETRY_AFTER_MS;
 
 /// Callers that may wait for barriers at once.
 const WAITING_MAX: usize = 65_536;
@@ -22,13 +22,13 @@ type Passage = oneshot::Sender<Result<(), BarrierFailed>>;
 
 /// Where callers ask for a barrier.
 #[derive(Debug, Clone)]
-pub(super) struct Barriers {
+pub(crate) struct Barriers {
     asks: mpsc::Sender<Passage>,
 }
 
 impl Barriers {
     /// Starts serving barriers of `log`, at least `spacing` apart, until `end`.
-    pub(super) fn start(log: Arc<dyn Log>, spacing: Duration, end: CancellationToken) -> Self {
+    pub(crate) fn start(log: Arc<dyn Log>, spacing: Duration, end: CancellationToken) -> Self {
         let (asks, asked) = mpsc::channel(WAITING_MAX);
         tokio::spawn(async move {
             tokio::select! {
@@ -40,7 +40,7 @@ impl Barriers {
     }
 
     /// Waits for a barrier that begins after this call.
-    pub(super) async fn pass(&self) -> Result<(), SubmitError> {
+    pub(crate) async fn pass(&self) -> Result<(), SubmitError> {
         let (passage, passed) = oneshot::channel();
         match self.asks.try_send(passage) {
             Ok(()) => {}

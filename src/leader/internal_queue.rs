@@ -9,23 +9,23 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 
 use super::intent::{Intent, Submission, SubmitError};
-use super::queue::{Answer, Queued, RETRY_AFTER_MS, Work, asker};
+use super::round::submission::{Answer, Queued, RETRY_AFTER_MS, Work, asker};
 use crate::clock::Clock;
 use crate::domain::Command;
 
 /// Commands that may be under way on the lane.
-pub(super) const DUTIES_MAX: usize = 1024;
+pub(crate) const DUTIES_MAX: usize = 1024;
 
 /// Where duties submit their commands.
 #[derive(Debug, Clone)]
-pub(super) struct Duties {
-    pub(super) lane: mpsc::Sender<Work>,
-    pub(super) clock: Arc<dyn Clock>,
+pub(crate) struct Duties {
+    pub(crate) lane: mpsc::Sender<Work>,
+    pub(crate) clock: Arc<dyn Clock>,
 }
 
 impl Duties {
     /// Hands `command` to the round loop and waits for what comes of it.
-    pub(super) async fn submit(&self, command: Command) -> Answer {
+    pub(crate) async fn submit(&self, command: Command) -> Answer {
         let (asker, pending) = asker();
         let submission = Submission::unkeyed(Intent::Command(command));
         let queued = Queued { submission, asker, arrived: self.clock.now() };

@@ -18,20 +18,20 @@ const PAUSE_MIN: Duration = Duration::from_micros(500);
 
 /// Remembers the last round.
 #[derive(Debug, Default)]
-pub(super) struct Pace {
+pub(crate) struct Pace {
     next_at: Option<Instant>,
 }
 
 impl Pace {
     /// A round with so many commands has taken `deciding` until now, in which company has come as it does in a pause.
-    pub(super) fn note(&mut self, commands: usize, deciding: Duration) {
+    pub(crate) fn note(&mut self, commands: usize, deciding: Duration) {
         let earned = PAUSE_OF_A_COMMAND * u32::try_from(commands).unwrap_or(u32::MAX).min(16);
         self.next_at =
             (earned >= PAUSE_MIN).then(|| Instant::now() + earned.min(PAUSE_MAX).saturating_sub(deciding));
     }
 
     /// How long the next round has to wait, if it has to.
-    pub(super) fn pause(&self) -> Option<Duration> {
+    pub(crate) fn pause(&self) -> Option<Duration> {
         let left = self.next_at?.saturating_duration_since(Instant::now());
         (left >= PAUSE_MIN).then_some(left)
     }

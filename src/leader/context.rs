@@ -81,22 +81,22 @@ impl Default for LeaderOptions {
 const NO_LEADER_RETRY_AFTER_MS: u64 = 100;
 
 /// What all parts share.
-pub(super) struct Shared {
-    pub(super) seams: LeaderSeams,
-    pub(super) options: LeaderOptions,
-    pub(super) leadership: watch::Receiver<Leadership>,
-    pub(super) session: watch::Sender<Option<Arc<Session>>>,
-    pub(super) alarms: Alarms,
+pub(crate) struct Shared {
+    pub(crate) seams: LeaderSeams,
+    pub(crate) options: LeaderOptions,
+    pub(crate) leadership: watch::Receiver<Leadership>,
+    pub(crate) session: watch::Sender<Option<Arc<Session>>>,
+    pub(crate) alarms: Alarms,
     /// Whether clients' writes are refused because the disk is full.
-    pub(super) is_disk_full: AtomicBool,
+    pub(crate) is_disk_full: AtomicBool,
     /// Whether the last round left no room for a key. A hint: the state has the last word.
-    pub(super) lacks_room_for_keys: AtomicBool,
-    pub(super) fault: watch::Sender<Option<LeaderFault>>,
+    pub(crate) lacks_room_for_keys: AtomicBool,
+    pub(crate) fault: watch::Sender<Option<LeaderFault>>,
 }
 
 impl Shared {
     /// What to tell a caller of a node that serves no session.
-    pub(super) fn not_serving(&self) -> SubmitError {
+    pub(crate) fn not_serving(&self) -> SubmitError {
         let leadership = self.leadership.borrow();
         match &leadership.leader {
             Some(leader) if leadership.term.is_none() => SubmitError::NotLeader { leader: leader.clone() },
@@ -105,7 +105,7 @@ impl Shared {
     }
 
     /// The session that is open.
-    pub(super) fn session(&self) -> Result<Arc<Session>, SubmitError> {
+    pub(crate) fn session(&self) -> Result<Arc<Session>, SubmitError> {
         let session = self.session.borrow().clone();
         session.ok_or_else(|| self.not_serving())
     }
