@@ -3,14 +3,15 @@
 //! What it promises: `node.rs` is the only place that knows every room, and it is straight-line code; a server that
 //! can not go on ends with the exit status of `exit.rs`. What it must not do: hold rules of any room.
 
-mod agreement;
 pub mod config;
 mod consensus_view;
 pub mod dev;
 mod dev_ports;
 mod directory_watch;
+mod divergence_check;
 pub mod exit;
 mod former_member;
+mod invariant_checker;
 mod joining;
 pub mod node;
 pub mod open_files;
@@ -20,7 +21,6 @@ pub mod recover;
 mod replacing;
 mod run;
 pub mod signals;
-mod soundness;
 mod space_watch;
 pub mod values;
 

@@ -17,12 +17,14 @@ use uuid::Uuid;
 
 use super::config::{ClusterStart, ServerConfig};
 use super::consensus_view::ConsensusView;
+use super::divergence_check;
 use super::exit::ServerError;
+use super::invariant_checker;
 use super::joining;
 use super::open_files;
 use super::options::ProfileOption;
 use super::replacing::{Place, Replacement};
-use super::{agreement, directory_watch, panic_hook, soundness, space_watch};
+use super::{directory_watch, panic_hook, space_watch};
 use crate::clock::Clock;
 use crate::consensus::{Bootstrap, Consensus, ConsensusOptions, PeerListener, Timing, Transport};
 use crate::http::{self, HttpOptions, Services};
@@ -242,14 +244,14 @@ impl Node {
             reason = self.consensus.stopped() => reason.into(),
             fault = self.leader.fault() => fault.into(),
             error = directory_watch::lost(self.data_dir.clone()) => error.into(),
-            reason = agreement::outvoted(self.consensus.clone(), self.replica.clone()) => {
+            reason = divergence_check::outvoted(self.consensus.clone(), self.replica.clone()) => {
                 // A supervisor that starts it again whatever the status is must not give it a vote each time.
                 if let Err(error) = self.consensus.note_differing().await {
                     tracing::error!(%error, "the data directory does not remember that this replica differs");
                 }
                 ServerError::Divergence(reason)
             }
-            violations = soundness::broken(self.replica.clone(), node_id) => ServerError::Broken(violations),
+            violations = invariant_checker::broken(self.replica.clone(), node_id) => ServerError::Broken(violations),
         }
     }
 
