@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use slotkeeper::api::allocations::AllocationRequest;
 use slotkeeper::api::jobs::PutJob;
-use slotkeeper::client::{Client, ClientError, ClientOptions, Seams};
+use slotkeeper::client::{Client, ClientDeps, ClientError, ClientOptions};
 use tokio::task::JoinSet;
 
 use crate::cluster::{Cluster, SETTLE};
@@ -76,7 +76,7 @@ fn lock(seen: &Shared) -> std::sync::MutexGuard<'_, Seen> {
 }
 
 fn client_of(cluster: &Cluster) -> Result<Client, String> {
-    let seams = Seams::new(Instant::now, rand::random);
+    let seams = ClientDeps::new(Instant::now, rand::random);
     Client::new(ClientOptions::new(cluster.api_addrs()), seams).map_err(|error| error.to_string())
 }
 

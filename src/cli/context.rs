@@ -6,7 +6,7 @@ use super::failure::Failure;
 use super::printer::{Output, Printer};
 use crate::api::cluster::Cluster;
 use crate::api::units::DurationText;
-use crate::client::{Client, ClientError, ClientOptions, Seams};
+use crate::client::{Client, ClientDeps, ClientError, ClientOptions};
 use crate::clock::{Clock as _, SystemClock};
 
 /// The options of all verbs.
@@ -121,6 +121,6 @@ pub(super) fn client_of(servers: Vec<String>, deadline: Duration) -> Result<Clie
 }
 
 /// The clock and the randomness of this process.
-pub(super) fn system_seams() -> Seams {
-    Seams::new(|| SystemClock.now(), rand::random)
+pub(super) fn system_seams() -> ClientDeps {
+    ClientDeps::new(|| SystemClock.now(), rand::random)
 }

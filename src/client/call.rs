@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 use super::attempt::{Exchanged, Told, Transport, Trouble, Verdict};
 use super::backoff::Backoff;
 use super::error::{ClientError, Failure};
-use super::options::{ClientOptions, Seams, ServerAddressError, normalized_address};
+use super::options::{ClientDeps, ClientOptions, ServerAddressError, normalized_address};
 use super::request::{Method, Request};
 use super::servers::{ServerIndex, Servers};
 use crate::api::ProblemCode;
@@ -41,7 +41,7 @@ struct Shared {
     transport: Transport,
     servers: Mutex<Servers>,
     configured: usize,
-    seams: Seams,
+    seams: ClientDeps,
     revision: AtomicU64,
 }
 
@@ -58,7 +58,7 @@ impl Client {
     ///
     /// # Errors
     /// If there is no server or an address is not one.
-    pub fn new(options: ClientOptions, seams: Seams) -> Result<Self, ServerAddressError> {
+    pub fn new(options: ClientOptions, seams: ClientDeps) -> Result<Self, ServerAddressError> {
         if options.servers.is_empty() {
             return Err(ServerAddressError {
                 address: String::new(),

@@ -68,14 +68,14 @@ impl ClientOptions {
 
 /// The clock and the randomness of a client.
 #[derive(Clone)]
-pub struct Seams {
+pub struct ClientDeps {
     /// The monotonic clock.
     pub now: Arc<dyn Fn() -> Instant + Send + Sync>,
     /// 64 random bits at each call: jitter, the first server, idempotency keys.
     pub random: Arc<dyn Fn() -> u64 + Send + Sync>,
 }
 
-impl Seams {
+impl ClientDeps {
     /// Takes a clock and a source of randomness.
     pub fn new(
         now: impl Fn() -> Instant + Send + Sync + 'static,
@@ -85,7 +85,7 @@ impl Seams {
     }
 }
 
-impl fmt::Debug for Seams {
+impl fmt::Debug for ClientDeps {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Seams")
     }

@@ -31,7 +31,7 @@ const TAKEN_MAX: usize = 64;
 
 /// One request. `target` is the path as it stands in the request line: it must be encoded already.
 #[derive(Debug, Clone, Copy)]
-pub struct LaneRequest<'a> {
+pub struct PipelinedRequest<'a> {
     /// For example `POST`.
     pub method: &'a str,
     /// Path and query.
@@ -44,7 +44,7 @@ pub struct LaneRequest<'a> {
 
 /// A connection to one server. Clones share it; it is closed when the last one is gone.
 #[derive(Debug, Clone)]
-pub struct Lane {
+pub struct PipelinedConnection {
     server: Arc<str>,
     authority: Arc<str>,
     asked: mpsc::UnboundedSender<Asked>,
@@ -52,7 +52,7 @@ pub struct Lane {
 
 /// An answer as it came.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LaneAnswer {
+pub struct PipelinedAnswer {
     /// The status of HTTP.
     pub status: u16,
     /// The body.
@@ -63,10 +63,10 @@ pub struct LaneAnswer {
 #[derive(Debug)]
 struct Asked {
     bytes: Vec<u8>,
-    answer: oneshot::Sender<LaneAnswer>,
+    answer: oneshot::Sender<PipelinedAnswer>,
 }
 
-impl Lane {
+impl PipelinedConnection {
     /// Connects to `server`, an address as [`ClientOptions`](super::ClientOptions) takes it.
     ///
     /// # Errors
@@ -99,7 +99,11 @@ impl Lane {
     ///
     /// # Errors
     /// [`Failure::Timeout`] or [`Failure::Broken`]: the request may have been carried out.
-    pub async fn exchange(&self, request: LaneRequest<'_>, limit: Duration) -> Result<LaneAnswer, Failure> {
+    pub async fn exchange(
+        &self,
+        request: PipelinedRequest<'_>,
+        limit: Duration,
+    ) -> Result<PipelinedAnswer, Failure> {
         let (answer, answered) = oneshot::channel();
         // If the connection has ended, nobody answers.
         let _ = self.asked.send(Asked { bytes: self.bytes_of(request), answer });
@@ -113,8 +117,8 @@ impl Lane {
         }
     }
 
-    fn bytes_of(&self, request: LaneRequest<'_>) -> Vec<u8> {
-        let LaneRequest { method, target, key, body } = request;
+    fn bytes_of(&self, request: PipelinedRequest<'_>) -> Vec<u8> {
+        let PipelinedRequest { method, target, key, body } = request;
         let mut out = Vec::with_capacity(256 + body.len());
         let mut say = |parts: &[&str]| parts.iter().for_each(|part| out.extend_from_slice(part.as_bytes()));
         say(&[method, " ", target, " HTTP/1.1\r\nhost: ", &self.authority]);
@@ -167,13 +171,16 @@ async fn carry(mut stream: TcpStream, mut waiting: mpsc::UnboundedReceiver<Asked
 }
 
 /// Gives every whole answer to who has waited longest; nothing if something else has come.
-fn hand_out(incoming: &mut Vec<u8>, unanswered: &mut VecDeque<oneshot::Sender<LaneAnswer>>) -> Option<()> {
+fn hand_out(
+    incoming: &mut Vec<u8>,
+    unanswered: &mut VecDeque<oneshot::Sender<PipelinedAnswer>>,
+) -> Option<()> {
     let mut taken = 0;
     while let Some(head) = read_head(&incoming[taken..]).ok()? {
         let body = taken + head.head_bytes;
         let Some(body) = incoming.get(body..body + head.body_bytes) else { break };
         // Who does not wait any more does not need it.
-        let _ = unanswered.pop_front()?.send(LaneAnswer { status: head.status, body: body.to_vec() });
+        let _ = unanswered.pop_front()?.send(PipelinedAnswer { status: head.status, body: body.to_vec() });
         taken += head.head_bytes + head.body_bytes;
     }
     incoming.drain(..taken);

@@ -14,7 +14,7 @@ use super::cluster_view::ClusterView;
 use super::handlers::long_polls::LongPolls;
 use super::middleware::admission::{Admission, InProgress};
 use super::middleware::forward::Forwarder;
-use super::middleware::refusal_throttle::Insistence;
+use super::middleware::refusal_throttle::RefusalThrottle;
 use super::options::HttpOptions;
 use super::response::error::Refusal;
 use crate::clock::Clock;
@@ -50,7 +50,7 @@ pub struct Shared {
     pub(crate) leadership: watch::Receiver<Leadership>,
     pub(crate) long_polls: LongPolls,
     admission: Admission,
-    insistence: Insistence,
+    throttle: RefusalThrottle,
     pub(crate) stopping: CancellationToken,
     /// Set once this node has applied again what it had applied before it was started.
     pub(crate) has_recovered: OnceLock<()>,
@@ -80,7 +80,7 @@ impl App {
         let forwarder = Forwarder::new(&options);
         let leadership = services.cluster.leadership();
         let admission = Admission::new(Arc::clone(&services.clock), options.in_progress_target);
-        let insistence = Insistence::new(services.clock.now());
+        let throttle = RefusalThrottle::new(services.clock.now());
         Self(Arc::new(Shared {
             services,
             options,
@@ -88,7 +88,7 @@ impl App {
             leadership,
             long_polls: LongPolls::default(),
             admission,
-            insistence,
+            throttle,
             stopping,
             has_recovered: OnceLock::new(),
             node_id: OnceLock::new(),
@@ -182,7 +182,7 @@ impl App {
     /// Waits before a job is told that there are not enough slots, if its queue was told so again and again just now.
     pub(crate) async fn hold_refusal(&self, job: &JobId) {
         let queue = self.state().jobs().get(job).map(|job| job.queue.clone());
-        let held = queue.and_then(|queue| self.insistence.refused(queue, self.services.clock.now()));
+        let held = queue.and_then(|queue| self.throttle.refused(queue, self.services.clock.now()));
         if let Some(rest_of_window) = held {
             self.services.metrics.http.refusals_held.inc();
             tokio::time::sleep(rest_of_window).await;

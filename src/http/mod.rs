@@ -39,4 +39,8 @@ pub use options::HttpOptions;
 #[cfg(fuzzing)]
 pub use request::extract::read_body;
 pub use server::listener::serve;
-pub use server::startup::serve_unsettled;
+pub use server::startup::serve_startup;
+
+// Names of the first release.
+#[doc(hidden)]
+pub use self::serve_startup as serve_unsettled;

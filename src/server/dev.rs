@@ -22,7 +22,7 @@ use super::signals::StopSignals;
 use super::{config, open_files, panic_hook};
 use crate::agent::{Agent, AgentConfig, AgentHandle, AgentState, NoHooks, Surroundings, new_session_id};
 use crate::api::task_managers::RegisterTaskManager;
-use crate::client::{Client, ClientOptions, Seams};
+use crate::client::{Client, ClientDeps, ClientOptions};
 use crate::domain::{TaskManagerId, TaskManagerSession};
 
 /// Replicas of a development cluster.
@@ -203,7 +203,7 @@ async fn start_agents(
     seams: &NodeSeams,
 ) -> Result<Vec<AgentHandle>, ServerError> {
     let (clock, random) = (seams.clock.clone(), seams.random.clone());
-    let client_seams = Seams::new(move || clock.now(), move || random());
+    let client_seams = ClientDeps::new(move || clock.now(), move || random());
     let client_options = ClientOptions::new(servers.iter().map(|server| server.api_addr.clone()));
     let client =
         Client::new(client_options, client_seams).map_err(|error| ServerError::Broken(error.to_string()))?;

@@ -15,7 +15,7 @@ use super::exit::ServerError;
 use super::node::NodeSeams;
 use super::replacing::{Place, make_way, sentence};
 use crate::api::cluster::AddMember;
-use crate::client::{Client, ClientOptions, Seams};
+use crate::client::{Client, ClientDeps, ClientOptions};
 use crate::consensus::{Bootstrap, RequestMembership};
 
 /// A start that takes longer has a word in the log.
@@ -34,7 +34,7 @@ pub(super) fn request(
     replace: Option<Place>,
 ) -> Result<RequestMembership, ServerError> {
     let (clock, random) = (seams.clock.clone(), seams.random.clone());
-    let client_seams = Seams::new(move || clock.now(), move || random());
+    let client_seams = ClientDeps::new(move || clock.now(), move || random());
     let client = Client::new(ClientOptions::new([server]), client_seams)
         .map_err(|error| ConfigError::Option { option: "--join", problem: error.to_string() })?;
     let member = AddMember { api_addr: api_addr.to_owned(), peer_addr: peer_addr.to_owned() };

@@ -323,7 +323,7 @@ async fn start_consensus(
     tokio::select! {
         started = Consensus::start(options, replica.clone()) => Ok(started?),
         never = joining::log_waiting(told.clone()) => match never {},
-        never = http::serve_unsettled(api, metrics, told, http_options) => match never {},
+        never = http::serve_startup(api, metrics, told, http_options) => match never {},
     }
 }
 

@@ -15,7 +15,7 @@ use super::exit::ServerError;
 use super::node::NodeSeams;
 use crate::api::ProblemCode;
 use crate::api::cluster::{AddMember, Member, MemberChanged, MemberRole, MemberState};
-use crate::client::{Client, ClientError, ClientOptions, Seams};
+use crate::client::{Client, ClientDeps, ClientError, ClientOptions};
 
 /// Between two tries.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -60,7 +60,7 @@ impl Replacement {
             return Err(ConfigError::Option { option: "--replace", problem }.into());
         }
         let (clock, random) = (seams.clock.clone(), seams.random.clone());
-        let client_seams = Seams::new(move || clock.now(), move || random());
+        let client_seams = ClientDeps::new(move || clock.now(), move || random());
         let client = Client::new(ClientOptions::new([api_addr]), client_seams)
             .map_err(|error| ServerError::Unavailable(error.to_string()))?;
         Ok(Self { client, new_id, place })

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use slotkeeper::agent::{
     Agent, AgentConfig, AgentHandle, AgentView, HookFailure, Hooks, SlotState, StopReason, Surroundings, Work,
 };
-use slotkeeper::client::{Client, ClientOptions, Seams};
+use slotkeeper::client::{Client, ClientDeps, ClientOptions};
 use slotkeeper::clock::ManualClock;
 use uuid::Uuid;
 
@@ -88,7 +88,7 @@ impl Stage {
         let counter = AtomicU64::new(0);
         let mut options = ClientOptions::new([self.server.url()]);
         options.backoff_max = Duration::from_millis(20);
-        let seams = Seams::new(Instant::now, move || counter.fetch_add(1, Ordering::Relaxed));
+        let seams = ClientDeps::new(Instant::now, move || counter.fetch_add(1, Ordering::Relaxed));
         let random = Arc::clone(&seams.random);
         let client = Client::new(options, seams).unwrap();
         Surroundings { client, clock: self.clock.clone(), random }

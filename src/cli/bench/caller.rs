@@ -10,7 +10,7 @@ use serde::Deserialize;
 use tokio::sync::Mutex;
 
 use super::leader::LeaderView;
-use crate::client::{Failure, Lane, LaneAnswer, LaneRequest};
+use crate::client::{Failure, PipelinedAnswer, PipelinedConnection, PipelinedRequest};
 
 /// How long a connection may take to open.
 const CONNECT_LIMIT: Duration = Duration::from_secs(1);
@@ -43,7 +43,7 @@ pub(super) struct Connection {
 #[derive(Debug)]
 struct Open {
     leader: LeaderView,
-    lane: Option<Lane>,
+    lane: Option<PipelinedConnection>,
 }
 
 impl Connection {
@@ -53,21 +53,21 @@ impl Connection {
         Arc::new(Self { leader: leader.clone(), open })
     }
 
-    async fn lane(&self) -> Result<Lane, Failure> {
+    async fn lane(&self) -> Result<PipelinedConnection, Failure> {
         let mut open = self.open.lock().await;
-        if open.leader.has_moved() || open.lane.as_ref().is_some_and(Lane::has_ended) {
+        if open.leader.has_moved() || open.lane.as_ref().is_some_and(PipelinedConnection::has_ended) {
             open.lane = None;
         }
         if let Some(lane) = &open.lane {
             return Ok(lane.clone());
         }
         let address = open.leader.address();
-        let lane = Lane::open(&address, CONNECT_LIMIT).await?;
+        let lane = PipelinedConnection::open(&address, CONNECT_LIMIT).await?;
         Ok(open.lane.insert(lane).clone())
     }
 
     /// Has the next request open a new one in the place of `lane`.
-    async fn give_up(&self, lane: &Lane) {
+    async fn give_up(&self, lane: &PipelinedConnection) {
         self.open.lock().await.lane.take_if(|known| known.is(lane));
     }
 }
@@ -91,7 +91,7 @@ impl Caller {
     ///
     /// # Errors
     /// `unreachable`.
-    pub(super) async fn connect(&self) -> Result<Lane, Miss> {
+    pub(super) async fn connect(&self) -> Result<PipelinedConnection, Miss> {
         self.connection.lane().await.map_err(|failure| self.failed(&failure))
     }
 
@@ -99,10 +99,10 @@ impl Caller {
     ///
     /// # Errors
     /// Whatever else came of it.
-    pub(super) async fn call(&mut self, request: LaneRequest<'_>) -> Result<&[u8], Miss> {
+    pub(super) async fn call(&mut self, request: PipelinedRequest<'_>) -> Result<&[u8], Miss> {
         let lane = self.connect().await?;
         match lane.exchange(request, self.limit).await {
-            Ok(LaneAnswer { status: 200..=299, body }) => {
+            Ok(PipelinedAnswer { status: 200..=299, body }) => {
                 self.body = body;
                 Ok(&self.body)
             }
@@ -124,7 +124,7 @@ impl Caller {
         Miss { code: code.to_owned(), pause: FAILURE_PAUSE }
     }
 
-    fn refused(&self, refusal: &LaneAnswer) -> Miss {
+    fn refused(&self, refusal: &PipelinedAnswer) -> Miss {
         if matches!(refusal.status, 307 | 503 | 504) {
             self.connection.leader.look();
         }

@@ -16,7 +16,7 @@ use super::options::{BenchOptions, Workload};
 use crate::api::task_managers::TaskManagerRegistered;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
-use crate::client::LaneRequest;
+use crate::client::PipelinedRequest;
 
 /// Connections for registering and for heartbeats.
 const CONNECTIONS: u32 = 16;
@@ -154,8 +154,12 @@ impl Part {
         let id = format!("bench-{}-{number}", self.run);
         let body = json!({"task_manager_id": id, "session_id": self.run, "address": id, "slots": self.slots});
         let body = body.to_string();
-        let request =
-            LaneRequest { method: "POST", target: "/v1/task-managers", key: None, body: body.as_bytes() };
+        let request = PipelinedRequest {
+            method: "POST",
+            target: "/v1/task-managers",
+            key: None,
+            body: body.as_bytes(),
+        };
         let answer = caller.call(request).await?;
         let registered: TaskManagerRegistered = serde_json::from_slice(answer)
             .map_err(|_| Miss { code: "unreadable".to_owned(), pause: Duration::ZERO })?;
@@ -170,7 +174,7 @@ async fn keep(mut caller: Caller, mut task_manager: Registered) {
     loop {
         tokio::time::sleep(pause).await;
         let (target, body) = (task_manager.heartbeat_target(), task_manager.heartbeat_body());
-        let request = LaneRequest { method: "POST", target: &target, key: None, body: body.as_bytes() };
+        let request = PipelinedRequest { method: "POST", target: &target, key: None, body: body.as_bytes() };
         pause = match caller.call(request).await {
             Ok(answer) => {
                 if let Ok(beaten) = serde_json::from_slice::<Beaten>(answer) {

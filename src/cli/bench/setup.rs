@@ -16,7 +16,7 @@ use crate::api::jobs::PutJob;
 use crate::cli::context::client_of;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
-use crate::client::{Client, ClientError, LaneRequest};
+use crate::client::{Client, ClientError, PipelinedRequest};
 use crate::server::dev::{Dev, DevOptions};
 use crate::server::options::LogFormatOption;
 use crate::telemetry::log::{self, LogFormat};
@@ -135,7 +135,8 @@ async fn fill_without_keys(run: &str, leader: &LeaderView, options: &BenchOption
                 for chunk in (0..fill_chunks(options)).skip(lane).step_by(FILL_AT_ONCE) {
                     let target = &format!("/v1/jobs/{}/allocations", fill_job(run, chunk, options));
                     let body = format!("{{\"slots\":{}}}", fill_slots(chunk, options));
-                    let request = LaneRequest { method: "POST", target, key: None, body: body.as_bytes() };
+                    let request =
+                        PipelinedRequest { method: "POST", target, key: None, body: body.as_bytes() };
                     caller.call(request).await.map(drop).map_err(|miss| {
                         Failure::new(Exit::Unavailable, format!("the slots can not be had ({})", miss.code))
                     })?;

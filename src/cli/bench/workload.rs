@@ -12,7 +12,7 @@ use serde::Deserialize;
 use super::fleet::Registered;
 use super::options::{BenchOptions, Workload};
 use super::tally::Operation;
-use crate::client::LaneRequest;
+use crate::client::PipelinedRequest;
 
 /// What is read of a grant, where it is given back later.
 #[derive(Debug, Deserialize)]
@@ -115,7 +115,7 @@ impl Script {
     }
 
     /// The request that was prepared last. `target` is where a target is written that differs each time.
-    pub(super) fn request<'a>(&'a self, ticket: u64, target: &'a mut String) -> LaneRequest<'a> {
+    pub(super) fn request<'a>(&'a self, ticket: u64, target: &'a mut String) -> PipelinedRequest<'a> {
         let (method, target) = match &self.kind {
             Kind::Allocate(allocating) if self.operation == Operation::Release => {
                 ("POST", allocating.release.as_str())
@@ -128,7 +128,7 @@ impl Script {
             }
         };
         let key = self.with_keys.then_some(self.key.as_str());
-        LaneRequest { method, target, key, body: self.body.as_bytes() }
+        PipelinedRequest { method, target, key, body: self.body.as_bytes() }
     }
 
     /// What the request that was prepared last does.

@@ -8,12 +8,12 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::TcpListener;
 
 use super::scripted_server::{Reply, ScriptedServer};
-use crate::client::{Failure, Lane, LaneAnswer, LaneRequest};
+use crate::client::{Failure, PipelinedAnswer, PipelinedConnection, PipelinedRequest};
 
 const LIMIT: Duration = Duration::from_secs(5);
 
-fn post(body: &[u8]) -> LaneRequest<'_> {
-    LaneRequest { method: "POST", target: "/v1/jobs/j", key: Some("k1"), body }
+fn post(body: &[u8]) -> PipelinedRequest<'_> {
+    PipelinedRequest { method: "POST", target: "/v1/jobs/j", key: Some("k1"), body }
 }
 
 #[tokio::test]
@@ -24,18 +24,18 @@ async fn everybody_gets_the_answer_to_what_they_asked_as_it_is() {
         None => Reply::Text(400, ""),
     })
     .await;
-    let lane = Lane::open(&server.url(), LIMIT).await.unwrap();
+    let lane = PipelinedConnection::open(&server.url(), LIMIT).await.unwrap();
     let asking = (0..100).map(async |slots| {
         let answer = lane.exchange(post(format!("{{\"slots\":{slots}}}").as_bytes()), LIMIT).await.unwrap();
         let expected = match slots {
-            0 => LaneAnswer { status: 503, body: b"no".to_vec() },
-            _ => LaneAnswer { status: 200, body: format!("{{\"a\":{slots}}}").into_bytes() },
+            0 => PipelinedAnswer { status: 503, body: b"no".to_vec() },
+            _ => PipelinedAnswer { status: 200, body: format!("{{\"a\":{slots}}}").into_bytes() },
         };
         assert_eq!(answer, expected);
     });
     join_all(asking).await;
     let answer = lane.exchange(post(b""), LIMIT).await.unwrap();
-    assert_eq!(answer, LaneAnswer { status: 400, body: Vec::new() });
+    assert_eq!(answer, PipelinedAnswer { status: 400, body: Vec::new() });
     let asked = server.asked();
     assert_eq!(asked.len(), 101);
     assert!(
@@ -46,7 +46,7 @@ async fn everybody_gets_the_answer_to_what_they_asked_as_it_is() {
 #[tokio::test]
 async fn a_lane_that_breaks_says_so_to_everybody_and_repeats_nothing() {
     let server = ScriptedServer::start(|_| Reply::Disconnect).await;
-    let lane = Lane::open(&server.url(), LIMIT).await.unwrap();
+    let lane = PipelinedConnection::open(&server.url(), LIMIT).await.unwrap();
     for ended in join_all([lane.exchange(post(b""), LIMIT), lane.exchange(post(b""), LIMIT)]).await {
         assert!(matches!(ended, Err(Failure::Broken { .. })));
     }
@@ -55,7 +55,7 @@ async fn a_lane_that_breaks_says_so_to_everybody_and_repeats_nothing() {
     assert_eq!(server.asked().len(), 1);
 
     let silent = ScriptedServer::start(|_| Reply::Hang).await;
-    let lane = Lane::open(&silent.url(), LIMIT).await.unwrap();
+    let lane = PipelinedConnection::open(&silent.url(), LIMIT).await.unwrap();
     let asked = lane.exchange(post(b""), Duration::from_millis(20)).await;
     assert!(matches!(asked, Err(Failure::Timeout { .. })));
 }
@@ -63,14 +63,19 @@ async fn a_lane_that_breaks_says_so_to_everybody_and_repeats_nothing() {
 #[tokio::test]
 async fn nobody_there_is_a_failure_to_connect() {
     for address in ["127.0.0.1:1", "ftp://a"] {
-        assert!(matches!(Lane::open(address, LIMIT).await, Err(Failure::Connect { .. })), "{address}");
+        assert!(
+            matches!(PipelinedConnection::open(address, LIMIT).await, Err(Failure::Connect { .. })),
+            "{address}"
+        );
     }
 }
 
 #[tokio::test]
 async fn a_lane_that_nobody_uses_any_more_is_closed_also_where_the_server_takes_nothing() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let lane = Lane::open(&format!("http://{}", listener.local_addr().unwrap()), LIMIT).await.unwrap();
+    let lane = PipelinedConnection::open(&format!("http://{}", listener.local_addr().unwrap()), LIMIT)
+        .await
+        .unwrap();
     let (mut server, _) = listener.accept().await.unwrap();
     // More than the buffers between the two can hold.
     let asked = lane.exchange(post(&vec![b' '; 32 << 20]), Duration::from_millis(100)).await;

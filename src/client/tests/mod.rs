@@ -10,16 +10,16 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use self::scripted_server::{Asked, Reply, ScriptedServer};
-use super::{Client, ClientError, ClientOptions, Failure, Seams};
+use super::{Client, ClientDeps, ClientError, ClientOptions, Failure};
 use crate::api::ProblemCode;
 use crate::api::allocations::AllocationRequest;
 use crate::api::jobs::PutJob;
 use crate::api::task_managers::Heartbeat;
 
 /// Randomness that counts from 0: the first server is the first of the list, and keys differ.
-fn seams() -> Seams {
+fn seams() -> ClientDeps {
     let counter = AtomicU64::new(0);
-    Seams::new(Instant::now, move || counter.fetch_add(1, Ordering::Relaxed))
+    ClientDeps::new(Instant::now, move || counter.fetch_add(1, Ordering::Relaxed))
 }
 
 fn client(servers: &[&ScriptedServer]) -> Client {

@@ -26,8 +26,8 @@ use self::answer::{NodeFacts, Piece};
 use self::queue::{Answer, Queue};
 use self::request::Begun;
 use super::App;
-use super::server::activity_stream::Watched;
-use super::server::close_signal::Told;
+use super::server::activity_stream::ActivityStream;
+use super::server::close_signal::CloseLevel;
 use super::server::connection::{Activity, Serving};
 
 /// What thirty clients of a gateway ask together fits, and is answered in one piece: a read and a write cost more than all between them.
@@ -44,10 +44,10 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Serves a connection for as long as only express requests come; gives it back for the ordinary way, or nothing if it has ended.
 pub(crate) async fn serve(
     app: &App,
-    stream: Watched<TcpStream>,
+    stream: ActivityStream<TcpStream>,
     activity: &Arc<Activity>,
-) -> Option<Watched<TcpStream>> {
-    let mut lane = Lane {
+) -> Option<ActivityStream<TcpStream>> {
+    let mut lane = FastPath {
         app,
         activity,
         stream,
@@ -74,10 +74,10 @@ pub(crate) async fn serve(
 }
 
 /// One connection.
-struct Lane<'a> {
+struct FastPath<'a> {
     app: &'a App,
     activity: &'a Arc<Activity>,
-    stream: Watched<TcpStream>,
+    stream: ActivityStream<TcpStream>,
     /// What was read and is not answered: first the requests under way, then what has not begun.
     unanswered: BytesMut,
     /// Bytes of the requests under way.
@@ -117,7 +117,7 @@ enum Step {
     End,
 }
 
-impl Lane<'_> {
+impl FastPath<'_> {
     async fn go_on(&mut self) -> Step {
         let behind = self.begin().await;
         if self.under_way.is_empty() {
@@ -131,7 +131,7 @@ impl Lane<'_> {
         let first = tokio::select! {
             biased;
             Some(first) = self.under_way.next() => first,
-            _ = self.activity.told_more_than(Told::ToGo) => return Step::End,
+            _ = self.activity.told_more_than(CloseLevel::Drain) => return Step::End,
             read = async {
                 self.unanswered.reserve(read_bytes);
                 self.stream.read_buf(&mut self.unanswered).await
@@ -153,7 +153,7 @@ impl Lane<'_> {
         // What is here together came at one moment, and under one leader.
         let mut arrival = None;
         loop {
-            if !self.under_way.is_empty() && self.activity.told() > Told::Nothing {
+            if !self.under_way.is_empty() && self.activity.close_level() > CloseLevel::None {
                 return Behind::Waiting;
             }
             let rest = &self.unanswered[self.begun_bytes..];
@@ -200,7 +200,7 @@ impl Lane<'_> {
             }
             answered_bytes += bytes;
             answered.count(self.app);
-            let is_last = is_last_begun && self.activity.told() > Told::Nothing;
+            let is_last = is_last_begun && self.activity.close_level() > CloseLevel::None;
             if is_last {
                 step = Step::Leave;
             }
@@ -236,7 +236,7 @@ impl Lane<'_> {
         tokio::select! {
             () = until_it_has_gone => {}
             () = tokio::time::sleep(patience) => {}
-            _ = activity.told_more_than(Told::ToGo) => {}
+            _ = activity.told_more_than(CloseLevel::Drain) => {}
         }
     }
 
@@ -248,7 +248,7 @@ impl Lane<'_> {
             return tokio::select! {
                 biased;
                 read = self.read() => if read > 0 { Step::GoOn } else { Step::End },
-                _ = activity.told_more_than(Told::Nothing) => Step::Leave,
+                _ = activity.told_more_than(CloseLevel::None) => Step::Leave,
             };
         }
         let patience = if self.sends_on { self.app.options.header_timeout } else { REST_TIMEOUT };
@@ -257,7 +257,7 @@ impl Lane<'_> {
         tokio::select! {
             biased;
             read = self.read() => if read > 0 { Step::GoOn } else { Step::Ordinary },
-            _ = activity.told_more_than(Told::Nothing) => Step::Ordinary,
+            _ = activity.told_more_than(CloseLevel::None) => Step::Ordinary,
             () = tokio::time::sleep_until(rest_until) => Step::Ordinary,
         }
     }
@@ -283,7 +283,7 @@ impl Lane<'_> {
         tokio::select! {
             biased;
             sent = self.stream.write_all(&self.answers) => sent.is_ok(),
-            _ = self.activity.told_more_than(Told::ToGo) => false,
+            _ = self.activity.told_more_than(CloseLevel::Drain) => false,
             never = self.under_way.go_on() => match never {},
         }
     }

@@ -18,7 +18,7 @@ const AT_ONCE_MAX: u32 = 10;
 
 /// The refusals of the present window.
 #[derive(Debug)]
-pub(crate) struct Insistence(Mutex<Window>);
+pub(crate) struct RefusalThrottle(Mutex<Window>);
 
 #[derive(Debug)]
 struct Window {
@@ -26,7 +26,7 @@ struct Window {
     refused: BTreeMap<QueueName, u32>,
 }
 
-impl Insistence {
+impl RefusalThrottle {
     /// Nobody was refused yet.
     pub(crate) fn new(now: Instant) -> Self {
         Self(Mutex::new(Window { began: now, refused: BTreeMap::new() }))
@@ -51,13 +51,13 @@ mod tests {
     #[test]
     fn who_insists_is_answered_at_the_end_of_the_window_and_nobody_else_is() {
         let start = Instant::now();
-        let (insistence, greedy) = (Insistence::new(start), QueueName::new("greedy").unwrap());
+        let (throttle, greedy) = (RefusalThrottle::new(start), QueueName::new("greedy").unwrap());
         let later = start + Duration::from_millis(30);
         for _ in 0..AT_ONCE_MAX {
-            assert_eq!(insistence.refused(greedy.clone(), later), None);
+            assert_eq!(throttle.refused(greedy.clone(), later), None);
         }
-        assert_eq!(insistence.refused(greedy.clone(), later), Some(Duration::from_millis(70)));
-        assert_eq!(insistence.refused(QueueName::new("other").unwrap(), later), None);
-        assert_eq!(insistence.refused(greedy, start + WINDOW), None);
+        assert_eq!(throttle.refused(greedy.clone(), later), Some(Duration::from_millis(70)));
+        assert_eq!(throttle.refused(QueueName::new("other").unwrap(), later), None);
+        assert_eq!(throttle.refused(greedy, start + WINDOW), None);
     }
 }

@@ -15,14 +15,14 @@ use super::connection::Activity;
 
 /// A stream whose bytes are noticed.
 #[derive(Debug)]
-pub(crate) struct Watched<S> {
+pub(crate) struct ActivityStream<S> {
     /// Bytes that were read and noticed, and are to be read again.
     unread: Vec<u8>,
     stream: S,
     activity: Arc<Activity>,
 }
 
-impl<S> Watched<S> {
+impl<S> ActivityStream<S> {
     pub(crate) fn new(stream: S, activity: Arc<Activity>) -> Self {
         Self { unread: Vec::new(), stream, activity }
     }
@@ -42,7 +42,7 @@ impl<S> Watched<S> {
     }
 }
 
-impl Watched<TcpStream> {
+impl ActivityStream<TcpStream> {
     /// Resolves when there is something to read. A new stream counts as readable until somebody has looked.
     pub(crate) async fn readable(&self) {
         // Reading tells what is wrong.
@@ -55,7 +55,7 @@ impl Watched<TcpStream> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for ActivityStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -80,7 +80,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Watched<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for ActivityStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write(cx, buf);
         self.noticed(written)

@@ -12,44 +12,44 @@ use crate::http::sync::{AtomicU8, AtomicWaker};
 
 /// What a connection is told.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Told {
+pub(crate) enum CloseLevel {
     /// To go on.
-    Nothing,
+    None,
     /// To end as soon as no request is on it.
-    ToGo,
+    Drain,
     /// To end with what is on it.
-    ToClose,
+    Abort,
 }
 
 /// The last word to a connection, and the task of the connection, which hears it.
 #[derive(Debug, Default)]
-pub(crate) struct LastWord {
-    /// A [`Told`].
-    told: AtomicU8,
-    hearing: AtomicWaker,
+pub(crate) struct CloseSignal {
+    /// A [`CloseLevel`].
+    close_level: AtomicU8,
+    waker: AtomicWaker,
 }
 
-impl LastWord {
-    pub(crate) fn tell(&self, what: Told) {
-        self.told.fetch_max(what as u8, Ordering::AcqRel);
-        self.hearing.wake();
+impl CloseSignal {
+    pub(crate) fn raise(&self, what: CloseLevel) {
+        self.close_level.fetch_max(what as u8, Ordering::AcqRel);
+        self.waker.wake();
     }
 
-    pub(crate) fn told(&self) -> Told {
-        match self.told.load(Ordering::Acquire) {
-            0 => Told::Nothing,
-            1 => Told::ToGo,
-            _ => Told::ToClose,
+    pub(crate) fn close_level(&self) -> CloseLevel {
+        match self.close_level.load(Ordering::Acquire) {
+            0 => CloseLevel::None,
+            1 => CloseLevel::Drain,
+            _ => CloseLevel::Abort,
         }
     }
 
     /// Resolves when more than `known` is told. Only one task may wait for this.
-    pub(crate) async fn more_than(&self, known: Told) -> Told {
+    pub(crate) async fn more_than(&self, known: CloseLevel) -> CloseLevel {
         future::poll_fn(|context| {
             // The order matters: what is told after the look wakes the task that is known by then.
-            self.hearing.register(context.waker());
-            let told = self.told();
-            if told > known { Poll::Ready(told) } else { Poll::Pending }
+            self.waker.register(context.waker());
+            let close_level = self.close_level();
+            if close_level > known { Poll::Ready(close_level) } else { Poll::Pending }
         })
         .await
     }

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use super::close_signal::{LastWord, Told};
-use super::write_tracking::Untaken;
+use super::close_signal::{CloseLevel, CloseSignal};
+use super::write_tracking::WriteTracker;
 use crate::clock::Clock;
 use crate::http::options::HttpOptions;
 
@@ -63,8 +63,8 @@ pub(crate) struct Activity {
     /// Since when the socket takes nothing.
     write_blocked: Moment,
     /// Answers on their way.
-    untaken: Untaken,
-    last_word: LastWord,
+    write_tracker: WriteTracker,
+    signal: CloseSignal,
 }
 
 impl Activity {
@@ -79,8 +79,8 @@ impl Activity {
             last_moved: Moment::default(),
             last_served: Moment::default(),
             write_blocked: Moment::default(),
-            untaken: Untaken::default(),
-            last_word: LastWord::default(),
+            write_tracker: WriteTracker::default(),
+            signal: CloseSignal::default(),
         };
         // A client that never sends a byte is slow with its first head.
         activity.head_began.set(0);
@@ -118,8 +118,8 @@ impl Activity {
     }
 
     /// The answers on their way.
-    pub(crate) fn untaken(&self) -> &Untaken {
-        &self.untaken
+    pub(crate) fn write_tracker(&self) -> &WriteTracker {
+        &self.write_tracker
     }
 
     /// A head is whole and its request is being served until the guard is dropped.
@@ -143,37 +143,39 @@ impl Activity {
 
     /// Whether no request is being served and no answer waits to be taken.
     pub(crate) fn is_idle(&self) -> bool {
-        self.in_flight.load(Ordering::Relaxed) == 0 && !self.write_blocked.is_set() && self.untaken.is_empty()
+        self.in_flight.load(Ordering::Relaxed) == 0
+            && !self.write_blocked.is_set()
+            && self.write_tracker.is_empty()
     }
 
     /// Has the connection end as soon as no request is on it.
     pub(crate) fn tell_to_go(&self) {
-        self.last_word.tell(Told::ToGo);
+        self.signal.raise(CloseLevel::Drain);
     }
 
     /// What the connection was told last.
-    pub(crate) fn told(&self) -> Told {
-        self.last_word.told()
+    pub(crate) fn close_level(&self) -> CloseLevel {
+        self.signal.close_level()
     }
 
     /// Resolves when the connection is told more than `known`. Only its one task may wait for this.
-    pub(crate) async fn told_more_than(&self, known: Told) -> Told {
-        self.last_word.more_than(known).await
+    pub(crate) async fn told_more_than(&self, known: CloseLevel) -> CloseLevel {
+        self.signal.more_than(known).await
     }
 
     /// Closes the connection if it is overdue and was not closed before; says whether it did.
     pub(crate) fn close_if_overdue(&self, options: &HttpOptions) -> bool {
-        let reason = self.overdue(options).filter(|_| self.told() < Told::ToClose);
+        let reason = self.overdue(options).filter(|_| self.close_level() < CloseLevel::Abort);
         let Some(reason) = reason else { return false };
         tracing::debug!(reason, "a connection is closed");
-        self.last_word.tell(Told::ToClose);
+        self.signal.raise(CloseLevel::Abort);
         true
     }
 
     /// Why the connection is to be closed now, if it is.
     fn overdue(&self, options: &HttpOptions) -> Option<&'static str> {
         let now_ms = self.now_ms();
-        let stalled_for = self.untaken.stalled_for(now_ms);
+        let stalled_for = self.write_tracker.stalled_for(now_ms);
         if self.write_blocked.is_older_than(options.write_timeout, now_ms)
             || stalled_for > options.write_timeout
         {
@@ -275,20 +277,20 @@ mod tests {
     #[tokio::test]
     async fn what_a_connection_is_told_wakes_it_and_is_never_taken_back() {
         let (_, activity, _) = activity();
-        let hearing = tokio::spawn({
+        let waker = tokio::spawn({
             let activity = Arc::clone(&activity);
             async move {
-                let first = activity.told_more_than(Told::Nothing).await;
+                let first = activity.told_more_than(CloseLevel::None).await;
                 (first, activity.told_more_than(first).await)
             }
         });
         tokio::task::yield_now().await;
         activity.tell_to_go();
         tokio::task::yield_now().await;
-        activity.last_word.tell(Told::ToClose);
-        assert_eq!(hearing.await.unwrap(), (Told::ToGo, Told::ToClose));
+        activity.signal.raise(CloseLevel::Abort);
+        assert_eq!(waker.await.unwrap(), (CloseLevel::Drain, CloseLevel::Abort));
         activity.tell_to_go();
-        assert_eq!(activity.told(), Told::ToClose);
+        assert_eq!(activity.close_level(), CloseLevel::Abort);
     }
 
     #[test]

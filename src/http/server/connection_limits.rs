@@ -27,10 +27,10 @@ const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(100);
 
 /// All connections.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Guests(Arc<Mutex<Book>>);
+pub(crate) struct ConnectionLimiter(Arc<Mutex<Table>>);
 
 #[derive(Debug, Default)]
-struct Book {
+struct Table {
     next: u64,
     all: BTreeMap<u64, Entry>,
     /// Of all, those that were told to go and are not gone yet. They take nobody's place.
@@ -50,14 +50,14 @@ struct Entry {
 #[derive(Debug)]
 pub(crate) enum Admitted {
     /// It is.
-    Welcome(Guest),
+    Welcome(ConnectionPermit),
     /// It is, and so many idle ones were told to go.
-    InPlaceOf(Guest, usize),
+    InPlaceOf(ConnectionPermit, usize),
     /// Everybody else is busy.
     Full,
 }
 
-impl Guests {
+impl ConnectionLimiter {
     /// Counts a connection in until the guard is dropped.
     pub(crate) fn admit(
         &self,
@@ -96,20 +96,20 @@ impl Guests {
         self.book().all.values().for_each(|entry| entry.activity.tell_to_go());
     }
 
-    fn enter(&self, book: &mut Book, address: IpAddr, activity: &Arc<Activity>) -> Guest {
+    fn enter(&self, book: &mut Table, address: IpAddr, activity: &Arc<Activity>) -> ConnectionPermit {
         let number = book.next;
         book.next += 1;
         book.all.insert(number, Entry { address, activity: Arc::clone(activity), is_leaving: false });
         *book.by_address.entry(address).or_default() += 1;
-        Guest { guests: self.clone(), number }
+        ConnectionPermit { limiter: self.clone(), number }
     }
 
-    fn book(&self) -> MutexGuard<'_, Book> {
+    fn book(&self) -> MutexGuard<'_, Table> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Book {
+impl Table {
     fn has_room(&self, address: IpAddr, options: &HttpOptions) -> bool {
         self.all.len() - self.leaving < options.connections_max && !self.is_full(address, options)
     }
@@ -162,14 +162,14 @@ impl Book {
 
 /// One connection, counted in unless it was told to go.
 #[derive(Debug)]
-pub(crate) struct Guest {
-    guests: Guests,
+pub(crate) struct ConnectionPermit {
+    limiter: ConnectionLimiter,
     number: u64,
 }
 
-impl Drop for Guest {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        self.guests.book().leave(self.number);
+        self.limiter.book().leave(self.number);
     }
 }
 
@@ -177,11 +177,11 @@ impl Drop for Guest {
 mod tests {
     use super::*;
     use crate::clock::{Clock, ManualClock};
-    use crate::http::server::close_signal::Told;
+    use crate::http::server::close_signal::CloseLevel;
 
     struct House {
         clock: Arc<ManualClock>,
-        guests: Guests,
+        limiter: ConnectionLimiter,
         options: HttpOptions,
     }
 
@@ -189,18 +189,18 @@ mod tests {
         fn new(connections_max: usize, connections_per_address_max: usize) -> Self {
             let options =
                 HttpOptions { connections_max, connections_per_address_max, ..HttpOptions::default() };
-            Self { clock: Arc::new(ManualClock::new(0)), guests: Guests::default(), options }
+            Self { clock: Arc::new(ManualClock::new(0)), limiter: ConnectionLimiter::default(), options }
         }
 
-        fn enter(&self, address: u8) -> (Arc<Activity>, Option<Guest>) {
+        fn enter(&self, address: u8) -> (Arc<Activity>, Option<ConnectionPermit>) {
             let activity = Activity::new(Arc::clone(&self.clock) as Arc<dyn Clock>);
             let admitted =
-                self.guests.admit([127, 0, 0, address].into(), &activity, (self.clock.now(), &self.options));
-            let guest = match admitted {
-                Admitted::Welcome(guest) | Admitted::InPlaceOf(guest, _) => Some(guest),
+                self.limiter.admit([127, 0, 0, address].into(), &activity, (self.clock.now(), &self.options));
+            let permit = match admitted {
+                Admitted::Welcome(permit) | Admitted::InPlaceOf(permit, _) => Some(permit),
                 Admitted::Full => None,
             };
-            (activity, guest)
+            (activity, permit)
         }
     }
 
@@ -215,7 +215,7 @@ mod tests {
         drop(first);
         assert!(house.enter(1).1.is_some());
         drop((second, third));
-        let book = house.guests.book();
+        let book = house.limiter.book();
         assert!(book.all.is_empty() && book.by_address.is_empty());
     }
 
@@ -229,10 +229,10 @@ mod tests {
         house.clock.advance(IDLE_FOR);
         let (_, newcomer) = house.enter(2);
         assert!(newcomer.is_some());
-        assert_eq!((idle.told(), busy.told()), (Told::ToGo, Told::Nothing));
-        assert_eq!(house.guests.book().leaving, 1);
+        assert_eq!((idle.close_level(), busy.close_level()), (CloseLevel::Drain, CloseLevel::None));
+        assert_eq!(house.limiter.book().leaving, 1);
         drop(idle_guest);
-        let book = house.guests.book();
+        let book = house.limiter.book();
         assert_eq!((book.all.len(), book.leaving), (2, 0));
     }
 
@@ -245,7 +245,7 @@ mod tests {
         house.clock.advance(2 * house.options.idle_timeout);
         overdue.close_if_overdue(&house.options);
         busy.close_if_overdue(&house.options);
-        assert_eq!((overdue.told(), busy.told()), (Told::ToClose, Told::Nothing));
+        assert_eq!((overdue.close_level(), busy.close_level()), (CloseLevel::Abort, CloseLevel::None));
     }
 
     #[test]
@@ -253,9 +253,9 @@ mod tests {
         let house = House::new(1_000, 1_000);
         let crowd: Vec<_> = (0..CLOSED_AT_ONCE + 1).map(|_| house.enter(1)).collect();
         house.clock.advance(2 * house.options.header_timeout);
-        let closed: Vec<usize> = (0..3).map(|_| house.guests.close_some_overdue(&house.options)).collect();
+        let closed: Vec<usize> = (0..3).map(|_| house.limiter.close_some_overdue(&house.options)).collect();
         assert_eq!(closed, [CLOSED_AT_ONCE, 1, 0]);
-        assert!(crowd.iter().all(|(activity, _)| activity.told() == Told::ToClose));
+        assert!(crowd.iter().all(|(activity, _)| activity.close_level() == CloseLevel::Abort));
     }
 
     #[test]
@@ -266,7 +266,7 @@ mod tests {
         let (there, _there) = house.enter(2);
         house.clock.advance(IDLE_FOR);
         assert!(house.enter(1).1.is_none());
-        assert_eq!(there.told(), Told::Nothing);
+        assert_eq!(there.close_level(), CloseLevel::None);
     }
 
     #[test]
@@ -276,6 +276,6 @@ mod tests {
         let (there, _there) = house.enter(2);
         house.clock.advance(IDLE_FOR);
         assert!(house.enter(1).1.is_some());
-        assert_eq!((here.told(), there.told()), (Told::ToGo, Told::Nothing));
+        assert_eq!((here.close_level(), there.close_level()), (CloseLevel::Drain, CloseLevel::None));
     }
 }

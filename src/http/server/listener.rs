@@ -19,10 +19,10 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
-use super::activity_stream::Watched;
-use super::close_signal::Told;
+use super::activity_stream::ActivityStream;
+use super::close_signal::CloseLevel;
 use super::connection::Activity;
-use super::connection_limits::{Admitted, Guests};
+use super::connection_limits::{Admitted, ConnectionLimiter};
 use super::write_tracking::Answer;
 use crate::http::fast_path;
 use crate::http::options::HttpOptions;
@@ -39,9 +39,9 @@ pub async fn serve(
     stopping: CancellationToken,
 ) {
     let app = App::new(services, options, stopping.clone());
-    let server = Server { router: routes::router(app.clone()), app, guests: Guests::default() };
+    let server = Server { router: routes::router(app.clone()), app, limiter: ConnectionLimiter::default() };
     let mut connections = JoinSet::new();
-    let overdue = (server.guests.clone(), server.app.options.clone());
+    let overdue = (server.limiter.clone(), server.app.options.clone());
     // Ends with this set.
     let mut upkeep = JoinSet::new();
     upkeep.spawn(server.app.long_polls.clone().follow(server.app.services.replica.clone()));
@@ -60,7 +60,7 @@ pub async fn serve(
         }
     }
     drop(listener);
-    server.guests.tell_all_to_go();
+    server.limiter.tell_all_to_go();
     let grace = server.app.options.shutdown_grace;
     let ended = async { while connections.join_next().await.is_some() {} };
     if tokio::time::timeout(grace, ended).await.is_err() {
@@ -73,7 +73,7 @@ pub async fn serve(
 struct Server {
     app: App,
     router: Router,
-    guests: Guests,
+    limiter: ConnectionLimiter,
 }
 
 impl Server {
@@ -82,11 +82,11 @@ impl Server {
         let metrics = &self.app.services.metrics.http;
         let clock = &self.app.services.clock;
         let activity = Activity::new(Arc::clone(clock));
-        let guest = match self.guests.admit(address, &activity, (clock.now(), &self.app.options)) {
-            Admitted::Welcome(guest) => guest,
-            Admitted::InPlaceOf(guest, told_to_go) => {
+        let permit = match self.limiter.admit(address, &activity, (clock.now(), &self.app.options)) {
+            Admitted::Welcome(permit) => permit,
+            Admitted::InPlaceOf(permit, told_to_go) => {
                 metrics.connections_told_to_go.inc_by(told_to_go as u64);
-                guest
+                permit
             }
             Admitted::Full => {
                 metrics.connections_refused.inc();
@@ -100,18 +100,18 @@ impl Server {
             app.services.metrics.http.connections.inc();
             serve_connection(&app, router, stream, activity).await;
             app.services.metrics.http.connections.dec();
-            drop(guest);
+            drop(permit);
         });
     }
 }
 
 async fn serve_connection(app: &App, router: Router, stream: TcpStream, activity: Arc<Activity>) {
-    let stream = Watched::new(stream, Arc::clone(&activity));
+    let stream = ActivityStream::new(stream, Arc::clone(&activity));
     // Who never says anything takes no more memory than this takes.
     tokio::select! {
         biased;
         () = stream.readable() => {}
-        _ = activity.told_more_than(Told::Nothing) => return,
+        _ = activity.told_more_than(CloseLevel::None) => return,
     }
     // In boxes, so that a connection only takes what the way takes that it goes.
     if let Some(stream) = Box::pin(fast_path::serve(app, stream, &activity)).await {
@@ -119,7 +119,12 @@ async fn serve_connection(app: &App, router: Router, stream: TcpStream, activity
     }
 }
 
-async fn serve_ordinarily(app: &App, router: Router, stream: Watched<TcpStream>, activity: Arc<Activity>) {
+async fn serve_ordinarily(
+    app: &App,
+    router: Router,
+    stream: ActivityStream<TcpStream>,
+    activity: Arc<Activity>,
+) {
     let service = service_fn(|request: hyper::Request<Incoming>| {
         let (router, activity, serving) = (router.clone(), Arc::clone(&activity), activity.serve());
         async move {
@@ -137,7 +142,7 @@ async fn serve_ordinarily(app: &App, router: Router, stream: Watched<TcpStream>,
     }
     let connection = builder.serve_connection(TokioIo::new(stream), service);
     tokio::pin!(connection);
-    let mut known = Told::Nothing;
+    let mut known = CloseLevel::None;
     loop {
         tokio::select! {
             biased;
@@ -147,12 +152,12 @@ async fn serve_ordinarily(app: &App, router: Router, stream: Watched<TcpStream>,
                 }
                 return;
             }
-            told = activity.told_more_than(known) => {
-                if told == Told::ToClose || activity.is_idle() {
+            close_level = activity.told_more_than(known) => {
+                if close_level == CloseLevel::Abort || activity.is_idle() {
                     return;
                 }
                 connection.as_mut().graceful_shutdown();
-                known = told;
+                known = close_level;
             }
         }
     }

@@ -34,7 +34,7 @@ const PATIENCE: Duration = Duration::from_secs(1);
 const CONNECTIONS_MAX: usize = 256;
 
 /// Answers on `listener` until it is dropped; `reason` is a sentence for the operator, as it is at that moment.
-pub async fn serve_unsettled(
+pub async fn serve_startup(
     listener: &TcpListener,
     metrics: &Metrics,
     reason: watch::Receiver<String>,
@@ -73,8 +73,8 @@ async fn serve_once(stream: TcpStream, router: Router) {
 }
 
 fn router(metrics: Metrics, reason: watch::Receiver<String>) -> Router {
-    let told = reason.clone();
-    let ready = move || std::future::ready(not_ready(told.borrow().clone()));
+    let close_level = reason.clone();
+    let ready = move || std::future::ready(not_ready(close_level.borrow().clone()));
     let figures = move || {
         let headers = [(header::CONTENT_TYPE, Metrics::media_type())];
         std::future::ready((headers, Body::from(metrics.encode())).into_response())

@@ -21,10 +21,10 @@ use super::connection::Activity;
 
 /// The answers that are on their way over one connection, and their pieces.
 #[derive(Debug, Default)]
-pub(crate) struct Untaken(Mutex<Book>);
+pub(crate) struct WriteTracker(Mutex<Table>);
 
 #[derive(Debug, Default)]
-struct Book {
+struct Table {
     next: u64,
     /// Answers that may have more pieces.
     unfinished: usize,
@@ -32,7 +32,7 @@ struct Book {
     moved_at_ms: BTreeMap<u64, u64>,
 }
 
-impl Untaken {
+impl WriteTracker {
     pub(crate) fn is_empty(&self) -> bool {
         let book = self.book();
         book.unfinished == 0 && book.moved_at_ms.is_empty()
@@ -60,7 +60,7 @@ impl Untaken {
         self.book().moved_at_ms.remove(&number);
     }
 
-    fn book(&self) -> MutexGuard<'_, Book> {
+    fn book(&self) -> MutexGuard<'_, Table> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -73,14 +73,14 @@ pub(crate) struct Answer {
 
 impl Answer {
     pub(crate) fn new(body: Body, activity: Arc<Activity>) -> Self {
-        activity.untaken().book().unfinished += 1;
+        activity.write_tracker().book().unfinished += 1;
         Self { body, activity }
     }
 }
 
 impl Drop for Answer {
     fn drop(&mut self) {
-        self.activity.untaken().book().unfinished -= 1;
+        self.activity.write_tracker().book().unfinished -= 1;
     }
 }
 
@@ -114,7 +114,7 @@ pub(crate) struct Piece {
 
 impl Piece {
     fn new(bytes: Bytes, activity: &Arc<Activity>) -> Self {
-        let number = activity.untaken().begin(activity.now_ms());
+        let number = activity.write_tracker().begin(activity.now_ms());
         Self { bytes, number, activity: Arc::clone(activity) }
     }
 }
@@ -130,13 +130,13 @@ impl Buf for Piece {
 
     fn advance(&mut self, count: usize) {
         self.bytes.advance(count);
-        self.activity.untaken().moved(self.number, self.activity.now_ms());
+        self.activity.write_tracker().moved(self.number, self.activity.now_ms());
     }
 }
 
 impl Drop for Piece {
     fn drop(&mut self) {
-        self.activity.untaken().end(self.number);
+        self.activity.write_tracker().end(self.number);
     }
 }
 
@@ -149,7 +149,7 @@ mod tests {
     fn a_piece_is_on_its_way_from_its_last_byte_that_moved_until_it_is_written_or_given_up() {
         let clock = Arc::new(ManualClock::new(0));
         let activity = Activity::new(Arc::clone(&clock) as Arc<dyn Clock>);
-        let stalled_for = || activity.untaken().stalled_for(activity.now_ms());
+        let stalled_for = || activity.write_tracker().stalled_for(activity.now_ms());
         let mut first = Piece::new(Bytes::from_static(b"answer"), &activity);
         clock.advance(Duration::from_secs(2));
         let second = Piece::new(Bytes::from_static(b"answer"), &activity);
@@ -161,7 +161,7 @@ mod tests {
         drop(second);
         assert_eq!(stalled_for(), Duration::ZERO);
         drop(first);
-        assert!(activity.untaken().is_empty() && activity.is_idle());
+        assert!(activity.write_tracker().is_empty() && activity.is_idle());
     }
 
     #[test]
@@ -171,7 +171,7 @@ mod tests {
         let answer = Answer::new(Body::empty(), Arc::clone(&activity));
         clock.advance(Duration::from_secs(2));
         assert!(!activity.is_idle());
-        assert_eq!(activity.untaken().stalled_for(activity.now_ms()), Duration::ZERO);
+        assert_eq!(activity.write_tracker().stalled_for(activity.now_ms()), Duration::ZERO);
         drop(answer);
         assert!(activity.is_idle());
     }

@@ -6,8 +6,8 @@ mod admission;
 #[path = "../../../src/http/server/close_signal.rs"]
 mod close_signal;
 
-mod last_word;
 mod places;
+mod signal;
 
 pub(crate) mod sync {
     use std::task::Waker;

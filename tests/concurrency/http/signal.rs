@@ -6,26 +6,26 @@ use shuttle::future::block_on;
 use shuttle::sync::Arc;
 use shuttle::thread;
 
-use super::close_signal::{LastWord, Told};
+use super::close_signal::{CloseLevel, CloseSignal};
 use crate::schedules;
 
 #[test]
 fn a_connection_wakes_for_every_word_that_is_more_than_it_knows() {
     let interleaving = || {
-        let last_word = Arc::new(LastWord::default());
+        let signal = Arc::new(CloseSignal::default());
         // The server stops while the connection is found overdue, and somebody else makes room.
-        let telling = [Told::ToGo, Told::ToClose, Told::ToGo].map(|what| {
-            let last_word = last_word.clone();
-            thread::spawn(move || last_word.tell(what))
+        let telling = [CloseLevel::Drain, CloseLevel::Abort, CloseLevel::Drain].map(|what| {
+            let signal = signal.clone();
+            thread::spawn(move || signal.raise(what))
         });
-        let mut known = Told::Nothing;
-        while known < Told::ToClose {
-            known = block_on(last_word.more_than(known));
+        let mut known = CloseLevel::None;
+        while known < CloseLevel::Abort {
+            known = block_on(signal.more_than(known));
         }
         for telling in telling {
             telling.join().unwrap();
         }
-        assert_eq!(last_word.told(), Told::ToClose, "a word was taken back");
+        assert_eq!(signal.close_level(), CloseLevel::Abort, "a word was taken back");
     };
     shuttle::check_random(interleaving, schedules());
     shuttle::check_pct(interleaving, schedules(), 3);
