@@ -223,11 +223,11 @@ fn known_to_be_missing(recovery: &Recovery) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::server::recover::Survivor;
+    use crate::server::recover::RecoverySource;
 
     /// Of three voters, with the directories of these.
     fn recovery(left: &[u64], dropped_epoch: Option<u64>) -> Recovery {
-        let survivor = |node_id: &u64| Survivor {
+        let survivor = |node_id: &u64| RecoverySource {
             path: "left".into(),
             node_id: *node_id,
             last_log: (2, 9),

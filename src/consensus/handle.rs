@@ -44,7 +44,7 @@ pub struct Consensus {
 }
 
 pub(crate) struct Shared {
-    pub(crate) engine: Engine,
+    pub(crate) engine: RaftGuard,
     pub(crate) cluster_id: Uuid,
     pub(crate) replica: Replica,
     pub(crate) store: Arc<dyn LogStorage>,
@@ -62,9 +62,9 @@ pub(crate) struct Shared {
 }
 
 /// Ends the engine when it is dropped.
-pub(crate) struct Engine(pub(crate) Raft);
+pub(crate) struct RaftGuard(pub(crate) Raft);
 
-impl Drop for Engine {
+impl Drop for RaftGuard {
     fn drop(&mut self) {
         // The engine keeps itself alive, and nobody can wait for it here.
         let raft = self.0.clone();

@@ -42,9 +42,9 @@ pub use membership::NodeIdMinter;
 pub use membership::bootstrap::{Bootstrap, FIRST_MEMBERS_MAX, RequestMembership};
 pub use options::{ConsensusOptions, SNAPSHOT_INTERVAL_ENTRIES};
 pub use proposals::RECORD_BYTES_MAX;
-pub use recovery::preflight::{Answering, WhoAnswers};
-pub use recovery::source_dir::Survivor;
-pub use recovery::{FreshBits, Recovery, RecoveryPlan, recover};
+pub use recovery::preflight::{Probe, ProbeResult};
+pub use recovery::source_dir::RecoverySource;
+pub use recovery::{RandomSource, Recovery, RecoveryPlan, recover};
 #[cfg(fuzzing)]
 pub use rpc::connection::is_peer_message;
 pub use rpc::counters::ReceivedCounts;
@@ -54,3 +54,9 @@ pub use rpc::transport::{BoxedStream, ByteStream, PeerListener, TcpTransport, Tr
 pub use status::{Member, MemberRole, Role, Status};
 pub use timing::{Timing, TimingError};
 pub use types::TypeConfig;
+
+// Names of the first release.
+#[doc(hidden)]
+pub use self::{
+    Probe as WhoAnswers, ProbeResult as Answering, RandomSource as FreshBits, RecoverySource as Survivor,
+};

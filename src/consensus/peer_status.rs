@@ -28,12 +28,12 @@ const QUIET_AFTER: Duration = Duration::from_millis(50);
 
 /// What reports are made of.
 #[derive(Debug)]
-pub(crate) struct Reports {
+pub(crate) struct PeerStatus {
     replica: Replica,
     rests_until: Arc<Mutex<Option<Instant>>>,
 }
 
-impl Reports {
+impl PeerStatus {
     pub(crate) fn new(replica: Replica) -> Self {
         Self { replica, rests_until: Arc::default() }
     }
@@ -121,7 +121,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_state_that_changes_is_not_hashed_again_and_again_and_one_that_rests_is() {
-        let reports = Reports::new(Replica::new());
+        let reports = PeerStatus::new(Replica::new());
         let replica = reports.replica.clone();
         change(&replica);
         let first = reports.state_hash().await.unwrap();
@@ -137,7 +137,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn while_a_state_that_changes_is_hashed_nobody_begins_another_pass() {
-        let reports = Reports::new(Replica::new());
+        let reports = PeerStatus::new(Replica::new());
         let replica = reports.replica.clone();
         change(&replica);
         let first = replica.state_hash();
@@ -160,7 +160,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn who_waited_for_the_hash_of_another_pass_does_not_end_the_pause_after_it() {
-        let reports = Reports::new(Replica::new());
+        let reports = PeerStatus::new(Replica::new());
         let long = Some(Instant::now() + Duration::from_secs(3_600));
         *reports.rests_until.lock().unwrap() = long;
         reports.take_hash().await.unwrap();

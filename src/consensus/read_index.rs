@@ -75,7 +75,7 @@ async fn round(raft: &Raft, peers: &Peers) -> Result {
         Ok(_) => {
             let voters =
                 raft.metrics().borrow_watched().membership_config.membership().get_joint_config().clone();
-            peers.followed().by_majorities(&voters, peers.node_id(), asked_at).await;
+            peers.heartbeat_acks().by_majorities(&voters, peers.node_id(), asked_at).await;
             Ok(())
         }
         Err(RaftError::APIError(error)) => Err(refusal(raft, error)),

@@ -19,10 +19,10 @@ use super::adapter::log_store::LogAdapter;
 use super::adapter::state_machine::StateMachine;
 use super::election::fast_failover;
 use super::errors::{StartError, StopReason};
-use super::handle::{Consensus, Engine, Shared};
+use super::handle::{Consensus, RaftGuard, Shared};
 use super::identity::{JoinPhase, LocalNode, Standing};
 use super::membership::Membership;
-use super::membership::bootstrap::{Bootstrap, RequestMembership, Settling};
+use super::membership::bootstrap::{Bootstrap, Bootstrapper, RequestMembership};
 use super::membership::removal_probe;
 use super::membership::rollback_guard;
 use super::membership::superseded_guard;
@@ -31,12 +31,12 @@ use super::options::ConsensusOptions;
 use super::proposals::Proposals;
 use super::read_index::Barriers;
 use super::rpc::client::Peers;
-use super::rpc::match_index::Acknowledged;
+use super::rpc::match_index::MatchIndexes;
 use super::rpc::messages::Endpoint;
 use super::rpc::network::NetworkFactory;
 use super::rpc::server::Server;
 use super::snapshot::disk::SnapshotDisk;
-use super::snapshot::policy::SnapshotPace;
+use super::snapshot::policy::SnapshotPolicy;
 use super::status::{self, status_of};
 use super::timing::engine_config;
 use super::types::Raft;
@@ -65,14 +65,14 @@ impl Consensus {
         let local = LocalNode::new(options.data_dir, options.api_addr, options.peer_addr, initial_cluster)?;
         local.check()?;
         let local = Arc::new(local);
-        let acknowledged = Arc::new(Acknowledged::default());
+        let acknowledged = Arc::new(MatchIndexes::default());
         let server = Server::new(Arc::clone(&local), replica.clone(), Arc::clone(&acknowledged));
         tasks.spawn(serve(Arc::clone(&server), options.listener, stop.clone()));
         if let Bootstrap::Join(request) = &options.bootstrap {
             tasks.spawn(ask_to_join(Arc::clone(&local), Arc::clone(request)));
         }
         let mint_cluster_id = options.mint_cluster_id.as_ref();
-        let settling = Settling { local: &local, transport: &options.transport, mint_cluster_id };
+        let settling = Bootstrapper { local: &local, transport: &options.transport, mint_cluster_id };
         let standing = settling.settle(&options.bootstrap).await?;
         let (store, snapshots) = open(&local, options.stores).await?;
         let started_with = store.bounds().last.map(|(index, _)| index);
@@ -93,13 +93,14 @@ impl Consensus {
         let state_machine = StateMachine::new(replica.clone(), Arc::new(snapshots)).paced_by(newcomer);
         let raft = Raft::new(standing.node_id, Arc::new(config), network, log, state_machine).await;
         let failed = |error: String| failed_start(error, store.as_ref(), &snapshot_failure);
-        let engine = Engine(raft.map_err(|error| failed(error.to_string()))?);
+        let engine = RaftGuard(raft.map_err(|error| failed(error.to_string()))?);
         let raft = engine.0.clone();
         server.attach(raft.clone());
         tasks.extend(vote_watch.map(|watch| watch.run(raft.clone())));
         let entries_min = options.snapshot_interval_entries;
-        let pace = SnapshotPace { raft: raft.clone(), store: Arc::clone(&store), newest_bytes, entries_min };
-        tasks.spawn(pace.run(replica.clone(), peers.catching_up().clone()));
+        let pace =
+            SnapshotPolicy { raft: raft.clone(), store: Arc::clone(&store), newest_bytes, entries_min };
+        tasks.spawn(pace.run(replica.clone(), peers.log_retention().clone()));
         if founds {
             initialize(&raft, &standing).await.map_err(failed)?;
         }
@@ -137,7 +138,7 @@ fn initial_cluster(bootstrap: &Bootstrap) -> Option<Vec<String>> {
 
 /// The parts of a node whose engine runs.
 struct Running {
-    engine: Engine,
+    engine: RaftGuard,
     local: Arc<LocalNode>,
     store: Arc<dyn LogStorage>,
     snapshot_failure: watch::Receiver<Option<StorageError>>,
@@ -175,7 +176,7 @@ impl Running {
         tasks.spawn(submitting);
         tasks.spawn(answering);
         tasks.spawn(status::publish(raft.clone(), cluster_id, published));
-        tasks.spawn(fast_failover::run(raft.clone(), server.contacts().clone(), peers.clone()));
+        tasks.spawn(fast_failover::run(raft.clone(), server.peer_streams().clone(), peers.clone()));
         tasks.spawn(finish_changes(Arc::clone(&membership)));
         let asking = (raft.clone(), peers.clone());
         tasks.spawn(rollback_guard::watch(server.suspicions(), asking, Arc::clone(&local), stop.clone()));

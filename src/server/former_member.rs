@@ -8,7 +8,7 @@ use std::net::{TcpStream, ToSocketAddrs as _};
 use std::time::Duration;
 
 use crate::api::headers::NODE;
-use crate::consensus::Answering;
+use crate::consensus::ProbeResult;
 
 /// How long a member may take to take a connection, if it runs.
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
@@ -19,7 +19,7 @@ const ANSWER_BYTES_MAX: u64 = 1 << 20;
 
 /// The server that listens at the address: it says so, or it takes a connection and says nothing, as a process that is
 /// stopped does. Somebody else who has the address now answers something else. Blocks.
-pub(super) fn who_answers(api_addr: &str) -> Option<Answering> {
+pub(super) fn probe(api_addr: &str) -> Option<ProbeResult> {
     let mut addresses = api_addr.to_socket_addrs().into_iter().flatten();
     let mut stream =
         addresses.find_map(|address| TcpStream::connect_timeout(&address, CONNECT_WITHIN).ok())?;
@@ -35,19 +35,19 @@ pub(super) fn who_answers(api_addr: &str) -> Option<Answering> {
         Ok(_) => named_in(&String::from_utf8_lossy(&answer)),
         Err(error) => {
             let is_silent = matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut);
-            is_silent.then_some(Answering::Unnamed)
+            is_silent.then_some(ProbeResult::Unnamed)
         }
     }
 }
 
 /// Every answer of a server names its node in a header. One that is starting does not know its cluster yet.
-fn named_in(answer: &str) -> Option<Answering> {
+fn named_in(answer: &str) -> Option<ProbeResult> {
     if !answer.to_ascii_lowercase().contains(NODE) {
         return None;
     }
     let cluster_id = answer.split_once("\"cluster_id\":\"").and_then(|(_, rest)| rest.split('"').next());
     let cluster_id = cluster_id.and_then(|id| id.parse().ok());
-    Some(cluster_id.map_or(Answering::Unnamed, Answering::ServerOf))
+    Some(cluster_id.map_or(ProbeResult::Unnamed, ProbeResult::ServerOf))
 }
 
 #[cfg(test)]
@@ -75,13 +75,13 @@ mod tests {
         let cluster_id = Uuid::from_u128(1);
         let body = format!("{{\"cluster_id\":\"{cluster_id}\",\"leader_id\":1}}");
         let head = "HTTP/1.1 200 OK\r\nSlotkeeper-Node: 1\r\n\r\n";
-        assert_eq!(who_answers(&answering(format!("{head}{body}"))), Some(Answering::ServerOf(cluster_id)));
-        assert_eq!(who_answers(&answering(head.to_owned())), Some(Answering::Unnamed));
-        assert_eq!(who_answers(&answering(format!("HTTP/1.1 200 OK\r\n\r\n{body}"))), None);
-        assert_eq!(who_answers(&answering("SSH-2.0\r\n".to_owned())), None);
+        assert_eq!(probe(&answering(format!("{head}{body}"))), Some(ProbeResult::ServerOf(cluster_id)));
+        assert_eq!(probe(&answering(head.to_owned())), Some(ProbeResult::Unnamed));
+        assert_eq!(probe(&answering(format!("HTTP/1.1 200 OK\r\n\r\n{body}"))), None);
+        assert_eq!(probe(&answering("SSH-2.0\r\n".to_owned())), None);
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let gone = listener.local_addr().unwrap().to_string();
         drop(listener);
-        assert_eq!(who_answers(&gone), None);
+        assert_eq!(probe(&gone), None);
     }
 }

@@ -13,7 +13,7 @@ use super::values::host_and_port;
 use crate::consensus::{self, RecoveryPlan};
 use crate::domain::LogicalTime;
 
-pub use crate::consensus::{Recovery, RecoveryError, Survivor};
+pub use crate::consensus::{Recovery, RecoveryError, RecoverySource};
 
 /// Make a new cluster from the disks that are left, when a majority is lost for good
 ///
@@ -69,10 +69,10 @@ pub fn run(options: &RecoverOptions) -> Result<Result<Recovery, RecoveryError>, 
         although_recovered: options.although_recovered,
         begun_at: LogicalTime(seams.clock.wall_ms()),
     };
-    let who_answers = |api_addr: &str| {
-        if options.although_running { None } else { former_member::who_answers(api_addr) }
+    let probe = |api_addr: &str| {
+        if options.although_running { None } else { former_member::probe(api_addr) }
     };
-    Ok(consensus::recover(&plan, &seams.random, &who_answers))
+    Ok(consensus::recover(&plan, &seams.random, &probe))
 }
 
 /// Refuses a directory that is named twice, which would count as two members.

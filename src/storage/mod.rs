@@ -28,7 +28,7 @@ pub use data_dir::space::{Space, SpaceState};
 pub use data_dir::{DataDir, DataDirOptions};
 pub use disk::{Disk, RealDisk};
 pub use error::{Damage, Quarantine, StorageError};
-pub use log::salvage::{RemainingEntry, Remains};
+pub use log::salvage::{Salvage, SalvagedEntry};
 pub use log::sled::record::RECORD_CAP_BYTES;
 pub use log::statistics::LogStatistics;
 #[cfg(fuzzing)]
@@ -40,3 +40,7 @@ pub use snapshot::{
     IncomingSnapshot, NewBody, SavedSnapshot, Snapshot, SnapshotId, SnapshotStore, WriteBody,
 };
 pub use traits::{DiskStores, LogStorage, OpenStores, SnapshotStorage, Stores};
+
+// Names of the first release.
+#[doc(hidden)]
+pub use self::{Salvage as Remains, SalvagedEntry as RemainingEntry};

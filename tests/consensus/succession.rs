@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures::future::select_all;
-use slotkeeper::consensus::{Bootstrap, FreshBits, RecoveryPlan, StartError, StopReason, recover};
+use slotkeeper::consensus::{Bootstrap, RandomSource, RecoveryPlan, StartError, StopReason, recover};
 use slotkeeper::domain::{ClusterId, LogicalTime, Record, SessionStart};
 use slotkeeper::replica::seal;
 use slotkeeper::storage::RealDisk;
@@ -27,7 +27,7 @@ async fn begin_anew(left: &Place) -> Place {
         although_recovered: false,
         begun_at: LogicalTime(2_000),
     };
-    let fresh: FreshBits = Arc::new(|| Uuid::new_v4().as_u64_pair().0);
+    let fresh: RandomSource = Arc::new(|| Uuid::new_v4().as_u64_pair().0);
     recover(&plan, &fresh, &|_| None).unwrap();
     place
 }

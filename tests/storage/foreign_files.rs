@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use slotkeeper::storage::{Damage, DataDir, Identity, RealDisk, Remains};
+use slotkeeper::storage::{Damage, DataDir, Identity, RealDisk, Salvage};
 use tempfile::TempDir;
 
 use crate::store::{CLUSTER, Waiting, directory_options, entry, open, quick_directory};
@@ -26,9 +26,9 @@ fn closed_directory(node_id: u64) -> TempDir {
 }
 
 /// Whose the directory is after all, and what is left of its log.
-fn found_in(path: &Path) -> (Identity, Remains) {
+fn found_in(path: &Path) -> (Identity, Salvage) {
     let directory = DataDir::open_damaged(path, directory_options(Arc::new(RealDisk))).unwrap();
-    (directory.identity().unwrap(), Remains::read(&directory).unwrap())
+    (directory.identity().unwrap(), Salvage::read(&directory).unwrap())
 }
 
 #[test]

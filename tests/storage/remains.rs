@@ -5,16 +5,16 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use slotkeeper::storage::{Damage, DataDir, LogEntry, LogStore, Remains, StorageError};
+use slotkeeper::storage::{Damage, DataDir, LogEntry, LogStore, Salvage, StorageError};
 
 use crate::child::{self, Role};
 use crate::repeat::Repeat;
 use crate::script::Dice;
 use crate::store::{CLUSTER, NODE, Waiting, copy_directory, directory_options, entry, open, quick_directory};
 
-fn remains(path: &Path) -> Remains {
+fn remains(path: &Path) -> Salvage {
     let options = directory_options(std::sync::Arc::new(slotkeeper::storage::RealDisk));
-    Remains::read(&DataDir::open_damaged(path, options).unwrap()).unwrap()
+    Salvage::read(&DataDir::open_damaged(path, options).unwrap()).unwrap()
 }
 
 /// Entries of any size, terms that change, ends that are cut off and begin anew in a later term, and purges, in several lives.

@@ -15,7 +15,7 @@ use openraft::{OptionalSend, RaftSnapshotBuilder};
 use tokio::time::Instant;
 
 use crate::consensus::newcomer::Newcomer;
-use crate::consensus::snapshot::catalog::StoredSnapshots;
+use crate::consensus::snapshot::catalog::SnapshotCatalog;
 use crate::consensus::types::{
     Answer, EntryPayload, LogId, Payload, Snapshot, SnapshotMeta, StoredMembership, TypeConfig, log_id,
 };
@@ -26,7 +26,7 @@ use crate::{background, codec};
 /// The replica of this node, and up to where the log has reached it.
 pub struct StateMachine {
     replica: Replica,
-    snapshots: Arc<StoredSnapshots>,
+    snapshots: Arc<SnapshotCatalog>,
     last_applied: Option<LogId>,
     membership: StoredMembership,
     newcomer: Option<Newcomer>,
@@ -43,12 +43,12 @@ pub struct SnapshotBody {
 /// Where the bytes of a snapshot are.
 enum Sealed {
     InMemory(Bytes),
-    OnDisk(Arc<StoredSnapshots>),
+    OnDisk(Arc<SnapshotCatalog>),
 }
 
 impl SnapshotBody {
     /// What is on the disk, and is read by who needs it.
-    fn stored(snapshots: &Arc<StoredSnapshots>) -> Self {
+    fn stored(snapshots: &Arc<SnapshotCatalog>) -> Self {
         Self { sealed: Sealed::OnDisk(Arc::clone(snapshots)), prepared: None }
     }
 
@@ -62,7 +62,7 @@ impl SnapshotBody {
         Self { sealed: Sealed::InMemory(sealed), prepared: Some(prepared) }
     }
 
-    /// The bytes of the snapshot that `meta` describes; see [`StoredSnapshots::read`].
+    /// The bytes of the snapshot that `meta` describes; see [`SnapshotCatalog::read`].
     pub(crate) async fn read(&self, meta: &SnapshotMeta) -> io::Result<Bytes> {
         match &self.sealed {
             Sealed::InMemory(sealed) => Ok(sealed.clone()),
@@ -78,7 +78,7 @@ impl StateMachine {
     /// A state machine that nothing has been applied to; the engine restores it from the newest snapshot and the log.
     pub fn new(replica: Replica, snapshots: Arc<dyn SnapshotStorage>) -> Self {
         let (last_applied, membership) = Default::default();
-        Self { replica, snapshots: StoredSnapshots::new(snapshots), last_applied, membership, newcomer: None }
+        Self { replica, snapshots: SnapshotCatalog::new(snapshots), last_applied, membership, newcomer: None }
     }
 
     /// The same for a member that may have joined with nothing.
@@ -86,7 +86,7 @@ impl StateMachine {
         Self { newcomer, ..self }
     }
 
-    /// See [`StoredSnapshots::read_newest`].
+    /// See [`SnapshotCatalog::read_newest`].
     async fn stored_snapshot(&self) -> io::Result<Option<Snapshot>> {
         let snapshots = self.snapshots.clone();
         let newest = in_background(move || snapshots.read_newest()).await?;
@@ -198,7 +198,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 struct Unwritten {
     view: SnapshotView,
     meta: SnapshotMeta,
-    snapshots: Arc<StoredSnapshots>,
+    snapshots: Arc<SnapshotCatalog>,
 }
 
 impl Unwritten {

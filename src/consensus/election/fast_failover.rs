@@ -17,15 +17,15 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::consensus::engine_state;
 use crate::consensus::rpc::client::{Peers, Target};
-use crate::consensus::rpc::peer_streams::Contacts;
+use crate::consensus::rpc::peer_streams::PeerStreams;
 use crate::consensus::types::{Metrics, Raft, Vote};
 
 /// Between two questions: whether the leader's process has ended, and whether this node may lead.
 const ASK_EVERY: Duration = Duration::from_millis(10);
 
 /// Watches over the leader until the engine ends.
-pub(crate) async fn run(raft: Raft, contacts: Contacts, peers: Peers) {
-    let mut losses = contacts.losses();
+pub(crate) async fn run(raft: Raft, peer_streams: PeerStreams, peers: Peers) {
+    let mut losses = peer_streams.losses();
     loop {
         match losses.recv().await {
             Ok(lost) => {
@@ -33,7 +33,7 @@ pub(crate) async fn run(raft: Raft, contacts: Contacts, peers: Peers) {
                 let term = vote.leader_id.term;
                 tracing::info!(leader = lost, term, "the streams from the leader have ended");
                 end_lease(&raft, &peers, lost, vote).await;
-                stand_for(&raft, &contacts, &peers, lost, vote).await;
+                stand_for(&raft, &peer_streams, &peers, lost, vote).await;
             }
             Err(RecvError::Lagged(_)) => {}
             Err(RecvError::Closed) => return,
@@ -62,12 +62,12 @@ async fn end_lease(raft: &Raft, peers: &Peers, lost: u64, vote: Vote) {
 }
 
 /// Asks for pre-votes in the place of the leader `lost`.
-async fn stand_for(raft: &Raft, contacts: &Contacts, peers: &Peers, lost: u64, vote: Vote) {
+async fn stand_for(raft: &Raft, peer_streams: &PeerStreams, peers: &Peers, lost: u64, vote: Vote) {
     let lease = peers.timing().lease();
     let distance = lease / 10 * rank(raft, lost);
     let give_up = Instant::now() + lease * 4;
     sleep(distance).await;
-    while Instant::now() < give_up && !contacts.has(lost) && orphaned(raft, lost).await == Some(vote) {
+    while Instant::now() < give_up && !peer_streams.has(lost) && orphaned(raft, lost).await == Some(vote) {
         if raft.trigger().elect(true).await.is_err() {
             return;
         }

@@ -63,14 +63,14 @@ impl fmt::Debug for Bootstrap {
 }
 
 /// What founding and joining need.
-pub(crate) struct Settling<'a> {
+pub(crate) struct Bootstrapper<'a> {
     pub(crate) local: &'a Arc<LocalNode>,
     pub(crate) transport: &'a Arc<dyn Transport>,
     /// A fresh random id for a new cluster.
     pub(crate) mint_cluster_id: &'a (dyn Fn() -> Uuid + Send + Sync),
 }
 
-impl Settling<'_> {
+impl Bootstrapper<'_> {
     /// Waits until this node has an identity.
     pub(crate) async fn settle(&self, bootstrap: &Bootstrap) -> Result<Standing, StartError> {
         if let Some(standing) = self.local.standing() {

@@ -7,16 +7,16 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use crate::storage::{LogEntry, RemainingEntry, Remains, Snapshot, StorageError};
+use crate::storage::{LogEntry, Salvage, SalvagedEntry, Snapshot, StorageError};
 
 /// Term and index: of two logs the one that ends higher in this order is more up to date (Raft, section 5.4.1).
 pub(crate) type Place = (u64, u64);
 
 /// What a directory has.
-pub(crate) trait Left {
+pub(crate) trait LogSource {
     /// Where it is, for people.
     fn name(&self) -> String;
-    fn remains(&self) -> &Remains;
+    fn remains(&self) -> &Salvage;
     /// Where its snapshots end, whole or not.
     fn snapshots(&self) -> Vec<Place>;
     /// The whole snapshot of this place, if there is one.
@@ -25,7 +25,7 @@ pub(crate) trait Left {
 
 /// A log without a hole.
 #[derive(Debug, Default)]
-pub(crate) struct JoinedLog {
+pub(crate) struct MergedLog {
     pub(crate) snapshot: Option<Snapshot>,
     /// What follows it, or the whole log.
     pub(crate) entries: Vec<LogEntry>,
@@ -47,29 +47,29 @@ pub(crate) struct Gap {
 ///
 /// # Errors
 /// What reading a snapshot comes to; [`StorageError::Refused`] if the logs are not of one cluster.
-pub(crate) fn join(left: &[impl Left]) -> Result<JoinedLog, StorageError> {
+pub(crate) fn join(left: &[impl LogSource]) -> Result<MergedLog, StorageError> {
     let entries = entries_of(left)?;
     let ends = left.iter().filter_map(|left| left.remains().last.map(|(index, term)| (term, index)));
     let end = ends.max();
     // Where that can not be had, any entry or snapshot before it may be the best that is left. Entries behind it were cut off once.
     let mut places: BTreeSet<Place> = entries.keys().copied().chain(end).collect();
-    places.extend(left.iter().flat_map(Left::snapshots));
+    places.extend(left.iter().flat_map(LogSource::snapshots));
     let cut_off = end.map_or_else(BTreeSet::new, |(term, index)| places.split_off(&(term, index + 1)));
     let mut walk = Walk { left, entries, seen: BTreeSet::new() };
     let mut gap = None;
     for place in places.iter().rev().chain(cut_off.iter().rev()) {
         match walk.back_from(*place)? {
-            Ok(joined) => return Ok(JoinedLog { gap, ..joined }),
+            Ok(joined) => return Ok(MergedLog { gap, ..joined }),
             Err(missing_index) => {
                 gap.get_or_insert(Gap { missing_index, last_index: place.1 });
             }
         }
     }
-    Ok(JoinedLog { gap, ..JoinedLog::default() })
+    Ok(MergedLog { gap, ..MergedLog::default() })
 }
 
-fn entries_of(left: &[impl Left]) -> Result<HashMap<Place, RemainingEntry>, StorageError> {
-    let mut entries: HashMap<Place, RemainingEntry> = HashMap::new();
+fn entries_of(left: &[impl LogSource]) -> Result<HashMap<Place, SalvagedEntry>, StorageError> {
+    let mut entries: HashMap<Place, SalvagedEntry> = HashMap::new();
     for found in left.iter().flat_map(|left| &left.remains().entries) {
         let (term, index) = (found.entry.term, found.entry.index);
         let known = entries.entry((term, index)).or_insert_with(|| found.clone());
@@ -89,27 +89,27 @@ fn entries_of(left: &[impl Left]) -> Result<HashMap<Place, RemainingEntry>, Stor
 }
 
 /// The refusal of logs that hold different entries in one place.
-fn different(left: &[impl Left], (term, index): Place) -> StorageError {
-    let is_there = |found: &RemainingEntry| (found.entry.term, found.entry.index) == (term, index);
+fn different(left: &[impl LogSource], (term, index): Place) -> StorageError {
+    let is_there = |found: &SalvagedEntry| (found.entry.term, found.entry.index) == (term, index);
     let holders = left.iter().filter(|left| left.remains().entries.iter().any(is_there));
     let reason = format!(
         "{} hold different entries {index} of term {term}: one of them has the log of another cluster, or has taken part as an older \
          copy of itself; leave that one out",
-        holders.map(Left::name).collect::<Vec<_>>().join(" and ")
+        holders.map(LogSource::name).collect::<Vec<_>>().join(" and ")
     );
     StorageError::Refused { reason }
 }
 
 struct Walk<'a, L> {
     left: &'a [L],
-    entries: HashMap<Place, RemainingEntry>,
+    entries: HashMap<Place, SalvagedEntry>,
     /// From where no way leads to a beginning.
     seen: BTreeSet<Place>,
 }
 
-impl<L: Left> Walk<'_, L> {
+impl<L: LogSource> Walk<'_, L> {
     /// The log that ends here, or the index of the entry that is missing in it.
-    fn back_from(&mut self, end: Place) -> Result<Result<JoinedLog, u64>, StorageError> {
+    fn back_from(&mut self, end: Place) -> Result<Result<MergedLog, u64>, StorageError> {
         let mut entries = Vec::new();
         let mut place = end;
         let snapshot = loop {
@@ -129,7 +129,7 @@ impl<L: Left> Walk<'_, L> {
             place = (term_before, before);
         };
         entries.reverse();
-        Ok(Ok(JoinedLog { snapshot, entries, last: end, gap: None }))
+        Ok(Ok(MergedLog { snapshot, entries, last: end, gap: None }))
     }
 
     /// A leader only adds to its log, so before an entry of its term comes the one that it has put there, if it has.
@@ -154,14 +154,14 @@ mod tests {
     use crate::storage::SnapshotId;
     use bytes::Bytes;
 
-    struct Directory(Remains, Vec<Place>);
+    struct Directory(Salvage, Vec<Place>);
 
-    impl Left for Directory {
+    impl LogSource for Directory {
         fn name(&self) -> String {
             format!("that with {} entries", self.0.entries.len())
         }
 
-        fn remains(&self) -> &Remains {
+        fn remains(&self) -> &Salvage {
             &self.0
         }
 
@@ -186,11 +186,11 @@ mod tests {
             let mut chain = chain_before;
             chain[index as usize] = *term as u8;
             let chain = Some((chain, std::mem::replace(&mut chain_before, chain)));
-            entries.extend((!is_lost).then_some(RemainingEntry { entry, term_before, chain }));
+            entries.extend((!is_lost).then_some(SalvagedEntry { entry, term_before, chain }));
             term_before = Some(*term).filter(|_| !is_lost);
         }
         let last = terms.last().map(|term| (terms.len() as u64 - 1, *term));
-        Directory(Remains { entries, last, ..Remains::default() }, Vec::new())
+        Directory(Salvage { entries, last, ..Salvage::default() }, Vec::new())
     }
 
     fn without_chains(mut directory: Directory) -> Directory {

@@ -16,9 +16,9 @@ use std::sync::Arc;
 
 use uuid::Uuid;
 
-use self::log_merge::{JoinedLog, join};
-use self::preflight::{WhoAnswers, check_end, check_quorum, check_silence, check_succession};
-use self::source_dir::{Opened, Survivor, in_directory, open, replay};
+use self::log_merge::{MergedLog, join};
+use self::preflight::{Probe, check_end, check_quorum, check_silence, check_succession};
+use self::source_dir::{Opened, RecoverySource, in_directory, open, replay};
 use self::target_dir::{beside, write};
 use super::errors::RecoveryError;
 use super::types::StoredMembership;
@@ -50,7 +50,7 @@ pub struct RecoveryPlan {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Recovery {
     /// What was left; the log of the first one was taken.
-    pub survivors: Vec<Survivor>,
+    pub survivors: Vec<RecoverySource>,
     /// Directories that were named and hold no data.
     pub empty: Vec<PathBuf>,
     /// The voters of the former cluster, by id, with their API addresses.
@@ -74,7 +74,7 @@ pub struct Recovery {
 }
 
 /// 64 random bits at each call.
-pub type FreshBits = Arc<dyn Fn() -> u64 + Send + Sync>;
+pub type RandomSource = Arc<dyn Fn() -> u64 + Send + Sync>;
 
 /// Makes the directory of a new cluster out of what is left. Blocks.
 ///
@@ -82,8 +82,8 @@ pub type FreshBits = Arc<dyn Fn() -> u64 + Send + Sync>;
 /// [`RecoveryError`]; the new directory does not exist then.
 pub fn recover(
     plan: &RecoveryPlan,
-    fresh: &FreshBits,
-    who_answers: WhoAnswers<'_>,
+    fresh: &RandomSource,
+    probe: Probe<'_>,
 ) -> Result<Recovery, RecoveryError> {
     if let Some(taken) = [&plan.into, &beside(&plan.into)].into_iter().find(|path| path.exists()) {
         return Err(RecoveryError::Taken(taken.clone()));
@@ -97,9 +97,9 @@ pub fn recover(
     let outcome = replay(log)?;
     let voters = voters_of(&outcome.membership);
     let vote_term = opened.iter().map(|opened| opened.vote_term).max().unwrap_or(0).max(last_log.0);
-    let (directories, survivors): (Vec<DataDir>, Vec<Survivor>) =
+    let (directories, survivors): (Vec<DataDir>, Vec<RecoverySource>) =
         opened.into_iter().map(|opened| (opened.directory, opened.survivor)).unzip();
-    let silence = check_silence(&voters, former_cluster_id, who_answers);
+    let silence = check_silence(&voters, former_cluster_id, probe);
     // Nobody is told to start an old majority beside the cluster that has taken its place.
     if dropped_epoch.is_none() && !matches!(silence, Err(RecoveryError::OtherAnswers { .. })) {
         check_quorum(plan, &survivors, &voters)?;
@@ -137,7 +137,7 @@ pub fn recover(
 }
 
 /// Opens what was named, and names what holds nothing: a server that never got in leaves such a directory.
-fn open_all(plan: &RecoveryPlan, fresh: &FreshBits) -> Result<(Vec<Opened>, Vec<PathBuf>), RecoveryError> {
+fn open_all(plan: &RecoveryPlan, fresh: &RandomSource) -> Result<(Vec<Opened>, Vec<PathBuf>), RecoveryError> {
     let (mut opened, mut empty) = (Vec::new(), Vec::new());
     for path in &plan.from {
         match open(path, fresh) {
@@ -168,7 +168,7 @@ fn one_cluster(opened: &[Opened]) -> Result<Uuid, RecoveryError> {
 }
 
 /// What their logs come to, if there is anything.
-fn one_log(opened: &[Opened]) -> Result<JoinedLog, RecoveryError> {
+fn one_log(opened: &[Opened]) -> Result<MergedLog, RecoveryError> {
     let log = join(opened).map_err(|error| RecoveryError::Log { reason: error.to_string() })?;
     if log.gap.is_some() && log.snapshot.is_none() && log.entries.is_empty() {
         let reason =
@@ -179,7 +179,7 @@ fn one_log(opened: &[Opened]) -> Result<JoinedLog, RecoveryError> {
 }
 
 /// How much a directory is worth: of two whose logs end alike the whole one is the better witness.
-fn witness(survivor: &Survivor) -> impl Ord + use<> {
+fn witness(survivor: &RecoverySource) -> impl Ord + use<> {
     (survivor.last_log, !survivor.may_lack_its_end, survivor.damage.is_none(), survivor.node_id)
 }
 
@@ -227,7 +227,7 @@ mod tests {
     use crate::storage::{DataDirOptions, LogOptions, LogStore, SnapshotStore};
 
     fn begun(plan: &RecoveryPlan) -> Result<Recovery, RecoveryError> {
-        let fresh: FreshBits = Arc::new(|| 7);
+        let fresh: RandomSource = Arc::new(|| 7);
         recover(plan, &fresh, &|_| None)
     }
 
@@ -302,9 +302,9 @@ mod tests {
 
     #[test]
     fn of_two_whose_logs_end_alike_the_whole_one_is_the_better_witness() {
-        let whole = Survivor::whole(1);
-        let damaged = Survivor { damage: Some("its tip".to_owned()), ..Survivor::whole(2) };
-        let longer = Survivor { last_log: (2, 10), may_lack_its_end: true, ..damaged.clone() };
+        let whole = RecoverySource::whole(1);
+        let damaged = RecoverySource { damage: Some("its tip".to_owned()), ..RecoverySource::whole(2) };
+        let longer = RecoverySource { last_log: (2, 10), may_lack_its_end: true, ..damaged.clone() };
         assert!(witness(&whole) > witness(&damaged));
         assert!(witness(&longer) > witness(&whole));
     }

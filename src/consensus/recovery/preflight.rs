@@ -9,12 +9,12 @@ use uuid::Uuid;
 
 use super::RecoveryPlan;
 use super::log_merge::Gap;
-use super::source_dir::{Opened, Survivor};
+use super::source_dir::{Opened, RecoverySource};
 use crate::consensus::errors::RecoveryError;
 
 /// Who has answered at the API address of a former member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Answering {
+pub enum ProbeResult {
     /// A server of this cluster.
     ServerOf(Uuid),
     /// One that does not say of which: it is starting, or its process stands still.
@@ -22,7 +22,7 @@ pub enum Answering {
 }
 
 /// Who answers at this API address; `None` for nobody, or nothing that could be a server.
-pub type WhoAnswers<'a> = &'a dyn Fn(&str) -> Option<Answering>;
+pub type Probe<'a> = &'a dyn Fn(&str) -> Option<ProbeResult>;
 
 /// The restore epoch of the last cluster that was begun in the place of this one, if one was. Whether that has served can not be told from here:
 /// its directory may have been moved to another machine, and what it has acknowledged is in none of the old logs.
@@ -39,10 +39,11 @@ pub(crate) fn check_succession(plan: &RecoveryPlan, opened: &[Opened]) -> Result
 /// Refuses while enough directories are left on which a server starts.
 pub(crate) fn check_quorum(
     plan: &RecoveryPlan,
-    survivors: &[Survivor],
+    survivors: &[RecoverySource],
     voters: &BTreeMap<u64, String>,
 ) -> Result<(), RecoveryError> {
-    let starts = |survivor: &&Survivor| survivor.damage.is_none() && voters.contains_key(&survivor.node_id);
+    let starts =
+        |survivor: &&RecoverySource| survivor.damage.is_none() && voters.contains_key(&survivor.node_id);
     // A copy of a directory is no other voter.
     let left: BTreeSet<u64> = survivors.iter().filter(starts).map(|survivor| survivor.node_id).collect();
     let left = left.len();
@@ -55,7 +56,7 @@ pub(crate) fn check_quorum(
 /// Refuses a log of which it is known, or not to be ruled out, that there was more.
 pub(crate) fn check_end(
     plan: &RecoveryPlan,
-    survivors: &[Survivor],
+    survivors: &[RecoverySource],
     gap: Option<Gap>,
 ) -> Result<(), RecoveryError> {
     if plan.although_incomplete {
@@ -80,14 +81,14 @@ pub(crate) fn check_end(
 pub(crate) fn check_silence(
     voters: &BTreeMap<u64, String>,
     former: Uuid,
-    who_answers: WhoAnswers<'_>,
+    probe: Probe<'_>,
 ) -> Result<(), RecoveryError> {
     let mut silence = Ok(());
     for (node_id, api_addr) in voters {
         let (node_id, api_addr) = (*node_id, api_addr.clone());
-        match who_answers(&api_addr) {
+        match probe(&api_addr) {
             None => {}
-            Some(Answering::ServerOf(found)) if found != former => {
+            Some(ProbeResult::ServerOf(found)) if found != former => {
                 return Err(RecoveryError::OtherAnswers { found, node_id, api_addr });
             }
             Some(_) => silence = silence.and(Err(RecoveryError::StillRuns { node_id, api_addr })),
@@ -106,7 +107,8 @@ mod tests {
     fn a_directory_and_its_copy_are_no_quorum() {
         let plan = RecoveryPlan::strict(&[], PathBuf::new());
         let voters: BTreeMap<u64, String> = (1..=3).map(|id| (id, String::new())).collect();
-        let is_refused = |left: [u64; 2]| check_quorum(&plan, &left.map(Survivor::whole), &voters).is_err();
+        let is_refused =
+            |left: [u64; 2]| check_quorum(&plan, &left.map(RecoverySource::whole), &voters).is_err();
         assert!(!is_refused([1, 1]) && is_refused([1, 2]));
     }
 
@@ -114,15 +116,15 @@ mod tests {
     fn a_server_at_the_address_of_a_former_member_is_a_reason_to_refuse_whatever_its_cluster() {
         let (ours, other) = (Uuid::from_u128(1), Uuid::from_u128(2));
         let voters: BTreeMap<u64, String> = (1..=3).map(|id| (id, id.to_string())).collect();
-        let refused = |answering: [Option<Answering>; 3]| {
+        let refused = |answering: [Option<ProbeResult>; 3]| {
             let who = |api_addr: &str| answering[api_addr.parse::<usize>().unwrap() - 1];
             check_silence(&voters, ours, &who)
         };
         assert!(refused([None; 3]).is_ok());
-        let member = Some(Answering::ServerOf(ours));
-        let still_runs = refused([None, member, Some(Answering::Unnamed)]);
+        let member = Some(ProbeResult::ServerOf(ours));
+        let still_runs = refused([None, member, Some(ProbeResult::Unnamed)]);
         assert!(matches!(still_runs, Err(RecoveryError::StillRuns { node_id: 2, .. })));
-        let answers = refused([member, None, Some(Answering::ServerOf(other))]);
+        let answers = refused([member, None, Some(ProbeResult::ServerOf(other))]);
         assert!(
             matches!(answers, Err(RecoveryError::OtherAnswers { found, node_id: 3, .. }) if found == other)
         );

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use uuid::Uuid;
 
-use super::FreshBits;
-use super::log_merge::{JoinedLog, Left, Place};
+use super::RandomSource;
+use super::log_merge::{LogSource, MergedLog, Place};
 use crate::codec;
 use crate::consensus::adapter::entry_codec::from_stored;
 use crate::consensus::errors::RecoveryError;
@@ -18,13 +18,13 @@ use crate::consensus::identity::{JoinPhase, phase_of};
 use crate::consensus::types::{EntryPayload, LogId, Payload, SnapshotMeta, StoredMembership, Vote};
 use crate::replica::{Replica, ReplicaError};
 use crate::storage::{
-    Damage, DataDir, DataDirOptions, LogOptions, LogStore, Remains, Snapshot, SnapshotId, SnapshotStore,
+    Damage, DataDir, DataDirOptions, LogOptions, LogStore, Salvage, Snapshot, SnapshotId, SnapshotStore,
     StorageError,
 };
 
 /// A directory that is left, as it was found.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Survivor {
+pub struct RecoverySource {
     /// Where.
     pub path: PathBuf,
     /// Its node.
@@ -42,7 +42,7 @@ pub struct Survivor {
 /// An open directory that is left.
 pub(crate) struct Opened {
     pub(crate) directory: DataDir,
-    pub(crate) survivor: Survivor,
+    pub(crate) survivor: RecoverySource,
     pub(crate) cluster_id: Uuid,
     /// 0 where that is lost.
     pub(crate) vote_term: u64,
@@ -50,7 +50,7 @@ pub(crate) struct Opened {
     pub(crate) differs: bool,
     /// The restore epoch of the last cluster that was begun in the place of its own.
     pub(crate) successor_epoch: Option<u64>,
-    remains: Remains,
+    remains: Salvage,
     snapshots: SnapshotStore,
     snapshot_ids: BTreeSet<SnapshotId>,
 }
@@ -62,12 +62,12 @@ impl Opened {
     }
 }
 
-impl Left for Opened {
+impl LogSource for Opened {
     fn name(&self) -> String {
         self.survivor.path.display().to_string()
     }
 
-    fn remains(&self) -> &Remains {
+    fn remains(&self) -> &Salvage {
         &self.remains
     }
 
@@ -91,13 +91,13 @@ pub(crate) fn in_directory(path: &Path) -> impl Fn(StorageError) -> RecoveryErro
     |error| RecoveryError::Directory { path: path.to_owned(), error }
 }
 
-pub(crate) fn fresh_id(fresh: &FreshBits) -> Uuid {
+pub(crate) fn fresh_id(fresh: &RandomSource) -> Uuid {
     let (high, low) = (fresh(), fresh());
     uuid::Builder::from_random_bytes(Uuid::from_u64_pair(high, low).into_bytes()).into_uuid()
 }
 
 /// Opening checks all that a starting server checks. A directory that does not exist must not be created here.
-pub(crate) fn open(path: &Path, fresh: &FreshBits) -> Result<Opened, RecoveryError> {
+pub(crate) fn open(path: &Path, fresh: &RandomSource) -> Result<Opened, RecoveryError> {
     if !path.is_dir() {
         return Err(RecoveryError::NoMember(path.to_owned()));
     }
@@ -117,7 +117,7 @@ pub(crate) fn open(path: &Path, fresh: &FreshBits) -> Result<Opened, RecoveryErr
         Ok(None) => Err(RecoveryError::NoMember(path.to_owned())),
         Err(error) if error.damage().is_some() => {
             let directory = DataDir::open_damaged(path, options).map_err(in_directory(path))?;
-            let remains = Remains::read(&directory).map_err(in_directory(path))?;
+            let remains = Salvage::read(&directory).map_err(in_directory(path))?;
             opened(&directory, remains, error.damage().map(Damage::to_string)).map_err(in_directory(path))
         }
         Err(error) => Err(in_directory(path)(error)),
@@ -132,10 +132,10 @@ fn with_log(directory: &DataDir, log: &LogStore) -> Result<Opened, StorageError>
         Err(error) if error.damage() == Some(&Damage::SnapshotLost) => Some(Damage::SnapshotLost.to_string()),
         snapshot => snapshot.map(|_| None)?,
     };
-    Ok(Opened { vote_term, ..opened(directory, Remains::of(directory, log)?, damage)? })
+    Ok(Opened { vote_term, ..opened(directory, Salvage::of(directory, log)?, damage)? })
 }
 
-fn opened(directory: &DataDir, mut remains: Remains, damage: Option<String>) -> Result<Opened, StorageError> {
+fn opened(directory: &DataDir, mut remains: Salvage, damage: Option<String>) -> Result<Opened, StorageError> {
     let identity = directory.identity().expect("the caller has looked whose directory it is");
     let snapshots = SnapshotStore::open(directory)?;
     let snapshot_ids: BTreeSet<SnapshotId> = snapshots.own()?.into_iter().collect();
@@ -150,7 +150,7 @@ fn opened(directory: &DataDir, mut remains: Remains, damage: Option<String>) -> 
         phase => phase?,
     };
     let successor_epoch = directory.successor_epoch()?;
-    let survivor = Survivor {
+    let survivor = RecoverySource {
         path: directory.path().to_owned(),
         node_id: identity.node_id,
         last_log: remains.last.map_or((0, 0), |(index, term)| (term, index)),
@@ -184,7 +184,7 @@ fn why_retired(phase: JoinPhase, successor_epoch: Option<u64>) -> Option<String>
 }
 
 /// Snapshot and log, applied to the end.
-pub(crate) fn replay(log: JoinedLog) -> Result<Outcome, RecoveryError> {
+pub(crate) fn replay(log: MergedLog) -> Result<Outcome, RecoveryError> {
     let unreadable = |reason: String| RecoveryError::Log { reason };
     let replica = Replica::new();
     let mut membership = StoredMembership::default();
@@ -210,7 +210,7 @@ pub(crate) fn replay(log: JoinedLog) -> Result<Outcome, RecoveryError> {
 }
 
 #[cfg(test)]
-impl Survivor {
+impl RecoverySource {
     /// One to whose directory nothing has happened.
     pub(crate) fn whole(node_id: u64) -> Self {
         Self {
@@ -254,7 +254,7 @@ mod tests {
         snapshots
             .save(SnapshotId { index: 100, term: 3 }, b"meta", &|writer| writer.write_all(b"body"))
             .unwrap();
-        let remains = Remains::of(&directory, &log).unwrap();
+        let remains = Salvage::of(&directory, &log).unwrap();
         assert_eq!(remains.last, Some((0, 2)));
         let found = super::opened(&directory, remains, Some("damaged".to_owned())).unwrap();
         assert_eq!(found.survivor.last_log, (3, 100));
@@ -274,7 +274,7 @@ mod tests {
         let from = write(&foreign, 100);
         std::fs::copy(&from, own.path().join("snapshots").join(from.file_name().unwrap())).unwrap();
         let log = LogStore::open(&own, LogOptions::default()).unwrap();
-        let remains = Remains::of(&own, &log).unwrap();
+        let remains = Salvage::of(&own, &log).unwrap();
         let found = super::opened(&own, remains, Some("damaged".to_owned())).unwrap();
         assert_eq!(found.survivor.last_log, (3, 10));
         assert_eq!(join(&[found]).unwrap().last, (3, 10));
@@ -289,8 +289,8 @@ mod tests {
         home
     }
 
-    fn opened(home: &Path) -> Result<Survivor, RecoveryError> {
-        let fresh: FreshBits = Arc::new(|| 7);
+    fn opened(home: &Path) -> Result<RecoverySource, RecoveryError> {
+        let fresh: RandomSource = Arc::new(|| 7);
         open(home, &fresh).map(|opened| opened.survivor)
     }
 
@@ -316,7 +316,7 @@ mod tests {
             let cluster_id = directory(home.path()).identity().unwrap().cluster_id;
             drop(directory(other.path()));
             std::fs::copy(other.path().join(name), home.path().join(name)).unwrap();
-            let fresh: FreshBits = Arc::new(|| 7);
+            let fresh: RandomSource = Arc::new(|| 7);
             let opened = open(home.path(), &fresh).unwrap();
             assert_eq!(opened.cluster_id, cluster_id, "{name}");
             assert_eq!(opened.survivor.damage, Some(Damage::ForeignFile.to_string()), "{name}");
@@ -328,7 +328,7 @@ mod tests {
         let home = without_its_snapshot();
         let strict = RecoveryPlan::strict(&[home.path()], home.path().join("new"));
         let plan = RecoveryPlan { although_quorum: true, although_incomplete: true, ..strict };
-        let fresh: FreshBits = Arc::new(|| 7);
+        let fresh: RandomSource = Arc::new(|| 7);
         let refused = recover(&plan, &fresh, &|_| None).unwrap_err();
         assert!(refused.to_string().contains("has a whole snapshot"), "{refused}");
     }

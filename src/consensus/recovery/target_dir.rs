@@ -11,7 +11,7 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use super::source_dir::{fresh_id, in_directory};
-use super::{FreshBits, RecoveryPlan};
+use super::{RandomSource, RecoveryPlan};
 use crate::codec;
 use crate::consensus::adapter::state_machine::{meta_bytes, snapshot_id};
 use crate::consensus::errors::RecoveryError;
@@ -37,7 +37,7 @@ pub(crate) fn write(
     plan: &RecoveryPlan,
     replica: &Replica,
     (cluster_id, last_log, vote_term): (Uuid, (u64, u64), u64),
-    fresh: &FreshBits,
+    fresh: &RandomSource,
 ) -> Result<DataDir, RecoveryError> {
     let beside = beside(&plan.into);
     let incarnation = fresh_id(fresh);

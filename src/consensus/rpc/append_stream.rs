@@ -95,7 +95,7 @@ impl<S> AppendStream<S> {
     fn note_late_answer(&mut self) {
         if let Some(sent_at) = self.connection.as_mut().and_then(|connection| connection.accepted_late.take())
         {
-            self.peers.followed().note(self.target.node_id, sent_at);
+            self.peers.heartbeat_acks().note(self.target.node_id, sent_at);
         }
     }
 
@@ -113,7 +113,7 @@ impl<S> AppendStream<S> {
         self.restart_deadline();
         let is_accepted = matches!(reply, AppendReply::Matched(_));
         if self.purpose == Purpose::Heartbeat && is_accepted {
-            self.peers.followed().note(self.target.node_id, self.began_at);
+            self.peers.heartbeat_acks().note(self.target.node_id, self.began_at);
         }
         self.peers.acknowledged(&self.target, self.term, &reply)?;
         Ok((!is_accepted || !self.would_pass_for_recent(&sent)).then_some(reply))

@@ -16,9 +16,9 @@ use tokio::time::timeout;
 use uuid::Uuid;
 
 use super::connection::{Connection, ConnectionError, seal_request};
-use super::heartbeat_acks::Followed;
-use super::log_retention::CatchingUp;
-use super::match_index::Acknowledged;
+use super::heartbeat_acks::HeartbeatAcks;
+use super::log_retention::LogRetention;
+use super::match_index::MatchIndexes;
 use super::messages::{Addresses, AppendReply, Endpoint, Refusal, Reply, Request};
 use super::transport::Transport;
 use crate::consensus::timing::Timing;
@@ -93,9 +93,9 @@ struct Shared {
     logged_refusals: Mutex<BTreeSet<(u64, Refusal)>>,
     removed: watch::Sender<bool>,
     estranged: watch::Sender<Option<Target>>,
-    acknowledged: Arc<Acknowledged>,
-    followed: Followed,
-    catching_up: CatchingUp,
+    acknowledged: Arc<MatchIndexes>,
+    heartbeat_acks: HeartbeatAcks,
+    log_retention: LogRetention,
     logged_outdated: Mutex<BTreeSet<u64>>,
 }
 
@@ -104,7 +104,7 @@ impl Peers {
         transport: Arc<dyn Transport>,
         (cluster_id, me): (Uuid, Endpoint),
         timing: Timing,
-        acknowledged: Arc<Acknowledged>,
+        acknowledged: Arc<MatchIndexes>,
     ) -> Self {
         let shared = Shared {
             transport,
@@ -116,8 +116,8 @@ impl Peers {
             removed: watch::Sender::new(false),
             estranged: watch::Sender::new(None),
             acknowledged,
-            followed: Followed::default(),
-            catching_up: CatchingUp::default(),
+            heartbeat_acks: HeartbeatAcks::default(),
+            log_retention: LogRetention::default(),
             logged_outdated: Mutex::default(),
         };
         Self { shared: Arc::new(shared) }
@@ -134,8 +134,8 @@ impl Peers {
     }
 
     /// Who has followed this node, and when.
-    pub(crate) fn followed(&self) -> &Followed {
-        &self.shared.followed
+    pub(crate) fn heartbeat_acks(&self) -> &HeartbeatAcks {
+        &self.shared.heartbeat_acks
     }
 
     pub(crate) fn node_id(&self) -> u64 {
@@ -231,8 +231,8 @@ impl Peers {
     }
 
     /// The members that were sent a snapshot.
-    pub(crate) fn catching_up(&self) -> &CatchingUp {
-        &self.shared.catching_up
+    pub(crate) fn log_retention(&self) -> &LogRetention {
+        &self.shared.log_retention
     }
 
     /// Takes notice of an answer to the leader of `term`; an answer that can not be is an error.

@@ -6,7 +6,7 @@ use super::messages::Request;
 
 /// Counters since the node started.
 #[derive(Debug, Default)]
-pub(crate) struct Received {
+pub(crate) struct RequestCounters {
     appends: AtomicU64,
     votes: AtomicU64,
     pre_votes: AtomicU64,
@@ -29,7 +29,7 @@ pub struct ReceivedCounts {
     pub snapshots: u64,
 }
 
-impl Received {
+impl RequestCounters {
     pub(crate) fn count(&self, request: &Request) {
         let counter = match request {
             Request::Append(_) | Request::Heartbeat(_) => &self.appends,

@@ -10,10 +10,10 @@ use tokio::task::AbortHandle;
 
 /// Held by the task of a connection until somebody has spoken on it as a member.
 #[derive(Debug, Default)]
-pub(crate) struct Strange(Arc<()>);
+pub(crate) struct PendingHandshake(Arc<()>);
 
-impl Strange {
-    /// For [`Strangers::enter`], once the task runs.
+impl PendingHandshake {
+    /// For [`HandshakeLimit::enter`], once the task runs.
     pub(crate) fn watch(&self) -> Weak<()> {
         Arc::downgrade(&self.0)
     }
@@ -21,18 +21,18 @@ impl Strange {
 
 /// The oldest first.
 #[derive(Debug, Default)]
-pub(crate) struct Strangers(VecDeque<(Weak<()>, AbortHandle)>);
+pub(crate) struct HandshakeLimit(VecDeque<(Weak<()>, AbortHandle)>);
 
-impl Strangers {
-    pub(crate) fn enter(&mut self, strange: Weak<()>, connection: AbortHandle) {
-        self.0.retain(|(strange, _)| strange.strong_count() > 0);
-        self.0.push_back((strange, connection));
+impl HandshakeLimit {
+    pub(crate) fn enter(&mut self, handshake: Weak<()>, connection: AbortHandle) {
+        self.0.retain(|(handshake, _)| handshake.strong_count() > 0);
+        self.0.push_back((handshake, connection));
     }
 
     /// Closes the oldest one; says whether there was one.
     pub(crate) fn close_oldest(&mut self) -> bool {
-        while let Some((strange, connection)) = self.0.pop_front() {
-            if strange.strong_count() > 0 {
+        while let Some((handshake, connection)) = self.0.pop_front() {
+            if handshake.strong_count() > 0 {
                 connection.abort();
                 return true;
             }
@@ -49,22 +49,22 @@ mod tests {
 
     #[tokio::test]
     async fn the_oldest_one_makes_room_and_a_member_never_does() {
-        let (mut connections, mut strangers) = (JoinSet::new(), Strangers::default());
+        let (mut connections, mut handshakes) = (JoinSet::new(), HandshakeLimit::default());
         for number in 0..4 {
-            let strange = Strange::default();
-            let watched = strange.watch();
-            let strange = (number != 1).then_some(strange);
+            let handshake = PendingHandshake::default();
+            let watched = handshake.watch();
+            let handshake = (number != 1).then_some(handshake);
             let connection = connections.spawn(async move {
-                let _strange = strange;
+                let _strange = handshake;
                 std::future::pending::<()>().await;
             });
-            strangers.enter(watched, connection);
+            handshakes.enter(watched, connection);
         }
         for _ in 0..3 {
-            assert!(strangers.close_oldest());
+            assert!(handshakes.close_oldest());
             assert!(connections.join_next().await.unwrap().unwrap_err().is_cancelled());
         }
-        assert!(!strangers.close_oldest());
+        assert!(!handshakes.close_oldest());
         assert_eq!(connections.len(), 1);
     }
 }

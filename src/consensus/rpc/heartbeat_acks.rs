@@ -14,15 +14,15 @@ use tokio::time::Instant;
 
 /// The newest heartbeat that each peer has accepted, by when it was sent.
 #[derive(Debug)]
-pub(crate) struct Followed(watch::Sender<BTreeMap<u64, Instant>>);
+pub(crate) struct HeartbeatAcks(watch::Sender<BTreeMap<u64, Instant>>);
 
-impl Default for Followed {
+impl Default for HeartbeatAcks {
     fn default() -> Self {
         Self(watch::Sender::new(BTreeMap::new()))
     }
 }
 
-impl Followed {
+impl HeartbeatAcks {
     /// `peer` has accepted a heartbeat that was sent at `sent_at`.
     pub(crate) fn note(&self, peer: u64, sent_at: Instant) {
         self.0.send_modify(|newest| {
@@ -56,27 +56,27 @@ mod tests {
 
     #[tokio::test]
     async fn only_heartbeats_that_were_sent_after_the_question_answer_it() {
-        let (followed, now) = (Followed::default(), Instant::now());
+        let (heartbeat_acks, now) = (HeartbeatAcks::default(), Instant::now());
         let question = now + Duration::from_millis(10);
         let voters = [BTreeSet::from([1, 2, 3])];
-        let is_proved = || followed.by_majorities(&voters, 1, question).now_or_never().is_some();
-        followed.note(2, now);
-        followed.note(3, now);
+        let is_proved = || heartbeat_acks.by_majorities(&voters, 1, question).now_or_never().is_some();
+        heartbeat_acks.note(2, now);
+        heartbeat_acks.note(3, now);
         assert!(!is_proved(), "what was sent before proves nothing");
-        followed.note(2, question);
-        followed.note(2, now);
+        heartbeat_acks.note(2, question);
+        heartbeat_acks.note(2, now);
         assert!(is_proved(), "an older answer takes nothing back");
     }
 
     #[tokio::test]
     async fn while_the_voters_change_both_sets_have_to_follow() {
-        let (followed, now) = (Followed::default(), Instant::now());
+        let (heartbeat_acks, now) = (HeartbeatAcks::default(), Instant::now());
         let voters = [BTreeSet::from([1, 2, 3]), BTreeSet::from([3, 4, 5])];
-        let is_proved = || followed.by_majorities(&voters, 1, now).now_or_never().is_some();
-        followed.note(3, now);
+        let is_proved = || heartbeat_acks.by_majorities(&voters, 1, now).now_or_never().is_some();
+        heartbeat_acks.note(3, now);
         assert!(!is_proved());
-        followed.note(4, now);
+        heartbeat_acks.note(4, now);
         assert!(is_proved());
-        assert!(followed.by_majorities(&[BTreeSet::from([1])], 1, now).now_or_never().is_some());
+        assert!(heartbeat_acks.by_majorities(&[BTreeSet::from([1])], 1, now).now_or_never().is_some());
     }
 }

@@ -8,9 +8,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 /// The last entry that each of them has, or will have once its snapshot has arrived.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct CatchingUp(Arc<Mutex<BTreeMap<u64, u64>>>);
+pub(crate) struct LogRetention(Arc<Mutex<BTreeMap<u64, u64>>>);
 
-impl CatchingUp {
+impl LogRetention {
     /// A snapshot that ends with entry `index` is on its way to `node_id`.
     pub(crate) fn begins(&self, node_id: u64, index: u64) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(node_id, index);
@@ -40,7 +40,7 @@ mod tests {
 
     #[test]
     fn the_log_behind_a_snapshot_stays_until_its_receiver_has_come_further() {
-        let members = CatchingUp::default();
+        let members = LogRetention::default();
         let purgeable = |wanted, matched: &[(u64, Option<u64>)]| {
             members.purgeable(wanted, &matched.iter().copied().collect())
         };
@@ -59,7 +59,7 @@ mod tests {
 
     #[test]
     fn nothing_is_kept_for_who_did_not_get_its_snapshot_or_is_no_member_any_more() {
-        let members = CatchingUp::default();
+        let members = LogRetention::default();
         members.begins(3, 40);
         members.failed(3);
         assert_eq!(members.purgeable(50, &BTreeMap::from([(3, None)])), 50);

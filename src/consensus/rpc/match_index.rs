@@ -22,9 +22,9 @@ pub(crate) struct Acknowledgement {
 
 /// The last acknowledgement of each follower.
 #[derive(Debug, Default)]
-pub(crate) struct Acknowledged(Mutex<BTreeMap<u64, Acknowledgement>>);
+pub(crate) struct MatchIndexes(Mutex<BTreeMap<u64, Acknowledgement>>);
 
-impl Acknowledged {
+impl MatchIndexes {
     /// What `follower` has acknowledged in the last term in which it acknowledged anything.
     pub(crate) fn by(&self, follower: u64) -> Option<Acknowledgement> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&follower).copied()
@@ -67,7 +67,7 @@ mod tests {
 
     #[test]
     fn who_lacks_what_it_acknowledged_in_the_term_is_noticed() {
-        let acknowledged = Acknowledged::default();
+        let acknowledged = MatchIndexes::default();
         let conflict = |term, index| {
             acknowledged.agrees_with(FOLLOWER, term, &AppendReply::Conflict(log_id(term, index)))
         };
@@ -82,7 +82,7 @@ mod tests {
 
     #[test]
     fn the_last_entry_of_the_last_term_is_remembered() {
-        let acknowledged = Acknowledged::default();
+        let acknowledged = MatchIndexes::default();
         assert_eq!(acknowledged.by(FOLLOWER), None);
         for (term, index) in [(5, 9), (5, 7), (4, 12)] {
             acknowledged.note(FOLLOWER, Acknowledgement { term, log_id: log_id(term, index) });

@@ -202,17 +202,17 @@ impl NetSnapshot<TypeConfig> for Network {
         let Snapshot { meta, snapshot } = snapshot;
         let last = meta.last_log_id;
         let (term, holds) = (vote.leader_id.term, AppendReply::Matched(last));
-        let catching_up = self.peers.catching_up().clone();
-        catching_up.begins(self.target.node_id, last.map_or(0, |last| last.index));
+        let log_retention = self.peers.log_retention().clone();
+        log_retention.begins(self.target.node_id, last.map_or(0, |last| last.index));
         // The engine tries again, with the one that is the newest then.
         let body = snapshot.read(&meta).await.map_err(|error| {
-            catching_up.failed(self.target.node_id);
+            log_retention.failed(self.target.node_id);
             RPCError::from(NetworkError::new(&error))
         })?;
         let sending = async {
             let sent = sender::send(&self.peers, &self.target, (vote, meta, body), within).await;
             if sent.is_err() {
-                catching_up.failed(self.target.node_id);
+                log_retention.failed(self.target.node_id);
             }
             // The whole snapshot is read again for each try.
             match &sent {

@@ -14,22 +14,22 @@ const LOSSES_MAX: usize = 64;
 
 /// The open streams, counted by peer.
 #[derive(Debug, Clone)]
-pub(crate) struct Contacts {
+pub(crate) struct PeerStreams {
     open: Arc<Mutex<BTreeMap<u64, usize>>>,
     lost: broadcast::Sender<u64>,
 }
 
-impl Default for Contacts {
+impl Default for PeerStreams {
     fn default() -> Self {
         Self { open: Arc::default(), lost: broadcast::Sender::new(LOSSES_MAX) }
     }
 }
 
-impl Contacts {
+impl PeerStreams {
     /// Counts a stream until the guard is dropped.
-    pub(crate) fn enter(&self, node_id: u64) -> Contact {
+    pub(crate) fn enter(&self, node_id: u64) -> PeerStream {
         self.change(node_id, |count| count + 1);
-        Contact { contacts: self.clone(), node_id }
+        PeerStream { peer_streams: self.clone(), node_id }
     }
 
     /// The peers whose last stream has ended, as it happens.
@@ -52,16 +52,16 @@ impl Contacts {
 
 /// An open stream.
 #[derive(Debug)]
-pub(crate) struct Contact {
-    contacts: Contacts,
+pub(crate) struct PeerStream {
+    peer_streams: PeerStreams,
     node_id: u64,
 }
 
-impl Drop for Contact {
+impl Drop for PeerStream {
     fn drop(&mut self) {
-        if self.contacts.change(self.node_id, |count| count.saturating_sub(1)) == 0 {
+        if self.peer_streams.change(self.node_id, |count| count.saturating_sub(1)) == 0 {
             // Nobody listening is not an error.
-            let _ = self.contacts.lost.send(self.node_id);
+            let _ = self.peer_streams.lost.send(self.node_id);
         }
     }
 }
@@ -72,14 +72,14 @@ mod tests {
 
     #[test]
     fn a_peer_is_lost_when_its_last_stream_ends() {
-        let contacts = Contacts::default();
-        let mut losses = contacts.losses();
-        let (entries, heartbeats) = (contacts.enter(2), contacts.enter(2));
+        let peer_streams = PeerStreams::default();
+        let mut losses = peer_streams.losses();
+        let (entries, heartbeats) = (peer_streams.enter(2), peer_streams.enter(2));
         drop(entries);
-        assert!(contacts.has(2));
+        assert!(peer_streams.has(2));
         assert!(losses.try_recv().is_err());
         drop(heartbeats);
-        assert!(!contacts.has(2));
+        assert!(!peer_streams.has(2));
         assert_eq!(losses.try_recv(), Ok(2));
     }
 }

@@ -16,16 +16,16 @@ use tokio::time::timeout;
 
 use super::append_receiver;
 use super::connection::{Connection, ConnectionError, seal_reply};
-use super::counters::Received;
-use super::handshake_limit::{Strange, Strangers};
+use super::counters::RequestCounters;
+use super::handshake_limit::{HandshakeLimit, PendingHandshake};
 use super::heartbeat_receiver::{self, Unanswered};
-use super::match_index::Acknowledged;
+use super::match_index::MatchIndexes;
 use super::messages::{Addresses, AppliedChain, Envelope, Refusal, Reply, Request, TransferReply};
-use super::peer_streams::Contacts;
+use super::peer_streams::PeerStreams;
 use super::transport::{BoxedStream, PeerListener};
 use crate::background;
 use crate::consensus::identity::LocalNode;
-use crate::consensus::peer_status::Reports;
+use crate::consensus::peer_status::PeerStatus;
 use crate::consensus::snapshot::receiver;
 use crate::consensus::types::{LogId, Raft};
 use crate::replica::Replica;
@@ -42,27 +42,27 @@ const LOGGED_REFUSALS_MAX: usize = 1_024;
 pub(crate) struct Server {
     local: Arc<LocalNode>,
     replica: Replica,
-    reports: Reports,
+    reports: PeerStatus,
     raft: OnceLock<Raft>,
-    contacts: Contacts,
-    received: Received,
+    peer_streams: PeerStreams,
+    received: RequestCounters,
     logged_refusals: Mutex<BTreeSet<(u64, Refusal)>>,
     removed: watch::Sender<bool>,
     suspicions: watch::Sender<Option<u64>>,
-    acknowledged: Arc<Acknowledged>,
+    acknowledged: Arc<MatchIndexes>,
     /// One snapshot at a time.
     pub(crate) snapshot_slot: Semaphore,
 }
 
 impl Server {
-    pub(crate) fn new(local: Arc<LocalNode>, replica: Replica, acknowledged: Arc<Acknowledged>) -> Arc<Self> {
+    pub(crate) fn new(local: Arc<LocalNode>, replica: Replica, acknowledged: Arc<MatchIndexes>) -> Arc<Self> {
         Arc::new(Self {
             local,
-            reports: Reports::new(replica.clone()),
+            reports: PeerStatus::new(replica.clone()),
             replica,
             raft: OnceLock::new(),
-            contacts: Contacts::default(),
-            received: Received::default(),
+            peer_streams: PeerStreams::default(),
+            received: RequestCounters::default(),
             logged_refusals: Mutex::default(),
             removed: watch::Sender::new(false),
             suspicions: watch::Sender::new(None),
@@ -76,15 +76,15 @@ impl Server {
         assert!(self.raft.set(raft).is_ok(), "a server serves one engine");
     }
 
-    pub(crate) fn contacts(&self) -> &Contacts {
-        &self.contacts
+    pub(crate) fn peer_streams(&self) -> &PeerStreams {
+        &self.peer_streams
     }
 
-    pub(crate) fn received(&self) -> &Received {
+    pub(crate) fn received(&self) -> &RequestCounters {
         &self.received
     }
 
-    pub(crate) fn reports(&self) -> &Reports {
+    pub(crate) fn reports(&self) -> &PeerStatus {
         &self.reports
     }
 
@@ -109,18 +109,18 @@ impl Server {
 
     /// Accepts connections until the listener fails, which ends the node. Dropping the future closes them all.
     pub(crate) async fn run(self: Arc<Self>, mut listener: Box<dyn PeerListener>) -> std::io::Error {
-        let (mut connections, mut strangers) = (JoinSet::new(), Strangers::default());
+        let (mut connections, mut handshakes) = (JoinSet::new(), HandshakeLimit::default());
         loop {
             tokio::select! {
                 Some(_) = connections.join_next() => {}
                 accepted = listener.accept() => match accepted {
                     Ok((stream, remote)) => {
-                        let has_room = connections.len() < PEER_CONNECTIONS_MAX || strangers.close_oldest();
-                        let strange = has_room.then(Strange::default);
-                        let watched = strange.as_ref().map(Strange::watch);
-                        let connection = connections.spawn(Arc::clone(&self).serve(stream, remote, strange));
+                        let has_room = connections.len() < PEER_CONNECTIONS_MAX || handshakes.close_oldest();
+                        let handshake = has_room.then(PendingHandshake::default);
+                        let watched = handshake.as_ref().map(PendingHandshake::watch);
+                        let connection = connections.spawn(Arc::clone(&self).serve(stream, remote, handshake));
                         if let Some(watched) = watched {
-                            strangers.enter(watched, connection);
+                            handshakes.enter(watched, connection);
                         }
                     }
                     Err(error) if is_about_one_connection(&error) => {
@@ -134,10 +134,15 @@ impl Server {
     }
 
     /// There is no room for a connection that is not even strange.
-    async fn serve(self: Arc<Self>, stream: BoxedStream, remote: String, strange: Option<Strange>) {
+    async fn serve(
+        self: Arc<Self>,
+        stream: BoxedStream,
+        remote: String,
+        handshake: Option<PendingHandshake>,
+    ) {
         let mut connection = Connection::new(stream);
-        let ended = match strange {
-            Some(strange) => self.converse(connection, strange).await,
+        let ended = match handshake {
+            Some(handshake) => self.converse(connection, handshake).await,
             None => connection.send(seal_reply(&Reply::Refused(Refusal::Busy))).await,
         };
         if let Err(error) = ended {
@@ -149,12 +154,12 @@ impl Server {
     async fn converse(
         self: Arc<Self>,
         mut connection: Connection,
-        strange: Strange,
+        handshake: PendingHandshake,
     ) -> Result<(), ConnectionError> {
         let mut is_first = true;
-        let mut strange = Some(strange);
+        let mut handshake = Some(handshake);
         // A leader is heard for as long as its heartbeats have a connection.
-        let mut contact = None;
+        let mut peer_stream = None;
         loop {
             let next = if is_first {
                 timeout(FIRST_MESSAGE_WITHIN, connection.next_request()).await.unwrap_or(Ok(None))
@@ -171,19 +176,19 @@ impl Server {
                     return connection.send(seal_reply(&Reply::Refused(refusal))).await;
                 }
             };
-            strange = strange.filter(|_| raft.is_none());
+            handshake = handshake.filter(|_| raft.is_none());
             let reply = match (body, raft) {
                 (Request::Append(first), Some(raft)) => {
-                    let contact = self.contacts.enter(addresses.from.node_id);
+                    let peer_stream = self.peer_streams.enter(addresses.from.node_id);
                     append_receiver::serve(Arc::clone(&self), &raft, connection, (addresses, first)).await?;
-                    drop(contact);
+                    drop(peer_stream);
                     return Ok(());
                 }
                 (Request::SnapshotBegin(begin), Some(raft)) => {
                     receiver::receive(&self, &raft, &mut connection, (addresses, begin)).await?
                 }
                 (Request::Heartbeat(heartbeat), Some(raft)) => {
-                    contact.get_or_insert_with(|| self.contacts.enter(addresses.from.node_id));
+                    peer_stream.get_or_insert_with(|| self.peer_streams.enter(addresses.from.node_id));
                     let answered = heartbeat_receiver::answer(&raft, heartbeat).await;
                     answered.map_or_else(|error| self.unanswered(&addresses, &error), Reply::Append)
                 }

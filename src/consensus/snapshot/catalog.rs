@@ -17,7 +17,7 @@ use crate::consensus::types::SnapshotMeta;
 use crate::storage::SnapshotStorage;
 
 /// The snapshots of this node.
-pub(crate) struct StoredSnapshots {
+pub(crate) struct SnapshotCatalog {
     pub(crate) disk: Arc<dyn SnapshotStorage>,
     newest: Mutex<Option<Newest>>,
 }
@@ -28,7 +28,7 @@ struct Newest {
     is_whole: bool,
 }
 
-impl StoredSnapshots {
+impl SnapshotCatalog {
     pub(crate) fn new(disk: Arc<dyn SnapshotStorage>) -> Arc<Self> {
         Arc::new(Self { disk, newest: Mutex::default() })
     }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use openraft::async_runtime::{Instant as _, WatchReceiver};
 use tokio::time::sleep;
 
-use crate::consensus::rpc::log_retention::CatchingUp;
+use crate::consensus::rpc::log_retention::LogRetention;
 use crate::consensus::types::Raft;
 use crate::replica::Replica;
 use crate::storage::LogStorage;
@@ -39,7 +39,7 @@ const KEPT_WHILE_SILENT: Duration = Duration::from_secs(30);
 const ENTRY_COST_BYTES: u64 = 1 << 10;
 
 /// What decides when a snapshot is taken.
-pub(crate) struct SnapshotPace {
+pub(crate) struct SnapshotPolicy {
     pub(crate) raft: Raft,
     pub(crate) store: Arc<dyn LogStorage>,
     /// Bytes of the newest snapshot.
@@ -55,9 +55,9 @@ struct Behind {
     bytes: u64,
 }
 
-impl SnapshotPace {
-    /// Asks for snapshots of `replica` until the engine ends, and keeps the log for those who are `catching_up`.
-    pub(crate) async fn run(self, replica: Replica, catching_up: CatchingUp) {
+impl SnapshotPolicy {
+    /// Asks for snapshots of `replica` until the engine ends, and keeps the log for those who are `log_retention`.
+    pub(crate) async fn run(self, replica: Replica, log_retention: LogRetention) {
         let mut known = self.newest();
         loop {
             self.pause().await;
@@ -67,7 +67,7 @@ impl SnapshotPace {
                     && self
                         .raft
                         .trigger()
-                        .purge_log(self.purgeable(before, &catching_up, slots_held))
+                        .purge_log(self.purgeable(before, &log_retention, slots_held))
                         .await
                         .is_err()
                 {
@@ -112,7 +112,7 @@ impl SnapshotPace {
     }
 
     /// Up to where the log may go now that the snapshot after `wanted` is there.
-    fn purgeable(&self, wanted: u64, catching_up: &CatchingUp, slots_held: u64) -> u64 {
+    fn purgeable(&self, wanted: u64, log_retention: &LogRetention, slots_held: u64) -> u64 {
         let in_memory = u64::try_from(self.store.statistics().mirror_bytes).unwrap_or(u64::MAX);
         let metrics = self.raft.metrics().borrow_watched().clone();
         let is_silent = |node_id: &u64| {
@@ -121,7 +121,7 @@ impl SnapshotPace {
         };
         let followers = metrics.replication.iter().flatten().filter(|(node_id, _)| !is_silent(node_id));
         let matched = followers.map(|(node_id, last)| (*node_id, last.as_ref().map(|last| last.index)));
-        let purgeable = catching_up.purgeable(wanted, &matched.collect());
+        let purgeable = log_retention.purgeable(wanted, &matched.collect());
         if in_memory > kept_bytes_max(slots_held) { wanted } else { purgeable }
     }
 }

@@ -35,8 +35,8 @@ use self::lock::{Lock, lock, lock_path};
 use self::owner::Owner;
 use self::space::{Space, SpaceState};
 use super::disk::{Disk, RealDisk};
-use super::log::wal::Journal;
-use super::log::wal::checkpoint::{self, TipFile};
+use super::log::wal::Wal;
+use super::log::wal::checkpoint::{self, CheckpointFile};
 use super::{Damage, StorageError};
 
 /// How a data directory is opened.
@@ -166,8 +166,8 @@ impl DataDir {
             None => {
                 let owner = Owner::of(identity);
                 // Whoever finds a tip must find a journal.
-                Journal::create(self.path(), self.shared.disk.as_ref(), owner)?;
-                TipFile::create(self.path(), self.disk(), owner)?;
+                Wal::create(self.path(), self.shared.disk.as_ref(), owner)?;
+                CheckpointFile::create(self.path(), self.disk(), owner)?;
             }
             Some(known) if known.cluster_id != identity.cluster_id || known.node_id != identity.node_id => {
                 return Err(StorageError::refused("a directory never changes its cluster or its node"));
@@ -268,7 +268,7 @@ fn refuse_foreign(identity: &Identity, path: &Path) -> Result<(), StorageError> 
     }
     let owner = owner::identity_said_by_most(path).map_or(said, |identity| Owner::of(&identity));
     owner.check(&identity::identity_path(path), said)?;
-    owner.check(&TipFile::path_in(path), found)
+    owner.check(&CheckpointFile::path_in(path), found)
 }
 
 fn incarnation_without_identity(options: &DataDirOptions, path: &Path) -> Result<Uuid, StorageError> {
@@ -295,8 +295,8 @@ fn first_data_file(directory: &Path) -> Result<Option<PathBuf>, StorageError> {
     {
         return Ok(Some(file.path()));
     }
-    let tip = TipFile::path_in(directory);
-    if tip.exists() && !TipFile::is_unused(directory)? {
+    let tip = CheckpointFile::path_in(directory);
+    if tip.exists() && !CheckpointFile::is_unused(directory)? {
         return Ok(Some(tip));
     }
     Ok(None)

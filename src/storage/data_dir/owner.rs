@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::identity::{self, Identity};
-use crate::storage::log::wal::Journal;
+use crate::storage::log::wal::Wal;
 use crate::storage::log::wal::checkpoint;
-use crate::storage::log::wal::end_marker::JournalEnd;
+use crate::storage::log::wal::end_marker::EndMarker;
 use crate::storage::{Damage, StorageError};
 
 /// A directory's cluster, node and life; the same for as long as it exists.
@@ -55,8 +55,8 @@ impl Owner {
 pub(crate) fn identity_said_by_most(directory: &Path) -> Option<Identity> {
     let stored = identity::read_identity(directory).ok().flatten().map(|stored| stored.identity);
     let said = [
-        JournalEnd::owner_in(directory),
-        Journal::owner_in(directory),
+        EndMarker::owner_in(directory),
+        Wal::owner_in(directory),
         checkpoint::remaining(directory).map(|(owner, _, _)| owner),
         stored.as_ref().map(Owner::of),
     ];

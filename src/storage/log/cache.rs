@@ -14,7 +14,7 @@ const ENTRY_BYTES: usize = std::mem::size_of::<LogEntry>() + std::mem::size_of::
 
 /// The live log, as far as it is known to this process.
 #[derive(Debug, Default)]
-pub(crate) struct Mirror {
+pub(crate) struct LogCache {
     purged: Option<(u64, u64, Bytes)>,
     entries: VecDeque<LogEntry>,
     /// For each entry the bytes up to its end, counted from the first entry that ever was here: so those of any range are known at once.
@@ -26,18 +26,18 @@ pub(crate) struct Mirror {
 }
 
 /// What was read at open, to start from.
-pub(crate) struct MirrorStart {
+pub(crate) struct CacheStart {
     pub(crate) purged: Option<(u64, u64, Bytes)>,
     pub(crate) entries: VecDeque<LogEntry>,
     pub(crate) vote: Option<Bytes>,
     pub(crate) committed: Option<Bytes>,
 }
 
-impl Mirror {
-    pub(crate) fn new(start: MirrorStart) -> Mirror {
-        let MirrorStart { purged, entries, vote, committed } = start;
+impl LogCache {
+    pub(crate) fn new(start: CacheStart) -> LogCache {
+        let CacheStart { purged, entries, vote, committed } = start;
         let ends = ends_of(&entries, 0).collect();
-        Mirror { purged, entries, ends, purged_bytes: 0, vote, committed }
+        LogCache { purged, entries, ends, purged_bytes: 0, vote, committed }
     }
 
     pub(crate) fn bounds(&self) -> LogBounds {
@@ -188,78 +188,78 @@ mod tests {
         indexes.map(|index| LogEntry { index, term: 1, payload: Bytes::from(vec![0; 10]) }).collect()
     }
 
-    fn mirror_of(indexes: std::ops::RangeInclusive<u64>) -> Mirror {
-        let mut mirror = Mirror::default();
-        mirror.append(&entries(indexes)).unwrap();
-        mirror
+    fn mirror_of(indexes: std::ops::RangeInclusive<u64>) -> LogCache {
+        let mut cache = LogCache::default();
+        cache.append(&entries(indexes)).unwrap();
+        cache
     }
 
-    fn indexes(mirror: &Mirror, from: u64, until: u64, limit_bytes: Option<usize>) -> Vec<u64> {
-        mirror.entries(from, until, limit_bytes).unwrap().iter().map(|entry| entry.index).collect()
+    fn indexes(cache: &LogCache, from: u64, until: u64, limit_bytes: Option<usize>) -> Vec<u64> {
+        cache.entries(from, until, limit_bytes).unwrap().iter().map(|entry| entry.index).collect()
     }
 
     #[test]
     fn a_range_gives_what_is_there_and_a_reversed_range_is_an_error() {
-        let mirror = mirror_of(5..=9);
-        assert_eq!(indexes(&mirror, 0, 7, None), [5, 6]);
-        assert_eq!(indexes(&mirror, 8, 100, None), [8, 9]);
-        assert_eq!(indexes(&mirror, 10, 100, None), [0; 0]);
-        assert_eq!(indexes(&mirror, 0, 3, None), [0; 0]);
-        assert_eq!(indexes(&mirror, 0, u64::MAX, None).len(), 5);
-        assert!(mirror.entries(7, 6, None).is_err());
+        let cache = mirror_of(5..=9);
+        assert_eq!(indexes(&cache, 0, 7, None), [5, 6]);
+        assert_eq!(indexes(&cache, 8, 100, None), [8, 9]);
+        assert_eq!(indexes(&cache, 10, 100, None), [0; 0]);
+        assert_eq!(indexes(&cache, 0, 3, None), [0; 0]);
+        assert_eq!(indexes(&cache, 0, u64::MAX, None).len(), 5);
+        assert!(cache.entries(7, 6, None).is_err());
     }
 
     #[test]
     fn a_byte_limit_cuts_but_never_to_nothing() {
-        let mirror = mirror_of(1..=5);
-        assert_eq!(indexes(&mirror, 1, 6, Some(25)), [1, 2]);
-        assert_eq!(indexes(&mirror, 1, 6, Some(30)), [1, 2, 3]);
-        assert_eq!(indexes(&mirror, 1, 6, Some(0)), [1]);
+        let cache = mirror_of(1..=5);
+        assert_eq!(indexes(&cache, 1, 6, Some(25)), [1, 2]);
+        assert_eq!(indexes(&cache, 1, 6, Some(30)), [1, 2, 3]);
+        assert_eq!(indexes(&cache, 1, 6, Some(0)), [1]);
     }
 
     #[test]
     fn the_bytes_of_any_range_are_known_whatever_went_before_and_after_it() {
-        let mut mirror = mirror_of(1..=9);
-        let each = mirror.bytes() / 9;
-        let count = |mirror: &Mirror, after, through| mirror.bytes_between(after, through) / each;
-        assert_eq!([count(&mirror, 0, 9), count(&mirror, 3, 5), count(&mirror, 5, 5)], [9, 2, 0]);
-        mirror.purge_through(4, 1, &Bytes::new()).unwrap();
-        mirror.truncate_after(Some(7)).unwrap();
-        assert_eq!([count(&mirror, 0, 9), count(&mirror, 5, 9), count(&mirror, 9, 5)], [3, 2, 0]);
-        mirror.append(&[LogEntry { index: 8, term: 1, payload: vec![0; 10 + each].into() }]).unwrap();
-        assert_eq!([count(&mirror, 6, 7), count(&mirror, 7, 8), mirror.bytes() / each], [1, 2, 5]);
-        mirror.purge_through(20, 1, &Bytes::new()).unwrap();
-        assert_eq!([count(&mirror, 0, 30), mirror.bytes()], [0, 0]);
+        let mut cache = mirror_of(1..=9);
+        let each = cache.bytes() / 9;
+        let count = |cache: &LogCache, after, through| cache.bytes_between(after, through) / each;
+        assert_eq!([count(&cache, 0, 9), count(&cache, 3, 5), count(&cache, 5, 5)], [9, 2, 0]);
+        cache.purge_through(4, 1, &Bytes::new()).unwrap();
+        cache.truncate_after(Some(7)).unwrap();
+        assert_eq!([count(&cache, 0, 9), count(&cache, 5, 9), count(&cache, 9, 5)], [3, 2, 0]);
+        cache.append(&[LogEntry { index: 8, term: 1, payload: vec![0; 10 + each].into() }]).unwrap();
+        assert_eq!([count(&cache, 6, 7), count(&cache, 7, 8), cache.bytes() / each], [1, 2, 5]);
+        cache.purge_through(20, 1, &Bytes::new()).unwrap();
+        assert_eq!([count(&cache, 0, 30), cache.bytes()], [0, 0]);
     }
 
     #[test]
     fn entries_must_follow_the_end() {
-        let mut mirror = mirror_of(1..=3);
-        assert!(mirror.append(&entries(5..=6)).is_err());
-        assert!(mirror.append(&entries(3..=3)).is_err());
-        assert!(mirror.append(&[entries(4..=4), entries(6..=6)].concat()).is_err());
-        assert_eq!(mirror.bounds().last, Some((3, 1)));
-        mirror.append(&entries(4..=5)).unwrap();
-        assert_eq!(mirror.bounds().last, Some((5, 1)));
+        let mut cache = mirror_of(1..=3);
+        assert!(cache.append(&entries(5..=6)).is_err());
+        assert!(cache.append(&entries(3..=3)).is_err());
+        assert!(cache.append(&[entries(4..=4), entries(6..=6)].concat()).is_err());
+        assert_eq!(cache.bounds().last, Some((3, 1)));
+        cache.append(&entries(4..=5)).unwrap();
+        assert_eq!(cache.bounds().last, Some((5, 1)));
     }
 
     #[test]
     fn purging_beyond_the_end_empties_the_log_and_moves_it() {
-        let mut mirror = mirror_of(1..=3);
-        assert!(mirror.purge_through(10, 2, &Bytes::new()).unwrap());
-        assert_eq!(mirror.bounds().last, Some((10, 2)));
-        assert_eq!(mirror.bytes(), 0);
-        assert!(!mirror.purge_through(10, 2, &Bytes::new()).unwrap());
-        mirror.append(&entries(11..=12)).unwrap();
-        assert!(mirror.truncate_after(Some(9)).is_err());
-        mirror.truncate_after(Some(10)).unwrap();
-        assert_eq!(mirror.bounds().last, Some((10, 2)));
+        let mut cache = mirror_of(1..=3);
+        assert!(cache.purge_through(10, 2, &Bytes::new()).unwrap());
+        assert_eq!(cache.bounds().last, Some((10, 2)));
+        assert_eq!(cache.bytes(), 0);
+        assert!(!cache.purge_through(10, 2, &Bytes::new()).unwrap());
+        cache.append(&entries(11..=12)).unwrap();
+        assert!(cache.truncate_after(Some(9)).is_err());
+        cache.truncate_after(Some(10)).unwrap();
+        assert_eq!(cache.bounds().last, Some((10, 2)));
     }
 
     #[test]
     fn an_entry_is_not_purged_under_another_term() {
-        let mut mirror = mirror_of(1..=3);
-        assert!(mirror.purge_through(2, 9, &Bytes::new()).is_err());
-        assert_eq!(mirror.bounds().purged, None);
+        let mut cache = mirror_of(1..=3);
+        assert!(cache.purge_through(2, 9, &Bytes::new()).is_err());
+        assert_eq!(cache.bounds().purged, None);
     }
 }

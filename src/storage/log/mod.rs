@@ -24,14 +24,14 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use self::cache::{Mirror, MirrorStart};
-use self::sled::index::Ledger;
-use self::sled::pre_open_backup::Original;
+use self::cache::{CacheStart, LogCache};
+use self::sled::index::LogIndex;
+use self::sled::pre_open_backup::PreOpenBackup;
 use self::sled::record::StoredEntry;
-use self::sled::scan::Image;
-use self::sled::{Engine, EngineOptions, Values};
-use self::wal::Journal;
-use self::wal::checkpoint::{TipFile, TipHome};
+use self::sled::scan::Scan;
+use self::sled::{SledOptions, SledStore, Values};
+use self::wal::Wal;
+use self::wal::checkpoint::{CheckpointFile, CheckpointHome};
 use self::wal::frames::Additions;
 use self::write_queue::{Queue, Request};
 use self::writer::Writer;
@@ -109,22 +109,22 @@ impl LogStore {
             .identity()
             .ok_or_else(|| StorageError::refused("a log needs a directory with an identity"))?;
         let owner = Owner::of(&identity);
-        let tip = TipFile::open(TipHome {
+        let tip = CheckpointFile::open(CheckpointHome {
             directory: directory.path().to_owned(),
             disk: directory.disk(),
             identity_revision: directory.identity_revision(),
         })?;
-        let (journal, journaled) = Journal::open(directory.path(), directory.disk(), owner, tip.counter())?;
+        let (journal, journaled) = Wal::open(directory.path(), directory.disk(), owner, tip.counter())?;
         refuse_missing_engine(&directory.log_directory(), &tip)?;
         let file = directory.log_directory().join("db");
-        let original = Original::keep(file.clone(), directory.disk())?;
-        let engine = EngineOptions {
+        let original = PreOpenBackup::keep(file.clone(), directory.disk())?;
+        let engine = SledOptions {
             directory: directory.log_directory(),
             disk: directory.disk(),
             cache_bytes: options.cache_bytes,
             open_limit: options.open_limit,
         };
-        let checked = Engine::open(engine).and_then(|(engine, values)| {
+        let checked = SledStore::open(engine).and_then(|(engine, values)| {
             match accept(values, journaled, (&tip, owner, &file)) {
                 Ok(accepted) => Ok((engine, accepted)),
                 Err(error) => {
@@ -140,7 +140,7 @@ impl LogStore {
             }
             (checked, original) => {
                 let (engine, accepted) = checked?;
-                if let Err(error) = original.map_or(Ok(()), Original::discard) {
+                if let Err(error) = original.map_or(Ok(()), PreOpenBackup::discard) {
                     engine.close();
                     return Err(error);
                 }
@@ -157,17 +157,17 @@ impl LogStore {
 
     /// Where the log begins and ends, appends included that are not durable yet.
     pub fn bounds(&self) -> LogBounds {
-        self.shared.queue.read(Mirror::bounds)
+        self.shared.queue.read(LogCache::bounds)
     }
 
     /// The vote that was saved last.
     pub fn vote(&self) -> Option<Bytes> {
-        self.shared.queue.read(Mirror::vote)
+        self.shared.queue.read(LogCache::vote)
     }
 
     /// The committed hint that was saved last; after a restart the last one that became durable.
     pub fn committed(&self) -> Option<Bytes> {
-        self.shared.queue.read(Mirror::committed)
+        self.shared.queue.read(LogCache::committed)
     }
 
     /// The entries of `from..until` that are there, from memory. With a limit, the answer ends when its payloads
@@ -181,27 +181,27 @@ impl LogStore {
         until: u64,
         limit_bytes: Option<usize>,
     ) -> Result<Vec<LogEntry>, StorageError> {
-        self.shared.queue.read_checked(|mirror| mirror.entries(from, until, limit_bytes))
+        self.shared.queue.read_checked(|cache| cache.entries(from, until, limit_bytes))
     }
 
     /// What the entries after `after` up to `through` that are there take in memory. It costs next to nothing.
     pub fn bytes_between(&self, after: u64, through: u64) -> usize {
-        self.shared.queue.read(|mirror| mirror.bytes_between(after, through))
+        self.shared.queue.read(|cache| cache.bytes_between(after, through))
     }
 
     /// Appends entries that follow the last one. They are readable when this returns and durable when `done` is
     /// called with `Ok`.
     pub fn append(&self, entries: Vec<LogEntry>, done: Done) {
-        self.shared.queue.submit(done, |mirror| {
-            mirror.append(&entries)?;
+        self.shared.queue.submit(done, |cache| {
+            cache.append(&entries)?;
             Ok(Request::Append(entries))
         });
     }
 
     /// Saves a vote, in order with the appends around it.
     pub fn save_vote(&self, vote: Bytes, done: Done) {
-        self.shared.queue.submit(done, |mirror| {
-            mirror.set_vote(vote.clone());
+        self.shared.queue.submit(done, |cache| {
+            cache.set_vote(vote.clone());
             Ok(Request::Vote(vote))
         });
     }
@@ -213,8 +213,8 @@ impl LogStore {
 
     /// Drops the entries after `kept`, or all entries that are not purged.
     pub fn truncate_after(&self, kept: Option<u64>, done: Done) {
-        self.shared.queue.submit(done, |mirror| {
-            mirror.truncate_after(kept)?;
+        self.shared.queue.submit(done, |cache| {
+            cache.truncate_after(kept)?;
             Ok(Request::Truncate(kept))
         });
     }
@@ -222,8 +222,8 @@ impl LogStore {
     /// Drops the entries up to and with `index`, which has this term; the log may end before it. `opaque` is given
     /// back by [`LogStore::bounds`].
     pub fn purge_through(&self, index: u64, term: u64, opaque: Bytes, done: Done) {
-        self.shared.queue.submit(done, |mirror| {
-            if mirror.purge_through(index, term, &opaque)? {
+        self.shared.queue.submit(done, |cache| {
+            if cache.purge_through(index, term, &opaque)? {
                 Ok(Request::Purge { index, term, opaque })
             } else {
                 Ok(Request::Barrier)
@@ -275,9 +275,9 @@ impl Drop for Shared {
 
 /// The open files of a log.
 struct Parts {
-    engine: Engine,
-    journal: Journal,
-    tip: TipFile,
+    engine: SledStore,
+    journal: Wal,
+    tip: CheckpointFile,
     owner: Owner,
 }
 
@@ -285,26 +285,26 @@ impl Parts {
     /// Gives the engine what it lacks of the journal, and takes what is there then into the tip record.
     fn writer(
         self,
-        (mut image, journaled): (Image, Additions),
+        (mut image, journaled): (Scan, Additions),
         removals_per_step: usize,
     ) -> Result<Writer, StorageError> {
         let strays = std::mem::take(&mut image.strays);
         let unclaimed = image.owner.is_none().then_some(self.owner);
-        let mut ledger = Ledger::new(&image, self.tip.counter());
-        let mut mirror = mirror_of(image);
-        mirror.append(&journaled.entries)?;
+        let mut log_index = LogIndex::new(&image, self.tip.counter());
+        let mut cache = mirror_of(image);
+        cache.append(&journaled.entries)?;
         if let Some(vote) = &journaled.vote {
-            mirror.set_vote(vote.clone());
+            cache.set_vote(vote.clone());
         }
         if let Some(committed) = &journaled.committed {
-            mirror.set_committed(committed.clone());
-            ledger.note_committed(committed.clone());
+            cache.set_committed(committed.clone());
+            log_index.note_committed(committed.clone());
         }
         let Parts { engine, journal, tip, .. } = self;
-        let queue = Arc::new(Queue::new(mirror));
+        let queue = Arc::new(Queue::new(cache));
         let has_written = false;
         let mut writer =
-            Writer { queue, engine, journal, journaled, tip, ledger, removals_per_step, has_written };
+            Writer { queue, engine, journal, journaled, tip, log_index, removals_per_step, has_written };
         match writer.begin(strays, unclaimed) {
             Ok(()) => Ok(writer),
             Err(error) => {
@@ -319,9 +319,9 @@ impl Parts {
 fn accept(
     values: Values,
     journaled: Additions,
-    (tip, owner, file): (&TipFile, Owner, &Path),
-) -> Result<(Image, Additions), StorageError> {
-    let image = Image::read(values)?;
+    (tip, owner, file): (&CheckpointFile, Owner, &Path),
+) -> Result<(Scan, Additions), StorageError> {
+    let image = Scan::read(values)?;
     image.owner.map_or(Ok(()), |found| owner.check(file, found))?;
     verify::compare(&image, tip)?;
     let journaled = verify::lacking(&image, tip.state(), journaled)?;
@@ -329,7 +329,7 @@ fn accept(
 }
 
 /// Opening a log that is gone would create an empty one over the evidence.
-fn refuse_missing_engine(log_directory: &Path, tip: &TipFile) -> Result<(), StorageError> {
+fn refuse_missing_engine(log_directory: &Path, tip: &CheckpointFile) -> Result<(), StorageError> {
     let file = log_directory.join("db");
     let is_there = file.metadata().is_ok_and(|metadata| metadata.len() > 0);
     if tip.state().sequence > 0 && !is_there {
@@ -339,8 +339,8 @@ fn refuse_missing_engine(log_directory: &Path, tip: &TipFile) -> Result<(), Stor
     Ok(())
 }
 
-fn mirror_of(image: Image) -> Mirror {
-    Mirror::new(MirrorStart {
+fn mirror_of(image: Scan) -> LogCache {
+    LogCache::new(CacheStart {
         purged: image.purged.map(|mark| (mark.index, mark.term, mark.opaque)),
         entries: image.entries.into_iter().map(StoredEntry::into_log_entry).collect(),
         vote: image.vote.map(|record| record.vote),

@@ -14,8 +14,8 @@ use bytes::{Bytes, BytesMut};
 
 use super::sled::pre_open_backup;
 use super::sled::record::{Chunk, LogRecord, PurgeMark, RECORD_CAP_BYTES, RecordContent, StoredEntry};
-use super::wal::checkpoint::{self, Position, TipState};
-use super::wal::end_marker::JournalEnd;
+use super::wal::checkpoint::{self, Checkpoint, Position};
+use super::wal::end_marker::EndMarker;
 use super::wal::frames::{self, Frames};
 use crate::codec::{self, ENVELOPE_BYTES};
 use crate::storage::chain::ChainHash;
@@ -27,7 +27,7 @@ const MAGIC_PREFIX: &[u8] = b"SK";
 
 /// An entry that is whole.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RemainingEntry {
+pub struct SalvagedEntry {
     /// The entry.
     pub entry: LogEntry,
     /// The term of the entry before it, where that is known.
@@ -38,9 +38,9 @@ pub struct RemainingEntry {
 
 /// What is left of a log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Remains {
+pub struct Salvage {
     /// In no order. Some may have been cut off once, because another leader had others in their places.
-    pub entries: Vec<RemainingEntry>,
+    pub entries: Vec<SalvagedEntry>,
     /// Index and term of the last entry that is known to have been there.
     pub last: Option<(u64, u64)>,
     /// Whether more may have been acknowledged than `last`.
@@ -49,27 +49,27 @@ pub struct Remains {
     pub committed: Option<Bytes>,
 }
 
-impl Remains {
+impl Salvage {
     /// What a log that has opened holds; its files know more of it than it gives.
     ///
     /// # Errors
     /// [`StorageError::Io`], the fatal error of the log if there was one.
-    pub fn of(directory: &DataDir, log: &LogStore) -> Result<Remains, StorageError> {
+    pub fn of(directory: &DataDir, log: &LogStore) -> Result<Salvage, StorageError> {
         let bounds = log.bounds();
         let mut term_before = bounds.purged.map(|(_, term, _)| term);
-        let mut entries = Remains::read(directory)?.entries;
+        let mut entries = Salvage::read(directory)?.entries;
         entries.extend(log.entries(0, u64::MAX, None)?.into_iter().map(|entry| {
             let term_before = term_before.replace(entry.term);
-            RemainingEntry { entry, term_before, chain: None }
+            SalvagedEntry { entry, term_before, chain: None }
         }));
-        Ok(Remains { entries, last: bounds.last, may_lack_its_end: false, committed: log.committed() })
+        Ok(Salvage { entries, last: bounds.last, may_lack_its_end: false, committed: log.committed() })
     }
 
     /// What is whole in a directory whose log does not open.
     ///
     /// # Errors
     /// [`StorageError::Io`] if its files can not be read, [`StorageError::Refused`] if it has no identity.
-    pub fn read(directory: &DataDir) -> Result<Remains, StorageError> {
+    pub fn read(directory: &DataDir) -> Result<Salvage, StorageError> {
         let mut reader = Reader::default();
         let identity = directory.identity();
         let owner = identity.as_ref().map(Owner::of).ok_or_else(|| StorageError::refused("nobody's log"))?;
@@ -91,7 +91,7 @@ impl Remains {
         let (frames, is_whole) = journaled(directory.path(), owner, counter)?;
         // Without a tip record nothing says which frames are older than what the engine holds.
         let journaled = reader.take_frames(frames, (counter, before));
-        Ok(Remains {
+        Ok(Salvage {
             may_lack_its_end: acknowledged.is_none() || !is_whole || log_owner != owner,
             entries: reader.entries.into_values().collect(),
             last: later(recorded, journaled),
@@ -103,7 +103,7 @@ impl Remains {
 /// Where the log ends by the newest record of the engine and by the tip record.
 fn recorded_end(
     (newest, end): (u64, Option<(u64, u64)>),
-    acknowledged: Option<TipState>,
+    acknowledged: Option<Checkpoint>,
     is_own: bool,
 ) -> Option<(u64, u64)> {
     let Some(state) = acknowledged else { return end };
@@ -139,7 +139,7 @@ fn journaled(directory: &Path, owner: Owner, tip_counter: u64) -> Result<(Frames
         return Ok((Frames::new(), false));
     }
     let frames = frames::whole_frames(&journal, &path).unwrap_or_default();
-    let is_there = JournalEnd::read(directory, owner).is_ok_and(|said| {
+    let is_there = EndMarker::read(directory, owner).is_ok_and(|said| {
         let is_needed = said.tip_counter >= tip_counter && said.frames > 0;
         !is_needed || frames.contains_key(&(said.tip_counter, said.frames - 1))
     });
@@ -150,7 +150,7 @@ fn journaled(directory: &Path, owner: Owner, tip_counter: u64) -> Result<(Frames
 #[derive(Default)]
 struct Reader {
     /// By index and term, which name an entry in every log of a cluster.
-    entries: BTreeMap<(u64, u64), RemainingEntry>,
+    entries: BTreeMap<(u64, u64), SalvagedEntry>,
     /// The hash of the one before each entry of the engine.
     previous: Vec<((u64, u64), ChainHash)>,
     positions: HashMap<ChainHash, Position>,
@@ -244,8 +244,8 @@ impl Reader {
         }
     }
 
-    fn take(&mut self, entry: LogEntry, term_before: Option<u64>) -> &mut RemainingEntry {
-        let found = self.entries.entry((entry.index, entry.term)).or_insert(RemainingEntry {
+    fn take(&mut self, entry: LogEntry, term_before: Option<u64>) -> &mut SalvagedEntry {
+        let found = self.entries.entry((entry.index, entry.term)).or_insert(SalvagedEntry {
             entry,
             term_before: None,
             chain: None,

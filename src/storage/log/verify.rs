@@ -16,14 +16,14 @@
 //! engine itself could not read behind its last sync, and the comparison proves that nothing acknowledged was in it.
 //! Tested in `tests/storage/quarantine.rs`, `faults.rs` and `power_cut.rs`.
 
-use super::sled::scan::Image;
-use super::wal::checkpoint::{Position, TipFile, TipState};
+use super::sled::scan::Scan;
+use super::wal::checkpoint::{Checkpoint, CheckpointFile, Position};
 use super::wal::frames::Additions;
 use crate::storage::chain::ChainHash;
 use crate::storage::{Damage, StorageError};
 
 /// The tip state that belongs to an image.
-pub(crate) fn tip_state_of(image: &Image) -> TipState {
+pub(crate) fn tip_state_of(image: &Scan) -> Checkpoint {
     let purged =
         image.purged.as_ref().map(|mark| Position { index: mark.index, term: mark.term, chain: mark.chain });
     let last = image
@@ -32,14 +32,14 @@ pub(crate) fn tip_state_of(image: &Image) -> TipState {
         .map(|entry| Position { index: entry.index, term: entry.term, chain: entry.hash() })
         .or(purged);
     let vote = image.vote.as_ref().map(|record| ChainHash::of_bytes(&record.vote));
-    TipState { sequence: image.sequence, vote, last, purged }
+    Checkpoint { sequence: image.sequence, vote, last, purged }
 }
 
 /// Accepts an image that holds at least what the tip record says.
 ///
 /// # Errors
 /// [`StorageError::Quarantine`] that names what is missing.
-pub(crate) fn compare(image: &Image, tip: &TipFile) -> Result<(), StorageError> {
+pub(crate) fn compare(image: &Scan, tip: &CheckpointFile) -> Result<(), StorageError> {
     let acknowledged = tip.state();
     if image.tip_counter > tip.counter() {
         let detail = format!("the log has seen tip {}, the file has {}", image.tip_counter, tip.counter());
@@ -57,7 +57,7 @@ pub(crate) fn compare(image: &Image, tip: &TipFile) -> Result<(), StorageError> 
 }
 
 /// The log is older than the tip. If entries are missing at its end, they are named.
-fn stale_log(image: &Image, acknowledged: &TipState) -> StorageError {
+fn stale_log(image: &Scan, acknowledged: &Checkpoint) -> StorageError {
     let found = tip_state_of(image);
     let detail = format!(
         "the log ends at write {} and {}, acknowledged were write {} and {}",
@@ -78,7 +78,7 @@ fn entry_text(position: Option<Position>) -> String {
     position.map_or_else(|| "no entry".to_owned(), |position| format!("entry {}", position.index))
 }
 
-fn compare_vote(image: &Image, acknowledged: &TipState) -> Result<(), StorageError> {
+fn compare_vote(image: &Scan, acknowledged: &Checkpoint) -> Result<(), StorageError> {
     let found = tip_state_of(image).vote;
     let is_newer = image.vote.as_ref().is_some_and(|record| record.stamp.sequence > acknowledged.sequence);
     if is_newer || found == acknowledged.vote {
@@ -87,7 +87,7 @@ fn compare_vote(image: &Image, acknowledged: &TipState) -> Result<(), StorageErr
     Err(StorageError::quarantine(Damage::VoteLost, "the vote in the log is not the acknowledged one"))
 }
 
-fn compare_purge_mark(image: &Image, acknowledged: &TipState) -> Result<(), StorageError> {
+fn compare_purge_mark(image: &Scan, acknowledged: &Checkpoint) -> Result<(), StorageError> {
     let found = tip_state_of(image).purged;
     let is_newer = image.purged.as_ref().is_some_and(|mark| {
         mark.stamp.sequence > acknowledged.sequence
@@ -104,7 +104,7 @@ fn compare_purge_mark(image: &Image, acknowledged: &TipState) -> Result<(), Stor
     Err(StorageError::quarantine(Damage::PurgeMarkLost, detail))
 }
 
-fn compare_last(image: &Image, acknowledged: &TipState, last: Position) -> Result<(), StorageError> {
+fn compare_last(image: &Scan, acknowledged: &Checkpoint, last: Position) -> Result<(), StorageError> {
     if let Some(mark) = &image.purged
         && mark.index >= last.index
     {
@@ -134,7 +134,7 @@ fn compare_last(image: &Image, acknowledged: &TipState, last: Position) -> Resul
     }
 }
 
-fn was_cut_on_purpose(image: &Image, acknowledged: &TipState, last: Position) -> bool {
+fn was_cut_on_purpose(image: &Scan, acknowledged: &Checkpoint, last: Position) -> bool {
     image.truncation.as_ref().is_some_and(|mark| {
         mark.stamp.sequence > acknowledged.sequence
             && mark.stamp.sequence == image.sequence
@@ -148,8 +148,8 @@ fn was_cut_on_purpose(image: &Image, acknowledged: &TipState, last: Position) ->
 /// # Errors
 /// [`StorageError::Quarantine`] if the two do not belong together.
 pub(crate) fn lacking(
-    image: &Image,
-    acknowledged: &TipState,
+    image: &Scan,
+    acknowledged: &Checkpoint,
     mut additions: Additions,
 ) -> Result<Additions, StorageError> {
     // Whatever the engine has beyond the tip was written after the journal, so its hint is the newer one.

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use tokio::sync::watch;
 
-use super::cache::Mirror;
+use super::cache::LogCache;
 use crate::storage::sync::{Condvar, Mutex, MutexGuard};
 use crate::storage::{Done, LogEntry, LogStatistics, StorageError};
 
@@ -45,7 +45,7 @@ pub(crate) struct Work {
 
 #[derive(Default)]
 struct State {
-    mirror: Mirror,
+    cache: LogCache,
     queued: VecDeque<Queued>,
     /// A committed hint that no value carries yet.
     committed: Option<Bytes>,
@@ -76,8 +76,8 @@ pub(crate) struct Queue {
 }
 
 impl Queue {
-    pub(crate) fn new(mirror: Mirror) -> Queue {
-        let state = State { mirror, ..State::default() };
+    pub(crate) fn new(cache: LogCache) -> Queue {
+        let state = State { cache, ..State::default() };
         Queue {
             state: Mutex::new(state),
             work: Condvar::new(),
@@ -95,27 +95,27 @@ impl Queue {
     }
 
     /// Reads the mirror.
-    pub(crate) fn read<T>(&self, read: impl FnOnce(&Mirror) -> T) -> T {
-        read(&self.lock().mirror)
+    pub(crate) fn read<T>(&self, read: impl FnOnce(&LogCache) -> T) -> T {
+        read(&self.lock().cache)
     }
 
     /// Reads the mirror unless the store has failed.
     pub(crate) fn read_checked<T>(
         &self,
-        read: impl FnOnce(&Mirror) -> Result<T, StorageError>,
+        read: impl FnOnce(&LogCache) -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
         let state = self.lock();
         match &state.fatal {
             Some(error) => Err(error.clone()),
-            None => read(&state.mirror),
+            None => read(&state.cache),
         }
     }
 
     pub(crate) fn statistics(&self) -> LogStatistics {
         let state = self.lock();
         LogStatistics {
-            mirror_bytes: state.mirror.bytes(),
-            mirror_entries: state.mirror.entry_count(),
+            mirror_bytes: state.cache.bytes(),
+            mirror_entries: state.cache.entry_count(),
             queue_length: state.queued.len() + state.under_way.len(),
             ..state.statistics.clone()
         }
@@ -125,13 +125,13 @@ impl Queue {
     pub(crate) fn submit(
         &self,
         done: Done,
-        change: impl FnOnce(&mut Mirror) -> Result<Request, StorageError>,
+        change: impl FnOnce(&mut LogCache) -> Result<Request, StorageError>,
     ) {
         let mut state = self.lock();
         let refusal = match &state.fatal {
             Some(error) => Err(error.clone()),
             None if state.closing => Err(StorageError::Closed),
-            None => change(&mut state.mirror),
+            None => change(&mut state.cache),
         };
         match refusal {
             Ok(request) => {
@@ -148,7 +148,7 @@ impl Queue {
 
     pub(crate) fn set_committed(&self, committed: Bytes) {
         let mut state = self.lock();
-        state.mirror.set_committed(committed.clone());
+        state.cache.set_committed(committed.clone());
         state.committed = Some(committed);
     }
 

@@ -13,12 +13,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::sled::index::{Ledger, Truncation};
+use super::sled::index::{LogIndex, Truncation};
 use super::sled::record::{self, Key, LogRecord, RecordContent};
-use super::sled::{Engine, panic_text};
-use super::wal::checkpoint::TipFile;
+use super::sled::{SledStore, panic_text};
+use super::wal::checkpoint::CheckpointFile;
 use super::wal::frames::Additions;
-use super::wal::{self, ADDITIONS_BYTES_MAX, Journal};
+use super::wal::{self, ADDITIONS_BYTES_MAX, Wal};
 use super::write_queue::{Queue, Queued, Request, Work};
 use crate::codec;
 use crate::storage::data_dir::owner::Owner;
@@ -32,12 +32,12 @@ const STEP_BYTES_MAX: usize = 1 << 20;
 /// What the writer owns.
 pub(crate) struct Writer {
     pub(crate) queue: Arc<Queue>,
-    pub(crate) engine: Engine,
-    pub(crate) journal: Journal,
+    pub(crate) engine: SledStore,
+    pub(crate) journal: Wal,
     /// What is acknowledged and only in the journal.
     pub(crate) journaled: Additions,
-    pub(crate) tip: TipFile,
-    pub(crate) ledger: Ledger,
+    pub(crate) tip: CheckpointFile,
+    pub(crate) log_index: LogIndex,
     /// Most keys removed between two steps.
     pub(crate) removals_per_step: usize,
     /// Whether the engine was written since keys were removed last.
@@ -72,10 +72,10 @@ impl Writer {
     }
 
     fn work(&mut self) -> Result<(), StorageError> {
-        while let Some(work) = self.queue.take(self.ledger.has_removable()) {
+        while let Some(work) = self.queue.take(self.log_index.has_removable()) {
             let Work { mut queued, committed } = work;
             if let Some(committed) = committed {
-                self.ledger.note_committed(committed);
+                self.log_index.note_committed(committed);
             }
             let is_idle = queued.is_empty();
             while let Some(next) = queued.pop_front() {
@@ -132,7 +132,7 @@ impl Writer {
         if !self.journal.has_room() {
             self.settle()?;
         }
-        additions.committed = self.ledger.committed();
+        additions.committed = self.log_index.committed();
         let written_bytes = self.journal.append(&additions)?;
         self.journaled.extend(additions);
         Ok(written_bytes)
@@ -152,8 +152,8 @@ impl Writer {
         let journaled = vote.map(Request::Vote).into_iter().chain([Request::Append(entries)]);
         let written_bytes = self.write(journaled.chain(requests))?;
         self.engine.sync()?;
-        self.tip.write(self.ledger.tip_state())?;
-        self.ledger.note_tip(self.tip.counter());
+        self.tip.write(self.log_index.tip_state())?;
+        self.log_index.note_tip(self.tip.counter());
         self.journal.begin_after(self.tip.counter());
         self.has_written = true;
         Ok(written_bytes)
@@ -172,11 +172,11 @@ impl Writer {
             written_bytes += match request {
                 Request::Append(_) | Request::Barrier => 0,
                 Request::Vote(vote) => {
-                    let record = self.ledger.vote(vote)?;
+                    let record = self.log_index.vote(vote)?;
                     self.insert([record])?
                 }
                 Request::Purge { index, term, opaque } => {
-                    let mark = self.ledger.purge(index, term, opaque)?;
+                    let mark = self.log_index.purge(index, term, opaque)?;
                     self.insert([mark])?
                 }
                 Request::Truncate(kept) => self.truncate(kept)?,
@@ -189,7 +189,7 @@ impl Writer {
         if entries.is_empty() {
             return Ok(0);
         }
-        let values = self.ledger.append(&entries)?;
+        let values = self.log_index.append(&entries)?;
         self.insert(values)
     }
 
@@ -203,7 +203,7 @@ impl Writer {
     }
 
     fn truncate(&mut self, kept: Option<u64>) -> Result<u64, StorageError> {
-        let Some(truncation) = self.ledger.truncate(kept) else { return Ok(0) };
+        let Some(truncation) = self.log_index.truncate(kept) else { return Ok(0) };
         let mut changes: Vec<(Key, Option<Bytes>)> =
             truncation.removed.iter().map(|key| (*key, None)).collect();
         if let Some(value) = self.shortened_boundary(&truncation)? {
@@ -244,7 +244,7 @@ impl Writer {
     /// Removes what a purge left over, a little at a time, because a large removal would hold up the next step.
     fn remove_some(&mut self) -> Result<(), StorageError> {
         self.has_written = false;
-        let keys = self.ledger.take_removable(self.removals_per_step);
+        let keys = self.log_index.take_removable(self.removals_per_step);
         if keys.is_empty() {
             return Ok(());
         }

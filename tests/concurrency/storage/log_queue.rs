@@ -11,7 +11,7 @@ use bytes::Bytes;
 use shuttle::sync::{Arc, Mutex, mpsc};
 use shuttle::thread;
 
-use super::cache::Mirror;
+use super::cache::LogCache;
 use super::write_queue::{Queue, Queued, Request, Work};
 use super::{LogEntry, StorageError};
 use crate::schedules;
@@ -33,7 +33,7 @@ struct Scene {
 impl Scene {
     fn new() -> Arc<Self> {
         Arc::new(Self {
-            queue: Queue::new(Mirror::default()),
+            queue: Queue::new(LogCache::default()),
             disk: Mutex::new(Vec::new()),
             answers: Mutex::new(Vec::new()),
             refused: AtomicUsize::new(0),
@@ -51,10 +51,10 @@ impl Scene {
             scene.answered(of.load(Ordering::SeqCst), had_failed, &result);
             told.send(()).unwrap();
         };
-        self.queue.submit(Box::new(done), |mirror| {
-            let next = mirror.bounds().last.map_or(1, |(last, _)| last + 1);
+        self.queue.submit(Box::new(done), |cache| {
+            let next = cache.bounds().last.map_or(1, |(last, _)| last + 1);
             let entry = LogEntry { index: next, term: 1, payload: Bytes::new() };
-            mirror.append(std::slice::from_ref(&entry))?;
+            cache.append(std::slice::from_ref(&entry))?;
             index.store(usize::try_from(next).unwrap(), Ordering::SeqCst);
             Ok(Request::Append(vec![entry]))
         });

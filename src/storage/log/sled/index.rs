@@ -10,11 +10,11 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::record::{self, Key, PurgeMark, Stamp, StoredEntry, TruncationMark, VoteRecord};
-use super::scan::{Image, RecordSpan};
+use super::scan::{RecordSpan, Scan};
 use crate::codec::{self, CodecError};
 use crate::storage::chain::ChainHash;
 use crate::storage::log::verify;
-use crate::storage::log::wal::checkpoint::{Position, TipState};
+use crate::storage::log::wal::checkpoint::{Checkpoint, Position};
 use crate::storage::{LogEntry, StorageError, format};
 
 /// A value to store, in the order given.
@@ -22,8 +22,8 @@ pub(crate) type Write = (Key, Bytes);
 
 /// The writer's view of the engine.
 #[derive(Debug)]
-pub(crate) struct Ledger {
-    state: TipState,
+pub(crate) struct LogIndex {
+    state: Checkpoint,
     /// The counter of the last durable tip record.
     tip_counter: u64,
     committed: Option<Bytes>,
@@ -45,14 +45,14 @@ pub(crate) struct Truncation {
     pub(crate) mark: TruncationMark,
 }
 
-impl Ledger {
-    pub(crate) fn new(image: &Image, tip_counter: u64) -> Ledger {
+impl LogIndex {
+    pub(crate) fn new(image: &Scan, tip_counter: u64) -> LogIndex {
         let positions = image.entries.iter().map(|entry| Position {
             index: entry.index,
             term: entry.term,
             chain: entry.hash(),
         });
-        Ledger {
+        LogIndex {
             state: verify::tip_state_of(image),
             tip_counter,
             committed: image.committed.clone(),
@@ -63,7 +63,7 @@ impl Ledger {
     }
 
     /// What the tip record must say once the changes made so far are durable.
-    pub(crate) fn tip_state(&self) -> TipState {
+    pub(crate) fn tip_state(&self) -> Checkpoint {
         self.state
     }
 
@@ -176,7 +176,7 @@ impl Ledger {
     }
 }
 
-impl Ledger {
+impl LogIndex {
     fn chain_at(&self, index: u64) -> Option<ChainHash> {
         let first = self.positions.front()?.index;
         let place = usize::try_from(index.checked_sub(first)?).ok()?;

@@ -1,7 +1,7 @@
 //! The log engine under guard: sled, opened where a panic cannot escape and synced where it does not sync itself.
 //!
 //! sled promises less than a log needs, so this module adds the difference: its `flush` does not sync, therefore
-//! [`Engine::sync`] syncs a handle of its own on the same file; it panics on damage, therefore it is opened on a
+//! [`SledStore::sync`] syncs a handle of its own on the same file; it panics on damage, therefore it is opened on a
 //! thread of its own; it moves large pages into files under `blobs/` that it never syncs, therefore that directory is
 //! checked to stay empty; files that it leaves half-written when it is killed while opening are removed first. Nothing
 //! else may name sled. Values come and go as bytes; what they mean is not known here. Tested in `tests/storage/`.
@@ -34,7 +34,7 @@ const ENGINE_THREADS: &str = "sled-io";
 
 /// How the engine is opened.
 #[derive(Debug, Clone)]
-pub(crate) struct EngineOptions {
+pub(crate) struct SledOptions {
     pub(crate) directory: PathBuf,
     pub(crate) disk: Arc<dyn Disk>,
     /// Memory for pages.
@@ -44,7 +44,7 @@ pub(crate) struct EngineOptions {
 }
 
 /// An open engine. All writes come from one thread.
-pub(crate) struct Engine {
+pub(crate) struct SledStore {
     database: sled::Db,
     file: File,
     file_path: PathBuf,
@@ -55,12 +55,12 @@ pub(crate) struct Engine {
 /// All keys and values, in order of the keys.
 pub(crate) type Values = Vec<(Vec<u8>, Bytes)>;
 
-impl Engine {
+impl SledStore {
     /// Opens or creates the engine and reads everything that it holds.
     ///
     /// # Errors
     /// [`StorageError::Quarantine`] for whatever sled cannot or will not read, [`StorageError::Io`].
-    pub(crate) fn open(options: EngineOptions) -> Result<(Engine, Values), StorageError> {
+    pub(crate) fn open(options: SledOptions) -> Result<(SledStore, Values), StorageError> {
         create_durably(options.disk.as_ref(), &options.directory)?;
         remove_unfinished_snapshots(&options)?;
         remove_unfinished_settings(&options)?;
@@ -84,7 +84,7 @@ impl Engine {
         // sled removes some of these files when it opens, and with them the sign that something is wrong.
         refuse_blobs(&blobs_path)?;
         let (database, values) = open_contained(&options)?;
-        let engine = Engine { database, file, file_path, blobs_path, disk: options.disk };
+        let engine = SledStore { database, file, file_path, blobs_path, disk: options.disk };
         engine.sync()?;
         engine.sync_names(&options.directory)?;
         Ok((engine, values))
@@ -100,12 +100,12 @@ impl Engine {
         sync_directory(self.disk.as_ref(), directory)
     }
 
-    /// Stores one value; durable after the next [`Engine::sync`].
+    /// Stores one value; durable after the next [`SledStore::sync`].
     pub(crate) fn insert(&self, key: Key, value: &Bytes) -> Result<(), StorageError> {
         self.database.insert(key.to_bytes(), value.as_ref()).map(drop).map_err(failed)
     }
 
-    /// Removes one value; durable after the next [`Engine::sync`].
+    /// Removes one value; durable after the next [`SledStore::sync`].
     pub(crate) fn remove(&self, key: Key) -> Result<(), StorageError> {
         self.database.remove(key.to_bytes()).map(drop).map_err(failed)
     }
@@ -171,7 +171,7 @@ fn failed(error: sled::Error) -> StorageError {
 }
 
 /// A process that is killed while sled opens leaves a half-written file that sled then takes for a whole one.
-fn remove_unfinished_snapshots(options: &EngineOptions) -> Result<(), StorageError> {
+fn remove_unfinished_snapshots(options: &SledOptions) -> Result<(), StorageError> {
     let listing = |error: io::Error| StorageError::io("list", &options.directory, &error);
     for file in fs::read_dir(&options.directory).map_err(listing)? {
         let path = file.map_err(listing)?.path();
@@ -185,7 +185,7 @@ fn remove_unfinished_snapshots(options: &EngineOptions) -> Result<(), StorageErr
 
 /// A process that is killed while sled opens for the first time leaves settings that sled then never reads again, with an end that
 /// is missing or, after a power cut, zeros. They say nothing but how every build opens it, and sled writes them again where there are none.
-fn remove_unfinished_settings(options: &EngineOptions) -> Result<(), StorageError> {
+fn remove_unfinished_settings(options: &SledOptions) -> Result<(), StorageError> {
     let path = options.directory.join("conf");
     let settings = match fs::read(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
@@ -201,7 +201,7 @@ fn remove_unfinished_settings(options: &EngineOptions) -> Result<(), StorageErro
 }
 
 /// Opens sled and reads all values on a thread of its own, so that neither a panic nor a hang gets out.
-fn open_contained(options: &EngineOptions) -> Result<(sled::Db, Values), StorageError> {
+fn open_contained(options: &SledOptions) -> Result<(sled::Db, Values), StorageError> {
     silence_engine_panics();
     let (sender, receiver) = mpsc::channel();
     let config = sled::Config::new()
@@ -226,7 +226,7 @@ fn open_contained(options: &EngineOptions) -> Result<(sled::Db, Values), Storage
     }
 }
 
-fn open_and_read(config: &sled::Config, options: &EngineOptions) -> Result<(sled::Db, Values), StorageError> {
+fn open_and_read(config: &sled::Config, options: &SledOptions) -> Result<(sled::Db, Values), StorageError> {
     let database = open_patiently(config, options)?;
     let mut values = Vec::new();
     for pair in database.iter() {
@@ -238,7 +238,7 @@ fn open_and_read(config: &sled::Config, options: &EngineOptions) -> Result<(sled
 
 /// A sled that was just closed in this process lets go of its file a moment later; no other process can hold it,
 /// because the directory is locked.
-fn open_patiently(config: &sled::Config, options: &EngineOptions) -> Result<sled::Db, StorageError> {
+fn open_patiently(config: &sled::Config, options: &SledOptions) -> Result<sled::Db, StorageError> {
     let deadline = Instant::now() + Duration::from_secs(5);
     loop {
         match config.open() {
@@ -255,7 +255,7 @@ fn open_patiently(config: &sled::Config, options: &EngineOptions) -> Result<sled
 }
 
 /// A disk that refuses is an error of the disk; everything else is damage.
-fn unreadable(error: &sled::Error, options: &EngineOptions) -> StorageError {
+fn unreadable(error: &sled::Error, options: &SledOptions) -> StorageError {
     match error {
         sled::Error::Io(cause)
             if matches!(

@@ -16,19 +16,19 @@ use crate::storage::data_dir::sync_directory;
 use crate::storage::disk::Disk;
 
 /// A copy of the file. Dropped, it stays for the next start.
-pub(crate) struct Original {
+pub(crate) struct PreOpenBackup {
     file: PathBuf,
     copy: PathBuf,
     disk: Arc<dyn Disk>,
 }
 
-impl Original {
+impl PreOpenBackup {
     /// Copies the file of the engine; nothing if there is none. What a start has left behind that was killed is put back first.
     ///
     /// # Errors
     /// [`StorageError::Io`], also if there is no room for a second one.
-    pub(crate) fn keep(file: PathBuf, disk: Arc<dyn Disk>) -> Result<Option<Original>, StorageError> {
-        let original = Original { copy: copy_of(&file), file, disk };
+    pub(crate) fn keep(file: PathBuf, disk: Arc<dyn Disk>) -> Result<Option<PreOpenBackup>, StorageError> {
+        let original = PreOpenBackup { copy: copy_of(&file), file, disk };
         if original.copy.exists() {
             original.put_back()?;
         }

@@ -1,6 +1,6 @@
 //! The log as the engine holds it, read and checked value by value when the store opens.
 //!
-//! An [`Image`] exists only if every value is whole, the live entries have no hole, and each entry follows from the
+//! An [`Scan`] exists only if every value is whole, the live entries have no hole, and each entry follows from the
 //! one before it. What is not live is listed to be removed: records at or below the purge mark, whose removal is
 //! never synced on its own, and chunks that no record claims behind the last entry, which an unfinished write left.
 //! Nothing is ever dropped because it cannot be read. Tested in `tests/storage/quarantine.rs`.
@@ -29,7 +29,7 @@ pub(crate) struct RecordSpan {
 
 /// Everything the engine holds.
 #[derive(Debug, Default)]
-pub(crate) struct Image {
+pub(crate) struct Scan {
     /// The highest sequence number of any value.
     pub(crate) sequence: u64,
     /// The highest counter of a tip record that any value was written after.
@@ -51,10 +51,10 @@ pub(crate) struct Image {
     pub(crate) strays: Vec<Key>,
 }
 
-impl Image {
+impl Scan {
     /// Reads and checks all values, which come in order of their keys.
-    pub(crate) fn read(values: Values) -> Result<Image, StorageError> {
-        let mut image = Image::default();
+    pub(crate) fn read(values: Values) -> Result<Scan, StorageError> {
+        let mut image = Scan::default();
         let mut records = BTreeMap::new();
         let mut chunks = BTreeMap::new();
         for (key, value) in values {

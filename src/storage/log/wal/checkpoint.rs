@@ -37,7 +37,7 @@ pub(crate) struct Position {
 
 /// What the engine holds, at least.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub(crate) struct TipState {
+pub(crate) struct Checkpoint {
     /// The sequence number of the last value that was written to the engine.
     pub(crate) sequence: u64,
     /// The hash of the vote.
@@ -55,12 +55,12 @@ struct Slot {
     owner: Owner,
     /// The revision of the identity that was durable at that time.
     identity_revision: u64,
-    state: TipState,
+    state: Checkpoint,
 }
 
 /// Where the tip file is and what it must agree with.
 #[derive(Debug, Clone)]
-pub(crate) struct TipHome {
+pub(crate) struct CheckpointHome {
     pub(crate) directory: PathBuf,
     pub(crate) disk: Arc<dyn Disk>,
     /// The revision of the durable identity; grows while the file is open.
@@ -69,7 +69,7 @@ pub(crate) struct TipHome {
 
 /// The open tip file.
 #[derive(Debug)]
-pub(crate) struct TipFile {
+pub(crate) struct CheckpointFile {
     file: File,
     path: PathBuf,
     disk: Arc<dyn Disk>,
@@ -77,7 +77,7 @@ pub(crate) struct TipFile {
     newest: Slot,
 }
 
-impl TipFile {
+impl CheckpointFile {
     pub(crate) fn path_in(directory: &Path) -> PathBuf {
         directory.join("tip")
     }
@@ -85,7 +85,7 @@ impl TipFile {
     /// Creates the file with an empty state, durable when this returns. It gets its name when it is whole, so that a
     /// crash leaves none or one that is unused, and never one that looks damaged.
     pub(crate) fn create(directory: &Path, disk: Arc<dyn Disk>, owner: Owner) -> Result<(), StorageError> {
-        let path = TipFile::path_in(directory);
+        let path = CheckpointFile::path_in(directory);
         let beside = path.with_extension("tmp");
         let failed = |operation| {
             let beside = beside.clone();
@@ -93,7 +93,7 @@ impl TipFile {
         };
         let file = File::create(&beside).map_err(failed("create"))?;
         file.set_len(FILE_BYTES).map_err(failed("extend"))?;
-        let empty = Slot { counter: 1, owner, identity_revision: 0, state: TipState::default() };
+        let empty = Slot { counter: 1, owner, identity_revision: 0, state: Checkpoint::default() };
         for counter in [0, 1] {
             let slot = encode_slot(&Slot { counter, ..empty });
             disk.write_at(&file, &beside, offset_of(counter), &slot).map_err(failed("write"))?;
@@ -104,8 +104,8 @@ impl TipFile {
     }
 
     /// Opens the file and reads its newest slot.
-    pub(crate) fn open(home: TipHome) -> Result<TipFile, StorageError> {
-        let path = TipFile::path_in(&home.directory);
+    pub(crate) fn open(home: CheckpointHome) -> Result<CheckpointFile, StorageError> {
+        let path = CheckpointFile::path_in(&home.directory);
         let file = OpenOptions::new().read(true).write(true).open(&path).map_err(|error| {
             if error.kind() == ErrorKind::NotFound {
                 StorageError::quarantine(Damage::TipMissing, path.display().to_string())
@@ -119,15 +119,15 @@ impl TipFile {
             let detail = format!("it has revision {revision}, the tip has seen {}", newest.identity_revision);
             return Err(StorageError::quarantine(Damage::IdentityStale, detail));
         }
-        Ok(TipFile { file, path, disk: home.disk, identity_revision: home.identity_revision, newest })
+        Ok(CheckpointFile { file, path, disk: home.disk, identity_revision: home.identity_revision, newest })
     }
 
     /// Whether the file is there and says that nothing was ever acknowledged.
     pub(crate) fn is_unused(directory: &Path) -> Result<bool, StorageError> {
-        let path = TipFile::path_in(directory);
+        let path = CheckpointFile::path_in(directory);
         let file = File::open(&path).map_err(|error| StorageError::io("open", &path, &error))?;
         match read_newest(&file, &path) {
-            Ok(newest) => Ok(newest.state == TipState::default()),
+            Ok(newest) => Ok(newest.state == Checkpoint::default()),
             Err(StorageError::Quarantine(_)) => Ok(false),
             Err(error) => Err(error),
         }
@@ -137,12 +137,12 @@ impl TipFile {
         self.newest.counter
     }
 
-    pub(crate) fn state(&self) -> &TipState {
+    pub(crate) fn state(&self) -> &Checkpoint {
         &self.newest.state
     }
 
     /// Writes the state into the older slot; durable when this returns.
-    pub(crate) fn write(&mut self, state: TipState) -> Result<(), StorageError> {
+    pub(crate) fn write(&mut self, state: Checkpoint) -> Result<(), StorageError> {
         let next = Slot {
             counter: self.newest.counter + 1,
             owner: self.newest.owner,
@@ -161,8 +161,8 @@ impl TipFile {
 }
 
 /// Whose file it is, the counter and the state of its newest slot that is whole, whatever else is damaged.
-pub(crate) fn remaining(directory: &Path) -> Option<(Owner, u64, TipState)> {
-    let path = TipFile::path_in(directory);
+pub(crate) fn remaining(directory: &Path) -> Option<(Owner, u64, Checkpoint)> {
+    let path = CheckpointFile::path_in(directory);
     let newest = File::open(&path).ok().and_then(|file| read_newest(&file, &path).ok())?;
     Some((newest.owner, newest.counter, newest.state))
 }
@@ -252,21 +252,21 @@ mod tests {
         Owner::of(&Identity { cluster_id, node_id: 2, incarnation, details: Vec::new() })
     }
 
-    fn state(sequence: u64) -> TipState {
-        TipState { sequence, ..TipState::default() }
+    fn state(sequence: u64) -> Checkpoint {
+        Checkpoint { sequence, ..Checkpoint::default() }
     }
 
-    fn home(directory: &Path, identity_revision: u64) -> TipHome {
-        TipHome {
+    fn home(directory: &Path, identity_revision: u64) -> CheckpointHome {
+        CheckpointHome {
             directory: directory.to_owned(),
             disk: Arc::new(RealDisk),
             identity_revision: Arc::new(AtomicU64::new(identity_revision)),
         }
     }
 
-    fn written(directory: &Path, states: u64) -> TipFile {
-        TipFile::create(directory, Arc::new(RealDisk), owner()).unwrap();
-        let mut tip = TipFile::open(home(directory, 1)).unwrap();
+    fn written(directory: &Path, states: u64) -> CheckpointFile {
+        CheckpointFile::create(directory, Arc::new(RealDisk), owner()).unwrap();
+        let mut tip = CheckpointFile::open(home(directory, 1)).unwrap();
         for sequence in 1..=states {
             tip.write(state(sequence)).unwrap();
         }
@@ -274,14 +274,14 @@ mod tests {
     }
 
     fn reopened(directory: &Path) -> Result<u64, StorageError> {
-        TipFile::open(home(directory, 1)).map(|tip| tip.state().sequence)
+        CheckpointFile::open(home(directory, 1)).map(|tip| tip.state().sequence)
     }
 
     #[test]
     fn the_layout_of_a_slot_does_not_change() {
         let position = Position { index: 5, term: 6, chain: ChainHash([7; 16]) };
         let state =
-            TipState { sequence: 4, vote: Some(ChainHash([8; 16])), last: Some(position), purged: None };
+            Checkpoint { sequence: 4, vote: Some(ChainHash([8; 16])), last: Some(position), purged: None };
         let bytes = encode_slot(&Slot { counter: 9, owner: owner(), identity_revision: 10, state });
         assert_eq!(bytes.len(), SLOT_BYTES);
         let id = |last| [&[16][..], &[0; 15], &[last]].concat();
@@ -322,7 +322,7 @@ mod tests {
         let tip = written(directory.path(), 3);
         tip.file.set_len(100).unwrap();
         assert_eq!(reopened(directory.path()).unwrap_err().damage(), Some(&Damage::TipDamaged));
-        std::fs::remove_file(TipFile::path_in(directory.path())).unwrap();
+        std::fs::remove_file(CheckpointFile::path_in(directory.path())).unwrap();
         assert_eq!(reopened(directory.path()).unwrap_err().damage(), Some(&Damage::TipMissing));
     }
 
@@ -333,7 +333,9 @@ mod tests {
         tip.identity_revision.store(2, Ordering::Release);
         tip.write(state(2)).unwrap();
         let damage = |revision| {
-            TipFile::open(home(directory.path(), revision)).err().and_then(|error| error.damage().cloned())
+            CheckpointFile::open(home(directory.path(), revision))
+                .err()
+                .and_then(|error| error.damage().cloned())
         };
         assert_eq!(damage(1), Some(Damage::IdentityStale));
         assert_eq!(damage(2), None);

@@ -30,12 +30,12 @@ pub(crate) struct End {
 
 /// The open file.
 #[derive(Debug)]
-pub(crate) struct JournalEnd {
+pub(crate) struct EndMarker {
     file: File,
     owner: Owner,
 }
 
-impl JournalEnd {
+impl EndMarker {
     fn path_in(directory: &Path) -> PathBuf {
         directory.join("journal-end")
     }
@@ -47,24 +47,24 @@ impl JournalEnd {
         owner: Owner,
         end: End,
     ) -> Result<(), StorageError> {
-        atomic_file::replace(disk, &JournalEnd::path_in(directory), &sealed(owner, end))
+        atomic_file::replace(disk, &EndMarker::path_in(directory), &sealed(owner, end))
     }
 
     /// Whose file it is, if that can be read.
     pub(crate) fn owner_in(directory: &Path) -> Option<Owner> {
-        let content = atomic_file::read(&JournalEnd::path_in(directory)).ok()??;
+        let content = atomic_file::read(&EndMarker::path_in(directory)).ok()??;
         decode(&content).ok()?.0
     }
 
     /// Opens the file and gives what it says.
     ///
     /// # Errors
-    /// As [`JournalEnd::read`].
+    /// As [`EndMarker::read`].
     pub(crate) fn open(directory: &Path, disk: &dyn Disk, owner: Owner) -> Result<(Self, End), StorageError> {
-        let path = JournalEnd::path_in(directory);
-        let end = JournalEnd::read(directory, owner)?;
+        let path = EndMarker::path_in(directory);
+        let end = EndMarker::read(directory, owner)?;
         if path.metadata().is_ok_and(|metadata| metadata.len() != FILE_BYTES as u64) {
-            JournalEnd::create(directory, disk, owner, end)?;
+            EndMarker::create(directory, disk, owner, end)?;
         }
         let file = OpenOptions::new()
             .write(true)
@@ -78,7 +78,7 @@ impl JournalEnd {
     /// # Errors
     /// [`StorageError::Quarantine`] if it is missing, another directory's, or can not be read: a lost end of the journal would not be seen.
     pub(crate) fn read(directory: &Path, owner: Owner) -> Result<End, StorageError> {
-        let path = JournalEnd::path_in(directory);
+        let path = EndMarker::path_in(directory);
         let refused = |found: String| {
             let detail =
                 format!("{} {found}, so nobody knows how far the journal was written", path.display());
@@ -137,12 +137,12 @@ mod tests {
     #[test]
     fn what_was_noted_last_is_said_and_a_missing_or_damaged_file_is_refused() {
         let directory = tempfile::tempdir().unwrap();
-        let path = JournalEnd::path_in(directory.path());
-        let opened = || JournalEnd::open(directory.path(), &RealDisk, owner(2));
+        let path = EndMarker::path_in(directory.path());
+        let opened = || EndMarker::open(directory.path(), &RealDisk, owner(2));
         let damage = || opened().unwrap_err().damage().cloned();
         assert_eq!(damage(), Some(Damage::JournalDamaged));
         let first = End::default();
-        JournalEnd::create(directory.path(), &RealDisk, owner(2), first).unwrap();
+        EndMarker::create(directory.path(), &RealDisk, owner(2), first).unwrap();
         let (file, said) = opened().unwrap();
         assert_eq!(said, first);
         // The second is shorter than the first.
@@ -162,18 +162,18 @@ mod tests {
     #[test]
     fn that_of_another_directory_is_refused_and_one_without_an_owner_gets_one() {
         let directory = tempfile::tempdir().unwrap();
-        let path = JournalEnd::path_in(directory.path());
+        let path = EndMarker::path_in(directory.path());
         let end = End { tip_counter: 7, frames: 3 };
         fs::write(&path, codec::seal(codec::Format { version: 1, ..format::JOURNAL_END }, &end).unwrap())
             .unwrap();
-        assert_eq!(JournalEnd::owner_in(directory.path()), None);
-        let (file, said) = JournalEnd::open(directory.path(), &RealDisk, owner(2)).unwrap();
+        assert_eq!(EndMarker::owner_in(directory.path()), None);
+        let (file, said) = EndMarker::open(directory.path(), &RealDisk, owner(2)).unwrap();
         assert_eq!(fs::metadata(&path).unwrap().len(), FILE_BYTES as u64);
         assert_eq!(said, end);
         file.note(end);
-        assert_eq!(JournalEnd::owner_in(directory.path()), Some(owner(2)));
+        assert_eq!(EndMarker::owner_in(directory.path()), Some(owner(2)));
         assert_eq!(fs::metadata(&path).unwrap().len(), FILE_BYTES as u64);
-        let refused = JournalEnd::open(directory.path(), &RealDisk, owner(9)).unwrap_err();
+        let refused = EndMarker::open(directory.path(), &RealDisk, owner(9)).unwrap_err();
         assert_eq!(refused.damage(), Some(&Damage::ForeignFile));
     }
 

@@ -17,7 +17,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use self::end_marker::{End, JournalEnd};
+use self::end_marker::{End, EndMarker};
 use self::frames::{
     Additions, BLOCK_BYTES, Frame, HALF_BYTES, additions_after, check_head, in_blocks, whole_frames,
 };
@@ -42,11 +42,11 @@ pub(crate) fn bytes_of(entries: &[LogEntry]) -> usize {
 
 /// The open journal.
 #[derive(Debug)]
-pub(crate) struct Journal {
+pub(crate) struct Wal {
     file: File,
     path: PathBuf,
     disk: Arc<dyn Disk>,
-    end: JournalEnd,
+    end: EndMarker,
     owner: Owner,
     tip_counter: u64,
     /// Of the next frame.
@@ -59,23 +59,23 @@ pub(crate) struct Journal {
     entry_bytes: usize,
 }
 
-impl Journal {
+impl Wal {
     fn path_in(directory: &Path) -> PathBuf {
         directory.join("journal")
     }
 
     /// Whose journal it is, if that can be read.
     pub(crate) fn owner_in(directory: &Path) -> Option<Owner> {
-        frames::owner_of(&fs::read(Journal::path_in(directory)).ok()?).ok()
+        frames::owner_of(&fs::read(Wal::path_in(directory)).ok()?).ok()
     }
 
     /// Creates the file without frames, durable when this returns.
     pub(crate) fn create(directory: &Path, disk: &dyn Disk, owner: Owner) -> Result<(), StorageError> {
-        JournalEnd::create(directory, disk, owner, End::default())?;
+        EndMarker::create(directory, disk, owner, End::default())?;
         let head = codec::seal(format::JOURNAL_HEAD, &owner).expect("an owner has only plain fields");
         let mut half = head.to_vec();
         half.resize(HALF_BYTES, 0);
-        crate::storage::atomic_file::replace(disk, &Journal::path_in(directory), &half.repeat(2))
+        crate::storage::atomic_file::replace(disk, &Wal::path_in(directory), &half.repeat(2))
     }
 
     /// Opens the file and gives what was added since the tip record with this counter.
@@ -87,8 +87,8 @@ impl Journal {
         disk: Arc<dyn Disk>,
         owner: Owner,
         tip_counter: u64,
-    ) -> Result<(Journal, Additions), StorageError> {
-        let path = Journal::path_in(directory);
+    ) -> Result<(Wal, Additions), StorageError> {
+        let path = Wal::path_in(directory);
         let content = fs::read(&path).map_err(|error| match error.kind() {
             ErrorKind::NotFound => {
                 StorageError::quarantine(Damage::JournalMissing, path.display().to_string())
@@ -96,7 +96,7 @@ impl Journal {
             _ => StorageError::io("read", &path, &error),
         })?;
         check_head(&content, owner, &path)?;
-        let (end, said) = JournalEnd::open(directory, disk.as_ref(), owner)?;
+        let (end, said) = EndMarker::open(directory, disk.as_ref(), owner)?;
         let additions = additions_after(tip_counter, whole_frames(&content, &path)?, said, &path)?;
         let file = OpenOptions::new()
             .write(true)
@@ -107,7 +107,7 @@ impl Journal {
         let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
         let (number, offset, stretch_end, entry_bytes) = Default::default();
         let mut journal =
-            Journal { file, path, disk, end, owner, tip_counter, number, offset, stretch_end, entry_bytes };
+            Wal { file, path, disk, end, owner, tip_counter, number, offset, stretch_end, entry_bytes };
         journal.begin_after(tip_counter);
         Ok((journal, additions))
     }
@@ -175,8 +175,8 @@ mod tests {
         Owner::of(&Identity { cluster_id, node_id, incarnation, details: Vec::new() })
     }
 
-    fn opened(directory: &Path, tip_counter: u64) -> Result<(Journal, Additions), StorageError> {
-        Journal::open(directory, Arc::new(RealDisk), owner(2), tip_counter)
+    fn opened(directory: &Path, tip_counter: u64) -> Result<(Wal, Additions), StorageError> {
+        Wal::open(directory, Arc::new(RealDisk), owner(2), tip_counter)
     }
 
     /// Additions of so many bytes.
@@ -186,9 +186,9 @@ mod tests {
     }
 
     /// A journal with three frames after tip record 5: of one block, of three and of one.
-    fn written() -> (tempfile::TempDir, Journal, Additions) {
+    fn written() -> (tempfile::TempDir, Wal, Additions) {
         let directory = tempfile::tempdir().unwrap();
-        Journal::create(directory.path(), &RealDisk, owner(2)).unwrap();
+        Wal::create(directory.path(), &RealDisk, owner(2)).unwrap();
         let (mut journal, found) = opened(directory.path(), 5).unwrap();
         assert_eq!(found, Additions::default());
         let mut all = Additions::default();
@@ -205,7 +205,7 @@ mod tests {
 
     /// Changes the file, looks what is read then, and takes the change back.
     fn read_after(directory: &Path, change: impl FnOnce(&mut Vec<u8>)) -> Result<Additions, StorageError> {
-        let path = Journal::path_in(directory);
+        let path = Wal::path_in(directory);
         let content = fs::read(&path).unwrap();
         let mut changed = content.clone();
         change(&mut changed);
@@ -266,7 +266,7 @@ mod tests {
     fn a_torn_last_frame_was_never_acknowledged_and_a_lost_one_before_it_is_damage() {
         let (directory, _, all) = written();
         // A power cut leaves what the disk had some time before.
-        JournalEnd::open(directory.path(), &RealDisk, owner(2))
+        EndMarker::open(directory.path(), &RealDisk, owner(2))
             .unwrap()
             .0
             .note(End { tip_counter: 5, frames: 0 });
@@ -291,9 +291,9 @@ mod tests {
         let (directory, _, _) = written();
         let cut = read_after(directory.path(), |content| content.truncate(FILE_BYTES - 1));
         assert_eq!(cut.unwrap_err().damage(), Some(&Damage::JournalDamaged));
-        let other = Journal::open(directory.path(), Arc::new(RealDisk), owner(9), 5);
+        let other = Wal::open(directory.path(), Arc::new(RealDisk), owner(9), 5);
         assert_eq!(other.unwrap_err().damage(), Some(&Damage::ForeignFile));
-        fs::remove_file(Journal::path_in(directory.path())).unwrap();
+        fs::remove_file(Wal::path_in(directory.path())).unwrap();
         assert_eq!(damage_of(directory.path(), 5), Damage::JournalMissing);
     }
 
@@ -313,7 +313,7 @@ mod tests {
             frames += 1;
         }
         assert!(frames > 5, "{frames}");
-        assert_eq!(fs::metadata(Journal::path_in(directory.path())).unwrap().len(), FILE_BYTES as u64);
+        assert_eq!(fs::metadata(Wal::path_in(directory.path())).unwrap().len(), FILE_BYTES as u64);
     }
 
     #[test]
