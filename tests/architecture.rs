@@ -7,7 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// A room, and the rooms that it may use besides itself.
-const ROOMS: [(&str, &[&str]); 17] = [
+const MODULES: [(&str, &[&str]); 17] = [
     ("collections", &["codec"]),
     ("domain", &["codec", "collections"]),
     ("scheduler", &["domain"]),
@@ -113,11 +113,11 @@ fn collect(folder: &Path, files: &mut Vec<PathBuf>) {
 
 impl Source {
     /// The room that the file is in; `None` for `lib.rs` and `main.rs`.
-    fn room(&self) -> Option<String> {
+    fn module(&self) -> Option<String> {
         let below = self.path.strip_prefix("src").ok()?;
         let first = below.components().next()?.as_os_str().to_str()?;
         let name = first.strip_suffix(".rs").unwrap_or(first);
-        ROOMS.iter().any(|(room, _)| *room == name).then(|| name.to_owned())
+        MODULES.iter().any(|(module, _)| *module == name).then(|| name.to_owned())
     }
 
     fn is_test(&self) -> bool {
@@ -158,18 +158,20 @@ fn names(line: &str, path: &str) -> bool {
 }
 
 #[test]
-fn a_room_uses_only_the_rooms_below_it() {
+fn a_module_uses_only_the_modules_below_it() {
     let mut findings = Vec::new();
     for source in sources_below("src").iter().filter(|source| !source.is_test()) {
-        let Some(room) = source.room() else { continue };
-        let (_, allowed) = ROOMS.iter().find(|(name, _)| *name == room).unwrap();
+        let Some(module) = source.module() else { continue };
+        let (_, allowed) = MODULES.iter().find(|(name, _)| *name == module).unwrap();
         for (number, line) in source.code_lines() {
-            for (other, _) in ROOMS {
-                let forbidden = other != room && !allowed.contains(&other);
+            for (other, _) in MODULES {
+                let forbidden = other != module && !allowed.contains(&other);
                 let grouped = line.contains("crate::{") && line.contains(&format!("{other}::"));
                 if forbidden && (names(line, &format!("crate::{other}")) || grouped) {
-                    findings
-                        .push(format!("{}:{number}: `{room}` may not use `{other}`", source.path.display()));
+                    findings.push(format!(
+                        "{}:{number}: `{module}` may not use `{other}`",
+                        source.path.display()
+                    ));
                 }
             }
         }
@@ -181,10 +183,10 @@ fn a_room_uses_only_the_rooms_below_it() {
 fn a_crate_is_named_only_in_its_home() {
     let mut findings = Vec::new();
     for source in sources_below("src").iter().filter(|source| !source.is_test()) {
-        let Some(room) = source.room() else { continue };
+        let Some(module) = source.module() else { continue };
         for (number, line) in source.code_lines() {
             for (name, homes) in CRATE_HOMES {
-                if names(line, name) && !homes.contains(&room.as_str()) {
+                if names(line, name) && !homes.contains(&module.as_str()) {
                     findings.push(format!("{}:{number}: `{name}` lives in {homes:?}", source.path.display()));
                 }
             }
@@ -194,10 +196,10 @@ fn a_crate_is_named_only_in_its_home() {
 }
 
 #[test]
-fn the_pure_rooms_name_no_clock_no_task_and_no_socket() {
+fn the_pure_modules_name_no_clock_no_task_and_no_socket() {
     let mut findings = Vec::new();
     for source in sources_below("src").iter().filter(|source| !source.is_test()) {
-        if !matches!(source.room().as_deref(), Some("collections" | "domain" | "scheduler")) {
+        if !matches!(source.module().as_deref(), Some("collections" | "domain" | "scheduler")) {
             continue;
         }
         for (number, line) in source.code_lines() {

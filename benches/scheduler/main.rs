@@ -23,7 +23,7 @@ use hdrhistogram::Histogram;
 use serde_json::json;
 use slotkeeper::domain::*;
 use slotkeeper::scheduler::{
-    AllocationRequest, Avoidance, Explains, Planner, Registry, RequirementWalk, WalkBudget, plan_allocation,
+    AllocationRequest, Blocklist, Explains, Planner, Registry, RequirementCursor, WalkBudget, plan_allocation,
 };
 
 use self::fleet::{Mix, SLOTS, allocate, apply, cpu, declare, fleet, name, put_job, request};
@@ -100,7 +100,7 @@ fn decide(size: u32, case: &str, state: &State, request: &AllocationRequest, tim
     let mut applying = Duration::ZERO;
     for _ in 0..times {
         let begin = Instant::now();
-        let plan = plan_allocation(&state, request, &registry, &Avoidance::default()).unwrap();
+        let plan = plan_allocation(&state, request, &registry, &Blocklist::default()).unwrap();
         planning_ns.record(u64::try_from(begin.elapsed().as_nanos()).unwrap()).unwrap();
         let command = allocate(request, plan.placements, plan.reasons);
         let begin = Instant::now();
@@ -171,7 +171,7 @@ fn misfit_heavy(size: u32, state: &State, found: &mut Found) {
     let mut times = Vec::new();
     for _ in 0..20 {
         let begin = Instant::now();
-        black_box(plan_allocation(state, &too_large, &Registry::default(), &Avoidance::default())).unwrap();
+        black_box(plan_allocation(state, &too_large, &Registry::default(), &Blocklist::default())).unwrap();
         times.push(begin.elapsed());
     }
     times.sort();
@@ -183,11 +183,11 @@ fn misfit_heavy(size: u32, state: &State, found: &mut Found) {
 
 /// Serves all lines that wait, and says how long that took.
 fn serve_all(size: u32, case: &str, state: &mut State) -> Duration {
-    let (mut walk, registry) = (RequirementWalk::default(), Registry::default());
+    let (mut walk, registry) = (RequirementCursor::default(), Registry::default());
     let (begin, mut slots) = (Instant::now(), 0);
     loop {
         walk.begin_round(NO_LIMIT);
-        while let Some(fulfil) = walk.next(state, &registry, &Avoidance::default()) {
+        while let Some(fulfil) = walk.next(state, &registry, &Blocklist::default()) {
             slots += fulfil.placements.len();
             assert!(apply(state, Command::Fulfil(fulfil)).result.is_ok());
         }
@@ -216,9 +216,9 @@ fn replan(size: u32, state: &State) -> f64 {
 fn lost_task_manager(size: u32, state: &State) -> Duration {
     let mut state = state.clone();
     declare(&mut state, "job", &[((size * SLOTS / 2).min(100_000), None)]);
-    let (mut walk, registry) = (RequirementWalk::default(), Registry::default());
+    let (mut walk, registry) = (RequirementCursor::default(), Registry::default());
     walk.begin_round(NO_LIMIT);
-    while let Some(fulfil) = walk.next(&state, &registry, &Avoidance::default()) {
+    while let Some(fulfil) = walk.next(&state, &registry, &Blocklist::default()) {
         apply(&mut state, Command::Fulfil(fulfil));
     }
     let holder = state.allocations().iter().next().map(|(_, allocation)| allocation.task_manager.clone());
@@ -244,7 +244,7 @@ fn hopeless(size: u32, state: &State) {
     let refused = AllocationRequest { profile: Some(cpu(900_000)), ..request(1, "least_utilization") };
     let begin = Instant::now();
     for _ in 0..1_000 {
-        black_box(planner.plan(&state, &refused, &Avoidance::default(), Explains::Refusals)).unwrap();
+        black_box(planner.plan(&state, &refused, &Blocklist::default(), Explains::Refusals)).unwrap();
     }
     println!("{size:>7}  {:44} {:>10.1?}", "1,000 like refusals", begin.elapsed());
 }

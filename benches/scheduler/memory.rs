@@ -6,7 +6,7 @@
 
 use serde_json::{Value, json};
 use slotkeeper::domain::State;
-use slotkeeper::scheduler::{Avoidance, Registry, plan_allocation};
+use slotkeeper::scheduler::{Blocklist, Registry, plan_allocation};
 
 use crate::bars::Verdict;
 use crate::fleet::{Mix, SLOTS, allocate, apply, fleet, request};
@@ -50,7 +50,7 @@ fn fill(state: &mut State, slots: u32) -> u32 {
     let mut placed = 0;
     while placed < slots {
         let ask = request(REQUEST_SLOTS.min(slots - placed), "least_utilization");
-        let plan = plan_allocation(state, &ask, &registry, &Avoidance::default()).unwrap();
+        let plan = plan_allocation(state, &ask, &registry, &Blocklist::default()).unwrap();
         assert_eq!(plan.placements.len(), usize::try_from(ask.slots).unwrap(), "the fleet has room for all");
         assert!(apply(state, allocate(&ask, plan.placements, plan.reasons)).result.is_ok());
         placed += ask.slots;

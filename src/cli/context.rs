@@ -115,12 +115,12 @@ impl Context {
 /// If an address is not one.
 pub(super) fn client_of(servers: Vec<String>, deadline: Duration) -> Result<Client, Failure> {
     let options = ClientOptions::new(servers).with_deadline(deadline);
-    Client::new(options, system_seams()).map_err(|error| {
+    Client::new(options, system_deps()).map_err(|error| {
         Failure::usage(error.to_string()).with_hint("for example `--servers 127.0.0.1:7400`")
     })
 }
 
 /// The clock and the randomness of this process.
-pub(super) fn system_seams() -> ClientDeps {
+pub(super) fn system_deps() -> ClientDeps {
     ClientDeps::new(|| SystemClock.now(), rand::random)
 }

@@ -41,7 +41,7 @@ struct Shared {
     transport: Transport,
     servers: Mutex<Servers>,
     configured: usize,
-    seams: ClientDeps,
+    deps: ClientDeps,
     revision: AtomicU64,
 }
 
@@ -58,7 +58,7 @@ impl Client {
     ///
     /// # Errors
     /// If there is no server or an address is not one.
-    pub fn new(options: ClientOptions, seams: ClientDeps) -> Result<Self, ServerAddressError> {
+    pub fn new(options: ClientOptions, deps: ClientDeps) -> Result<Self, ServerAddressError> {
         if options.servers.is_empty() {
             return Err(ServerAddressError {
                 address: String::new(),
@@ -70,8 +70,8 @@ impl Client {
         let shared = Shared {
             transport: Transport::new(options.connect_timeout),
             configured: addresses.len(),
-            servers: Mutex::new(Servers::new(addresses, (seams.random)())),
-            seams,
+            servers: Mutex::new(Servers::new(addresses, (deps.random)())),
+            deps,
             revision: AtomicU64::new(0),
         };
         Ok(Self { shared: Arc::new(shared), options: Arc::new(options), key: None, stale_reads: false })
@@ -154,7 +154,7 @@ impl Client {
                 Verdict::Again(trouble) if request.repeatable && tries.drops_key(&trouble) => {}
                 Verdict::Again(trouble) => {
                     self.servers().failed(server);
-                    let pause = tries.pause_after(trouble, (self.shared.seams.random)())?;
+                    let pause = tries.pause_after(trouble, (self.shared.deps.random)())?;
                     tokio::time::sleep(pause).await;
                     server = self.servers().after(server);
                 }
@@ -176,7 +176,7 @@ impl Client {
     fn key_for_write(&self) -> String {
         match &self.key {
             Some(key) => key.to_string(),
-            None => format!("{:016x}{:016x}", (self.shared.seams.random)(), (self.shared.seams.random)()),
+            None => format!("{:016x}{:016x}", (self.shared.deps.random)(), (self.shared.deps.random)()),
         }
     }
 
@@ -201,7 +201,7 @@ impl Client {
     }
 
     fn now(&self) -> Instant {
-        (self.shared.seams.now)()
+        (self.shared.deps.now)()
     }
 }
 

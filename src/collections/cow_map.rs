@@ -17,6 +17,10 @@ use std::sync::Arc;
 pub use finder::Finder;
 use finder::Position;
 
+// Names of the first release.
+#[doc(hidden)]
+pub use self::CowMap as SharedMap;
+
 /// Entries of a full chunk.
 const CHUNK_MAX: usize = 64;
 /// A chunk with fewer entries is joined with a neighbour where that fits.
@@ -26,7 +30,7 @@ type Chunk<K, V> = Vec<(K, V)>;
 
 /// An ordered map whose clones share what neither of them has changed.
 #[derive(Clone)]
-pub struct SharedMap<K, V> {
+pub struct CowMap<K, V> {
     /// Every chunk with a bound that is at most its first key, in order; no chunk is empty. Few enough that a search among them, and now and
     /// then moving some of them, costs less than a tree.
     chunks: VecDeque<(K, Arc<Chunk<K, V>>)>,
@@ -35,13 +39,13 @@ pub struct SharedMap<K, V> {
     last_change: Position,
 }
 
-impl<K, V> Default for SharedMap<K, V> {
+impl<K, V> Default for CowMap<K, V> {
     fn default() -> Self {
         Self { chunks: VecDeque::new(), len: 0, last_change: Position::default() }
     }
 }
 
-impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
+impl<K: Ord + Clone, V: Clone> CowMap<K, V> {
     /// An empty map.
     pub fn new() -> Self {
         Self::default()
@@ -258,7 +262,7 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
     }
 }
 
-/// The entries of a [`SharedMap`] in order.
+/// The entries of a [`CowMap`] in order.
 pub struct Iter<'a, K, V> {
     entries: Entries<'a, K, V>,
 }
@@ -282,7 +286,7 @@ impl<K, V> DoubleEndedIterator for Iter<'_, K, V> {
     }
 }
 
-impl<'a, K, V> IntoIterator for &'a SharedMap<K, V> {
+impl<'a, K, V> IntoIterator for &'a CowMap<K, V> {
     type Item = (&'a K, &'a V);
     type IntoIter = Iter<'a, K, V>;
 
@@ -291,7 +295,7 @@ impl<'a, K, V> IntoIterator for &'a SharedMap<K, V> {
     }
 }
 
-impl<K: Ord + Clone, V: Clone> FromIterator<(K, V)> for SharedMap<K, V> {
+impl<K: Ord + Clone, V: Clone> FromIterator<(K, V)> for CowMap<K, V> {
     fn from_iter<I: IntoIterator<Item = (K, V)>>(entries: I) -> Self {
         let mut map = Self::new();
         map.extend(entries);
@@ -300,7 +304,7 @@ impl<K: Ord + Clone, V: Clone> FromIterator<(K, V)> for SharedMap<K, V> {
 }
 
 /// Keys that only grow fill a chunk in one go.
-impl<K: Ord + Clone, V: Clone> Extend<(K, V)> for SharedMap<K, V> {
+impl<K: Ord + Clone, V: Clone> Extend<(K, V)> for CowMap<K, V> {
     fn extend<I: IntoIterator<Item = (K, V)>>(&mut self, entries: I) {
         let mut entries = entries.into_iter().peekable();
         while let Some((key, value)) = entries.next() {
@@ -318,15 +322,15 @@ impl<K: Ord + Clone, V: Clone> Extend<(K, V)> for SharedMap<K, V> {
     }
 }
 
-impl<K: PartialEq, V: PartialEq> PartialEq for SharedMap<K, V> {
+impl<K: PartialEq, V: PartialEq> PartialEq for CowMap<K, V> {
     fn eq(&self, other: &Self) -> bool {
         self.len == other.len && self.into_iter().eq(other)
     }
 }
 
-impl<K: Eq, V: Eq> Eq for SharedMap<K, V> {}
+impl<K: Eq, V: Eq> Eq for CowMap<K, V> {}
 
-impl<K: fmt::Debug, V: fmt::Debug> fmt::Debug for SharedMap<K, V> {
+impl<K: fmt::Debug, V: fmt::Debug> fmt::Debug for CowMap<K, V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_map().entries(self).finish()
     }

@@ -1,24 +1,24 @@
 //! A queue that is cheap to clone.
 //!
-//! What it promises: values go in at the back and out at the front; it clones as a [`SharedMap`] does, and has the bytes of a `VecDeque`.
+//! What it promises: values go in at the back and out at the front; it clones as a [`CowMap`] does, and has the bytes of a `VecDeque`.
 //! What it must not do: show how many values have passed through it. Tested below against `VecDeque`.
 
 use serde::ser::SerializeSeq as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::cow_map::SharedMap;
+use super::cow_map::CowMap;
 
 /// A queue whose clones share what neither of them has changed.
 #[derive(Debug, Clone)]
-pub struct SharedQueue<T>(SharedMap<u64, T>);
+pub struct CowQueue<T>(CowMap<u64, T>);
 
-impl<T> Default for SharedQueue<T> {
+impl<T> Default for CowQueue<T> {
     fn default() -> Self {
-        Self(SharedMap::default())
+        Self(CowMap::default())
     }
 }
 
-impl<T: Clone> SharedQueue<T> {
+impl<T: Clone> CowQueue<T> {
     /// How many values there are.
     pub fn len(&self) -> usize {
         self.0.len()
@@ -47,13 +47,13 @@ impl<T: Clone> SharedQueue<T> {
     }
 }
 
-impl<T: Clone + PartialEq> PartialEq for SharedQueue<T> {
+impl<T: Clone + PartialEq> PartialEq for CowQueue<T> {
     fn eq(&self, other: &Self) -> bool {
         self.iter().eq(other.iter())
     }
 }
 
-impl<T: Clone + Serialize> Serialize for SharedQueue<T> {
+impl<T: Clone + Serialize> Serialize for CowQueue<T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut sequence = serializer.serialize_seq(Some(self.len()))?;
         self.iter().try_for_each(|value| sequence.serialize_element(value))?;
@@ -61,7 +61,7 @@ impl<T: Clone + Serialize> Serialize for SharedQueue<T> {
     }
 }
 
-impl<'de, T: Clone + Deserialize<'de>> Deserialize<'de> for SharedQueue<T> {
+impl<'de, T: Clone + Deserialize<'de>> Deserialize<'de> for CowQueue<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         Vec::<T>::deserialize(deserializer).map(|values| Self((0..).zip(values).collect()))
     }
@@ -81,7 +81,7 @@ mod tests {
         fn it_does_what_a_vec_deque_does_and_has_its_bytes(
             steps in prop::collection::vec(prop::option::weighted(0.7, any::<u16>()), 0..600),
         ) {
-            let (mut queue, mut model) = (SharedQueue::default(), VecDeque::new());
+            let (mut queue, mut model) = (CowQueue::default(), VecDeque::new());
             for step in steps {
                 match step {
                     Some(value) => {
@@ -93,7 +93,7 @@ mod tests {
             }
             let encoded = codec::encode(&model).unwrap();
             prop_assert_eq!(&codec::encode(&queue).unwrap(), &encoded);
-            let decoded: SharedQueue<u16> = codec::decode(&encoded, encoded.len()).unwrap();
+            let decoded: CowQueue<u16> = codec::decode(&encoded, encoded.len()).unwrap();
             prop_assert_eq!(decoded, queue);
         }
     }

@@ -1,6 +1,6 @@
 //! An ordered set that is cheap to clone.
 //!
-//! What it promises: what [`SharedMap`] does, and the bytes of a `BTreeSet`. A job may hold a million slots, and its record is copied by the
+//! What it promises: what [`CowMap`] does, and the bytes of a `BTreeSet`. A job may hold a million slots, and its record is copied by the
 //! first write after each snapshot. What it must not do: show how it came to be. Tested below against `BTreeSet`.
 
 use std::fmt;
@@ -9,19 +9,19 @@ use std::ops::RangeBounds;
 use serde::ser::SerializeSeq as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::cow_map::SharedMap;
+use super::cow_map::CowMap;
 
 /// An ordered set whose clones share what neither of them has changed.
 #[derive(Clone, PartialEq, Eq)]
-pub struct SharedSet<T>(SharedMap<T, ()>);
+pub struct CowSet<T>(CowMap<T, ()>);
 
-impl<T> Default for SharedSet<T> {
+impl<T> Default for CowSet<T> {
     fn default() -> Self {
-        Self(SharedMap::default())
+        Self(CowMap::default())
     }
 }
 
-impl<T: Ord + Clone> SharedSet<T> {
+impl<T: Ord + Clone> CowSet<T> {
     /// How many values there are.
     pub fn len(&self) -> usize {
         self.0.len()
@@ -58,25 +58,25 @@ impl<T: Ord + Clone> SharedSet<T> {
     }
 }
 
-impl<T: Ord + Clone> Extend<T> for SharedSet<T> {
+impl<T: Ord + Clone> Extend<T> for CowSet<T> {
     fn extend<I: IntoIterator<Item = T>>(&mut self, values: I) {
         self.0.extend(values.into_iter().map(|value| (value, ())));
     }
 }
 
-impl<T: Ord + Clone> FromIterator<T> for SharedSet<T> {
+impl<T: Ord + Clone> FromIterator<T> for CowSet<T> {
     fn from_iter<I: IntoIterator<Item = T>>(values: I) -> Self {
         Self(values.into_iter().map(|value| (value, ())).collect())
     }
 }
 
-impl<T: Ord + Clone + fmt::Debug> fmt::Debug for SharedSet<T> {
+impl<T: Ord + Clone + fmt::Debug> fmt::Debug for CowSet<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_set().entries(self.iter()).finish()
     }
 }
 
-impl<T: Ord + Clone + Serialize> Serialize for SharedSet<T> {
+impl<T: Ord + Clone + Serialize> Serialize for CowSet<T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut sequence = serializer.serialize_seq(Some(self.len()))?;
         self.iter().try_for_each(|value| sequence.serialize_element(value))?;
@@ -84,7 +84,7 @@ impl<T: Ord + Clone + Serialize> Serialize for SharedSet<T> {
     }
 }
 
-impl<'de, T: Ord + Clone + Deserialize<'de>> Deserialize<'de> for SharedSet<T> {
+impl<'de, T: Ord + Clone + Deserialize<'de>> Deserialize<'de> for CowSet<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         Vec::deserialize(deserializer).map(Self::from_iter)
     }
@@ -105,7 +105,7 @@ mod tests {
             steps in prop::collection::vec((0_u16..400, 0_u8..3), 0..600),
             probe in 0_u16..400,
         ) {
-            let (mut set, mut model) = (SharedSet::default(), BTreeSet::new());
+            let (mut set, mut model) = (CowSet::default(), BTreeSet::new());
             for (value, step) in steps {
                 match step {
                     0 => prop_assert_eq!(set.remove(&value), model.remove(&value)),
@@ -116,7 +116,7 @@ mod tests {
             prop_assert!(set.range(probe..).eq(model.range(probe..)));
             let encoded = codec::encode(&model).unwrap();
             prop_assert_eq!(&codec::encode(&set).unwrap(), &encoded);
-            prop_assert_eq!(codec::decode::<SharedSet<u16>>(&encoded, encoded.len()).unwrap(), set);
+            prop_assert_eq!(codec::decode::<CowSet<u16>>(&encoded, encoded.len()).unwrap(), set);
         }
     }
 }

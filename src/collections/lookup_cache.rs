@@ -11,9 +11,13 @@ use std::collections::BTreeMap;
 
 use smallvec::SmallVec;
 
+// Names of the first release.
+#[doc(hidden)]
+pub use self::LookupCache as Recurring;
+
 /// What was found so far.
 #[derive(Debug)]
-pub struct Recurring<'a, K, V> {
+pub struct LookupCache<'a, K, V> {
     found: SmallVec<[(&'a K, V); 1]>,
     /// Where each is in `found`; empty as long as each came after all that are less, so that `found` is in order itself.
     by_key: BTreeMap<&'a K, usize>,
@@ -23,13 +27,13 @@ pub struct Recurring<'a, K, V> {
     stays: bool,
 }
 
-impl<K, V> Default for Recurring<'_, K, V> {
+impl<K, V> Default for LookupCache<'_, K, V> {
     fn default() -> Self {
         Self { found: SmallVec::new(), by_key: BTreeMap::new(), last: 0, stays: false }
     }
 }
 
-impl<'a, K: Ord, V> Recurring<'a, K, V> {
+impl<'a, K: Ord, V> LookupCache<'a, K, V> {
     /// The answer for `key`, and its number in the order of the first questions. What `search` finds is taken when a key comes
     /// for the first time; it may be asked again later.
     pub fn find(&mut self, key: &K, search: impl FnOnce() -> Option<(&'a K, V)>) -> Option<(usize, &mut V)> {
@@ -94,7 +98,7 @@ mod tests {
         #[test]
         fn a_key_keeps_its_first_answer_and_its_number(questions in prop::collection::vec(0_u8..12, 0..60)) {
             let known: BTreeMap<u8, u8> = (0..10).map(|key| (key, key + 100)).collect();
-            let (mut recurring, mut asked) = (Recurring::default(), Vec::<(u8, usize)>::new());
+            let (mut recurring, mut asked) = (LookupCache::default(), Vec::<(u8, usize)>::new());
             for (time, question) in questions.into_iter().enumerate() {
                 let search = || known.get_key_value(&question).map(|(key, _)| (key, time));
                 let found = recurring.find(&question, search).map(|(number, first)| (number, *first));

@@ -21,16 +21,20 @@ use super::constraint::Labels;
 use super::ids::{Epoch, TaskManagerId};
 use super::resources::ResourceProfile;
 use super::task_manager::{Condition, Offer, TaskManager};
-use crate::collections::cow_map::SharedMap;
+use crate::collections::cow_map::CowMap;
 
 pub use groups::{Group, Groups, add_all};
-pub use shape::{Load, Shape};
+pub use shape::{EquivalenceClass, Load};
 use shared::Interned;
 pub use shared::Shared;
 
+// Names of the first release.
+#[doc(hidden)]
+pub use self::{Availability as Standing, EquivalenceClass as Shape, IndexEntry as Seat};
+
 /// A condition without its times.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Standing {
+pub enum Availability {
     /// Takes new slots.
     Active,
     /// Cordoned by an operator.
@@ -43,7 +47,7 @@ pub enum Standing {
     Lost,
 }
 
-impl From<&Condition> for Standing {
+impl From<&Condition> for Availability {
     fn from(condition: &Condition) -> Self {
         match condition {
             Condition::Active => Self::Active,
@@ -68,14 +72,14 @@ pub struct Totals {
 
 impl Totals {
     /// Counts what so many TaskManagers of one shape have.
-    fn add(&mut self, shape: &Shape, count: u64) {
+    fn add(&mut self, shape: &EquivalenceClass, count: u64) {
         let free = u64::from(shape.slots_free());
         self.slots_total += (u64::from(shape.slots_used()) + free) * count;
         self.slots_free += free * count;
     }
 
     /// Undoes [`Self::add`].
-    fn remove(&mut self, shape: &Shape, count: u64) {
+    fn remove(&mut self, shape: &EquivalenceClass, count: u64) {
         let free = u64::from(shape.slots_free());
         self.slots_total -= (u64::from(shape.slots_used()) + free) * count;
         self.slots_free -= free * count;
@@ -84,13 +88,13 @@ impl Totals {
 
 /// Where one TaskManager stands in the index.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Seat {
+pub struct IndexEntry {
     /// Its registration.
     pub epoch: Epoch,
     /// Its condition.
-    pub standing: Standing,
+    pub standing: Availability,
     /// What it offers and how much of it is taken.
-    pub shape: Shared<Shape>,
+    pub shape: Shared<EquivalenceClass>,
     /// What it is like.
     pub labels: Shared<Labels>,
 }
@@ -98,12 +102,12 @@ pub struct Seat {
 /// The index.
 #[derive(Debug, Clone, Default)]
 pub struct Capacity {
-    seats: SharedMap<TaskManagerId, Seat>,
+    seats: CowMap<TaskManagerId, IndexEntry>,
     open: Groups,
     full: Groups,
     offers: Interned<Offer>,
     labels: Interned<Labels>,
-    totals: BTreeMap<Standing, Totals>,
+    totals: BTreeMap<Availability, Totals>,
     /// Not part of equality, as a rebuilt index has not seen the changes.
     history: History,
 }
@@ -134,11 +138,11 @@ impl Capacity {
         let earlier = self.take_out(id);
         let offer = self.offers.take(&task_manager.offer);
         let labels = self.labels.take(&task_manager.labels);
-        let shape = Shape::of(task_manager, offer);
-        let standing = Standing::from(&task_manager.condition);
+        let shape = EquivalenceClass::of(task_manager, offer);
+        let standing = Availability::from(&task_manager.condition);
         let shape = Shared::new(shape);
         let shape = match standing {
-            Standing::Active => {
+            Availability::Active => {
                 let member = Placement { task_manager: id.clone(), epoch: task_manager.epoch };
                 self.groups_of(&shape).add(member, shape.clone(), &labels)
             }
@@ -147,7 +151,7 @@ impl Capacity {
         let totals = self.totals.entry(standing).or_default();
         totals.task_managers += 1;
         totals.add(&shape, 1);
-        let seat = Seat { epoch: task_manager.epoch, standing, shape, labels };
+        let seat = IndexEntry { epoch: task_manager.epoch, standing, shape, labels };
         self.history.note_insert(earlier.as_ref(), &seat);
         self.seats.insert(id.clone(), seat);
     }
@@ -155,8 +159,8 @@ impl Capacity {
     /// Takes in what changed about a TaskManager; the same as [`Capacity::insert`], and cheaper where only what is taken of it
     /// changed, as with every slot that is given or given back.
     pub fn update(&mut self, id: &TaskManagerId, task_manager: &TaskManager) {
-        let standing = Standing::from(&task_manager.condition);
-        let is_as_before = |seat: &Seat| {
+        let standing = Availability::from(&task_manager.condition);
+        let is_as_before = |seat: &IndexEntry| {
             seat.epoch == task_manager.epoch
                 && seat.standing == standing
                 && **seat.shape.offer() == task_manager.offer
@@ -177,7 +181,7 @@ impl Capacity {
         reseating.finish();
     }
 
-    fn groups_of(&mut self, shape: &Shape) -> &mut Groups {
+    fn groups_of(&mut self, shape: &EquivalenceClass) -> &mut Groups {
         if shape.has_free_slot() { &mut self.open } else { &mut self.full }
     }
 
@@ -186,9 +190,9 @@ impl Capacity {
         self.take_out(id);
     }
 
-    fn take_out(&mut self, id: &TaskManagerId) -> Option<Seat> {
+    fn take_out(&mut self, id: &TaskManagerId) -> Option<IndexEntry> {
         let seat = self.seats.remove(id)?;
-        if seat.standing == Standing::Active {
+        if seat.standing == Availability::Active {
             let member = Placement { task_manager: id.clone(), epoch: seat.epoch };
             self.groups_of(&seat.shape).remove(&member, &seat.shape, &seat.labels);
         }
@@ -206,7 +210,7 @@ impl Capacity {
     }
 
     /// Where a TaskManager stands.
-    pub fn seat(&self, id: &TaskManagerId) -> Option<&Seat> {
+    pub fn seat(&self, id: &TaskManagerId) -> Option<&IndexEntry> {
         self.seats.get(id)
     }
 
@@ -248,7 +252,7 @@ impl Capacity {
     }
 
     /// Sums over the TaskManagers of one condition.
-    pub fn totals(&self, standing: Standing) -> Totals {
+    pub fn totals(&self, standing: Availability) -> Totals {
         self.totals.get(&standing).copied().unwrap_or_default()
     }
 
@@ -265,13 +269,13 @@ impl Capacity {
 }
 
 impl History {
-    fn note_insert(&mut self, earlier: Option<&Seat>, seat: &Seat) {
+    fn note_insert(&mut self, earlier: Option<&IndexEntry>, seat: &IndexEntry) {
         let has_grown = earlier.is_none_or(|earlier| {
             earlier.standing != seat.standing
                 || earlier.labels != seat.labels
                 || seat.shape.grew_from(&earlier.shape)
         });
-        self.note(seat.standing == Standing::Active && has_grown);
+        self.note(seat.standing == Availability::Active && has_grown);
     }
 
     fn note(&mut self, may_make_room: bool) {

@@ -13,12 +13,16 @@ use super::ids::{AllocationId, JobId, LogicalTime, RequirementName, Revision, Ta
 use super::job::{Job, JobPhase, RequirementState};
 use super::state::State;
 use super::task_manager::{Condition, TaskManager};
-use crate::collections::cow_map::SharedMap;
+use crate::collections::cow_map::CowMap;
+
+// Names of the first release.
+#[doc(hidden)]
+pub use self::PendingRequirement as PendingLine;
 
 /// A requirement line with slots missing. Its order is the order in which lines are served: higher priority first,
 /// then the longer wait.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct PendingLine {
+pub struct PendingRequirement {
     /// The job's priority.
     pub priority: Reverse<i32>,
     /// Since when slots are missing.
@@ -31,7 +35,7 @@ pub struct PendingLine {
     pub requirement: RequirementName,
 }
 
-impl PendingLine {
+impl PendingRequirement {
     /// The entry of a line of a job.
     pub fn of(id: &JobId, job: &Job, line: &RequirementState) -> Self {
         Self {
@@ -48,12 +52,12 @@ impl PendingLine {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Indexes {
     pub(super) capacity: Capacity,
-    pub(super) pending: BTreeSet<PendingLine>,
-    pub(super) unconfirmed: SharedMap<AllocationId, ()>,
+    pub(super) pending: BTreeSet<PendingRequirement>,
+    pub(super) unconfirmed: CowMap<AllocationId, ()>,
     pub(super) drains: BTreeSet<(LogicalTime, TaskManagerId)>,
     pub(super) lost: BTreeSet<(LogicalTime, TaskManagerId)>,
     pub(super) finished: BTreeSet<(LogicalTime, JobId)>,
-    pub(super) ended_by_id: SharedMap<AllocationId, Arc<EndedAllocation>>,
+    pub(super) ended_by_id: CowMap<AllocationId, Arc<EndedAllocation>>,
 }
 
 impl Indexes {
@@ -63,12 +67,12 @@ impl Indexes {
     }
 
     /// All requirement lines with slots missing, in the order in which they are to be served.
-    pub fn pending(&self) -> &BTreeSet<PendingLine> {
+    pub fn pending(&self) -> &BTreeSet<PendingRequirement> {
         &self.pending
     }
 
     /// Grants that their TaskManagers have not confirmed, oldest first.
-    pub fn unconfirmed(&self) -> &SharedMap<AllocationId, ()> {
+    pub fn unconfirmed(&self) -> &CowMap<AllocationId, ()> {
         &self.unconfirmed
     }
 
@@ -167,7 +171,7 @@ impl Indexes {
             self.finished.insert((at, id.clone()));
         }
         let pending = job.requirements.values().filter(|line| line.pending() > 0);
-        self.pending.extend(pending.map(|line| PendingLine::of(id, job, line)));
+        self.pending.extend(pending.map(|line| PendingRequirement::of(id, job, line)));
     }
 
     /// Undoes [`Self::add_job`] for a job that has not changed since.
@@ -176,7 +180,7 @@ impl Indexes {
             self.finished.remove(&(at, id.clone()));
         }
         for line in job.requirements.values().filter(|line| line.pending() > 0) {
-            self.pending.remove(&PendingLine::of(id, job, line));
+            self.pending.remove(&PendingRequirement::of(id, job, line));
         }
     }
 }

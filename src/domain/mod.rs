@@ -34,10 +34,10 @@ pub use crate::collections::{cow_map as shared_map, lookup_cache as recurring};
 pub use log::{command, event, hash, outcome};
 pub use model::{allocation, constraint, ids, job, queue, resources, settings, task_manager};
 
-pub use crate::collections::cow_map::SharedMap;
-pub use crate::collections::cow_queue::SharedQueue;
-pub use crate::collections::cow_set::SharedSet;
-pub use crate::collections::lookup_cache::Recurring;
+pub use crate::collections::cow_map::CowMap;
+pub use crate::collections::cow_queue::CowQueue;
+pub use crate::collections::cow_set::CowSet;
+pub use crate::collections::lookup_cache::LookupCache;
 pub use allocation::{Allocation, AllocationPhase, EndReason, EndedAllocation, FailedWork, FailureCause};
 pub use apply::RoundInProgress;
 pub use command::{
@@ -51,7 +51,7 @@ pub use ids::{
     LogicalTime, Name, NameError, QueueName, RequirementName, RequirementVersion, Revision, SessionNumber,
     StrategyName, TaskManagerId, TaskManagerSession,
 };
-pub use indexes::{Indexes, PendingLine};
+pub use indexes::{Indexes, PendingRequirement};
 pub use invariants::{Checked, Violation};
 pub use job::{Job, JobEnd, JobPhase, JobSummary, Requirement, RequirementState};
 pub use model::taken_slots::TakenSlots;
@@ -66,3 +66,10 @@ pub use settings::{FormerTimeout, SettingChanges, SettingError, Settings, Settin
 pub use state::{Counters, MintedNode, State};
 pub use state_hash::StateHash;
 pub use task_manager::{Condition, Offer, TaskManager};
+
+// Names of the first release.
+#[doc(hidden)]
+pub use self::{
+    CowMap as SharedMap, CowQueue as SharedQueue, CowSet as SharedSet, LookupCache as Recurring,
+    PendingRequirement as PendingLine,
+};

@@ -22,8 +22,8 @@ use super::outcome::{ChainHash, Grant, Outcome};
 use super::queue::Queue;
 use super::settings::{FormerTimeout, SettingChanges, Settings};
 use super::task_manager::TaskManager;
-use crate::collections::cow_map::SharedMap;
-use crate::collections::cow_queue::SharedQueue;
+use crate::collections::cow_map::CowMap;
+use crate::collections::cow_queue::CowQueue;
 
 /// The last values of everything that the state mints. None of them ever falls.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,12 +60,12 @@ pub struct State {
     pub(super) chain: ChainHash,
     pub(super) counters: Counters,
     pub(super) settings: Settings,
-    pub(super) task_managers: SharedMap<TaskManagerId, Arc<TaskManager>>,
-    pub(super) jobs: SharedMap<JobId, Arc<Job>>,
+    pub(super) task_managers: CowMap<TaskManagerId, Arc<TaskManager>>,
+    pub(super) jobs: CowMap<JobId, Arc<Job>>,
     pub(super) queues: BTreeMap<QueueName, Queue>,
     #[serde(deserialize_with = "super::model::interning::allocations")]
-    pub(super) allocations: SharedMap<AllocationId, Arc<Allocation>>,
-    pub(super) ended: SharedQueue<Arc<EndedAllocation>>,
+    pub(super) allocations: CowMap<AllocationId, Arc<Allocation>>,
+    pub(super) ended: CowQueue<Arc<EndedAllocation>>,
     pub(super) idempotency: IdempotencyTable,
     pub(super) minted_nodes: Vec<MintedNode>,
     /// Encoded beside the state (`replica/format.rs`), so that states of earlier logs keep their bytes and hashes.
@@ -100,11 +100,11 @@ impl State {
             chain: ChainHash::default(),
             counters: Counters::default(),
             settings: Settings::default(),
-            task_managers: SharedMap::new(),
-            jobs: SharedMap::new(),
+            task_managers: CowMap::new(),
+            jobs: CowMap::new(),
             queues: BTreeMap::from([(default_queue, Queue::default())]),
-            allocations: SharedMap::new(),
-            ended: SharedQueue::default(),
+            allocations: CowMap::new(),
+            ended: CowQueue::default(),
             idempotency: IdempotencyTable::default(),
             minted_nodes: Vec::new(),
             setting_changes: SettingChanges::default(),
@@ -257,12 +257,12 @@ impl State {
     }
 
     /// All TaskManagers, lost ones included.
-    pub fn task_managers(&self) -> &SharedMap<TaskManagerId, Arc<TaskManager>> {
+    pub fn task_managers(&self) -> &CowMap<TaskManagerId, Arc<TaskManager>> {
         &self.task_managers
     }
 
     /// All jobs, finished ones included.
-    pub fn jobs(&self) -> &SharedMap<JobId, Arc<Job>> {
+    pub fn jobs(&self) -> &CowMap<JobId, Arc<Job>> {
         &self.jobs
     }
 
@@ -272,12 +272,12 @@ impl State {
     }
 
     /// All living allocations.
-    pub fn allocations(&self) -> &SharedMap<AllocationId, Arc<Allocation>> {
+    pub fn allocations(&self) -> &CowMap<AllocationId, Arc<Allocation>> {
         &self.allocations
     }
 
     /// The last allocations that ended, oldest first.
-    pub fn ended_allocations(&self) -> &SharedQueue<Arc<EndedAllocation>> {
+    pub fn ended_allocations(&self) -> &CowQueue<Arc<EndedAllocation>> {
         &self.ended
     }
 

@@ -21,7 +21,7 @@ use crate::telemetry::Metrics;
 
 /// What the leader stands on.
 #[derive(Clone)]
-pub struct LeaderSeams {
+pub struct LeaderDeps {
     /// The gate to the log.
     pub log: Arc<dyn Log>,
     /// This node's applied state.
@@ -82,7 +82,7 @@ const NO_LEADER_RETRY_AFTER_MS: u64 = 100;
 
 /// What all parts share.
 pub(crate) struct Shared {
-    pub(crate) seams: LeaderSeams,
+    pub(crate) deps: LeaderDeps,
     pub(crate) options: LeaderOptions,
     pub(crate) leadership: watch::Receiver<Leadership>,
     pub(crate) session: watch::Sender<Option<Arc<Session>>>,

@@ -12,21 +12,21 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::alarms::{Alarm, Alarms};
-use super::context::{LeaderOptions, LeaderSeams, Shared};
+use super::context::{LeaderDeps, LeaderOptions, Shared};
 use super::fault::LeaderFault;
 use super::intent::{AllocationRequest, Intent, Submission, SubmitError, WAIT_MAX_MS};
-use super::internal_queue::Duties;
+use super::internal_queue::InternalQueue;
 use super::liveness::reconcile;
 use super::liveness::{Heartbeat, HeartbeatAnswer};
-use super::round::inbox::{LaneEnds, Lanes};
-use super::round::submission::{PlanQuestion, Queued, RETRY_AFTER_MS, Work, asker};
-use super::round::supervisor::RoundLoop;
+use super::round::inbox::{Inbox, InboxReceivers};
+use super::round::submission::{PlanQuestion, Queued, RETRY_AFTER_MS, Work, reply_to};
+use super::round::supervisor::Supervisor;
 use super::session::Session;
 use crate::domain::{
     AllocationId, Command, JobId, JobMasterId, Outcome, RefusalCount, Rejection, RequirementName, State,
     TaskManagerId,
 };
-use crate::scheduler::{Avoidance, Plan, Registry, explain_requirement};
+use crate::scheduler::{Blocklist, Plan, Registry, explain_requirement};
 
 /// When to try again at a full disk: another node may lead by then.
 const DISK_FULL_RETRY_AFTER_MS: u64 = 2_000;
@@ -35,7 +35,7 @@ const DISK_FULL_RETRY_AFTER_MS: u64 = 2_000;
 #[derive(Clone)]
 pub struct Leader {
     shared: Arc<Shared>,
-    lanes: LaneEnds,
+    inbox: InboxReceivers,
     stop: CancellationToken,
 }
 
@@ -43,7 +43,7 @@ pub struct Leader {
 #[derive(Clone)]
 pub(crate) struct WeakLeader {
     shared: Weak<Shared>,
-    lanes: LaneEnds,
+    inbox: InboxReceivers,
     stop: CancellationToken,
 }
 
@@ -51,7 +51,7 @@ impl WeakLeader {
     /// The handle, if the node has not gone.
     pub(crate) fn upgrade(&self) -> Option<Leader> {
         let shared = self.shared.upgrade()?;
-        Some(Leader { shared, lanes: self.lanes.clone(), stop: self.stop.clone() })
+        Some(Leader { shared, inbox: self.inbox.clone(), stop: self.stop.clone() })
     }
 }
 
@@ -82,23 +82,23 @@ pub enum HeartbeatError {
 
 impl Leader {
     /// Starts the round loop of this node. It waits until this node leads.
-    pub fn start(seams: LeaderSeams, options: LeaderOptions) -> (Self, LeaderTask) {
-        let (lanes, ends) = Lanes::new(options.queue_length);
-        let duties = Duties { lane: ends.duties.clone(), clock: seams.clock.clone() };
+    pub fn start(deps: LeaderDeps, options: LeaderOptions) -> (Self, LeaderTask) {
+        let (inbox, ends) = Inbox::new(options.queue_length);
+        let internal_queue = InternalQueue { lane: ends.internal_queue.clone(), clock: deps.clock.clone() };
         let stop = CancellationToken::new();
         let shared = Arc::new(Shared {
-            leadership: seams.log.leadership(),
+            leadership: deps.log.leadership(),
             session: tokio::sync::watch::channel(None).0,
             alarms: Alarms::default(),
             is_disk_full: AtomicBool::new(false),
             lacks_room_for_keys: AtomicBool::new(false),
             fault: tokio::sync::watch::channel(None).0,
-            seams,
+            deps,
             options,
         });
-        let rounds = RoundLoop { shared: shared.clone(), lanes, duties, stop: stop.clone() };
+        let rounds = Supervisor { shared: shared.clone(), inbox, internal_queue, stop: stop.clone() };
         let task = tokio::spawn(rounds.run());
-        (Self { shared, lanes: ends, stop }, LeaderTask { task })
+        (Self { shared, inbox: ends, stop }, LeaderTask { task })
     }
 
     /// Has `submission` decided, committed and applied, and gives what came of it.
@@ -126,11 +126,11 @@ impl Leader {
             Intent::Command(_) | Intent::PutRequirements(_) => 0,
         };
         let patience = self.shared.options.submission_deadline + Duration::from_millis(wait_ms);
-        let (asker, pending) = asker();
-        let arrived = self.shared.seams.clock.now();
+        let (reply_to, pending) = reply_to();
+        let arrived = self.shared.deps.clock.now();
         match self.refusal_of_key(&submission) {
-            Some(refusal) => asker.answer(Ok(refusal)),
-            None => self.enqueue(Work::Submit(Queued { submission, asker, arrived }))?,
+            Some(refusal) => reply_to.answer(Ok(refusal)),
+            None => self.enqueue(Work::Submit(Queued { submission, reply_to, arrived }))?,
         }
         Ok(pending.wait(patience))
     }
@@ -142,7 +142,7 @@ impl Leader {
             return None;
         }
         let (key, session) = (submission.key.as_ref()?, self.shared.session().ok()?);
-        let state = self.shared.seams.replica.read();
+        let state = self.shared.deps.replica.read();
         let has_room = state.idempotency().may_take_a_key(session.clock.stamp(state.now()), state.settings());
         (!has_room && state.replay(key).is_none()).then(|| Outcome {
             result: Arc::new(Err(Rejection::IdempotencyTableFull)),
@@ -173,14 +173,14 @@ impl Leader {
     /// # Errors
     /// The sender has to register again, or this node can not tell.
     pub async fn heartbeat(&self, heartbeat: Heartbeat) -> Result<HeartbeatAnswer, HeartbeatError> {
-        let metrics = &self.shared.seams.metrics.leases;
-        let arrived = self.shared.seams.clock.now();
+        let metrics = &self.shared.deps.metrics.leases;
+        let arrived = self.shared.deps.clock.now();
         // Before the barrier, so that no confirmation counts which was on its way when the heartbeat arrived.
-        let left_out = reconcile::left_out(&self.shared.seams.replica.read(), &heartbeat);
+        let left_out = reconcile::left_out(&self.shared.deps.replica.read(), &heartbeat);
         let answer = self
             .prove_then(async |session: &Session| {
                 let answer = session.leases.heartbeat(&heartbeat, arrived).await?;
-                let now = self.shared.seams.clock.now();
+                let now = self.shared.deps.clock.now();
                 self.end(&heartbeat, session.leases.not_held(&heartbeat, left_out, arrived, now));
                 Ok(answer)
             })
@@ -199,9 +199,10 @@ impl Leader {
         }
         let (id, epoch) = (heartbeat.id.clone(), heartbeat.epoch);
         tracing::warn!(task_manager = %id, allocations = not_held.len(), "confirmed work is not held any more");
-        let duties = Duties { lane: self.lanes.duties.clone(), clock: self.shared.seams.clock.clone() };
+        let internal_queue =
+            InternalQueue { lane: self.inbox.internal_queue.clone(), clock: self.shared.deps.clock.clone() };
         tokio::spawn(async move {
-            let _ = duties.submit(Command::EndNotHeld { id, epoch, allocations: not_held }).await;
+            let _ = internal_queue.submit(Command::EndNotHeld { id, epoch, allocations: not_held }).await;
         });
     }
 
@@ -215,7 +216,7 @@ impl Leader {
         job: &JobId,
         job_master_id: Option<&JobMasterId>,
     ) -> Result<(), HeartbeatError> {
-        let arrived = self.shared.seams.clock.now();
+        let arrived = self.shared.deps.clock.now();
         self.prove_then(async |session: &Session| {
             session.leases.job_heartbeat(job, job_master_id, arrived).await
         })
@@ -226,13 +227,13 @@ impl Leader {
     /// state's lock must let go of it first.
     pub fn last_heartbeat_ago_ms(&self, id: &TaskManagerId) -> Option<u64> {
         let session = self.shared.session().ok()?;
-        let silence = session.leases.silent_for(id, self.shared.seams.clock.now())?;
+        let silence = session.leases.silent_for(id, self.shared.deps.clock.now())?;
         u64::try_from(silence.as_millis()).ok()
     }
 
     /// Requests of clients that wait to be decided.
     pub fn queued(&self) -> usize {
-        self.lanes.work.max_capacity() - self.lanes.work.capacity()
+        self.inbox.work.max_capacity() - self.inbox.work.capacity()
     }
 
     /// What needs a person.
@@ -258,7 +259,7 @@ impl Leader {
     pub fn explain(
         &self,
         state: &State,
-        avoidance: &Avoidance,
+        avoidance: &Blocklist,
         (job, line): (&JobId, &RequirementName),
     ) -> Vec<RefusalCount> {
         explain_requirement(state, self.strategies(), avoidance, job, line)
@@ -266,14 +267,14 @@ impl Leader {
 
     /// Where nothing is placed now because work failed to start there. Waits for the planner: whoever holds the state's lock must let go of it
     /// first.
-    pub fn avoidance(&self) -> Avoidance {
+    pub fn avoidance(&self) -> Blocklist {
         let session = self.shared.session();
         session.map(|session| session.start_failures().avoidance().clone()).unwrap_or_default()
     }
 
     /// How placements are chosen, for explanations.
     pub fn strategies(&self) -> &Registry {
-        &self.shared.seams.strategies
+        &self.shared.deps.strategies
     }
 
     /// Resolves when this node has found something that it must not live with.
@@ -287,14 +288,14 @@ impl Leader {
     /// only ends things; the leader's own duties go on.
     pub fn note_disk_full(&self, is_full: bool) {
         self.shared.is_disk_full.store(is_full, Ordering::Relaxed);
-        self.shared.seams.metrics.storage.is_disk_full.set(i64::from(is_full));
+        self.shared.deps.metrics.storage.is_disk_full.set(i64::from(is_full));
     }
 
     /// This handle without its share in what is behind it, for what lives below the leader.
     pub(crate) fn downgrade(&self) -> WeakLeader {
         WeakLeader {
             shared: Arc::downgrade(&self.shared),
-            lanes: self.lanes.clone(),
+            inbox: self.inbox.clone(),
             stop: self.stop.clone(),
         }
     }
@@ -314,9 +315,9 @@ impl Leader {
     }
 
     fn enqueue(&self, work: Work) -> Result<(), SubmitError> {
-        self.lanes.work.try_send(work).map_err(|refused| match refused {
+        self.inbox.work.try_send(work).map_err(|refused| match refused {
             mpsc::error::TrySendError::Full(_) => {
-                self.shared.seams.metrics.rounds.overloaded.inc();
+                self.shared.deps.metrics.rounds.overloaded.inc();
                 SubmitError::Overloaded { retry_after_ms: RETRY_AFTER_MS }
             }
             mpsc::error::TrySendError::Closed(_) => SubmitError::Stopped,

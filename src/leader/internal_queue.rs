@@ -9,7 +9,7 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 
 use super::intent::{Intent, Submission, SubmitError};
-use super::round::submission::{Answer, Queued, RETRY_AFTER_MS, Work, asker};
+use super::round::submission::{Answer, Queued, RETRY_AFTER_MS, Work, reply_to};
 use crate::clock::Clock;
 use crate::domain::Command;
 
@@ -18,17 +18,17 @@ pub(crate) const DUTIES_MAX: usize = 1024;
 
 /// Where duties submit their commands.
 #[derive(Debug, Clone)]
-pub(crate) struct Duties {
+pub(crate) struct InternalQueue {
     pub(crate) lane: mpsc::Sender<Work>,
     pub(crate) clock: Arc<dyn Clock>,
 }
 
-impl Duties {
+impl InternalQueue {
     /// Hands `command` to the round loop and waits for what comes of it.
     pub(crate) async fn submit(&self, command: Command) -> Answer {
-        let (asker, pending) = asker();
+        let (reply_to, pending) = reply_to();
         let submission = Submission::unkeyed(Intent::Command(command));
-        let queued = Queued { submission, asker, arrived: self.clock.now() };
+        let queued = Queued { submission, reply_to, arrived: self.clock.now() };
         match self.lane.try_send(Work::Submit(queued)) {
             Ok(()) => pending.answered().await,
             Err(mpsc::error::TrySendError::Full(_)) => {

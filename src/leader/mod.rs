@@ -27,9 +27,13 @@ mod state_clock;
 
 pub use alarms::Alarm;
 pub use consensus_log::{ConsensusLog, LogMinter};
-pub use context::{LeaderOptions, LeaderSeams};
+pub use context::{LeaderDeps, LeaderOptions};
 pub use fault::{ChainText, LeaderFault};
 pub use handle::{HeartbeatError, Leader, LeaderTask};
 pub use intent::{AllocationRequest, Intent, Submission, SubmitError, WAIT_MAX_MS};
 pub use liveness::{Heartbeat, HeartbeatAnswer};
 pub use log::{BarrierFailed, LeaderAddress, Leadership, Log, NodeIdentity, ProposalError};
+
+// Names of the first release.
+#[doc(hidden)]
+pub use self::LeaderDeps as LeaderSeams;

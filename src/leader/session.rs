@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use tokio_util::sync::CancellationToken;
 
-use super::liveness::LeaseKeeper;
+use super::liveness::LeaseTracker;
 use super::read_index::Barriers;
 use super::scheduling::blocklist::StartFailures;
 use super::state_clock::StateClock;
@@ -25,7 +25,7 @@ pub(crate) struct Session {
     pub(crate) number: SessionNumber,
     pub(crate) term: u64,
     pub(crate) clock: StateClock,
-    pub(crate) leases: LeaseKeeper,
+    pub(crate) leases: LeaseTracker,
     pub(crate) barriers: Barriers,
     pub(crate) start_failures: Mutex<StartFailures>,
     /// Cancelled when the session is over.

@@ -10,7 +10,7 @@ use crate::domain::{JobId, TaskManagerId};
 
 /// TaskManagers to avoid, for one job or for all.
 #[derive(Debug, Clone, Default)]
-pub struct Avoidance {
+pub struct Blocklist {
     by_job: BTreeMap<JobId, BTreeSet<TaskManagerId>>,
     for_all: BTreeSet<TaskManagerId>,
     changes: u64,
@@ -23,7 +23,7 @@ pub(super) struct Avoided<'a> {
     for_all: &'a BTreeSet<TaskManagerId>,
 }
 
-impl Avoidance {
+impl Blocklist {
     /// Keeps `job`, or everybody, away from a TaskManager.
     pub fn avoid(&mut self, task_manager: &TaskManagerId, job: Option<&JobId>) {
         self.changes += 1;

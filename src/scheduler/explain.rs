@@ -7,18 +7,18 @@
 
 use std::collections::BTreeMap;
 
-use crate::domain::capacity::{Groups, Seat, Shape, Shared, Standing};
+use crate::domain::capacity::{Availability, EquivalenceClass, Groups, IndexEntry, Shared};
 use crate::domain::{Labels, RefusalCount, RefusalReason, TaskManagerId};
 
-use super::trial::Trial;
+use super::trial::PlacementContext;
 
 /// Counts the reasons of a trial that can not go on.
 ///
 /// `is_given_up`: the slots it placed will not be granted, because all were asked for and some are missing.
-pub(super) fn reasons(trial: &Trial<'_>, is_given_up: bool) -> Vec<RefusalCount> {
+pub(super) fn reasons(trial: &PlacementContext<'_>, is_given_up: bool) -> Vec<RefusalCount> {
     let mut tally = Tally::default();
-    let not_accepting = [Standing::Cordoned, Standing::Draining, Standing::Drained];
-    tally.add(RefusalReason::Lost, trial.capacity.totals(Standing::Lost).task_managers);
+    let not_accepting = [Availability::Cordoned, Availability::Draining, Availability::Drained];
+    tally.add(RefusalReason::Lost, trial.capacity.totals(Availability::Lost).task_managers);
     for standing in not_accepting {
         tally.add(RefusalReason::NotAccepting, trial.capacity.totals(standing).task_managers);
     }
@@ -34,17 +34,19 @@ pub(super) fn reasons(trial: &Trial<'_>, is_given_up: bool) -> Vec<RefusalCount>
 }
 
 /// Accepting TaskManagers that can not be judged by their group.
-fn individuals<'t>(trial: &'t Trial<'_>) -> impl Iterator<Item = (&'t TaskManagerId, &'t Seat)> {
+fn individuals<'t>(
+    trial: &'t PlacementContext<'_>,
+) -> impl Iterator<Item = (&'t TaskManagerId, &'t IndexEntry)> {
     let touched = || trial.touched.iter().map(|touched| &touched.task_manager);
     let named = trial.need.only();
     let named = named.filter(|id| !touched().any(|touched| touched == *id) && !trial.avoided.contains(id));
     // What is avoided was never given a slot.
     let ids = touched().chain(named).chain(trial.avoided.iter());
     ids.filter_map(|id| Some((id, trial.capacity.seat(id)?)))
-        .filter(|(_, seat)| seat.standing == Standing::Active)
+        .filter(|(_, seat)| seat.standing == Availability::Active)
 }
 
-fn count_groups(trial: &Trial<'_>, groups: &Groups, tally: &mut Tally) {
+fn count_groups(trial: &PlacementContext<'_>, groups: &Groups, tally: &mut Tally) {
     let is_by_labels = trial.need.asks_for_labels();
     for (shape, group) in groups.iter() {
         if is_by_labels {
@@ -59,7 +61,11 @@ fn count_groups(trial: &Trial<'_>, groups: &Groups, tally: &mut Tally) {
 }
 
 /// The reason of TaskManagers that got nothing and that no constraint names.
-fn of_group(trial: &Trial<'_>, shape: &Shape, labels: &Shared<Labels>) -> RefusalReason {
+fn of_group(
+    trial: &PlacementContext<'_>,
+    shape: &EquivalenceClass,
+    labels: &Shared<Labels>,
+) -> RefusalReason {
     if trial.need.only().is_some() || !trial.need.labels_hold(labels) {
         return RefusalReason::Constraint;
     }
@@ -68,9 +74,9 @@ fn of_group(trial: &Trial<'_>, shape: &Shape, labels: &Shared<Labels>) -> Refusa
 
 /// The reason of one TaskManager; `taken` is what it looks like with the slots that it got.
 fn of_task_manager(
-    trial: &Trial<'_>,
-    (id, seat): (&TaskManagerId, &Seat),
-    taken: Option<&Shape>,
+    trial: &PlacementContext<'_>,
+    (id, seat): (&TaskManagerId, &IndexEntry),
+    taken: Option<&EquivalenceClass>,
     is_given_up: bool,
 ) -> RefusalReason {
     if !trial.need.holds(id, &seat.labels) {

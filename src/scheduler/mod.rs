@@ -5,7 +5,7 @@
 //! release to release. What it must not do: change the state, read a clock, do I/O, draw random numbers or iterate in
 //! the order of a hash. `tests/scheduler` compares it with naive references.
 //!
-//! The way of a request: [`plan_allocation`] (or [`RequirementWalk`] for declared lines) puts the request into words
+//! The way of a request: [`plan_allocation`] (or [`RequirementCursor`] for declared lines) puts the request into words
 //! (`need`), tries slot after slot on paper (`trial`), asks a [`Strategy`] for each where it goes, and if some are
 //! missing counts the reasons (`explain`).
 
@@ -23,10 +23,14 @@ mod strategies;
 mod strategy;
 mod trial;
 
-pub use avoidance::Avoidance;
+pub use avoidance::Blocklist;
 pub use planner::{Explains, Planner, plan_allocation};
 pub use registry::Registry;
 pub use request::{AllocationRequest, Plan};
-pub use requirements::{RequirementWalk, WalkBudget, explain_requirement};
+pub use requirements::{RequirementCursor, WalkBudget, explain_requirement};
 pub use strategies::{AnyFit, LeastUtilization, MostUtilization};
 pub use strategy::{Candidate, Habit, Order, Strategy, View};
+
+// Names of the first release.
+#[doc(hidden)]
+pub use self::{Blocklist as Avoidance, RequirementCursor as RequirementWalk};

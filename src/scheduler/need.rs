@@ -13,7 +13,7 @@ use crate::domain::{
 
 /// One request, as a place sees it.
 #[derive(Debug)]
-pub(super) struct Need<'a> {
+pub(super) struct Filter<'a> {
     /// What a slot must have; `None` is the default slot.
     pub(super) wanted: Option<&'a ResourceProfile>,
     rules: &'a PlacementRules,
@@ -28,7 +28,7 @@ struct Spread<'a> {
     counts: BTreeMap<String, u32>,
 }
 
-impl<'a> Need<'a> {
+impl<'a> Filter<'a> {
     /// A request that already has the slots `held`, which `SpreadBy` counts along.
     pub(super) fn new(
         wanted: Option<&'a ResourceProfile>,

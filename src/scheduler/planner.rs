@@ -11,13 +11,13 @@ use crate::domain::{
     ResourceProfile, SessionNumber, State,
 };
 
-use super::avoidance::Avoidance;
+use super::avoidance::Blocklist;
 use super::explain;
-use super::need::Need;
+use super::need::Filter;
 use super::registry::Registry;
 use super::request::{AllocationRequest, Plan};
 use super::strategy::{Strategy, View};
-use super::trial::Trial;
+use super::trial::PlacementContext;
 
 /// Refusals that are kept at most.
 const REFUSALS_MAX: usize = 16;
@@ -73,7 +73,7 @@ impl Planner {
         &mut self,
         state: &State,
         request: &AllocationRequest,
-        avoidance: &Avoidance,
+        avoidance: &Blocklist,
         explains: Explains,
     ) -> Result<Plan, Rejection> {
         let subject = Subject::of(state, request, &self.registry)?;
@@ -139,7 +139,7 @@ pub fn plan_allocation(
     state: &State,
     request: &AllocationRequest,
     registry: &Registry,
-    avoidance: &Avoidance,
+    avoidance: &Blocklist,
 ) -> Result<Plan, Rejection> {
     Ok(Subject::of(state, request, registry)?.plan(state, request, avoidance, Explains::Refusals))
 }
@@ -165,18 +165,18 @@ impl<'a> Subject<'a> {
         &self,
         state: &State,
         request: &AllocationRequest,
-        avoidance: &Avoidance,
+        avoidance: &Blocklist,
         explains: Explains,
     ) -> Plan {
-        let need = Need::new(request.profile.as_ref(), &request.rules, state, self.job.allocations.iter());
-        let trial = Trial::new(state, need, self.queue, avoidance.of(&request.job));
+        let need = Filter::new(request.profile.as_ref(), &request.rules, state, self.job.allocations.iter());
+        let trial = PlacementContext::new(state, need, self.queue, avoidance.of(&request.job));
         plan(trial, self.strategy, (request.slots, request.mode), explains)
     }
 }
 
 /// Runs a trial to its end.
 pub(super) fn plan(
-    mut trial: Trial<'_>,
+    mut trial: PlacementContext<'_>,
     strategy: &dyn Strategy,
     (slots, mode): (u32, AllocationMode),
     explains: Explains,
@@ -200,7 +200,7 @@ pub(super) fn plan(
 
 /// Places slots until `slots` are placed or nobody takes one: the one TaskManager that is asked for, or else the
 /// preferred ones by name, then those with the most preferred labels, then the rest.
-fn run(trial: &mut Trial<'_>, strategy: &dyn Strategy, slots: u32) {
+fn run(trial: &mut PlacementContext<'_>, strategy: &dyn Strategy, slots: u32) {
     let mut left = slots;
     if let Some(only) = trial.need.only() {
         trial.fill(only, left);

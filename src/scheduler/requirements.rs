@@ -13,16 +13,16 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use crate::domain::{
-    AllocationMode, Fulfil, JobId, PendingLine, RefusalCount, RequirementName, RequirementState,
+    AllocationMode, Fulfil, JobId, PendingRequirement, RefusalCount, RequirementName, RequirementState,
     ResourceProfile, SessionNumber, State,
 };
 
-use super::avoidance::Avoidance;
-use super::need::Need;
+use super::avoidance::Blocklist;
+use super::need::Filter;
 use super::planner::{Explains, plan};
 use super::registry::Registry;
 use super::request::Plan;
-use super::trial::Trial;
+use super::trial::PlacementContext;
 
 /// Lines that are only passed, because they lack nothing of what is being given, cost as much together as one that is looked at.
 const PASSED_PER_LINE: u32 = 16;
@@ -40,7 +40,7 @@ pub struct WalkBudget {
 
 /// A walk over all pending lines, round after round.
 #[derive(Debug, Clone, Default)]
-pub struct RequirementWalk {
+pub struct RequirementCursor {
     at: Position,
     /// How far lines have been looked at that a change put behind the walk again: there it goes on at their turn.
     behind: Option<Position>,
@@ -54,7 +54,7 @@ pub struct RequirementWalk {
     slots_left: u32,
     /// Lines that may still be looked at, times [`PASSED_PER_LINE`].
     passes_left: u32,
-    hopeless: Hopeless,
+    hopeless: NegativeCache,
 }
 
 /// How far a walk has come; what comes later is greater.
@@ -64,9 +64,9 @@ struct Position {
     priority: Option<Reverse<i32>>,
     phase: Phase,
     /// The last line that was looked at in this phase.
-    last: Option<PendingLine>,
+    last: Option<PendingRequirement>,
     /// The last line before that priority.
-    before: Option<PendingLine>,
+    before: Option<PendingRequirement>,
 }
 
 /// What is given to the lines of one priority.
@@ -79,7 +79,7 @@ enum Phase {
     Growth,
 }
 
-impl RequirementWalk {
+impl RequirementCursor {
     /// Begins a round: goes on where the last one stopped, or from the top if it reached the end.
     pub fn begin_round(&mut self, budget: WalkBudget) {
         if self.is_finished {
@@ -140,7 +140,7 @@ impl RequirementWalk {
 
     /// The next line that can be served, with where; `None` at the end of the budget or of the lines. Apply it to
     /// `state` before asking again.
-    pub fn next(&mut self, state: &State, registry: &Registry, avoidance: &Avoidance) -> Option<Fulfil> {
+    pub fn next(&mut self, state: &State, registry: &Registry, avoidance: &Blocklist) -> Option<Fulfil> {
         let by = Judgement { registry, avoidance };
         self.hopeless.keep_up(state);
         if state.indexes().capacity().open().is_empty() {
@@ -168,7 +168,7 @@ impl RequirementWalk {
     }
 
     /// The next line of this priority and phase; `None` when it turned to the next phase or priority, or reached the end.
-    fn step(&mut self, state: &State) -> Option<PendingLine> {
+    fn step(&mut self, state: &State) -> Option<PendingRequirement> {
         let at = &mut self.at;
         let after = at.last.as_ref().or(at.before.as_ref());
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
@@ -177,7 +177,7 @@ impl RequirementWalk {
         if at.priority.is_none() {
             at.priority = priority;
         }
-        let is_below = |line: &PendingLine| self.floor.is_some_and(|floor| line.priority > floor);
+        let is_below = |line: &PendingRequirement| self.floor.is_some_and(|floor| line.priority > floor);
         match (next, at.phase) {
             (Some(line), phase)
                 if is_below(line) && (phase == Phase::Growth || at.priority == Some(line.priority)) =>
@@ -206,7 +206,7 @@ impl RequirementWalk {
     }
 
     /// How much a line lacks of what is being given now.
-    fn lacks_now(&self, state: &State, line: &PendingLine) -> Option<u32> {
+    fn lacks_now(&self, state: &State, line: &PendingRequirement) -> Option<u32> {
         let requirement = state.jobs().get(&line.job)?.requirements.get(&line.requirement)?;
         let (phase, slots) = Self::lacks(requirement)?;
         (phase == self.at.phase).then_some(slots)
@@ -216,7 +216,7 @@ impl RequirementWalk {
         &mut self,
         state: &State,
         by: Judgement<'_>,
-        (line, slots): (&PendingLine, u32),
+        (line, slots): (&PendingRequirement, u32),
     ) -> Option<Fulfil> {
         let job = state.jobs().get(&line.job)?;
         let requirement = job.requirements.get(&line.requirement)?;
@@ -257,7 +257,7 @@ impl RequirementWalk {
 #[derive(Clone, Copy)]
 struct Judgement<'a> {
     registry: &'a Registry,
-    avoidance: &'a Avoidance,
+    avoidance: &'a Blocklist,
 }
 
 fn plan_line(
@@ -267,7 +267,7 @@ fn plan_line(
     slots: u32,
     explains: Explains,
 ) -> Option<Plan> {
-    let (phase, _) = RequirementWalk::lacks(line)?;
+    let (phase, _) = RequirementCursor::lacks(line)?;
     let mode = match phase {
         Phase::Minimum => AllocationMode::AllOrNothing,
         Phase::Growth => AllocationMode::BestEffort,
@@ -275,8 +275,13 @@ fn plan_line(
     let queue = state.queues().get(&state.jobs().get(job)?.queue)?;
     let rules = &line.requirement.rules;
     let strategy = by.registry.standing(rules.strategy.as_ref(), state.settings());
-    let need = Need::new(line.requirement.profile.as_ref(), rules, state, line.granted.iter());
-    Some(plan(Trial::new(state, need, queue, by.avoidance.of(job)), strategy, (slots, mode), explains))
+    let need = Filter::new(line.requirement.profile.as_ref(), rules, state, line.granted.iter());
+    Some(plan(
+        PlacementContext::new(state, need, queue, by.avoidance.of(job)),
+        strategy,
+        (slots, mode),
+        explains,
+    ))
 }
 
 /// Why a declared line gets no slot more now: what its next plan would say of its minimum, or of one slot more. Empty if
@@ -284,14 +289,14 @@ fn plan_line(
 pub fn explain_requirement(
     state: &State,
     registry: &Registry,
-    avoidance: &Avoidance,
+    avoidance: &Blocklist,
     job: &JobId,
     requirement: &RequirementName,
 ) -> Vec<RefusalCount> {
     let by = Judgement { registry, avoidance };
     let reasons = || {
         let line = state.jobs().get(job)?.requirements.get(requirement)?;
-        let (phase, slots) = RequirementWalk::lacks(line)?;
+        let (phase, slots) = RequirementCursor::lacks(line)?;
         let slots = if phase == Phase::Minimum { slots } else { 1 };
         Some(plan_line(state, by, (job, line), slots, Explains::Refusals)?.reasons)
     };
@@ -300,12 +305,12 @@ pub fn explain_requirement(
 
 /// Profiles of which so many slots had no room at all, whatever the rules, and can not have before some room grows.
 #[derive(Debug, Clone, Default)]
-struct Hopeless {
+struct NegativeCache {
     slots: BTreeMap<Option<ResourceProfile>, u32>,
     as_of: (SessionNumber, u64),
 }
 
-impl Hopeless {
+impl NegativeCache {
     fn keep_up(&mut self, state: &State) {
         let as_of = (state.session(), state.indexes().capacity().growth());
         if self.as_of != as_of {
@@ -334,7 +339,7 @@ mod tests {
 
     #[test]
     fn profiles_that_never_find_room_do_not_fill_the_memory() {
-        let (state, mut hopeless) = (State::new(), Hopeless::default());
+        let (state, mut hopeless) = (State::new(), NegativeCache::default());
         for cpu_millis in 0..10_000 {
             let wanted = ResourceProfile::from_plain([cpu_millis, 0, 0, 0, 0]);
             hopeless.note(&state, Some(&wanted), 1);

@@ -9,10 +9,10 @@
 use std::cmp::Ordering;
 use std::iter::Peekable;
 
-use crate::domain::capacity::{Load, Shape, Shared};
+use crate::domain::capacity::{EquivalenceClass, Load, Shared};
 use crate::domain::{Labels, Offer, Placement, ResourceProfile, TaskManagerId};
 
-use super::trial::{Place, Trial};
+use super::trial::{Place, PlacementContext};
 
 /// Decides where the next slot goes.
 pub trait Strategy: Send + Sync {
@@ -52,12 +52,16 @@ pub enum Order {
 #[derive(Debug, Clone, Copy)]
 pub struct Candidate<'v> {
     member: &'v Placement,
-    shape: &'v Shared<Shape>,
+    shape: &'v Shared<EquivalenceClass>,
     labels: &'v Shared<Labels>,
 }
 
 impl<'v> Candidate<'v> {
-    pub(super) fn new(member: &'v Placement, shape: &'v Shared<Shape>, labels: &'v Shared<Labels>) -> Self {
+    pub(super) fn new(
+        member: &'v Placement,
+        shape: &'v Shared<EquivalenceClass>,
+        labels: &'v Shared<Labels>,
+    ) -> Self {
         Self { member, shape, labels }
     }
 
@@ -65,7 +69,7 @@ impl<'v> Candidate<'v> {
         Place { member: self.member.clone(), shape: self.shape.clone(), labels: self.labels.clone() }
     }
 
-    pub(super) fn shape(&self) -> &'v Shared<Shape> {
+    pub(super) fn shape(&self) -> &'v Shared<EquivalenceClass> {
         self.shape
     }
 
@@ -103,12 +107,12 @@ impl<'v> Candidate<'v> {
 /// What a strategy sees.
 #[derive(Debug, Clone, Copy)]
 pub struct View<'v> {
-    trial: &'v Trial<'v>,
+    trial: &'v PlacementContext<'v>,
     slots_left: u32,
 }
 
 impl<'v> View<'v> {
-    pub(super) fn new(trial: &'v Trial<'v>, slots_left: u32) -> Self {
+    pub(super) fn new(trial: &'v PlacementContext<'v>, slots_left: u32) -> Self {
         Self { trial, slots_left }
     }
 

@@ -10,28 +10,28 @@ mod steps;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::domain::capacity::{Capacity, Group, Groups, Shape, Shared, Standing};
+use crate::domain::capacity::{Availability, Capacity, EquivalenceClass, Group, Groups, Shared};
 use crate::domain::{
-    Labels, Placement, Queue, QueuePhase, Recurring, RefusalReason, State, TaskManagerId, Usage, check,
+    Labels, LookupCache, Placement, Queue, QueuePhase, RefusalReason, State, TaskManagerId, Usage, check,
 };
 
 use super::avoidance::Avoided;
-use super::need::Need;
+use super::need::Filter;
 use super::strategy::Candidate;
 
 /// Where one TaskManager stands in a walk: its situation, and what names it.
 #[derive(Debug, Clone)]
 pub(super) struct Place {
     pub(super) member: Placement,
-    pub(super) shape: Shared<Shape>,
+    pub(super) shape: Shared<EquivalenceClass>,
     pub(super) labels: Shared<Labels>,
 }
 
 /// A request being placed.
 #[derive(Debug)]
-pub struct Trial<'a> {
+pub struct PlacementContext<'a> {
     pub(super) capacity: &'a Capacity,
-    pub(super) need: Need<'a>,
+    pub(super) need: Filter<'a>,
     /// Where nothing is to be placed, whatever the room.
     pub(super) avoided: Avoided<'a>,
     queue: &'a Queue,
@@ -42,9 +42,9 @@ pub struct Trial<'a> {
     /// Only TaskManagers with so many of the preferred labels are candidates now.
     rank: usize,
     /// The least and the most loaded group of the index that may still have a candidate.
-    window: Option<(Shared<Shape>, Shared<Shape>)>,
+    window: Option<(Shared<EquivalenceClass>, Shared<EquivalenceClass>)>,
     /// Per group of the index, its first member that may still be a candidate.
-    passed: BTreeMap<Shared<Shape>, (Shared<Labels>, Placement)>,
+    passed: BTreeMap<Shared<EquivalenceClass>, (Shared<Labels>, Placement)>,
     /// Whom this request gave slots.
     pub(super) touched: BTreeSet<Placement>,
     /// Those of them that take another.
@@ -53,9 +53,9 @@ pub struct Trial<'a> {
     last: Option<Place>,
 }
 
-impl<'a> Trial<'a> {
+impl<'a> PlacementContext<'a> {
     /// A trial of `need`, charged to `queue`, that places nothing on `avoided`.
-    pub(super) fn new(state: &'a State, need: Need<'a>, queue: &'a Queue, avoided: Avoided<'a>) -> Self {
+    pub(super) fn new(state: &'a State, need: Filter<'a>, queue: &'a Queue, avoided: Avoided<'a>) -> Self {
         Self {
             capacity: state.indexes().capacity(),
             need,
@@ -78,14 +78,14 @@ impl<'a> Trial<'a> {
         &self.placed
     }
 
-    /// As [`Trial::placed`], at the end.
+    /// As [`PlacementContext::placed`], at the end.
     pub(super) fn into_placed(self) -> Vec<Placement> {
         self.placed
     }
 
     /// What those who got slots look like with them.
-    pub(super) fn taken(&self) -> BTreeMap<&TaskManagerId, Shape> {
-        let mut counts = Recurring::default();
+    pub(super) fn taken(&self) -> BTreeMap<&TaskManagerId, EquivalenceClass> {
+        let mut counts = LookupCache::default();
         for Placement { task_manager: id, .. } in &self.placed {
             if let Some((_, count)) = counts.find(id, || Some((id, 0))) {
                 *count += 1;
@@ -120,7 +120,7 @@ impl<'a> Trial<'a> {
     }
 
     fn slots_possible_on(&self, id: &TaskManagerId) -> u32 {
-        let seat = self.capacity.seat(id).filter(|seat| seat.standing == Standing::Active);
+        let seat = self.capacity.seat(id).filter(|seat| seat.standing == Availability::Active);
         let seat =
             seat.filter(|seat| self.need.holds(id, &seat.labels) && self.need.spread_allows(&seat.labels));
         seat.map_or(0, |seat| seat.shape.slots_possible(self.need.wanted))
@@ -158,7 +158,7 @@ impl<'a> Trial<'a> {
     }
 
     /// Why a TaskManager of this shape and these labels gets no slot; the constraints are taken to hold.
-    pub(super) fn refusal(&self, shape: &Shape, labels: &Labels) -> Option<RefusalReason> {
+    pub(super) fn refusal(&self, shape: &EquivalenceClass, labels: &Labels) -> Option<RefusalReason> {
         let profile = match shape.takes(self.need.wanted) {
             Ok(profile) => profile,
             Err(reason) => return Some(reason),
@@ -170,7 +170,7 @@ impl<'a> Trial<'a> {
     }
 
     /// Whether TaskManagers of this shape have room, and the queue admits what a slot costs there.
-    fn is_candidate_group(&self, shape: &Shape) -> bool {
+    fn is_candidate_group(&self, shape: &EquivalenceClass) -> bool {
         shape
             .takes(self.need.wanted)
             .is_ok_and(|profile| check::queue_admits(self.queue, &self.charged, profile).is_ok())
@@ -198,12 +198,20 @@ impl<'a> Trial<'a> {
         takes_more.then(|| Candidate::new(&place.member, &place.shape, &place.labels))
     }
 
-    fn first_settled<'t>(&'t self, shape: &'t Shared<Shape>, group: &'t Group) -> Option<Candidate<'t>> {
+    fn first_settled<'t>(
+        &'t self,
+        shape: &'t Shared<EquivalenceClass>,
+        group: &'t Group,
+    ) -> Option<Candidate<'t>> {
         let (labels, member) = self.settled_members(shape, group).next()?;
         Some(Candidate::new(member, shape, labels))
     }
 
-    fn first_moved<'t>(&'t self, shape: &'t Shared<Shape>, group: &'t Group) -> Option<Candidate<'t>> {
+    fn first_moved<'t>(
+        &'t self,
+        shape: &'t Shared<EquivalenceClass>,
+        group: &'t Group,
+    ) -> Option<Candidate<'t>> {
         let (labels, member) = self.moved_members(shape, group).next()?;
         Some(Candidate::new(member, shape, labels))
     }
@@ -211,7 +219,7 @@ impl<'a> Trial<'a> {
     /// The candidates of a group of the index, by labels and name.
     fn settled_members<'t>(
         &'t self,
-        shape: &'t Shared<Shape>,
+        shape: &'t Shared<EquivalenceClass>,
         group: &'t Group,
     ) -> impl Iterator<Item = (&'t Shared<Labels>, &'t Placement)> {
         let group = self.is_candidate_group(shape).then_some(group).into_iter();
@@ -226,7 +234,7 @@ impl<'a> Trial<'a> {
     /// The candidates of a group of those that already got slots, by labels and name.
     fn moved_members<'t>(
         &'t self,
-        shape: &'t Shared<Shape>,
+        shape: &'t Shared<EquivalenceClass>,
         group: &'t Group,
     ) -> impl Iterator<Item = (&'t Shared<Labels>, &'t Placement)> {
         let group = self.is_candidate_group(shape).then_some(group).into_iter();
@@ -251,11 +259,12 @@ impl<'a> Trial<'a> {
                 self.passed.insert(place.shape, (place.labels, place.member));
             }
         }
-        let has_candidate = |(shape, group): (&Shared<Shape>, &Group)| match self.first_moved(shape, group) {
-            Some(_) => None,
-            None => Some(shape.clone()),
-        };
-        let mut dead: Vec<Shared<Shape>> = self.moved.iter().map_while(has_candidate).collect();
+        let has_candidate =
+            |(shape, group): (&Shared<EquivalenceClass>, &Group)| match self.first_moved(shape, group) {
+                Some(_) => None,
+                None => Some(shape.clone()),
+            };
+        let mut dead: Vec<Shared<EquivalenceClass>> = self.moved.iter().map_while(has_candidate).collect();
         dead.extend(self.moved.iter().rev().map_while(has_candidate));
         for shape in &dead {
             self.moved.remove_group(shape);

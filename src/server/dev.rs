@@ -15,9 +15,9 @@ use tempfile::TempDir;
 use super::config::{ClusterStart, Endpoint, ServerConfig};
 use super::dev_ports::{self, DevServer};
 use super::exit::ServerError;
-use super::node::{Listeners, Node, NodeSeams};
+use super::node::{Listeners, Node, NodeDeps};
 use super::options::{LogFormatOption, ServerOptions};
-use super::run::{THREADS_DEADLINE, listen, runtime, system_seams};
+use super::run::{THREADS_DEADLINE, listen, runtime, system_deps};
 use super::signals::StopSignals;
 use super::{config, open_files, panic_hook};
 use crate::agent::{Agent, AgentConfig, AgentHandle, AgentState, NoHooks, Surroundings, new_session_id};
@@ -112,15 +112,15 @@ impl Dev {
     pub async fn start(options: &DevOptions) -> Result<Self, ServerError> {
         let (data_dir, temporary) = folder(options)?;
         let servers = dev_ports::addresses(&data_dir, SERVERS, options.port)?;
-        let seams = system_seams();
+        let deps = system_deps();
         let peers: Vec<String> = servers.iter().map(|server| server.peer_addr.clone()).collect();
         let starting = servers.iter().zip(1..).map(|(server, number)| {
             let folder = data_dir.join(format!("server-{number}"));
-            start_node(server.clone(), folder, (peers.clone(), seams.clone()))
+            start_node(server.clone(), folder, (peers.clone(), deps.clone()))
         });
         let started = tokio::time::timeout(READY_DEADLINE, async {
             let nodes = try_join_all(starting).await?;
-            let agents = start_agents(options, &servers, &seams).await?;
+            let agents = start_agents(options, &servers, &deps).await?;
             Ok::<_, ServerError>((nodes, agents))
         });
         let (nodes, agents) = started.await.map_err(|_| {
@@ -179,7 +179,7 @@ fn folder(options: &DevOptions) -> Result<(PathBuf, Option<TempDir>), ServerErro
 async fn start_node(
     server: DevServer,
     folder: PathBuf,
-    (peers, seams): (Vec<String>, NodeSeams),
+    (peers, deps): (Vec<String>, NodeDeps),
 ) -> Result<Node, ServerError> {
     let endpoint = |address: String| Endpoint { listen: address.clone(), advertise: address };
     let defaults =
@@ -193,23 +193,23 @@ async fn start_node(
         connections_max: Some(open_files::connections_of_each(SERVERS.into())),
         ..defaults
     };
-    let listeners = Listeners::bind(&config, seams.transport.as_ref()).await?;
-    Node::start(config, listeners, seams).await
+    let listeners = Listeners::bind(&config, deps.transport.as_ref()).await?;
+    Node::start(config, listeners, deps).await
 }
 
 async fn start_agents(
     options: &DevOptions,
     servers: &[DevServer],
-    seams: &NodeSeams,
+    deps: &NodeDeps,
 ) -> Result<Vec<AgentHandle>, ServerError> {
-    let (clock, random) = (seams.clock.clone(), seams.random.clone());
+    let (clock, random) = (deps.clock.clone(), deps.random.clone());
     let client_seams = ClientDeps::new(move || clock.now(), move || random());
     let client_options = ClientOptions::new(servers.iter().map(|server| server.api_addr.clone()));
     let client =
         Client::new(client_options, client_seams).map_err(|error| ServerError::Broken(error.to_string()))?;
-    let surroundings = Surroundings { client, clock: seams.clock.clone(), random: seams.random.clone() };
+    let surroundings = Surroundings { client, clock: deps.clock.clone(), random: deps.random.clone() };
     try_join_all((1..=options.task_managers).map(|number| {
-        let (surroundings, random) = (surroundings.clone(), seams.random.clone());
+        let (surroundings, random) = (surroundings.clone(), deps.random.clone());
         start_agent((number, options.slots), surroundings, new_session_id(move || random()))
     }))
     .await

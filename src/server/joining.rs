@@ -12,7 +12,7 @@ use tokio::sync::watch;
 
 use super::config::ConfigError;
 use super::exit::ServerError;
-use super::node::NodeSeams;
+use super::node::NodeDeps;
 use super::replacing::{Place, make_way, sentence};
 use crate::api::cluster::AddMember;
 use crate::client::{Client, ClientDeps, ClientOptions};
@@ -29,11 +29,11 @@ const NEXT_WORD_AFTER: Duration = Duration::from_secs(60);
 /// `server` is not an address.
 pub(super) fn request(
     server: &str,
-    seams: &NodeSeams,
+    deps: &NodeDeps,
     (api_addr, peer_addr): (&str, &str),
     replace: Option<Place>,
 ) -> Result<RequestMembership, ServerError> {
-    let (clock, random) = (seams.clock.clone(), seams.random.clone());
+    let (clock, random) = (deps.clock.clone(), deps.random.clone());
     let client_seams = ClientDeps::new(move || clock.now(), move || random());
     let client = Client::new(ClientOptions::new([server]), client_seams)
         .map_err(|error| ConfigError::Option { option: "--join", problem: error.to_string() })?;

@@ -27,6 +27,10 @@ pub mod values;
 pub use config::{ClusterStart, ConfigError, Endpoint, ServerConfig};
 pub use dev_ports::DevServer;
 pub use exit::ServerError;
-pub use node::{Listeners, Node, NodeSeams};
+pub use node::{Listeners, Node, NodeDeps};
 pub use options::ServerOptions;
 pub use run::run;
+
+// Names of the first release.
+#[doc(hidden)]
+pub use self::NodeDeps as NodeSeams;

@@ -28,15 +28,19 @@ use super::{directory_watch, panic_hook, space_watch};
 use crate::clock::Clock;
 use crate::consensus::{Bootstrap, Consensus, ConsensusOptions, PeerListener, Timing, Transport};
 use crate::http::{self, HttpOptions, Services};
-use crate::leader::{ConsensusLog, Leader, LeaderOptions, LeaderSeams, LeaderTask, Log, LogMinter};
+use crate::leader::{ConsensusLog, Leader, LeaderDeps, LeaderOptions, LeaderTask, Log, LogMinter};
 use crate::replica::Replica;
 use crate::scheduler::Registry;
 use crate::storage::{DataDir, DataDirOptions, DiskStores};
 use crate::telemetry::Metrics;
 
+// Names of the first release.
+#[doc(hidden)]
+pub use self::NodeDeps as NodeSeams;
+
 /// What a node does not have of its own.
 #[derive(Clone)]
-pub struct NodeSeams {
+pub struct NodeDeps {
     /// The time.
     pub clock: Arc<dyn Clock>,
     /// How bytes get to other nodes.
@@ -48,7 +52,7 @@ pub struct NodeSeams {
     pub serving: Option<Handle>,
 }
 
-impl NodeSeams {
+impl NodeDeps {
     fn mint(&self) -> Arc<dyn Fn() -> Uuid + Send + Sync> {
         let random = self.random.clone();
         Arc::new(move || {
@@ -151,13 +155,13 @@ impl Node {
     pub async fn start(
         config: ServerConfig,
         listeners: Listeners,
-        seams: NodeSeams,
+        deps: NodeDeps,
     ) -> Result<Self, ServerError> {
         let Listeners { api, peer } = listeners;
         let api_port = api.local_addr().map_err(unavailable)?.port();
         let api_addr = config.api.advertised_on(api_port);
         let peer_addr = config.peer.advertised_on(port_of(&peer.address().map_err(unavailable)?));
-        let data_dir = open_data_dir(&config, &seams).await?;
+        let data_dir = open_data_dir(&config, &deps).await?;
         let (replica, metrics, place) = (Replica::new(), Metrics::new(), config.replace.map(Place::of));
         let consensus_options = ConsensusOptions {
             data_dir: data_dir.clone(),
@@ -165,33 +169,33 @@ impl Node {
             api_addr: api_addr.clone(),
             peer_addr: peer_addr.clone(),
             listener: peer,
-            bootstrap: bootstrap(&config, &seams, (&api_addr, &peer_addr), &place)?,
+            bootstrap: bootstrap(&config, &deps, (&api_addr, &peer_addr), &place)?,
             timing: timing(config.profile),
             snapshot_interval_entries: config.snapshot_interval_entries,
-            transport: seams.transport.clone(),
-            mint_cluster_id: seams.mint(),
+            transport: deps.transport.clone(),
+            mint_cluster_id: deps.mint(),
         };
         let http_options = http_options(&config);
         let unsettled = (&api, &metrics, &http_options);
         let consensus = start_consensus(consensus_options, &replica, &config.start, unsettled).await?;
         consensus.disk_failures().into_iter().for_each(panic_hook::watch_disk);
         let log: Arc<dyn Log> = ConsensusLog::new(consensus.clone());
-        let leader_seams = LeaderSeams {
+        let leader_seams = LeaderDeps {
             log: log.clone(),
             replica: replica.clone(),
-            clock: seams.clock.clone(),
+            clock: deps.clock.clone(),
             strategies: Registry::default(),
             metrics: metrics.clone(),
         };
         let (leader, leader_task) = Leader::start(leader_seams, leader_options(&config));
         consensus.set_node_id_minter(LogMinter::new(&leader));
         let mut watching = JoinSet::new();
-        let (cluster, looking) = ConsensusView::new(consensus.clone(), log, seams.clock.clone());
+        let (cluster, looking) = ConsensusView::new(consensus.clone(), log, deps.clock.clone());
         watching.spawn(looking);
         watching.spawn(space_watch::run(data_dir.clone(), consensus.clone(), leader.clone()));
         if let Some(place) = place {
             let new_id = consensus.status().node_id;
-            watching.spawn(Replacement::new(&api_addr, &seams, (new_id, place))?.run());
+            watching.spawn(Replacement::new(&api_addr, &deps, (new_id, place))?.run());
         }
         let stopping = CancellationToken::new();
         let services = Services {
@@ -199,9 +203,9 @@ impl Node {
             replica: replica.clone(),
             cluster,
             metrics,
-            clock: seams.clock,
+            clock: deps.clock,
         };
-        let threads = seams.serving.clone().unwrap_or_else(Handle::current);
+        let threads = deps.serving.clone().unwrap_or_else(Handle::current);
         let serving = threads.spawn(http::serve(api, services, http_options, stopping.clone()));
         let cut_off =
             CutOff { stopping: stopping.clone(), leader: leader.clone(), serving: serving.abort_handle() };
@@ -287,8 +291,8 @@ fn port_of(address: &str) -> u16 {
     address.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).unwrap_or(0)
 }
 
-async fn open_data_dir(config: &ServerConfig, seams: &NodeSeams) -> Result<DataDir, ServerError> {
-    let mint = seams.mint();
+async fn open_data_dir(config: &ServerConfig, deps: &NodeDeps) -> Result<DataDir, ServerError> {
+    let mint = deps.mint();
     let mut options = DataDirOptions::new(move || mint());
     options.free_space_floor_bytes = config.free_space_floor_bytes;
     let path = config.data_dir.clone();
@@ -298,14 +302,14 @@ async fn open_data_dir(config: &ServerConfig, seams: &NodeSeams) -> Result<DataD
 
 fn bootstrap(
     config: &ServerConfig,
-    seams: &NodeSeams,
+    deps: &NodeDeps,
     addresses: (&str, &str),
     place: &Option<Place>,
 ) -> Result<Bootstrap, ServerError> {
     Ok(match &config.start {
         ClusterStart::InitialCluster(peers) => Bootstrap::InitialCluster(peers.clone()),
         ClusterStart::Join(server) => {
-            Bootstrap::Join(joining::request(server, seams, addresses, place.clone())?)
+            Bootstrap::Join(joining::request(server, deps, addresses, place.clone())?)
         }
         ClusterStart::Existing => Bootstrap::Existing,
     })

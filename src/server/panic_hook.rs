@@ -103,7 +103,7 @@ mod tests {
     use tokio::net::TcpListener;
     use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 
-    use super::super::run::{runtime, system_seams};
+    use super::super::run::{runtime, system_deps};
     use super::super::values::ByteSizeText;
     use super::super::{Listeners, Node, ServerConfig, ServerOptions};
     use super::*;
@@ -142,7 +142,7 @@ mod tests {
             ..ServerOptions::default()
         };
         let config = ServerConfig::from_options(options).unwrap();
-        let node = Node::start(config, Listeners { api, peer }, system_seams()).await.unwrap();
+        let node = Node::start(config, Listeners { api, peer }, system_deps()).await.unwrap();
         node.failed().await
     }
 

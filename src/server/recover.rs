@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use super::config::ConfigError;
 use super::former_member;
-use super::run::system_seams;
+use super::run::system_deps;
 use super::values::host_and_port;
 use crate::consensus::{self, RecoveryPlan};
 use crate::domain::LogicalTime;
@@ -58,7 +58,7 @@ pub fn run(options: &RecoverOptions) -> Result<Result<Recovery, RecoveryError>, 
         Err(problem) => Err(ConfigError::Option { option, problem }),
     };
     check_distinct(&options.from)?;
-    let seams = system_seams();
+    let deps = system_deps();
     let plan = RecoveryPlan {
         from: options.from.clone(),
         into: options.data_dir.clone(),
@@ -67,12 +67,12 @@ pub fn run(options: &RecoverOptions) -> Result<Result<Recovery, RecoveryError>, 
         although_quorum: options.although_quorum,
         although_incomplete: options.although_incomplete,
         although_recovered: options.although_recovered,
-        begun_at: LogicalTime(seams.clock.wall_ms()),
+        begun_at: LogicalTime(deps.clock.wall_ms()),
     };
     let probe = |api_addr: &str| {
         if options.although_running { None } else { former_member::probe(api_addr) }
     };
-    Ok(consensus::recover(&plan, &seams.random, &probe))
+    Ok(consensus::recover(&plan, &deps.random, &probe))
 }
 
 /// Refuses a directory that is named twice, which would count as two members.

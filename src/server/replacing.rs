@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use super::config::ConfigError;
 use super::exit::ServerError;
-use super::node::NodeSeams;
+use super::node::NodeDeps;
 use crate::api::ProblemCode;
 use crate::api::cluster::{AddMember, Member, MemberChanged, MemberRole, MemberState};
 use crate::client::{Client, ClientDeps, ClientError, ClientOptions};
@@ -52,14 +52,14 @@ impl Replacement {
     /// The two are the same.
     pub(super) fn new(
         api_addr: &str,
-        seams: &NodeSeams,
+        deps: &NodeDeps,
         (new_id, place): (u64, Place),
     ) -> Result<Self, ServerError> {
         if new_id == place.old_id {
             let problem = format!("this server is member {new_id} itself");
             return Err(ConfigError::Option { option: "--replace", problem }.into());
         }
-        let (clock, random) = (seams.clock.clone(), seams.random.clone());
+        let (clock, random) = (deps.clock.clone(), deps.random.clone());
         let client_seams = ClientDeps::new(move || clock.now(), move || random());
         let client = Client::new(ClientOptions::new([api_addr]), client_seams)
             .map_err(|error| ServerError::Unavailable(error.to_string()))?;

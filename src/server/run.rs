@@ -10,7 +10,7 @@ use tokio::runtime::Runtime;
 
 use super::config::{self, ServerConfig};
 use super::exit::{self, ServerError};
-use super::node::{Listeners, Node, NodeSeams};
+use super::node::{Listeners, Node, NodeDeps};
 use super::options::ServerOptions;
 use super::panic_hook;
 use super::signals::StopSignals;
@@ -29,8 +29,8 @@ pub fn run(options: ServerOptions) -> Result<(), ServerError> {
     config::init_log(config.log_format, &config.log_filter)?;
     panic_hook::install();
     let (runtime, serving) = (runtime(Some(node_threads()))?, runtime(config.worker_threads)?);
-    let seams = NodeSeams { serving: Some(serving.handle().clone()), ..system_seams() };
-    let ended = runtime.block_on(serve(config, seams));
+    let deps = NodeDeps { serving: Some(serving.handle().clone()), ..system_deps() };
+    let ended = runtime.block_on(serve(config, deps));
     match &ended {
         Ok(()) => tracing::info!(status = exit::CLEAN, "the server has stopped"),
         Err(error) => tracing::error!(%error, status = error.exit_status(), "the server ends"),
@@ -41,8 +41,8 @@ pub fn run(options: ServerOptions) -> Result<(), ServerError> {
 }
 
 /// The clock, the network and the randomness of this machine.
-pub(super) fn system_seams() -> NodeSeams {
-    NodeSeams {
+pub(super) fn system_deps() -> NodeDeps {
+    NodeDeps {
         clock: Arc::new(SystemClock),
         transport: Arc::new(TcpTransport),
         random: Arc::new(rand::random),
@@ -74,11 +74,11 @@ pub(super) fn listen() -> Result<StopSignals, ServerError> {
         .map_err(|error| ServerError::Unavailable(format!("signals can not be handled: {error}")))
 }
 
-async fn serve(config: ServerConfig, seams: NodeSeams) -> Result<(), ServerError> {
+async fn serve(config: ServerConfig, deps: NodeDeps) -> Result<(), ServerError> {
     let mut signals = listen()?;
-    let listeners = Listeners::bind(&config, seams.transport.as_ref()).await?;
+    let listeners = Listeners::bind(&config, deps.transport.as_ref()).await?;
     let node = tokio::select! {
-        started = Node::start(config, listeners, seams) => started?,
+        started = Node::start(config, listeners, deps) => started?,
         signal = signals.next() => {
             tracing::info!(signal, "asked to stop while starting");
             return Ok(());

@@ -88,9 +88,9 @@ impl Stage {
         let counter = AtomicU64::new(0);
         let mut options = ClientOptions::new([self.server.url()]);
         options.backoff_max = Duration::from_millis(20);
-        let seams = ClientDeps::new(Instant::now, move || counter.fetch_add(1, Ordering::Relaxed));
-        let random = Arc::clone(&seams.random);
-        let client = Client::new(options, seams).unwrap();
+        let deps = ClientDeps::new(Instant::now, move || counter.fetch_add(1, Ordering::Relaxed));
+        let random = Arc::clone(&deps.random);
+        let client = Client::new(options, deps).unwrap();
         Surroundings { client, clock: self.clock.clone(), random }
     }
 

@@ -19,7 +19,7 @@ use slotkeeper::http::{
     Services,
 };
 use slotkeeper::leader::{
-    BarrierFailed, Leader, LeaderAddress, LeaderOptions, LeaderSeams, Leadership, Log, NodeIdentity,
+    BarrierFailed, Leader, LeaderAddress, LeaderDeps, LeaderOptions, Leadership, Log, NodeIdentity,
     ProposalError,
 };
 use slotkeeper::replica::Replica;
@@ -314,13 +314,13 @@ impl Cluster {
 fn services(view: NodeView) -> Services {
     let replica = view.shared.replicas[view.index].clone();
     let (metrics, clock) = (Metrics::new(), Arc::new(SystemClock));
-    let seams = LeaderSeams {
+    let deps = LeaderDeps {
         log: Arc::new(view.clone()),
         replica: replica.clone(),
         clock: clock.clone(),
         strategies: Registry::default(),
         metrics: metrics.clone(),
     };
-    let (leader, _) = Leader::start(seams, LeaderOptions::default());
+    let (leader, _) = Leader::start(deps, LeaderOptions::default());
     Services { leader, replica, cluster: Arc::new(view), metrics, clock }
 }

@@ -9,7 +9,7 @@ use reqwest::Method;
 use serde_json::json;
 use slotkeeper::clock::SystemClock;
 use slotkeeper::consensus::{TcpTransport, Transport};
-use slotkeeper::server::{Listeners, Node, NodeSeams, ServerConfig, ServerOptions};
+use slotkeeper::server::{Listeners, Node, NodeDeps, ServerConfig, ServerOptions};
 use slotkeeper::storage::{DataDir, DataDirOptions};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
@@ -50,13 +50,13 @@ impl Servers {
             let seed = seed.clone();
             let random =
                 Arc::new(move || seed.fetch_add(1, Ordering::Relaxed).wrapping_mul(0x9E37_79B9_7F4A_7C15));
-            let seams = NodeSeams {
+            let deps = NodeDeps {
                 clock: Arc::new(SystemClock),
                 transport: transport.clone(),
                 random,
                 serving: None,
             };
-            Node::start(config, listeners, seams)
+            Node::start(config, listeners, deps)
         });
         let nodes: Vec<_> = futures::future::join_all(starts).await.into_iter().map(Result::unwrap).collect();
         let apis = nodes.iter().map(|node| Api::new(node.api_addr().parse().unwrap())).collect();
@@ -95,8 +95,8 @@ async fn a_node_that_is_dropped_lets_go_of_its_data_and_its_ports() {
     let config = config(folder.path(), vec![peer.clone()], &peer);
     let seed = AtomicU64::new(1);
     let random = Arc::new(move || seed.fetch_add(1, Ordering::Relaxed));
-    let seams = NodeSeams { clock: Arc::new(SystemClock), transport, random, serving: None };
-    let node = Node::start(config, listeners, seams).await.unwrap();
+    let deps = NodeDeps { clock: Arc::new(SystemClock), transport, random, serving: None };
+    let node = Node::start(config, listeners, deps).await.unwrap();
     let address = node.api_addr().to_owned();
     Api::new(address.parse().unwrap()).put("/v1/jobs/job", json!({})).await.expect(201);
     drop(node);

@@ -10,7 +10,7 @@ use slotkeeper::domain::{
     RequirementVersion, ResourceProfile, RoundAfter, SettingsPatch, State, TaskManagerId, TaskManagerSession,
 };
 use slotkeeper::leader::{
-    AllocationRequest, Intent, Leader, LeaderOptions, LeaderSeams, Submission, SubmitError,
+    AllocationRequest, Intent, Leader, LeaderDeps, LeaderOptions, Submission, SubmitError,
 };
 use slotkeeper::replica::Replica;
 use slotkeeper::scheduler::Registry;
@@ -60,14 +60,14 @@ impl Rig {
     fn following(options: LeaderOptions, clock: Arc<dyn Clock>) -> Self {
         let (replica, metrics) = (Replica::new(), Metrics::new());
         let log = LoopbackLog::new(replica.clone());
-        let seams = LeaderSeams {
+        let deps = LeaderDeps {
             log: log.clone(),
             replica: replica.clone(),
             clock,
             strategies: Registry::default(),
             metrics: metrics.clone(),
         };
-        let (leader, _task) = Leader::start(seams, options);
+        let (leader, _task) = Leader::start(deps, options);
         Self { leader, log, clock: Arc::new(ManualClock::new(0)), replica, metrics }
     }
 

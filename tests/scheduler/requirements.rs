@@ -1,7 +1,7 @@
 //! Declared lines: minimum first, then growth, by priority and age, within a budget.
 
 use slotkeeper::domain::*;
-use slotkeeper::scheduler::{RequirementWalk, WalkBudget, explain_requirement};
+use slotkeeper::scheduler::{RequirementCursor, WalkBudget, explain_requirement};
 
 use crate::world::{World, counts, cpu, job, labels, name, static_offer};
 
@@ -30,13 +30,13 @@ impl World {
     }
 
     /// One round of the walk; every answer must stand. Gives the lines that were served, with how many slots.
-    fn serve(&mut self, walk: &mut RequirementWalk, budget: WalkBudget) -> Vec<(String, usize)> {
+    fn serve(&mut self, walk: &mut RequirementCursor, budget: WalkBudget) -> Vec<(String, usize)> {
         walk.begin_round(budget);
         self.serve_on(walk)
     }
 
     /// The same within a round.
-    fn serve_on(&mut self, walk: &mut RequirementWalk) -> Vec<(String, usize)> {
+    fn serve_on(&mut self, walk: &mut RequirementCursor) -> Vec<(String, usize)> {
         let mut served = Vec::new();
         while let Some(fulfil) = walk.next(&self.state, &self.registry, &self.avoidance) {
             served.push((format!("{}/{}", fulfil.job, fulfil.requirement), fulfil.placements.len()));
@@ -61,7 +61,7 @@ fn served(line: &str, slots: usize) -> (String, usize) {
 #[test]
 fn a_line_gets_its_minimum_at_once_and_grows_as_room_comes() {
     let mut world = World::with(&["tm-1", "tm-2"], &static_offer(2));
-    let mut walk = RequirementWalk::default();
+    let mut walk = RequirementCursor::default();
     world.declare("job", 1, vec![line("workers", 3, 6)]);
     assert_eq!(world.serve(&mut walk, PLENTY), [served("job/workers", 3), served("job/workers", 1)]);
     assert!(walk.is_finished());
@@ -78,7 +78,7 @@ fn a_minimum_that_does_not_fit_takes_nothing_and_lets_others_pass() {
     world.put_job("small", "default", 0);
     world.declare("job", 1, vec![line("workers", 5, 5)]);
     world.declare("small", 1, vec![line("workers", 1, 2)]);
-    let mut walk = RequirementWalk::default();
+    let mut walk = RequirementCursor::default();
     assert_eq!(world.serve(&mut walk, PLENTY), [served("small/workers", 1), served("small/workers", 1)]);
     assert_eq!(world.reasons("job", "workers"), [(RefusalReason::NotEnoughInAll, 2)]);
 }
@@ -91,7 +91,7 @@ fn a_higher_priority_goes_first_and_among_equals_every_minimum_goes_before_any_g
     world.declare("job", 1, vec![line("a", 1, 9)]);
     world.declare("young", 1, vec![line("b", 1, 9)]);
     world.declare("urgent", 1, vec![line("c", 1, 2)]);
-    let mut walk = RequirementWalk::default();
+    let mut walk = RequirementCursor::default();
     let expected = [
         served("urgent/c", 1),
         served("urgent/c", 1),
@@ -110,7 +110,7 @@ fn a_walk_goes_on_where_its_budget_ended_so_hopeless_lines_starve_nobody() {
         world.declare(&format!("hopeless-{number}"), 1, vec![in_a_zone(line("workers", 1, 1))]);
     }
     world.declare("job", 1, vec![line("workers", 1, 1)]);
-    let mut walk = RequirementWalk::default();
+    let mut walk = RequirementCursor::default();
     let budget = WalkBudget { slots: 10, lines: 3 };
     let mut rounds = 0;
     while world.serve(&mut walk, budget).is_empty() {
@@ -133,7 +133,7 @@ fn a_round_may_look_further_than_its_first_lines() {
         world.declare(&format!("hopeless-{number}"), 1, vec![line("too-many", 10 + number, 10 + number)]);
     }
     world.declare("job", 1, vec![line("workers", 1, 1)]);
-    let mut walk = RequirementWalk::default();
+    let mut walk = RequirementCursor::default();
     walk.begin_round(WalkBudget { slots: 10, lines: 2 });
     let mut looks = 1;
     let found = loop {
@@ -162,7 +162,7 @@ fn a_change_under_way_is_not_missed_by_the_lines_that_were_passed() {
     world.put_job("later", "default", 0);
     zone(1, "job", "a", &mut world);
     zone(1, "later", "b", &mut world);
-    let mut walk = RequirementWalk::default();
+    let mut walk = RequirementCursor::default();
     assert_eq!(world.serve(&mut walk, WalkBudget { slots: 10, lines: 1 }), []);
     world.register("tm-2", &static_offer(1), labels(&[("zone", "a")]));
     walk.note_change();
@@ -185,7 +185,7 @@ fn room_that_comes_goes_to_the_highest_priority_also_when_the_walk_has_passed_it
     world.put_job("urgent", "default", 5);
     world.declare("urgent", 1, vec![in_a_zone(line("a", 1, 1))]);
     world.declare("job", 1, hopeless_lines());
-    let mut walk = RequirementWalk::default();
+    let mut walk = RequirementCursor::default();
     let budget = WalkBudget { slots: 10, lines: 3 };
     assert_eq!(world.serve(&mut walk, budget), []);
     world.register("tm-2", &static_offer(1), labels(&[("zone", "a")]));
@@ -199,7 +199,7 @@ fn those_behind_have_their_turn_though_something_changes_in_every_round() {
     world.put_job("urgent", "default", 5);
     world.declare("urgent", 1, hopeless_lines());
     world.declare("job", 1, vec![line("b", 1, 1), in_a_zone(line("c", 1, 1))]);
-    let mut walk = RequirementWalk::default();
+    let mut walk = RequirementCursor::default();
     let budget = WalkBudget { slots: 10, lines: 2 };
     let mut rounds = 0;
     while world.held("job").is_empty() {
@@ -221,7 +221,7 @@ fn those_behind_have_their_turn_though_something_changes_in_every_round() {
 fn the_slots_of_a_round_are_bounded_except_for_a_minimum() {
     let mut world = World::with(&["tm-1"], &static_offer(100));
     world.declare("job", 1, vec![line("gang", 7, 20)]);
-    let mut walk = RequirementWalk::default();
+    let mut walk = RequirementCursor::default();
     let budget = WalkBudget { slots: 5, lines: 100 };
     assert_eq!(world.serve(&mut walk, budget), [served("job/gang", 7)]);
     assert_eq!(world.serve(&mut walk, budget), [served("job/gang", 5)]);
@@ -233,7 +233,7 @@ fn the_slots_of_a_round_are_bounded_except_for_a_minimum() {
 #[test]
 fn a_line_that_the_budget_cuts_short_is_served_until_the_walk_is_finished() {
     let mut world = World::with(&["tm-1"], &static_offer(100));
-    let mut walk = RequirementWalk::default();
+    let mut walk = RequirementCursor::default();
     assert_eq!(world.serve(&mut walk, PLENTY), []);
     assert!(walk.is_finished());
     world.declare("job", 1, vec![line("workers", 0, 20)]);
@@ -253,7 +253,7 @@ fn lines_that_have_their_minimum_do_not_use_up_a_round_in_which_one_could_grow()
         world.put_job(&format!("job-{number}"), "default", 0);
         world.declare(&format!("job-{number}"), 1, vec![line("workers", 1, 3)]);
     }
-    let mut walk = RequirementWalk::default();
+    let mut walk = RequirementCursor::default();
     assert_eq!(world.serve(&mut walk, PLENTY).len(), 20);
     world.register("tm-2", &static_offer(1), Labels::new());
     assert_eq!(world.serve(&mut walk, WalkBudget { slots: 10, lines: 3 }).len(), 1);
@@ -265,7 +265,7 @@ fn lines_below_a_priority_wait_until_they_are_let() {
     world.put_job("urgent", "default", 5);
     world.declare("urgent", 1, vec![line("a", 1, 2)]);
     world.declare("job", 1, vec![line("b", 1, 1)]);
-    let mut walk = RequirementWalk::default();
+    let mut walk = RequirementCursor::default();
     walk.hold_below(Some(6));
     assert_eq!(world.serve(&mut walk, PLENTY), []);
     walk.hold_below(Some(5));
@@ -282,7 +282,7 @@ fn a_line_that_is_cut_short_goes_before_those_behind_it() {
     world.put_job("urgent", "default", 5);
     world.declare("urgent", 1, vec![line("a", 0, 10)]);
     world.declare("job", 1, vec![line("b", 0, 10)]);
-    let mut walk = RequirementWalk::default();
+    let mut walk = RequirementCursor::default();
     let budget = WalkBudget { slots: 6, lines: 100 };
     assert_eq!(world.serve(&mut walk, budget), [served("urgent/a", 6)]);
     assert_eq!(world.serve(&mut walk, budget), [served("urgent/a", 4)]);
@@ -294,7 +294,7 @@ fn a_walk_that_is_held_begins_at_the_top_when_something_has_changed_there() {
     world.put_job("urgent", "default", 5);
     world.declare("urgent", 1, vec![in_a_zone(line("a", 1, 1))]);
     world.declare("job", 1, vec![line("b", 1, 1)]);
-    let mut walk = RequirementWalk::default();
+    let mut walk = RequirementCursor::default();
     walk.hold_below(Some(5));
     assert_eq!(world.serve(&mut walk, PLENTY), []);
     world.register("tm-2", &static_offer(1), labels(&[("zone", "a")]));
@@ -311,7 +311,7 @@ fn a_walk_is_not_through_because_those_behind_are_held() {
         world.put_job("waiting", "default", 5);
         world.declare("urgent", 1, hopeless_lines());
         world.declare("job", 1, (0..30).map(|number| in_a_zone(line(&format!("l{number}"), 1, 1))).collect());
-        let mut walk = RequirementWalk::default();
+        let mut walk = RequirementCursor::default();
         assert_eq!(world.serve(&mut walk, WalkBudget { slots: 10, lines: lines_before_the_change }), []);
         world.declare("waiting", 1, vec![line("a", 1, 1)]);
         walk.note_change();
@@ -343,7 +343,7 @@ fn a_line_spreads_over_its_own_slots_only() {
         Requirement { rules, ..line(name_of, 0, 3) }
     };
     world.declare("job", 1, vec![spread("left"), spread("right")]);
-    let mut walk = RequirementWalk::default();
+    let mut walk = RequirementCursor::default();
     assert_eq!(world.serve(&mut walk, PLENTY), [served("job/left", 2), served("job/right", 2)]);
     assert_eq!(world.reasons("job", "left"), [(RefusalReason::Spread, 2)]);
 }
@@ -357,7 +357,7 @@ fn what_was_hopeless_is_tried_again_when_room_grows() {
     };
     large(1, 600, &mut world);
     world.put_job("other", "default", 0);
-    let mut walk = RequirementWalk::default();
+    let mut walk = RequirementCursor::default();
     assert_eq!(world.serve(&mut walk, PLENTY), [served("job/workers", 1)]);
     let requirement = Requirement { profile: Some(cpu(600)), ..line("workers", 1, 1) };
     world.declare("other", 1, vec![requirement]);

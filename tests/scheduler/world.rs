@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use slotkeeper::domain::*;
-use slotkeeper::scheduler::{AllocationRequest, Avoidance, Plan, Registry, plan_allocation};
+use slotkeeper::scheduler::{AllocationRequest, Blocklist, Plan, Registry, plan_allocation};
 
 pub struct World {
     pub state: State,
     pub registry: Registry,
-    pub avoidance: Avoidance,
+    pub avoidance: Blocklist,
     /// What `avoidance` was told.
     pub avoided: BTreeSet<(TaskManagerId, Option<JobId>)>,
 }
@@ -64,7 +64,7 @@ impl World {
         Self {
             state,
             registry: Registry::default(),
-            avoidance: Avoidance::default(),
+            avoidance: Blocklist::default(),
             avoided: BTreeSet::new(),
         }
     }

@@ -1,6 +1,6 @@
 //! The domain simulation: state, scheduler and leader over an ideal log.
 
-use slotkeeper::leader::{Leader, LeaderSeams};
+use slotkeeper::leader::{Leader, LeaderDeps};
 use slotkeeper::replica::Replica;
 use slotkeeper::scheduler::Registry;
 use slotkeeper::telemetry::Metrics;
@@ -106,7 +106,7 @@ impl Domain {
         trace::note(&format!("server {place} begins with {applied} records"));
         let machine = world.switch_on();
         let log = self.log.boot(place, replica.clone(), applied);
-        let seams = LeaderSeams {
+        let deps = LeaderDeps {
             log: log.clone(),
             replica: replica.clone(),
             clock: machine.clock(),
@@ -114,7 +114,7 @@ impl Domain {
             metrics: Metrics::new(),
         };
         let options = world.leader_options();
-        let (leader, _task) = machine.within(|| Leader::start(seams, options));
+        let (leader, _task) = machine.within(|| Leader::start(deps, options));
         world.servers[place] = Some(Server { machine, leader, replica, log, consensus: None });
     }
 

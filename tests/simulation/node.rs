@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use futures::FutureExt;
 use slotkeeper::consensus::{Bootstrap, Consensus, ConsensusOptions, StartError, Status, StopReason, Timing};
-use slotkeeper::leader::{ConsensusLog, Leader, LeaderFault, LeaderOptions, LeaderSeams, LogMinter};
+use slotkeeper::leader::{ConsensusLog, Leader, LeaderDeps, LeaderFault, LeaderOptions, LogMinter};
 use slotkeeper::replica::Replica;
 use slotkeeper::scheduler::Registry;
 use slotkeeper::storage::{DataDir, DataDirOptions, Disk, RealDisk};
@@ -155,14 +155,14 @@ impl Booting {
         let ending = Arc::new(Mutex::new(None));
         let (leader, log) = machine.within(|| {
             let log = ConsensusLog::new(consensus.clone());
-            let seams = LeaderSeams {
+            let deps = LeaderDeps {
                 log: log.clone(),
                 replica: replica.clone(),
                 clock: machine.clock(),
                 strategies: Registry::default(),
                 metrics: Metrics::new(),
             };
-            let (leader, _task) = Leader::start(seams, options);
+            let (leader, _task) = Leader::start(deps, options);
             consensus.set_node_id_minter(LogMinter::new(&leader));
             (leader, log)
         });

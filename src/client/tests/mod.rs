@@ -17,7 +17,7 @@ use crate::api::jobs::PutJob;
 use crate::api::task_managers::Heartbeat;
 
 /// Randomness that counts from 0: the first server is the first of the list, and keys differ.
-fn seams() -> ClientDeps {
+fn deps() -> ClientDeps {
     let counter = AtomicU64::new(0);
     ClientDeps::new(Instant::now, move || counter.fetch_add(1, Ordering::Relaxed))
 }
@@ -28,7 +28,7 @@ fn client(servers: &[&ScriptedServer]) -> Client {
     options.deadline = Duration::from_secs(10);
     options.backoff_start = Duration::from_millis(1);
     options.backoff_max = Duration::from_millis(5);
-    Client::new(options, seams()).unwrap()
+    Client::new(options, deps()).unwrap()
 }
 
 /// Gives each of `replies` once, in order, and the last one for ever.
@@ -220,7 +220,7 @@ async fn a_server_that_can_not_be_reached_costs_no_pause() {
     let mut options = ClientOptions::new([address, serving.url()]);
     options.backoff_start = Duration::from_secs(60);
     options.backoff_max = Duration::from_secs(60);
-    let client = Client::new(options, seams()).unwrap();
+    let client = Client::new(options, deps()).unwrap();
     client.put_job("j", &PutJob::default()).await.unwrap();
 }
 

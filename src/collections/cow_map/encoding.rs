@@ -1,4 +1,4 @@
-//! A [`SharedMap`] to and from bytes.
+//! A [`CowMap`] to and from bytes.
 //!
 //! What it promises: the bytes of any ordered map. What it must not do: show where chunks begin. Tested through `shared_set.rs` and the golden
 //! states.
@@ -9,9 +9,9 @@ use std::marker::PhantomData;
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{Iter, SharedMap};
+use super::{CowMap, Iter};
 
-impl<K: Serialize, V: Serialize> Serialize for SharedMap<K, V> {
+impl<K: Serialize, V: Serialize> Serialize for CowMap<K, V> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_map(ExactEntries { entries: self.into_iter(), left: self.len })
     }
@@ -36,7 +36,7 @@ impl<'a, K, V> Iterator for ExactEntries<'a, K, V> {
     }
 }
 
-impl<'de, K, V> Deserialize<'de> for SharedMap<K, V>
+impl<'de, K, V> Deserialize<'de> for CowMap<K, V>
 where
     K: Ord + Clone + Deserialize<'de>,
     V: Clone + Deserialize<'de>,
@@ -46,7 +46,7 @@ where
     }
 }
 
-impl<'de, K: Ord + Clone + Deserialize<'de>, V: Clone> SharedMap<K, V> {
+impl<'de, K: Ord + Clone + Deserialize<'de>, V: Clone> CowMap<K, V> {
     /// Reads a map, and keeps what `keep` makes of each value as soon as that is read.
     pub(crate) fn deserialize_with<D: Deserializer<'de>, Read: Deserialize<'de>>(
         deserializer: D,
@@ -65,14 +65,14 @@ where
     Read: Deserialize<'de>,
     Keep: FnMut(Read) -> V,
 {
-    type Value = SharedMap<K, V>;
+    type Value = CowMap<K, V>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a map")
     }
 
     fn visit_map<A: MapAccess<'de>>(mut self, mut access: A) -> Result<Self::Value, A::Error> {
-        let mut map = SharedMap::new();
+        let mut map = CowMap::new();
         while let Some((key, value)) = access.next_entry()? {
             map.insert(key, self.0(value));
         }

@@ -7,7 +7,7 @@
 //! The slots of one command are spread over TaskManagers in the order of their names, and each is looked for in several maps. Where zones take
 //! turns in that order, the next one of a zone stands some entries further on.
 
-use super::SharedMap;
+use super::CowMap;
 
 /// Entries that are looked at first: the last one and those behind it.
 const NEAR: usize = 4;
@@ -18,19 +18,19 @@ pub(super) type Position = (usize, usize);
 /// Searches, each of which begins where the one before it ended.
 #[derive(Debug)]
 pub struct Finder<'a, K, V> {
-    map: &'a SharedMap<K, V>,
+    map: &'a CowMap<K, V>,
     last: Position,
 }
 
 impl<'a, K: Ord + Clone, V: Clone> Finder<'a, K, V> {
-    /// As [`SharedMap::get_key_value`].
+    /// As [`CowMap::get_key_value`].
     pub fn find(&mut self, key: &K) -> Option<(&'a K, &'a V)> {
         self.last = self.map.position_near(self.last, key)?;
         self.map.entry_at(self.last)
     }
 }
 
-impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
+impl<K: Ord + Clone, V: Clone> CowMap<K, V> {
     /// For keys that mostly follow each other. The first search begins where the last change was.
     pub fn finder(&self) -> Finder<'_, K, V> {
         Finder { map: self, last: self.last_change }
@@ -63,7 +63,7 @@ mod tests {
         fn keys_that_follow_each_other_are_found_as_any_others(
             runs in prop::collection::vec((0_u16..300, 1_usize..6, 0_u8..4), 0..60),
         ) {
-            let (mut map, mut model) = (SharedMap::<u16, u16>::new(), BTreeMap::<u16, u16>::new());
+            let (mut map, mut model) = (CowMap::<u16, u16>::new(), BTreeMap::<u16, u16>::new());
             for (first, step, change) in runs {
                 let keys = (first..first + 100).step_by(step);
                 for key in keys.clone() {

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn check(map: &SharedMap<u16, u16>, model: &BTreeMap<u16, u16>) {
+fn check(map: &CowMap<u16, u16>, model: &BTreeMap<u16, u16>) {
     assert_eq!(map.len(), model.len());
     assert!(map.iter().eq(model.iter()));
     assert!(map.iter().rev().eq(model.iter().rev()));
@@ -20,7 +20,7 @@ proptest! {
         steps in prop::collection::vec((0_u16..400, any::<u16>(), 0_u8..5), 0..1500),
         probe in 0_u16..400,
     ) {
-        let (mut map, mut model) = (SharedMap::new(), BTreeMap::new());
+        let (mut map, mut model) = (CowMap::new(), BTreeMap::new());
         for (key, value, step) in steps {
             match step {
                 0 | 1 => prop_assert_eq!(map.remove(&key), model.remove(&key)),
@@ -50,7 +50,7 @@ proptest! {
     fn many_entries_go_in_together_as_they_do_one_by_one(
         runs in prop::collection::vec((0_u16..900, 0_u16..200, any::<bool>()), 0..12),
     ) {
-        let (mut map, mut model, mut kept) = (SharedMap::new(), BTreeMap::new(), Vec::new());
+        let (mut map, mut model, mut kept) = (CowMap::new(), BTreeMap::new(), Vec::new());
         for (first, length, is_kept) in runs {
             kept.extend(is_kept.then(|| (map.clone(), model.clone())));
             let entries = (first..first + length).chain([first, 7]).zip(0..);
@@ -63,7 +63,7 @@ proptest! {
 
     #[test]
     fn what_one_clone_writes_the_other_does_not_see(keys in prop::collection::vec(0_u16..200, 1..300)) {
-        let map: SharedMap<u16, u16> = (0..200).map(|key| (key, key)).collect();
+        let map: CowMap<u16, u16> = (0..200).map(|key| (key, key)).collect();
         let model: BTreeMap<u16, u16> = (0..200).map(|key| (key, key)).collect();
         let mut clone = map.clone();
         for key in keys {
@@ -79,7 +79,7 @@ proptest! {
 
 #[test]
 fn a_key_below_all_others_is_found() {
-    let mut map = SharedMap::from_iter([(5, 'b')]);
+    let mut map = CowMap::from_iter([(5, 'b')]);
     map.insert(3, 'a');
     assert_eq!(map.get(&3), Some(&'a'));
     assert_eq!(map.remove(&3), Some('a'));
@@ -88,13 +88,13 @@ fn a_key_below_all_others_is_found() {
 
 #[test]
 fn growing_keys_fill_their_chunks() {
-    let map: SharedMap<u32, ()> = (0..6_400).map(|key| (key, ())).collect();
+    let map: CowMap<u32, ()> = (0..6_400).map(|key| (key, ())).collect();
     assert_eq!(map.chunks.len(), 100);
 }
 
 #[test]
 fn removing_nearly_everything_leaves_few_chunks() {
-    let mut map: SharedMap<u32, ()> = (0..6_400).map(|key| (key, ())).collect();
+    let mut map: CowMap<u32, ()> = (0..6_400).map(|key| (key, ())).collect();
     (0..6_400).filter(|key| key % 64 != 0).for_each(|key| {
         map.remove(&key);
     });

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use super::Transaction;
 use super::shape::check_room;
-use crate::collections::cow_set::SharedSet;
+use crate::collections::cow_set::CowSet;
 use crate::domain::allocation::EndReason;
 use crate::domain::event::Event;
 use crate::domain::ids::{Epoch, JobId, JobMasterId, QueueName};
@@ -72,7 +72,7 @@ impl Transaction<'_> {
                 phase: JobPhase::Running,
                 requirements_version,
                 requirements: BTreeMap::new(),
-                allocations: SharedSet::default(),
+                allocations: CowSet::default(),
                 usage: Usage::default(),
                 created_at: self.state.now,
             },

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 
 use super::Transaction;
-use crate::collections::lookup_cache::Recurring;
+use crate::collections::lookup_cache::LookupCache;
 use crate::domain::check::{self, Room};
 use crate::domain::command::Placement;
 use crate::domain::ids::TaskManagerId;
@@ -58,7 +58,7 @@ impl Transaction<'_> {
     ) -> Result<PlannedSlots, StaleDecision> {
         let queue = self.state.queues.get(&job.queue).expect("a running job's queue exists");
         let mut queue_used = queue.used.clone();
-        let mut places = Recurring::default();
+        let mut places = LookupCache::default();
         let mut slots: MostlyOne<PlannedSlot> = MostlyOne::with_capacity(placements.len());
         let mut task_managers = self.state.task_managers.finder();
         for Placement { task_manager: id, epoch } in placements {

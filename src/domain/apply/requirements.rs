@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::Transaction;
 use super::shape::{check_length, check_requirement, invalid};
 use super::slots::wait_from;
-use crate::collections::cow_set::SharedSet;
+use crate::collections::cow_set::CowSet;
 use crate::domain::allocation::EndReason;
 use crate::domain::command::{Fulfil, PutRequirements};
 use crate::domain::event::Event;
@@ -118,7 +118,7 @@ fn declared(
     let waited = present.as_ref().is_some_and(|present| present.pending() > 0);
     let mut state = RequirementState {
         requirement: line.clone(),
-        granted: SharedSet::default(),
+        granted: CowSet::default(),
         pending_since: now,
         pending_in: revision,
     };

@@ -12,14 +12,14 @@ use std::sync::Arc;
 
 use super::Transaction;
 use super::placing::{MostlyOne, PlannedPlace, PlannedSlot, PlannedSlots};
-use crate::collections::cow_map::SharedMap;
-use crate::collections::cow_set::SharedSet;
+use crate::collections::cow_map::CowMap;
+use crate::collections::cow_set::CowSet;
 use crate::domain::allocation::{Allocation, AllocationPhase, EndReason, EndedAllocation};
 use crate::domain::event::Event;
 use crate::domain::ids::{
     AllocationId, Generation, JobId, LogicalTime, RequirementName, Revision, TaskManagerId,
 };
-use crate::domain::indexes::PendingLine;
+use crate::domain::indexes::PendingRequirement;
 use crate::domain::job::RequirementState;
 use crate::domain::limits;
 use crate::domain::resources::Usage;
@@ -240,7 +240,7 @@ impl Transaction<'_> {
         &mut self,
         (id, requirement): (&JobId, Option<&RequirementName>),
         charge: impl FnOnce(&mut Usage, &mut Usage),
-        change: impl Fn(&mut SharedSet<AllocationId>),
+        change: impl Fn(&mut CowSet<AllocationId>),
     ) {
         let (now, revision) = (self.state.now, self.revision);
         let job = Arc::make_mut(self.state.jobs.get_mut(id).expect("an allocation's job is known"));
@@ -258,7 +258,7 @@ impl Transaction<'_> {
             return;
         }
         let line = requirement.and_then(|name| job.requirements.get(name)).expect("it was just changed");
-        let entry = PendingLine::of(id, job, line);
+        let entry = PendingRequirement::of(id, job, line);
         let pending = &mut self.state.indexes.pending;
         if waits {
             pending.insert(entry);
@@ -280,7 +280,7 @@ impl Transaction<'_> {
 
 /// The record of a TaskManager whose slots change in `generation`.
 fn to_change<'a>(
-    task_managers: &'a mut SharedMap<TaskManagerId, Arc<TaskManager>>,
+    task_managers: &'a mut CowMap<TaskManagerId, Arc<TaskManager>>,
     id: &TaskManagerId,
     generation: Generation,
 ) -> &'a mut TaskManager {

@@ -9,13 +9,13 @@ use std::ops::Bound;
 
 use super::super::command::Placement;
 use super::super::constraint::Labels;
-use super::shape::Shape;
+use super::shape::EquivalenceClass;
 use super::shared::Shared;
-use crate::collections::cow_map::SharedMap;
+use crate::collections::cow_map::CowMap;
 
 /// Groups in the order of their shapes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Groups(BTreeMap<Shared<Shape>, Group>);
+pub struct Groups(BTreeMap<Shared<EquivalenceClass>, Group>);
 
 /// TaskManagers of one shape.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub struct Group {
 }
 
 /// TaskManagers that differ only in their names.
-pub type Members = SharedMap<Placement, ()>;
+pub type Members = CowMap<Placement, ()>;
 
 /// Adds values to a set. Many are merged in one pass over both, which costs no search; few are put in one by one.
 pub fn add_all<T: Ord>(set: &mut BTreeSet<T>, added: Vec<T>) {
@@ -38,13 +38,18 @@ pub fn add_all<T: Ord>(set: &mut BTreeSet<T>, added: Vec<T>) {
 
 impl Groups {
     /// The shape as its group shares it, if there is one.
-    pub(super) fn shared(&self, shape: Shape) -> Shared<Shape> {
+    pub(super) fn shared(&self, shape: EquivalenceClass) -> Shared<EquivalenceClass> {
         let known = self.0.get_key_value(&shape).map(|(known, _)| known.clone());
         known.unwrap_or_else(|| Shared::new(shape))
     }
 
     /// Adds a TaskManager that is in no group; gives back the shape as the group shares it.
-    pub fn add(&mut self, member: Placement, shape: Shared<Shape>, labels: &Shared<Labels>) -> Shared<Shape> {
+    pub fn add(
+        &mut self,
+        member: Placement,
+        shape: Shared<EquivalenceClass>,
+        labels: &Shared<Labels>,
+    ) -> Shared<EquivalenceClass> {
         let entry = self.0.entry(shape);
         let shape = entry.key().clone();
         let group = entry.or_default();
@@ -58,7 +63,7 @@ impl Groups {
     pub fn add_all(
         &mut self,
         added: impl IntoIterator<Item = Placement>,
-        shape: &Shared<Shape>,
+        shape: &Shared<EquivalenceClass>,
         labels: &Shared<Labels>,
     ) {
         let group = self.0.entry(shape.clone()).or_default();
@@ -69,7 +74,7 @@ impl Groups {
     }
 
     /// Takes a TaskManager out of the group where it stands.
-    pub fn remove(&mut self, member: &Placement, shape: &Shared<Shape>, labels: &Shared<Labels>) {
+    pub fn remove(&mut self, member: &Placement, shape: &Shared<EquivalenceClass>, labels: &Shared<Labels>) {
         self.remove_all(std::slice::from_ref(member), shape, labels);
     }
 
@@ -77,7 +82,7 @@ impl Groups {
     pub(super) fn remove_all(
         &mut self,
         removed: &[Placement],
-        shape: &Shared<Shape>,
+        shape: &Shared<EquivalenceClass>,
         labels: &Shared<Labels>,
     ) {
         let Some(group) = self.0.get_mut(shape) else { return };
@@ -94,7 +99,7 @@ impl Groups {
     }
 
     /// Gives all members of one shape another one.
-    pub fn move_group(&mut self, from: &Shared<Shape>, to: &Shared<Shape>) {
+    pub fn move_group(&mut self, from: &Shared<EquivalenceClass>, to: &Shared<EquivalenceClass>) {
         let Some(moved) = self.0.remove(from) else { return };
         let group = self.0.entry(to.clone()).or_default();
         group.len += moved.len;
@@ -108,7 +113,7 @@ impl Groups {
     }
 
     /// Drops a whole group.
-    pub fn remove_group(&mut self, shape: &Shared<Shape>) {
+    pub fn remove_group(&mut self, shape: &Shared<EquivalenceClass>) {
         self.0.remove(shape);
     }
 
@@ -118,12 +123,12 @@ impl Groups {
     }
 
     /// The group of a shape.
-    pub fn get(&self, shape: &Shared<Shape>) -> Option<&Group> {
+    pub fn get(&self, shape: &Shared<EquivalenceClass>) -> Option<&Group> {
         self.0.get(shape)
     }
 
     /// All groups, the least loaded first.
-    pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&Shared<Shape>, &Group)> {
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&Shared<EquivalenceClass>, &Group)> {
         self.0.iter()
     }
 
@@ -131,14 +136,14 @@ impl Groups {
     /// last.
     pub fn between(
         &self,
-        first: &Shared<Shape>,
-        last: &Shared<Shape>,
-    ) -> impl DoubleEndedIterator<Item = (&Shared<Shape>, &Group)> {
+        first: &Shared<EquivalenceClass>,
+        last: &Shared<EquivalenceClass>,
+    ) -> impl DoubleEndedIterator<Item = (&Shared<EquivalenceClass>, &Group)> {
         // `range` panics if its ends are the wrong way round; an end at `first` then makes the answer at most one
         // group, which the filter drops.
         let is_ordered = first <= last;
         let last = if is_ordered { last } else { first };
-        self.0.range::<Shared<Shape>, _>(first..=last).filter(move |_| is_ordered)
+        self.0.range::<Shared<EquivalenceClass>, _>(first..=last).filter(move |_| is_ordered)
     }
 }
 

@@ -10,32 +10,32 @@ use super::super::command::Placement;
 use super::super::constraint::Labels;
 use super::super::ids::TaskManagerId;
 use super::super::task_manager::TaskManager;
-use super::{Capacity, Seat, Shape, Shared, Standing};
+use super::{Availability, Capacity, EquivalenceClass, IndexEntry, Shared};
 
 /// The index while TaskManagers move in it.
 #[must_use = "the last row moves with `finish`"]
-pub(in super::super) struct Reseating<'a> {
+pub(in super::super) struct Reindexing<'a> {
     capacity: &'a mut Capacity,
     row: Option<Row>,
 }
 
 /// TaskManagers that were alike and are alike again. Their seats say so already, their groups and the totals not yet.
 struct Row {
-    standing: Standing,
+    standing: Availability,
     labels: Shared<Labels>,
-    before: Shared<Shape>,
-    after: Shared<Shape>,
+    before: Shared<EquivalenceClass>,
+    after: Shared<EquivalenceClass>,
     members: SmallVec<[Placement; 1]>,
 }
 
 impl Row {
-    fn takes(&self, seat: &Seat, task_manager: &TaskManager) -> bool {
+    fn takes(&self, seat: &IndexEntry, task_manager: &TaskManager) -> bool {
         (self.standing, &self.labels, &self.before) == (seat.standing, &seat.labels, &seat.shape)
             && self.after.has_as_much_taken_as(task_manager)
     }
 }
 
-impl Reseating<'_> {
+impl Reindexing<'_> {
     /// As [`Capacity::update_slots`].
     pub(in super::super) fn update(&mut self, id: &TaskManagerId, task_manager: &TaskManager) {
         let Capacity { seats, open, full, .. } = self.capacity;
@@ -46,7 +46,7 @@ impl Reseating<'_> {
             row.members.push(member);
             return;
         }
-        let after = Shape::of(task_manager, seat.shape.offer().clone());
+        let after = EquivalenceClass::of(task_manager, seat.shape.offer().clone());
         let after = if after.has_free_slot() { open } else { full }.shared(after);
         let before = std::mem::replace(&mut seat.shape, after.clone());
         let (standing, labels, members) = (seat.standing, seat.labels.clone(), [member].into());
@@ -65,17 +65,17 @@ impl Reseating<'_> {
 
 impl Capacity {
     /// For [`Capacity::update_slots`] on many TaskManagers.
-    pub(in super::super) fn reseating(&mut self) -> Reseating<'_> {
-        Reseating { capacity: self, row: None }
+    pub(in super::super) fn reseating(&mut self) -> Reindexing<'_> {
+        Reindexing { capacity: self, row: None }
     }
 
     fn move_row(&mut self, Row { standing, labels, before, after, members }: Row) {
         let count = u64::try_from(members.len()).expect("a length in memory fits 64 bits");
-        self.history.note(standing == Standing::Active && after.grew_from(&before));
+        self.history.note(standing == Availability::Active && after.grew_from(&before));
         let totals = self.totals.entry(standing).or_default();
         totals.remove(&before, count);
         totals.add(&after, count);
-        if standing == Standing::Active {
+        if standing == Availability::Active {
             self.groups_of(&before).remove_all(&members, &before, &labels);
             self.groups_of(&after).add_all(members, &after, &labels);
         }

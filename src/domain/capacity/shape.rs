@@ -21,7 +21,7 @@ const WHOLE: u32 = 1_000_000;
 
 /// What decides which slots fit, and how loaded the TaskManager is.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Shape {
+pub struct EquivalenceClass {
     load: Load,
     offer: Shared<Offer>,
     slots_used: u32,
@@ -29,7 +29,7 @@ pub struct Shape {
     free: ResourceProfile,
 }
 
-impl Shape {
+impl EquivalenceClass {
     /// The shape of `task_manager`, whose offer is `offer`.
     pub(super) fn of(task_manager: &TaskManager, offer: Shared<Offer>) -> Self {
         let slots_used = u32::try_from(task_manager.slots.len()).unwrap_or(u32::MAX);
@@ -157,8 +157,8 @@ mod tests {
         profile.with_extended(Name::new("gpu").unwrap(), gpus)
     }
 
-    fn dynamic(total: ResourceProfile, free: ResourceProfile) -> Shape {
-        Shape::new(Shared::new(Offer::Dynamic { total, slot_profile: profile(1000, 0) }), 0, free)
+    fn dynamic(total: ResourceProfile, free: ResourceProfile) -> EquivalenceClass {
+        EquivalenceClass::new(Shared::new(Offer::Dynamic { total, slot_profile: profile(1000, 0) }), 0, free)
     }
 
     #[test]
@@ -166,7 +166,7 @@ mod tests {
         assert_eq!(dynamic(profile(4000, 2), profile(3000, 2)).load(), Load(250_000));
         assert_eq!(dynamic(profile(4000, 2), profile(3000, 1)).load(), Load(500_000));
         let offer = Shared::new(Offer::Static { slots: 3, slot_profile: profile(0, 0) });
-        assert_eq!(Shape::new(offer, 1, profile(0, 0)).load(), Load(333_333));
+        assert_eq!(EquivalenceClass::new(offer, 1, profile(0, 0)).load(), Load(333_333));
     }
 
     #[test]

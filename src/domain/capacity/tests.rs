@@ -115,7 +115,7 @@ proptest! {
 }
 
 fn slots_free(capacity: &Capacity) -> u64 {
-    capacity.totals(Standing::Active).slots_free
+    capacity.totals(Availability::Active).slots_free
 }
 
 #[test]
@@ -129,7 +129,7 @@ fn the_walk_goes_from_the_least_to_the_most_loaded_and_leaves_out_who_has_no_fre
     let members: Vec<u32> = capacity.open().iter().map(|(_, group)| group.len()).collect();
     assert_eq!(members, [2, 1, 1]);
     assert_eq!(
-        capacity.totals(Standing::Active),
+        capacity.totals(Availability::Active),
         Totals { task_managers: 5, slots_total: 20, slots_free: 12 }
     );
 }

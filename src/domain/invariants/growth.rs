@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use super::{Checked, Finding, require};
-use crate::collections::cow_set::SharedSet;
+use crate::collections::cow_set::CowSet;
 use crate::domain::state::State;
 
 pub(super) fn numbers_only_grow(previous: &State, state: &Checked<'_>) -> Finding {
@@ -65,7 +65,7 @@ pub(super) fn node_ids_are_minted_once(state: &Checked<'_>) -> Finding {
 }
 
 pub(super) fn what_is_minted_is_unique(state: &Checked<'_>) -> Finding {
-    let mut tokens = SharedSet::default();
+    let mut tokens = CowSet::default();
     for (id, allocation) in state.each(&state.allocations) {
         require(state.was_ever_allocated(*id), || format!("allocation {id} was never minted here"))?;
         let token = allocation.fencing_token;

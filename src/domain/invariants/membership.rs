@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::{Checked, Finding, require};
-use crate::collections::cow_set::SharedSet;
+use crate::collections::cow_set::CowSet;
 use crate::domain::indexes::Indexes;
 use crate::domain::task_manager::Condition;
 
@@ -78,7 +78,7 @@ pub(super) fn indexes_equal_a_rebuild(state: &Checked<'_>) -> Finding {
 }
 
 pub(super) fn lines_hold_what_names_them(state: &Checked<'_>) -> Finding {
-    let mut named = BTreeMap::<_, SharedSet<_>>::new();
+    let mut named = BTreeMap::<_, CowSet<_>>::new();
     for (id, allocation) in state.each(&state.allocations) {
         if let Some(requirement) = &allocation.requirement {
             named.entry((&allocation.job, requirement)).or_default().insert(*id);

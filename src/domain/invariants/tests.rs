@@ -247,7 +247,7 @@ fn i9_notices_a_finished_job_with_slots_or_lines() {
 
 #[test]
 fn i10_notices_an_index_that_was_forgotten() {
-    notices(10, |state| state.indexes.unconfirmed = crate::domain::SharedMap::new());
+    notices(10, |state| state.indexes.unconfirmed = crate::domain::CowMap::new());
     notices(10, |state| job(state).requirements.get_mut(&line_name()).unwrap().requirement.desired = 5);
     notices(10, |state| task_manager(state).condition = Condition::Cordoned);
 }

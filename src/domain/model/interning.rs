@@ -11,7 +11,7 @@ use serde::Deserializer;
 
 use super::allocation::Allocation;
 use super::ids::AllocationId;
-use crate::collections::cow_map::SharedMap;
+use crate::collections::cow_map::CowMap;
 
 /// Values of which equal ones are to be shared.
 #[derive(Debug)]
@@ -38,9 +38,9 @@ impl<T: Ord + Clone> Pool<T> {
 /// Reads the allocations of a state. Each gives up its own copies before the next is read, which then finds their memory free.
 pub(in crate::domain) fn allocations<'de, D: Deserializer<'de>>(
     deserializer: D,
-) -> Result<SharedMap<AllocationId, Arc<Allocation>>, D::Error> {
+) -> Result<CowMap<AllocationId, Arc<Allocation>>, D::Error> {
     let (mut jobs, mut task_managers, mut profiles) = (Pool::default(), Pool::default(), Pool::default());
-    SharedMap::deserialize_with(deserializer, |mut allocation: Allocation| {
+    CowMap::deserialize_with(deserializer, |mut allocation: Allocation| {
         jobs.share(&mut allocation.job);
         task_managers.share(&mut allocation.task_manager);
         profiles.share(&mut allocation.profile);

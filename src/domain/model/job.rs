@@ -13,7 +13,7 @@ use super::ids::{
     AllocationId, Epoch, JobMasterId, LogicalTime, QueueName, RequirementName, RequirementVersion, Revision,
 };
 use super::resources::{ResourceProfile, Usage};
-use crate::collections::cow_set::SharedSet;
+use crate::collections::cow_set::CowSet;
 
 /// Whether a job may hold slots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,7 +59,7 @@ pub struct RequirementState {
     /// What is wanted.
     pub requirement: Requirement,
     /// What serves it.
-    pub granted: SharedSet<AllocationId>,
+    pub granted: CowSet<AllocationId>,
     /// Since when the line stands with slots missing; orders lines of equal priority.
     pub pending_since: LogicalTime,
     /// The revision that goes with `pending_since`; breaks ties.
@@ -94,7 +94,7 @@ pub struct Job {
     /// What it declares, by name.
     pub requirements: BTreeMap<RequirementName, RequirementState>,
     /// All that it holds, declared or imperative.
-    pub allocations: SharedSet<AllocationId>,
+    pub allocations: CowSet<AllocationId>,
     /// The sum over `allocations`.
     pub usage: Usage,
     /// When it was first put.

@@ -4,7 +4,7 @@ use axum::extract::State;
 
 use crate::api::overview::{Alarm, Overview, TaskManagerCounts};
 use crate::domain;
-use crate::domain::capacity::Standing;
+use crate::domain::capacity::Availability;
 use crate::http::App;
 use crate::http::request::extract::QueryParameters;
 use crate::http::response::Answer;
@@ -27,11 +27,12 @@ pub(crate) async fn get_overview(
 /// Counts over `state`, without alarms, which are not part of it. Costs a pass over its jobs and none over its TaskManagers: applying waits meanwhile.
 pub(crate) fn overview(state: &domain::State) -> Overview {
     let capacity = state.indexes().capacity();
-    let living = [Standing::Active, Standing::Cordoned, Standing::Draining, Standing::Drained];
+    let living =
+        [Availability::Active, Availability::Cordoned, Availability::Draining, Availability::Drained];
     let living = living.map(|standing| capacity.totals(standing));
     let [active, cordoned, draining, drained] = living.map(|totals| totals.task_managers.into());
     let (total, lost) =
-        (capacity.task_managers().into(), capacity.totals(Standing::Lost).task_managers.into());
+        (capacity.task_managers().into(), capacity.totals(Availability::Lost).task_managers.into());
     let jobs = count(state.jobs().values().filter(|job| job.is_running()).count());
     let pending = state.indexes().pending();
     Overview {
@@ -49,7 +50,7 @@ pub(crate) fn overview(state: &domain::State) -> Overview {
     }
 }
 
-fn pending_slots(state: &domain::State, line: &domain::PendingLine) -> Option<u64> {
+fn pending_slots(state: &domain::State, line: &domain::PendingRequirement) -> Option<u64> {
     let line = state.jobs().get(&line.job)?.requirements.get(&line.requirement)?;
     Some(u64::from(line.pending()))
 }

@@ -12,7 +12,7 @@ use super::leases::RateLimit;
 use crate::domain::{Command, Epoch, JobId, Settings, TaskManagerId};
 use crate::leader::alarms::Alarm;
 use crate::leader::context::Shared;
-use crate::leader::internal_queue::Duties;
+use crate::leader::internal_queue::InternalQueue;
 use crate::leader::liveness::{self, Held};
 use crate::leader::session::{Session, Watchdog};
 
@@ -48,14 +48,14 @@ impl Verdict {
 
 /// What the judge remembers between two looks.
 #[derive(Debug, Default)]
-pub(crate) struct Judge {
+pub(crate) struct FailureDetector {
     task_managers: RateLimit,
     jobs: RateLimit,
     /// Whether too many were silent at the last look.
     is_alarmed: bool,
 }
 
-impl Judge {
+impl FailureDetector {
     /// Who is lost at `now`, and the alarm if too many are silent. The judged are marked in `held`.
     pub(crate) fn judge(
         &mut self,
@@ -121,11 +121,11 @@ impl Attention {
 }
 
 /// Judges until the session ends.
-pub(crate) async fn run(shared: Arc<Shared>, session: Arc<Session>, duties: Duties) {
-    let mut judge = Judge::default();
-    let watchdog = Watchdog::new(shared.seams.clock.clone());
+pub(crate) async fn run(shared: Arc<Shared>, session: Arc<Session>, internal_queue: InternalQueue) {
+    let mut judge = FailureDetector::default();
+    let watchdog = Watchdog::new(shared.deps.clock.clone());
     let interval = shared.options.lease_check_interval;
-    let mut attention = Attention::new(interval, shared.seams.clock.now());
+    let mut attention = Attention::new(interval, shared.deps.clock.now());
     let mut ticks = tokio::time::interval(interval);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -134,7 +134,7 @@ pub(crate) async fn run(shared: Arc<Shared>, session: Arc<Session>, duties: Duti
             _ = ticks.tick() => {}
         }
         // Before the clock, so that they were in force then.
-        let settings = shared.seams.replica.read().settings().clone();
+        let settings = shared.deps.replica.read().settings().clone();
         let now = match watchdog.look() {
             Ok(now) => now,
             Err(gap) => {
@@ -154,20 +154,20 @@ pub(crate) async fn run(shared: Arc<Shared>, session: Arc<Session>, duties: Duti
         if was_alarmed && alarm.is_none() {
             session.leases.renew_jobs(now);
         }
-        let metrics = &shared.seams.metrics.leases;
+        let metrics = &shared.deps.metrics.leases;
         shared.alarms.set(alarm, metrics);
         metrics.tracked.set(i64::try_from(session.leases.held().task_managers.len()).unwrap_or(i64::MAX));
         for verdict in verdicts {
-            tokio::spawn(submit(shared.clone(), session.clone(), duties.clone(), verdict));
+            tokio::spawn(submit(shared.clone(), session.clone(), internal_queue.clone(), verdict));
         }
     }
-    shared.alarms.set(None, &shared.seams.metrics.leases);
-    shared.seams.metrics.leases.tracked.set(0);
+    shared.alarms.set(None, &shared.deps.metrics.leases);
+    shared.deps.metrics.leases.tracked.set(0);
 }
 
-async fn submit(shared: Arc<Shared>, session: Arc<Session>, duties: Duties, verdict: Verdict) {
-    let metrics = &shared.seams.metrics.leases;
-    match (duties.submit(verdict.command()).await.map(|outcome| outcome.result.is_ok()), &verdict) {
+async fn submit(shared: Arc<Shared>, session: Arc<Session>, internal_queue: InternalQueue, verdict: Verdict) {
+    let metrics = &shared.deps.metrics.leases;
+    match (internal_queue.submit(verdict.command()).await.map(|outcome| outcome.result.is_ok()), &verdict) {
         (Ok(true), Verdict::TaskManager(id, epoch)) => {
             metrics.task_managers_expired.inc();
             tracing::warn!(task_manager = %id, %epoch, "the TaskManager is lost: its lease ran out");
@@ -203,7 +203,7 @@ mod tests {
     #[test]
     fn no_more_than_the_rate_are_judged_in_one_second() {
         let now = Instant::now();
-        let (mut judge, mut held) = (Judge::default(), held(25, now));
+        let (mut judge, mut held) = (FailureDetector::default(), held(25, now));
         let settings = settings(100, 10);
         let mut count = |ms| judge.judge(&mut held, &settings, later(now, ms)).0.len();
         assert_eq!([count(0), count(500), count(1_000), count(1_500), count(2_000)], [10, 0, 10, 0, 5]);
@@ -212,7 +212,7 @@ mod tests {
     #[test]
     fn nobody_is_judged_while_too_many_are_silent() {
         let now = Instant::now();
-        let (mut judge, mut held) = (Judge::default(), held(10, later(now, 60_000)));
+        let (mut judge, mut held) = (FailureDetector::default(), held(10, later(now, 60_000)));
         for number in 0..4 {
             let id = TaskManagerId::new(&format!("silent-{number}")).unwrap();
             held.task_managers.start(&id, Epoch(1), later(now, number * 400));
@@ -241,14 +241,14 @@ mod tests {
     #[test]
     fn a_small_cluster_can_lose_a_few() {
         let now = Instant::now();
-        let (verdicts, alarm) = Judge::default().judge(&mut held(2, now), &settings(30, 10), now);
+        let (verdicts, alarm) = FailureDetector::default().judge(&mut held(2, now), &settings(30, 10), now);
         assert_eq!((verdicts.len(), alarm), (2, None));
     }
 
     #[test]
     fn a_timeout_that_is_raised_counts_from_then_on_for_everybody() {
         let now = Instant::now();
-        let (mut judge, mut held) = (Judge::default(), held(1, later(now, 5_000)));
+        let (mut judge, mut held) = (FailureDetector::default(), held(1, later(now, 5_000)));
         let raised = Settings { heartbeat_timeout_ms: 60_000, ..settings(30, 10) };
         let mut count = |settings: &Settings, ms| judge.judge(&mut held, settings, later(now, ms)).0.len();
         assert_eq!(count(&settings(30, 10), 4_000), 0);
@@ -261,9 +261,9 @@ mod tests {
         let mut held = held(5, now);
         let job = JobId::new("job").unwrap();
         held.jobs.start(&job, Epoch(7), now);
-        let (verdicts, alarm) = Judge::default().judge(&mut held, &settings(30, 10), now);
+        let (verdicts, alarm) = FailureDetector::default().judge(&mut held, &settings(30, 10), now);
         assert!(verdicts.is_empty() && alarm.is_some());
-        let mut judge = Judge { is_alarmed: true, ..Judge::default() };
+        let mut judge = FailureDetector { is_alarmed: true, ..FailureDetector::default() };
         let (verdicts, alarm) = judge.judge(&mut held, &settings(100, 10), now);
         let is_job = |verdict: &Verdict| matches!(verdict, Verdict::Job(..));
         assert!(!verdicts.iter().any(is_job) && alarm.is_none(), "first they get their leases anew");

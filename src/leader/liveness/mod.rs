@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
 use self::leases::{Leases, Renewal};
-use self::reconcile::Suspicions;
+use self::reconcile::Reconciler;
 use crate::domain::{
     AllocationId, Epoch, Event, Generation, Grant, Job, JobId, JobMasterId, Rejection, Revision, Settings,
     State, TaskManager, TaskManagerId,
@@ -110,10 +110,10 @@ impl Held {
 
 /// The leases of one session.
 #[derive(Debug)]
-pub(crate) struct LeaseKeeper {
+pub(crate) struct LeaseTracker {
     replica: Replica,
     held: Mutex<Held>,
-    suspicions: Mutex<Suspicions>,
+    reconciler: Mutex<Reconciler>,
     /// Notified when a verdict became known.
     verdict_known: Notify,
 }
@@ -127,7 +127,7 @@ fn lease_of(job: &Job) -> Option<Duration> {
     job.lease_ms.filter(|_| job.is_running()).map(Duration::from_millis)
 }
 
-impl LeaseKeeper {
+impl LeaseTracker {
     /// Leases for everybody in `state`, with full time and grace from `now`; also for those who were told a longer time
     /// than the one in force by a leader before.
     pub(crate) fn begin(replica: Replica, state: &State, now: Instant) -> Self {
@@ -144,18 +144,18 @@ impl LeaseKeeper {
                 held.jobs.start(id, job.epoch, now + lease + grace);
             }
         }
-        Self { replica, held: Mutex::new(held), suspicions: Mutex::default(), verdict_known: Notify::new() }
+        Self { replica, held: Mutex::new(held), reconciler: Mutex::default(), verdict_known: Notify::new() }
     }
 
     pub(crate) fn held(&self) -> MutexGuard<'_, Held> {
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn suspicions(&self) -> MutexGuard<'_, Suspicions> {
-        self.suspicions.lock().unwrap_or_else(PoisonError::into_inner)
+    fn reconciler(&self) -> MutexGuard<'_, Reconciler> {
+        self.reconciler.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What is not held after all, now that a heartbeat which left it out is answered; as `Suspicions::note`.
+    /// What is not held after all, now that a heartbeat which left it out is answered; as `Reconciler::note`.
     pub(crate) fn not_held(
         &self,
         heartbeat: &Heartbeat,
@@ -163,7 +163,7 @@ impl LeaseKeeper {
         arrived: Instant,
         now: Instant,
     ) -> Vec<AllocationId> {
-        self.suspicions().note(heartbeat, left_out, arrived, now)
+        self.reconciler().note(heartbeat, left_out, arrived, now)
     }
 
     /// Takes over what a round changed, after it was applied.
@@ -174,7 +174,7 @@ impl LeaseKeeper {
         let mut held = self.held();
         let state = self.replica.read();
         for id in &touched.task_managers {
-            self.suspicions().forget(id);
+            self.reconciler().forget(id);
             match state.task_managers().get(id).filter(|task_manager| !task_manager.is_lost()) {
                 Some(present) => held.task_managers.start(id, present.epoch, now + timeout(state.settings())),
                 None => held.task_managers.end(id),
@@ -220,7 +220,7 @@ impl LeaseKeeper {
         self.held().task_managers.get(id).is_some_and(|lease| lease.epoch == epoch && lease.is_judged)
     }
 
-    /// As [`LeaseKeeper::verdict_stands`], for a job.
+    /// As [`LeaseTracker::verdict_stands`], for a job.
     pub(crate) fn job_verdict_stands(&self, id: &JobId, epoch: Epoch) -> bool {
         self.held().jobs.get(id).is_some_and(|lease| lease.epoch == epoch && lease.is_judged)
     }
@@ -283,7 +283,7 @@ impl LeaseKeeper {
         }
     }
 
-    /// Answers the heartbeat of a job's leader; as [`LeaseKeeper::heartbeat`].
+    /// Answers the heartbeat of a job's leader; as [`LeaseTracker::heartbeat`].
     pub(crate) async fn job_heartbeat(
         &self,
         id: &JobId,
@@ -337,27 +337,27 @@ mod tests {
     #[test]
     fn a_registration_overtakes_a_verdict_that_has_not_entered_the_log() {
         let (replica, now) = (Replica::new(), Instant::now());
-        let keeper = LeaseKeeper::begin(replica.clone(), &replica.read(), now);
+        let tracker = LeaseTracker::begin(replica.clone(), &replica.read(), now);
         let (id, epoch) = (TaskManagerId::new("tm").unwrap(), Epoch(1));
-        keeper.held().task_managers.start(&id, epoch, now);
-        assert!(!keeper.verdict_stands(&id, epoch), "nobody has judged yet");
-        assert_eq!(keeper.held().task_managers.judge_next(now), Some((id.clone(), epoch)));
-        assert!(keeper.verdict_stands(&id, epoch));
-        keeper.registration_decided(&id, epoch, now, Duration::from_secs(5));
-        assert!(!keeper.verdict_stands(&id, epoch));
-        assert!(!keeper.held().task_managers.is_any_due(now + Duration::from_millis(4_999)));
-        assert!(keeper.held().task_managers.is_any_due(now + Duration::from_secs(5)));
+        tracker.held().task_managers.start(&id, epoch, now);
+        assert!(!tracker.verdict_stands(&id, epoch), "nobody has judged yet");
+        assert_eq!(tracker.held().task_managers.judge_next(now), Some((id.clone(), epoch)));
+        assert!(tracker.verdict_stands(&id, epoch));
+        tracker.registration_decided(&id, epoch, now, Duration::from_secs(5));
+        assert!(!tracker.verdict_stands(&id, epoch));
+        assert!(!tracker.held().task_managers.is_any_due(now + Duration::from_millis(4_999)));
+        assert!(tracker.held().task_managers.is_any_due(now + Duration::from_secs(5)));
     }
 
     #[test]
     fn a_verdict_on_a_job_ends_with_its_session() {
         let (replica, now) = (Replica::new(), Instant::now());
-        let session = || LeaseKeeper::begin(replica.clone(), &replica.read(), now);
-        let (id, epoch, keeper) = (JobId::new("job").unwrap(), Epoch(1), session());
-        keeper.held().jobs.start(&id, epoch, now);
-        assert!(!keeper.job_verdict_stands(&id, epoch), "nobody has judged yet");
-        keeper.held().jobs.judge_next(now);
-        assert!(keeper.job_verdict_stands(&id, epoch));
+        let session = || LeaseTracker::begin(replica.clone(), &replica.read(), now);
+        let (id, epoch, tracker) = (JobId::new("job").unwrap(), Epoch(1), session());
+        tracker.held().jobs.start(&id, epoch, now);
+        assert!(!tracker.job_verdict_stands(&id, epoch), "nobody has judged yet");
+        tracker.held().jobs.judge_next(now);
+        assert!(tracker.job_verdict_stands(&id, epoch));
         let next = session();
         next.held().jobs.start(&id, epoch, now);
         assert!(!next.job_verdict_stands(&id, epoch));
@@ -366,12 +366,12 @@ mod tests {
     #[test]
     fn a_verdict_on_an_older_registration_does_not_stand() {
         let (replica, now) = (Replica::new(), Instant::now());
-        let keeper = LeaseKeeper::begin(replica.clone(), &replica.read(), now);
+        let tracker = LeaseTracker::begin(replica.clone(), &replica.read(), now);
         let id = TaskManagerId::new("tm").unwrap();
-        keeper.held().task_managers.start(&id, Epoch(1), now);
-        keeper.held().task_managers.judge_next(now);
-        keeper.registration_decided(&id, Epoch(2), now, Duration::from_secs(5));
-        assert!(!keeper.verdict_stands(&id, Epoch(1)));
-        assert!(!keeper.verdict_stands(&id, Epoch(2)));
+        tracker.held().task_managers.start(&id, Epoch(1), now);
+        tracker.held().task_managers.judge_next(now);
+        tracker.registration_decided(&id, Epoch(2), now, Duration::from_secs(5));
+        assert!(!tracker.verdict_stands(&id, Epoch(1)));
+        assert!(!tracker.verdict_stands(&id, Epoch(2)));
     }
 }

@@ -36,7 +36,7 @@ pub(crate) fn holds_too_much(state: &State, heartbeat: &Heartbeat) -> bool {
 
 /// What was left out of one heartbeat.
 #[derive(Debug)]
-struct Suspicion {
+struct Mismatch {
     epoch: Epoch,
     answered: Instant,
     left_out: BTreeSet<AllocationId>,
@@ -44,9 +44,9 @@ struct Suspicion {
 
 /// Who left something out of the last heartbeat that said what is held.
 #[derive(Debug, Default)]
-pub(crate) struct Suspicions(BTreeMap<TaskManagerId, Suspicion>);
+pub(crate) struct Reconciler(BTreeMap<TaskManagerId, Mismatch>);
 
-impl Suspicions {
+impl Reconciler {
     /// Takes in a heartbeat that arrived at `arrived` and is answered at `now`. Gives what was left out for the second
     /// time.
     pub(crate) fn note(
@@ -69,7 +69,7 @@ impl Suspicions {
         if left_out.is_empty() {
             self.0.remove(&heartbeat.id);
         } else {
-            let suspicion = Suspicion { epoch: heartbeat.epoch, answered: now, left_out };
+            let suspicion = Mismatch { epoch: heartbeat.epoch, answered: now, left_out };
             self.0.insert(heartbeat.id.clone(), suspicion);
         }
         judged.into_iter().collect()
@@ -107,51 +107,51 @@ mod tests {
 
     #[test]
     fn what_two_heartbeats_in_a_row_leave_out_is_judged_once() {
-        let (mut suspicions, times) = (Suspicions::default(), Times(Instant::now()));
+        let (mut reconciler, times) = (Reconciler::default(), Times(Instant::now()));
         let beat = heartbeat(1, Some(ids(&[])));
         let mut note =
-            |left_out: &[u128], ms| suspicions.note(&beat, ids(left_out), times.at(ms), times.at(ms + 1));
+            |left_out: &[u128], ms| reconciler.note(&beat, ids(left_out), times.at(ms), times.at(ms + 1));
         assert_eq!(note(&[1, 2], 0), []);
         assert_eq!(note(&[2, 3], 10), ids(&[2]).into_iter().collect::<Vec<_>>());
         assert_eq!(note(&[3], 20), ids(&[3]).into_iter().collect::<Vec<_>>());
         assert_eq!(note(&[], 30), []);
-        assert!(suspicions.0.is_empty());
+        assert!(reconciler.0.is_empty());
     }
 
     #[test]
     fn one_heartbeat_that_names_it_clears_the_suspicion() {
-        let (mut suspicions, times) = (Suspicions::default(), Times(Instant::now()));
+        let (mut reconciler, times) = (Reconciler::default(), Times(Instant::now()));
         let beat = heartbeat(1, Some(ids(&[])));
         for (ms, left_out) in [(0, ids(&[1])), (10, ids(&[])), (20, ids(&[1]))] {
-            assert_eq!(suspicions.note(&beat, left_out, times.at(ms), times.at(ms + 1)), []);
+            assert_eq!(reconciler.note(&beat, left_out, times.at(ms), times.at(ms + 1)), []);
         }
     }
 
     #[test]
     fn a_heartbeat_that_arrived_before_the_first_was_answered_does_not_count() {
-        let (mut suspicions, times) = (Suspicions::default(), Times(Instant::now()));
+        let (mut reconciler, times) = (Reconciler::default(), Times(Instant::now()));
         let beat = heartbeat(1, Some(ids(&[])));
-        assert_eq!(suspicions.note(&beat, ids(&[1]), times.at(0), times.at(10)), []);
-        assert_eq!(suspicions.note(&beat, ids(&[1]), times.at(9), times.at(11)), []);
-        assert_eq!(suspicions.note(&beat, ids(&[1]), times.at(10), times.at(12)).len(), 1);
+        assert_eq!(reconciler.note(&beat, ids(&[1]), times.at(0), times.at(10)), []);
+        assert_eq!(reconciler.note(&beat, ids(&[1]), times.at(9), times.at(11)), []);
+        assert_eq!(reconciler.note(&beat, ids(&[1]), times.at(10), times.at(12)).len(), 1);
     }
 
     #[test]
     fn a_heartbeat_that_says_nothing_counts_neither_for_nor_against() {
-        let (mut suspicions, times) = (Suspicions::default(), Times(Instant::now()));
+        let (mut reconciler, times) = (Reconciler::default(), Times(Instant::now()));
         let (says, silent) = (heartbeat(1, Some(ids(&[]))), heartbeat(1, None));
-        assert_eq!(suspicions.note(&says, ids(&[1]), times.at(0), times.at(1)), []);
-        assert_eq!(suspicions.note(&silent, ids(&[]), times.at(2), times.at(3)), []);
-        assert_eq!(suspicions.note(&says, ids(&[1]), times.at(4), times.at(5)).len(), 1);
+        assert_eq!(reconciler.note(&says, ids(&[1]), times.at(0), times.at(1)), []);
+        assert_eq!(reconciler.note(&silent, ids(&[]), times.at(2), times.at(3)), []);
+        assert_eq!(reconciler.note(&says, ids(&[1]), times.at(4), times.at(5)).len(), 1);
     }
 
     #[test]
     fn what_another_registration_left_out_does_not_count() {
-        let (mut suspicions, times) = (Suspicions::default(), Times(Instant::now()));
+        let (mut reconciler, times) = (Reconciler::default(), Times(Instant::now()));
         let (first, second) = (heartbeat(1, Some(ids(&[]))), heartbeat(2, Some(ids(&[]))));
-        assert_eq!(suspicions.note(&first, ids(&[1]), times.at(0), times.at(1)), []);
-        assert_eq!(suspicions.note(&second, ids(&[1]), times.at(2), times.at(3)), []);
-        suspicions.forget(&second.id);
-        assert_eq!(suspicions.note(&second, ids(&[1]), times.at(4), times.at(5)), []);
+        assert_eq!(reconciler.note(&first, ids(&[1]), times.at(0), times.at(1)), []);
+        assert_eq!(reconciler.note(&second, ids(&[1]), times.at(2), times.at(3)), []);
+        reconciler.forget(&second.id);
+        assert_eq!(reconciler.note(&second, ids(&[1]), times.at(4), times.at(5)), []);
     }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crate::domain::{Command, limits};
 use crate::leader::context::Shared;
-use crate::leader::internal_queue::Duties;
+use crate::leader::internal_queue::InternalQueue;
 use crate::leader::session::Session;
 
 /// The time is put into the log at least this often: at its fastest it stays below one step of `apply`.
@@ -23,21 +23,21 @@ const SLEEP_MAX: Duration = Duration::from_secs(10);
 const LOOK_SPACING: Duration = Duration::from_millis(50);
 
 /// Submits expiries until the session ends.
-pub(crate) async fn run(shared: Arc<Shared>, session: Arc<Session>, duties: Duties) {
+pub(crate) async fn run(shared: Arc<Shared>, session: Arc<Session>, internal_queue: InternalQueue) {
     tokio::select! {
         () = session.end.cancelled() => {}
-        () = expire(&shared, &session, &duties) => {}
+        () = expire(&shared, &session, &internal_queue) => {}
     }
 }
 
-async fn expire(shared: &Shared, session: &Session, duties: &Duties) {
-    let mut revisions = shared.seams.replica.watch();
+async fn expire(shared: &Shared, session: &Session, internal_queue: &InternalQueue) {
+    let mut revisions = shared.deps.replica.watch();
     loop {
         revisions.mark_unchanged();
         match until_due(shared, session) {
             Duration::ZERO => {
                 // A refusal or a lost session is answered by trying again, or by the end of the session.
-                let _ = duties.submit(Command::ExpireDue).await;
+                let _ = internal_queue.submit(Command::ExpireDue).await;
                 tokio::time::sleep(SPACING).await;
             }
             until => {
@@ -54,7 +54,7 @@ async fn expire(shared: &Shared, session: &Session, duties: &Duties) {
 /// How long until something is due or the time has to be recorded, if the state's clock runs at the rate of real time.
 fn until_due(shared: &Shared, session: &Session) -> Duration {
     let (due_at, recorded) = {
-        let state = shared.seams.replica.read();
+        let state = shared.deps.replica.read();
         (state.due_at(), state.now())
     };
     let next_record = recorded.after(RECORDED_EVERY_MS);

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use super::inbox::Lanes;
+use super::inbox::Inbox;
 use super::speculation::{Awaiting, Draft, Measured, RoundLimits, SealedRound, Speculation};
-use super::submission::{Asker, PlanQuestion, Queued, RETRY_AFTER_MS, Work};
+use super::submission::{PlanQuestion, Queued, RETRY_AFTER_MS, ReplyChannel, Work};
 use crate::domain::{
     Command, Event, KeyedCommand, LogicalTime, Outcome, Rejection, Reply, RequestKey, TaskManager,
     TaskManagerId,
@@ -21,8 +21,8 @@ use crate::leader::context::Shared;
 use crate::leader::intent::AllocationRequest;
 use crate::leader::intent::{Intent, Submission, SubmitError, WAIT_MAX_MS};
 use crate::leader::liveness;
-use crate::leader::scheduling::budget::Planning;
-use crate::leader::scheduling::wait_queue::{Attached, Place, Waiting, WaitingList};
+use crate::leader::scheduling::budget::PlanningBudget;
+use crate::leader::scheduling::wait_queue::{Attached, Place, WaitQueue, Waiting};
 use crate::leader::session::{Session, Watchdog};
 use crate::scheduler::Explains;
 
@@ -30,12 +30,12 @@ use crate::scheduler::Explains;
 const YIELD_AFTER: usize = 32;
 
 /// Decides the rounds of one session.
-pub(crate) struct Deciding {
+pub(crate) struct BatchBuilder {
     pub(crate) shared: Arc<Shared>,
     pub(crate) session: Arc<Session>,
     pub(crate) speculation: Speculation,
-    pub(crate) planning: Planning,
-    pub(crate) waiting: WaitingList,
+    pub(crate) planning: PlanningBudget,
+    pub(crate) waiting: WaitQueue,
     /// Waiting requests that are to be tried: they are new, or capacity has grown since.
     pub(crate) to_try: BTreeSet<Place>,
     /// Who was tried last out of order, where there were too many for one round.
@@ -47,15 +47,15 @@ pub(crate) struct Deciding {
     steps: usize,
 }
 
-impl Deciding {
+impl BatchBuilder {
     pub(crate) fn new(shared: Arc<Shared>, session: Arc<Session>, speculation: Speculation) -> Self {
-        let planning = Planning::new(shared.seams.strategies.clone());
+        let planning = PlanningBudget::new(shared.deps.strategies.clone());
         Self {
             shared,
             session,
             speculation,
             planning,
-            waiting: WaitingList::default(),
+            waiting: WaitQueue::default(),
             to_try: BTreeSet::new(),
             last_turn: None,
             is_fulfilling_due: true,
@@ -65,11 +65,11 @@ impl Deciding {
     }
 
     /// Whether a round would have anything to look at.
-    pub(crate) fn has_work(&self, lanes: &Lanes) -> bool {
-        lanes.waiting() > 0
+    pub(crate) fn has_work(&self, inbox: &Inbox) -> bool {
+        inbox.waiting() > 0
             || !self.to_try.is_empty()
             || self.is_fulfilling_due
-            || self.next_date().is_some_and(|date| date <= self.shared.seams.clock.now())
+            || self.next_date().is_some_and(|date| date <= self.shared.deps.clock.now())
     }
 
     /// When somebody has waited long enough, or may be placed again where work failed to start.
@@ -81,7 +81,7 @@ impl Deciding {
     /// How long until a round has something to look at, whether or not anything arrives.
     pub(crate) fn until_next_date(&self) -> Option<Duration> {
         let date = self.next_date()?;
-        Some(date.saturating_duration_since(self.shared.seams.clock.now()))
+        Some(date.saturating_duration_since(self.shared.deps.clock.now()))
     }
 
     /// Decides one round.
@@ -90,7 +90,7 @@ impl Deciding {
     /// The time for which the process stood still, if it did; nothing of the round may be proposed then.
     pub(crate) async fn decide_round(
         &mut self,
-        lanes: &mut Lanes,
+        inbox: &mut Inbox,
         watchdog: &Watchdog,
     ) -> Result<Draft, Duration> {
         let options = &self.shared.options;
@@ -102,9 +102,9 @@ impl Deciding {
             if leaves_room && draft.has_its_share_of_commands() {
                 break;
             }
-            let Some(work) = lanes.take() else { break };
+            let Some(work) = inbox.take() else { break };
             if let Err(later) = self.accept(&mut draft, work) {
-                lanes.put_back(Work::Submit(*later));
+                inbox.put_back(Work::Submit(*later));
                 break;
             }
             self.step(watchdog).await?;
@@ -119,7 +119,7 @@ impl Deciding {
     fn stamp(&self) -> LogicalTime {
         let clock = &self.session.clock;
         let stamp = clock.stamp(self.speculation.state().now());
-        self.shared.seams.metrics.rounds.clock_offset_seconds.set(clock.offset_seconds(stamp));
+        self.shared.deps.metrics.rounds.clock_offset_seconds.set(clock.offset_seconds(stamp));
         stamp
     }
 
@@ -151,7 +151,7 @@ impl Deciding {
                 self.answer_plan(question);
                 Ok(())
             }
-            Work::Submit(queued) if queued.asker.has_gone() => Ok(()),
+            Work::Submit(queued) if queued.reply_to.has_gone() => Ok(()),
             Work::Submit(queued) => self.accept_submission(draft, queued),
         }
     }
@@ -164,30 +164,30 @@ impl Deciding {
     }
 
     fn accept_submission(&mut self, draft: &mut Draft, queued: Queued) -> Result<(), Box<Queued>> {
-        let Queued { submission: Submission { key, intent }, asker, arrived } = queued;
-        let Some(asker) = self.answer_known_key(draft, (key.as_ref(), &intent), asker) else {
+        let Queued { submission: Submission { key, intent }, reply_to, arrived } = queued;
+        let Some(reply_to) = self.answer_known_key(draft, (key.as_ref(), &intent), reply_to) else {
             return Ok(());
         };
         let command = match intent {
             Intent::Command(command) => command,
             Intent::PutRequirements(declaration) => Command::PutRequirements(declaration),
             Intent::Allocate(request) => {
-                self.let_wait(key, request, asker, arrived);
+                self.let_wait(key, request, reply_to, arrived);
                 return Ok(());
             }
         };
         if !self.is_current(&command) {
-            asker.answer(Err(SubmitError::LeadershipLost));
+            reply_to.answer(Err(SubmitError::LeadershipLost));
             return Ok(());
         }
         let measured = Measured::of(KeyedCommand { key, command });
         if draft.has_room(&measured) {
-            self.decide_command(draft, measured, asker);
+            self.decide_command(draft, measured, reply_to);
             return Ok(());
         }
         let KeyedCommand { key, command } = measured.keyed;
         let submission = Submission { key, intent: Intent::Command(command) };
-        Err(Box::new(Queued { submission, asker, arrived }))
+        Err(Box::new(Queued { submission, reply_to, arrived }))
     }
 
     /// Serves a key that was answered before or that waits already; gives back the asker of any other.
@@ -195,21 +195,21 @@ impl Deciding {
         &mut self,
         draft: &mut Draft,
         (key, intent): (Option<&RequestKey>, &Intent),
-        asker: Asker,
-    ) -> Option<Asker> {
-        let Some(key) = key else { return Some(asker) };
+        reply_to: ReplyChannel,
+    ) -> Option<ReplyChannel> {
+        let Some(key) = key else { return Some(reply_to) };
         if let Some(outcome) = self.speculation.state().replay(key) {
             if let Intent::Command(Command::RegisterTaskManager { id, .. }) = intent {
                 self.note_registration(id, &outcome);
             }
-            draft.ride(asker, outcome);
+            draft.attach_to_batch(reply_to, outcome);
             return None;
         }
-        match self.waiting.attach(key, asker) {
+        match self.waiting.attach(key, reply_to) {
             Attached::Joined => None,
-            Attached::NotWaiting(asker) => Some(asker),
-            Attached::KeyReused(asker) => {
-                draft.ride(asker, self.speculation.refusal(Rejection::IdempotencyKeyReused));
+            Attached::NotWaiting(reply_to) => Some(reply_to),
+            Attached::KeyReused(reply_to) => {
+                draft.attach_to_batch(reply_to, self.speculation.refusal(Rejection::IdempotencyKeyReused));
                 None
             }
         }
@@ -219,20 +219,20 @@ impl Deciding {
         &mut self,
         key: Option<RequestKey>,
         request: AllocationRequest,
-        asker: Asker,
+        reply_to: ReplyChannel,
         arrived: Instant,
     ) {
         let options = &self.shared.options;
         // Whoever is tried and finds too many is refused; this is for a round that can not try all that arrive.
         if self.waiting.len() >= options.waiting_length + options.round_commands_max {
-            self.shared.seams.metrics.rounds.overloaded.inc();
-            return asker.answer(Err(SubmitError::Overloaded { retry_after_ms: RETRY_AFTER_MS }));
+            self.shared.deps.metrics.rounds.overloaded.inc();
+            return reply_to.answer(Err(SubmitError::Overloaded { retry_after_ms: RETRY_AFTER_MS }));
         }
         let priority = self.speculation.state().jobs().get(&request.job).map_or(0, |job| job.priority);
         let place = Place::new(priority, self.arrivals);
         self.arrivals += 1;
         let deadline = arrived + Duration::from_millis(request.wait_ms.min(WAIT_MAX_MS));
-        self.waiting.insert(place, Waiting { key, request, askers: vec![asker], deadline, is_new: true });
+        self.waiting.insert(place, Waiting { key, request, askers: vec![reply_to], deadline, is_new: true });
         self.to_try.insert(place);
     }
 
@@ -245,12 +245,12 @@ impl Deciding {
         }
     }
 
-    fn decide_command(&mut self, draft: &mut Draft, measured: Measured, asker: Asker) {
-        if !asker.claim() {
+    fn decide_command(&mut self, draft: &mut Draft, measured: Measured, reply_to: ReplyChannel) {
+        if !reply_to.claim() {
             return;
         }
         let registers = registered_id(&measured.keyed.command);
-        let outcome = self.speculation.decide(draft, measured, vec![asker]);
+        let outcome = self.speculation.decide(draft, measured, vec![reply_to]);
         if let Some(id) = registers {
             self.note_registration(&id, &outcome);
         }
@@ -264,7 +264,7 @@ impl Deciding {
         let is_in_force = |present: &TaskManager| present.epoch == *epoch && !present.is_lost();
         if state.task_managers().get(id).is_some_and(|present| is_in_force(present)) {
             let timeout = liveness::timeout(state.settings());
-            self.session.leases.registration_decided(id, *epoch, self.shared.seams.clock.now(), timeout);
+            self.session.leases.registration_decided(id, *epoch, self.shared.deps.clock.now(), timeout);
         }
     }
 
@@ -272,7 +272,7 @@ impl Deciding {
     fn note_growth(&mut self, draft: &Draft) {
         let may_place_again = {
             let mut failures = self.session.start_failures();
-            let now = self.shared.seams.clock.now();
+            let now = self.shared.deps.clock.now();
             failures.pass_time(now);
             failures.note(draft.events(), self.speculation.state(), now);
             failures.take_allowed()

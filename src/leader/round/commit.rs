@@ -58,14 +58,9 @@ pub(crate) fn settle(
         shared.fault.send_replace(Some(fault));
         return Err(SessionEnd::Fault);
     }
-    let now = shared.seams.clock.now();
+    let now = shared.deps.clock.now();
     session.leases.follow(&decided.touched, now);
-    shared
-        .seams
-        .metrics
-        .rounds
-        .duration_seconds
-        .observe(now.saturating_duration_since(started).as_secs_f64());
+    shared.deps.metrics.rounds.duration_seconds.observe(now.saturating_duration_since(started).as_secs_f64());
     answer(decided.awaiting, &applied);
     Ok(())
 }
@@ -83,13 +78,13 @@ pub(crate) fn settle_after_the_end(shared: &Shared, round: ProposedRound, result
 }
 
 fn answer(awaiting: Vec<Awaiting>, applied: &Applied) {
-    for Awaiting { source, asker } in awaiting {
+    for Awaiting { source, reply_to } in awaiting {
         match source {
-            Source::Given(outcome) => asker.answer(Ok(outcome)),
+            Source::Given(outcome) => reply_to.answer(Ok(outcome)),
             Source::Command(position) => match applied.outcomes.get(position) {
-                Some(outcome) => asker.answer(Ok(outcome.clone())),
+                Some(outcome) => reply_to.answer(Ok(outcome.clone())),
                 // A round has one outcome per command; the chain hash has proved it.
-                None => asker.answer(Err(SubmitError::OutcomeUnknown)),
+                None => reply_to.answer(Err(SubmitError::OutcomeUnknown)),
             },
         }
     }
@@ -103,7 +98,7 @@ fn refuse(shared: &Shared, awaiting: Vec<Awaiting>, error: &ProposalError) {
     let told = match error {
         ProposalError::NotTaken(_) => SubmitError::LeadershipLost,
         ProposalError::Unknown(_) => {
-            shared.seams.metrics.rounds.outcome_unknown.inc();
+            shared.deps.metrics.rounds.outcome_unknown.inc();
             SubmitError::OutcomeUnknown
         }
     };
@@ -111,7 +106,7 @@ fn refuse(shared: &Shared, awaiting: Vec<Awaiting>, error: &ProposalError) {
 }
 
 fn refuse_all(awaiting: Vec<Awaiting>, error: &SubmitError) {
-    for Awaiting { asker, .. } in awaiting {
-        asker.answer(Err(error.clone()));
+    for Awaiting { reply_to, .. } in awaiting {
+        reply_to.answer(Err(error.clone()));
     }
 }

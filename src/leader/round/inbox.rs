@@ -13,26 +13,29 @@ use crate::leader::internal_queue::DUTIES_MAX;
 
 /// The receiving ends.
 #[derive(Debug)]
-pub(crate) struct Lanes {
+pub(crate) struct Inbox {
     work: mpsc::Receiver<Work>,
-    duties: mpsc::Receiver<Work>,
+    internal_queue: mpsc::Receiver<Work>,
     /// What was taken from a lane and put back, the next first.
     carried: VecDeque<Work>,
 }
 
 /// The sending ends.
 #[derive(Debug, Clone)]
-pub(crate) struct LaneEnds {
+pub(crate) struct InboxReceivers {
     pub(crate) work: mpsc::Sender<Work>,
-    pub(crate) duties: mpsc::Sender<Work>,
+    pub(crate) internal_queue: mpsc::Sender<Work>,
 }
 
-impl Lanes {
+impl Inbox {
     /// Lanes on which `queue_length` pieces of clients' work may wait.
-    pub(crate) fn new(queue_length: usize) -> (Self, LaneEnds) {
+    pub(crate) fn new(queue_length: usize) -> (Self, InboxReceivers) {
         let (work_end, work) = mpsc::channel(queue_length);
-        let (duties_end, duties) = mpsc::channel(DUTIES_MAX);
-        (Self { work, duties, carried: VecDeque::new() }, LaneEnds { work: work_end, duties: duties_end })
+        let (duties_end, internal_queue) = mpsc::channel(DUTIES_MAX);
+        (
+            Self { work, internal_queue, carried: VecDeque::new() },
+            InboxReceivers { work: work_end, internal_queue: duties_end },
+        )
     }
 
     /// Waits until there is something to take; never resolves once both lanes are closed and empty.
@@ -42,7 +45,7 @@ impl Lanes {
         }
         let next = tokio::select! {
             biased;
-            Some(next) = self.duties.recv() => next,
+            Some(next) = self.internal_queue.recv() => next,
             Some(next) = self.work.recv() => next,
             else => std::future::pending().await,
         };
@@ -52,7 +55,7 @@ impl Lanes {
     /// The next piece of work, if there is one now.
     pub(crate) fn take(&mut self) -> Option<Work> {
         let carried = self.carried.pop_front();
-        carried.or_else(|| self.duties.try_recv().ok()).or_else(|| self.work.try_recv().ok())
+        carried.or_else(|| self.internal_queue.try_recv().ok()).or_else(|| self.work.try_recv().ok())
     }
 
     /// Puts back what was taken last; it is the next again.
@@ -75,6 +78,6 @@ impl Lanes {
     /// Takes nothing more.
     pub(crate) fn close(&mut self) {
         self.work.close();
-        self.duties.close();
+        self.internal_queue.close();
     }
 }

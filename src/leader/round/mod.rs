@@ -22,9 +22,9 @@ use std::time::{Duration, Instant};
 use futures::future::{BoxFuture, FutureExt};
 use tokio_util::sync::CancellationToken;
 
-use self::builder::Deciding;
+use self::builder::BatchBuilder;
 use self::commit::{ProposedRound, RoundResult};
-use self::inbox::Lanes;
+use self::inbox::Inbox;
 use self::pace::Pace;
 use self::speculation::{Awaiting, SealedRound, Source, Speculation};
 use super::context::Shared;
@@ -39,10 +39,10 @@ type Proof = Option<BoxFuture<'static, Result<(), SubmitError>>>;
 type Proposed = VecDeque<(ProposedRound, BoxFuture<'static, RoundResult>)>;
 
 /// One session being served.
-pub(crate) struct Leading {
+pub(crate) struct SessionLoop {
     shared: Arc<Shared>,
     session: Arc<Session>,
-    deciding: Deciding,
+    deciding: BatchBuilder,
     proposed: Proposed,
     watchdog: Watchdog,
     pace: Pace,
@@ -58,16 +58,16 @@ enum Wake {
     Over(SessionEnd),
 }
 
-impl Leading {
+impl SessionLoop {
     pub(crate) fn new(shared: Arc<Shared>, session: Arc<Session>, speculation: Speculation) -> Self {
-        let watchdog = Watchdog::new(shared.seams.clock.clone());
-        let deciding = Deciding::new(shared.clone(), session.clone(), speculation);
+        let watchdog = Watchdog::new(shared.deps.clock.clone());
+        let deciding = BatchBuilder::new(shared.clone(), session.clone(), speculation);
         Self { shared, session, deciding, proposed: Proposed::new(), watchdog, pace: Pace::default() }
     }
 
     /// Serves until the session ends, and answers everybody who waited in it.
-    pub(crate) async fn run(mut self, lanes: &mut Lanes, stop: &CancellationToken) -> SessionEnd {
-        let end = self.serve(lanes, stop).await;
+    pub(crate) async fn run(mut self, inbox: &mut Inbox, stop: &CancellationToken) -> SessionEnd {
+        let end = self.serve(inbox, stop).await;
         self.session.end.cancel();
         self.shared.session.send_replace(None);
         self.deciding.refuse_waiting(&SubmitError::LeadershipLost);
@@ -76,27 +76,27 @@ impl Leading {
         }
         // What is left is not known to have happened; its callers are told so when it is dropped.
         let unknown = u64::try_from(self.proposed.len()).unwrap_or(u64::MAX);
-        self.shared.seams.metrics.rounds.outcome_unknown.inc_by(unknown);
+        self.shared.deps.metrics.rounds.outcome_unknown.inc_by(unknown);
         self.proposed.clear();
         // Freeing a large copy takes longer than a timer of Raft may wait.
         drop(background::run(move || drop(self.deciding)));
         end
     }
 
-    async fn serve(&mut self, lanes: &mut Lanes, stop: &CancellationToken) -> SessionEnd {
+    async fn serve(&mut self, inbox: &mut Inbox, stop: &CancellationToken) -> SessionEnd {
         let session = self.session.clone();
         let mut leadership = self.shared.leadership.clone();
         let mut ticks = tokio::time::interval(self.shared.options.tick);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut proof: Proof = None;
         loop {
-            if let Err(end) = self.propose_rounds(lanes).await {
+            if let Err(end) = self.propose_rounds(inbox).await {
                 return end;
             }
             let (has_slot, until_date) = (self.has_slot(), self.deciding.until_next_date());
             // With a place for a round, work is only left because the next one is not due.
             let pause =
-                (has_slot && self.deciding.has_work(lanes)).then(|| self.pace.pause().unwrap_or_default());
+                (has_slot && self.deciding.has_work(inbox)).then(|| self.pace.pause().unwrap_or_default());
             let wake = tokio::select! {
                 biased;
                 () = stop.cancelled() => Wake::Over(SessionEnd::Stopping),
@@ -109,7 +109,7 @@ impl Leading {
                 _ = ticks.tick() => Wake::Tick,
                 () = sleep(until_date), if has_slot => Wake::Arrival,
                 () = sleep(pause), if pause.is_some() => Wake::Arrival,
-                () = lanes.arrival(), if has_slot && pause.is_none() => Wake::Arrival,
+                () = inbox.arrival(), if has_slot && pause.is_none() => Wake::Arrival,
             };
             if let Err(end) = self.wake(wake, &mut proof) {
                 return end;
@@ -156,23 +156,23 @@ impl Leading {
         if !self.proposed.is_empty() || !self.is_copy_stale() {
             return;
         }
-        let replica = self.shared.seams.replica.clone();
+        let replica = self.shared.deps.replica.clone();
         // With a large state this takes longer than a timer of Raft may wait.
         let copying = background::run(move || replica.read().successor());
         // It is not done only where the runtime ends; the old copy is as good.
         let Ok(mut state) = copying.await else { return };
         if self.deciding.speculation.renew(&mut state) {
-            self.shared.seams.metrics.rounds.copies.inc();
+            self.shared.deps.metrics.rounds.copies.inc();
         }
         drop(background::run(move || drop(state)));
     }
 
     /// Decides and proposes rounds while there is work and room for another round in flight.
-    async fn propose_rounds(&mut self, lanes: &mut Lanes) -> Result<(), SessionEnd> {
+    async fn propose_rounds(&mut self, inbox: &mut Inbox) -> Result<(), SessionEnd> {
         self.renew_copy().await;
-        while self.has_slot() && self.pace.pause().is_none() && self.deciding.has_work(lanes) {
-            let started = self.shared.seams.clock.now();
-            let draft = self.deciding.decide_round(lanes, &self.watchdog).await.map_err(SessionEnd::Gap)?;
+        while self.has_slot() && self.pace.pause().is_none() && self.deciding.has_work(inbox) {
+            let started = self.shared.deps.clock.now();
+            let draft = self.deciding.decide_round(inbox, &self.watchdog).await.map_err(SessionEnd::Gap)?;
             match self.deciding.seal(draft) {
                 Ok(sealed) => self.propose(sealed, started),
                 Err(riders) => {
@@ -186,13 +186,13 @@ impl Leading {
     }
 
     fn propose(&mut self, sealed: SealedRound, started: Instant) {
-        let metrics = &self.shared.seams.metrics.rounds;
+        let metrics = &self.shared.deps.metrics.rounds;
         metrics.proposed.inc();
         metrics.commands.observe(f64::from(u32::try_from(sealed.commands).unwrap_or(u32::MAX)));
-        let planned = self.shared.seams.clock.now().saturating_duration_since(started);
+        let planned = self.shared.deps.clock.now().saturating_duration_since(started);
         self.pace.note(sealed.commands, planned);
         metrics.planning_seconds.observe(planned.as_secs_f64());
-        let result = self.shared.seams.log.propose(sealed.payload);
+        let result = self.shared.deps.log.propose(sealed.payload);
         self.proposed.push_back((ProposedRound { decided: sealed.decided, started }, result));
     }
 
@@ -203,9 +203,9 @@ impl Leading {
             last.decided.awaiting.extend(riders);
             return;
         }
-        for Awaiting { source, asker } in riders {
+        for Awaiting { source, reply_to } in riders {
             match source {
-                Source::Given(outcome) => asker.answer(Ok(outcome)),
+                Source::Given(outcome) => reply_to.answer(Ok(outcome)),
                 Source::Command(_) => unreachable!("a round with a command is not empty"),
             }
         }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::submission::Asker;
+use super::submission::ReplyChannel;
 use crate::consensus::RECORD_BYTES_MAX;
 use crate::domain::{
     Applied, Batch, ChainHash, Event, KeyedCommand, LogicalTime, Outcome, Record, Rejection, Revision,
@@ -40,7 +40,7 @@ pub(crate) enum Source {
 #[derive(Debug)]
 pub(crate) struct Awaiting {
     pub(crate) source: Source,
-    pub(crate) asker: Asker,
+    pub(crate) reply_to: ReplyChannel,
 }
 
 /// Bounds of a round.
@@ -133,11 +133,11 @@ impl Draft {
     }
 
     /// Lets `asker` wait for this round with an answer that is known already.
-    pub(crate) fn ride(&mut self, asker: Asker, outcome: Outcome) {
-        if !asker.claim() {
+    pub(crate) fn attach_to_batch(&mut self, reply_to: ReplyChannel, outcome: Outcome) {
+        if !reply_to.claim() {
             return;
         }
-        self.awaiting.push(Awaiting { source: Source::Given(outcome), asker });
+        self.awaiting.push(Awaiting { source: Source::Given(outcome), reply_to });
     }
 
     /// What has changed in this round so far.
@@ -183,7 +183,7 @@ impl Speculation {
         &mut self,
         draft: &mut Draft,
         mut measured: Measured,
-        askers: Vec<Asker>,
+        askers: Vec<ReplyChannel>,
     ) -> Outcome {
         if measured.keyed.key.is_some() && !self.may_take_a_key(draft) {
             if !measured.keyed.command.is_release() {
@@ -199,7 +199,8 @@ impl Speculation {
         let position = draft.commands.len();
         draft.commands.push(measured.keyed);
         draft.bytes += measured.bytes;
-        let awaiting = askers.into_iter().map(|asker| Awaiting { source: Source::Command(position), asker });
+        let awaiting =
+            askers.into_iter().map(|reply_to| Awaiting { source: Source::Command(position), reply_to });
         draft.awaiting.extend(awaiting);
         outcome
     }
@@ -214,9 +215,9 @@ impl Speculation {
         Outcome { result: Arc::new(Err(rejection)), revision: self.state.revision(), replayed: false }
     }
 
-    fn refuse_key(&self, draft: &mut Draft, askers: Vec<Asker>) -> Outcome {
+    fn refuse_key(&self, draft: &mut Draft, askers: Vec<ReplyChannel>) -> Outcome {
         let outcome = self.refusal(Rejection::IdempotencyTableFull);
-        let given = |asker| Awaiting { source: Source::Given(outcome.clone()), asker };
+        let given = |reply_to| Awaiting { source: Source::Given(outcome.clone()), reply_to };
         draft.awaiting.extend(askers.into_iter().map(given));
         outcome
     }

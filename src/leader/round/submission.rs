@@ -47,12 +47,12 @@ impl Claim {
 
 /// The loop's end: who waits for an answer.
 #[derive(Debug)]
-pub(crate) struct Asker {
+pub(crate) struct ReplyChannel {
     claim: Claim,
     answer: oneshot::Sender<Answer>,
 }
 
-impl Asker {
+impl ReplyChannel {
     /// Takes the submission for a round; `false` if its caller has gone.
     pub(crate) fn claim(&self) -> bool {
         !self.answer.is_closed() && self.claim.settle(CLAIMED)
@@ -99,17 +99,17 @@ impl Pending {
 pub(crate) const RETRY_AFTER_MS: u64 = 500;
 
 /// The two ends of one answer.
-pub(crate) fn asker() -> (Asker, Pending) {
+pub(crate) fn reply_to() -> (ReplyChannel, Pending) {
     let claim = Claim::default();
     let (sender, receiver) = oneshot::channel();
-    (Asker { claim: claim.clone(), answer: sender }, Pending { claim, answer: receiver })
+    (ReplyChannel { claim: claim.clone(), answer: sender }, Pending { claim, answer: receiver })
 }
 
 /// A submission in the queue.
 #[derive(Debug)]
 pub(crate) struct Queued {
     pub(crate) submission: Submission,
-    pub(crate) asker: Asker,
+    pub(crate) reply_to: ReplyChannel,
     pub(crate) arrived: Instant,
 }
 
@@ -131,7 +131,7 @@ impl Work {
     /// Answers that it is not done.
     pub(crate) fn refuse(self, error: SubmitError) {
         match self {
-            Self::Submit(queued) => queued.asker.answer(Err(error)),
+            Self::Submit(queued) => queued.reply_to.answer(Err(error)),
             Self::Plan(question) => {
                 let _ = question.answer.send(Err(error));
             }
@@ -145,35 +145,35 @@ mod tests {
 
     #[tokio::test]
     async fn a_caller_that_gave_up_is_never_served() {
-        let (asker, pending) = asker();
+        let (reply_to, pending) = reply_to();
         let answer = pending.wait(Duration::from_millis(5)).await;
         assert!(matches!(answer, Err(SubmitError::Overloaded { .. })));
-        assert!(!asker.claim());
+        assert!(!reply_to.claim());
     }
 
     #[tokio::test]
     async fn a_claimed_submission_ends_as_unknown_when_no_answer_comes() {
-        let (asker, pending) = asker();
-        assert!(asker.claim());
+        let (reply_to, pending) = reply_to();
+        assert!(reply_to.claim());
         assert_eq!(pending.wait(Duration::from_millis(5)).await, Err(SubmitError::OutcomeUnknown));
     }
 
     #[tokio::test]
     async fn what_the_loop_drops_is_unknown_only_if_it_was_claimed() {
-        let (claimed, pending) = asker();
+        let (claimed, pending) = reply_to();
         assert!(claimed.claim());
         drop(claimed);
         assert_eq!(pending.answered().await, Err(SubmitError::OutcomeUnknown));
-        let (open, pending) = asker();
+        let (open, pending) = reply_to();
         drop(open);
         assert_eq!(pending.answered().await, Err(SubmitError::LeadershipLost));
     }
 
     #[tokio::test]
     async fn a_caller_that_went_away_is_not_served() {
-        let (asker, pending) = asker();
+        let (reply_to, pending) = reply_to();
         drop(pending);
-        assert!(asker.has_gone());
-        assert!(!asker.claim());
+        assert!(reply_to.has_gone());
+        assert!(!reply_to.claim());
     }
 }

@@ -10,15 +10,15 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::Leading;
-use super::inbox::Lanes;
+use super::SessionLoop;
+use super::inbox::Inbox;
 use super::speculation::Speculation;
 use crate::domain::{LogicalTime, Record, Rejection, SessionNumber, SessionStart, State};
 use crate::leader::context::Shared;
 use crate::leader::fault::LeaderFault;
 use crate::leader::intent::SubmitError;
-use crate::leader::internal_queue::Duties;
-use crate::leader::liveness::LeaseKeeper;
+use crate::leader::internal_queue::InternalQueue;
+use crate::leader::liveness::LeaseTracker;
 use crate::leader::liveness::failure_detector;
 use crate::leader::liveness::timers;
 use crate::leader::log::Leadership;
@@ -35,14 +35,14 @@ const RETRY_AFTER: (Duration, Duration) = (Duration::from_millis(2), Duration::f
 const OPENING_PATIENCE: Duration = Duration::from_millis(500);
 
 /// The loop, between sessions.
-pub(crate) struct RoundLoop {
+pub(crate) struct Supervisor {
     pub(crate) shared: Arc<Shared>,
-    pub(crate) lanes: Lanes,
-    pub(crate) duties: Duties,
+    pub(crate) inbox: Inbox,
+    pub(crate) internal_queue: InternalQueue,
     pub(crate) stop: CancellationToken,
 }
 
-impl RoundLoop {
+impl Supervisor {
     /// Runs until the node stops or finds a fault.
     pub(crate) async fn run(mut self) {
         let mut leadership = self.shared.leadership.clone();
@@ -53,12 +53,12 @@ impl RoundLoop {
                 Some(term) => self.serve_one_session(term).await,
             }
         }
-        self.lanes.close();
-        self.lanes.refuse_all(&SubmitError::Stopped);
+        self.inbox.close();
+        self.inbox.refuse_all(&SubmitError::Stopped);
     }
 
     async fn wait_to_lead(&mut self, leadership: &mut watch::Receiver<Leadership>) {
-        self.lanes.refuse_all(&self.shared.not_serving());
+        self.inbox.refuse_all(&self.shared.not_serving());
         tokio::select! {
             () = self.stop.cancelled() => {}
             changed = leadership.changed() => {
@@ -67,7 +67,7 @@ impl RoundLoop {
                 }
             }
             // Those that were on their way when the last session ended.
-            () = self.lanes.arrival() => {}
+            () = self.inbox.arrival() => {}
         }
     }
 
@@ -97,28 +97,32 @@ impl RoundLoop {
                     over.ok()?;
                     return None;
                 }
-                _ = impatience.tick() => self.lanes.refuse_all(&shared.not_serving()),
+                _ = impatience.tick() => self.inbox.refuse_all(&shared.not_serving()),
             }
         }
     }
 
     async fn serve(&mut self, session: Arc<Session>, state: State) {
         tracing::info!(term = session.term, session = %session.number, "a leadership session begins");
-        self.shared.seams.metrics.rounds.sessions.inc();
-        let duties = [
-            tokio::spawn(failure_detector::run(self.shared.clone(), session.clone(), self.duties.clone())),
-            tokio::spawn(timers::run(self.shared.clone(), session.clone(), self.duties.clone())),
+        self.shared.deps.metrics.rounds.sessions.inc();
+        let internal_queue = [
+            tokio::spawn(failure_detector::run(
+                self.shared.clone(),
+                session.clone(),
+                self.internal_queue.clone(),
+            )),
+            tokio::spawn(timers::run(self.shared.clone(), session.clone(), self.internal_queue.clone())),
         ];
         self.shared.session.send_replace(Some(session.clone()));
         let speculation = Speculation::new(state, session.number);
-        let leading = Leading::new(self.shared.clone(), session.clone(), speculation);
-        let end = leading.run(&mut self.lanes, &self.stop).await;
+        let leading = SessionLoop::new(self.shared.clone(), session.clone(), speculation);
+        let end = leading.run(&mut self.inbox, &self.stop).await;
         session.end.cancel();
         self.shared.session.send_replace(None);
-        self.shared.seams.metrics.rounds.clock_offset_seconds.set(0.0);
+        self.shared.deps.metrics.rounds.clock_offset_seconds.set(0.0);
         tracing::info!(term = session.term, session = %session.number, reason = %end, "the leadership session is over");
-        self.lanes.refuse_all(&refusal_after(&end));
-        for duty in duties {
+        self.inbox.refuse_all(&refusal_after(&end));
+        for duty in internal_queue {
             // A duty ends with the session; if it panicked, the panic hook has ended the process.
             let _ = duty.await;
         }
@@ -167,7 +171,7 @@ async fn open(shared: &Shared, term: u64) -> Result<(Arc<Session>, State), Leade
 /// The stamp of a beginning. It moves no clock, because nobody knows how long ago the last stamp was given; only the very
 /// first record of a cluster sets the state's clock, to the wall clock as it is.
 async fn beginning_time(shared: &Shared) -> Result<LogicalTime, OpenFailure> {
-    let replica = &shared.seams.replica;
+    let replica = &shared.deps.replica;
     let recorded = || {
         let state = replica.read();
         state.cluster().is_some().then(|| state.now())
@@ -176,25 +180,25 @@ async fn beginning_time(shared: &Shared) -> Result<LogicalTime, OpenFailure> {
         return Ok(now);
     }
     // Nothing is applied here; that nothing is in the log either has to be made sure of.
-    shared.seams.log.read_barrier().await.map_err(|error| OpenFailure::NotProposed(error.to_string()))?;
-    Ok(recorded().unwrap_or_else(|| LogicalTime(shared.seams.clock.wall_ms())))
+    shared.deps.log.read_barrier().await.map_err(|error| OpenFailure::NotProposed(error.to_string()))?;
+    Ok(recorded().unwrap_or_else(|| LogicalTime(shared.deps.clock.wall_ms())))
 }
 
 /// Puts the beginning of a session into the log and takes a copy of the state that it left.
 async fn try_open(shared: &Shared, term: u64) -> Result<(Arc<Session>, State), OpenFailure> {
-    let identity = shared.seams.log.identity().ok_or(OpenFailure::NoIdentity)?;
+    let identity = shared.deps.log.identity().ok_or(OpenFailure::NoIdentity)?;
     let at = beginning_time(shared).await?;
     let begin = SessionStart { cluster: identity.cluster, node_id: identity.node_id, at };
-    let proposed = shared.seams.log.propose(replica::seal(&Record::Begin(begin)));
+    let proposed = shared.deps.log.propose(replica::seal(&Record::Begin(begin)));
     let applied = proposed.await.map_err(|error| OpenFailure::NotProposed(error.to_string()))?;
     if applied.outcomes.iter().any(|outcome| matches!(&*outcome.result, Err(Rejection::WrongCluster))) {
         return Err(OpenFailure::Fault(LeaderFault::WrongCluster));
     }
-    let (replica, clock) = (shared.seams.replica.clone(), shared.seams.clock.clone());
+    let (replica, clock) = (shared.deps.replica.clone(), shared.deps.clock.clone());
     // With a large state this takes longer than a timer of Raft may wait.
     let copying = background::run(move || {
         let state = replica.read().clone();
-        let leases = LeaseKeeper::begin(replica, &state, clock.now());
+        let leases = LeaseTracker::begin(replica, &state, clock.now());
         (state, leases)
     });
     let (state, leases) = copying.await.expect("copying the state does not panic");
@@ -205,9 +209,9 @@ async fn try_open(shared: &Shared, term: u64) -> Result<(Arc<Session>, State), O
     let session = Session {
         number: SessionNumber(applied.revision.0),
         term,
-        clock: StateClock::begin(shared.seams.clock.clone(), state.now()),
+        clock: StateClock::begin(shared.deps.clock.clone(), state.now()),
         leases,
-        barriers: Barriers::start(shared.seams.log.clone(), shared.options.barrier_spacing, end.clone()),
+        barriers: Barriers::start(shared.deps.log.clone(), shared.options.barrier_spacing, end.clone()),
         start_failures: Mutex::default(),
         end,
     };

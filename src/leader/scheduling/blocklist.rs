@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use crate::domain::{Event, JobId, State, TaskManagerId};
-use crate::scheduler::Avoidance;
+use crate::scheduler::Blocklist;
 
 /// How long the first failure keeps the job away.
 const FIRST_REST: Duration = Duration::from_secs(1);
@@ -44,13 +44,13 @@ pub(crate) struct StartFailures {
     by_date: BTreeSet<(Instant, Subject)>,
     /// Jobs that failed on a TaskManager since anything last started there; never more than it takes.
     failing_jobs: BTreeMap<TaskManagerId, BTreeSet<JobId>>,
-    avoidance: Avoidance,
+    avoidance: Blocklist,
     has_allowed: bool,
 }
 
 impl StartFailures {
     /// Whom to keep away from where now.
-    pub(crate) fn avoidance(&self) -> &Avoidance {
+    pub(crate) fn avoidance(&self) -> &Blocklist {
         &self.avoidance
     }
 

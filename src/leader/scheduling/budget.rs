@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use crate::domain::{Allocate, Fulfil, Rejection, State};
 use crate::leader::intent::AllocationRequest;
-use crate::scheduler::{self, Avoidance, Explains, Plan, Planner, Registry, RequirementWalk, WalkBudget};
+use crate::scheduler::{self, Blocklist, Explains, Plan, Planner, Registry, RequirementCursor, WalkBudget};
 
 /// Slots that one round gives to declarations at most, and lines that it looks at in one go: each may cost a look at every label that
 /// TaskManagers have, and nobody else gets a word in meanwhile.
@@ -20,9 +20,9 @@ const HOLDING_UP_MAX: Duration = Duration::from_secs(1);
 
 /// The planner of one session.
 #[derive(Debug)]
-pub(crate) struct Planning {
+pub(crate) struct PlanningBudget {
     planner: Planner,
-    walk: RequirementWalk,
+    walk: RequirementCursor,
     /// What is left to this round: looks, and until when.
     looks_left: u32,
     looks_until: Option<Instant>,
@@ -32,9 +32,9 @@ pub(crate) struct Planning {
     holds_up_since: Option<Instant>,
 }
 
-impl Planning {
+impl PlanningBudget {
     pub(crate) fn new(registry: Registry) -> Self {
-        let (planner, walk) = (Planner::new(registry), RequirementWalk::default());
+        let (planner, walk) = (Planner::new(registry), RequirementCursor::default());
         Self { planner, walk, looks_left: 0, looks_until: None, has_served: false, holds_up_since: None }
     }
 
@@ -43,7 +43,7 @@ impl Planning {
         &mut self,
         state: &State,
         request: &AllocationRequest,
-        avoidance: &Avoidance,
+        avoidance: &Blocklist,
         explains: Explains,
     ) -> Result<Plan, Rejection> {
         self.planner.plan(state, &request.to_plan(), avoidance, explains)
@@ -79,7 +79,7 @@ impl Planning {
     }
 
     /// The next grant to a declaration. It must be applied to the copy before the next one is asked for.
-    pub(crate) fn next_fulfil(&mut self, state: &State, avoidance: &Avoidance) -> Option<Fulfil> {
+    pub(crate) fn next_fulfil(&mut self, state: &State, avoidance: &Blocklist) -> Option<Fulfil> {
         let next = self.walk.next(state, self.planner.registry(), avoidance);
         self.has_served |= next.is_some();
         next

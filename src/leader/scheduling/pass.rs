@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use super::wait_queue::{Place, Waiting};
 use crate::domain::{Command, KeyedCommand, Outcome, Rejection};
 use crate::leader::intent::SubmitError;
-use crate::leader::round::builder::Deciding;
+use crate::leader::round::builder::BatchBuilder;
 use crate::leader::round::speculation::{Draft, Measured};
 use crate::leader::round::submission::RETRY_AFTER_MS;
 use crate::leader::session::Watchdog;
@@ -32,10 +32,10 @@ enum Tried {
     NoRoom,
 }
 
-impl Deciding {
+impl BatchBuilder {
     /// Gives out slots to whoever is to be looked at.
     pub(crate) async fn place(&mut self, draft: &mut Draft, watchdog: &Watchdog) -> Result<(), Duration> {
-        let clock = self.shared.seams.clock.clone();
+        let clock = self.shared.deps.clock.clone();
         let now = clock.now();
         self.to_try.extend(self.waiting.due(now));
         if self.is_fulfilling_due {
@@ -102,7 +102,7 @@ impl Deciding {
                 self.planning.next_fulfil(self.speculation.state(), failures.avoidance())
             };
             let Some(fulfil) = next else {
-                if self.planning.looks_further(self.shared.seams.clock.now()) {
+                if self.planning.looks_further(self.shared.deps.clock.now()) {
                     tokio::task::yield_now().await;
                     watchdog.look()?;
                     continue;
@@ -121,12 +121,12 @@ impl Deciding {
             self.step(watchdog).await?;
         }
         self.is_fulfilling_due = !self.planning.is_fulfilling_finished();
-        Ok(self.planning.holds_up_requests(has_given, self.shared.seams.clock.now()))
+        Ok(self.planning.holds_up_requests(has_given, self.shared.deps.clock.now()))
     }
 
     fn try_one(&mut self, draft: &mut Draft, place: Place, now: Instant) -> Tried {
         let Some(waiting) = self.waiting.get_mut(place) else { return Tried::Done };
-        waiting.askers.retain(|asker| !asker.has_gone());
+        waiting.askers.retain(|reply_to| !reply_to.has_gone());
         if waiting.askers.is_empty() {
             self.waiting.remove(place);
             return Tried::Done;
@@ -161,7 +161,7 @@ impl Deciding {
             return Tried::NoRoom;
         }
         let Waiting { askers, .. } = self.waiting.remove(place).expect("it was just looked at");
-        let askers: Vec<_> = askers.into_iter().filter(|asker| asker.claim()).collect();
+        let askers: Vec<_> = askers.into_iter().filter(|reply_to| reply_to.claim()).collect();
         if !askers.is_empty() {
             note_refusal(&self.speculation.decide(draft, measured, askers));
         }
@@ -171,14 +171,14 @@ impl Deciding {
     /// Refuses the request at `place`, which was tried for the first time, if too many wait already.
     fn check_length(&mut self, place: Place) {
         if self.waiting.len() > self.shared.options.waiting_length {
-            self.shared.seams.metrics.rounds.overloaded.inc();
+            self.shared.deps.metrics.rounds.overloaded.inc();
             self.answer_all(place, &Err(SubmitError::Overloaded { retry_after_ms: RETRY_AFTER_MS }));
         }
     }
 
     fn answer_all(&mut self, place: Place, answer: &Result<Outcome, SubmitError>) {
-        for asker in self.waiting.remove(place).into_iter().flat_map(|waiting| waiting.askers) {
-            asker.answer(answer.clone());
+        for reply_to in self.waiting.remove(place).into_iter().flat_map(|waiting| waiting.askers) {
+            reply_to.answer(answer.clone());
         }
     }
 }

@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use crate::domain::{IdempotencyKey, RequestKey};
 use crate::leader::intent::{AllocationRequest, SubmitError};
-use crate::leader::round::submission::Asker;
+use crate::leader::round::submission::ReplyChannel;
 
 /// The place of a waiting request: higher priority first, then earlier arrival.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,7 +34,7 @@ impl Place {
 pub(crate) struct Waiting {
     pub(crate) key: Option<RequestKey>,
     pub(crate) request: AllocationRequest,
-    pub(crate) askers: Vec<Asker>,
+    pub(crate) askers: Vec<ReplyChannel>,
     /// When it is decided with what there is.
     pub(crate) deadline: Instant,
     /// Whether it was never tried.
@@ -47,14 +47,14 @@ pub(crate) enum Attached {
     /// It waits with the other.
     Joined,
     /// The key waits with another request.
-    KeyReused(Asker),
+    KeyReused(ReplyChannel),
     /// Nothing waits under the key.
-    NotWaiting(Asker),
+    NotWaiting(ReplyChannel),
 }
 
 /// All waiting requests.
 #[derive(Debug, Default)]
-pub(crate) struct WaitingList {
+pub(crate) struct WaitQueue {
     /// In boxes, because the map moves its entries whenever the first one is taken.
     entries: BTreeMap<Place, Box<Waiting>>,
     /// Without those that do not wait at all, as most: they are decided when they are tried for the first time.
@@ -62,21 +62,21 @@ pub(crate) struct WaitingList {
     by_key: HashMap<IdempotencyKey, Place>,
 }
 
-impl WaitingList {
+impl WaitQueue {
     pub(crate) fn len(&self) -> usize {
         self.entries.len()
     }
 
     /// Lets `asker` wait with the request that already waits under `key`.
-    pub(crate) fn attach(&mut self, key: &RequestKey, asker: Asker) -> Attached {
+    pub(crate) fn attach(&mut self, key: &RequestKey, reply_to: ReplyChannel) -> Attached {
         let Some(waiting) = self.by_key.get(&key.key).and_then(|place| self.entries.get_mut(place)) else {
-            return Attached::NotWaiting(asker);
+            return Attached::NotWaiting(reply_to);
         };
         if waiting.key.as_ref() != Some(key) {
-            return Attached::KeyReused(asker);
+            return Attached::KeyReused(reply_to);
         }
         waiting.askers.retain(|waits| !waits.has_gone());
-        waiting.askers.push(asker);
+        waiting.askers.push(reply_to);
         Attached::Joined
     }
 
@@ -126,8 +126,8 @@ impl WaitingList {
         self.by_deadline.clear();
         self.by_key.clear();
         for waiting in std::mem::take(&mut self.entries).into_values() {
-            for asker in waiting.askers {
-                asker.answer(Err(error.clone()));
+            for reply_to in waiting.askers {
+                reply_to.answer(Err(error.clone()));
             }
         }
     }

@@ -3,11 +3,11 @@
 //! What it promises: the same slots in the same order as if the strategy were asked for each; a step costs what it changes, and
 //! not a walk per slot. What it must not do: choose. Tested in `tests/scheduler`, where the reference asks for each slot.
 
-use crate::domain::capacity::{Group, Shape, Shared, add_all};
+use crate::domain::capacity::{EquivalenceClass, Group, Shared, add_all};
 use crate::domain::{Labels, Placement, ResourceProfile, TaskManagerId, check};
 
 use super::super::strategy::Habit;
-use super::{Place, Trial};
+use super::{Place, PlacementContext};
 
 /// A candidate among others of its shape.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -18,7 +18,7 @@ struct InRow {
     has_moved: bool,
 }
 
-impl Trial<'_> {
+impl PlacementContext<'_> {
     /// Gives the TaskManager slots until it takes no more or `slots` are given; says how many were.
     pub(in super::super) fn fill(&mut self, id: &TaskManagerId, slots: u32) -> u32 {
         let Some(seat) = self.capacity.seat(id) else { return 0 };
@@ -40,7 +40,7 @@ impl Trial<'_> {
 
     /// Gives at least one slot and at most `slots`, the first to `place`: a candidate out of a walk over this trial as it is. The
     /// others go where a strategy of this habit would put them. Says how many were given; with the last one that the request wants, the
-    /// trial is good for [`Trial::placed`] only.
+    /// trial is good for [`PlacementContext::placed`] only.
     pub(in super::super) fn place(&mut self, place: Place, habit: Habit, slots: u32) -> u32 {
         let given = match habit {
             _ if slots == 1 => self.give_last(&place),
@@ -120,7 +120,12 @@ impl Trial<'_> {
     }
 
     /// Takes the members of a row, which are in order, out of the groups of `shape` and puts them into those of `next`.
-    fn move_row(&mut self, row: &[InRow], shape: &Shared<Shape>, next: Option<&Shared<Shape>>) {
+    fn move_row(
+        &mut self,
+        row: &[InRow],
+        shape: &Shared<EquivalenceClass>,
+        next: Option<&Shared<EquivalenceClass>>,
+    ) {
         let moved = row.iter().filter(|found| found.has_moved);
         let group_len = self.moved.get(shape).map_or(0, Group::len);
         let is_whole_group = usize::try_from(group_len) == Ok(moved.clone().count());
@@ -140,7 +145,7 @@ impl Trial<'_> {
     }
 
     /// The first `count` candidates of this shape by labels and name.
-    fn row(&self, shape: &Shared<Shape>, count: u32) -> Vec<InRow> {
+    fn row(&self, shape: &Shared<EquivalenceClass>, count: u32) -> Vec<InRow> {
         let count = usize::try_from(count).unwrap_or(usize::MAX);
         let in_row = |has_moved| {
             move |(labels, member): (&Shared<Labels>, &Placement)| InRow {
@@ -161,7 +166,7 @@ impl Trial<'_> {
     }
 
     /// `shape` after so many more slots of this request, for which it has room.
-    pub(in super::super) fn with_slots(&self, shape: &Shape, slots: usize) -> Shape {
+    pub(in super::super) fn with_slots(&self, shape: &EquivalenceClass, slots: usize) -> EquivalenceClass {
         let profile = shape.takes(self.need.wanted).expect("what got slots had room for them");
         let slots = u32::try_from(slots).unwrap_or(u32::MAX);
         shape.with_slots(profile, slots).expect("what got slots had room for them")
