@@ -52,18 +52,18 @@ pub(super) async fn run(options: &RecoverOptions, context: &Context) -> Result<(
 fn refused(error: RecoveryError) -> Failure {
     let hint = match &error {
         RecoveryError::QuorumIsLeft { .. } => {
-            Some("`--although-quorum` goes on all the same, for example when all addresses change")
+            Some("`--force-quorum` goes on all the same, for example when all addresses change")
         }
         RecoveryError::Incomplete { .. } | RecoveryError::Gap { .. } => Some(
-            "name every other directory that is left, also damaged ones: what one has lost is taken from the others; `--although-incomplete` goes \
+            "name every other directory that is left, also damaged ones: what one has lost is taken from the others; `--force-incomplete` goes \
              on with what there is",
         ),
         RecoveryError::StillRuns { .. } | RecoveryError::OtherAnswers { .. } => Some(
-            "`--although-running` goes on all the same, for example when something else has that address now. But if the new server is started at the \
+            "`--force-running` goes on all the same, for example when something else has that address now. But if the new server is started at the \
              address of a former member, all others that still run find it there and end for good",
         ),
         RecoveryError::Succeeded { .. } => Some(
-            "`--although-recovered` begins one more cluster from the old logs all the same, for example when the new one has never served",
+            "`--force-recovered` begins one more cluster from the old logs all the same, for example when the new one has never served",
         ),
         RecoveryError::Directory { error, .. } if error.is_in_use() => {
             Some("a server still runs on it: end every server of the old cluster first")

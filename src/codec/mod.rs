@@ -24,4 +24,8 @@ pub use envelope::{
 };
 pub use error::CodecError;
 pub use pieces::{Pieces, seal_into};
-pub use plain::{LARGEST_DECODABLE_BYTES, decode, decode_resting, encode, encode_onto, encoded_bytes};
+pub use plain::{LARGEST_DECODABLE_BYTES, decode, decode_yielding, encode, encode_onto, encoded_bytes};
+
+// Names of the first release.
+#[doc(hidden)]
+pub use self::decode_yielding as decode_resting;

@@ -23,29 +23,29 @@ pub fn seal_into(
     format: Format,
     write_body: &dyn Fn(&mut Pieces<'_>) -> io::Result<()>,
     writer: &mut dyn Write,
-    rest: &dyn Fn(),
+    yield_now: &dyn Fn(),
 ) -> io::Result<()> {
     let mut measured = Measured::default();
-    in_pieces(write_body, &mut measured, rest)?;
+    in_pieces(write_body, &mut measured, yield_now)?;
     let Measured { bytes, checksum } = measured;
     let length = usize::try_from(bytes).expect("a body is written by a machine that can address it");
     let header = header(format, bytes, |before| crc32c::crc32c_combine(before, checksum, length));
     writer.write_all(&header)?;
-    in_pieces(write_body, writer, rest)
+    in_pieces(write_body, writer, yield_now)
 }
 
 fn in_pieces(
     write_body: &dyn Fn(&mut Pieces<'_>) -> io::Result<()>,
     writer: &mut dyn Write,
-    rest: &dyn Fn(),
+    yield_now: &dyn Fn(),
 ) -> io::Result<()> {
-    let mut pieces = Pieces(BufWriter::with_capacity(PIECE_BYTES, Resting { writer, rest }));
+    let mut pieces = Pieces(BufWriter::with_capacity(PIECE_BYTES, Yielding { writer, yield_now }));
     write_body(&mut pieces)?;
     pieces.0.flush()
 }
 
 /// Takes the values of a body one after the other. Encoded one by one they are what they are as a tuple or a struct.
-pub struct Pieces<'a>(BufWriter<Resting<'a>>);
+pub struct Pieces<'a>(BufWriter<Yielding<'a>>);
 
 impl Pieces<'_> {
     /// Adds `value`.
@@ -66,17 +66,17 @@ impl Pieces<'_> {
 }
 
 /// A writer that rests after each piece.
-struct Resting<'a> {
+struct Yielding<'a> {
     writer: &'a mut dyn Write,
-    rest: &'a dyn Fn(),
+    yield_now: &'a dyn Fn(),
 }
 
-impl Write for Resting<'_> {
+impl Write for Yielding<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         // What is larger comes past the buffer.
         let piece = bytes.get(..PIECE_BYTES).unwrap_or(bytes);
         let written = self.writer.write(piece)?;
-        (self.rest)();
+        (self.yield_now)();
         Ok(written)
     }
 

@@ -87,23 +87,23 @@ pub(super) fn encode_into<T: Serialize + ?Sized>(writer: &mut impl io::Write, va
 /// [`CodecError::TooLarge`] before anything is read, [`CodecError::Malformed`] for bytes that are not such a value,
 /// [`CodecError::TrailingBytes`] if the value ends before the bytes do.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8], limit_bytes: usize) -> Result<T, CodecError> {
-    decode_resting(bytes, limit_bytes, || ())
+    decode_yielding(bytes, limit_bytes, || ())
 }
 
 /// The same for who is in no hurry, with `rest` after each of many small steps.
 ///
 /// # Errors
 /// As [`decode`].
-pub fn decode_resting<T: DeserializeOwned>(
+pub fn decode_yielding<T: DeserializeOwned>(
     bytes: &[u8],
     limit_bytes: usize,
-    rest: impl Fn(),
+    yield_now: impl Fn(),
 ) -> Result<T, CodecError> {
     let limit_bytes = limit_bytes.min(LARGEST_DECODABLE_BYTES);
     if bytes.len() > limit_bytes {
         return Err(CodecError::TooLarge { found_bytes: bytes.len(), limit_bytes });
     }
-    let (value, left) = read_value(Unread { bytes, rest })
+    let (value, left) = read_value(Unread { bytes, yield_now })
         .map_err(|error| CodecError::Malformed { reason: error.to_string() })?;
     match left {
         0 => Ok(value),
@@ -129,14 +129,14 @@ const STEP_BYTES: usize = 32 << 10;
 /// What is still to be read.
 struct Unread<'a, R> {
     bytes: &'a [u8],
-    rest: R,
+    yield_now: R,
 }
 
 impl<'a, R: Fn()> Unread<'a, R> {
     #[inline]
     fn leave(&mut self, left: &'a [u8]) {
         if left.len() / STEP_BYTES != self.bytes.len() / STEP_BYTES {
-            (self.rest)();
+            (self.yield_now)();
         }
         self.bytes = left;
     }
@@ -203,7 +203,7 @@ mod tests {
     fn who_is_in_no_hurry_rests_after_each_step_and_reads_the_same() {
         let (value, rests) = (vec![("ab".to_owned(), 7_u8); STEP_BYTES], std::cell::Cell::new(0));
         let bytes = encode(&value).unwrap();
-        assert_eq!(decode_resting(&bytes, bytes.len(), || rests.set(rests.get() + 1)), Ok(value));
+        assert_eq!(decode_yielding(&bytes, bytes.len(), || rests.set(rests.get() + 1)), Ok(value));
         assert_eq!(rests.get(), 4);
     }
 

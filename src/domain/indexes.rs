@@ -78,11 +78,11 @@ impl Indexes {
 
     /// Derives everything from `state`.
     pub fn rebuilt(state: &State) -> Self {
-        Self::rebuilt_resting(state, &|| ())
+        Self::rebuilt_yielding(state, &|| ())
     }
 
     /// The same for who is in no hurry, with `rest` after each of many small steps.
-    pub(super) fn rebuilt_resting(state: &State, rest: &dyn Fn()) -> Self {
+    pub(super) fn rebuilt_yielding(state: &State, rest: &dyn Fn()) -> Self {
         let mut indexes = Self::default();
         for (id, task_manager) in &state.task_managers {
             indexes.add_task_manager(id, task_manager);

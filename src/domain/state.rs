@@ -298,12 +298,18 @@ impl State {
 
     /// Derives the indexes anew; needed once after decoding a state.
     pub fn rebuild_indexes(&mut self) {
-        self.rebuild_indexes_resting(&|| ());
+        self.rebuild_indexes_yielding(&|| ());
     }
 
     /// The same for who is in no hurry, with `rest` after each of many small steps.
-    pub fn rebuild_indexes_resting(&mut self, rest: &dyn Fn()) {
-        self.indexes = Indexes::rebuilt_resting(self, rest);
+    pub fn rebuild_indexes_yielding(&mut self, yield_now: &dyn Fn()) {
+        self.indexes = Indexes::rebuilt_yielding(self, yield_now);
+    }
+
+    /// The first release's name of [`Self::rebuild_indexes_yielding`].
+    #[doc(hidden)]
+    pub fn rebuild_indexes_resting(&mut self, yield_now: &dyn Fn()) {
+        self.rebuild_indexes_yielding(yield_now)
     }
 
     /// When the next drain deadline, confirmation or tombstone is due, so that `Command::ExpireDue` has work.

@@ -27,12 +27,18 @@ impl fmt::Display for StateHash {
 impl State {
     /// The hash of the state. It walks everything, so it costs time in proportion to the size of the state.
     pub fn hash(&self) -> StateHash {
-        self.hash_resting(&|| ())
+        self.hash_yielding(&|| ())
     }
 
     /// The same for who is in no hurry, with `rest` after each of many small steps.
-    pub fn hash_resting(&self, rest: &dyn Fn()) -> StateHash {
-        self.hash_with(&self.idempotency.bytes(), rest)
+    pub fn hash_yielding(&self, yield_now: &dyn Fn()) -> StateHash {
+        self.hash_with(&self.idempotency.bytes(), yield_now)
+    }
+
+    /// The first release's name of [`Self::hash_yielding`].
+    #[doc(hidden)]
+    pub fn hash_resting(&self, yield_now: &dyn Fn()) -> StateHash {
+        self.hash_yielding(yield_now)
     }
 
     /// The hash in snapshots of version 3 and older, over remembered answers as values: many times as slow.
@@ -40,8 +46,8 @@ impl State {
         self.hash_with(&self.idempotency.values(), &|| ())
     }
 
-    fn hash_with(&self, answers: &impl Serialize, rest: &dyn Fn()) -> StateHash {
-        let mut hasher = ValueHasher::resting(STATE_BUFFER_BYTES, rest);
+    fn hash_with(&self, answers: &impl Serialize, yield_now: &dyn Fn()) -> StateHash {
+        let mut hasher = ValueHasher::yielding(STATE_BUFFER_BYTES, yield_now);
         let (before, _, after) = self.parts();
         hasher.write(&(before, answers, after));
         // Appended only where there is any, so that states of earlier logs keep their hashes.

@@ -65,15 +65,15 @@ type OpenedOne = ([u8; 32], State);
 ///
 /// # Errors
 /// Those of `writer`; also if a part of the state has no encoded form.
-pub(super) fn seal_state(state: &State, writer: &mut dyn io::Write, rest: &dyn Fn()) -> io::Result<()> {
-    let hash = state.hash_resting(rest).0;
+pub(super) fn seal_state(state: &State, writer: &mut dyn io::Write, yield_now: &dyn Fn()) -> io::Result<()> {
+    let hash = state.hash_yielding(yield_now).0;
     let (before, answers, after) = state.parts();
     let write_body = |body: &mut Pieces<'_>| {
         body.encode(&(hash, &before, answers.len()))?;
         answers.encoded().try_for_each(|page| body.copy(page.bytes()))?;
         body.encode(&(after, state.setting_changes(), state.former_timeout()))
     };
-    codec::seal_into(STATE_FORMAT, &write_body, writer, rest)
+    codec::seal_into(STATE_FORMAT, &write_body, writer, yield_now)
 }
 
 /// The state that `body` holds, with its indexes rebuilt; `rest` is called after each of many small steps.
@@ -81,11 +81,11 @@ pub(super) fn seal_state(state: &State, writer: &mut dyn io::Write, rest: &dyn F
 /// # Errors
 /// [`ReplicaError::State`] names what is wrong with the bytes; [`ReplicaError::StateHash`] says that they are whole but
 /// decode to another state than the one that was written.
-pub(super) fn open_state(body: &[u8], rest: &dyn Fn()) -> Result<State, ReplicaError> {
+pub(super) fn open_state(body: &[u8], yield_now: &dyn Fn()) -> Result<State, ReplicaError> {
     let (version, body) = codec::open_known(STATE_FORMAT, body).map_err(ReplicaError::State)?;
-    let (hash, mut state) = decoded(version, body, rest).map_err(ReplicaError::State)?;
-    state.rebuild_indexes_resting(rest);
-    let found = if version < 4 { state.hash_over_values() } else { state.hash_resting(rest) };
+    let (hash, mut state) = decoded(version, body, yield_now).map_err(ReplicaError::State)?;
+    state.rebuild_indexes_yielding(yield_now);
+    let found = if version < 4 { state.hash_over_values() } else { state.hash_yielding(yield_now) };
     if found.0 != hash {
         return Err(ReplicaError::StateHash { written: StateHash(hash), found });
     }
@@ -93,17 +93,18 @@ pub(super) fn open_state(body: &[u8], rest: &dyn Fn()) -> Result<State, ReplicaE
 }
 
 /// The written hash and the state, of any version that was ever written.
-fn decoded(version: u16, body: &[u8], rest: &dyn Fn()) -> Result<([u8; 32], State), CodecError> {
+fn decoded(version: u16, body: &[u8], yield_now: &dyn Fn()) -> Result<([u8; 32], State), CodecError> {
     let (hash, state, setting_changes, former_timeout): Opened = match version {
         1 => {
-            let (hash, state): OpenedOne = codec::decode_resting(body, body.len(), rest)?;
+            let (hash, state): OpenedOne = codec::decode_yielding(body, body.len(), yield_now)?;
             (hash, state, SettingChanges::default(), None)
         }
         2 => {
-            let (hash, state, setting_changes): OpenedTwo = codec::decode_resting(body, body.len(), rest)?;
+            let (hash, state, setting_changes): OpenedTwo =
+                codec::decode_yielding(body, body.len(), yield_now)?;
             (hash, state, setting_changes, None)
         }
-        _ => codec::decode_resting(body, body.len(), rest)?,
+        _ => codec::decode_yielding(body, body.len(), yield_now)?,
     };
     Ok((hash, state.with(setting_changes, former_timeout)))
 }

@@ -156,15 +156,21 @@ impl Replica {
     /// # Errors
     /// What is wrong with the body.
     pub fn prepare(&self, body: &[u8]) -> Result<PreparedState, ReplicaError> {
-        self.prepare_resting(body, &|| ())
+        self.prepare_yielding(body, &|| ())
     }
 
     /// The same for who is in no hurry, with `rest` after each of many small steps.
     ///
     /// # Errors
     /// What is wrong with the body.
-    pub fn prepare_resting(&self, body: &[u8], rest: &dyn Fn()) -> Result<PreparedState, ReplicaError> {
-        format::open_state(body, rest).map(PreparedState)
+    pub fn prepare_yielding(&self, body: &[u8], yield_now: &dyn Fn()) -> Result<PreparedState, ReplicaError> {
+        format::open_state(body, yield_now).map(PreparedState)
+    }
+
+    /// The first release's name of [`Self::prepare_yielding`].
+    #[doc(hidden)]
+    pub fn prepare_resting(&self, body: &[u8], yield_now: &dyn Fn()) -> Result<PreparedState, ReplicaError> {
+        self.prepare_yielding(body, yield_now)
     }
 
     /// Puts a prepared state in the place of the one in force.
@@ -205,11 +211,11 @@ impl Replica {
 
     /// The same; calls `copied` once nobody waits for this any more who applies or reads, and from then on `rest` after each of many
     /// small steps.
-    pub fn state_hash_aside(&self, copied: impl FnOnce(), rest: &dyn Fn()) -> (Revision, StateHash) {
+    pub fn state_hash_aside(&self, copied: impl FnOnce(), yield_now: &dyn Fn()) -> (Revision, StateHash) {
         self.shared.hashed.take(|| {
             let view = self.snapshot();
             copied();
-            (view.revision(), view.state.hash_resting(rest))
+            (view.revision(), view.state.hash_yielding(yield_now))
         })
     }
 
@@ -263,8 +269,8 @@ impl SnapshotView {
     ///
     /// # Errors
     /// Those of `writer`; also if a part of the state has no encoded form.
-    pub fn write_to(&self, writer: &mut dyn io::Write, rest: &dyn Fn()) -> io::Result<()> {
-        format::seal_state(&self.state, writer, rest)
+    pub fn write_to(&self, writer: &mut dyn io::Write, yield_now: &dyn Fn()) -> io::Result<()> {
+        format::seal_state(&self.state, writer, yield_now)
     }
 
     /// The bytes that [`Replica::install`] takes, in memory.

@@ -13,6 +13,7 @@
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]
 
 mod avoidance;
+mod compatibility;
 mod explain;
 mod need;
 mod planner;
@@ -24,12 +25,14 @@ mod strategy;
 mod trial;
 
 pub use avoidance::Blocklist;
+#[allow(deprecated)]
+pub use compatibility::Habit;
 pub use planner::{Explains, Planner, plan_allocation};
 pub use registry::Registry;
 pub use request::{AllocationRequest, Plan};
 pub use requirements::{RequirementCursor, WalkBudget, explain_requirement};
 pub use strategies::{AnyFit, LeastUtilization, MostUtilization};
-pub use strategy::{Candidate, Habit, Order, Strategy, View};
+pub use strategy::{BatchHint, Candidate, Order, Strategy, View};
 
 // Names of the first release.
 #[doc(hidden)]

@@ -217,7 +217,7 @@ fn run(trial: &mut PlacementContext<'_>, strategy: &dyn Strategy, slots: u32) {
         while left > 0 {
             let choice = strategy.choose(&View::new(trial, left)).map(|candidate| candidate.to_place());
             let Some(place) = choice else { break };
-            left -= trial.place(place, strategy.habit(), left);
+            left -= trial.place(place, strategy.batch_hint(), left);
         }
     }
 }

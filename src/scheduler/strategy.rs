@@ -23,20 +23,28 @@ pub trait Strategy: Send + Sync {
     fn choose<'v>(&self, view: &View<'v>) -> Option<Candidate<'v>>;
 
     /// Where the slots after a choice go, if that can be said beforehand. It spares the walk for each, and changes nothing.
-    fn habit(&self) -> Habit {
-        Habit::IsAsked
+    fn batch_hint(&self) -> BatchHint {
+        #[allow(deprecated)]
+        self.habit().into()
+    }
+
+    /// The first release's name of [`Strategy::batch_hint`].
+    #[deprecated(note = "implement `batch_hint`")]
+    #[allow(deprecated)]
+    fn habit(&self) -> super::Habit {
+        super::Habit::IsAsked
     }
 }
 
 /// What a strategy would choose for the slots after the one that it has chosen for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Habit {
+pub enum BatchHint {
     /// That depends: it is asked for each.
-    IsAsked,
+    PerSlot,
     /// The same TaskManager until it takes no more.
-    Stays,
+    Fill,
     /// Every other candidate that offers the same and has as much taken of it, once each, by labels and name.
-    GoesRound,
+    RoundRobin,
 }
 
 /// In which direction a walk goes.

@@ -34,16 +34,16 @@ pub struct RecoverOptions {
     #[arg(long, value_name = "HOST:PORT")]
     pub peer_addr: String,
     /// Go on although a quorum is left, which could be started instead without any loss
-    #[arg(long)]
+    #[arg(long = "force-quorum", alias = "although-quorum")]
     pub although_quorum: bool,
     /// Go on although the log that can be had may lack what was acknowledged last: it is an older copy, or damage has taken it everywhere
-    #[arg(long)]
+    #[arg(long = "force-incomplete", alias = "although-incomplete")]
     pub although_incomplete: bool,
     /// Go on although a server answers at the address of a former member, or something there takes connections and says nothing
-    #[arg(long)]
+    #[arg(long = "force-running", alias = "although-running")]
     pub although_running: bool,
     /// Go on although a new cluster was begun from these directories before; all that it has acknowledged is lost
-    #[arg(long)]
+    #[arg(long = "force-recovered", alias = "although-recovered")]
     pub although_recovered: bool,
 }
 

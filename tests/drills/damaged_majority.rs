@@ -64,7 +64,7 @@ async fn what_each_of_two_damaged_disks_has_lost_comes_from_the_other() {
     let refused = recover(&cluster, &[leader, behind], (&into, &[]));
     let said = String::from_utf8_lossy(&refused.stderr);
     assert_eq!(refused.status.code(), Some(1), "{said}");
-    assert!(said.contains("is whole in no directory") && said.contains("--although-incomplete"), "{said}");
+    assert!(said.contains("is whole in no directory") && said.contains("--force-incomplete"), "{said}");
     assert!(!into.exists(), "a refused recovery left a directory");
 
     let taken = recover(&cluster, &[leader, behind, other], (&into, &[]));

@@ -203,7 +203,7 @@ async fn a_directory_from_which_a_cluster_was_begun_starts_no_server_and_gives_o
     }
     let never_used = cluster.folder().join("never-used");
     std::fs::create_dir(&never_used).unwrap();
-    let flag = ["--although-recovered"];
+    let flag = ["--force-recovered"];
     for (epoch, although) in [(1, &flag[..0]), (2, &flag[..])] {
         let into = cluster.folder().join(format!("recovered-{epoch}"));
         let output = recover_from(&[cluster.data_dir(left), &never_used], &into, although);
@@ -239,10 +239,10 @@ async fn beside_the_new_cluster_neither_another_one_is_begun_nor_does_the_old_on
         String::from_utf8_lossy(&output.stderr).into_owned()
     };
     let said = refused(left);
-    assert!(said.contains("a new cluster was begun") && said.contains("--although-recovered"), "{said}");
+    assert!(said.contains("a new cluster was begun") && said.contains("--force-recovered"), "{said}");
     // The other directories know nothing of it, but its server is where a former member was.
     let said = refused(others(left)[0]);
-    assert!(said.contains("a server of cluster") && said.contains("--although-running"), "{said}");
+    assert!(said.contains("a server of cluster") && said.contains("--force-running"), "{said}");
     assert!(!into.exists(), "a refused recovery left a directory");
 
     for number in others(left) {
@@ -304,10 +304,10 @@ async fn while_a_former_member_can_be_reached_nothing_is_recovered() {
     let output = recover(&[]);
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(1), "{said}");
-    assert!(said.contains("still answers at") && said.contains("--although-running"), "{said}");
+    assert!(said.contains("still answers at") && said.contains("--force-running"), "{said}");
     assert!(said.contains("all others that still run find it there and end for good"), "{said}");
     assert!(!into.exists(), "a refused recovery left a directory");
-    let output = recover(&["--although-running"]);
+    let output = recover(&["--force-running"]);
     assert_eq!(output.status.code(), Some(0), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
@@ -327,7 +327,7 @@ async fn while_a_quorum_is_left_it_is_to_be_started_and_not_replaced() {
         String::from_utf8_lossy(&output.stderr).into_owned()
     };
     let said = refused(&[0, 1]);
-    assert!(said.contains("2 of 3 voters are left") && said.contains("--although-quorum"), "{said}");
+    assert!(said.contains("2 of 3 voters are left") && said.contains("--force-quorum"), "{said}");
     assert!(!into.exists(), "a refused recovery left a directory");
     std::fs::create_dir(&into).unwrap();
     assert!(refused(&[0]).contains("exists"), "a directory that exists must not be taken");

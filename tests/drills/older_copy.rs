@@ -60,7 +60,7 @@ async fn a_directory_that_is_known_to_be_older_is_recovered_only_by_who_says_so(
     let refused = recover(&cluster, &[older], (&into, &[]));
     let said = String::from_utf8_lossy(&refused.stderr);
     assert_eq!(refused.status.code(), Some(1), "{said}");
-    assert!(said.contains("is an older copy") && said.contains("--although-incomplete"), "{said}");
+    assert!(said.contains("is an older copy") && said.contains("--force-incomplete"), "{said}");
     assert!(!into.exists(), "a refused recovery left a directory");
 
     let taken = recover(&cluster, &[older, leader], (&into, &[]));
@@ -71,7 +71,7 @@ async fn a_directory_that_is_known_to_be_older_is_recovered_only_by_who_says_so(
     assert!(report.starts_with(&best), "{report}");
 
     let alone = cluster.folder().join("recovered-alone");
-    let taken = recover(&cluster, &[older], (&alone, &["--although-incomplete", "--although-recovered"]));
+    let taken = recover(&cluster, &[older], (&alone, &["--force-incomplete", "--force-recovered"]));
     let report = String::from_utf8_lossy(&taken.stdout);
     assert_eq!(taken.status.code(), Some(0), "{}", String::from_utf8_lossy(&taken.stderr));
     assert!(report.contains("had acknowledged after log index"), "{report}");

@@ -110,7 +110,7 @@ async fn prepare(
     let courtesy = RefCell::new(Courtesy::new());
     background::aside(move |pace| {
         pace.step_aside();
-        replica.prepare_resting(&body, &|| {
+        replica.prepare_yielding(&body, &|| {
             courtesy.borrow_mut().iter_mut().for_each(Courtesy::give_way_blocking)
         })
     })

@@ -60,7 +60,7 @@ pub(super) fn finished_jobs_hold_nothing(state: &Checked<'_>) -> Finding {
 }
 
 pub(super) fn indexes_equal_a_rebuild(state: &Checked<'_>) -> Finding {
-    let rebuilt = Indexes::rebuilt_resting(state, state.rest);
+    let rebuilt = Indexes::rebuilt_yielding(state, state.rest);
     if state.indexes == rebuilt {
         return Ok(());
     }

@@ -17,7 +17,7 @@ pub(in crate::domain) struct ValueHasher<R = fn()> {
     buffer: Vec<u8>,
     buffer_max: usize,
     /// Called whenever the buffer was hashed.
-    rest: R,
+    yield_now: R,
 }
 
 /// The hash is fastest on many blocks at once; up to so many bytes are collected first.
@@ -27,15 +27,15 @@ const SMALL_ROUND_BYTES: usize = 1 << 10;
 
 impl Default for ValueHasher {
     fn default() -> Self {
-        Self::resting(BUFFER_BYTES, || ())
+        Self::yielding(BUFFER_BYTES, || ())
     }
 }
 
 impl<R: Fn()> ValueHasher<R> {
     /// Collects up to so many bytes before it hashes them, and calls `rest` each time.
-    pub(in crate::domain) fn resting(buffer_max: usize, rest: R) -> Self {
+    pub(in crate::domain) fn yielding(buffer_max: usize, yield_now: R) -> Self {
         let buffer = Vec::with_capacity(SMALL_ROUND_BYTES);
-        Self { hasher: None, buffer, buffer_max, rest }
+        Self { hasher: None, buffer, buffer_max, yield_now }
     }
 
     /// Adds `value`.
@@ -47,7 +47,7 @@ impl<R: Fn()> ValueHasher<R> {
     pub(in crate::domain) fn finish(self) -> [u8; 32] {
         let Some(mut hasher) = self.hasher else { return *blake3::hash(&self.buffer).as_bytes() };
         hasher.update(&self.buffer);
-        (self.rest)();
+        (self.yield_now)();
         *hasher.finalize().as_bytes()
     }
 
@@ -74,7 +74,7 @@ impl<R: Fn()> ValueHasher<R> {
         let hashed = self.buffer.len() - pieces.remainder().len();
         for piece in pieces {
             self.hasher.get_or_insert_default().update(piece);
-            (self.rest)();
+            (self.yield_now)();
         }
         self.buffer.drain(..hashed);
     }

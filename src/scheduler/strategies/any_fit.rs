@@ -2,7 +2,7 @@
 //!
 //! What it promises: few TaskManagers per request. What it must not do: care which.
 
-use super::super::strategy::{Candidate, Habit, Order, Strategy, View};
+use super::super::strategy::{BatchHint, Candidate, Order, Strategy, View};
 
 /// Fills the TaskManager of the last slot as far as it goes, then goes on with the least loaded one.
 #[derive(Debug, Clone, Copy, Default)]
@@ -17,7 +17,13 @@ impl Strategy for AnyFit {
         view.last().or_else(|| view.candidates(Order::LeastLoaded).next())
     }
 
-    fn habit(&self) -> Habit {
-        Habit::Stays
+    fn batch_hint(&self) -> BatchHint {
+        BatchHint::Fill
+    }
+
+    // A strategy of the first release may delegate to this method.
+    #[allow(deprecated)]
+    fn habit(&self) -> crate::scheduler::Habit {
+        crate::scheduler::Habit::Stays
     }
 }

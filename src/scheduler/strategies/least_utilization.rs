@@ -3,7 +3,7 @@
 //! What it promises: each slot goes where the dominant share of what is taken is smallest, extended resources
 //! included. What it must not do: look ahead.
 
-use super::super::strategy::{Candidate, Habit, Order, Strategy, View};
+use super::super::strategy::{BatchHint, Candidate, Order, Strategy, View};
 
 /// Spreads.
 #[derive(Debug, Clone, Copy, Default)]
@@ -18,8 +18,14 @@ impl Strategy for LeastUtilization {
         view.candidates(Order::LeastLoaded).next()
     }
 
-    fn habit(&self) -> Habit {
+    fn batch_hint(&self) -> BatchHint {
         // With one slot more it comes after all that were as loaded.
-        Habit::GoesRound
+        BatchHint::RoundRobin
+    }
+
+    // A strategy of the first release may delegate to this method.
+    #[allow(deprecated)]
+    fn habit(&self) -> crate::scheduler::Habit {
+        crate::scheduler::Habit::GoesRound
     }
 }

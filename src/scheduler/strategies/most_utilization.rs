@@ -3,7 +3,7 @@
 //! What it promises: each slot goes where the dominant share of what is taken is largest and still leaves room for it.
 //! What it must not do: look ahead.
 
-use super::super::strategy::{Candidate, Habit, Order, Strategy, View};
+use super::super::strategy::{BatchHint, Candidate, Order, Strategy, View};
 
 /// Packs.
 #[derive(Debug, Clone, Copy, Default)]
@@ -18,8 +18,14 @@ impl Strategy for MostUtilization {
         view.candidates(Order::MostLoaded).next()
     }
 
-    fn habit(&self) -> Habit {
+    fn batch_hint(&self) -> BatchHint {
         // With one slot more it is the most loaded all the more.
-        Habit::Stays
+        BatchHint::Fill
+    }
+
+    // A strategy of the first release may delegate to this method.
+    #[allow(deprecated)]
+    fn habit(&self) -> crate::scheduler::Habit {
+        crate::scheduler::Habit::Stays
     }
 }

@@ -6,7 +6,7 @@
 use crate::domain::capacity::{EquivalenceClass, Group, Shared, add_all};
 use crate::domain::{Labels, Placement, ResourceProfile, TaskManagerId, check};
 
-use super::super::strategy::Habit;
+use super::super::strategy::BatchHint;
 use super::{Place, PlacementContext};
 
 /// A candidate among others of its shape.
@@ -41,12 +41,12 @@ impl PlacementContext<'_> {
     /// Gives at least one slot and at most `slots`, the first to `place`: a candidate out of a walk over this trial as it is. The
     /// others go where a strategy of this habit would put them. Says how many were given; with the last one that the request wants, the
     /// trial is good for [`PlacementContext::placed`] only.
-    pub(in super::super) fn place(&mut self, place: Place, habit: Habit, slots: u32) -> u32 {
-        let given = match habit {
+    pub(in super::super) fn place(&mut self, place: Place, batch_hint: BatchHint, slots: u32) -> u32 {
+        let given = match batch_hint {
             _ if slots == 1 => self.give_last(&place),
-            Habit::GoesRound => self.go_round(&place, slots),
-            Habit::Stays => self.pass_and_give(place, slots),
-            Habit::IsAsked => self.pass_and_give(place, 1),
+            BatchHint::RoundRobin => self.go_round(&place, slots),
+            BatchHint::Fill => self.pass_and_give(place, slots),
+            BatchHint::PerSlot => self.pass_and_give(place, 1),
         };
         if given < slots {
             self.tighten();

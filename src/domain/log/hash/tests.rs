@@ -32,7 +32,7 @@ fn the_size_of_a_write_does_not_matter() {
 
 #[test]
 fn a_long_list_or_map_is_never_collected_as_a_whole() {
-    let mut hasher = ValueHasher::resting(100, || ());
+    let mut hasher = ValueHasher::yielding(100, || ());
     hasher.write(&(vec![7_u64; 10_000], (0..10_000_u64).zip(0_u64..).collect::<BTreeMap<_, _>>()));
     assert!(hasher.buffer.capacity() <= SMALL_ROUND_BYTES);
 }
@@ -40,7 +40,7 @@ fn a_long_list_or_map_is_never_collected_as_a_whole() {
 #[test]
 fn there_is_a_rest_whenever_the_buffer_was_hashed() {
     let rests = std::cell::Cell::new(0);
-    let mut hasher = ValueHasher::resting(100, || rests.set(rests.get() + 1));
+    let mut hasher = ValueHasher::yielding(100, || rests.set(rests.get() + 1));
     hasher.write(&"x".repeat(342));
     assert_eq!(rests.get(), 3);
     hasher.finish();

@@ -1,10 +1,10 @@
-//! What a strategy says of its habits changes nothing: it decides as if it were asked for every slot.
+//! What a strategy says of its batch_hints changes nothing: it decides as if it were asked for every slot.
 
 use std::sync::Arc;
 
 use slotkeeper::domain::*;
 use slotkeeper::scheduler::{
-    AnyFit, Candidate, Habit, LeastUtilization, MostUtilization, Registry, Strategy, View,
+    AnyFit, BatchHint, Candidate, LeastUtilization, MostUtilization, Registry, Strategy, View,
 };
 
 use crate::world::{World, cpu, labels, name, request, static_offer};
@@ -56,17 +56,17 @@ fn rules(number: u32) -> Vec<Constraint> {
 }
 
 #[test]
-fn a_habit_gives_the_slots_that_asking_for_each_gives() {
-    for (with_habit, asked) in PAIRS {
+fn a_batch_hint_gives_the_slots_that_asking_for_each_gives() {
+    for (with_hint, asked) in PAIRS {
         let mut world = world();
         for number in 0..24 {
-            let mut wanted = request("job", 1 + number * 13 % 50, with_habit);
+            let mut wanted = request("job", 1 + number * 13 % 50, with_hint);
             wanted.mode = AllocationMode::BestEffort;
             wanted.profile = (number % 4 == 1).then(|| cpu(700));
             wanted.rules.constraints = rules(number);
             let mut each = wanted.clone();
             each.rules.strategy = Some(StrategyName::new(asked).unwrap());
-            assert_eq!(world.plan(&wanted), world.plan(&each), "{with_habit}, request {number}");
+            assert_eq!(world.plan(&wanted), world.plan(&each), "{with_hint}, request {number}");
             world.allocate(&wanted);
             let held = world.held("job");
             let every_third = held.into_iter().step_by(3).collect();
@@ -76,8 +76,8 @@ fn a_habit_gives_the_slots_that_asking_for_each_gives() {
 }
 
 #[test]
-fn the_strategies_of_the_program_have_habits_and_one_of_ones_own_is_asked() {
-    assert_eq!(LeastUtilization.habit(), Habit::GoesRound);
-    assert_eq!((AnyFit.habit(), MostUtilization.habit()), (Habit::Stays, Habit::Stays));
-    assert_eq!(Asked(AnyFit, "own").habit(), Habit::IsAsked);
+fn the_strategies_of_the_program_have_batch_hints_and_one_of_ones_own_is_asked() {
+    assert_eq!(LeastUtilization.batch_hint(), BatchHint::RoundRobin);
+    assert_eq!((AnyFit.batch_hint(), MostUtilization.batch_hint()), (BatchHint::Fill, BatchHint::Fill));
+    assert_eq!(Asked(AnyFit, "own").batch_hint(), BatchHint::PerSlot);
 }
