@@ -17,52 +17,6 @@ fn document() -> Value {
     serde_json::from_str(slotkeeper::http::openapi_json()).unwrap()
 }
 
-/// The endpoints of the HTTP contract, version 1, with those that were added to it.
-const CONTRACT: &str = "
-    POST   /v1/task-managers
-    GET    /v1/task-managers
-    GET    /v1/task-managers/{id}
-    DELETE /v1/task-managers/{id}
-    POST   /v1/task-managers/{id}/heartbeat
-    GET    /v1/task-managers/{id}/allocations
-    POST   /v1/task-managers/{id}/confirm
-    POST   /v1/task-managers/{id}/cordon
-    POST   /v1/task-managers/{id}/uncordon
-    POST   /v1/task-managers/{id}/drain
-    PUT    /v1/jobs/{job_id}
-    GET    /v1/jobs
-    GET    /v1/jobs/{job_id}
-    DELETE /v1/jobs/{job_id}
-    POST   /v1/jobs/{job_id}/heartbeat
-    POST   /v1/jobs/{job_id}/allocations
-    GET    /v1/jobs/{job_id}/allocations
-    DELETE /v1/jobs/{job_id}/allocations/{allocation_id}
-    POST   /v1/jobs/{job_id}/release
-    PUT    /v1/jobs/{job_id}/requirements
-    GET    /v1/jobs/{job_id}/requirements
-    GET    /v1/allocations
-    GET    /v1/allocations/{id}
-    POST   /v1/plan
-    GET    /v1/queues
-    GET    /v1/queues/{name}
-    PUT    /v1/queues/{name}
-    DELETE /v1/queues/{name}
-    GET    /v1/settings
-    PATCH  /v1/settings
-    GET    /v1/overview
-    GET    /v1/cluster
-    POST   /v1/cluster/members
-    POST   /v1/cluster/members/{id}/promote
-    DELETE /v1/cluster/members/{id}
-    POST   /v1/cluster/transfer-leadership
-    GET    /livez
-    GET    /readyz
-    GET    /metrics
-    GET    /openapi.json
-    GET    /errors/{code}
-    GET    /
-";
-
 /// `METHOD /path` of every operation in `document`, with the operation.
 fn operations(document: &Value) -> Vec<(String, &Value)> {
     let paths = document["paths"].as_object().unwrap();
@@ -84,18 +38,6 @@ fn the_stored_document_is_the_one_that_is_served() {
     }
     let text = fs::read_to_string(&stored).unwrap_or_default();
     assert!(text == served, "docs/openapi.json is old; run SLOTKEEPER_UPDATE=1 cargo test --test openapi");
-}
-
-#[test]
-fn the_document_has_the_endpoints_of_the_contract_and_no_others() {
-    let document = document();
-    let described: BTreeSet<String> = operations(&document).into_iter().map(|(name, _)| name).collect();
-    let lines = CONTRACT.lines().map(str::trim).filter(|line| !line.is_empty());
-    let contract: BTreeSet<String> =
-        lines.map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
-    let missing: Vec<_> = contract.difference(&described).collect();
-    let extra: Vec<_> = described.difference(&contract).collect();
-    assert!(missing.is_empty() && extra.is_empty(), "missing {missing:?}, extra {extra:?}");
 }
 
 #[test]

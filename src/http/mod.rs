@@ -4,19 +4,19 @@
 //! refused before it becomes an entry of the log; every wait and every buffer is bounded (`options.rs`). What it must
 //! not do: decide anything about slots; it turns requests into intents and outcomes into answers.
 //!
-//! `routes.rs` is the table of everything that is served. `middleware/dispatch.rs` decides where a request is served; one file
+//! `router.rs` collects the routes that the handlers declare. `middleware/dispatch.rs` decides where a request is served; one file
 //! per resource holds its handlers; `express` is the shorter way to four of them. Tested in `tests/http` against real connections.
 
 mod app;
 mod cluster_view;
 mod fast_path;
-mod granted;
 mod handlers;
 mod middleware;
 mod openapi;
 mod options;
 mod request;
 mod response;
+mod router;
 mod routes;
 mod server;
 
@@ -34,10 +34,10 @@ pub use cluster_view::{
     MemberReport, MembershipFailure,
 };
 pub use middleware::panics::{Panicked, contain, is_contained};
-pub use openapi::openapi_json;
 pub use options::HttpOptions;
 #[cfg(fuzzing)]
 pub use request::extract::read_body;
+pub use router::openapi_json;
 pub use server::listener::serve;
 pub use server::startup::serve_startup;
 

@@ -3,66 +3,36 @@
 //! What it promises: what all endpoints have in common (freshness of reads, idempotency keys, problems) is added here
 //! once, by the place where a route is served; `docs/openapi.json` is this document, and `tests/openapi.rs` compares.
 
-use std::sync::LazyLock;
-
-use axum::body::Body;
-use axum::http::{HeaderValue, header};
-use axum::response::{IntoResponse, Response};
 use utoipa::OpenApi as _;
-use utoipa::openapi::path::{Operation, Parameter, ParameterBuilder, ParameterIn, PathItem};
+use utoipa::openapi::path::{Operation, Parameter, ParameterBuilder, ParameterIn};
 use utoipa::openapi::schema::{KnownFormat, ObjectBuilder, SchemaFormat, Type};
 use utoipa::openapi::{ContentBuilder, OpenApi, Ref, RefOr, Required, ResponseBuilder};
 
-use super::routes::{Described, Place, ROUTES, Route};
-use crate::api::headers;
+use super::routes::{Place, Route, sole_operation};
 use crate::api::problem::PROBLEM_MEDIA_TYPE;
+use crate::api::{Problem, headers};
 
-/// The document as JSON, made once.
-static DOCUMENT: LazyLock<String> = LazyLock::new(|| {
-    let mut text = document().to_pretty_json().expect("the document is plain data");
-    text.push('\n');
-    text
-});
+#[derive(utoipa::OpenApi)]
+#[openapi(components(schemas(Problem)))]
+struct Base;
 
-/// The OpenAPI document of this server, as it is in `docs/openapi.json`.
-pub fn openapi_json() -> &'static str {
-    &DOCUMENT
-}
-
-/// The OpenAPI document of this server.
-#[utoipa::path(get, path = "/openapi.json", tag = "Node", responses((status = 200, description = "This document")))]
-pub(crate) async fn get_openapi() -> Response {
-    let mut response = Body::from(openapi_json()).into_response();
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    response
-}
-
-fn document() -> OpenApi {
-    let mut document = Described::openapi();
+/// The document that describes `routes`.
+pub(super) fn document(routes: &[Route]) -> OpenApi {
+    let mut document = Base::openapi();
     document.info.title = "Slotkeeper".to_owned();
     document.info.description = Some(
         "A highly available resource manager: TaskManagers offer slots, jobs hold them. Any replica takes any request; \
          every answer carries `slotkeeper-revision`, `slotkeeper-leader` and `slotkeeper-node`."
             .to_owned(),
     );
-    for route in ROUTES {
-        let item = document.paths.paths.get_mut(route.path);
-        let operation = item.and_then(|item| operation(item, route.method));
-        let operation = operation.expect("every route is described under its own path and method");
-        complete(operation, route);
+    for route in routes {
+        let mut description = (route.describe)();
+        for item in description.paths.paths.values_mut() {
+            complete(sole_operation(item).1, route);
+        }
+        document.merge(description);
     }
     document
-}
-
-fn operation<'a>(item: &'a mut PathItem, method: &str) -> Option<&'a mut Operation> {
-    match method {
-        "get" => item.get.as_mut(),
-        "put" => item.put.as_mut(),
-        "post" => item.post.as_mut(),
-        "patch" => item.patch.as_mut(),
-        "delete" => item.delete.as_mut(),
-        _ => None,
-    }
 }
 
 /// Adds what all operations of a place have in common.

@@ -1,35 +1,17 @@
-//! The table of routes: the one list from which router, OpenAPI document and dispatching are made.
+//! Route declarations: a handler, its method and path, and the node that serves it.
 //!
-//! What it promises: a route that is not in this table does not exist, and one that is has a handler, a description and a
-//! place where it is served. What it must not do: hold behaviour.
+//! Method and path are written once, in the handler's `#[utoipa::path]` attribute. The handler's file lists it in `routes!`.
+//! `router.rs` builds the router and the OpenAPI document from these declarations.
 
 use std::time::Duration;
 
-use axum::Router;
+use axum::handler::Handler;
 use axum::http::{Method, Uri};
-use axum::middleware::from_fn_with_state;
-use axum::routing;
-use utoipa::OpenApi;
+use axum::routing::{self, MethodFilter, MethodRouter};
+use utoipa::openapi::OpenApi;
+use utoipa::openapi::path::{Operation, PathItem};
 
 use super::App;
-use super::handlers::allocations;
-use super::handlers::cluster;
-use super::handlers::health;
-use super::handlers::heartbeats;
-use super::handlers::index;
-use super::handlers::job_allocations;
-use super::handlers::jobs;
-use super::handlers::members;
-use super::handlers::metrics;
-use super::handlers::overview;
-use super::handlers::plan;
-use super::handlers::queues;
-use super::handlers::requirements;
-use super::handlers::settings;
-use super::handlers::task_managers;
-use super::middleware::dispatch::{dispatch, method_not_allowed, not_found};
-use super::openapi;
-use crate::api::Problem;
 use crate::api::allocations::ALLOCATION_WAIT_MS_MAX;
 use crate::api::task_managers::LONG_POLL_WAIT_MS_MAX;
 
@@ -45,93 +27,64 @@ pub(crate) enum Place {
 }
 
 /// One route.
-#[derive(Debug, Clone, Copy)]
 pub(crate) struct Route {
-    pub(crate) method: &'static str,
-    pub(crate) path: &'static str,
+    pub(crate) method: Method,
+    pub(crate) path: String,
     pub(crate) place: Place,
+    pub(crate) handler: MethodRouter<App>,
+    /// Builds an OpenAPI document that holds only this route and its schemas.
+    pub(crate) describe: fn() -> OpenApi,
 }
 
+impl Route {
+    /// Takes the method and the path from the description.
+    pub(crate) fn new<H: Handler<T, App>, T: 'static>(
+        handler: H,
+        describe: fn() -> OpenApi,
+        place: Place,
+    ) -> Self {
+        let (path, mut item) = describe().paths.paths.pop_first().expect("a handler describes its path");
+        let (method, _) = sole_operation(&mut item);
+        let filter = MethodFilter::try_from(method.clone()).expect("the method is a standard one");
+        Self { method, path, place, handler: routing::on(filter, handler), describe }
+    }
+}
+
+/// The method and the operation in the description of one handler.
+pub(crate) fn sole_operation(item: &mut PathItem) -> (Method, &mut Operation) {
+    let operations = [
+        (Method::GET, &mut item.get),
+        (Method::PUT, &mut item.put),
+        (Method::POST, &mut item.post),
+        (Method::PATCH, &mut item.patch),
+        (Method::DELETE, &mut item.delete),
+    ];
+    let described =
+        operations.into_iter().find_map(|(method, operation)| Some((method, operation.as_mut()?)));
+    described.expect("a handler describes its method")
+}
+
+/// Defines `routes()` for the handlers of one file. Each line is `handler: Place;`.
 macro_rules! routes {
-    ($($method:ident $path:literal $place:ident $module:ident::$handler:ident;)*) => {
-        /// Every route.
-        pub(crate) const ROUTES: &[Route] = &[
-            $(Route { method: stringify!($method), path: $path, place: Place::$place },)*
-        ];
-
-        /// The handlers under their paths.
-        fn handlers() -> Router<App> {
-            Router::new()$(.route($path, routing::$method($module::$handler)))*
+    ($($handler:ident: $place:ident;)*) => {
+        pub(super) fn routes() -> Vec<$crate::http::routes::Route> {
+            use $crate::http::routes::{Place, Route};
+            vec![$({
+                #[derive(utoipa::OpenApi)]
+                #[openapi(paths($handler))]
+                struct Description;
+                Route::new($handler, <Description as utoipa::OpenApi>::openapi, Place::$place)
+            }),*]
         }
-
-        /// The descriptions of the handlers.
-        #[derive(OpenApi)]
-        #[openapi(paths($($module::$handler,)*), components(schemas(Problem)))]
-        pub(crate) struct Described;
     };
 }
 
-routes! {
-    post "/v1/task-managers" Leader task_managers::register_task_manager;
-    get "/v1/task-managers" Read task_managers::list_task_managers;
-    get "/v1/task-managers/{id}" Read task_managers::get_task_manager;
-    delete "/v1/task-managers/{id}" Leader task_managers::delete_task_manager;
-    post "/v1/task-managers/{id}/cordon" Leader task_managers::cordon_task_manager;
-    post "/v1/task-managers/{id}/uncordon" Leader task_managers::uncordon_task_manager;
-    post "/v1/task-managers/{id}/drain" Leader task_managers::drain_task_manager;
-    post "/v1/task-managers/{id}/heartbeat" Leader heartbeats::heartbeat_task_manager;
-    get "/v1/task-managers/{id}/allocations" Read heartbeats::get_assigned_allocations;
-    post "/v1/task-managers/{id}/confirm" Leader heartbeats::confirm_allocations;
-    get "/v1/jobs" Read jobs::list_jobs;
-    get "/v1/jobs/{job_id}" Read jobs::get_job;
-    put "/v1/jobs/{job_id}" Leader jobs::put_job;
-    delete "/v1/jobs/{job_id}" Leader jobs::delete_job;
-    post "/v1/jobs/{job_id}/heartbeat" Leader jobs::heartbeat_job;
-    post "/v1/jobs/{job_id}/allocations" Leader job_allocations::allocate;
-    get "/v1/jobs/{job_id}/allocations" Read job_allocations::list_job_allocations;
-    delete "/v1/jobs/{job_id}/allocations/{allocation_id}" Leader job_allocations::release_allocation;
-    post "/v1/jobs/{job_id}/release" Leader job_allocations::release_allocations;
-    put "/v1/jobs/{job_id}/requirements" Leader requirements::put_requirements;
-    get "/v1/jobs/{job_id}/requirements" Read requirements::get_requirements;
-    get "/v1/allocations" Read allocations::list_allocations;
-    get "/v1/allocations/{id}" Read allocations::get_allocation;
-    post "/v1/plan" Leader plan::plan;
-    get "/v1/queues" Read queues::list_queues;
-    get "/v1/queues/{name}" Read queues::get_queue;
-    put "/v1/queues/{name}" Leader queues::put_queue;
-    delete "/v1/queues/{name}" Leader queues::delete_queue;
-    get "/v1/settings" Read settings::get_settings;
-    patch "/v1/settings" Leader settings::patch_settings;
-    get "/v1/overview" Read overview::get_overview;
-    get "/v1/cluster" Read cluster::get_cluster;
-    post "/v1/cluster/members" Leader members::add_member;
-    post "/v1/cluster/members/{id}/promote" Leader members::promote_member;
-    delete "/v1/cluster/members/{id}" Leader members::remove_member;
-    post "/v1/cluster/transfer-leadership" Leader members::transfer_leadership;
-    get "/livez" Here health::livez;
-    get "/readyz" Here health::readyz;
-    get "/metrics" Here metrics::get_metrics;
-    get "/openapi.json" Here openapi::get_openapi;
-    get "/errors/{code}" Here index::get_error_page;
-    get "/" Here index::get_index;
-}
+pub(crate) use routes;
 
-/// The router with everything around it.
-pub fn router(app: App) -> Router {
-    handlers()
-        .fallback(not_found)
-        .method_not_allowed_fallback(method_not_allowed)
-        .layer(from_fn_with_state(app.clone(), dispatch))
-        .with_state(app)
-}
-
-/// Where a request for the pattern `path` is served; what is in no table is refused by the node that was asked.
-pub(crate) fn place(method: &Method, path: Option<&str>) -> Place {
-    let method = if method == Method::HEAD { "GET" } else { method.as_str() };
-    let known = path.and_then(|path| {
-        ROUTES.iter().find(|route| route.path == path && route.method.eq_ignore_ascii_case(method))
-    });
-    known.map_or(Place::Here, |route| route.place)
+/// The route that serves `method` at the pattern `path`.
+pub(crate) fn find<'a>(routes: &'a [Route], method: &Method, path: &str) -> Option<&'a Route> {
+    let method = if method == Method::HEAD { &Method::GET } else { method };
+    routes.iter().find(|route| route.path == path && route.method == method)
 }
 
 /// Whether a read of `path` is about the replicas themselves, each with how far it is, rather than about what they hold.

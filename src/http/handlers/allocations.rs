@@ -17,6 +17,12 @@ use crate::http::request::pagination::PageOf;
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
 use crate::http::response::render;
+use crate::http::routes::routes;
+
+routes! {
+    list_allocations: Read;
+    get_allocation: Read;
+}
 
 /// The key of an allocation in lists: its id, as a cursor shows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

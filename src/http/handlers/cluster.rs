@@ -8,6 +8,11 @@ use crate::http::cluster_view::{ClusterMember, MemberReport};
 use crate::http::request::extract::QueryParameters;
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
+use crate::http::routes::routes;
+
+routes! {
+    get_cluster: Read;
+}
 
 /// The members and how far each is. Asks every member, so it takes as long as the slowest, up to a bound.
 #[utoipa::path(get, path = "/v1/cluster", tag = "Cluster", responses((status = 200, body = Cluster)))]

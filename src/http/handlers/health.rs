@@ -9,6 +9,12 @@ use crate::api::cluster::Readiness;
 use crate::http::App;
 use crate::http::middleware::consistency::has_recovered;
 use crate::http::response::Answer;
+use crate::http::routes::routes;
+
+routes! {
+    livez: Here;
+    readyz: Here;
+}
 
 /// The process lives.
 #[utoipa::path(get, path = "/livez", tag = "Node", responses((status = 200, description = "It lives")))]

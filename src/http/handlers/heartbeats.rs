@@ -19,7 +19,14 @@ use crate::http::request::extract::{JsonBody, Key, PathParameters, QueryParamete
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
 use crate::http::response::render;
+use crate::http::routes::routes;
 use crate::leader::{self, Intent};
+
+routes! {
+    heartbeat_task_manager: Leader;
+    get_assigned_allocations: Read;
+    confirm_allocations: Leader;
+}
 
 /// A TaskManager is alive.
 ///

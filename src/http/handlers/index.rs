@@ -10,6 +10,12 @@ use crate::api::ProblemCode;
 use crate::http::request::extract::PathParameters;
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
+use crate::http::routes::routes;
+
+routes! {
+    get_error_page: Here;
+    get_index: Here;
+}
 
 /// Where to go from here.
 #[derive(Debug, Clone, Serialize, ToSchema)]

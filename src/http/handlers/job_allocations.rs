@@ -1,19 +1,26 @@
 //! `/v1/jobs/{job_id}/allocations`: asking for slots, looking at them, giving them back.
 
 use axum::extract::State;
-use axum::http::StatusCode;
 
 use super::allocations;
 use crate::api::allocations::{Allocation, AllocationRequest, AllocationsGranted, Release, Released};
 use crate::api::{Page, ProblemCode};
 use crate::domain::{AllocationId, Command, JobId, Outcome, Rejection, Reply, RequestKey, limits};
+use crate::http::App;
 use crate::http::request::convert;
 use crate::http::request::extract::{JsonBody, Key, PathParameters, QueryParameters};
 use crate::http::request::pagination::PageOf;
-use crate::http::response::error::Refusal;
-use crate::http::response::{Answer, AnswerFacts, Rendered};
-use crate::http::{App, granted};
+use crate::http::response::error::{self, Refusal};
+use crate::http::response::{Answer, Rendered, render};
+use crate::http::routes::routes;
 use crate::leader::Intent;
+
+routes! {
+    allocate: Leader;
+    list_job_allocations: Read;
+    release_allocation: Leader;
+    release_allocations: Leader;
+}
 
 /// Asks for slots.
 ///
@@ -47,8 +54,13 @@ pub(crate) async fn allocate(
 fn answer(&Outcome { ref result, revision, replayed }: &Outcome) -> Result<Rendered, Refusal> {
     match &**result {
         Ok(Reply::Allocated { allocations, missing, reasons }) => {
-            let facts = AnswerFacts { revision: Some(revision), replayed };
-            Ok(Rendered::json(StatusCode::OK, facts, granted::json(allocations, *missing, reasons, revision)))
+            let body = AllocationsGranted {
+                allocations: render::allocations(allocations),
+                missing: *missing,
+                reasons: error::reasons(reasons),
+                revision,
+            };
+            Ok(Answer::written(revision, replayed, body).into())
         }
         Ok(reply) => Err(crate::http::app::unexpected(reply)),
         Err(rejection) => Err(Refusal::by_state(rejection, revision, replayed)),

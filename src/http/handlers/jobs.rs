@@ -11,7 +11,16 @@ use crate::http::request::pagination::PageOf;
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
 use crate::http::response::render;
+use crate::http::routes::routes;
 use crate::leader::Intent;
+
+routes! {
+    list_jobs: Read;
+    get_job: Read;
+    put_job: Leader;
+    delete_job: Leader;
+    heartbeat_job: Leader;
+}
 
 /// The shortest lease of a job: below it the network alone would end jobs.
 const LEASE_MS_MIN: u64 = 100;

@@ -14,6 +14,14 @@ use crate::http::request::convert;
 use crate::http::request::extract::{JsonBody, PathParameters};
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
+use crate::http::routes::routes;
+
+routes! {
+    add_member: Leader;
+    promote_member: Leader;
+    remove_member: Leader;
+    transfer_leadership: Leader;
+}
 
 /// How long a hand-over waits for the new leader to serve.
 const NEW_LEADER_WAIT: Duration = Duration::from_secs(10);

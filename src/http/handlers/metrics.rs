@@ -10,7 +10,12 @@ use axum::response::{IntoResponse, Response};
 
 use super::overview::overview;
 use crate::http::App;
+use crate::http::routes::routes;
 use crate::telemetry::Metrics;
+
+routes! {
+    get_metrics: Here;
+}
 
 /// The figures of this node in the text form of Prometheus.
 #[utoipa::path(get, path = "/metrics", tag = "Node",

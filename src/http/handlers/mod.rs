@@ -16,3 +16,28 @@ pub(crate) mod queues;
 pub(crate) mod requirements;
 pub(crate) mod settings;
 pub(crate) mod task_managers;
+
+use super::routes::Route;
+
+/// The routes of all resources.
+pub(super) fn routes() -> impl Iterator<Item = Route> {
+    [
+        allocations::routes(),
+        cluster::routes(),
+        health::routes(),
+        heartbeats::routes(),
+        index::routes(),
+        job_allocations::routes(),
+        jobs::routes(),
+        members::routes(),
+        metrics::routes(),
+        overview::routes(),
+        plan::routes(),
+        queues::routes(),
+        requirements::routes(),
+        settings::routes(),
+        task_managers::routes(),
+    ]
+    .into_iter()
+    .flatten()
+}

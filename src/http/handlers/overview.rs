@@ -9,6 +9,11 @@ use crate::http::App;
 use crate::http::request::extract::QueryParameters;
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
+use crate::http::routes::routes;
+
+routes! {
+    get_overview: Read;
+}
 
 /// Counts over the whole state at one revision.
 #[utoipa::path(get, path = "/v1/overview", tag = "Cluster", responses((status = 200, body = Overview)))]

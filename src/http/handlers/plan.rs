@@ -11,6 +11,11 @@ use crate::http::request::convert;
 use crate::http::request::extract::JsonBody;
 use crate::http::response::Answer;
 use crate::http::response::error::{self, Refusal};
+use crate::http::routes::routes;
+
+routes! {
+    plan: Leader;
+}
 
 /// What would be decided now, without doing it.
 #[utoipa::path(post, path = "/v1/plan", tag = "Allocations", request_body = PlanRequest,

@@ -14,7 +14,15 @@ use crate::http::request::pagination::PageOf;
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
 use crate::http::response::render;
+use crate::http::routes::routes;
 use crate::leader::Intent;
+
+routes! {
+    list_queues: Read;
+    get_queue: Read;
+    put_queue: Leader;
+    delete_queue: Leader;
+}
 
 /// Lists queues.
 #[utoipa::path(get, path = "/v1/queues", tag = "Queues", params(

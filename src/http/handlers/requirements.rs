@@ -13,7 +13,13 @@ use crate::http::request::extract::{JsonBody, Key, PathParameters, QueryParamete
 use crate::http::response::Answer;
 use crate::http::response::error::{self, Refusal};
 use crate::http::response::render;
+use crate::http::routes::routes;
 use crate::leader::Intent;
+
+routes! {
+    put_requirements: Leader;
+    get_requirements: Read;
+}
 
 /// Declares what a job wants: all lines at once, under a version that only grows.
 ///

@@ -10,7 +10,13 @@ use crate::http::request::extract::{JsonBody, Key, QueryParameters};
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
 use crate::http::response::render;
+use crate::http::routes::routes;
 use crate::leader::Intent;
+
+routes! {
+    get_settings: Read;
+    patch_settings: Leader;
+}
 
 /// The settings in force, with defaults and ranges.
 #[utoipa::path(get, path = "/v1/settings", tag = "Settings", responses((status = 200, body = Settings)))]

@@ -16,7 +16,18 @@ use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
 use crate::http::response::render;
 use crate::http::response::slot_counts;
+use crate::http::routes::routes;
 use crate::leader::Intent;
+
+routes! {
+    register_task_manager: Leader;
+    list_task_managers: Read;
+    get_task_manager: Read;
+    delete_task_manager: Leader;
+    cordon_task_manager: Leader;
+    uncordon_task_manager: Leader;
+    drain_task_manager: Leader;
+}
 
 /// Registers a TaskManager.
 ///

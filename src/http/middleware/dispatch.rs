@@ -26,20 +26,27 @@ use crate::http::request::extract::Key;
 use crate::http::request::idempotency;
 use crate::http::response::error::{self, Refusal};
 use crate::http::response::{LEADER, NODE, REVISION, Undecided};
-use crate::http::routes::{self, Place};
+use crate::http::routes::{self, Place, Route};
 use crate::leader::{LeaderAddress, Leadership};
 
 /// How long to wait before asking again whether this node can serve, where no change announces itself.
 const SETTLE_PAUSE: Duration = Duration::from_millis(10);
 
 /// Serves one request: the outermost layer of the router.
-pub(crate) async fn dispatch(State(app): State<App>, request: Request, next: Next) -> Response {
+pub(crate) async fn dispatch(
+    State((app, table)): State<(App, &'static [Route])>,
+    request: Request,
+    next: Next,
+) -> Response {
     let started = app.services.clock.now();
     let _in_flight = count_in_flight(&app);
     let method = routes::method_name(request.method());
     let route = request.extensions().get::<MatchedPath>().cloned();
     let by_replica = request.headers().contains_key(FORWARDED_BY);
-    let served = panics::contain(serve(&app, request, next)).await;
+    let declared = route.as_ref().and_then(|path| routes::find(table, request.method(), path.as_str()));
+    // The node that was asked refuses a request without a route.
+    let place = declared.map_or(Place::Here, |declared| declared.place);
+    let served = panics::contain(serve(&app, place, request, next)).await;
     let mut response = served.unwrap_or_else(|panics::Panicked| {
         panicked(&app, method, route.as_ref().map(MatchedPath::as_str)).into_response()
     });
@@ -109,12 +116,10 @@ impl Exchange {
     }
 }
 
-async fn serve(app: &App, request: Request, next: Next) -> Response {
+async fn serve(app: &App, place: Place, request: Request, next: Next) -> Response {
     if let Err(refusal) = refuse_unclear_host(&request) {
         return refusal.into_response();
     }
-    let path = request.extensions().get::<MatchedPath>().cloned();
-    let place = routes::place(request.method(), path.as_ref().map(MatchedPath::as_str));
     if place == Place::Here {
         return next.run(request).await;
     }

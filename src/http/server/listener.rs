@@ -26,7 +26,7 @@ use super::connection_limits::{Admitted, ConnectionLimiter};
 use super::write_tracking::Answer;
 use crate::http::fast_path;
 use crate::http::options::HttpOptions;
-use crate::http::{App, Services, routes};
+use crate::http::{App, Services, router};
 
 /// How long to wait after the listener failed, for example for want of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -39,7 +39,7 @@ pub async fn serve(
     stopping: CancellationToken,
 ) {
     let app = App::new(services, options, stopping.clone());
-    let server = Server { router: routes::router(app.clone()), app, limiter: ConnectionLimiter::default() };
+    let server = Server { router: router::router(app.clone()), app, limiter: ConnectionLimiter::default() };
     let mut connections = JoinSet::new();
     let overdue = (server.limiter.clone(), server.app.options.clone());
     // Ends with this set.

@@ -1,0 +1,49 @@
+//! Assembles the router and the OpenAPI document from the declared routes.
+
+use std::sync::LazyLock;
+
+use axum::Router;
+use axum::body::Body;
+use axum::http::{HeaderValue, header};
+use axum::middleware::from_fn_with_state;
+use axum::response::{IntoResponse, Response};
+
+use super::middleware::dispatch::{dispatch, method_not_allowed, not_found};
+use super::routes::{Route, routes};
+use super::{App, handlers, openapi};
+
+routes! {
+    get_openapi: Here;
+}
+
+static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| handlers::routes().chain(routes()).collect());
+
+static DOCUMENT: LazyLock<String> = LazyLock::new(|| {
+    let mut text = openapi::document(&ROUTES).to_pretty_json().expect("the document is plain data");
+    text.push('\n');
+    text
+});
+
+/// The router with its middleware.
+pub(crate) fn router(app: App) -> Router {
+    ROUTES
+        .iter()
+        .fold(Router::new(), |router, route| router.route(&route.path, route.handler.clone()))
+        .fallback(not_found)
+        .method_not_allowed_fallback(method_not_allowed)
+        .layer(from_fn_with_state((app.clone(), ROUTES.as_slice()), dispatch))
+        .with_state(app)
+}
+
+/// The OpenAPI document of this server, as it is in `docs/openapi.json`.
+pub fn openapi_json() -> &'static str {
+    &DOCUMENT
+}
+
+/// The OpenAPI document of this server.
+#[utoipa::path(get, path = "/openapi.json", tag = "Node", responses((status = 200, description = "This document")))]
+async fn get_openapi() -> Response {
+    let mut response = Body::from(openapi_json()).into_response();
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response
+}
