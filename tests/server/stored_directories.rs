@@ -1,35 +1,115 @@
-//! Data directories as earlier builds left them when they were killed: this build has everything that they answered, and goes on.
+//! Golden data directories: what a release stored opens whole, with its idempotency keys and fencing tokens.
 //!
-//! `tests/golden/directories/store` makes one more, whenever the bytes that a server stores have changed.
+//! `tests/golden/directories/store` writes the archives, once for each release.
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::fs::File;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::path::Path;
 
-use serde_json::Value;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value};
 
 use crate::dev::eventually;
-use crate::process::{Running, run};
+use crate::process::{DEADLINE, Running};
 use crate::waiting::{free_addresses, get};
 
-/// What each of them has an answer to.
-const LISTS: [&str; 5] = ["allocations", "task-managers", "jobs", "queues", "settings"];
-/// What says something of the moment, or of the build that answers.
+/// Members that describe the moment or the answering build, not the stored state.
 const NOT_STORED: [&str; 3] = ["last_heartbeat_ago_ms", "defaults", "ranges"];
-/// The names under which their servers knew themselves.
+/// The addresses that the stored server advertised.
 const NAMES: [&str; 4] =
     ["--advertise-api-addr", "stored.invalid:1", "--advertise-peer-addr", "stored.invalid:2"];
 
-fn archives() -> Vec<PathBuf> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/directories");
-    let files = std::fs::read_dir(folder).unwrap().map(|file| file.unwrap().path());
-    files.filter(|file| file.extension().is_some_and(|extension| extension == "gz")).collect()
+/// A write that the release answered.
+#[derive(Deserialize)]
+struct StoredWrite {
+    key: String,
+    method: String,
+    path: String,
+    body: String,
+    answer: Value,
 }
 
-fn unpacked(archive: &Path) -> tempfile::TempDir {
-    let folder = tempfile::tempdir().unwrap();
-    let status = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(folder.path()).status().unwrap();
-    assert!(status.success(), "{} can not be unpacked", archive.display());
-    folder
+/// A server of this build on an unpacked archive.
+struct Stored {
+    running: Running,
+    api: String,
+    peer: String,
+    folder: tempfile::TempDir,
+}
+
+impl Stored {
+    fn open(name: &str) -> Self {
+        let archive = format!("{}/tests/golden/directories/{name}.tar.gz", env!("CARGO_MANIFEST_DIR"));
+        let folder = tempfile::tempdir().unwrap();
+        let unzipped = flate2::read::GzDecoder::new(File::open(archive).unwrap());
+        tar::Archive::new(unzipped).unpack(folder.path()).unwrap();
+        let [api, peer] = free_addresses();
+        Self { running: start(&folder.path().join("data"), &api, &peer), api, peer, folder }
+    }
+
+    fn kill_and_restart(self) -> Self {
+        drop(self.running);
+        Self { running: start(&self.folder.path().join("data"), &self.api, &self.peer), ..self }
+    }
+
+    fn file<T: DeserializeOwned>(&self, name: &str) -> T {
+        serde_json::from_reader(File::open(self.folder.path().join(name)).unwrap()).unwrap()
+    }
+
+    /// The head and the body of an answer, which must be a success.
+    fn ask(&self, method: &str, path: &str, headers: &str, body: &str) -> (String, Value) {
+        let mut stream = TcpStream::connect(&self.api).unwrap();
+        stream.set_read_timeout(Some(DEADLINE)).unwrap();
+        let request = format!(
+            "{method} {path} HTTP/1.1\r\nhost: stored\r\nconnection: close\r\n{headers}\
+             content-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        stream.write_all(request.as_bytes()).unwrap();
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer).unwrap();
+        assert!(answer.starts_with("HTTP/1.1 20"), "{method} {path}: {answer}");
+        let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+        (head.to_owned(), serde_json::from_str(body).unwrap())
+    }
+
+    fn read(&self, path: &str) -> Value {
+        self.ask("GET", path, "", "").1
+    }
+
+    fn assert_state_is_whole(&self) {
+        for (path, mut stored) in self.file::<Map<String, Value>>("reads.json") {
+            // A restart adds records to the log.
+            stored.as_object_mut().unwrap().remove("revision");
+            let answer = self.read(&path);
+            assert!(has_all(&answer, &stored), "{path}:\n{answer}\nin place of\n{stored}");
+        }
+    }
+
+    fn assert_keys_replay(&self) {
+        for StoredWrite { key, method, path, body, answer: stored } in self.file::<Vec<_>>("writes.json") {
+            let (head, answer) = self.ask(&method, &path, &format!("idempotency-key: {key}\r\n"), &body);
+            assert!(head.contains("slotkeeper-replayed: true"), "the write `{key}` ran again: {head}");
+            assert!(has_all(&answer, &stored), "{key}:\n{answer}\nin place of\n{stored}");
+        }
+    }
+
+    /// The highest fencing token that the release gave out.
+    fn stored_token(&self) -> u64 {
+        let writes: Vec<StoredWrite> = self.file("writes.json");
+        writes.iter().find(|write| write.key == "highest-token").map(|write| token(&write.answer)).unwrap()
+    }
+
+    /// Allocates one slot and returns its fencing token.
+    fn allocate(&self) -> u64 {
+        token(&self.ask("POST", "/v1/jobs/asks/allocations", "", r#"{"slots": 1}"#).1)
+    }
+}
+
+fn token(granted: &Value) -> u64 {
+    granted["allocations"][0]["fencing_token"].as_u64().unwrap()
 }
 
 fn start(data_dir: &Path, api: &str, peer: &str) -> Running {
@@ -42,12 +122,7 @@ fn start(data_dir: &Path, api: &str, peer: &str) -> Running {
     running
 }
 
-fn answered(api: &str, list: &str) -> Value {
-    let answer = get(api, &format!("/v1/{list}")).expect("the server answers");
-    serde_json::from_str(answer.split_once("\r\n\r\n").unwrap().1).unwrap_or_else(|_| panic!("{answer}"))
-}
-
-/// Whether an answer has all that was answered before; later builds may say more.
+/// Whether `answer` holds everything in `stored`; a later build may add members.
 fn has_all(answer: &Value, stored: &Value) -> bool {
     match (answer, stored) {
         (Value::Object(answer), Value::Object(stored)) => stored.iter().all(|(name, stored)| {
@@ -62,30 +137,26 @@ fn has_all(answer: &Value, stored: &Value) -> bool {
     }
 }
 
+fn opens_whole_and_goes_on(name: &str) {
+    let server = Stored::open(name);
+    server.assert_state_is_whole();
+    server.assert_keys_replay();
+    server.assert_state_is_whole();
+
+    let first = server.allocate();
+    assert!(first > server.stored_token(), "fencing token {first} was given out before");
+    let allocations = server.read("/v1/allocations");
+    let server = server.kill_and_restart();
+    assert_eq!(server.read("/v1/allocations"), allocations);
+    assert!(server.allocate() > first);
+}
+
 #[test]
-fn what_an_earlier_build_has_stored_is_all_there_and_the_server_goes_on() {
-    let archives = archives();
-    assert!(!archives.is_empty());
-    for archive in archives {
-        let folder = unpacked(&archive);
-        let data_dir = folder.path().join("data");
-        let [api, peer] = free_addresses();
-        let running = start(&data_dir, &api, &peer);
-        for list in LISTS {
-            let stored = std::fs::read_to_string(folder.path().join(format!("{list}.json"))).unwrap();
-            let stored: Value = serde_json::from_str(&stored).unwrap();
-            let answer = answered(&api, list);
-            assert!(
-                has_all(&answer, &stored),
-                "{list} of {}:\n{answer}\nin place of\n{stored}",
-                archive.display()
-            );
-        }
-        let allocated = run(&["alloc", "--servers", &api, "asks", "--slots", "3"]);
-        assert!(allocated.status.success(), "{allocated:?}");
-        let before = answered(&api, "allocations");
-        drop(running);
-        let _running = start(&data_dir, &api, &peer);
-        assert_eq!(answered(&api, "allocations"), before, "{} after another start", archive.display());
-    }
+fn the_directory_of_a_killed_first_release_opens_whole_and_goes_on() {
+    opens_whole_and_goes_on("bdb4f87-killed");
+}
+
+#[test]
+fn the_directory_of_a_stopped_first_release_opens_whole_and_goes_on() {
+    opens_whole_and_goes_on("bdb4f87-stopped");
 }
