@@ -1,8 +1,8 @@
-//! Work that would keep the serving threads too long: it goes to a thread of its own.
+//! Offloading of CPU-heavy work from the async runtime, with optional throttling.
 //!
-//! What it promises: on a runtime of several threads the work runs beside everything else; on a runtime of one thread it
-//! is done at once, because whoever chose that runtime wants one thing after the other, the same way each time. Work of
-//! [`run`] begins with the call, also if nobody waits for its result. What it must not do: know what the work is.
+//! On a multi-threaded runtime the work runs on a separate thread. On a single-threaded runtime it runs
+//! inline, which keeps execution deterministic. `run` starts the work at the call, even if its result is
+//! never awaited.
 
 use std::cell::Cell;
 use std::future::{Ready, ready};

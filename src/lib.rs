@@ -1,8 +1,8 @@
-//! Slotkeeper: a highly available resource manager whose state is a Raft log.
+//! Slotkeeper: a highly available resource manager, replicated with Raft.
 //!
-//! TaskManagers offer slots, jobs hold them, and three or five replicas agree through a log on who holds what.
-//! The modules are the rooms of the house; `docs/architecture.md` is the tour and `tests/architecture.rs` keeps
-//! the rooms apart.
+//! TaskManagers offer slots, jobs hold them, and three or five replicas agree on the assignments through a
+//! log. `docs/architecture.md` describes the modules, and `tests/architecture.rs` enforces their
+//! dependencies.
 
 // The rooms at the top are most of what there is to compile, and the targets of `chaos/fuzz` need none of them.
 #![cfg_attr(fuzzing, allow(dead_code))]

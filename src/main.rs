@@ -1,4 +1,4 @@
-//! The program `slotkeeper`: everything it does lives in the library; only the memory allocator is chosen here.
+//! The `slotkeeper` binary. It selects the memory allocator and calls the library.
 
 /// Requests allocate on one thread and free on another; see ADR 11.
 #[global_allocator]

@@ -1,9 +1,11 @@
-//! The loop of an agent: the one place where what happened, the time and the decision core meet.
+//! The agent's event loop, which feeds messages and the time to the state machine in `slots`.
 //!
-//! Promises: the lease is looked at before anything else that a message asks for, so that an agent that was paused past
-//! its deadline stops its work before it starts any; what an answer extends, it extends first; and nothing starts under a new lease
-//! before the list is taken that came with it. Must not: talk to the
-//! cluster or run hooks itself; `contact` and `runner` do. Tested in `tests/agent/`.
+//! - The lease is checked before a message is acted on, so an agent paused past its deadline stops work
+//!   before it starts any.
+//! - An answer extends the lease before it has any other effect.
+//! - Under a new lease, nothing starts until the assignment list that came with it is applied.
+//!
+//! `contact` does the network I/O, and `runner` runs the hooks.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

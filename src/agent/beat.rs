@@ -1,8 +1,9 @@
-//! The beat of an agent's heartbeats.
+//! Heartbeat schedule of an agent.
 //!
-//! Promises: there is time for three heartbeats in the lease that the cluster gives now, whatever it gave at the registration; whoever waited for a
-//! new leader was answered in the same moment as all others, and does not come with them from then on; a cluster that is always slow is asked
-//! no more often for it. Must not: leave more than the interval between two heartbeats.
+//! - Three heartbeats fit into the current lease, even if it differs from the lease given at registration.
+//! - A new leader answers all waiting agents at once. Each then shifts its phase, to avoid a thundering herd.
+//! - A cluster that is always slow gets no extra heartbeats.
+//! - The gap between two heartbeats never exceeds the interval.
 
 use std::time::Duration;
 

@@ -1,9 +1,8 @@
-//! Hooks that are commands of the operator, run by `sh -c`.
+//! Hooks that run the operator's commands with `sh -c`.
 //!
-//! Promises: a command gets the work in its environment and, as JSON, on its standard input; it has a time limit, after
-//! which it is killed with everything it started (its process group); what it prints goes to the log, line by line. A
-//! command that is broken off is killed the same way. Must not: interpret what a command prints; its exit status is the
-//! whole answer. Tested in `tests/agent/command_hooks.rs`.
+//! - A command receives the work in its environment, and as JSON on standard input.
+//! - On timeout or cancellation its whole process group is killed.
+//! - Its output is logged line by line and never parsed. Only the exit status counts.
 
 use std::process::Stdio;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What an agent is told about itself.
+//! Configuration and injected dependencies of an agent.
 
 use std::path::PathBuf;
 use std::sync::Arc;

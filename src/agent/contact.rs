@@ -1,8 +1,7 @@
-//! The tasks of an agent that talk to the cluster: registering and heartbeats, the long poll, reports.
+//! The agent's network tasks: registration, heartbeats, the long poll and reports.
 //!
-//! Promises: every lease counts from a time that was read before the message was sent; the cluster is asked again, after a
-//! pause with jitter, for as long as the agent lives. Must not: decide what an answer means; the loop in `actor` does.
-//! Tested in `tests/agent/`.
+//! A lease counts from a time read before its request was sent. Failed calls are retried with jitter for as
+//! long as the agent runs. `actor` interprets the answers.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Starting an agent, looking at it, and ending it.
+//! Public handle to start, inspect and stop an agent.
 
 use std::io;
 use std::path::PathBuf;

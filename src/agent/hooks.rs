@@ -1,8 +1,7 @@
-//! What a TaskManager does when work starts and stops: the seam between the agent and the real work.
+//! The `Hooks` trait: callbacks that start and stop the real work in a slot.
 //!
-//! Promises: a hook is called once for each start and each stop that the decision core asks for, never twice at a time
-//! for one slot; a stop is called only after the start of the same work has ended or was broken off by dropping its
-//! future. Must not: decide anything.
+//! - A hook is called once per start and once per stop, never concurrently for one slot.
+//! - A stop is called only after the start of the same work has finished or its future was dropped.
 
 use async_trait::async_trait;
 

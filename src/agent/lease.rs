@@ -1,8 +1,7 @@
-//! The agent's own deadline: until when it may go on without another answer.
+//! The agent's side of its lease: the deadline at which it must stop all work.
 //!
-//! Promises: the deadline counts from when the answered message was *sent*, so it always lies before any verdict that the
-//! cluster can reach; an answer that comes after its own deadline gives no time at all. Must not: read a clock; every
-//! function is told the time. Tested below.
+//! The deadline counts from when the request was *sent*, so it always precedes the cluster's expiry of the
+//! lease. An answer that arrives after its own deadline grants no time. The caller passes in the time.
 
 use std::time::{Duration, Instant};
 

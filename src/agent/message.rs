@@ -1,4 +1,4 @@
-//! What the tasks of an agent tell its loop, and what the loop tells them.
+//! Messages between the agent's event loop and its tasks.
 
 use std::time::Instant;
 

@@ -1,10 +1,12 @@
-//! A TaskManager: it registers, reports that it is alive, and runs in its slots what the cluster grants.
+//! The TaskManager agent: registers, sends heartbeats, and runs granted work in its slots.
 //!
-//! Promises: work runs only while the lease holds, and stops by itself at the deadline; late and deposed messages are
-//! refused by epoch, generation and fencing token; a slot is clean before other work starts in it.
-//! Must not: know how work is started and stopped (that is what [`Hooks`] are for), or trust an answer without asking
-//! when its question was sent. `docs/agent.md` and `docs/fencing.md` say why.
-//! Tested in `agent/slots/tests.rs` (decisions) and `tests/agent/` (against a scripted server).
+//! - Work runs only while the lease holds; the agent fences itself at the deadline.
+//! - Stale messages are rejected by epoch, generation and fencing token.
+//! - Work in a slot has stopped completely before other work starts there.
+//!
+//! `handle` starts the event loop in `actor`, which drives the state machine in `slots`. `contact`, `beat`
+//! and `lease` deal with the cluster. `runner` calls the `hooks`, and `socket` serves the status in `view`.
+//! See `docs/agent.md` and `docs/fencing.md`.
 
 mod actor;
 mod beat;

@@ -1,7 +1,6 @@
-//! Runs the hooks of an agent, each in a task of its own.
+//! Hook executor: runs each hook in its own task and reports completion to the event loop.
 //!
-//! Promises: the stop of a piece of work begins only after its start has ended or was broken off; each end is told to the
-//! loop. Must not: decide what runs.
+//! A stop begins only after the start of the same work has finished or was cancelled.
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;

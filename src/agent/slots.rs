@@ -1,9 +1,12 @@
-//! The decision core of the agent: which work to start and to stop, and what to report.
+//! The agent's slot state machine: decides which work to start, stop and report.
 //!
-//! Promises: within one registration an older generation is refused, and a slot refuses every fencing token that is not
-//! above the highest it has seen; a slot is clean (its stop has completed) before other work starts in it; work that was
-//! given up (failed, stopped at the deadline, or because the TaskManager leaves) is never started again and is reported until the cluster withdraws it.
-//! Must not: do I/O, read a clock or wait; it turns what happened into [`Effect`]s. Tested in `slots/tests.rs`.
+//! It is pure (no I/O, clock or waiting) and turns events into `Effect`s.
+//!
+//! - Within a registration, an older generation is rejected.
+//! - A slot rejects any fencing token that is not above the highest it has seen.
+//! - A slot's stop completes before other work starts in it.
+//! - Abandoned work (failed, or stopped by lease expiry or shutdown) is never restarted. It is reported until
+//!   the cluster withdraws it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,7 +1,7 @@
-//! The local socket of an agent: one JSON document on one line for each connection.
+//! Read-only status socket of an agent: each connection gets one line of JSON.
 //!
-//! Promises: a socket file that a dead agent left behind is taken over; one that another agent serves is not. The file is
-//! for its owner and group only and goes when the agent ends. Must not: take commands. Tested in `tests/agent/`.
+//! A stale socket file is replaced, but one that another agent serves is not. Only owner and group may access
+//! the file, and it is removed on exit.
 
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;

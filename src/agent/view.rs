@@ -1,4 +1,4 @@
-//! What an agent shows of itself.
+//! Status types that an agent exposes.
 
 use std::time::Instant;
 

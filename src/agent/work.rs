@@ -1,6 +1,4 @@
-//! The work of one slot, as the agent hands it around, and why it is stopped.
-//!
-//! Promises: a `Work` never changes; it carries all that a hook is told. Must not: know whether it runs (`slots` does).
+//! The immutable description of one slot's work, as passed to hooks, and the reasons for stopping it.
 
 use std::fmt;
 use std::sync::Arc;

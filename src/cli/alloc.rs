@@ -1,4 +1,4 @@
-//! `slotkeeper alloc`: asks for slots, or what would be decided.
+//! `slotkeeper alloc`: requests slots, or shows a dry run.
 
 use super::allocations::{allocations_table, reasons_text};
 use super::amounts::amounts;

@@ -1,4 +1,4 @@
-//! How allocations and the reasons against them look.
+//! Text formatting of allocations and refusal reasons.
 
 use super::amounts::amounts;
 use super::table::Table;

@@ -1,4 +1,4 @@
-//! Amounts of resources as people read them.
+//! Human-readable formatting of resource amounts.
 
 use crate::api::resources::{Ceiling, Profile, Used};
 use crate::api::units::{CpuCores, MemorySize};

@@ -1,4 +1,4 @@
-//! Asking before something is destroyed.
+//! Confirmation prompt for destructive commands.
 
 use std::io::{BufRead, IsTerminal as _};
 

@@ -1,4 +1,4 @@
-//! What every verb gets: the way to the cluster, the printer, and what the options of all verbs say.
+//! Context of every subcommand: the client, the printer and the global options.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The exit statuses of the command line. Scripts rely on them, so they never change their meaning.
+//! Exit statuses of the CLI. Scripts rely on them, so their meanings never change.
 
 use std::process::ExitCode;
 

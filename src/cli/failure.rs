@@ -1,6 +1,6 @@
-//! Why a verb did not do its part: message, causes, a hint that names what to do next, and the exit status.
+//! CLI errors: a message, its causes, a hint and an exit status.
 //!
-//! Promises: every error of the client becomes exactly one exit status. Must not: print (the printer does).
+//! Every client error maps to exactly one exit status.
 
 use std::error::Error as _;
 

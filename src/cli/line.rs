@@ -1,4 +1,4 @@
-//! The command line as it is written: the verbs in the order of the help.
+//! Command-line grammar: the subcommands, in the order of `--help`.
 
 use super::agent::AgentVerb;
 use super::alloc::Alloc;

@@ -1,8 +1,11 @@
-//! The command line: one verb per file, one printer, and exit statuses that scripts can rely on.
+//! Command-line interface, with one file per subcommand.
 //!
-//! Promises: data on standard output, talk on standard error; 0 done, 1 refused, 2 usage, 3 unavailable or outcome not
-//! known, 70 a bug; what destroys something asks first. Must not: decide anything that the cluster decides, or print
-//! anywhere but in `printer`. `docs/cli.md` is the manual. Tested in `tests/cli/` by recorded runs.
+//! - Data goes to standard output and diagnostics to standard error, both only through `printer`.
+//! - Exit statuses: 0 success, 1 refused, 2 usage, 3 unavailable or outcome unknown, 70 a bug.
+//! - Destructive commands ask for confirmation.
+//!
+//! `line` defines the grammar, `context` what each subcommand receives, and `failure` its errors.
+//! `docs/cli.md` is the reference.
 
 mod agent;
 mod alloc;

@@ -1,7 +1,6 @@
-//! The only place of direct output: data on standard output, talk on standard error.
+//! All CLI output: data on standard output, diagnostics on standard error.
 //!
-//! Promises: what a script reads (standard output) has the data and nothing else, as a table or as JSON; a reader that
-//! closes the pipe ends the output quietly. Must not: decide what is shown.
+//! Standard output holds only the data, as a table or as JSON. A closed pipe ends the output silently.
 
 use std::io::{self, IsTerminal as _, Write as _};
 

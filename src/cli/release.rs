@@ -1,4 +1,4 @@
-//! `slotkeeper release`: gives slots back.
+//! `slotkeeper release`: releases allocations.
 
 use serde_json::json;
 

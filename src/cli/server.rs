@@ -1,7 +1,6 @@
-//! `slotkeeper server` and `slotkeeper dev`: programs that run until they are asked to stop.
+//! `slotkeeper server` and `slotkeeper dev`: thin wrappers around the `server` module.
 //!
-//! Promises: the exit status is the one that `server/exit.rs` documents; `dev` says where everything is and what to try.
-//! Must not: configure or wire anything; the server room does.
+//! `server/exit.rs` documents their exit statuses. `dev` prints its addresses and some commands to try.
 
 use std::process::ExitCode;
 

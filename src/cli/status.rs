@@ -1,7 +1,9 @@
-//! `slotkeeper status`: the cluster at a glance; also the health check of containers.
+//! `slotkeeper status`: a cluster summary, also used as the container health check.
 //!
-//! Promises: ends with 0 only if the cluster has a leader and the server that answered is ready, else with 3; without a
-//! leader it shows what the answering server has applied, and says so; never takes longer than four seconds unless asked to.
+//! - It exits with 0 only if the cluster has a leader and the answering server is ready, and with 3
+//!   otherwise.
+//! - Without a leader it shows that server's applied state and says so.
+//! - It takes at most four seconds by default.
 
 use std::time::Duration;
 

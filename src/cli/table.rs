@@ -1,7 +1,7 @@
-//! Plain tables for people.
+//! Aligned plain-text tables.
 //!
-//! Promises: columns are aligned, cells never contain line breaks or control characters (names and reasons come from
-//! others, and a terminal obeys what it is shown). Must not: know what it shows.
+//! Cells never contain line breaks or control characters, because names and reasons are untrusted and a
+//! terminal would execute their escape sequences.
 
 /// A table with a header.
 #[derive(Debug, Clone, Default)]

@@ -1,7 +1,7 @@
-//! Values that people write on the command line: profiles, ceilings, labels, constraints.
+//! Parsers for command-line values: profiles, queue limits, labels and constraints.
 //!
-//! Promises: each form is also accepted as the JSON of the API; what does not parse is refused with an example. Must not:
-//! decide what is allowed beyond the form; the server does. Tested below.
+//! Each also accepts the API's JSON form. A parse error includes a valid example. Only syntax is checked
+//! here; the server validates the values.
 
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};

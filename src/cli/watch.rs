@@ -1,4 +1,4 @@
-//! `--watch`: the same data again and again.
+//! `--watch`: repeats a query and prints each result.
 
 use std::future::Future;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Calls about allocations: asking for slots, giving them back, looking at them.
+//! Client calls that request, release and read allocations.
 
 use std::time::Duration;
 

@@ -1,8 +1,7 @@
-//! One try of a request at one server.
+//! HTTP transport: one attempt of a request against one server.
 //!
-//! Promises: every end of a try is one `Verdict`, and each verdict says whether the request may have been carried out.
-//! Must not: decide about repeating; `call` does. The HTTP library is named here and nowhere else.
-//! Tested in `client/tests/mod.rs` and below.
+//! Each attempt ends in one `Verdict`, which says whether the request may have been executed. `call` decides
+//! about retries. No other file of the client uses the HTTP library.
 
 use std::time::Duration;
 

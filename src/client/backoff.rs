@@ -1,8 +1,7 @@
-//! How long to pause before the next try.
+//! Exponential backoff with jitter.
 //!
-//! Promises: pauses grow twofold up to the maximum, are spread over half their length so that many clients do not come
-//! back at one moment, and are never shorter than what the server asked for. Must not: sleep or draw randomness; both
-//! are the caller's. Tested below.
+//! The delay doubles up to a maximum, is jittered over half its length, and is never shorter than the server
+//! requested. The caller supplies the randomness and sleeps.
 
 use std::time::Duration;
 

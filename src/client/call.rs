@@ -1,9 +1,9 @@
-//! The client itself and the loop of tries behind every call.
+//! `Client` and the retry loop behind every call.
 //!
-//! Promises: all tries of a write carry one idempotency key, or none where the cluster can remember no more and a second time does no harm;
-//! a call ends at its deadline at the latest; an error says
-//! `Unavailable` only if no try can have been carried out, else `OutcomeUnknown`. Must not: know resources; they have a
-//! file each. Tested in `client/tests/mod.rs`.
+//! - All attempts of a write carry the same idempotency key. The key is dropped only if the cluster's key
+//!   table is full and repeating the write is harmless.
+//! - A call ends by its deadline.
+//! - The error is `Unavailable` only if no attempt can have been executed, and `OutcomeUnknown` otherwise.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};

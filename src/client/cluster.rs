@@ -1,4 +1,4 @@
-//! Calls about the replicas: who they are, who joins and leaves, who leads.
+//! Client calls for cluster status, membership changes and leadership transfer.
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
-//! What can come of a call besides its answer.
-//!
-//! Promises: the three cases that a caller must tell apart are three variants: the cluster said no (`Refused`), nothing
-//! happened because nobody could be asked (`Unavailable`), and it may or may not have happened (`OutcomeUnknown`, with
-//! the key under which the same call finds out). Must not: hide a problem that the cluster named.
+//! Client errors. Callers must distinguish three cases:
+//! - `Refused`: the cluster rejected the call. The error carries the cluster's problem document.
+//! - `Unavailable`: no server took the call, so nothing happened.
+//! - `OutcomeUnknown`: the call may have taken effect. Repeating it with the included key reveals the
+//!   outcome.
 
 use crate::api::{Problem, ProblemCode};
 

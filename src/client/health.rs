@@ -1,4 +1,4 @@
-//! The health of one server, asked of that server and of no other.
+//! Health check of one specific server, without failover.
 
 use super::call::Client;
 use super::error::{ClientError, Failure};

@@ -1,4 +1,4 @@
-//! Calls about jobs.
+//! Client calls for jobs.
 
 use super::call::Client;
 use super::error::ClientError;

@@ -1,12 +1,11 @@
-//! The typed client of the HTTP API: any program that talks to a cluster does it through here.
+//! Typed client of the HTTP API, with retries and failover.
 //!
-//! Promises: a call either gives the typed answer or says which of three things happened: refused by the cluster,
-//! nobody answered, or the outcome is not known (with the key under which the same call can be made again). Within the
-//! deadline of a call every failure that a change of the leader or the death of a server can cause is tried again, at
-//! another server, under the same idempotency key, so that a planned hand-over fails no call.
-//! Must not: read a clock or draw randomness by itself (both are passed in as [`ClientDeps`]), log, or know about the domain
-//! beyond the shapes of `api`. The HTTP library is named only here.
-//! Tested in `client/tests/mod.rs` against a scripted server on loopback; the pure parts beside their code.
+//! - A call returns the typed answer or one of three errors: refused, unavailable, or outcome unknown.
+//! - Until its deadline, a call that fails through a leader change or a dead server is retried on another
+//!   server with the same idempotency key. A planned leadership transfer thus fails no call.
+//! - The clock and randomness are injected. The client does not log, and uses only the types of `api`.
+//!
+//! `call` is the retry loop, built on `attempt`, `backoff` and `servers`. Each API resource has its own file.
 
 mod allocations;
 mod attempt;

@@ -1,8 +1,7 @@
-//! What a client is made from: addresses, time limits, and the clock and randomness that it may use.
+//! Client options: server addresses, timeouts, and the injected clock and randomness.
 //!
-//! Promises: an address that exists is a URL of scheme `http` and an authority, without a path; durations are spelled
-//! out with their defaults. Must not: look into the environment of the process (the command line does).
-//! Tested below.
+//! A valid address is an `http` URL with an authority and no path. Environment variables are read by the CLI,
+//! not here.
 
 use std::fmt;
 use std::sync::Arc;

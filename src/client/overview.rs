@@ -1,4 +1,4 @@
-//! The cluster in a few numbers.
+//! Client call for the cluster overview.
 
 use super::call::Client;
 use super::error::ClientError;

@@ -1,11 +1,11 @@
-//! One connection that any number of callers share: what a load generator sends through.
+//! Pipelined HTTP/1.1 connection for the load generator, shared by any number of callers.
 //!
-//! Promises: requests go out as they come, without waiting for the answers to earlier ones, which come back in the same order; what is
-//! there at one moment is sent in one piece; an answer is given as it came, with as little work as it can, so that a load
-//! generator measures the server and not itself. Must not: repeat anything, look for the leader, or understand
-//! answers; programs that are not measuring use [`Client`](super::Client). What breaks ends the lane for all who share it; an answer
-//! that comes too late for one does not.
-//! Tested in `client/tests/lane.rs`.
+//! - Requests are sent without waiting for earlier responses, which return in order.
+//! - Requests that are ready together go out in one write.
+//! - Responses are returned unparsed, so that a benchmark measures the server and not the client.
+//! - A connection error fails all callers. One caller's timeout does not affect the others.
+//!
+//! There are no retries and no leader discovery; ordinary programs use `Client`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

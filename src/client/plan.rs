@@ -1,4 +1,4 @@
-//! Asking what would be decided.
+//! Client call for a dry run of an allocation request.
 
 use super::call::Client;
 use super::error::ClientError;

@@ -1,4 +1,4 @@
-//! Calls about queues.
+//! Client calls for queues.
 
 use super::call::Client;
 use super::error::ClientError;

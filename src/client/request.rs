@@ -1,7 +1,6 @@
-//! One request as the client repeats it: the same method, path and body at every try.
+//! A retryable request: method, path and body are the same in every attempt.
 //!
-//! Promises: path segments and query values are encoded, so that no name can reach another path. Must not: know
-//! servers or time. Tested below.
+//! Path segments and query values are percent-encoded, so a name cannot change the path.
 
 use std::fmt::Write as _;
 use std::time::Duration;

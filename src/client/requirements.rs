@@ -1,4 +1,4 @@
-//! Calls about what a job declares to want.
+//! Client calls for a job's declared requirements.
 
 use super::call::Client;
 use super::error::ClientError;

@@ -1,8 +1,7 @@
-//! The list of servers and which of them to ask next.
+//! Server selection: round-robin failover with a cached leader.
 //!
-//! Promises: a call starts at the server that answered well last; a failure moves to the next one, and after as many
-//! failures as there are servers all have been asked. What answers tell about the leader is used: once the server with
-//! the leader's node id is known, calls start there and save the hop. Must not: do any I/O. Tested below.
+//! A call starts at the server that last succeeded, and each failure moves to the next, so every server gets
+//! a turn. Once responses identify the leader, calls start there and save the forwarding hop.
 
 /// Which server to ask, by its place in the list.
 pub(super) type ServerIndex = usize;

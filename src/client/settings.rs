@@ -1,4 +1,4 @@
-//! Calls about the replicated settings.
+//! Client calls for the replicated settings.
 
 use super::call::Client;
 use super::error::ClientError;

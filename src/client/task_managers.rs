@@ -1,4 +1,4 @@
-//! Calls about TaskManagers: those of the TaskManager itself, and those of operators.
+//! Client calls for TaskManagers, used by agents and by operators.
 
 use std::time::Duration;
 

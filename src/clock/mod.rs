@@ -1,9 +1,7 @@
-//! The only calls to now().
+//! Injectable clock: the only place that reads the system time.
 //!
-//! Every room that needs the time takes an `Arc<dyn Clock>`, so that a test or a simulation decides what time it is.
-//! The monotonic side follows tokio's clock: under a paused runtime it stands still and is advanced like every timer.
-//! What it must not do: order or expire anything; durations on the monotonic clock and stamps on the wall clock are
-//! the callers' business. Tested below.
+//! Modules take an `Arc<dyn Clock>`, so tests and the simulation control time. The monotonic reading follows
+//! tokio's clock: under a paused runtime it advances with the timers. `processors` reads CPU times.
 
 mod processors;
 

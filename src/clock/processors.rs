@@ -1,7 +1,4 @@
-//! What the processors of this machine have spent their time on.
-//!
-//! What it promises: the kernel's own counts (`proc_stat(5)`, `proc_pid_stat(5)`), or nothing where there are none. What it must not do: judge
-//! them. Tested below.
+//! CPU time counters from the kernel (`proc_stat(5)`, `proc_pid_stat(5)`), where available.
 
 use std::fs;
 

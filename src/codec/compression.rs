@@ -1,7 +1,7 @@
-//! Bytes that are kept for long and read seldom, made shorter.
+//! In-memory compression for long-lived, rarely read bytes.
 //!
-//! What it promises: fast enough for the path of a request (hundreds of megabytes a second), and the same bytes back. What it must not
-//! do: be used for what is stored or sent. Those formats have no version for it.
+//! At hundreds of megabytes a second it is fast enough for the request path. Do not use it for stored or
+//! transmitted data: those formats have no version for it.
 
 /// `bytes`, compressed (LZ4, one block).
 pub fn compress(bytes: &[u8]) -> Vec<u8> {

@@ -1,9 +1,8 @@
-//! The envelope around everything that is stored or handed between processes.
+//! Versioned, checksummed envelope around all stored and transmitted data.
 //!
-//! Layout, integers little endian: magic (4 bytes), version (2), length of the body (8), CRC32C (4), body. The
-//! checksum covers every other byte of the envelope, so that a damaged version is reported as damage and not as
-//! a record of a newer release. The layout of the envelope itself must never change; the version is the body's.
-//! Tested below: golden bytes, and no mutation of a sealed record is accepted.
+//! Layout, little endian: magic (4 bytes), version (2), body length (8), CRC32C (4), body. The checksum
+//! covers all other bytes, so a corrupt version reads as corruption and not as a newer release. The version
+//! describes the body; the envelope's own layout must never change.
 
 use bytes::{BufMut, Bytes};
 use serde::Serialize;

@@ -1,8 +1,7 @@
-//! What can be wrong with bytes that are to be encoded or decoded.
+//! Encoding and decoding errors.
 //!
-//! Each variant carries what a person needs in order to decide what to do next; the caller adds where the bytes
-//! came from. It must not carry the bytes themselves: they may hold secrets and may be large. Tested through
-//! `plain.rs` and `envelope.rs`.
+//! The caller adds where the bytes came from. An error never contains the bytes, which may be large or
+//! secret.
 
 use thiserror::Error;
 

@@ -1,16 +1,14 @@
-//! Encoding and decoding with fixed options, inside a versioned and checksummed envelope.
+//! Binary serialization with fixed options, and a versioned, checksummed envelope.
 //!
-//! The room has two layers. [`encode`] and [`decode`] turn a value into bytes and back with one fixed set of
-//! options; [`seal`] and [`open`] put such bytes into an envelope that names its kind, its version, its length
-//! and its checksum, so that a reader can say what is wrong with bytes that it must not use.
+//! `encode` and `decode` (`plain`) convert values to and from bytes. `seal` and `open` (`envelope`) add kind,
+//! version, length and checksum, so a reader can say why it rejects bytes. `pieces` streams an envelope, and
+//! `compression` shrinks data in memory. No other module uses the encoding and compression crates.
 //!
-//! It promises that the options never change for a given release line, that decoding never accepts trailing
-//! bytes, never allocates more than a small multiple of its input and never panics on any input. It must not know
-//! any stored kind: the [`Format`] of a kind is a constant beside the type that owns it. This is the only room
-//! that names the crates for encoding and compression. The layout is positional, therefore enum variants are only ever appended and
-//! the serde attributes `flatten`, `untagged`, `tag` and `skip*` are not usable in encoded types.
-//!
-//! Tested beside the code: golden bytes, and mutation of sealed records.
+//! - The options never change within a release line.
+//! - Decoding rejects trailing bytes, allocates at most a small multiple of its input, and never panics.
+//! - Each `Format` is declared by the module that owns the type, not here.
+//! - The encoding is positional. Enum variants may only be appended, and encoded types cannot use the serde
+//!   attributes `flatten`, `untagged`, `tag` or `skip*`.
 
 mod compression;
 mod envelope;

@@ -1,7 +1,6 @@
-//! Envelopes of values that are too large to hold their bytes.
+//! Streaming envelope writer for values too large to buffer.
 //!
-//! What it promises: the same bytes as [`super::seal`], a piece at a time, with a rest after each. What it must not do: hold
-//! more than one piece. Tested below.
+//! It produces the same bytes as `seal`, holds one piece at a time, and yields after each piece.
 
 use std::io::{self, BufWriter, Write};
 

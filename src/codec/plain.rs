@@ -1,8 +1,8 @@
-//! Values to bytes and back, with one fixed set of options and no envelope.
+//! bincode encoding and decoding, without an envelope.
 //!
-//! The options are: little endian, variable-length integers, fields in order of declaration. They are part of
-//! every stored and sent format and must not change. Decoding works on a slice of known length only, because a
-//! forged length in a stream could claim any amount of memory. Tested below with golden bytes.
+//! The options (little endian, variable-length integers, fields in declaration order) are part of every
+//! stored and transmitted format and must not change. Decoding accepts only slices, because a forged length
+//! in a stream could claim unbounded memory.
 
 use std::io;
 

@@ -1,9 +1,9 @@
-//! An ordered map that is cheap to clone: entries live in chunks that clones share until one of them writes.
+//! Copy-on-write ordered map: clones share chunks of entries until one of them writes.
 //!
-//! What it promises: the order of the keys and nothing else is visible, so two maps with equal entries are equal, print
-//! alike and encode to equal bytes however they came to be; `clone` costs one reference count per chunk; a write
-//! costs O(log n), now and then a move of references to chunks, and copies at most one chunk that a clone still shares. What it must not do: order by anything
-//! but `Ord`. Tested beside it against `BTreeMap`.
+//! - Chunk boundaries are invisible. Maps with equal entries compare, print and encode identically.
+//! - Order depends only on `Ord`.
+//! - `clone` costs one reference count per chunk.
+//! - A write costs O(log n), occasionally shifts the chunk list, and copies at most one shared chunk.
 
 mod encoding;
 mod finder;

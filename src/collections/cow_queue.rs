@@ -1,7 +1,6 @@
-//! A queue that is cheap to clone.
+//! Copy-on-write FIFO queue, built on the copy-on-write map.
 //!
-//! What it promises: values go in at the back and out at the front; it clones as a [`CowMap`] does, and has the bytes of a `VecDeque`.
-//! What it must not do: show how many values have passed through it. Tested below against `VecDeque`.
+//! It encodes like a `VecDeque`. The number of values that have passed through it is not observable.
 
 use serde::ser::SerializeSeq as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};

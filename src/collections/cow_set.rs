@@ -1,7 +1,7 @@
-//! An ordered set that is cheap to clone.
+//! Copy-on-write ordered set, built on the copy-on-write map. It encodes like a `BTreeSet`.
 //!
-//! What it promises: what [`CowMap`] does, and the bytes of a `BTreeSet`. A job may hold a million slots, and its record is copied by the
-//! first write after each snapshot. What it must not do: show how it came to be. Tested below against `BTreeSet`.
+//! A job may hold a million slots, and the first write after each snapshot copies its record, so the clone
+//! must be cheap.
 
 use std::fmt;
 use std::ops::RangeBounds;

@@ -1,14 +1,15 @@
-//! Where things are that are known by the beginning of a hash: a table that grows and shrinks by one bucket at a time.
+//! Copy-on-write hash index from digests to positions, using linear hashing (Litwin 1980).
 //!
-//! What it promises: every place that was put in under a digest is found under it, equal digests beside each other; no step moves more
-//! entries than a bucket has, however many there are (linear hashing, Litwin 1980); a clone costs one reference count per bucket, and a write
-//! copies at most what clones share of two. What it must not do: hash, or show an order. Tested below against a plain set.
+//! - A lookup returns every position inserted under the digest. It may also return a false positive, about
+//!   once in a million lookups at a million entries.
+//! - The table grows and shrinks by one bucket at a time, so no operation moves more than one bucket's
+//!   entries.
+//! - `clone` costs one reference count per bucket, and a write copies at most two shared buckets.
+//! - The caller does the hashing, and no order is observable.
 //!
-//! Digests come in no order. In an ordered map each of them is searched for through a dozen places of memory that are in no cache. A bucket
-//! is a hash table, which tells that a digest is new, as nearly all are, by a look at one place.
-//!
-//! A leader has up to four copies that share nothing, so an entry is one word: the ends of a digest and of a place. Once in a million looks
-//! among a million entries, the place of another digest is found too.
+//! Digests are random, so an ordered map would take a dozen cache misses per lookup. Here one probe shows
+//! that a digest is new, as nearly all are. An entry packs a truncated digest and position into one word,
+//! because a leader holds up to four unshared copies.
 
 use std::ops::Range;
 use std::sync::Arc;

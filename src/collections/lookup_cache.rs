@@ -1,11 +1,9 @@
-//! Answers to a search whose keys come again and again in the same order.
+//! Lookup cache for keys that repeat in the same order.
 //!
-//! What it promises: a key keeps the answer that the search gave first, and its number. What it must not do: let the order in
-//! which it is asked change an answer. Tested below.
+//! A key keeps its first result and its number; the order of later lookups never changes them.
 //!
-//! A decision for many slots names a TaskManager per slot. It stays on one as long as there is room, or goes round over many
-//! again and again. So the next name is mostly the last one or the one that followed it the first time, and two
-//! comparisons take the place of a search among all names.
+//! A large grant names a TaskManager per slot, either filling one or cycling over many. The next name is thus
+//! usually the previous one or its earlier successor, and two comparisons replace a search.
 
 use std::collections::BTreeMap;
 

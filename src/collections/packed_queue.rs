@@ -1,13 +1,12 @@
-//! A queue of values that are many and seldom looked at: they are kept as bytes, in pages that clones share. Beside each lies
-//! a mark, which can be looked at for nothing.
+//! Compact copy-on-write FIFO queue for many rarely read values, stored encoded in shared pages.
 //!
-//! What it promises: values go in at the back and out at the front, and keep their number; a clone costs one reference count
-//! per page; a write copies at most the last page; two queues with equal values are equal wherever their pages
-//! begin. What it must not do: know what the values are. Tested below against `VecDeque`.
+//! - Each value keeps its sequence number, and has a mark that is readable without decoding.
+//! - `clone` costs one reference count per page, and a write copies at most the last page.
+//! - Equality does not depend on page boundaries.
 //!
-//! A value takes the bytes of its encoding, four more, and its mark. As a value of its own it takes several times as much: most of an
-//! answer in memory is pointers, and what the allocator rounds up. A full page is compressed, because values that follow each other
-//! are much alike; whoever wants one value of it pays for the page, so go through many by their pages.
+//! A value costs its encoding, four bytes and its mark. Decoded it would take several times as much, mostly
+//! in pointers and allocator padding. Full pages are compressed, because neighbouring values are similar.
+//! Reading one value decompresses its page, so bulk reads should iterate by page.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;

@@ -1,7 +1,4 @@
-//! What the leader wants a person to know.
-//!
-//! What it promises: an alarm is raised and cleared once per change, with one line in the log each time. What it must
-//! not do: act.
+//! Alarms that the leader raises for the operator. Each raise and each clear is logged once.
 
 use std::sync::{Mutex, PoisonError};
 

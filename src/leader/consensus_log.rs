@@ -1,7 +1,7 @@
-//! The replicated log behind the leader's small trait, and the ids that the leader mints for consensus.
+//! Adapter from consensus to the leader's `Log` trait, and the ids that the leader generates for consensus.
 //!
-//! What it promises: errors keep their meaning: what consensus says was not proposed is `NotTaken`, everything else is
-//! unknown. What it must not do: decide anything. Tested with whole clusters in `tests/cluster`.
+//! A proposal that consensus certainly did not accept maps to `NotTaken`. Every other error is an unknown
+//! outcome.
 
 use std::sync::Arc;
 

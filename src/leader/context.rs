@@ -1,7 +1,7 @@
-//! What the parts of the leader share: its seams, its options, and the session that is open.
+//! Context shared by the leader's tasks: injected dependencies, options and the open session.
 //!
-//! What it promises: clones of one `Arc`; the session is `Some` only while the round loop serves it. What it must not
-//! do: hold anything that only the round loop decides by.
+//! The session is `Some` only while the round loop serves it. State private to the round loop lives
+//! elsewhere.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;

@@ -1,7 +1,7 @@
-//! What the leader finds that a node must not live with.
+//! Fatal faults that the leader detects.
 //!
-//! What it promises: each is final for the process; the server ends with the status that belongs to it. What it must
-//! not do: name anything that a retry or a new leader cures.
+//! Each ends the process with its own exit status. An error that a retry or a new leader cures is not a
+//! fault.
 
 use crate::domain::{ChainHash, Revision};
 

@@ -1,7 +1,7 @@
-//! The handle that the rest of the node holds: submitting, planning, heartbeats.
+//! Cloneable handle to the leader module: submissions, dry runs and heartbeats.
 //!
-//! What it promises: it exists on every node; without a session it says who leads instead. Everything it accepts is
-//! answered within the submission's deadline, its wait included. Cloning is cheap. What it must not do: decide.
+//! It exists on every node. Without an open session it reports the current leader instead. An accepted
+//! submission is answered within its deadline, which includes any wait for capacity.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};

@@ -1,8 +1,7 @@
-//! What callers hand to the leader, and what they can be told instead of an outcome.
+//! Submissions to the leader, and their errors.
 //!
-//! What it promises: an error says whether anything can have happened. After every [`SubmitError`] but
-//! `OutcomeUnknown` nothing was decided, and the same submission may be sent again, to any node. What it must not do: carry
-//! wishes into the log; an intent becomes a command only by planning.
+//! After any `SubmitError` except `OutcomeUnknown`, nothing was decided and the submission may be retried on
+//! any node. An intent never enters the log; planning turns it into a command first.
 
 use super::log::LeaderAddress;
 use crate::domain::{

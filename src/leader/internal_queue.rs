@@ -1,8 +1,7 @@
-//! The lane on which the leader's own duties reach the round loop.
+//! Queue for the leader's own commands, such as lease expiries.
 //!
-//! What it promises: it is apart from the clients' queue, so that a flood of requests never delays a verdict; whoever
-//! submits waits for the answer without a deadline, because the round loop answers everything when a session ends.
-//! What it must not do: carry clients' requests.
+//! It is separate from the clients' queue, so that client load never delays these commands. A submitter waits
+//! without a deadline, because the round loop answers everything when a session ends.
 
 use std::sync::Arc;
 

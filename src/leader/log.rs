@@ -1,8 +1,7 @@
-//! The log as the leader sees it: one small trait between the round loop and consensus.
+//! The `Log` trait: the leader's interface to consensus.
 //!
-//! What it promises: the round loop, the leases and the expiry know the log only through [`Log`], so that they run
-//! against an in-memory log in tests and in a simulation. What it must not do: know terms beyond telling two
-//! stretches of leadership apart, or name the Raft library.
+//! The round loop, the leases and the timers use only this trait, so they also run against an in-memory log
+//! in tests and simulation. It exposes no openraft types, and terms serve only to tell leaderships apart.
 
 use std::sync::Arc;
 

@@ -1,14 +1,17 @@
-//! What only a leader does: the round loop, leases, expiry.
+//! Leader-only work: batching, scheduling and failure detection.
 //!
-//! Every node runs this room; it sleeps until the node leads. Then a session opens: its `Begin` record goes through the
-//! log, the state that it leaves is copied, and from there on the leader decides ahead of the log on its own copy. What
-//! arrived while earlier rounds were on their way is decided together as one round, applied to the copy at once,
-//! sealed into one entry and proposed; callers are answered when the entry is applied here.
+//! This module runs on every node and is idle until the node leads. The leader then commits a `Begin` record
+//! to open a session and copies the resulting state. It decides submissions speculatively on that copy,
+//! proposes each batch (a round) as one log entry, and answers the callers when the entry is applied locally.
 //!
-//! What it promises: an acknowledged answer is committed and applied; a caller that gets no answer knows whether
-//! something may have happened; nobody's lease runs out earlier than it was told; a leader that was deposed decides
-//! nothing and keeps nobody alive. What it must not do: name the Raft library, check placements (the state does), or let
-//! anything grow without a bound. Tested in the files and, against an in-memory log, in `tests/leader`.
+//! - An acknowledged answer is committed and applied.
+//! - An error tells the caller whether the submission may have taken effect.
+//! - No lease expires earlier than its holder was told.
+//! - A deposed leader decides nothing and renews no lease.
+//! - Every queue and table is bounded.
+//!
+//! `handle` is the entry point. `round` builds and commits batches, `scheduling` grants slots within one, and
+//! `liveness` tracks leases. `read_index` serves linearizable reads, and `log` abstracts consensus.
 
 mod alarms;
 mod consensus_log;

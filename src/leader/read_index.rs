@@ -1,9 +1,9 @@
-//! Read barriers shared by all who wait.
+//! Batched read barriers (Raft's ReadIndex) for linearizable reads.
 //!
-//! What it promises: a barrier that serves a caller begins after the caller asked; at most one is under way, and
-//! everybody who asked meanwhile shares the next one. Under a flood of questions barriers keep a distance, so that ten
-//! thousand heartbeats a second cost twenty-five rounds to the peers; the first one after a pause begins at once. What it
-//! must not do: cache: a barrier proves the past only.
+//! - A barrier serves only callers that asked before it began. Results are never cached.
+//! - At most one barrier is in flight. Callers that arrive meanwhile share the next one.
+//! - Under load barriers are spaced out, so 10,000 heartbeats a second cost 25 round trips to the peers.
+//! - The first barrier after an idle period starts at once.
 
 use std::sync::Arc;
 use std::time::Duration;

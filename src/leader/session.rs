@@ -1,7 +1,7 @@
-//! One leadership session: the stretch from the application of its `Begin` record to the first sign that it is over.
+//! Leadership session: lasts from the application of its `Begin` record to the first sign of lost leadership.
 //!
-//! What it promises: everything that only a leader does hangs on [`Session::end`], which is final: a session that ended
-//! never goes on, also in the same term. What it must not do: outlive the round loop that opened it.
+//! All leader-only work stops on `Session::end`. An ended session never resumes, even in the same term, and
+//! no session outlives the round loop that opened it.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};

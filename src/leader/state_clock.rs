@@ -1,11 +1,12 @@
-//! The leader's stamps: the wall clock, as far as the state's own clock may follow it.
+//! Slewed logical clock that timestamps the leader's records.
 //!
-//! What it promises: between any two stamps of a session, logical time runs at 3/4 to 5/4 of the monotonic clock, whatever
-//! the wall clock does, and slews towards the wall clock within these bounds. Each stamp is bounded by the one before it and
-//! not by the beginning of the session: a leader that had to follow a wrong wall clock for an hour would otherwise make up
-//! for it in one step, or let time stand still for as long, once the clock is set right. It never falls, whoever asks: all
-//! callers share one reading. `apply` takes every stamp as it is; its own clamp guards against leaders that err. What it
-//! must not do: wait, or know what the time is needed for. Tested below.
+//! - Between any two stamps of a session, logical time runs at 3/4 to 5/4 of the monotonic clock's rate.
+//!   Within those bounds it slews towards the wall clock.
+//! - Each stamp is bounded relative to the previous one, not to the start of the session. Otherwise,
+//!   correcting a wall clock that was wrong for an hour would make time jump, or stall for as long.
+//! - Stamps never decrease, because all callers share one reading.
+//!
+//! `apply` accepts these stamps unchanged; its own clamp guards against a faulty leader.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};

@@ -1,8 +1,7 @@
-//! Where jobs should not be placed for the time being, although there is room.
+//! Blocklist input to the planner: TaskManagers to skip for now, for one job or for all.
 //!
-//! What it promises: plain sets; asking costs O(log n), and a plan pays for the TaskManagers that its own job avoids and
-//! for those that everybody avoids. What it must not do: know why or for how long; whoever fills it does
-//! (`leader/scheduling/blocklist.rs`).
+//! A lookup costs O(log n). A plan pays only for the entries of its own job and the global ones.
+//! `leader/scheduling/blocklist.rs` decides what is listed and for how long.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,9 +1,10 @@
-//! Why no TaskManager takes one more slot, counted.
+//! Refusal explanation: counts the TaskManagers by the reason why they cannot take another slot.
 //!
-//! What it promises: every known TaskManager is counted once, so the counts add up; the cost depends on the number of
-//! groups, and of sets of labels if the request asks for labels, not on the number of TaskManagers. Of several reasons
-//! the first in this order counts: lost, not accepting, a constraint, too small, no free slot, not enough free, spread,
-//! start failures, queue, not enough in all. What it must not do: decide.
+//! - Each TaskManager is counted once, under the first reason that applies: lost, not accepting, a
+//!   constraint, too small, no free slot, not enough free, spread, start failures, queue, not enough in
+//!   total.
+//! - The cost depends on the number of groups (and of label sets, if the request uses labels), not on the
+//!   number of TaskManagers.
 
 use std::collections::BTreeMap;
 

@@ -1,13 +1,13 @@
-//! The opinion: given the state and what is wanted, where slots should go.
+//! Placement: pure functions that choose TaskManagers for requested slots.
 //!
-//! What it promises: pure functions of the state; whatever they propose passes the checks of `apply` against the same
-//! state; a refusal says of every TaskManager why. Only decisions are replicated, so everything here may change from
-//! release to release. What it must not do: change the state, read a clock, do I/O, draw random numbers or iterate in
-//! the order of a hash. `tests/scheduler` compares it with naive references.
+//! - Every plan passes the checks of `apply` against the same state.
+//! - A refusal accounts for every TaskManager.
+//! - Planning is deterministic: no mutation, clock, I/O, randomness or iteration in hash order.
+//! - Only decisions are replicated, so the algorithms may change between releases.
 //!
-//! The way of a request: [`plan_allocation`] (or [`RequirementCursor`] for declared lines) puts the request into words
-//! (`need`), tries slot after slot on paper (`trial`), asks a [`Strategy`] for each where it goes, and if some are
-//! missing counts the reasons (`explain`).
+//! `planner` (for a request) and `requirements` (for declared requirements) compile the constraints (`need`)
+//! and place slots tentatively (`trial`). A `Strategy` from the `registry` picks each TaskManager, and
+//! `explain` counts the reasons for any shortfall.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types, clippy::iter_over_hash_type, missing_docs)]
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]

@@ -1,8 +1,7 @@
-//! What a place must be like: the profile and the rules of one request, apart from who has room.
+//! Placement filter: the compiled profile and constraints of one request.
 //!
-//! What it promises: every answer depends on the request, on labels and on counts that only grow while the request is
-//! planned; so a place that was refused once stays refused until the plan is made. What it must not do: look at free
-//! slots; that is the trial's part.
+//! A result depends only on the request, on labels, and on counts that only grow during planning. A rejected
+//! TaskManager therefore stays rejected for the rest of the plan. `trial.rs` checks free capacity.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
-//! Plans one request: all of its slots or, if less will do, as many as there are, and why not more.
+//! Planner for one request: places as many slots as its mode allows and explains any shortfall.
 //!
-//! What it promises: the same for a decision, for its refusal and for a question what would be decided; `AllOrNothing`
-//! gives all or none. A request that can not be met is refused before it is tried where counting shows it.
-//! What it must not do: apply anything.
+//! - Decisions, refusals and dry runs share this code.
+//! - `AllOrNothing` yields every slot or none.
+//! - A request is refused without a placement attempt if counting shows that it cannot fit.
 
 use std::collections::VecDeque;
 

@@ -1,7 +1,7 @@
-//! The strategies that this program knows, by name.
+//! Registry of placement strategies by name, with Flink's names as aliases.
 //!
-//! What it promises: a name means one strategy; Flink's names are understood; a name that the settings or a declaration
-//! hold but this release does not know never stops the scheduler (it falls back). What it must not do: choose places.
+//! An unknown name in the settings or in a requirement falls back to a known strategy, so it never stops
+//! scheduling.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,6 +1,4 @@
-//! What is asked of the planner and what it answers.
-//!
-//! What it promises: plain values; an answer can be turned into a command as it is. What it must not do: plan.
+//! Input and output types of the planner. A plan converts directly into a command.
 
 use crate::domain::{
     AllocationMode, JobId, JobMasterId, Placement, PlacementRules, RefusalCount, ResourceProfile,

@@ -1,12 +1,14 @@
-//! Serves what jobs have declared, line after line.
+//! Resumable cursor that grants slots to the declared requirements of jobs.
 //!
-//! What it promises: lines of higher priority go first; among equals first every line that lacks its minimum gets it at
-//! once or nothing, the longest waiting first, then all grow towards what they desire, in the same order. A walk stops
-//! at its budget and goes on there in the next round, so that one round never takes long. After a change it begins at
-//! the top again, and those behind where it was have a turn of their own in each round, so that lines that can not be
-//! served never starve the others. Lines below a priority can be held, for those who ask at that priority. What it must
-//! not do: apply; the caller applies each answer before it asks for the next, so each line is planned against what the
-//! lines before it left. Tested in `tests/scheduler`.
+//! - Higher priority goes first.
+//! - Within a priority, each requirement below its minimum first gets that minimum or nothing, longest wait
+//!   first. Then all grow towards their desired count, in the same order.
+//! - A walk stops at its budget and resumes in the next round, which bounds the length of a round.
+//! - After a change the walk restarts at the top. Requirements after the old position still get a turn in
+//!   each round, so unsatisfiable ones cannot starve them.
+//! - Requirements below a given priority can be held back in favour of requests at that priority.
+//!
+//! The caller applies each grant before asking for the next, so each requirement sees the earlier grants.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -1,7 +1,4 @@
-//! The strategies that come with the program.
-//!
-//! What each promises: it depends on the view alone. What none must do: keep anything between two calls.
-//! Tested in `tests/scheduler` against naive references and with Flink's own examples.
+//! The built-in placement strategies. Each is stateless and depends only on its `View`.
 
 mod any_fit;
 mod least_utilization;

@@ -1,10 +1,11 @@
-//! What a placement strategy is: it sees who could take the next slot and names one.
+//! The `Strategy` trait: picks one TaskManager from the candidates for the next slot.
 //!
-//! What it promises: a strategy sees only TaskManagers that can take the slot (room, queue, constraints and preferences
-//! are already considered), in the order of their load; it is asked for each slot that its habit leaves open and sees the
-//! earlier slots of the request. What a strategy must not do: depend on anything but the view, so that the same state gives the same
-//! decision. How to write one: implement [`Strategy`] and register it in `Registry`; `strategies/` has three of a few
-//! lines each, and `tests/scheduler/fixtures.rs` one from outside.
+//! - Candidates are ordered by load and already filtered by capacity, queue, constraints and preferences.
+//! - The strategy is called for each slot that its batch hint does not settle, and sees the earlier slots.
+//! - It must depend only on the `View`, so that the same state gives the same decision.
+//!
+//! To add one, implement `Strategy` and register it in `Registry`. `strategies/` has three short examples,
+//! and `tests/scheduler/fixtures.rs` has an external one.
 
 use std::cmp::Ordering;
 use std::iter::Peekable;

@@ -1,10 +1,11 @@
-//! One request being placed slot by slot, on paper: the index as it is, and on top of it what this request took.
+//! Tentative placement of one request: an overlay of its slots on the capacity index.
 //!
-//! What it promises: the state is only read, so nothing is left behind when the trial is dropped; each slot sees the
-//! earlier ones (their room, the queue's charge, the spread); what a trial places passes the checks of `apply` against
-//! the same state. A slot costs O(log n), because whoever was refused once is never looked at again: within one request
-//! room, queue and spread only get tighter. What it must not do: choose; a strategy does, through `View`.
-//! Tested in `tests/scheduler` against a reference that looks at every TaskManager for every slot.
+//! - The state is only read, so dropping a trial leaves no trace.
+//! - Each slot sees the capacity, queue charge and spread of the earlier ones.
+//! - The result passes the checks of `apply` against the same state.
+//! - A slot costs O(log n). Limits only tighten within a request, so a rejected candidate is never revisited.
+//!
+//! A strategy makes the choices, through `View`.
 
 mod steps;
 

@@ -1,9 +1,8 @@
-//! The configuration of one server, checked as a whole.
+//! Validated configuration of one server.
 //!
-//! What it promises: a `ServerConfig` that exists is complete and consistent in itself; every refusal names the option
-//! and says what to write instead. What it must not do: touch the disk or the network (a taken port or a foreign data
-//! directory shows when the server starts), or hold anything that must be equal on all servers and may change while
-//! they run: that is `domain/model/settings.rs`.
+//! A `ServerConfig` is complete and consistent. Each error names the option and the fix. Validation does no
+//! I/O, so a port in use or a foreign data directory shows only at startup. Cluster-wide settings that change
+//! at run time are in `domain/model/settings.rs`.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,7 +1,6 @@
-//! Consensus as the HTTP server looks at it.
+//! Adapter from consensus to the HTTP server's view of the cluster.
 //!
-//! What it promises: errors keep their meaning; a follower knows how long ago it heard the leader. What it must not do:
-//! decide anything.
+//! It preserves the meaning of errors, and tracks when a follower last heard from the leader.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};

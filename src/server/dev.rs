@@ -1,8 +1,7 @@
-//! `slotkeeper dev`: a whole cluster in one process, to try things out.
+//! `slotkeeper dev`: a development cluster in one process.
 //!
-//! What it promises: three full replicas with real sockets, real logs and folders of their own, and a few TaskManagers
-//! that start nothing; everything stays on loopback; a temporary folder is removed at the end. What it must not do:
-//! anything that a real server does not do.
+//! It runs three ordinary replicas, each with real sockets and its own data directory, and a few TaskManagers
+//! that start no work. All traffic stays on loopback. A temporary directory is removed on exit.
 
 use std::fmt;
 use std::path::PathBuf;

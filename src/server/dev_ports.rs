@@ -1,7 +1,7 @@
-//! The addresses of the servers of `slotkeeper dev`.
+//! Loopback port assignment for `slotkeeper dev`.
 //!
-//! What it promises: a folder that is used again gets the addresses that it had, because a cluster knows its members
-//! by them; without a folder the usual ports are taken where they are free. What it must not do: leave loopback.
+//! A reused directory keeps its addresses, because the membership records them. Without a directory, the
+//! default ports are used if they are free.
 
 use std::io::{self, Write as _};
 use std::net::{Ipv4Addr, TcpListener};

@@ -1,9 +1,8 @@
-//! Watching that the data directory is still where it was.
+//! Watchdog for a data directory that was removed, replaced or hidden by a mount.
 //!
-//! What it promises: a node whose directory was removed, replaced or hidden by another file system ends within seconds.
-//! Files that are open go on taking writes and syncs, and nobody would find them after a restart. It knows the
-//! directory by its lock, so a lock that is removed counts as well. What it must not do: take a file system that does not
-//! answer for a moment for a loss, or look at anything else in the directory. Tested in `tests/durability/lost_disk.rs`.
+//! Open files would keep accepting writes and syncs that no restart could find, so the node exits within
+//! seconds. The directory is identified by its lock file alone; removing that file has the same effect. A
+//! transient file system error is tolerated.
 
 use std::io;
 use std::time::Duration;

@@ -1,9 +1,8 @@
-//! Whether this replica agrees with the others about what was applied.
+//! Divergence check: compares this replica's chain hash with those of the other members.
 //!
-//! What it promises: every replica compares its chain hash with what the others report, at the revisions that they
-//! report, all the time; a replica that a majority contradicts ends itself, because what it would answer can not be
-//! trusted; any other disagreement is told to a person. What it must not do: repair anything, or end a replica that is
-//! merely behind or alone.
+//! The comparison runs continuously, at the revisions that the others report. A replica contradicted by a
+//! majority exits, because its answers cannot be trusted. Any other mismatch is reported to the operator. A
+//! replica that is merely lagging or isolated keeps running.
 
 use std::time::Duration;
 

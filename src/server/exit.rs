@@ -1,18 +1,18 @@
-//! The exit statuses of a server, and why it ended.
+//! Exit statuses of a server, and the errors that map to them.
 //!
-//! What it promises: one status per kind of ending, never reused; a supervisor can tell what a restart can cure from
-//! what needs a person. What it must not do: end the process; only `main` does.
+//! Each kind of exit has its own status, which is never reused, so a supervisor can tell whether a restart
+//! helps. Only `main` ends the process with it.
 //!
-//! | Status | Ending | Restart? |
+//! | Status | Cause | Restart? |
 //! |---|---|---|
-//! | 0 | asked to stop, and stopped in order | – |
-//! | 2 | the command line or the configuration can not be used | no: change it |
-//! | 3 | something outside is missing: a port is taken, another process uses the data directory | yes, later |
+//! | 0 | graceful shutdown on request | – |
+//! | 2 | invalid command line or configuration | no: fix it |
+//! | 3 | a port or the data directory is in use | yes, later |
 //! | 70 | a broken invariant: a panic or a dead task | yes; report it |
-//! | 74 | the disk refused or lost something | after a look at the disk |
-//! | 75 | the data directory can not be trusted or is not this server's | no: see `docs/operations.md` |
-//! | 76 | this replica's state differs from the cluster's | no: replace the member |
-//! | 77 | the data was written by a release that this one can not read | no: use that release |
+//! | 74 | a disk operation failed or lost data | after checking the disk |
+//! | 75 | the data directory is untrustworthy or belongs to another server | no: see `docs/operations.md` |
+//! | 76 | this replica's state diverged from the cluster's | no: replace the member |
+//! | 77 | the data was written by a release that this one cannot read | no: use that release |
 
 use super::config::ConfigError;
 use crate::consensus::{Refusal, StartError, StopReason};

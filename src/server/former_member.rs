@@ -1,7 +1,7 @@
-//! Which server is reached where a member was of a cluster that is to be recovered.
+//! Recovery probe: asks which server, if any, answers at a former member's address.
 //!
-//! What it promises: asks over the API, because that is what clients would reach; a bounded time for each address. What it
-//! must not do: take a silent address for a proof; a member behind a partition can not be asked.
+//! The probe uses the HTTP API, because that is what clients would reach, and has a timeout per address.
+//! Silence proves nothing: the member may be behind a partition.
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{TcpStream, ToSocketAddrs as _};

@@ -1,9 +1,8 @@
-//! Whether the state of this replica keeps its own invariants.
+//! Periodic invariant checker for the applied state.
 //!
-//! What it promises: the numbered invariants of `domain/invariants.rs` are checked on the state in force from time to
-//! time, beside the serving threads; a broken one is named, and the node ends rather than serve from a state that can not
-//! be. What it must not do: hold up the applying (it checks a copy), use more than a small share of one processor
-//! however large the state is, or repair anything.
+//! It checks the invariants of `domain/invariants.rs` on a copy of the state in the background, so it never
+//! blocks `apply`. It uses a small share of one core at any state size. On a violation the node names the
+//! invariant and exits rather than serve corrupt state.
 
 use std::time::Duration;
 

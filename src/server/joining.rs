@@ -1,7 +1,7 @@
-//! How a server with an empty data directory asks a running cluster to take it in, in place of an old member if it has one.
+//! Join request of a server with an empty data directory, optionally to replace an old member.
 //!
-//! What it promises: the request goes to the API of the cluster as any client's would, and may be repeated; who reads the log
-//! learns soon what the server waits for. What it must not do: decide whether the server is taken in; the leader does.
+//! The request uses the cluster's ordinary API and is safe to retry. The leader decides on it. While the
+//! server waits, it logs the reason.
 
 use std::convert::Infallible;
 use std::sync::Arc;

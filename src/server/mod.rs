@@ -1,7 +1,11 @@
-//! One server: its configuration, its wiring, the order in which it stops, and `slotkeeper dev`.
+//! The server process: configuration, wiring, background checks and shutdown.
 //!
-//! What it promises: `node.rs` is the only place that knows every room, and it is straight-line code; a server that
-//! can not go on ends with the exit status of `exit.rs`. What it must not do: hold rules of any room.
+//! - `options`, `values` and `config` parse and validate the configuration.
+//! - `run` is the entry point, `node` wires all modules together, and `exit` defines the exit statuses.
+//! - `signals`, `panic_hook` and `open_files` set up the process.
+//! - `joining`, `replacing` and `recover` add or restore members.
+//! - `divergence_check`, `invariant_checker`, `directory_watch` and `space_watch` are background checks.
+//! - `dev` runs a whole cluster in one process.
 
 pub mod config;
 mod consensus_view;

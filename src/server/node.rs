@@ -1,8 +1,8 @@
-//! One running server: every room wired to the next, and the order in which it stops.
+//! Composition root: wires one server together, from the data directory to the HTTP listener.
 //!
-//! What it promises: straight-line wiring from the data directory up to the HTTP listener; what reaches outside the
-//! process is passed in; a node that can not go on says why, once. Stopping hands leadership over first, then answers
-//! what was accepted, then closes the log. What it must not do: hold rules of any room, or end the process.
+//! - External dependencies are injected.
+//! - A node that cannot continue reports the reason once; the caller ends the process.
+//! - Shutdown transfers leadership, then drains accepted requests, then closes the log.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
-//! The limit of open files of this process.
+//! File descriptor budget of the process.
 //!
-//! What it promises: the soft limit is as high as it may be, and connections of clients leave files for the log, the
-//! snapshots and the peers, however many clients come. What it must not do: keep a server from starting.
+//! The soft limit is raised as far as allowed; a failure to do so never prevents startup. Client connections
+//! are capped so that descriptors remain for the log, snapshots and peers.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 

@@ -1,8 +1,10 @@
-//! The options of `slotkeeper server` as they are written: flags, environment, file.
+//! Raw options of `slotkeeper server`, from flags, the environment and the configuration file.
 //!
-//! What it promises: one list serves all three places, so a flag `--data-dir`, a variable `SLOTKEEPER_DATA_DIR` and a
-//! key `data_dir` can not drift apart; a flag beats the environment and both beat the file; an unknown key in the file
-//! is refused with its line. What it must not do: check what belongs together (that is `config.rs`).
+//! - One definition yields the flag `--data-dir`, the variable `SLOTKEEPER_DATA_DIR` and the key `data_dir`.
+//! - Flags override the environment, which overrides the file.
+//! - An unknown key in the file is an error that names its line.
+//!
+//! `config.rs` validates the combination.
 
 use std::path::{Path, PathBuf};
 

@@ -1,14 +1,12 @@
-//! What a panic does to a server: one line in the log, then, with one exception, the end of the process.
+//! Fail-stop panic hook: logs one line and ends the process.
 //!
-//! What it promises: a panic in any task or thread ends the process with the status of a broken invariant, so that no
-//! server lives on with a dead part; only a panic in the handling of one HTTP request ends that request and nothing
-//! else, so that one poisoned request can not take replica after replica. The end takes less than a second, also where nobody
-//! reads the log. What it must not do: unwind, clean up or hand over; another node takes over from a process that died, not from
-//! one that is in an unknown state.
-//!
-//! A node whose disk has failed is ending already, and its Raft engine may panic on the way. The disk is the reason then,
-//! and what a person has to look at, so it is named and gives the status. In the same way a process that has begun to end
-//! for another reason, or because it was asked to, ends with the status of that. Tested below and in `tests/http/panics.rs`.
+//! - A panic in any task or thread exits with the status of a broken invariant, so no server runs half dead.
+//! - A panic in an HTTP handler fails only that request, so a poison request cannot kill one replica after
+//!   another.
+//! - The exit takes less than a second, even if standard error is blocked.
+//! - There is no unwinding, cleanup or leadership transfer, because the state of the process is unknown.
+//! - openraft may panic after a disk failure. The disk is then reported as the cause and sets the status.
+//! - A process that is already exiting for another reason keeps the status of that reason.
 
 use std::panic;
 use std::sync::atomic::{AtomicBool, Ordering};

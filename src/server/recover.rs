@@ -1,7 +1,7 @@
-//! `slotkeeper recover`: the options, and a new data directory out of what is left of a cluster.
+//! `slotkeeper recover`: builds a new data directory from the surviving directories of a cluster.
 //!
-//! What it promises: every address is checked before anything is opened. What it must not do: start the new server, or
-//! talk to anyone beyond asking whether a former member still listens; no node of the cluster may run meanwhile.
+//! No node of the cluster may be running. Every address is checked before any directory is opened. The only
+//! network traffic is the probe for former members, and the new server is not started.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

@@ -1,10 +1,12 @@
-//! `--replace OLD_ID`: a joined server that takes the place of a lost member, without a person.
+//! `--replace OLD_ID`: automatic replacement of a lost member by a newly joined server.
 //!
-//! What it promises: it asks as an operator would, through the API, until it has the place, and may be started again at any
-//! moment; what stands against it is in the log once, not with every try. Where the leader says that the place can not be had, it gives
-//! up: a member that is restarted later must not lose its place to somebody who has waited for that. What it must not do: decide who gets the place;
-//! the leader does, so that of two who want it one gets it. Only a member whose address this server has goes before
-//! this one has a vote, because the cluster takes no address twice.
+//! - The server retries through the ordinary API until it succeeds, and may be restarted at any point.
+//! - Each obstacle is logged once, not on every retry.
+//! - The leader arbitrates, so only one of two candidates wins.
+//! - If the leader refuses for good, the server gives up. Otherwise a member that restarts later could lose
+//!   its place to a waiting candidate.
+//! - The old member is removed before the new one can vote only if both have the same address, because
+//!   addresses are unique in a cluster.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

@@ -1,8 +1,7 @@
-//! The program `slotkeeper server`: from the options to the exit status.
+//! Entry point of `slotkeeper server`: from options to exit status.
 //!
-//! What it promises: the log is set up before anything happens; a signal that comes at any time stops the server in
-//! order, a second one at once; the last line of the log names the reason and the status. What it must not do: print;
-//! the command line does.
+//! Logging is set up first. At any time, one signal starts a graceful shutdown and a second exits at once.
+//! The last log line gives the reason and the status.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
-//! How a person or a supervisor asks the process to stop.
+//! Shutdown signals: SIGTERM, SIGINT and SIGHUP.
 //!
-//! What it promises: the first SIGTERM, SIGINT or SIGHUP asks for an orderly stop; a second one is left to the caller, who may
-//! end at once. A SIGHUP that whoever started the process has it ignore (`nohup`) stays ignored. What it must not do: stop anything itself.
+//! The first signal requests a graceful shutdown; the caller decides what a second one does. A SIGHUP that
+//! was ignored at startup (`nohup`) stays ignored.
 
 use std::io;
 

@@ -1,9 +1,9 @@
-//! Watching the room on the disk.
+//! Disk space monitor.
 //!
-//! What it promises: below the floor this node takes no new writes as a leader, and hands over to a voter that has room,
-//! while there is still room for what is under way; where none has, it goes on to lead, because the leader's own duties
-//! need one that stays; a person is told in time. What it must not do: free space, or end the node; the log engine would
-//! not open again on a full disk. Tested with real disks in `tests/drills/full_disk.rs`.
+//! It warns the operator as space runs low. Below the floor, a leader refuses new writes and transfers
+//! leadership to a voter with space, while in-flight writes still fit. If no voter has space it stays leader,
+//! because leases and timers need a stable one. The node does not exit, since sled cannot reopen on a full
+//! disk.
 
 use std::time::Duration;
 

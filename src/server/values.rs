@@ -1,7 +1,6 @@
-//! Values of the configuration that people write with units, and addresses.
+//! Parsers for configuration values: durations, byte sizes and addresses.
 //!
-//! What it promises: the same text means the same on the command line, in the environment and in the file; what does
-//! not parse is refused with an example of what would. What it must not do: know any option by name.
+//! Flags, the environment and the file share one syntax. A parse error includes a valid example.
 
 use std::str::FromStr;
 use std::time::Duration;

@@ -1,8 +1,8 @@
-//! Small sealed files that are replaced as a whole or not at all.
+//! Atomic replacement of small, checksummed files.
 //!
-//! A reader finds the old content or the new one, never a mixture, also after a power cut: the new content is
-//! written beside the old, synced, renamed over it, and the directory is synced. Must not be used for anything
-//! written often. Tested through `data_dir/identity.rs` and `tests/storage/faults.rs`.
+//! The new content is written to a temporary file, synced and renamed over the old one; then the directory is
+//! synced. A reader sees the old or the new content, never a mixture, even after a power cut. The two syncs
+//! make this too slow for frequent writes.
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};

@@ -1,8 +1,8 @@
-//! The chain over log entries: each entry carries the hash of the one before it.
+//! Hash chain over log entries.
 //!
-//! The hash of an entry covers the hash before it, its index, its term and its payload, so one hash at the tip
-//! vouches for every entry since the last start of the chain. The chain is local: it starts anew where the log was
-//! purged beyond its end, so hashes of two nodes must not be compared. Tested below and in `log/verify.rs`.
+//! An entry's hash covers the previous hash, its index, its term and its payload, so the last hash
+//! authenticates every entry since the chain started. The chain restarts when the log is purged beyond its
+//! end. It is therefore local: the hashes of two nodes are not comparable.
 
 use serde::{Deserialize, Serialize};
 

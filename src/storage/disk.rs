@@ -1,9 +1,8 @@
-//! The few operations on files whose order and whose failure decide about durability.
+//! Fault injection point for the file operations that determine durability.
 //!
-//! [`Disk`] exists so that tests can record the order of operations, make one of them fail and hold one back; the
-//! log engine itself stays real. It must not grow into a file system: reading, and writing that is followed by one
-//! of these operations before anything depends on it, use `std::fs` directly. Used with faults in
-//! `tests/storage/durability.rs`.
+//! Through `Disk`, tests record the order of these operations, fail one or delay one, while sled stays real.
+//! It is not a file system abstraction: reads, and writes that one of these operations later makes durable,
+//! use `std::fs` directly.
 
 use std::fmt::Debug;
 use std::fs::{self, File};

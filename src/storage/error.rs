@@ -1,9 +1,9 @@
-//! What can go wrong with bytes on disk, and what a person does about it.
+//! Storage errors, with the remedy for each.
 //!
-//! Every error of this room is final for the process that meets it: nothing is retried, nothing is repaired by
-//! cutting. [`Quarantine`] is the class of errors that say that stored bytes are missing or damaged; the node must
-//! then not take part in consensus, because it might have forgotten a promise. Errors are cloneable, because one
-//! failed sync answers many callers. Tested in `tests/storage/quarantine.rs` and `tests/storage/faults.rs`.
+//! Every storage error is fatal for the process: nothing is retried and nothing is repaired by truncation.
+//! `Quarantine` means that stored bytes are missing or corrupt. Such a node must not take part in consensus,
+//! because it may have lost a vote or an acknowledged entry. Errors are cloneable because one failed sync is
+//! reported to many callers.
 
 use std::fmt;
 use std::io;

@@ -1,16 +1,16 @@
-//! The list of every kind of bytes that this room puts on disk, with its version.
+//! Registry of the storage module's on-disk formats and their versions.
 //!
-//! A release reads the versions listed for it and writes the newest. To change a stored shape: raise the version
-//! here, keep a reader for the one before, add the date and the reason to the table, and add golden bytes to the
-//! owner's tests. Nothing else may declare a stored format of this room.
+//! A release reads the versions listed here and writes the newest. To change a format, raise its version,
+//! keep a reader for the previous one, add a row to the table, and add golden bytes to the tests of the type.
 //!
 //! | Kind | Version | Since | Reason |
 //! |---|---|---|---|
-//! | succession | 1 | 2026-12 | a second recovery from a directory gives out nothing again |
-//! | end of the journal | 2 | 2026-12 | says whose it is |
-//! | owner of the log | 1 | 2026-12 | the log of another server is told from this one's |
-//! | journal, its end | 1 | 2026-12 | one sync before an acknowledgement |
-//! | identity, incarnation, tip, record, chunk, vote, purge mark, truncation mark, snapshot | 1 | 2026-11 | first release |
+//! | superseded marker | 1 | 2026-12 | a second recovery from a directory reissues no ids or tokens |
+//! | WAL end marker | 2 | 2026-12 | names its owner |
+//! | log owner | 1 | 2026-12 | detects the log of another server |
+//! | WAL, WAL end marker | 1 | 2026-12 | one sync per acknowledgement |
+//! | identity, incarnation, checkpoint, snapshot | 1 | 2026-11 | first release |
+//! | record, chunk, vote, purge mark, truncation mark | 1 | 2026-11 | first release |
 
 use crate::codec::Format;
 

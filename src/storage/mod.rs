@@ -1,12 +1,13 @@
-//! Bytes on disk: the log in sled under a guard, the snapshots in plain files.
+//! Durable storage: the Raft log in sled behind a write-ahead log, and snapshots in plain files.
 //!
-//! The room keeps entries, a vote, a committed hint, an identity and snapshots, all opaque bytes to it; it knows
-//! neither consensus nor the domain. It promises that what it acknowledged is there after a crash or a power cut, or
-//! that opening says what is missing: loss is never silent, and damage is never repaired by cutting. It may use the
-//! codec only. Every error is final for the process: nothing is retried.
+//! - An acknowledged write survives a crash or power cut, or else opening reports what is missing.
+//! - Corruption is never repaired by truncation.
+//! - Every error is fatal for the process; nothing is retried.
+//! - Payloads are opaque bytes. The module knows neither consensus nor the domain.
 //!
-//! The way through the room: [`DataDir`] locks a directory and knows whose it is; [`LogStore`] opens the log in it;
-//! [`SnapshotStore`] keeps snapshots beside it. Tested beside the code and in `tests/storage/`.
+//! `data_dir` locks and identifies a directory, `log` and `snapshot` are the two stores in it, and `traits`
+//! abstracts them for the simulation. `format`, `chain`, `atomic_file`, `disk` and `error` support all of
+//! them.
 
 mod atomic_file;
 mod chain;

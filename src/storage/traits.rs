@@ -1,7 +1,6 @@
-//! What consensus needs of the disk, as traits: a seam, so that a simulated disk can take the place of sled and files.
+//! Storage traits for consensus, so that a simulated disk can replace sled and the files.
 //!
-//! What it promises: the contracts of [`LogStore`] and [`SnapshotStore`], which are the implementations that ship. What it
-//! must not do: add behaviour. Tested through both.
+//! Their contracts are those of the production implementations, `LogStore` and `SnapshotStore`.
 
 use std::sync::Arc;
 

@@ -1,7 +1,6 @@
-//! The metrics themselves: one group per room that counts.
+//! Metric definitions, grouped by module.
 //!
-//! What it promises: base units (seconds, bytes) in every name; labels with few values only, never an id. What it must
-//! not do: hold a figure that a room decides by.
+//! Names use base units (seconds, bytes). Labels have low cardinality and never hold an id.
 
 use std::borrow::Cow;
 

@@ -1,10 +1,11 @@
-//! Lines on standard error that hold nobody up.
+//! Non-blocking, bounded writer of lines to standard error.
 //!
-//! What it promises: who says something never waits for who reads it; lines come in their order; where the reader stands
-//! still the oldest that wait make room, are counted, and a line in their place says how many were lost. Before the process
-//! ends, what waits is written to a reader that reads. What it must not do: know what a line says.
+//! - A caller never waits for the reader, and lines keep their order.
+//! - If the reader stalls, the oldest lines are dropped and counted, and a line in their place gives the
+//!   count.
+//! - Pending lines are flushed before exit, unless the reader is still stalled.
 //!
-//! `tracing-appender` would lose the newest lines in place of the oldest, and with them the reason why a process ends.
+//! `tracing-appender` would drop the newest lines instead, and with them the reason for an exit.
 
 use std::cell::Cell;
 use std::collections::VecDeque;

@@ -1,8 +1,9 @@
-//! The log: where it goes, in which form, and what it lets through.
+//! Logging setup: destination, format and filter.
 //!
-//! What it promises: log lines go to standard error, because standard output is for data; a bad filter is an error with
-//! the reason, never a silent default; colours are only for a terminal; nobody who logs, or panics, waits for who reads it
-//! (`lines.rs`). What it must not do: print secrets or request bodies; nobody hands it any.
+//! - Logs go to standard error; standard output is for data. Colours are used only on a terminal.
+//! - An invalid filter is an error, never a silent default.
+//! - Neither logging nor a panic blocks on the reader (`lines.rs`).
+//! - Callers must not log secrets or request bodies.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::IsTerminal;

@@ -1,8 +1,7 @@
-//! The registry of one node and its text form.
+//! Metrics registry of one node, and its text exposition.
 //!
-//! What it promises: cloning is cheap and every clone counts into the same registry; encoding never blocks who counts
-//! for longer than one figure. What it must not do: be global; two nodes in one process have two registries. Only
-//! what is lost of the log counts in all of them, because the process has one.
+//! Clones are cheap and share the registry. Encoding blocks an update for at most one metric. The registry is
+//! not global, so nodes in one process stay separate; only the count of dropped log lines is process-wide.
 
 use std::sync::Arc;
 

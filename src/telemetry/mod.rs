@@ -1,8 +1,8 @@
-//! Log format and the metrics registry.
+//! Logging and metrics.
 //!
-//! What it promises: one [`Metrics`] value per node with a registry of its own, so that three nodes in one process do
-//! not mix their figures; every metric has a name, a unit and a help text here and nowhere else. What it must not do:
-//! know any other room, or decide anything from a figure. Only this room names the crates behind it.
+//! `metrics` is the per-node registry, `groups` defines every metric with its unit and help text, and
+//! `timing` has the histogram buckets. `log` sets up logging on the non-blocking writer in `lines`. This
+//! module depends on no other, and no decision is based on a metric.
 
 mod groups;
 mod lines;

@@ -1,4 +1,4 @@
-//! The bounds of the histograms, in one place so that figures of different rooms can be compared.
+//! Histogram buckets, shared so that the metrics of different modules are comparable.
 
 /// Bounds of a latency in seconds: from a tenth of a millisecond to ten seconds.
 pub const LATENCY_BUCKETS: [f64; 16] = [

@@ -1,4 +1,4 @@
-//! The decision core of the agent, step by step.
+//! Unit tests of the slot state machine.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
-//! One client of the load, on a connection to the leader of its own or one that it shares.
+//! One benchmark client, on a dedicated or shared connection to the leader.
 //!
-//! Promises: a call is one request, never repeated; whatever is not a success has a code, the API's or `unreachable`,
-//! `timeout`, `broken`, `unreadable`. Must not: measure.
+//! A call is one request and is never retried. Every failure has a code: the API's, or `unreachable`,
+//! `timeout`, `broken` or `unreadable`.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,7 +1,7 @@
-//! The TaskManagers of a run: registered, kept alive, removed.
+//! Simulated TaskManagers of a benchmark: registration, heartbeats and removal.
 //!
-//! Promises: while the fleet is kept, every TaskManager sends a heartbeat three times in its timeout, also while others are
-//! still being registered; a heartbeat that fails is sent again. Must not: count towards what is measured.
+//! Each sends three heartbeats per timeout, even while others are still registering, and retries a failed
+//! one. This traffic is not measured.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! On what it was measured.
+//! Hardware description for the benchmark report.
 
 use serde::Serialize;
 

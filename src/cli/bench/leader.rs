@@ -1,7 +1,7 @@
-//! Where the leader is: looked up in the background, so that no measured request does it.
+//! Leader discovery in the background, outside the measured requests.
 //!
-//! Promises: whoever could not reach the leader asks for a look, and many asks make one look; without asks there is one every
-//! few seconds, because an old leader that lives on passes requests on and nothing fails. Must not: measure anything.
+//! A client that cannot reach the leader triggers a lookup, and concurrent triggers are coalesced. A lookup
+//! also runs every few seconds, because a former leader forwards requests without any error.
 
 use std::sync::Arc;
 use std::time::Duration;

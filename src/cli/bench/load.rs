@@ -1,9 +1,8 @@
-//! The load: threads of their own on which the clients run, closed loop or open loop.
+//! Load generator: runs the clients in a closed or open loop on dedicated threads.
 //!
-//! Promises: in the open loop a request is due at a fixed time and its latency counts from there, also while all clients
-//! are still busy with earlier ones, so that a slow answer is not hidden by the requests that it held up; what was
-//! never sent before the end is told. The threads do nothing else, and say what processor time they took. Must not:
-//! repeat a request.
+//! In the open loop, latency counts from a request's scheduled time, even if all clients are busy. This
+//! avoids coordinated omission. The report includes the requests that were never sent and the threads' CPU
+//! time. No request is retried.
 
 use std::cell::RefCell;
 use std::ops::Range;

@@ -1,8 +1,10 @@
-//! Wakes the clients of an open loop when their requests are due.
+//! High-resolution timer that wakes open-loop clients when their requests are due.
 //!
-//! The timers of the runtime round up to a millisecond twice, and all of that would count as the latency of the server. Promises: nobody
-//! is woken before the time, and on Linux nobody more than half a millisecond after it, if the thread has a processor; it costs nothing while
-//! nobody waits. Must not: be given a time before one that it was given earlier.
+//! The runtime's timers round up to a millisecond twice, which would count as server latency.
+//!
+//! - A client never wakes early. On Linux it wakes at most 0.5 ms late, if the thread gets a core.
+//! - The timer costs nothing while idle.
+//! - Callers must pass non-decreasing times.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;

@@ -1,8 +1,13 @@
-//! `slotkeeper bench`: measures a cluster under load.
+//! `slotkeeper bench`: a load generator that measures a cluster.
 //!
-//! Promises: it brings TaskManagers and jobs of its own and removes them at the end unless `--keep` says otherwise, also after
-//! Ctrl-C, which prints what was measured until then; where others have any, with whom they would mix, it asks first; every request that was sent in the measured time is in the report, as a success or under the code of its failure. Must
-//! not: do in a measured request what a client would not do. `docs/performance.md` says how to read what it prints.
+//! - It creates its own TaskManagers and jobs, and removes them at the end unless `--keep` is given.
+//! - Ctrl-C also cleans up, and prints the results so far.
+//! - It asks for confirmation if the cluster already has other TaskManagers or jobs.
+//! - Every request sent in the measured window is reported, as a success or under its error code.
+//! - A measured request does only what a real client would do.
+//!
+//! `setup` and `fleet` prepare the cluster, `load` runs each `caller` through a `workload`, and `tally` and
+//! `report` produce the results. `docs/performance.md` explains the output.
 
 mod caller;
 mod fleet;

@@ -1,4 +1,4 @@
-//! The options of `slotkeeper bench`, and what can not be meant.
+//! Options of `slotkeeper bench` and their validation.
 
 use std::time::Duration;
 

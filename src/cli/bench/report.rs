@@ -1,7 +1,7 @@
-//! What a run found, as a table for people and as JSON for scripts.
+//! Benchmark report, as a table or as JSON.
 //!
-//! Promises: the JSON has everything that is needed to judge the figures: hardware, configuration, errors, what the
-//! generator itself cost. Must not: leave out what went wrong.
+//! The JSON includes what is needed to judge the figures: hardware, configuration, errors, and the
+//! generator's own cost.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,6 +1,6 @@
-//! What a run needs around the load: an embedded cluster, jobs, slots that are taken before, and the end of it all.
+//! Benchmark setup and teardown: the embedded cluster, jobs and prefilled slots.
 //!
-//! Promises: what is removed is what begins with the id of the run, and nothing else. Must not: measure.
+//! Teardown removes only objects whose names start with the id of the run.
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
-//! What is counted: latencies by operation, what went wrong by code, and the longest silence.
+//! Benchmark statistics: latency per operation, errors per code, and the longest gap between answers.
 //!
-//! Promises: counting an answer costs no lock and no memory. Must not: know the time; callers say how long something took.
+//! Recording an answer takes no lock and allocates nothing.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,7 +1,6 @@
-//! What one client asks for, request after request.
+//! Workloads: the request sequence of one benchmark client.
 //!
-//! Promises: making a request costs no more than writing a few short texts; the same options give the same sequence of
-//! requests. Must not: send anything or know the time.
+//! The same options give the same sequence. Building a request only writes a few short strings.
 
 use std::collections::VecDeque;
 use std::fmt::Write as _;

@@ -1,4 +1,4 @@
-//! `slotkeeper jobs`: putting, looking at and ending jobs.
+//! `slotkeeper jobs`: creates, inspects and deletes jobs, with one file per subcommand.
 
 mod delete;
 mod get;

@@ -1,4 +1,4 @@
-//! `slotkeeper members list`; also how members look.
+//! `slotkeeper members list`, and the table of members.
 
 use crate::api::cluster::{Cluster, MemberRole, MemberState};
 use crate::cli::context::Context;

@@ -1,4 +1,4 @@
-//! `slotkeeper members`: who belongs to the cluster.
+//! `slotkeeper members`: lists and changes the cluster's membership, with one file per subcommand.
 
 mod add;
 pub(super) mod list;

@@ -1,4 +1,4 @@
-//! `slotkeeper queues get`; also how one queue looks.
+//! `slotkeeper queues get`, and the detail view of a queue.
 
 use super::state_text;
 use crate::api::queues::Queue;

@@ -1,4 +1,4 @@
-//! `slotkeeper queues`: who pays, and the hard ceiling.
+//! `slotkeeper queues`: manages the queues that jobs are charged to, with one file per subcommand.
 
 mod delete;
 mod get;

@@ -1,4 +1,4 @@
-//! `slotkeeper requirements`: what a job declares to want.
+//! `slotkeeper requirements`: manages a job's declared requirements, with one file per subcommand.
 
 mod clear;
 mod get;

@@ -1,4 +1,4 @@
-//! `slotkeeper requirements put`: a declaration from flags (one line) or from JSON (any number of lines).
+//! `slotkeeper requirements put`: declares one requirement from flags, or any number from JSON.
 
 use std::io::Read as _;
 use std::path::{Path, PathBuf};

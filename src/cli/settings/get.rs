@@ -1,4 +1,4 @@
-//! `slotkeeper settings get`; also how settings look.
+//! `slotkeeper settings get`, and the table of settings.
 
 use serde::Serialize;
 use serde_json::Value;

@@ -1,4 +1,4 @@
-//! `slotkeeper task-managers`: looking at TaskManagers and taking them out of service.
+//! `slotkeeper task-managers`: inspects TaskManagers and takes them out of service.
 
 mod cordon;
 mod drain;

@@ -1,4 +1,4 @@
-//! A lane: many requests on one connection, answered in their order, and nothing is repeated.
+//! Tests of the pipelined connection: responses arrive in order and nothing is retried.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The client against scripted servers: what is repeated, under which key, where, and how a call ends.
+//! Tests of retries, idempotency keys, failover and errors against scripted servers.
 
 mod lane;
 mod scripted_server;

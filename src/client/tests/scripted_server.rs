@@ -1,7 +1,7 @@
-//! A server for tests that answers as a script says and records what it was asked.
+//! Mock HTTP server that answers from a script and records its requests.
 //!
-//! Shared by the tests of `client`, `agent` and `cli` (the latter two include this file by its path). It listens on a free
-//! port of 127.0.0.1 and ends when it is dropped.
+//! It listens on a free port of 127.0.0.1 until dropped. The tests of `agent` and `cli` include this file by
+//! path.
 
 #![allow(dead_code)]
 

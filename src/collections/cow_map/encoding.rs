@@ -1,7 +1,4 @@
-//! A [`CowMap`] to and from bytes.
-//!
-//! What it promises: the bytes of any ordered map. What it must not do: show where chunks begin. Tested through `shared_set.rs` and the golden
-//! states.
+//! Serialization of the copy-on-write map. The bytes are those of any ordered map and hide chunk boundaries.
 
 use std::fmt;
 use std::marker::PhantomData;

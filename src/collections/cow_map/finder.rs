@@ -1,11 +1,10 @@
-//! Searches for keys that mostly follow each other.
+//! Finger search in the copy-on-write map, for keys that arrive mostly in order.
 //!
-//! What it promises: it finds what any search finds; a key that stands a few entries behind the last one costs a few comparisons in place of a
-//! dozen, and any other key these few on top. What it must not do: trust a position, because entries come and go between two
-//! searches. Tested below.
+//! A key shortly after the previous one costs a few comparisons instead of a dozen; any other key costs those
+//! few extra. The saved position is only a hint, because the map may change between searches.
 //!
-//! The slots of one command are spread over TaskManagers in the order of their names, and each is looked for in several maps. Where zones take
-//! turns in that order, the next one of a zone stands some entries further on.
+//! A command spreads its slots over TaskManagers in name order, and each name is looked up in several maps.
+//! When zones alternate in that order, the next TaskManager of a zone is a few entries ahead.
 
 use super::CowMap;
 

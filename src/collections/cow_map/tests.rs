@@ -1,4 +1,4 @@
-//! The map against `BTreeMap`, and how full its chunks are.
+//! Model tests of the copy-on-write map against `BTreeMap`, and tests of chunk occupancy.
 
 use std::collections::BTreeMap;
 

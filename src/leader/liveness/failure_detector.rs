@@ -1,9 +1,12 @@
-//! Verdicts on holders of leases: who is lost, and how many may be at once.
+//! Failure detector: expires silent TaskManagers and jobs, under a rate limit.
 //!
-//! What it promises: nobody is judged before the lease ran out; at most `expiries_per_second_max` TaskManagers, and as
-//! many jobs, in any second; nobody at all while more than `mass_loss_share_percent` of all TaskManagers are silent
-//! together, because then the fault is more likely on this side, after which every job has its full lease again; nobody while what was sent to a process that stood still may not have
-//! been heard. What it must not do: change the state; a verdict is a command that names the epoch it judged.
+//! - No holder is expired before its lease runs out.
+//! - At most `expiries_per_second_max` TaskManagers, and as many jobs, expire in any second.
+//! - Nothing expires while more than `mass_loss_share_percent` of the TaskManagers are silent, because the
+//!   fault is then more likely the leader's. Afterwards every job gets a full lease again.
+//! - After a process pause, nothing expires until heartbeats sent during the pause can have been read.
+//!
+//! An expiry is a command that names the epoch it applies to.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

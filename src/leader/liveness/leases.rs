@@ -1,11 +1,13 @@
-//! Leases on the monotonic clock, in the memory of one leadership session.
+//! In-memory lease table of one leadership session, on the monotonic clock.
 //!
-//! What it promises: a holder that was told "go on for d" is not due earlier than d after its message arrived; a
-//! holder that nobody in this session has heard of is not due before the full timeout plus grace; nobody is due while
-//! all are spared; a verdict that is on
-//! its way to the log is remembered until it is known, so that no heartbeat is answered behind its back. Every operation
-//! is O(log n), finding who is due is O(log n + due). What it must not do: read a clock, touch the log, or decide how
-//! many may be lost at once (`liveness/failure_detector.rs` does). Tested below.
+//! - A lease granted for a duration d expires no earlier than d after the holder's message arrived.
+//! - A holder not yet heard in this session gets the full timeout plus grace.
+//! - No lease expires while expiry is suspended for all holders.
+//! - An expiry in flight is remembered until its result is known, so no heartbeat renews that lease
+//!   meanwhile.
+//! - Operations cost O(log n); listing the due holders costs O(log n + due).
+//!
+//! The caller passes in the time. `failure_detector.rs` limits how many leases expire at once.
 
 use std::collections::{BTreeSet, HashMap};
 use std::hash::Hash;

@@ -1,9 +1,12 @@
-//! The leases of one leadership session, kept in step with the applied state, and the answers to heartbeats.
+//! Lease tracker: keeps one session's leases in step with the applied state, and answers heartbeats.
 //!
-//! What it promises: a heartbeat is answered from the applied state and only while no verdict on its sender is on its
-//! way; a lease exists for every TaskManager that is not lost and for every running job with a lease. What it must not
-//! do: answer a heartbeat that no read barrier followed (`heartbeats.rs` brings it), or decide how many may be lost at
-//! once (`liveness/failure_detector.rs` does). Locks: leases first, then the state, both for microseconds.
+//! - Every TaskManager that is not lost has a lease, as has every running job that asked for one.
+//! - A heartbeat is answered from the applied state, and only after a read barrier.
+//! - A heartbeat is not answered while the expiry of its sender is in flight.
+//! - Lock order: leases, then state. Both are held for microseconds.
+//!
+//! `leases` is the lease table, `failure_detector` expires silent holders, `reconcile` compares reported with
+//! assigned slots, and `timers` fires the deadlines of the replicated state.
 
 pub(crate) mod failure_detector;
 pub(crate) mod leases;

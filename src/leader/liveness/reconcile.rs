@@ -1,10 +1,13 @@
-//! What TaskManagers say they hold, against what the state says they should.
+//! Reconciliation of the slots that a TaskManager reports against those assigned to it.
 //!
-//! What it promises: work is called not held only when a TaskManager left it out of two heartbeats in a row, the second
-//! of which arrived after the first was answered; when it had been confirmed before either arrived; and when the
-//! heartbeat is of a generation that has it. So a grant or a confirmation that is on its way is never held against
-//! anybody. A heartbeat that does not say what is held says nothing, for or against. What it must not do: change the
-//! state; a verdict is a command that names the registration. Tested below and in `tests/leader/held.rs`.
+//! An allocation counts as not held only if all of the following are true, so a grant or confirmation in
+//! flight is never mistaken for lost work:
+//! - Two consecutive heartbeats omit it, and the second arrived after the first was answered.
+//! - It was confirmed before either heartbeat arrived.
+//! - The generation in the heartbeat includes it.
+//!
+//! A heartbeat without a list of held slots is no evidence either way. The result is a command that names the
+//! registration.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;

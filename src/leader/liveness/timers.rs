@@ -1,9 +1,10 @@
-//! Ends what is due by the state's own clock: drains, unconfirmed grants, tombstones. Keeps that clock going.
+//! Timer for deadlines in the replicated state: drains, unconfirmed grants and tombstones.
 //!
-//! What it promises: nothing polls; the leader sleeps until `State::due_at` and then submits one `ExpireDue`, and again
-//! while there is more. While nothing else is decided it does so every half minute, so that the time is in the log: what
-//! is not there is lost with the leader, and a record takes no more than a minute. What it must not do: decide what is due;
-//! `apply` does, by the logical time of the round.
+//! The leader sleeps until `State::due_at`, then submits `ExpireDue` until nothing is due. `apply` decides
+//! what expires, by the round's logical time.
+//!
+//! An idle leader also submits `ExpireDue` every 30 s to record the time in the log. Unrecorded time is lost
+//! on failover, and one record advances the clock by at most a minute.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,9 +1,9 @@
-//! Deciding one round: what arrived, then whoever wants slots.
+//! Batch builder: decides the contents of one round.
 //!
-//! What it promises: within a round commands come first, in their order of arrival, because what they free is given out
-//! in the same round; then everybody who wants slots, in the order of `scheduling/pass.rs`. A key that was answered before is
-//! answered the same, and a key that waits waits once. What it must not do: propose, or answer from anything that a
-//! failed round could take back.
+//! - Commands come first, in arrival order, so that the slots they free are granted in the same round.
+//! - Requests for slots follow, in the order of `scheduling/pass.rs`.
+//! - A repeated idempotency key gets the stored answer, or joins the request that already waits under it.
+//! - No answer is based on state that a failed round could roll back.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
-//! What comes back of a proposed round, and what its callers are told.
+//! Commit handling: answers the callers of a proposed round once its result is known.
 //!
-//! What it promises: an outcome is told only from the applied result; the leader's copy and the replica must have come
-//! to the same chain hash, or this node stops. What it must not do: decide anything anew.
+//! Outcomes come only from the applied result. The speculative state and the replica must reach the same
+//! chain hash; otherwise this node stops.
 
 use std::sync::Arc;
 use std::time::Instant;

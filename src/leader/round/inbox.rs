@@ -1,7 +1,6 @@
-//! The two lanes that feed the round loop: the leader's own duties, and clients' work.
+//! Inbox of the round loop: two bounded queues, for internal commands and for client work.
 //!
-//! What it promises: duties first; both bounded; whatever is refused is answered. What it must not do: look into what it
-//! carries.
+//! Internal commands have priority. A rejected submission is always answered.
 
 use std::collections::VecDeque;
 

@@ -1,10 +1,12 @@
-//! The loop of one session: take what arrived, decide it as one round, propose it, answer when it is applied.
+//! The round loop: batches submissions into a round, proposes it, and answers once it is applied.
 //!
-//! What it promises: an idle loop decides at once, a busy one decides everything that arrived meanwhile as one round, and
-//! rounds keep the distance that `round/pace.rs` asks for;
-//! at most `rounds_in_flight_max` rounds are proposed and not answered; answers are given only from what was applied
-//! here; when the session ends, everybody who waits is answered and told whether something may have happened. What it
-//! must not do: keep a lone caller waiting. Tested in `tests/leader`.
+//! - An idle loop decides at once. A busy loop batches everything that arrived meanwhile.
+//! - Rounds are pipelined: at most `rounds_in_flight_max` are proposed and unanswered.
+//! - Answers come only from locally applied results.
+//! - When the session ends, every waiting caller learns whether its submission may have taken effect.
+//!
+//! `supervisor` opens a session and runs this loop in it. A `submission` arrives through `inbox`, `builder`
+//! decides it against `speculation`, and `commit` answers it. `pace` sets the delay between rounds.
 
 pub(crate) mod builder;
 pub(crate) mod commit;

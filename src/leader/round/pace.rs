@@ -1,9 +1,12 @@
-//! How soon one round may follow another.
+//! Adaptive batching delay between rounds.
 //!
-//! A round costs three servers about as much as ten requests do, whatever is in it: syncs, packets, threads that wake. So many
-//! small rounds would take the processor from the requests. What it promises: after a round of one command the next begins
-//! at once, so that a lone client never waits; after a larger one there is a pause for company, longer the larger it was, and never
-//! long. It goes by the clock that timers go by. What it must not do: hold back a round for want of commands.
+//! A round has a fixed cost (syncs, packets, wake-ups) of about ten requests, so many small rounds waste CPU.
+//!
+//! - After a round of one command the next starts at once, so a single client never waits.
+//! - After a larger round there is a short, bounded pause that grows with the size of that round.
+//! - The loop never waits for a batch to fill.
+//!
+//! The pause is measured on the same clock as the timers.
 
 use std::time::Duration;
 

@@ -1,9 +1,11 @@
-//! The leader's own copy of the state, ahead of the applied one, and the round that is being decided on it.
+//! Speculative state: the leader's copy, which runs ahead of the applied state, and the round being built on
+//! it.
 //!
-//! What it promises: what is decided is applied to the copy at once, so that later requests of the round, and the next
-//! round, see it; the sealed round gives every replica exactly what it gave the copy. A round that decided nothing
-//! leaves the copy untouched. What is decided here and applied there is twice in memory, so the copy is taken anew now and
-//! then. What it must not do: plan, or wait for anything.
+//! - A decision is applied to the copy at once, so later requests and rounds see it.
+//! - The sealed round has the same effect on every replica as it had on the copy.
+//! - An empty round leaves the copy unchanged.
+//! - Each change exists twice in memory, in the copy and in the replica, so the copy is refreshed
+//!   periodically.
 
 use std::sync::Arc;
 

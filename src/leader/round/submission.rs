@@ -1,8 +1,9 @@
-//! How a submission travels from its caller to the round loop and its answer back.
+//! A queued submission and its reply channel.
 //!
-//! What it promises: a submission is either claimed by the loop, and then it may happen, or abandoned by its caller, and
-//! then it never does; never both. A claimed submission that the loop lets go of ends as `OutcomeUnknown`, so that no
-//! path can forget to say so. What it must not do: look at what is submitted.
+//! - A submission is either claimed by the loop and may take effect, or abandoned by its caller and never
+//!   does.
+//! - A claimed submission that is dropped unanswered resolves to `OutcomeUnknown`, so no code path can omit
+//!   that.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};

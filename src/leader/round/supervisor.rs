@@ -1,8 +1,8 @@
-//! The life of the round loop: waiting for leadership, opening a session, serving it, and again.
+//! Supervisor of the round loop: waits for leadership, opens a session, serves it, and repeats.
 //!
-//! What it promises: exactly one loop per node; every submission that reaches it is answered; a session opens only
-//! after its `Begin` record is applied here, on a copy of exactly that state. What it must not do: plan or decide
-//! (`round/mod.rs` does, within a session).
+//! - Each node runs exactly one.
+//! - Every submission that reaches it is answered.
+//! - A session opens only after its `Begin` record is applied locally, on a copy of exactly that state.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

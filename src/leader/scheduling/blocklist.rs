@@ -1,11 +1,12 @@
-//! Where work failed to start a moment ago, so that the next grants go elsewhere for a while.
+//! Temporary blocklist, with exponential backoff, of TaskManagers on which work failed to start.
 //!
-//! What it promises: after a failure the job stays away from the TaskManager for a second, and twice as long after each
-//! further one, up to five minutes; when several jobs have failed there since anything last started, everybody stays
-//! away, for half a minute at most. Then the TaskManager is tried again, so nothing waits for ever. Bounded; a new
-//! registration begins with a clean record, a quiet time after the last failure too. What it must not do: refuse
-//! anything in the state. It is opinion, kept in the memory of one leadership session: a new leader knows nothing of it
-//! and finds out by at most one more failure for each. Tested below and in `tests/leader/start_failures.rs`.
+//! - After a failure the job avoids that TaskManager for 1 s, doubling with each failure up to 5 min.
+//! - If several jobs have failed there since the last successful start, all jobs avoid it for at most 30 s.
+//! - Every block expires, so nothing waits forever.
+//! - A new registration, or a period without failures, clears the record. The number of records is bounded.
+//!
+//! The blocklist is advisory and lives in the memory of one session. A new leader relearns each entry at the
+//! cost of at most one more failure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};

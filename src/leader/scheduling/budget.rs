@@ -1,7 +1,6 @@
-//! Where the round loop asks the scheduler.
+//! The round loop's calls to the scheduler, and their budget per round.
 //!
-//! What it promises: the plan of a dry run and the plan of a decision are the same call on the same copy. What it must
-//! not do: apply anything.
+//! A dry run and a real decision make the same call on the same speculative state.
 
 use std::time::{Duration, Instant};
 

@@ -1,9 +1,11 @@
-//! Giving out slots within a round: waiting requests and declarations.
+//! Scheduling pass: grants slots to waiting requests and declared requirements within one round.
 //!
-//! What it promises: requests go by priority, then by arrival; nobody who asks later passes somebody who waits and
-//! could be served; a request whose wait is over is decided with what there is; at each priority declarations go before requests. One round
-//! tries as many as fit into a bounded time: the first in order, and, should there be more, those behind them in turn, so that nobody is left
-//! out for ever. What it must not do: look again at requests that found no place while no capacity has come.
+//! - Requests are served by priority, then by arrival. A later request never overtakes one that could be
+//!   served.
+//! - At equal priority, requirements go before requests.
+//! - A request whose wait has expired is decided with the capacity at hand.
+//! - A pass is bounded in time. It tries the head of the queue, then the rest round-robin, so none starves.
+//! - A request that did not fit is not retried until capacity is added or freed.
 
 use std::ops::Bound;
 use std::time::{Duration, Instant};

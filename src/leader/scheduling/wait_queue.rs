@@ -1,8 +1,7 @@
-//! Allocation requests that wait for capacity.
+//! Priority queue of allocation requests that wait for capacity.
 //!
-//! What it promises: higher priority first, then the longer wait; two requests under one key are one, with several who
-//! ask. What it must not do: plan, read a clock, or bound itself; the round loop brings
-//! the time, the decisions and the bound.
+//! The order is priority, then arrival. Requests with the same idempotency key share one entry. The round
+//! loop supplies the time and enforces the size limit.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Instant;

@@ -1,6 +1,4 @@
-//! Any TaskManager that fits, as Flink's mode `NONE`: stays on one for as long as it takes slots.
-//!
-//! What it promises: few TaskManagers per request. What it must not do: care which.
+//! First-fit placement (Flink's mode `NONE`): fills one TaskManager before the next, so a request uses few.
 
 use super::super::strategy::{BatchHint, Candidate, Order, Strategy, View};
 

@@ -1,7 +1,7 @@
-//! The least loaded TaskManager first, as Flink's mode `SLOTS`: spreads the load.
+//! Least-loaded placement (Flink's mode `SLOTS`), which spreads the load.
 //!
-//! What it promises: each slot goes where the dominant share of what is taken is smallest, extended resources
-//! included. What it must not do: look ahead.
+//! Each slot goes greedily to the TaskManager with the smallest dominant share in use, extended resources
+//! included.
 
 use super::super::strategy::{BatchHint, Candidate, Order, Strategy, View};
 

@@ -1,7 +1,6 @@
-//! The most loaded TaskManager that fits first, as Flink's mode `MIN_RESOURCES`: packs, so that others stay empty.
+//! Bin-packing placement (Flink's mode `MIN_RESOURCES`), which keeps other TaskManagers empty.
 //!
-//! What it promises: each slot goes where the dominant share of what is taken is largest and still leaves room for it.
-//! What it must not do: look ahead.
+//! Each slot goes greedily to the TaskManager with the largest dominant share in use that still fits it.
 
 use super::super::strategy::{BatchHint, Candidate, Order, Strategy, View};
 

@@ -1,7 +1,7 @@
-//! Giving slots to candidates, as many in one step as the strategy's habit allows.
+//! Batched placement: assigns as many slots per step as the strategy's batch hint allows.
 //!
-//! What it promises: the same slots in the same order as if the strategy were asked for each; a step costs what it changes, and
-//! not a walk per slot. What it must not do: choose. Tested in `tests/scheduler`, where the reference asks for each slot.
+//! The slots and their order are the same as with one call to the strategy per slot. A step costs time in
+//! proportion to what it changes, not a search per slot.
 
 use crate::domain::capacity::{EquivalenceClass, Group, Shared, add_all};
 use crate::domain::{Labels, Placement, ResourceProfile, TaskManagerId, check};

@@ -1,11 +1,13 @@
-//! Who a data directory belongs to, and the one life it has.
+//! The identity and incarnation files of a data directory.
 //!
-//! An incarnation is minted when a directory is first used and never changes: a copy or a wiped and refilled
-//! directory can be told from the original. The identity follows when the node has joined a cluster; it contains
-//! the incarnation and replaces its file. Both files are sealed and replaced as a whole. Each saved identity has the
-//! next revision, which the tip record repeats, so that an old file in the place of a newer one is noticed. This
-//! module only reads and writes them; what a mismatch means is decided in `data_dir/mod.rs` and `log/mod.rs`. Tested below
-//! and in `tests/storage/`.
+//! - The incarnation is generated on first use and never changes, so a wiped and refilled directory differs
+//!   from the original.
+//! - The identity is written when the node joins a cluster. It contains the incarnation and replaces its
+//!   file.
+//! - Both files are checksummed and replaced atomically.
+//! - Each save increments the identity's revision. The checkpoint repeats it, which exposes a stale file.
+//!
+//! `data_dir/mod.rs` and `log/mod.rs` decide what a mismatch means.
 
 use std::path::{Path, PathBuf};
 

@@ -1,7 +1,7 @@
-//! The lock of a data directory: one process uses it at a time.
+//! Exclusive file lock on a data directory.
 //!
-//! It promises that the lock ends with its value, whatever child processes still hold. What it must not do: replace its file, by which a
-//! directory is known again. Tested in `data_dir/mod.rs` and `tests/storage/`.
+//! Dropping the value releases the lock, even if a child process inherited the descriptor. The lock file is
+//! never replaced, because a running server recognises its directory by that file.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::path::{Path, PathBuf};

@@ -1,19 +1,23 @@
-//! The data directory of a node: its lock, its identity, its floor of free space.
+//! The data directory of a node.
 //!
 //! ```text
 //! lock          held for the life of the process, never replaced
-//! incarnation   until there is an identity
-//! identity      who the directory belongs to
-//! tip           what was acknowledged last
-//! log/          the log engine's files
+//! incarnation   present until the node has an identity
+//! identity      the node and cluster that own the directory
+//! tip           the checkpoint of the log
+//! journal       the write-ahead log
+//! journal-end   the end marker of the write-ahead log
+//! log/          sled's files
 //! snapshots/    one plain file per snapshot
-//! succeeded     only where a new cluster was begun in place of the directory's own
+//! succeeded     present only if a recovery superseded this cluster
 //! ```
 //!
-//! It promises that one process uses a directory, that directories it creates are durable, and that data without an
-//! identity, or with that of another directory, is refused. A [`DataDir`] is a handle: clones share
-//! the lock, which is let go when the last of them and of the stores opened from them is dropped. Tested below and
-//! in `tests/storage/quarantine.rs`.
+//! - One process at a time uses a directory (`lock`). Clones of a `DataDir` share the lock, which is released
+//!   when the last clone and the last store opened from it are dropped.
+//! - Directories created here are durable.
+//! - Data without an identity (`identity`), or with that of another directory (`owner`), is refused.
+//!
+//! `space` measures free disk space, and `superseded_marker` reads and writes the file `succeeded`.
 
 pub(crate) mod identity;
 pub(crate) mod lock;

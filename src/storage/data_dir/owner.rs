@@ -1,7 +1,7 @@
-//! Whose a data directory is, as each of its files that name it says.
+//! Ownership check: detects a file that was copied in from another data directory.
 //!
-//! The identity, the tip record, the journal, the end of the journal and the log do. It promises that one of them that was put there from
-//! another directory is told from the others. What it must not do: say what to do about it. Tested in `tests/storage/foreign_files.rs`.
+//! The identity, the checkpoint, the write-ahead log, its end marker and the log each name their owner. A
+//! foreign file disagrees with the others.
 
 use std::fmt;
 use std::path::Path;

@@ -1,8 +1,8 @@
-//! How much of the file system is left, and the floor under which the node stops taking writes.
+//! Free disk space, and the floor below which the node refuses writes.
 //!
-//! The log engine cannot be opened again on a full disk, so the node must stop while there is still room. The floor
-//! is the larger of 512 MiB and four times the data, unless the operator sets another. This module measures; the
-//! directory refuses to open below the floor, and the leader refuses proposals. Tested below.
+//! sled cannot reopen on a full disk, so the node must stop writing early. The default floor is the larger of
+//! 512 MiB and four times the size of the data. Below it, the directory does not open and the leader refuses
+//! proposals.
 
 use std::fs;
 use std::path::Path;

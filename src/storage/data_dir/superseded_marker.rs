@@ -1,8 +1,11 @@
-//! The mark in a directory in place of whose cluster a new one was begun: from this directory, or from another one, as its server has found out.
+//! Superseded marker: the file `succeeded`, which says that a recovery replaced this directory's cluster.
 //!
-//! What it promises: where the new cluster begins from the directory, it is durable before that can exist. It says in which restore epoch that began, so that another
-//! recovery from the same directory gives out nothing again. What it must not do: judge; `consensus` refuses to start a server on it,
-//! and counts on from it.
+//! It is written by a recovery from this directory, or by a server that learns of a recovery from another
+//! one.
+//!
+//! - In a recovery from this directory, the marker is durable before the new cluster can exist.
+//! - It stores the new restore epoch, so a second recovery from the directory reissues no ids or tokens.
+//! - `consensus` refuses to start a server on a marked directory.
 
 use std::path::PathBuf;
 

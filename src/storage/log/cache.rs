@@ -1,7 +1,7 @@
-//! The whole live log in memory, from which every read is answered.
+//! Log cache: the whole live log in memory, which serves every read.
 //!
-//! The mirror is ahead of the disk: what is appended is readable at once and durable later. It checks that requests
-//! make sense, so that nothing nonsensical reaches the disk, and does nothing else. Tested below.
+//! The cache runs ahead of the disk: an appended entry is readable at once and durable later. It also
+//! validates requests, so that an invalid one never reaches the disk.
 
 use std::collections::VecDeque;
 

@@ -1,9 +1,14 @@
-//! The log store: entries, vote and committed hint, durable when the callback says so.
+//! Durable log store for entries, the vote and the committed hint.
 //!
-//! A [`LogStore`] is a handle on a mirror in memory, a writer thread and a watchdog thread. Reads are answered from
-//! the mirror; writes change the mirror at once and are acknowledged through their [`Done`], in order, after the
-//! journal, or engine and tip record, are synced. After the first error every later request is answered with it. The store
-//! knows neither what entries mean nor who leads. Tested in `tests/storage/`.
+//! - Reads are served from memory (`cache`).
+//! - A write updates the cache at once and is queued (`write_queue`) for the writer thread (`writer`).
+//! - `Done` callbacks run in order, after the write-ahead log (`wal`), or `sled` and the checkpoint, are
+//!   synced.
+//! - After the first error, every later request fails with that error.
+//! - Entries are opaque bytes.
+//!
+//! `verify` checks the log at startup, `salvage` reads a damaged one, `watchdog` detects a hung disk, and
+//! `statistics` holds counters.
 
 pub(crate) mod cache;
 pub(crate) mod salvage;

@@ -1,9 +1,11 @@
-//! What a log holds, read also where damage keeps it from opening.
+//! Salvage: reads the intact entries of a log that is too damaged to open.
 //!
-//! The log of a member that does not start is no use to that member, but what is whole in it can fill what others have lost. So the
-//! engine's file is read as bytes, value by value: each has its own envelope and each entry its own checksum. It promises that every entry
-//! that it gives is as it was written, and that it names no entry as the one before it that was not. What it must not do:
-//! put logs together (`consensus/recovery/log_merge.rs` does), or write. Tested in `tests/storage/remains.rs`.
+//! Those entries can fill gaps in the logs of other members (`consensus/recovery/log_merge.rs`). sled's file
+//! is scanned as raw bytes, relying on each value's envelope and each entry's checksum.
+//!
+//! - Every returned entry is exactly as it was written.
+//! - A predecessor is reported only if it really preceded the entry.
+//! - Nothing is written.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs;

@@ -1,6 +1,4 @@
-//! Figures of a log store.
-//!
-//! What it promises: counts since the store was opened; nothing is decided by them.
+//! Counters of a log store since it was opened. They serve monitoring only.
 
 use std::time::Duration;
 

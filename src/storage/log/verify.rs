@@ -1,20 +1,16 @@
-//! Whether the log that was found is the log that was acknowledged.
+//! Crash recovery: verifies at startup that the log contains everything that was acknowledged.
 //!
-//! The engine may hold more than the tip record says, because a crash can fall between the sync of the engine and
-//! the sync of the tip: that surplus was never acknowledged, it is whole, and it is kept. The engine must not hold
-//! less. Every step of the writer leaves one of these states behind, and only these are accepted:
+//! sled may be ahead of the checkpoint, because a crash can fall between their two syncs. That surplus is
+//! intact and is kept. sled must never be behind. Only these states are accepted:
+//! - After appends, votes and purges, sled holds a prefix of the steps since the checkpoint, each with a
+//!   higher sequence number than the checkpoint.
+//! - A truncation is a separate step with its own sync and checkpoint. A log shorter than the checkpoint is
+//!   thus valid only if the newest step is a truncation whose mark names the same old end as the checkpoint.
 //!
-//! * appends, votes and purges: the engine holds a prefix of the steps after the tip, each later than the tip by its
-//!   sequence number;
-//! * a truncation is written, synced and followed by a tip record on its own, so a shorter log than the tip's is
-//!   meant only if the newest step of all is a truncation, and its mark names the very end that the tip names.
+//! Steps in the write-ahead log that sled lacks are replayed (`lacking`).
 //!
-//! What the journal holds of the steps after the tip is given to the engine again, as far as it is lacking there
-//! ([`lacking`]).
-//!
-//! Everything else is a quarantine. Nothing is repaired by cutting: the only tail that disappears is one that the
-//! engine itself could not read behind its last sync, and the comparison proves that nothing acknowledged was in it.
-//! Tested in `tests/storage/quarantine.rs`, `faults.rs` and `power_cut.rs`.
+//! Any other state quarantines the node. Nothing is repaired by truncation. Only a torn tail after sled's
+//! last sync disappears, and the comparison proves that it held nothing acknowledged.
 
 use super::sled::scan::Scan;
 use super::wal::checkpoint::{Checkpoint, CheckpointFile, Position};

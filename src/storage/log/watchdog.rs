@@ -1,10 +1,9 @@
-//! Notices a disk that hangs.
+//! Watchdog for a hung disk.
 //!
-//! A sync that never returns cannot be interrupted, so a thread beside the writer looks at the step under way. When it
-//! has seen the step for longer than the limit, the store has failed: whoever waits gets an error, the fatal channel
-//! fires, and should the sync return after all, nothing is acknowledged. A process that stood still (stopped, or its
-//! machine suspended) blames no disk: time in which the thread itself did not run does not count. Tested here and in
-//! `tests/storage/durability.rs`.
+//! A blocked sync cannot be interrupted, so a second thread observes the writer's current step. If the step
+//! exceeds the limit, the store fails: waiting callers get an error, the fatal channel fires, and a late sync
+//! acknowledges nothing. Time during which the watchdog itself did not run (a stopped process, a suspended
+//! machine) does not count.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

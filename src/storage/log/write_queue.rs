@@ -1,10 +1,9 @@
-//! What the callers of the log, its writer and its watchdog share: mirror, queue, and the first fatal error.
+//! Write queue shared by the log's callers, its writer and its watchdog.
 //!
-//! A request changes the mirror and enters the queue under one lock, so the order of the queue is the order in which
-//! the mirror changed. Once a fatal error is latched, nothing is acknowledged any more: requests in the queue and
-//! under way are answered with the error, and so is everything that comes later; whoever is answered so can look the
-//! error up. Callbacks run outside the lock. Tested in `tests/storage/durability.rs`, and with thousands of interleavings in
-//! `tests/concurrency`.
+//! - A request updates the cache and enters the queue under one lock, so both see the same order.
+//! - The first fatal error is latched. Queued, in-flight and later requests all fail with it, and it is
+//!   visible before any of their callbacks runs.
+//! - Callbacks run outside the lock.
 
 use std::collections::VecDeque;
 use std::sync::PoisonError;

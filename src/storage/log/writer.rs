@@ -1,12 +1,13 @@
-//! The one thread that writes to the journal and to the log engine.
+//! The log's single writer thread, with group commit.
 //!
-//! It takes everything that is queued and does it in order in as few steps as it can. A step that only adds a little to
-//! the log goes into the journal, is synced there, and its callers are answered; the engine gets it when the journal is
-//! full. Every other step, and that one, is: write the values of all that the engine lacks, sync the engine, write and sync
-//! the tip record, answer the callers. All appends of such a step that follow each other share records. A truncation is a
-//! step of its own, because only then can recovery tell a log that was cut on purpose from one that lost its end. After
-//! the engine was written, or when there is nothing else to do, a few keys are removed that a purge left over. The first error
-//! ends the thread. Tested in `tests/storage/durability.rs`, `steps.rs` and `model.rs`.
+//! It drains the queue and executes the requests in order, in as few steps as possible.
+//!
+//! - A small step that only adds data is written to the write-ahead log, synced and acknowledged.
+//! - Any other step, or a full WAL, causes a checkpoint: write all that sled lacks, sync sled, write and sync
+//!   the checkpoint, then acknowledge. Consecutive appends share records.
+//! - A truncation is always a separate step, so that recovery can tell it from a lost tail.
+//! - After a write to sled, or when idle, the thread deletes a few keys left over from a purge.
+//! - The first error ends the thread.
 
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::Arc;

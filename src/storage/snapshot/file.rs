@@ -1,9 +1,11 @@
-//! The layout of a snapshot file.
+//! File format of a snapshot.
 //!
-//! A sealed head (cluster, index, term, the caller's meta), the body as it is, the length of the body (8 bytes, little
-//! endian) and the CRC32C of everything before it (4 bytes). The length comes last so that a body of unknown length
-//! can be streamed. A file is written under an unfinished name and renamed when it is synced and was read back whole.
-//! Tested below and in `tests/storage/snapshots.rs`.
+//! 1. A checksummed header: cluster, index, term and the caller's metadata.
+//! 2. The body, unchanged.
+//! 3. The length of the body (8 bytes, little endian). It comes last so that a body can be streamed.
+//! 4. The CRC32C of everything before it (4 bytes).
+//!
+//! A file keeps a temporary name until it has been synced and read back intact.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read, Write};

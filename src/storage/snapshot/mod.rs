@@ -1,11 +1,11 @@
-//! Snapshots: one plain file each, whole or not there at all.
+//! Snapshot store: one plain file per snapshot, published atomically.
 //!
-//! A snapshot is written beside its name, synced, read back and checked; only then it is renamed, its directory synced,
-//! and older ones go. What does not read back is an error as one that could not be written, and never a snapshot. The
-//! newest two are kept. Reading checks every byte: a damaged newest snapshot is set aside under another name and the one
-//! before it is used, but only if the log still goes back to it; otherwise the node is in quarantine. Meta and body are
-//! the caller's bytes. The layout of a file is in `snapshot/file.rs`. Tested below, in
-//! `tests/storage/snapshots.rs` and with faults in `tests/storage/faults.rs`.
+//! - A snapshot is written under a temporary name, synced, read back and verified. Only then is it renamed
+//!   and the directory synced. A failed read-back counts as a failed write.
+//! - The newest two snapshots are kept.
+//! - Reading verifies every byte. If the newest snapshot is corrupt, it is set aside (`quarantine`) and the
+//!   previous one is used, provided that the log reaches back to it. Otherwise the node is quarantined.
+//! - Metadata and body are opaque bytes; `file` defines the layout.
 
 pub(crate) mod file;
 pub(crate) mod quarantine;

@@ -1,6 +1,7 @@
-//! Snapshots that were found damaged: kept under another name, which lets a later snapshot be the newest, for a report.
+//! Quarantine for damaged snapshot files.
 //!
-//! What it promises: no more than two take space. Tested in `tests/storage/snapshots.rs`.
+//! A damaged file is renamed, so that it no longer counts as the newest snapshot but remains available for a
+//! bug report. At most two are kept.
 
 use std::path::{Path, PathBuf};
 

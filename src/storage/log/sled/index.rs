@@ -1,9 +1,8 @@
-//! What the writer knows about the log in the engine, so that it never has to read it back.
+//! The writer's in-memory index of the log in sled, which saves reading sled back.
 //!
-//! The ledger says which records exist, which entry they hold and what the hash of each live entry is; it numbers
-//! the writes and makes the tip state. It does no input or output: it turns a request into the changes that the
-//! writer then applies, and is told nothing about their success, because a failed write is the end of the store.
-//! Tested through the model test in `tests/storage/model.rs`.
+//! The index knows the records, the entries in each, and the hash of each live entry. It numbers the writes,
+//! produces the checkpoint state, and turns each request into changes for the writer to apply. It does no I/O
+//! and has no rollback, because a failed write is fatal for the store.
 
 use std::collections::VecDeque;
 

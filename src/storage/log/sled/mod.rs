@@ -1,10 +1,13 @@
-//! The log engine under guard: sled, opened where a panic cannot escape and synced where it does not sync itself.
+//! Wrapper around sled that adds the durability and fault isolation a log needs.
 //!
-//! sled promises less than a log needs, so this module adds the difference: its `flush` does not sync, therefore
-//! [`SledStore::sync`] syncs a handle of its own on the same file; it panics on damage, therefore it is opened on a
-//! thread of its own; it moves large pages into files under `blobs/` that it never syncs, therefore that directory is
-//! checked to stay empty; files that it leaves half-written when it is killed while opening are removed first. Nothing
-//! else may name sled. Values come and go as bytes; what they mean is not known here. Tested in `tests/storage/`.
+//! - sled's `flush` does not sync, so `sync` calls fsync on a separate handle to the same file.
+//! - sled panics on corruption, so it is opened on a separate thread.
+//! - sled moves large pages to files under `blobs/` and never syncs them, so that directory must stay empty.
+//! - A kill during opening leaves half-written files, which are removed before the next attempt.
+//!
+//! Only this file uses the sled crate, and it treats values as opaque bytes. `record` defines the values,
+//! `scan` verifies them at startup, `index` tracks them for the writer, and `pre_open_backup` copies the file
+//! before sled opens it.
 
 pub(crate) mod index;
 pub(crate) mod pre_open_backup;

@@ -1,10 +1,14 @@
-//! The log engine's file as it was before the engine opened it.
+//! Backup of sled's file, taken before sled opens it.
 //!
-//! sled takes whatever follows the first damage in its newest segment for the torn end of a write, and writes zeros over it when it
-//! opens. So a copy is kept until the log is found to have everything, and put back where something is missing: what is whole behind
-//! the damage can be had then (`log/salvage.rs`). It promises that a start which is killed meanwhile loses nothing either: the copy has its name only
-//! once it is whole and durable, the next start begins with it, and it is gone before anything new is written. Without room for a copy nothing is
-//! opened. Tested in `tests/storage/remains.rs`.
+//! sled treats everything after the first corruption in its newest segment as a torn write and zeroes it on
+//! opening. The backup is kept until the log is verified. If data is missing the backup is restored, so that
+//! `log/salvage.rs` can read the intact entries after the corruption.
+//!
+//! A kill during startup loses nothing:
+//! - The backup gets its final name only when it is complete and durable.
+//! - The next start restores it first.
+//! - It is deleted before any new write.
+//! - Without space for a backup, sled is not opened.
 
 use std::fs;
 use std::io::{self, ErrorKind};

@@ -1,9 +1,9 @@
-//! The values of the log engine: records of entries, chunks of large entries, and the marks beside them.
+//! Format of the values in sled: records of entries, chunks of large entries, and marks.
 //!
-//! A record holds a run of entries of at most [`RECORD_CAP_BYTES`]; an entry that is larger alone is cut into chunks
-//! under keys of their own, so that no value exceeds the cap by more than its envelope. The reason for the cap: the
-//! engine moves large pages into files that it never syncs. Every value carries a [`Stamp`], so recovery can order
-//! the writes. Nothing here touches the disk. Tested below with golden bytes, and by the model test.
+//! A record holds consecutive entries of at most `RECORD_CAP_BYTES` in total. A larger entry is split into
+//! chunks under separate keys, so no value exceeds the cap by more than its envelope. The cap exists because
+//! sled moves large pages to files that it never syncs. Every value carries a `Stamp`, by which recovery
+//! orders the writes.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

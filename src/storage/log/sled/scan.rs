@@ -1,9 +1,9 @@
-//! The log as the engine holds it, read and checked value by value when the store opens.
+//! Startup scan: reads and verifies every value in sled.
 //!
-//! An [`Scan`] exists only if every value is whole, the live entries have no hole, and each entry follows from the
-//! one before it. What is not live is listed to be removed: records at or below the purge mark, whose removal is
-//! never synced on its own, and chunks that no record claims behind the last entry, which an unfinished write left.
-//! Nothing is ever dropped because it cannot be read. Tested in `tests/storage/quarantine.rs`.
+//! The scan succeeds only if every value is intact, the live entries have no gap, and their hash chain holds.
+//! An unreadable value is an error and is never dropped. Two kinds of garbage are listed for removal:
+//! - Records at or below the purge mark, whose removal is never synced separately.
+//! - Orphaned chunks after the last entry, left by an unfinished write.
 
 use std::collections::BTreeMap;
 

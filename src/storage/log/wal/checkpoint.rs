@@ -1,10 +1,12 @@
-//! The tip record: what the log engine holds at least, kept beside it.
+//! Checkpoint: a durable high-water mark of what sled must hold. On disk it is the file `tip`.
 //!
-//! The engine cannot tell a torn tail from lost data, so after each sync of the engine, and before anybody relies on it,
-//! a small record of what the engine must now hold is written and synced here. What was acknowledged since is in the journal. Two slots are
-//! written in turn, in blocks of their own, so that a torn write harms only the older of the two. A slot is
-//! 512 bytes: a sealed envelope over a length and the encoded [`Tip`], padded with zeros. What it means when log
-//! and tip differ is decided in `log/verify.rs`. Tested below and in `tests/storage/quarantine.rs`.
+//! sled cannot tell a torn tail from lost data. So after each sync of sled, and before any acknowledgement
+//! that depends on it, the checkpoint is written and synced. Later acknowledged writes are in the write-ahead
+//! log.
+//!
+//! Two slots in separate blocks are written alternately, so a torn write harms only the older one. A slot is
+//! 512 bytes: a checksummed envelope around a length and the encoded checkpoint, padded with zeros.
+//! `log/verify.rs` compares the checkpoint with the log.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind};

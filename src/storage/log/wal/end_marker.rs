@@ -1,9 +1,11 @@
-//! How far the journal was written, said once more in a file of its own.
+//! End marker of the write-ahead log: a separate file that records how far the WAL was written.
 //!
-//! A lost end of the journal looks like frames that a power cut tore, of which nobody was told. This file tells the two apart. It is
-//! made durable with the directory, written after the sync of each frame and never synced again: so it never says too much, it is
-//! right after any end of the process, and after a power cut it may be half a minute old. As only damage takes it away, a directory
-//! without it, or with that of another one, is refused. What it must not do: hold anybody up while the journal is written.
+//! A lost tail of the WAL looks like unacknowledged frames torn by a power cut. The marker tells them apart.
+//!
+//! - It is synced once, at creation. After that it is written after each frame's sync and never synced, so it
+//!   adds no latency.
+//! - It never overstates the end. It is exact after a process crash, and up to 30 s stale after a power cut.
+//! - Only damage can remove it, so a directory with a missing or foreign marker is refused.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt;

@@ -1,7 +1,8 @@
-//! What a journal file holds: a head that says whose it is, and frames, each of them twice.
+//! File format and parser of the write-ahead log: a header that names the owner, then two copies of each
+//! frame.
 //!
-//! It promises that of everything that is there in one whole copy nothing is passed over. What it must not do: write, or
-//! judge by anything but the bytes; `log/wal/mod.rs` writes, `log/salvage.rs` reads what damage has left. Tested in `log/wal/mod.rs`.
+//! The parser returns every frame that has at least one intact copy, and relies on the bytes alone. Both
+//! normal startup and `log/salvage.rs` use it.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,11 +1,17 @@
-//! The journal: what was acknowledged and is not in the log engine yet.
+//! Write-ahead log (WAL): acknowledged writes that sled does not hold yet. On disk it is the file `journal`.
 //!
-//! A step that only adds entries or a vote is written here as one [`Additions`] and synced once; the engine gets it later,
-//! together with many others. Every frame stands twice, once in each half of the file, so that damage in one place,
-//! however it ends, loses nothing; one of which neither copy is whole was never acknowledged, or damage that the gap
-//! before its successor or `log/wal/end_marker.rs` gives away. Frames belong to the stretch after one tip record: when the next
-//! one is written, the engine has them all, and the file is written from its beginning again. A head that never changes says whose file it is. What it
-//! must not do: decide what the engine lacks (`log/verify.rs` does). What a frame is: `log/wal/frames.rs`. Tested below and in `tests/storage/`.
+//! A step that only adds entries or a vote is written as one frame and synced once. sled receives many such
+//! steps later, in one batch.
+//!
+//! - Each frame is written twice, once in each half of the file, so corruption in one place loses nothing.
+//! - A frame without an intact copy was either never acknowledged or is corrupt. A later frame or the end
+//!   marker reveals the second case.
+//! - Frames belong to the interval after one checkpoint. At the next checkpoint sled holds them all, and
+//!   writing restarts at the beginning of the file.
+//! - An immutable header names the owner of the file.
+//!
+//! `frames` parses the file, `end_marker` records how far it was written, and `checkpoint` records what sled
+//! must hold. `log/verify.rs` decides which frames to replay.
 
 pub(crate) mod checkpoint;
 pub(crate) mod end_marker;
