@@ -1,4 +1,4 @@
-//! Allocation requests, allocations, and what ranks and limits a placement.
+//! JSON types for allocation requests, allocations and placement preferences.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

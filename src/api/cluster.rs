@@ -1,4 +1,4 @@
-//! The replicas: who they are, who leads, how far they are.
+//! JSON types for cluster status, membership and leadership transfer.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

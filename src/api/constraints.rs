@@ -1,7 +1,7 @@
-//! Constraints of a placement: one object per condition, told apart by its members.
+//! JSON type for placement constraints.
 //!
-//! What it promises: `{label, op, values}`, `{spread_by, max_per}` or `{task_manager}`, and nothing in between; an
-//! operator has exactly the values that it needs.
+//! A constraint is exactly one of `{label, op, values}`, `{spread_by, max_per}` or `{task_manager}`. The
+//! number of values must match the operator.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

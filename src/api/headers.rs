@@ -1,4 +1,4 @@
-//! The headers of the API, in lower case as HTTP/2 sends them.
+//! HTTP header names of the API, in lower case as in HTTP/2.
 
 /// In answers: the state revision that the answer reflects.
 pub const REVISION: &str = "slotkeeper-revision";

@@ -1,4 +1,4 @@
-//! Jobs: who holds slots, and for whom.
+//! JSON types for jobs.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

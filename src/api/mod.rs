@@ -1,8 +1,11 @@
-//! The JSON shapes of the HTTP API, its units and its problem codes.
+//! JSON types of the HTTP API, shared by server and clients.
 //!
-//! What it promises: one shape for server and clients; requests refuse unknown and repeated members; answers may grow
-//! members, and readers of answers ignore what they do not know. What it must not do: decide anything, or know any
-//! domain type beyond ids and resources.
+//! - Requests reject unknown and duplicate members.
+//! - Responses may gain members, and readers ignore those they do not know.
+//! - Of the domain, only ids and resources are used.
+//!
+//! Each resource has its own file. `problem` has the error codes, `units` the amounts and times, `pages` the
+//! pagination, and `objects` the strict parsing.
 
 pub mod allocations;
 pub mod cluster;

@@ -1,7 +1,7 @@
-//! JSON objects of requests, read strictly.
+//! Strict parsing of JSON objects in requests.
 //!
-//! What it promises: a key that comes twice is refused instead of silently replaced, and an array is never taken for an
-//! object (serde's derived readers would take its items as the members in their order); so what was meant is what is done.
+//! A duplicate key is an error and never silently overwrites. An array is never accepted as an object,
+//! although serde's derived code would read its items as the members in order.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Display};

@@ -1,4 +1,4 @@
-//! The cluster in a few numbers.
+//! JSON types for the cluster overview.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

@@ -1,7 +1,7 @@
-//! Pages of lists.
+//! Cursor pagination of lists.
 //!
-//! What it promises: a cursor is the last key of a page, so an item that exists during the whole listing is listed
-//! exactly once, whatever comes and goes meanwhile. What clients must not do: look into a cursor.
+//! The cursor is the last key of a page, so an item that exists throughout a listing appears exactly once.
+//! Clients must treat cursors as opaque.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

@@ -1,4 +1,4 @@
-//! What would be decided now, without doing it.
+//! JSON types for dry runs of allocation requests.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

@@ -1,8 +1,8 @@
-//! Problems: what a refused request is told (RFC 9457), and the table of all codes.
+//! Error responses (RFC 9457 problem details) and the table of problem codes.
 //!
-//! What it promises: a code never changes its meaning or its status, codes are only added; each has a page in
-//! `docs/errors/` that says what happened, why, and what to do. What it must not do: carry internal context, which
-//! belongs in the log. `tests/openapi.rs` compares table, pages and OpenAPI document.
+//! - Codes are only added; their meaning and status never change.
+//! - Each code has a page in `docs/errors/` with cause and remedy. A test compares table, pages and OpenAPI.
+//! - Internal details go to the log, never into a problem.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! Queues: who pays, and the hard ceiling.
+//! JSON types for queues.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

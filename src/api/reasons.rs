@@ -1,6 +1,6 @@
-//! Why TaskManagers do not serve a request, counted.
+//! JSON type for refusal reasons, each with its count of TaskManagers.
 //!
-//! The names of the reasons are the domain's; here they are texts, so that an older client reads a newer server.
+//! Reasons are strings, so that an older client can read a newer server's response.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

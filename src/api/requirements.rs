@@ -1,4 +1,4 @@
-//! Declared requirements: what a job wants for as long as the declaration stands.
+//! JSON types for declared requirements: the slots that a job wants until it declares otherwise.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

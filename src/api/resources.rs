@@ -1,7 +1,7 @@
-//! Resource profiles and ceilings as the HTTP API writes them.
+//! JSON types for resource profiles and queue limits.
 //!
-//! What it promises: missing amounts of a profile are zero and missing amounts of a ceiling are unlimited; a profile
-//! becomes the domain's profile without loss. What it must not do: compare or add; the domain does.
+//! An omitted amount is zero in a profile and unlimited in a limit. A profile converts to the domain's
+//! without loss.
 
 use std::collections::BTreeMap;
 

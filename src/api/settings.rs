@@ -1,4 +1,4 @@
-//! Replicated settings: what holds, what was the default, and what is allowed.
+//! JSON types for the replicated settings: current values, defaults and ranges.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! TaskManagers: registering, heartbeats, confirming, looking at them, taking them out of service.
+//! JSON types for TaskManagers: registration, heartbeats, confirmation, status, cordon and drain.
 
 use std::collections::BTreeMap;
 

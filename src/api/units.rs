@@ -1,8 +1,7 @@
-//! Amounts, durations and times as the HTTP API writes them.
+//! JSON representation of amounts, durations and timestamps.
 //!
-//! What it promises: reading is exact (CPU in whole millicores, memory in whole bytes, durations in whole milliseconds)
-//! and refuses what it can not hold; every amount stays below 2^53, so that no JSON reader rounds it. What it must not
-//! do: read a clock; times come from the state.
+//! Parsing is exact, in whole millicores, bytes and milliseconds, and rejects values that do not fit. Every
+//! amount stays below 2^53, so no JSON reader rounds it.
 
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

@@ -1,7 +1,7 @@
-//! Looking into the state of the engine.
+//! Read-only access to openraft's internal state.
 //!
-//! What it promises: a look takes its turn among all that the engine is asked; whoever asks may go away before the answer, which the
-//! engine's own way of asking reports as an error. What it must not do: change anything. Tested through `tests/consensus`.
+//! A read is queued in order with all other requests to openraft. The caller may cancel it, which openraft's
+//! own accessor would report as an error.
 
 use openraft::RaftState;
 use tokio::sync::oneshot;

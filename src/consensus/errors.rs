@@ -1,6 +1,5 @@
-//! What can come of a call to consensus, other than what was asked for.
-//!
-//! What it promises: an error says whether anything may have happened. What it must not do: name types of the engine.
+//! Errors of the consensus API. Each says whether the call may have taken effect, and none exposes openraft
+//! types.
 
 use std::path::PathBuf;
 

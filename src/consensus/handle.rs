@@ -1,8 +1,9 @@
-//! The handle that the rest of the program holds: propose, prove leadership, look, change members, stop.
+//! `Consensus`: the cloneable handle for proposals, read barriers, status, membership changes and shutdown.
 //!
-//! What it promises: clones share one node; no call waits for ever; a change of the membership goes on if its caller
-//! goes away; the node hands leadership over before it stops. What it must not do: let a type of the engine out.
-//! Tested in `tests/consensus`.
+//! - No call waits forever.
+//! - A membership change continues if its caller is cancelled.
+//! - A leader transfers leadership before it stops.
+//! - No openraft type is exposed.
 
 use std::future::Future;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,7 +1,6 @@
-//! This node as its data directory knows it: which life, which cluster, which id, and how far the joining got.
+//! This node's persistent identity: incarnation, cluster id, node id and join progress.
 //!
-//! What it promises: what it says about the identity is durable before it is said; an identity never changes, only how
-//! far the joining got. What it must not do: talk to anyone. Tested below and in `tests/consensus/bootstrap.rs`.
+//! A value is durable before it is reported. Once set, only the join progress changes.
 
 use std::collections::BTreeMap;
 

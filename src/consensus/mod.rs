@@ -1,16 +1,13 @@
-//! The Raft engine behind one handle: the only asynchronous gate to the log.
+//! Raft consensus, built on openraft. No other module uses that crate.
 //!
-//! The way through the room: [`Consensus`] is what everyone else holds (`handle.rs`, `start.rs`); proposals, barriers,
-//! membership and status are its parts. Below it the engine sees our log (`adapter/log_store.rs`), our replica
-//! (`adapter/state_machine.rs`) and our network: `rpc/network.rs` and `rpc/append_stream.rs` send over the connections of `rpc/client.rs`,
-//! `rpc/server.rs` and its receivers answer, `rpc/messages.rs` says what goes over the wire. `membership/bootstrap.rs` founds a cluster
-//! or joins one, `membership/removal_probe.rs` asks on for who was left out; `election/fast_failover.rs` makes fail-over fast; `recovery/mod.rs` begins anew when a
-//! majority of the disks is lost, and `membership/superseded_guard.rs` ends what comes back of the old cluster.
+//! - An acknowledged proposal is durable on a majority and applied.
+//! - Proposals keep their order, and their content is opaque.
+//! - Leadership is proved with a quorum, never assumed.
+//! - A node takes part only with the id and data directory that it joined with.
 //!
-//! What it promises: what is acknowledged is on the disks of a majority and applied; order is kept; leadership is
-//! proved, never assumed; a node takes part only under the id and the data directory that it joined with. What it must
-//! not do: look into what is proposed. This is the only room that names the engine's crate. Tested in
-//! `tests/consensus`.
+//! `Consensus` (`handle`, `start`) is the entry point, for `proposals`, `read_index` and `status`. `adapter`
+//! connects openraft to storage and the replica, and `rpc` to the network. `snapshot`, `election` and
+//! `membership` cover those parts of Raft. `recovery` rebuilds a cluster that lost a majority of its disks.
 
 mod adapter;
 mod election;

@@ -1,6 +1,4 @@
-//! What a node is started with.
-//!
-//! What it promises: everything that reaches outside the process (disk, network, randomness) is passed in.
+//! Startup options of a Raft node. Disk, network and randomness are injected.
 
 use std::sync::Arc;
 

@@ -1,9 +1,8 @@
-//! How far this node is, for whoever looks at the cluster.
+//! Progress report of this node for the cluster status, including a rate-limited state hash.
 //!
-//! What it promises: looking often costs those who are served next to nothing. The hash of the state takes a pass over all of
-//! it: it is taken aside, and while the state changes it rests, and the next pass waits for some times as long as the last one worked; until
-//! then the last hash is told, with its revision. Of a state that does not change the hash is always told. What it must not
-//! do: compare anything.
+//! Hashing takes a full pass over the state, so it runs in the background and is throttled while the state
+//! changes. The next pass waits for a multiple of the last one's cost; meanwhile the report has the previous
+//! hash with its revision. For an idle state the current hash is always computed.
 
 use std::io;
 use std::pin::pin;

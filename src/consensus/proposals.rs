@@ -1,8 +1,9 @@
-//! Proposing records: in the order of the calls, many under way at once.
+//! Pipelined proposals.
 //!
-//! What it promises: the order of the calls is the order in the log; a refusal means that nothing was proposed, an
-//! unknown outcome means that it may have been; nothing waits for ever. What it must not do: try again; a record that
-//! is proposed twice would be applied twice. Tested in `tests/consensus`.
+//! - Records enter the log in call order, with many in flight.
+//! - A refusal means that nothing was proposed. An unknown outcome means that the record may be in the log.
+//! - No proposal waits forever.
+//! - Nothing is retried, because a record proposed twice would be applied twice.
 
 use std::future::Future;
 use std::sync::Arc;

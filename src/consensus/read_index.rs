@@ -1,9 +1,9 @@
-//! Proving leadership: one round to a quorum serves all who asked before it began.
+//! Read barrier (Raft's ReadIndex): one quorum round trip serves all callers that asked before it began.
 //!
-//! What it promises: who is told that the barrier passed reads everything that was acknowledged before it asked, as
-//! long as it reads this node's replica; the round begins after the question, and a majority has accepted a heartbeat that was sent
-//! after it; every question has a deadline. What it must not do: use a lease, or the read index of an earlier round. Tested in
-//! `tests/consensus`.
+//! - A barrier passes only after a majority has accepted a heartbeat sent after the call.
+//! - The local replica then contains every write acknowledged before the call.
+//! - Neither a leader lease nor an earlier round's read index is used.
+//! - Every call has a deadline.
 
 use std::future::Future;
 use std::time::Duration;

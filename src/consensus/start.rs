@@ -1,8 +1,8 @@
-//! Starting a node: settle who it is, open its log, start the engine, and watch over it.
+//! Node startup: establishes the identity, opens the log, starts openraft and supervises it.
 //!
-//! What it promises: the peer port answers from the first moment; the engine starts only under an identity that is
-//! durable; what ends the node's part in the cluster is noticed and named. What it must not do: decide when the
-//! process ends; that is the caller's business. Tested in `tests/consensus`.
+//! - The peer port answers from the start.
+//! - openraft starts only with a durable identity.
+//! - Any fatal condition is reported with its cause. The caller decides when the process exits.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

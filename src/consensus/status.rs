@@ -1,8 +1,7 @@
-//! What a node knows about itself and its cluster, without asking anyone.
+//! This node's local view of the cluster, taken consistently from openraft's metrics.
 //!
-//! What it promises: one consistent picture, taken from the engine's figures; a node whose engine has stopped never
-//! names itself the leader. What it must not do: be taken for a proof of leadership; only a read barrier is one.
-//! Tested in `tests/consensus`.
+//! A node whose Raft core has stopped never reports itself as leader. The view does not prove leadership;
+//! only a read barrier does.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,9 +1,8 @@
-//! How patient the nodes of a cluster are with each other.
+//! Raft timing profiles: heartbeat intervals and timeouts for each kind of network.
 //!
-//! What it promises: a named profile for each kind of network, checked before use; every node of a cluster should run
-//! the same one. What it must not do: be read by the domain, or decide about TaskManagers; their leases are settings
-//! of the state. The figures of `lan` were measured: smaller ones bring elections where processor time is short.
-//! Tested below.
+//! A profile is validated before use, and all nodes of a cluster should use the same one. The `lan` values
+//! were measured: smaller ones cause spurious elections when CPU is scarce. TaskManager leases are separate,
+//! replicated settings.
 
 use std::str::FromStr;
 use std::time::Duration;

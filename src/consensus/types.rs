@@ -1,9 +1,10 @@
-//! The concrete types under which the Raft engine runs here, named once.
+//! openraft's type configuration.
 //!
-//! What it promises: one leader per term (the standard leader id, which must never change on existing data), opaque
-//! entries that are encoded once by the proposer and shared afterwards, answers that share what the replica applied.
-//! What it must not do: hold behaviour. Stored and sent layouts of these types are pinned by golden bytes in
-//! `adapter/entry_codec.rs`, `snapshot_meta.rs` and `rpc/messages.rs`.
+//! - The leader id is the standard one (one leader per term). It must never change for existing data.
+//! - Entries are opaque, encoded once by the proposer and then shared.
+//! - Responses share the replica's applied result.
+//!
+//! Golden bytes pin the stored and transmitted layouts of these types.
 
 use std::fmt;
 use std::sync::Arc;

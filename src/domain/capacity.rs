@@ -1,13 +1,11 @@
-//! The capacity index: which TaskManagers take new slots, ordered by how loaded they are, and what there is in total.
+//! Capacity index: the schedulable TaskManagers ordered by load, and cluster totals.
 //!
-//! What it promises: kept up to date in O(log n) per change, and equal to an index built anew from the same
-//! TaskManagers; what a walk over it shows depends on the TaskManagers only, never on the order of the changes. What it
-//! must not do: decide anything; `check` says what fits and the scheduler chooses. It is derived and never encoded.
-//! Tested beside it and by invariant (the index equals a rebuild).
+//! - An update costs O(log n), and the result always equals a rebuild.
+//! - Iteration order depends only on the TaskManagers, never on the order of updates.
+//! - The index is derived and never serialized.
 //!
-//! TaskManagers that differ only in their names are one entry of a walk: groups of equal shape (offer and what is
-//! taken of it), and within them groups of equal labels. So the cost of a decision depends on the number of different
-//! situations, not on the number of TaskManagers.
+//! TaskManagers are grouped into equivalence classes (same offer and usage), and within a class by labels.
+//! The cost of a decision thus depends on the number of groups, not on the number of TaskManagers.
 
 mod groups;
 mod reseating;

@@ -1,9 +1,8 @@
-//! The checks that a grant must pass: the same functions for the planner that decides and for `apply` that re-checks.
+//! Feasibility checks for a grant, shared by the planner and `apply`.
 //!
-//! What it promises: pure functions of what they are given, so a decision that passed here against some state passes
-//! in `apply` against an equal state; they name one reason, always the same for the same input. What it must not do:
-//! change anything, rank anything, or know labels and constraints, which bind the planner only. Tested here and
-//! against the planner in `tests/scheduler`.
+//! They are pure, so a decision that passed in the planner passes in `apply` against an equal state. The same
+//! input always fails with the same reason. Labels and constraints bind only the planner and are not checked
+//! here.
 
 use super::outcome::{RefusalReason, StaleDecision};
 use super::queue::{Queue, QueuePhase};

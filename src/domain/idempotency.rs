@@ -1,10 +1,11 @@
-//! The answers that are remembered, so that a retry gets the first answer again.
+//! Idempotency table: stores answers so that a retry gets the original one.
 //!
-//! What it promises: bounded by the settings; forgets in the order of the log and by the state's own clock, so every
-//! replica forgets the same; a key younger than the retention, in real time, is never forgotten: at the bound, new keys
-//! are refused instead. What it must not do: judge; which answers are worth remembering is decided in `apply`.
+//! - The settings bound its size.
+//! - Entries expire in log order on the logical clock, so all replicas expire the same ones.
+//! - A key younger than the retention period, in real time, is never evicted. A full table refuses new keys.
 //!
-//! Answers are remembered by the million and hardly ever asked for, so they are kept as bytes (ADR 12).
+//! Answers number in the millions and are rarely read, so they are stored encoded (ADR 12). `apply` decides
+//! which answers to store.
 
 mod encoding;
 

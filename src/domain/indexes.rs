@@ -1,7 +1,7 @@
-//! What is derived from the state so that questions cost O(log n).
+//! Secondary indexes derived from the state, for O(log n) queries.
 //!
-//! What it promises: kept with every change on every replica, so that a new leader decides at once; equal to a rebuild
-//! at any time (an invariant). What it must not do: hold anything that the rest of the state does not determine.
+//! Every replica maintains them on each change, so a new leader can decide at once. They always equal a
+//! rebuild from the rest of the state.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;

@@ -1,8 +1,8 @@
 //! The numbered invariants of the state.
 //!
-//! What it promises: each invariant has a number that never changes its meaning, a name, a sentence and one function in
-//! `invariants/`; a check changes nothing and costs time in proportion to the state. What it must not do: repair; a
-//! broken invariant stops the node. `docs/invariants.md` tells people what each means; a test keeps the two equal.
+//! Each has a permanent number, a name, a description and one function in `invariants/`. A check is read-only
+//! and linear in the size of the state. A violation stops the node. A test keeps `docs/invariants.md` in
+//! step.
 
 use std::fmt;
 use std::ops::Deref;

@@ -1,7 +1,7 @@
-//! Every bound of the state, with what happens beyond it.
+//! Hard limits on the state, each with the behaviour when it is exceeded.
 //!
-//! Nothing in the state grows without one of these. Limits that operators may want to move are settings
-//! (`model/settings.rs`); the bounds here protect the format and the machine and are fixed for a release.
+//! Everything in the state is bounded. These limits protect the format and the machine and are fixed for a
+//! release. Adjustable limits are settings (`model/settings.rs`).
 
 /// Bytes of a name. Beyond it: `invalid_request`.
 pub const NAME_BYTES_MAX: usize = 128;

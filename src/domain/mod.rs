@@ -1,11 +1,13 @@
-//! The truth: a state and the function that applies commands to it.
+//! The replicated state machine: the state, and the function that applies commands to it.
 //!
-//! What it promises: [`State::apply`] is total and deterministic. The same records give the same state, outcomes and
-//! hashes on every replica, in every process. Each command is checked as a whole before anything changes, so a
-//! refused command changes nothing (see `apply` for what that means exactly).
-//! What it must not do: read a clock, do I/O, draw random numbers, use floats, iterate in the order of a hash, log, or
-//! know any other room but the one that turns values into bytes. The lints below and `tests/architecture.rs` see to that; `tests/domain` replays, splits and
-//! restores logs to see that it holds.
+//! - `State::apply` is total and deterministic. The same records give the same state, outcomes and hashes on
+//!   every replica.
+//! - A command is fully validated before anything changes, so a rejected command has no effect (see `apply`).
+//! - The module uses no clock, I/O, randomness, floats, logging or iteration in hash order. The lints below
+//!   and `tests/architecture.rs` enforce this.
+//!
+//! `model` has the entities, `state` holds them, `log` has commands and outcomes, and `apply` executes the
+//! commands. `indexes` and `capacity` are derived data. `check`, `limits` and `invariants` state the rules.
 
 #![deny(
     clippy::float_arithmetic,

@@ -1,11 +1,10 @@
-//! The state with which a cluster begins anew after it has lost a majority of its disks.
+//! Disaster recovery: the initial state of a new cluster, after a majority of disks was lost.
 //!
-//! What it promises: whatever the lost members may have acknowledged beyond this state is never given out again:
-//! every counter jumps over what they can have minted, and fencing tokens continue in the next restore epoch, above
-//! every token of the former cluster. Two clusters that were begun from one state without knowing of each other give out
-//! different numbers. Every TaskManager has to register again, so that it hears what it holds from
-//! the new cluster. What was granted stays granted. What it must not do: end or invent allocations; nobody knows what
-//! is missing.
+//! - Nothing that the lost members may have issued is issued again. Every counter skips ahead, and fencing
+//!   tokens continue in the next restore epoch, above all tokens of the old cluster.
+//! - Two independent recoveries from the same state issue different numbers.
+//! - Every TaskManager must register again, and so learns its assignments from the new cluster.
+//! - Allocations are neither ended nor invented, because the lost changes are unknown.
 
 use uuid::Uuid;
 

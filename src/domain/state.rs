@@ -1,8 +1,8 @@
-//! The state: what every replica holds, and the questions that can be asked of it.
+//! The replicated state and its queries.
 //!
-//! What it promises: everything that decides a later outcome is encoded (counters, clock, idempotency table included);
-//! what is derived (`indexes`) is not encoded and is rebuilt equal. What it must not do: hold rules; those are in
-//! `apply` and `check`. Fields change only inside `domain`.
+//! Everything that affects a later outcome is serialized, including counters, the clock and the idempotency
+//! table. Derived indexes are rebuilt instead. Only `domain` mutates the fields; the rules are in `apply` and
+//! `check`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

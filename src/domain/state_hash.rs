@@ -1,8 +1,8 @@
-//! The hash of a whole state, by which replicas are compared and snapshots are checked.
+//! Hash of a whole state, used to compare replicas and verify snapshots.
 //!
-//! What it promises: equal states give equal hashes, also over releases as long as the types stay (`tests/domain/golden.rs`). What it
-//! must not do: leave a field out, depend on what is derived, or decode the remembered answers, which are most of a
-//! state. The rules of the bytes are in `log/hash.rs`.
+//! It covers every stored field and no derived one, and is stable across releases while the types stay the
+//! same. Stored answers, which are most of a state, are hashed without decoding. `log/hash.rs` defines the
+//! bytes.
 
 use std::fmt;
 

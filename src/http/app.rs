@@ -1,7 +1,4 @@
-//! What every handler shares: the rooms behind the server, and the few ways in which handlers use them.
-//!
-//! What it promises: a handler gets at the state, the leader and the cluster only through [`App`]. What it must not
-//! do: know routes or resources.
+//! Application state shared by all handlers. They reach the replica, leader and cluster only through `App`.
 
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};

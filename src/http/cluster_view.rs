@@ -1,7 +1,7 @@
-//! What the HTTP server needs of the cluster: who leads, a read barrier, the members.
+//! The `ClusterView` trait: the HTTP server's interface to leadership, read barriers and membership.
 //!
-//! What it promises: the server runs against any implementation, so that its tests need no Raft; an error says whether
-//! anything can have happened. What it must not do: propose; writes go through the leader's rounds.
+//! It lets the HTTP tests run without Raft. Each error says whether the call may have taken effect. Writes go
+//! through the leader module instead.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

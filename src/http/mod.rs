@@ -1,11 +1,12 @@
-//! The server side of the HTTP API.
+//! The HTTP API server.
 //!
-//! What it promises: any replica takes any request and either serves it or sends it on to the leader, once; bad input is
-//! refused before it becomes an entry of the log; every wait and every buffer is bounded (`options.rs`). What it must
-//! not do: decide anything about slots; it turns requests into intents and outcomes into answers.
+//! - Any replica accepts any request, and serves it or forwards it once to the leader.
+//! - Invalid input is rejected before it reaches the log.
+//! - Every wait and buffer is bounded (`options`).
 //!
-//! `router.rs` collects the routes that the handlers declare. `middleware/dispatch.rs` decides where a request is served; one file
-//! per resource holds its handlers; `express` is the shorter way to four of them. Tested in `tests/http` against real connections.
+//! `server` accepts connections and `router` collects the `routes` that the handlers declare. A request
+//! passes `middleware`, is parsed by `request`, executed by `handlers` and rendered by `response`.
+//! `fast_path` bypasses hyper and the router for four high-volume endpoints.
 
 mod app;
 mod cluster_view;

@@ -1,7 +1,7 @@
-//! The OpenAPI document, made from the descriptions of the very handlers.
+//! The OpenAPI document, generated from the handlers' annotations.
 //!
-//! What it promises: what all endpoints have in common (freshness of reads, idempotency keys, problems) is added here
-//! once, by the place where a route is served; `docs/openapi.json` is this document, and `tests/openapi.rs` compares.
+//! Common parts (read consistency, idempotency keys, problems) are added here, according to where each route
+//! is served. A test compares the result with `docs/openapi.json`.
 
 use utoipa::OpenApi as _;
 use utoipa::openapi::path::{Operation, Parameter, ParameterBuilder, ParameterIn};

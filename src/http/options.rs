@@ -1,7 +1,4 @@
-//! The limits and timeouts of the HTTP server.
-//!
-//! What it promises: every wait and every buffer of the server is bounded by a value here. What it must not do: hold
-//! what the cluster agrees on; those are replicated settings.
+//! Per-node limits and timeouts of the HTTP server. They bound every wait and every buffer.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What can go wrong in hosting the state. Every one of these is a local failure: the node has to stop.
+//! Replica errors. Each is a local failure that stops the node.
 
 use thiserror::Error;
 

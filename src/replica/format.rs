@@ -1,8 +1,7 @@
-//! How records and whole states are written down.
+//! Serialization formats of log records and state snapshots.
 //!
-//! What it promises: both kinds have their own name and version, so that a record is never taken for a state; a state
-//! carries its own hash and is refused if it does not decode to it. What it must not do: change either layout
-//! without a new version. Golden bytes of records are tested with the types of `domain`; the envelope in `codec`.
+//! Each has its own magic and version, so one is never mistaken for the other. A snapshot carries the state's
+//! hash and is refused if the decoded state does not match it. Any change of layout needs a new version.
 
 use std::io;
 

@@ -1,7 +1,8 @@
-//! The hash of the state, which costs a pass over it: taken for many who ask at once, and remembered.
+//! Request coalescing and caching for the state hash, which costs a full pass over the state.
 //!
-//! What it promises: a hash that is given was taken after it was asked for; many who ask cost two passes at most; what is
-//! remembered is of the state in force. What it must not do: know how a hash is taken. Tested in `mod.rs`.
+//! - A returned hash was computed after it was requested.
+//! - Any number of concurrent callers cost at most two passes.
+//! - The cached hash never belongs to a state that a snapshot has replaced.
 
 use std::sync::{Mutex, MutexGuard, PoisonError, TryLockError};
 

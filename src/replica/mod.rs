@@ -1,9 +1,11 @@
-//! Hosting the state: one copy per node, fed by the log, read by everyone else.
+//! The local replica: this node's copy of the state, written by the log and read by all other modules.
 //!
-//! What it promises: records are applied one at a time and in the order they are given; whoever reads sees a whole
-//! revision, never the middle of one; a snapshot is the state of one revision and replaces, never merges. What it must
-//! not do: decide anything, touch a disk or the network, or know where records come from. Tested below and, over
-//! whole clusters, in `tests/consensus`.
+//! - Records are applied one at a time, in order.
+//! - A reader sees a complete revision.
+//! - A snapshot is the state at one revision. Installing it replaces the state and never merges.
+//!
+//! `format` serializes records and snapshots, `hashed` caches the state hash, and `recent` keeps recent chain
+//! hashes. The module does no I/O.
 
 mod error;
 mod format;

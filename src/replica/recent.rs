@@ -1,7 +1,6 @@
-//! The chain hashes of what was applied last, so that replicas can be compared.
+//! Ring buffer of recent chain hashes, for comparing replicas.
 //!
-//! What it promises: bounded, oldest out first. What it must not do: be part of the state; it is empty after a restart and after a
-//! snapshot. Tested below.
+//! It is not part of the state, and is empty after a restart or an installed snapshot.
 
 use std::collections::VecDeque;
 

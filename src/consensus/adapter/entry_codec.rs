@@ -1,8 +1,7 @@
-//! How one entry of the log is laid out: one byte for its kind, then its content.
+//! Encoding of a Raft log entry: one byte for its kind, then the content.
 //!
-//! What it promises: reading a record out of an entry copies nothing; an unknown kind is an error that names the
-//! entry, never skipped. What it must not do: add a checksum or a version of its own; `storage` guards every entry
-//! with both. Golden bytes are tested below.
+//! Reading a record is zero-copy. An unknown kind is an error that names the entry, and is never skipped.
+//! `storage` adds the checksum and the version.
 
 use std::io;
 

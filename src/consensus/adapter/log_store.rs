@@ -1,9 +1,9 @@
-//! The log store as the Raft engine wants it, over the one of `storage`.
+//! openraft's log storage traits, implemented over the log store of `storage`.
 //!
-//! What it promises: the engine hears that entries are durable only after they are; a vote is durable before
-//! `save_vote` returns and keeps its place between the appends; a present entry is never left out of a range; nothing
-//! here retries or repairs. What it must not do: hold state of its own. The engine's own test suite runs against it
-//! in `tests/consensus/suite.rs`, fresh and reopened.
+//! - Entries are reported as flushed only once they are durable.
+//! - A vote is durable before `save_vote` returns, and is ordered with the appends.
+//! - A range read never omits an existing entry.
+//! - The adapter is stateless, and neither retries nor repairs.
 
 use std::fmt::Debug;
 use std::io;

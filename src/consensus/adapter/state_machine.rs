@@ -1,9 +1,9 @@
-//! The state machine as the Raft engine wants it, over the replica and the snapshot files.
+//! openraft's state machine trait, implemented over the replica and the snapshot store.
 //!
-//! What it promises: entries are applied in log order and answered at once; a snapshot is the state at exactly the
-//! entry that it names, built beside the applying; an installed snapshot is checked, then durable, then in force, in
-//! this order; what an entry does to the state is the replica's business. What it must not do: keep state that is not
-//! in the snapshot. Tested by the engine's suite in `tests/consensus/suite.rs` and over clusters beside it.
+//! - Entries are applied in log order and answered at once.
+//! - A snapshot is the state at exactly the entry that it names, and is built without blocking `apply`.
+//! - A received snapshot is verified, then made durable, then installed.
+//! - All state of the state machine is in the snapshot.
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,11 +1,11 @@
-//! Standing for election as soon as the leader's process has died, instead of waiting for a random time.
+//! Fast failover: starts an election when the leader's process dies, without the random election timeout.
 //!
-//! What it promises: when the last stream from the current leader ends, this node asks for a pre-vote as soon as its lease is over, and
-//! again until the leader or the term changes, the leader is back, or the ordinary timers are due anyway. Where the leader's machine says
-//! that nobody listens at its address any more, the lease is over at once (ADR 18). The lowest id begins and the others follow at a
-//! distance, so that two followers do not split the vote. It can not disturb a living leader: a pre-vote is refused, here and elsewhere,
-//! while any lease is valid. What it must not do: start an election without a pre-vote, or disturb a vote that is under way. Tested in
-//! `tests/consensus/failover.rs`.
+//! - When the leader's last stream closes, this node requests a pre-vote as soon as the leader lease expires.
+//! - If the leader's host refuses connections, the lease counts as expired at once (ADR 18).
+//! - Attempts repeat until the leader or term changes, the leader returns, or the normal timeout is due.
+//! - Followers start staggered, lowest id first, to avoid a split vote. A vote in progress is not disturbed.
+//!
+//! A live leader is safe: every election starts with a pre-vote, which any node with a valid lease refuses.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
-//! Making another voter the leader.
+//! Leadership transfer.
 //!
-//! What it promises: only a voter that answers is chosen, and the caller hears who leads in the end. What it must not do: step
-//! down where nobody can take over. Tested in `tests/consensus/membership.rs`.
+//! Only a responsive voter is chosen; without one, the leader does not step down. The caller learns which
+//! node leads afterwards.
 
 use openraft::async_runtime::{Instant as _, WatchReceiver};
 use tokio::time::{Instant, timeout, timeout_at};

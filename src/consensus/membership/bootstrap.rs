@@ -1,13 +1,14 @@
-//! How a node with an empty data directory gets a cluster and an id.
+//! Cluster bootstrap: how a node with an empty data directory gets a cluster and a node id.
 //!
-//! A cluster is founded by the first node of the list that all first members were started with: it waits until each of
-//! them says that its directory is empty, mints the cluster's id, writes down who is in it, tells the others, who
-//! write it down too, and only then lets the engine begin. A crash at any step is resumed by the next start, because
-//! each step can be repeated. A node that joins is told by the leader who it is.
+//! All initial members start with the same list, and its first node coordinates:
+//! 1. It waits until every member reports an empty directory.
+//! 2. It generates the cluster id and persists the membership.
+//! 3. It sends the membership to the others, which persist it too.
+//! 4. Only then does it initialize Raft.
 //!
-//! What it promises: an empty directory never comes back under an id that had another one; nothing is begun before
-//! everyone has written down with whom. What it must not do: guess; a peer that belongs to a cluster already ends
-//! the founding. Tested in `tests/consensus/bootstrap.rs`.
+//! Every step is idempotent, so a restart resumes after a crash. Bootstrap fails if a peer already belongs to
+//! a cluster. A node that joins later gets its id from the leader. An empty directory never takes an id that
+//! belonged to another directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

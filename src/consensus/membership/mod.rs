@@ -1,8 +1,12 @@
-//! Changing who is in the cluster and who leads it.
+//! Membership changes.
 //!
-//! What it promises: one change at a time; a change is finished even if its caller goes away; no id is ever used for
-//! two data directories; no change leaves fewer answering voters than a quorum. What it must not do: replace the
-//! address of a member; that is a removal and an addition. Tested in `tests/consensus/membership.rs`.
+//! - One change runs at a time, and completes even if its caller is cancelled.
+//! - A node id is never used for two data directories.
+//! - No change leaves fewer responsive voters than a quorum.
+//! - An address cannot be changed; remove the member and add it again.
+//!
+//! `bootstrap` creates or joins a cluster, and `replacement` swaps a voter. `removal_probe`, `rollback_guard`
+//! and `superseded_guard` detect a node that must no longer take part.
 
 pub(crate) mod bootstrap;
 pub(crate) mod removal_probe;

@@ -1,11 +1,10 @@
-//! A first member that has no log asks whether it still is a member.
+//! Removal probe: an initial member with an empty log asks whether it is still a member.
 //!
-//! A member with entries learns that it was removed when it stands for election. One that never got an entry knows of nobody to
-//! ask for a vote, and nobody asks it anything any more; but it has written down with whom the cluster was founded.
+//! A member with entries learns of its removal when it campaigns. One without entries has no membership in
+//! its log, so it never campaigns, and no peer contacts it. It therefore polls the peers saved at bootstrap
+//! until it receives an entry or learns of its removal, which `rpc/client.rs` records.
 //!
-//! What it promises: it asks them until it has an entry or learns that it was removed, which `rpc/client.rs` remembers. What it
-//! must not do: run on a node that joins; it is no member yet, and would be taken for one that was removed. Tested in
-//! `tests/consensus/bootstrap.rs`.
+//! A joining node must not probe: it is not a member yet and would appear to have been removed.
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
-//! Putting a new member in the place of one that is gone, in one change of the voters.
+//! Replacement of a lost voter by a new member, in one membership change.
 //!
-//! What it promises: at no moment are there more or fewer voters than before; of two who want one place, one gets it; a member
-//! that answers keeps its place, whatever was asked for. What it must not do: add a voter where none is missing.
-//! Tested in `tests/consensus/replacement.rs`.
+//! - The number of voters never changes, and no voter is added where none is missing.
+//! - Of two candidates for one place, only one succeeds.
+//! - A responsive member is never replaced.
 
 use std::collections::BTreeSet;
 

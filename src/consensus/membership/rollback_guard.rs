@@ -1,12 +1,12 @@
-//! A node whose data directory is older than what the node has acknowledged: a restored disk, a snapshot of a machine.
+//! Rollback detection: stops a node whose data directory is older than what it has acknowledged.
 //!
-//! Such a directory is whole, so no check of its own can find it, and a majority with a voter that has forgotten may forget too.
-//! But the leader to whom it acknowledged knows better, for as long as it leads.
+//! A restored disk or VM snapshot is internally consistent, so no local check detects it. Yet a quorum that
+//! includes such a voter can lose committed entries. The leader that received the acknowledgements can tell,
+//! for as long as it leads.
 //!
-//! What it promises: when a heartbeat names an entry that is not in the log, the leader is asked, at the address that the
-//! membership has for it, what it got from this node; only if this node's log does not reach that far does the node end, for ever:
-//! the directory remembers it. What it must not do: believe the heartbeat alone. Tested in
-//! `tests/consensus/older_directory.rs`, and against lies in `tests/bad_input/peers.rs`.
+//! A heartbeat that names an entry missing from the log is only a hint. The node then asks the leader, at its
+//! address in the membership, what this node has acknowledged. If the log is shorter than that, the node
+//! marks its directory and stops permanently.
 
 use std::sync::Arc;
 

@@ -1,12 +1,12 @@
-//! A node whose cluster was given up for lost, and comes back beside the one that `slotkeeper recover` has begun in its place.
+//! Split-brain guard: stops a node of a cluster that `slotkeeper recover` has superseded.
 //!
-//! Two of three that were lost are a majority when their machines start again, and know nothing of the new cluster. But where they look for the third
-//! they find a server of it, if it was started at the address of a former member.
+//! If two of three lost machines come back, they form a majority that knows nothing of the new cluster. They
+//! can discover it if one of its servers runs at a former member's address.
 //!
-//! What it promises: who is refused by a node of another cluster asks it for its own, at the address that the membership has for the member that was
-//! there; if that one was begun later from the same logs, which its id says, the node ends for ever, and the directory remembers it. What it must not
-//! do: end because of any other cluster, or believe who was not asked: a new cluster that was only begun for practice, from copies, must not end a
-//! healthy one by calling it. Tested in `tests/consensus/succession.rs`.
+//! A node that is refused by another cluster asks for that cluster's id, at the address in its own
+//! membership. If the id shows a later recovery from the same logs, the node marks its directory and stops
+//! permanently. Unrelated clusters and unsolicited messages are ignored, so a recovery drill on copies cannot
+//! stop a healthy cluster by contacting it.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,9 +1,10 @@
-//! One log out of what is left of several.
+//! Merges the surviving, possibly damaged logs of a cluster into one.
 //!
-//! Entries with the same index and term are the same in every log of a cluster, and so is all that comes before them (Log Matching, Raft,
-//! section 5.3). So where damage has taken an entry from one directory, any other that has it fills the gap. What it promises: the result is a log
-//! that a member had, without a hole, from a whole snapshot or the first entry on. What it must not do: guess which entry came before
-//! another; if no directory shows it, the log ends there, and that is told. Tested below and in `tests/drills`.
+//! By Log Matching (Raft, section 5.3), entries with equal index and term are identical, as are all before
+//! them. So any directory that has an entry can fill another's gap.
+//!
+//! The result is a log that some member had, without gaps, starting at an intact snapshot or the first entry.
+//! If no directory proves which entry preceded another, the log ends there and the result says so.
 
 use std::collections::{BTreeSet, HashMap};
 

@@ -1,9 +1,13 @@
-//! Beginning anew from what is left of a cluster that has lost a majority of its disks. Offline: no node runs.
+//! Offline disaster recovery of a cluster that has lost a majority of its disks.
 //!
-//! What it promises: of the logs that are left, the longest is taken, its entries that were perhaps never acknowledged
-//! included, and what damage has taken from it is filled from the others; the new directory appears whole or not at all, under a new cluster id
-//! and with one voter; the directories that are left keep all that they hold, and no server starts on them any more. What it must not do: run while a quorum is left, take a log that
-//! may lack what was acknowledged last, or begin again from logs in whose place a new cluster goes on already, unless it is told to; or say what is missing as if it knew. Tested in `tests/drills`.
+//! - The longest surviving log is used, including entries that may never have been acknowledged.
+//! - Its damaged entries are filled in from the other logs (`log_merge`).
+//! - The new directory (`target_dir`) appears atomically, with a new cluster id and one voter.
+//! - The source directories (`source_dir`) keep their data, but no server starts on them again.
+//! - The report does not claim to know what was lost.
+//!
+//! Unless overridden, `preflight` refuses if a quorum survives, if the log may lack the last acknowledged
+//! entries, or if a new cluster was already recovered from these logs.
 
 pub(crate) mod log_merge;
 pub(crate) mod preflight;

@@ -1,7 +1,7 @@
-//! What stands against beginning anew from what is left of a cluster, and what a person may say all the same.
+//! Preflight checks for `slotkeeper recover`, and the flags that override them.
 //!
-//! What it promises: nothing is begun while something better can be done, or beside a cluster that goes on, unless the plan says that it is known. What
-//! it must not do: change anything. Tested below and in `tests/drills`.
+//! The checks are read-only. They refuse if a safer remedy exists, or if the old cluster or a successor may
+//! still be running.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,7 @@
-//! A data directory that is left of a cluster, read without any node running.
+//! Recovery source: a surviving data directory, read offline.
 //!
-//! What it promises: it is checked as a starting server checks it, and keeps all that it holds; of one on which no server starts,
-//! what is whole is read, and why is told. What it must not do: say what to do about it; `recovery/mod.rs` does. Tested in `tests/drills`.
+//! It gets the same checks as at server startup and keeps all its data. If it fails them, its intact entries
+//! are salvaged and the reason is reported.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

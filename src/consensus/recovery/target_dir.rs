@@ -1,7 +1,7 @@
-//! The data directory of the cluster that begins anew, written beside its name.
+//! Recovery target: the new cluster's data directory, built under a temporary name.
 //!
-//! What it promises: a server starts on it as on that of the only member of a cluster, whose log begins behind the snapshot. What it must not do:
-//! take its name; `recovery/mod.rs` has it do so when all else is durable. Tested there.
+//! It holds a single-member cluster whose log starts after the snapshot. `recovery/mod.rs` renames it once
+//! everything else is durable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

@@ -1,10 +1,10 @@
-//! Receiving a stream of entries or heartbeats and handing it to the engine.
+//! Follower side of pipelined AppendEntries: passes a stream of requests to openraft.
 //!
-//! What it promises: requests reach the engine in order and answers go back in order, many under way at once; after a
-//! conflict or a higher vote that answer is sent and the stream ends, as the sender expects; entries that no leader can send, and
-//! those that only a later release can apply, never reach the engine: they are not acknowledged, and the process would end over
-//! them. What it must not do: let a stream change its sender. Tested below, in `tests/bad_input/peers.rs`, and through
-//! `tests/consensus`.
+//! - Requests and responses keep their order, with many in flight.
+//! - A conflict or a higher vote is answered and then ends the stream, as the sender expects.
+//! - Entries that no leader could send, or that need a later release, are neither passed on nor acknowledged.
+//!   They would end the process.
+//! - A stream cannot change its sender.
 
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};

@@ -1,10 +1,10 @@
-//! A stream of entries or heartbeats to one peer, many under way at once.
+//! Leader side of pipelined AppendEntries: a stream of entries or heartbeats to one peer.
 //!
-//! What it promises: answers come in the order of the requests; at most [`IN_FLIGHT_MAX`] are owed; a peer that owes
-//! an answer for too long ends the stream with an error; a connection is kept for reuse only if no answer is lost by
-//! it; a follower that has lost what it acknowledged ends it too; news of what is committed wait a moment for entries to go
-//! with, and an answer to those stands for both; an answer that is later than a lease does not pass for one to such news. What it must not do: interpret answers beyond that. Tested
-//! beside it and through `tests/consensus`.
+//! - Responses arrive in request order, with at most `IN_FLIGHT_MAX` outstanding.
+//! - The stream fails if a response is overdue, or if the follower has lost entries that it acknowledged.
+//! - A connection is reused only if that loses no response.
+//! - A commit-only update waits briefly to piggyback on entries; one response then covers both.
+//! - A response that took longer than a leader lease never counts as acknowledging such an update.
 
 use std::collections::VecDeque;
 use std::pin::Pin;

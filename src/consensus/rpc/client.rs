@@ -1,9 +1,9 @@
-//! The outgoing side of the peer protocol: connections to other nodes, kept and shared, and single requests over them.
+//! RPC client: a pool of connections to peers, and single requests over them.
 //!
-//! What it promises: an election costs no new connections once a peer was reached; every request carries who speaks
-//! to whom; a refusal comes back typed and is logged once per peer and kind. What it must not do: decide what a
-//! refusal means for the cluster, except to remember that this node was told that it is no longer a member.
-//! Tested through `tests/consensus`.
+//! - Once a peer has been reached, an election needs no new connection.
+//! - Every request names its sender and its receiver.
+//! - A refusal is typed, and logged once per peer and kind.
+//! - A refusal which says that this node was removed is recorded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -1,8 +1,7 @@
-//! One connection to or from a peer: length-prefixed, sealed messages in order.
+//! Message framing on a peer connection: length-prefixed, checksummed messages in order.
 //!
-//! What it promises: a message is whole, checksummed and of bounded length, or the connection is at an end; a
-//! connection that still owes answers is never mistaken for a quiet one. What it must not do: know what is said.
-//! Tested below.
+//! A truncated, corrupt or oversized message ends the connection. A connection with outstanding responses is
+//! never treated as idle.
 
 use std::collections::VecDeque;
 use std::io;

@@ -1,4 +1,4 @@
-//! How many requests of each kind this node has received: evidence that what must be sent is sent.
+//! Counters of received peer requests by kind. They show that the required messages are really sent.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

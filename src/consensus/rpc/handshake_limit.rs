@@ -1,7 +1,6 @@
-//! Connections to the peer port on which nobody has spoken as a member yet.
+//! Limit on peer connections that have not yet identified themselves as a member.
 //!
-//! What it promises: whoever opens connections and leaves them takes no place from a member, because the oldest of them makes room.
-//! What it must not do: decide who is a member. Tested below and in `tests/server/waiting.rs`.
+//! At the limit the oldest is closed, so idle connections cannot lock out a member.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};

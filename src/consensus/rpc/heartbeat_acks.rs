@@ -1,11 +1,11 @@
-//! When each peer has last followed this node, as its answers to heartbeats say.
+//! Heartbeat acknowledgements: when each peer last confirmed this node's leadership.
 //!
-//! The engine also takes answers to entries for a proof of leadership, and dates them by the newest request that ends at the same entry, be it
-//! one that the peer has not seen. An old answer that arrives late would then prove that this node leads now, when another one does. A heartbeat
-//! and its answer belong together.
+//! openraft also counts responses to entries as proof of leadership. It dates them by the newest request that
+//! ends at the same entry, even one that the peer has not seen. A delayed response could then confirm a
+//! deposed leader.
 //!
-//! What it promises: whoever is said to have followed since a moment had seen no later leader at that moment. What it must not do: count
-//! anything but heartbeats. Tested below.
+//! This table counts only heartbeats, each paired with its own response. A peer recorded at a time had seen
+//! no later leader at that time.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,14 +1,13 @@
-//! Answering the leader's heartbeats.
+//! Follower side of heartbeats: answers without waiting for the disk.
 //!
-//! A heartbeat asks whether the leader is still heard and followed, for its lease and for a read barrier. The engine answers it
-//! only when everything before it is on the disk; a disk that takes longer than a lease then looks like a network that is down,
-//! and a leader whose followers hear it well could take nothing.
+//! openraft answers a heartbeat only after all earlier writes are durable. A disk slower than the leader
+//! lease would then look like a partition, and the leader could accept no writes.
 //!
-//! What it promises: an answer as soon as the engine has looked at the heartbeat, with the engine's refusal if it refuses. No
-//! entry counts as written by it: what a leader learns from it is that this node had seen no higher vote, which is also all that
-//! a read barrier needs, because who elects a later leader has that vote on its disk before. A heartbeat also names the entry up
-//! to which this node has told the leader that its log agrees; `membership/rollback_guard.rs` asks how it can be if that is not there.
-//! What it must not do: answer for entries. Tested in `tests/durability/slow_disk.rs` and `tests/consensus/older_directory.rs`.
+//! - The response is sent as soon as openraft has examined the heartbeat, and carries its refusal, if any.
+//! - It acknowledges no entry. It proves only that this node had seen no higher vote. That suffices for a
+//!   read barrier, because a voter persists its vote before it helps elect a later leader.
+//! - A heartbeat names the last entry that this node acknowledged. If the log lacks it,
+//!   `membership/rollback_guard.rs` investigates.
 
 use std::future::poll_fn;
 use std::pin::pin;

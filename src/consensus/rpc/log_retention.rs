@@ -1,7 +1,8 @@
-//! Members that were sent a snapshot, and need the log behind it.
+//! Log retention for members that are catching up from a snapshot.
 //!
-//! What it promises: on a link so slow that others take snapshots of their own meanwhile, the log still goes on where the snapshot that was
-//! sent ends, so that one is enough. What it must not do: keep the log for a member that is down, which gets a newer snapshot.
+//! On a slow link the leader may take newer snapshots during the transfer. The log after the transferred
+//! snapshot is retained, so one transfer is enough. Nothing is retained for a member that is down; it gets a
+//! newer snapshot.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};

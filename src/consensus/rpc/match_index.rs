@@ -1,9 +1,8 @@
-//! What the others have acknowledged to this node as their leader.
+//! Match index: the highest entry that each follower has acknowledged to this leader.
 //!
-//! What it promises: a follower that no longer has an entry that it acknowledged to this very leader is told from one that
-//! is merely behind; the engine takes the one for the other, and never sends to such a follower again. What it must not do:
-//! outlive the process; another leader learns from a follower's log alone how far it is. Tested below and in
-//! `tests/consensus/older_directory.rs`.
+//! It distinguishes a follower that lost an acknowledged entry from one that merely lags. openraft confuses
+//! the two and never sends to such a follower again. The table is in memory only; a new leader learns each
+//! position from the follower's log.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};

@@ -1,9 +1,9 @@
-//! What nodes say to each other on the peer port.
+//! Wire messages of the peer protocol.
 //!
-//! What it promises: every request names the cluster, the sender and the receiver with the incarnations of their data
-//! directories, so that no node acts on words that were meant for another life; variants are append-only, because the
-//! sent form has no names. What it must not do: hold error types of the engine, which change between its releases.
-//! Golden bytes are tested below.
+//! - Every request names the cluster, the sender and the receiver, with the incarnations of their data
+//!   directories. No node acts on a message meant for another incarnation.
+//! - The encoding is positional, so variants may only be appended.
+//! - Messages contain no openraft error types, which change between its releases.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,4 +1,9 @@
-//! The peer protocol: messages, connections, and the client and server sides.
+//! The peer protocol: Raft RPCs over TCP.
+//!
+//! - `transport`, `connection` and `messages` are the byte stream, the framing and the wire types.
+//! - `network` adapts openraft to the sending side, `client` and `append_stream`.
+//! - `server` accepts connections and dispatches to `append_receiver` and `heartbeat_receiver`.
+//! - `heartbeat_acks`, `match_index`, `log_retention` and `peer_streams` track the state of each peer.
 
 pub(crate) mod append_receiver;
 pub(crate) mod append_stream;

@@ -1,9 +1,10 @@
-//! The network as the Raft engine wants it, over the connections of this node.
+//! openraft's network traits, implemented over this node's peer connections.
 //!
-//! What it promises: votes, pre-votes and hand-overs really go out (the engine's defaults would grant or drop them
-//! silently); a peer that can not be reached or refuses is retried at a short, constant interval; what is under way
-//! for one purpose never waits for another. What it must not do: retry on its own. Tested below and
-//! through `tests/consensus`.
+//! - Votes, pre-votes and leadership transfers are really sent; openraft's defaults would silently grant or
+//!   drop them.
+//! - openraft retries an unreachable or refusing peer at a short, constant interval. The adapter never
+//!   retries.
+//! - Traffic for one purpose never waits behind traffic for another.
 
 use std::future::Future;
 use std::time::Duration;

@@ -1,8 +1,7 @@
-//! Which peers have a stream of entries open to this node, and the moment the last one of a peer ends.
+//! Tracks each peer's open replication streams to this node, as a hint for fast failover.
 //!
-//! What it promises: a loss is reported once, when no stream of that peer is left; a stream that is opened in its
-//! place before the old one ends is no loss. What it must not do: judge whether the peer is alive; an ended stream is
-//! a hint only. Tested below.
+//! A loss is reported once, when the peer's last stream closes. A stream that is replaced before it closes is
+//! no loss. A closed stream does not prove that the peer is dead.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,9 +1,9 @@
-//! The incoming side of the peer protocol: who may speak, and who answers.
+//! RPC server: validates the sender of each peer request and dispatches it.
 //!
-//! What it promises: nothing of another cluster, another node or another life of a data directory reaches the engine;
-//! hello and adopt are answered before the node belongs to a cluster; connections are bounded, and each first message
-//! has a deadline. What it must not do: trust what a message says beyond what the membership confirms.
-//! Tested in `tests/consensus`.
+//! - No message for another cluster, node or incarnation reaches openraft. Claims are checked against the
+//!   membership.
+//! - The bootstrap requests (hello and adopt) are answered before the node belongs to a cluster.
+//! - Connections are limited, and the first message on each has a deadline.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};

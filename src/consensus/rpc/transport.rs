@@ -1,8 +1,7 @@
-//! How bytes get from one node to another: a seam, so that a simulated network can take the place of TCP.
+//! Transport abstraction, so that a simulated network can replace TCP.
 //!
-//! What it promises: connections are ordered and reliable byte streams that end when the other side ends, also when that was
-//! without a word. What it must not do: know frames, nodes or the engine. Tested below, through `tests/consensus` and in
-//! `tests/failover/half_open.rs`.
+//! A connection is an ordered, reliable byte stream. It ends when the peer goes away, even if the peer never
+//! closes it.
 
 use std::fmt;
 use std::io;

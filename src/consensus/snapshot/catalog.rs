@@ -1,11 +1,10 @@
-//! The snapshots on the disk, and what this process knows of the newest one without reading it.
+//! Snapshot catalog: the snapshots on disk, with cached metadata of the newest.
 //!
-//! The engine asks the state machine for the snapshot that a member needs, and applies nothing until it has it. To read one of a million
-//! slots takes half a second; so the engine gets its description, and whoever needs the bytes reads them.
+//! openraft applies nothing while it waits for the state machine to return a snapshot, and reading one of a
+//! million slots takes half a second. So openraft gets only the metadata, and the bytes are read on demand.
 //!
-//! What it promises: nothing older is described or read than the newest snapshot that this process knows of, because the log may begin behind
-//! that one; what was found damaged is not described again. What it must not do: write a snapshot anew; only the state machine has the state.
-//! Tested with it, and in `tests/consensus/snapshots.rs`.
+//! - No snapshot older than the newest known one is returned, because the log may start after it.
+//! - A snapshot found corrupt is not offered again. Only the state machine can build a replacement.
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,7 +1,7 @@
-//! The snapshots of a node, with their failures told as what they are.
+//! Wrapper around the snapshot store that reports disk failures.
 //!
-//! What it promises: a disk that refuses a snapshot, or has damaged one, is named as the reason why the node stops, before
-//! the engine stops over it. What it must not do: keep the engine from stopping. Tested in `tests/durability/lost_disk.rs`.
+//! A failed or corrupt snapshot is recorded as the reason for stopping, before openraft stops on the same
+//! error.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

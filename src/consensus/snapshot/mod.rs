@@ -1,4 +1,5 @@
-//! Raft snapshots: when they are taken, where they are kept, and how they are sent.
+//! Raft snapshots: when they are taken (`policy`), where they are kept (`catalog`, `disk`), and how they are
+//! transferred (`sender`, `receiver`).
 
 pub(crate) mod catalog;
 pub(crate) mod disk;

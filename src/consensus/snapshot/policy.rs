@@ -1,11 +1,11 @@
-//! When this node takes a snapshot, and how much of the log stays behind it.
+//! Snapshot and log compaction policy.
 //!
-//! What it promises: not before a number of entries; not before the entries behind the newest snapshot cost as much to go
-//! through again as that snapshot does, so that snapshots cost no more than what they save; and, whatever they cost, before the
-//! entries, all of which are in memory, take too much of it; and not when the other members take theirs, so that not all of them
-//! have less time for requests at once. The log goes back to the snapshot before the newest one, which is kept too: where the newest
-//! file turns out to be damaged, the node still starts by itself. It goes back further for a member that is being sent an older one, as
-//! long as there is memory for it. What it must not do: build a snapshot.
+//! - A snapshot needs a minimum number of new entries.
+//! - It also waits until replaying those entries would cost as much as the last snapshot, which amortizes it.
+//! - It is taken regardless of cost before the log, which is held in memory, grows too large.
+//! - Members stagger their snapshots, so that they do not all slow down at once.
+//! - The log reaches back to the second-newest snapshot, so a node still starts if the newest is corrupt.
+//! - While memory allows, it reaches back further for a member that is receiving an older snapshot.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

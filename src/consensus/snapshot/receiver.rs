@@ -1,9 +1,10 @@
-//! Receiving a snapshot from the leader and handing it to the engine.
+//! Follower side of InstallSnapshot: receives and validates one snapshot at a time.
 //!
-//! What it promises: a snapshot reaches the engine only whole, with the announced length and checksum, under a vote that may
-//! have made it, and opened: it holds the state that it names, and none from before what it would replace. The engine ends
-//! the node over any other; here it is refused to its sender, and the node lives on with the state that it has. One arrives at
-//! a time. What it must not do: touch the state. Tested in `tests/consensus` and `tests/bad_input/snapshots.rs`.
+//! openraft stops the node on an invalid snapshot, so such a snapshot is refused here and the node keeps its
+//! state. A snapshot is passed on only if:
+//! - Its length and checksum are as announced.
+//! - The sender's vote could have produced it.
+//! - It decodes to the state that it names, and that state is not older than the one it would replace.
 
 use std::cell::RefCell;
 use std::io;

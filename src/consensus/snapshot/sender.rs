@@ -1,8 +1,7 @@
-//! Sending a snapshot to a peer that is too far behind for the log.
+//! Leader side of InstallSnapshot: streams a snapshot to a peer that is behind the start of the log.
 //!
-//! What it promises: pieces of bounded size on a connection of their own, with the length before and the checksum
-//! after, so that entries and heartbeats never wait behind it. What it must not do: retry; the engine does.
-//! Tested in `tests/consensus`.
+//! It sends the length, bounded chunks and the checksum on a dedicated connection, so entries and heartbeats
+//! never wait behind it. openraft handles retries.
 
 use std::time::Duration;
 

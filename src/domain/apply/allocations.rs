@@ -1,7 +1,7 @@
-//! Allocation requests that the leader decided, and releases.
+//! Applies allocation decisions and releases.
 //!
-//! What it promises: every placement is checked again; one that no longer fits refuses the whole command. What it must
-//! not do: look for other places.
+//! Every placement is validated again. If one no longer fits, the whole command is rejected; `apply` never
+//! searches for an alternative.
 
 use std::collections::BTreeSet;
 

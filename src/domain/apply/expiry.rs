@@ -1,7 +1,7 @@
-//! What ends by the state's own clock: drains at their deadline, grants that nobody confirms, tombstones.
+//! Applies deadlines on the logical clock: drains, unconfirmed grants and tombstones.
 //!
-//! What it promises: bounded per command; what is left over stays due, so `State::due_at` asks for another command.
-//! What it must not do: judge liveness of TaskManagers and jobs, which needs heartbeats.
+//! One command does a bounded amount of work. The remainder stays due, so `State::due_at` triggers another
+//! command. Lease expiry needs heartbeats and is the leader's job.
 
 use super::Transaction;
 use crate::domain::allocation::EndReason;

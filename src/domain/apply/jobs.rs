@@ -1,8 +1,9 @@
-//! Jobs: putting and ending them.
+//! Applies the commands that create, update and end jobs.
 //!
-//! What it promises: every put is a new epoch, so a verdict on an older one is refused; a job that holds slots stays in
-//! its queue; a job that ends gives everything back in the same command; the versions of its declarations go on growing
-//! when it is put again while it is remembered. What it must not do: judge liveness.
+//! - Each put starts a new epoch, so a lease expiry for an older epoch is rejected.
+//! - A job that holds slots cannot change its queue.
+//! - Ending a job releases all its slots in the same command.
+//! - Requirement versions keep increasing if a job is put again while its record still exists.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

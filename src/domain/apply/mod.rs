@@ -1,10 +1,13 @@
-//! Applying records: the round around the commands, and the dispatch of each command to its resource's file.
+//! The state machine's transition function: applies log records and dispatches their commands.
 //!
-//! What it promises: total and deterministic; `apply` of a `RoundAfter` equals `begin_round`, `apply_command` for each
-//! command and `end_round`, because that is how it is written. A rejected command emits no event and changes nothing but what
-//! every command changes: the idempotency table may remember the refusal, and the round around it moves revision,
-//! time and chain. A round of a session that is not in force moves only revision and chain. What it must not do: hold
-//! rules of a resource; those are in the file of that name.
+//! - It is total and deterministic.
+//! - Applying a `RoundAfter` is exactly `begin_round`, `apply_command` for each command, and `end_round`.
+//! - A rejected command emits no event and has no effect of its own. The idempotency table may store the
+//!   rejection, and the round still advances revision, time and chain hash.
+//! - A round from a stale session advances only revision and chain hash.
+//!
+//! Each resource has its own file. `shape` validates commands, `placing` validates placements, and `slots`
+//! takes and frees slots.
 
 mod allocations;
 mod expiry;

@@ -1,7 +1,7 @@
-//! Checks decided placements, each against what the ones before it leave.
+//! Validation of decided placements, each against the capacity that the earlier ones leave.
 //!
-//! What it promises: a plan changes nothing, and what is planned can be taken; a command that names a TaskManager a thousand
-//! times looks it up once. What it must not do: choose, or change the state.
+//! Validation changes nothing, and a validated slot can always be taken. A TaskManager is looked up once,
+//! however often the command names it.
 
 use std::sync::Arc;
 

@@ -1,7 +1,6 @@
-//! Queues: putting and deleting them.
+//! Applies the commands that create, update and delete queues.
 //!
-//! What it promises: no queue ever holds more than its maximum, so a maximum below what it holds is refused; the
-//! default queue stays. What it must not do: order jobs.
+//! A maximum below the queue's current usage is rejected. The default queue cannot be deleted.
 
 use super::Transaction;
 use super::shape::{check_length, check_room};

@@ -1,7 +1,8 @@
-//! Declared requirements and the slots that serve them.
+//! Applies declared requirements and the grants that serve them.
 //!
-//! What it promises: a declaration is absolute and versioned, a lower version never stands; slots that serve an
-//! unchanged line are kept; what is no longer wanted ends at once, the newest first. What it must not do: place.
+//! - A declaration replaces the previous one and is versioned; a lower version never takes effect.
+//! - Slots of an unchanged requirement are kept.
+//! - Surplus slots are released at once, newest first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

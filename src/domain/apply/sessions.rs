@@ -1,7 +1,7 @@
-//! Leadership sessions and node ids.
+//! Applies the start of leadership sessions and the assignment of node ids.
 //!
-//! What it promises: at most one session is in force, the last that began; a node id is never minted twice, except
-//! for the same data directory at the same address. What it must not do: know who leads now.
+//! Only the most recent session is valid. A node id is never issued twice, except to the same data directory
+//! at the same address.
 
 use std::sync::Arc;
 

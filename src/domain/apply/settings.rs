@@ -1,8 +1,7 @@
-//! Changing the settings.
+//! Applies changes to the replicated settings.
 //!
-//! What it promises: a patch is taken as a whole or not at all; a heartbeat timeout that is lowered is remembered for as
-//! long as somebody may count on it. What it must not do: know ranges; `domain/model/settings.rs`
-//! does.
+//! A patch is atomic. When the heartbeat timeout is lowered, the old value is kept for as long as a lease may
+//! rely on it. `domain/model/settings.rs` defines the ranges.
 
 use super::Transaction;
 use crate::domain::event::Event;

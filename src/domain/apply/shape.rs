@@ -1,6 +1,7 @@
-//! The shape of commands: bounds that the edges check too and that hold here whatever the edges do.
+//! Validation of commands against `limits`.
 //!
-//! What it promises: nothing gets into the state beyond `limits`. What it must not do: look at the state's content.
+//! The API checks the same bounds. Repeating the checks here keeps the state bounded even if the API misses
+//! one.
 
 use super::Transaction;
 use crate::domain::constraint::{Constraint, Labels, PlacementRules};

@@ -1,11 +1,10 @@
-//! Taking slots and giving them back: the only places where allocations begin and end.
+//! Slot accounting: the only code that creates and ends allocations.
 //!
-//! What it promises: a planned slot can always be taken; slot, free amount, generation, job, requirement line, queue and
-//! indexes change together; each costs O(log n), and what many slots of one command have in common changes once. What it
-//! must not do: choose.
+//! - A validated slot can always be taken.
+//! - Slot, free capacity, generation, job, requirement, queue and indexes change together, in O(log n) each.
 //!
-//! Nothing can see the state between two slots of one command. So only what has an order is done slot by slot (ids,
-//! tokens, events, what is remembered), and the rest for all of them together.
+//! The state is not observable in the middle of a command. So only ordered effects (ids, tokens, events,
+//! history) happen slot by slot, and shared updates happen once per command.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,7 +1,8 @@
-//! TaskManagers: registration, loss, cordon and drain, confirmation.
+//! Applies TaskManager commands: registration, loss, cordon, drain and confirmation.
 //!
-//! What it promises: one registration is one epoch, and what it offers does not change; a restarted process never
-//! inherits slots; an operator's cordon or drain survives restart and loss. What it must not do: judge liveness.
+//! - Each registration is one epoch with a fixed offer.
+//! - A restarted process never inherits slots.
+//! - An operator's cordon or drain survives restart and loss.
 
 use std::sync::Arc;
 

@@ -1,8 +1,8 @@
-//! TaskManagers in groups of equal shape, and within a shape of equal labels.
+//! TaskManagers grouped by equivalence class, then by labels.
 //!
-//! What it promises: the order is by shape (hence by load), then labels, then id, and depends on nothing else; adding
-//! and removing cost O(log n); no group is empty. Members stand there as a slot that goes to them names them, so that who has found one need
-//! look nothing up. What it must not do: know conditions; it holds whom it is given.
+//! - The order is class (hence load), then labels, then id.
+//! - Insertion and removal cost O(log n), and no group is empty.
+//! - A member is stored in the form that a placement needs, which saves a second lookup.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;

@@ -1,8 +1,8 @@
-//! Moving TaskManagers within the index when slots of them were taken or given back.
+//! Batched re-indexing of TaskManagers after slots were taken or released.
 //!
-//! The slots of one request mostly go to neighbours in one group, one to each, and so these are neighbours in another group afterwards.
-//! What it promises: the index is what it would be had each moved by itself; what such a row has in common is looked up and counted once. What
-//! it must not do: let anybody see the index in between. Tested in `tests.rs` against a rebuild.
+//! A request usually takes one slot from each of several neighbours in a group, which then move to the same
+//! new group. Such a run is looked up and counted once. The result equals moving them one by one, and the
+//! intermediate index is never visible.
 
 use smallvec::SmallVec;
 

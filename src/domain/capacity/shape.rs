@@ -1,8 +1,6 @@
-//! The shape of a TaskManager: what it offers and how much of it is taken, apart from who it is.
+//! Equivalence class of a TaskManager: its offer and its usage, without id, labels or condition.
 //!
-//! What it promises: TaskManagers of equal shape have room for exactly the same slots, and shapes order by load first,
-//! so that a walk over shapes is a walk from the least to the most loaded. What it must not do: know labels, ids or
-//! conditions.
+//! Members of a class fit exactly the same slots. Classes sort by load first, from least to most loaded.
 
 use super::super::check::Room;
 use super::super::ids::Name;

@@ -1,4 +1,4 @@
-//! The index against one that is built anew, and what it remembers of its changes.
+//! Tests of the capacity index against a rebuild, and of its change history.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

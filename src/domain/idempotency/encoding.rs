@@ -1,7 +1,7 @@
-//! The remembered answers as snapshots and hashes take them.
+//! Serialization of the idempotency table, for snapshots and state hashes.
 //!
-//! What it promises: oldest first, whatever their numbers and their index are; answers that are read are packed one by one. What it must not
-//! do: change a byte of what earlier releases wrote or hashed. Tested in `replica/format.rs` and `tests/domain/golden.rs`.
+//! Answers are written oldest first, independent of their numbers and the index, and are packed one by one as
+//! they are read. The bytes must stay identical to what earlier releases wrote and hashed.
 
 use std::fmt;
 

@@ -1,6 +1,4 @@
-//! Invariants about amounts and bounds.
-//!
-//! What it promises: sums are made anew from the allocations. What it must not do: trust any running total.
+//! Invariants on amounts and bounds. Sums are recomputed from the allocations, not taken from running totals.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,6 @@
-//! Invariants about numbers: what is minted is new, and nothing that grows ever falls.
+//! Invariants on uniqueness and monotonicity of ids and counters.
 //!
-//! What it promises: `previous` may be any earlier state of the same log, not only the last. What it must not do:
-//! compare states of two logs.
+//! `previous` may be any earlier state of the same log.
 
 use std::collections::BTreeSet;
 

@@ -1,6 +1,4 @@
-//! Invariants about who holds what.
-//!
-//! What it promises: every reference is checked in both directions. What it must not do: count amounts.
+//! Invariants on referential integrity. Every reference is checked in both directions.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Every invariant notices when it is broken: a sound state is damaged by hand, field by field.
+//! Tests that each invariant detects a violation, by corrupting a valid state field by field.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,8 +1,6 @@
-//! What can be written to the log: decisions, never wishes.
+//! Log records and commands. A command is a finished decision and carries all that `apply` needs.
 //!
-//! What it promises: variants are append-only and never reordered, because the stored form has no names (golden bytes
-//! in the tests); every command carries all that `apply` needs. What it must not do: carry anything that `apply` would
-//! have to look up outside the state.
+//! The encoding is positional, so variants may only be appended, never reordered.
 
 use std::sync::Arc;
 

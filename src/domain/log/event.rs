@@ -1,6 +1,6 @@
-//! What changed. Events are told, never obeyed: the state does not depend on them.
+//! Events: notifications of state changes. The state never depends on them.
 //!
-//! Variants are append-only: events are part of the chain hash and of the event stream.
+//! Variants may only be appended, because events are part of the chain hash and of the event stream.
 
 use serde::{Deserialize, Serialize};
 

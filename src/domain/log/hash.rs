@@ -1,9 +1,9 @@
-//! Hashes over values of the domain: what the chain over everything applied and the hash of a whole state are made with.
+//! Canonical hashing of domain values, for the chain hash and the state hash.
 //!
-//! What it promises: equal values give equal hashes in every process and release that has the same types; the bytes
-//! are written straight into the hash, never collected. Integers are fixed-width little endian; every length,
-//! variant and absence is written too, so different values never give the same bytes. What it must not do: skip a
-//! field, or depend on anything but the value. Tested beside it and by the golden log in `tests/domain`.
+//! - Equal values hash equally in every process, and in every release with the same types.
+//! - Integers are fixed-width little endian. Every field, length, variant and absence is written, so
+//!   different values never yield the same bytes.
+//! - Bytes are streamed into the hash, never collected in full.
 
 use std::fmt;
 

@@ -1,7 +1,7 @@
-//! What comes of a command: an answer or a refusal, the same on every replica.
+//! Command outcomes: a reply or a rejection, identical on every replica.
 //!
-//! What it promises: variants are append-only (outcomes are stored in the idempotency table); each refusal has a stable
-//! code. What it must not do: speak of anything outside the state (no leader, no network).
+//! Variants may only be appended, because the idempotency table stores them. Each rejection has a stable code
+//! and refers only to the state, never to the leader or the network.
 
 use std::sync::Arc;
 

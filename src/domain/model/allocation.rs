@@ -1,7 +1,7 @@
-//! One grant of one slot to one job, alive or ended.
+//! Allocation: the grant of one slot to one job, live or ended.
 //!
-//! What it promises: an allocation never changes its job, slot, profile or token; it only gets confirmed and ends.
-//! What it must not do: be deleted without an `EndedAllocation` that names the reason.
+//! Its job, slot, profile and fencing token never change; it can only be confirmed and ended. Every removal
+//! produces an `EndedAllocation` with the reason.
 
 use std::sync::Arc;
 

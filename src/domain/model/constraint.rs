@@ -1,8 +1,7 @@
-//! What must hold for a placement, and what merely ranks it.
+//! Placement rules: hard constraints and soft preferences.
 //!
-//! What it promises: `Constraint::admits` is the one place that decides whether a TaskManager's labels satisfy a
-//! constraint. What it must not do: look at anything but the TaskManager at hand; counting over a job's allocations
-//! (`SpreadBy`) is the planner's part.
+//! `Constraint::admits` alone decides whether one TaskManager's labels satisfy a constraint. `SpreadBy` needs
+//! counts over a job's allocations, so the planner evaluates it.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,9 @@
-//! Names, ids and counters of the state.
+//! Newtypes for names, ids and counters.
 //!
-//! What it promises: numbers that must not be mixed are different types; a name that exists is valid; counters only
-//! grow and refuse to wrap. What it must not do: mint anything from a clock or from randomness. Ids that the state
-//! mints are counters dressed as UUIDs (`AllocationId`), so that every replica mints the same.
+//! - Names are validated on construction.
+//! - Counters only increase and never wrap.
+//! - No id comes from a clock or randomness. An `AllocationId` is a counter formatted as a UUID, so every
+//!   replica generates the same one.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;

@@ -1,8 +1,7 @@
-//! Values that many allocations have in common, kept once.
+//! Interning of names and profiles while a state is decoded.
 //!
-//! Applying takes names and profiles from where the state holds them already; an encoded state has a copy of each for every
-//! allocation. What it promises: nothing that can be seen changes, only what it takes, also for the moment in which a state is read.
-//! What it must not do: be needed. Tested below.
+//! `apply` shares these values between allocations, but an encoded state has a copy for each. Interning only
+//! reduces memory, including the peak during decoding, and has no observable effect.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

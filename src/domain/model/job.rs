@@ -1,8 +1,8 @@
-//! The record of one job and of what it declares.
+//! The record of a job and its declared requirements.
 //!
-//! What it promises: `requirements` is absolute (the last declaration as a whole) and versioned; `allocations` are all
-//! that the job holds; a finished job holds nothing. What it must not do: track the job leader's heartbeats, which are
-//! in the leader's memory.
+//! - `requirements` is the complete latest declaration, with a version.
+//! - `allocations` lists everything that the job holds. A finished job holds nothing.
+//! - Heartbeats are tracked in the leader's memory, not here.
 
 use std::collections::BTreeMap;
 

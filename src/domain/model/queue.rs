@@ -1,7 +1,6 @@
-//! A queue: who pays, and the hard ceiling.
+//! Queue: the account that jobs are charged to, with a hard quota.
 //!
-//! What it promises: `used` equals the sum over the allocations of the queue's jobs, and no grant takes it above
-//! `maximum`. What it must not do: decide who goes first; that is the scheduler's part.
+//! `used` is the sum over the allocations of the queue's jobs, and no grant takes it above `maximum`.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,8 +1,7 @@
-//! Amounts of resources, in integers only.
+//! Resource amounts as integers with checked arithmetic.
 //!
-//! What it promises: CPU in millicores, memory in bytes, named amounts as integers, checked arithmetic throughout; a
-//! zero amount of an extended resource is never stored, so equal profiles have equal bytes. What it must not do:
-//! parse or print units (the HTTP API does), or use floats.
+//! CPU is in millicores and memory in bytes. A zero amount of an extended resource is never stored, so equal
+//! profiles have equal bytes. The `api` module parses and prints units.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,8 +1,7 @@
-//! Replicated settings, changeable while the cluster runs.
+//! Replicated settings, changeable at run time, each with its default and range.
 //!
-//! What it promises: each setting has a default, a range and a meaning here; a `SettingsPatch` is checked as a whole
-//! before any of it is taken. What it must not do: hold what differs between nodes (that is the server's
-//! configuration).
+//! A `SettingsPatch` is validated as a whole before it is applied. Per-node options belong to the server's
+//! configuration.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,7 @@
-//! The slots of one TaskManager that are taken, each with its allocation, in one piece of memory.
+//! Dense map from slot index to allocation, for one TaskManager.
 //!
-//! What it promises: the order of the indices and nothing else is visible, and it encodes as an ordered map does; a slot is found, taken and
-//! given back without a search, and the lowest free index is known. What it must not do: know how many slots there are, or take memory for
-//! more than any TaskManager may have. Tested below against `BTreeMap`.
+//! Lookup, insertion and removal need no search, and the lowest free index is known. It iterates and encodes
+//! like an ordered map. Its memory is bounded by the limit on slots per TaskManager.
 
 use std::collections::BTreeMap;
 

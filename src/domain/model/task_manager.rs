@@ -1,8 +1,7 @@
-//! The record of one TaskManager.
+//! The record of a TaskManager.
 //!
-//! What it promises: what the TaskManager offers (`Offer`) never changes within one epoch; what is free is derived
-//! from the offer and its allocations. What it must not do: know about liveness; heartbeats live in the leader's memory
-//! and only the verdict (`Condition::Lost`) is here.
+//! Its `Offer` is fixed within an epoch, and free capacity follows from the offer and its allocations.
+//! Heartbeats are tracked in the leader's memory; only their result (`Condition::Lost`) is replicated.
 
 use std::sync::Arc;
 

@@ -1,6 +1,4 @@
-//! The bytes of answers on the express lane.
-//!
-//! What it promises: the same headers with the same values as the ordinary way gives. What it must not do: decide any of them.
+//! Response serialization on the fast path. Headers and their values match those sent through hyper.
 
 use std::cell::Cell;
 use std::ops::Range;

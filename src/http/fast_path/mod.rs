@@ -1,11 +1,11 @@
-//! The express lane: the few requests that come by the thousand, read and answered without the HTTP library and its router, which
-//! cost them more processor time than all that the cluster does for them (ADR 16).
+//! Fast path: a minimal HTTP/1.1 server, with pipelining, for the few high-volume requests.
 //!
-//! What it promises: only what is surely plain is taken (`request.rs`), and only where this node leads; it goes to the handlers that
-//! it would go to, under the same limits, with the same answers (`serving.rs`); all else, and everything behind which nothing was decided,
-//! goes the ordinary way with every byte that was read. A client that sends on without waiting for answers gets them in the order of its
-//! requests, which are also begun in that order, many under way at once, none of which waits for another (ADR 19). What it must not do: anything that the ordinary way
-//! does not do. `tests/http/express.rs` compares both ways.
+//! For these requests hyper and the router cost more CPU than all the cluster's own work (ADR 16).
+//!
+//! - Only plainly simple requests are taken (`request`), and only on the leader.
+//! - They reach the same handlers, under the same limits, with the same responses (`serving`, `answer`).
+//! - Any other request, and any that was left undecided, falls back to hyper with all bytes read so far.
+//! - Pipelined requests start in order, run concurrently, and are answered in order (`queue`, ADR 19).
 
 mod answer;
 mod queue;

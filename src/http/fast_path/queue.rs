@@ -1,8 +1,8 @@
-//! The requests of one connection that have begun, and their answers in the order of the requests.
+//! Pipelining queue: the in-flight requests of one connection, answered in request order.
 //!
-//! What it promises: all that are under way go on side by side, in the task of the connection; an answer that was there at once is only
-//! put in line, so that a leader that is asked for many times what it can do refuses at little cost. What it must not do: answer, or wake its
-//! own task, as `FuturesOrdered` does after each new request: the runtime rouses another thread for that. Tested below and in `tests/http/express.rs`.
+//! All run concurrently in the connection's task. An immediate response is only enqueued, which keeps load
+//! shedding cheap. `FuturesOrdered` is not used because it wakes its own task after each push, which makes
+//! the runtime wake another thread.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;

@@ -1,8 +1,8 @@
-//! Which requests take the express lane, as far as their bytes tell.
+//! Request parser of the fast path.
 //!
-//! What it promises: what is taken is whole, small, HTTP/1.1, has only headers from a short list, and means here what it means to
-//! the HTTP library: one length, no transfer coding, no query, nothing encoded in the path. What is not surely so is none.
-//! What it must not do: refuse; the ordinary way does, with a reason.
+//! It accepts only complete, small HTTP/1.1 requests that hyper would read identically: headers from a short
+//! allowlist, one content length, no transfer coding, no query and no percent-encoding. It never rejects a
+//! request; anything else falls back to hyper.
 
 use httparse::{Header, Status};
 

@@ -1,7 +1,6 @@
-//! One request of the express lane, from its bytes to its answer.
+//! Execution of one fast-path request.
 //!
-//! What it promises: it goes to the handler that it would go to on the ordinary way, under the same limits and with the same
-//! metrics. What it must not do: wait for another leader, or know the connection.
+//! It uses the same handler, limits and metrics as the router. It never waits for a new leader.
 
 use std::pin::pin;
 use std::time::{Duration, Instant};

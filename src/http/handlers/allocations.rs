@@ -1,4 +1,4 @@
-//! `/v1/allocations`: looking at allocations of all jobs.
+//! `/v1/allocations`: lists and reads the allocations of all jobs.
 
 use std::collections::BTreeSet;
 use std::fmt;

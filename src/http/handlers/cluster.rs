@@ -1,4 +1,4 @@
-//! `/v1/cluster`: the replicas, who leads, how far each is.
+//! `/v1/cluster`: the members, the leader, and each member's progress.
 
 use axum::extract::State;
 

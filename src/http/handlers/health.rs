@@ -1,6 +1,6 @@
-//! `/livez` and `/readyz`: about this node, answered by this node.
+//! `/livez` and `/readyz`: liveness and readiness probes, always answered locally.
 //!
-//! What it promises: `/readyz` says no within two seconds of losing the leader or the quorum, with the reasons.
+//! `/readyz` fails, with reasons, within two seconds of losing the leader or the quorum.
 
 use axum::extract::State;
 use axum::http::StatusCode;

@@ -1,4 +1,4 @@
-//! What a TaskManager says and asks while it lives: heartbeats, its allocations, confirmations.
+//! Endpoints for running TaskManagers: heartbeats, assigned allocations and confirmations.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! `/` and the pages of the problem codes.
+//! `/` and the documentation pages of the problem codes.
 
 use axum::body::Body;
 use axum::http::{HeaderValue, StatusCode, header};

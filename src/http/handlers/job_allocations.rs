@@ -1,4 +1,4 @@
-//! `/v1/jobs/{job_id}/allocations`: asking for slots, looking at them, giving them back.
+//! `/v1/jobs/{job_id}/allocations`: requests, lists and releases a job's slots.
 
 use axum::extract::State;
 

@@ -1,4 +1,4 @@
-//! `/v1/jobs`: putting, looking, heartbeats of job leaders, ending.
+//! `/v1/jobs`: creates, reads and deletes jobs, and renews their leases.
 
 use axum::extract::State;
 

@@ -1,8 +1,8 @@
-//! Who waits for a change of which TaskManager.
+//! Long-poll registry, keyed by TaskManager.
 //!
-//! What it promises: what is applied wakes only those who wait for the TaskManagers that it touches, so thousands of
-//! long polls cost a busy cluster nothing; whoever registers before it looks at the state misses no change. What it
-//! must not do: know generations; who is woken looks for itself.
+//! An applied entry wakes only the polls of the TaskManagers that it touches, so idle polls cost nothing. A
+//! poll that registers before reading the state misses no change. Each woken poll checks the generation
+//! itself.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,4 +1,4 @@
-//! `/v1/cluster/members` and the hand-over of leadership.
+//! `/v1/cluster/members` and leadership transfer.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
-//! `/metrics`: the figures of this node in the text form of Prometheus.
+//! `/metrics`: this node's metrics in the Prometheus text format.
 //!
-//! What it promises: figures that are counted are there at any time; figures that are read off the state, the engine
-//! and the log are set when somebody asks. What it must not do: count; who does something counts it.
+//! Counters are updated where the work happens. Values read from the state, openraft and the log are set at
+//! scrape time.
 
 use axum::body::Body;
 use axum::extract::State;

@@ -1,4 +1,4 @@
-//! `/v1/overview`: the cluster in a few numbers.
+//! `/v1/overview`: summary counts of the cluster.
 
 use axum::extract::State;
 

@@ -1,4 +1,4 @@
-//! `/v1/plan`: what would be decided now, by the very planner that decides, without doing it.
+//! `/v1/plan`: a dry run of an allocation request, using the real planner.
 
 use axum::extract::State;
 

@@ -1,4 +1,4 @@
-//! `/v1/queues`: who pays, and the hard ceiling.
+//! `/v1/queues`: creates, reads, updates and deletes queues.
 
 use std::collections::BTreeMap;
 

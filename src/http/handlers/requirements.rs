@@ -1,4 +1,4 @@
-//! `/v1/jobs/{job_id}/requirements`: what a job wants for as long as the declaration stands.
+//! `/v1/jobs/{job_id}/requirements`: declares and reads a job's requirements.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! `/v1/task-managers`: registering, looking, cordon and drain.
+//! `/v1/task-managers`: registration, status, removal, cordon and drain.
 
 use axum::extract::State;
 

@@ -1,13 +1,12 @@
-//! Turning work away before it waits too long.
+//! Admission control: an adaptive concurrency limit that sheds writes under overload.
 //!
-//! A server that takes more than it can do answers everybody late, and no bounded queue alone helps: what waits may wait anywhere,
-//! also between the leader's answer and the thread that writes it. So what counts is how many writes are between their first look
-//! and their answer, and by Little's law that is what ends in a second times how long each takes.
+//! Bounded queues alone do not bound latency, because a request can wait anywhere, even after the leader has
+//! answered it. So the limit covers all writes between arrival and response. By Little's law it is the
+//! completion rate times the target latency, `HttpOptions::in_progress_target`.
 //!
-//! What it promises: while there is more to do than can be done, no more writes are in progress than end in the time that
-//! [`in_progress_target`](crate::http::options::HttpOptions::in_progress_target) allows; what is turned away is told when to come again,
-//! each a little later than the one before, so that those who listen do not come all at once; what gives back, keeps alive or
-//! manages is counted and never turned away. What it must not do: turn away anything while everything ends in time.
+//! - Nothing is shed while requests finish within the target.
+//! - Shed requests get staggered retry delays, so that their clients do not return together.
+//! - Releases, heartbeats and administrative requests are counted but never shed.
 
 use std::pin::pin;
 use std::sync::{Arc, PoisonError};

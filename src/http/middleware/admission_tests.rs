@@ -1,4 +1,5 @@
-//! Tests of `middleware/admission.rs`, which has none inside because `tests/concurrency` includes it with other locks.
+//! Tests of `admission.rs`. They are separate because `tests/concurrency` includes that file with other
+//! locks.
 
 use std::sync::Arc;
 use std::time::Duration;

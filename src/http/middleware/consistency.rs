@@ -1,8 +1,9 @@
-//! How fresh a read is: the query parameters `consistency` and `min_revision`, and what they wait for.
+//! Read consistency: the query parameters `consistency` and `min_revision`.
 //!
-//! What it promises: a linearizable read never misses a write that was acknowledged before the read began; a stale
-//! read is the applied state of this replica, at once, but never one from before what the replica had applied when it was
-//! restarted; `min_revision` is never undercut.
+//! - A linearizable read sees every write acknowledged before it began.
+//! - A stale read returns this replica's applied state at once, but never a state older than the one it had
+//!   applied before a restart.
+//! - No read returns a revision below `min_revision`.
 
 use axum::http::Uri;
 use futures::FutureExt as _;

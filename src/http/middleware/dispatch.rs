@@ -1,8 +1,9 @@
-//! Where a request is served: here, by the leader, or nowhere for now.
+//! Request dispatch: serves a request locally, forwards it to the leader, or reports unavailability.
 //!
-//! What it promises: every answer carries node, leader and revision; a request is sent on at most one hop; a write whose
-//! outcome is open says so and is never sent twice; a panic becomes a plain 500 (`middleware/panics.rs`). What it must not do: know
-//! resources. Tested in `tests/http`.
+//! - Every response carries the node, leader and revision headers.
+//! - A request is forwarded at most one hop.
+//! - A write with an unknown outcome is reported as such and never resent.
+//! - A panic becomes a plain 500 (`panics.rs`).
 
 use std::borrow::Cow;
 use std::time::{Duration, Instant};

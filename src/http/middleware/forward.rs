@@ -1,7 +1,7 @@
-//! Sending a request on to the leader and passing its answer back.
+//! Reverse proxy to the leader.
 //!
-//! What it promises: one hop; the request is sent as it came, with the same idempotency key; the caller learns whether
-//! the request can have reached the leader. What it must not do: try again by itself; the dispatcher decides that.
+//! A request travels one hop, unchanged and with the same idempotency key. A failure says whether the request
+//! may have reached the leader. `dispatch.rs` decides about retries.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! What a request passes before its handler: forwarding, admission control and read consistency.
+//! HTTP middleware: dispatch and forwarding, admission control, read consistency, throttling, panic
+//! isolation.
 
 pub(crate) mod admission;
 #[cfg(test)]

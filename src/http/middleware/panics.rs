@@ -1,10 +1,9 @@
-//! A panic while one request is served: the request fails, the process lives.
+//! Panic isolation: a panic in a handler fails that request, not the process.
 //!
-//! What it promises: a panic inside the future given to [`contain`] comes back as [`Panicked`], and [`is_contained`]
-//! tells a panic hook so while the panic is under way. What it must not do: cover anything that another task or thread
-//! does for the request; the round loop, the log and the replica are not the request's own, and a panic there must end
-//! the process. No lock that outlives a request may be held broken: the rooms behind the handlers change shared state on
-//! their own tasks. Tested below and, with the hook of the server, in `tests/http/panics.rs`.
+//! `contain` turns a panic in its future into `Panicked`, and `is_contained` tells the panic hook about it.
+//! Other tasks and threads are not covered: a panic in the round loop, the log or the replica must end the
+//! process. Those modules mutate shared state on their own tasks, so a contained panic cannot leave it half
+//! updated.
 
 use std::cell::Cell;
 use std::future::Future;

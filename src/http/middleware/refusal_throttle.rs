@@ -1,10 +1,8 @@
-//! Answering a little later who asks again and again for what is not there.
+//! Per-queue throttle on repeated allocation refusals.
 //!
-//! A refusal costs the leader nearly as much as a grant, and a client that does not wait between two gets hundreds in a second on each of its
-//! connections, at the cost of everybody else.
-//!
-//! What it promises: the first refusals of a queue in a tenth of a second are told at once, the others at its end. What it must not do:
-//! change an answer, hold one for longer, or let one queue's refusals hold up another queue's.
+//! A refusal costs the leader nearly as much as a grant, and a client that retries in a tight loop gets
+//! hundreds a second per connection. So the first refusals of a queue in each 100 ms window return at once,
+//! and the rest at the end of the window. Responses are unchanged, and queues do not delay each other.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};

@@ -1,7 +1,7 @@
-//! Reading request bodies under limits.
+//! Reads a request body under size and time limits.
 //!
-//! What it promises: a body is read once, whole, within its size and its time, before anything is decided; a client that
-//! announces too much, or a body in a coding, is refused before it sends it. What it must not do: look into the body.
+//! The body is read once, in full, before any decision. An oversized declared length or a content coding is
+//! rejected before the body is read.
 
 use std::time::Duration;
 

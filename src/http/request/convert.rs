@@ -1,7 +1,7 @@
-//! Requests as the domain and the leader take them, checked against the limits.
+//! Validation of API requests, and their conversion to domain and leader types.
 //!
-//! What it promises: what leaves here has the right shape and stays within `domain::limits`, so that bad input never
-//! becomes an entry of the log; the refusal names the field. What it must not do: look at the state.
+//! The result is within `domain::limits`, so invalid input never reaches the log. An error names the field.
+//! Checks that need the state happen later.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;

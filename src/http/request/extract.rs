@@ -1,7 +1,7 @@
-//! What handlers take out of a request: JSON bodies, names in the path, the query.
+//! Request extractors for JSON bodies, path parameters and queries.
 //!
-//! What it promises: bad input is `400 invalid_request` and names the field; unknown and repeated fields are refused;
-//! nothing here allocates more than the body that was already read. What it must not do: check what needs the state.
+//! Invalid input, including unknown and duplicate fields, gives `400 invalid_request` and names the field. No
+//! extractor allocates more than the size of the body already read.
 
 use std::borrow::Cow;
 use std::fmt::Display;

@@ -1,7 +1,6 @@
-//! Idempotency keys: read from the header, bound to the request they came with.
+//! Reads the idempotency key and binds it to a fingerprint of the request.
 //!
-//! What it promises: two requests have the same fingerprint only if method, path and body are the same bytes. What it must
-//! not do: remember anything; the replicated state does.
+//! Fingerprints match only if method, path and body are byte-identical. The replicated state stores the keys.
 
 use axum::http::{HeaderMap, Method};
 

@@ -1,8 +1,8 @@
-//! Cutting lists into pages.
+//! Cursor pagination over the state.
 //!
-//! What it promises: pages follow the order of the keys, and the cursor is the last key that was looked at; so an item
-//! that exists during the whole listing is listed exactly once. A page looks at a bounded number of items, so that a
-//! filter over a large state never holds the state for long.
+//! Pages follow key order and the cursor is the last key examined, so an item that exists throughout a
+//! listing appears exactly once. A page examines a bounded number of items, so a filter never locks the state
+//! for long.
 
 use std::fmt::Display;
 use std::ops::Bound;

@@ -1,7 +1,7 @@
-//! Refusals: how errors of the other rooms become problems, and problems become answers.
+//! Mapping of internal errors to problem responses.
 //!
-//! What it promises: every refusal has a code of `api::problem`; what only the log may know (panics, internal texts)
-//! never gets into one. What it must not do: invent outcomes; a refusal that leaves the outcome open says so.
+//! Every error gets a code from `api::problem`. Panic messages and other internal text go only to the log. An
+//! unknown outcome is always reported as unknown.
 
 use std::sync::LazyLock;
 

@@ -1,8 +1,9 @@
-//! Answers: a body and the facts that every answer carries in its headers.
+//! HTTP responses: a body and the common headers.
 //!
-//! What it promises: `slotkeeper-revision` is the revision that the body reflects, read under the same lock as the body
-//! or taken from the outcome of the write; an answer is rendered once, whichever way it goes out. What it must not do: know any
-//! resource.
+//! `slotkeeper-revision` is the revision that the body reflects, read under the same lock or taken from the
+//! write's outcome. A response is rendered once, for hyper and the fast path alike.
+//!
+//! `render` converts domain values, `error` converts errors, and `slot_counts` counts slots for display.
 
 pub(crate) mod error;
 pub(crate) mod render;

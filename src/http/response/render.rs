@@ -1,7 +1,4 @@
-//! Domain values as answers show them.
-//!
-//! What it promises: one place per shape, used by reads and by the answers of writes alike. What it must not do: look
-//! anything up; what is shown comes in.
+//! Conversion of domain values to API types, shared by reads and by the responses to writes.
 
 use crate::api::allocations::{Allocation, AllocationState, Ended, EndedAllocation};
 use crate::api::constraints::{Constraint, LabelOperator};

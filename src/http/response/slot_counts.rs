@@ -1,7 +1,7 @@
-//! Counting slots of a TaskManager for answers.
+//! Slot counts of a TaskManager, for display only.
 //!
-//! What it promises: held plus free is the total, and the overview is their sum. Where slots are cut from a total, what is free is counted in default
-//! slots. What it must not do: decide placements; these figures are for people.
+//! Held plus free equals the total, and the overview sums these counts. For a dynamic offer, free capacity is
+//! counted in default slots.
 
 use crate::domain::TaskManager;
 use crate::domain::check::Room;

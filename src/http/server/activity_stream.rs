@@ -1,7 +1,4 @@
-//! The stream of a connection, with every byte noticed.
-//!
-//! What it promises: `server/connection.rs` learns of each byte in and out, and from when on the client takes none. What it must not do:
-//! change anything. Tested through `server/connection.rs`.
+//! Transparent stream wrapper that reports reads, writes and write stalls to `connection.rs`.
 
 use std::io;
 use std::pin::Pin;

@@ -1,8 +1,7 @@
-//! What a connection is told while it serves, reads or waits.
+//! Close signal for a connection's task.
 //!
-//! What it promises: what is told later is never less; the task of the connection wakes for every word that is more than it knows, also for
-//! one that comes while it lies down. What it must not do: know why. Tested in `server/connection.rs`, and with thousands of interleavings in
-//! `tests/concurrency`.
+//! The signal only escalates (`None` < `Drain` < `Abort`). No wake-up is lost, even if the signal is raised
+//! while the task registers its waker.
 
 use std::future;
 use std::sync::atomic::Ordering;

@@ -1,9 +1,10 @@
-//! What one connection is doing, so that a silent client does not hold it.
+//! Activity tracking and timeouts of one connection.
 //!
-//! What it promises: a connection is closed when the head of a request takes too long (also when it never begins), when
-//! nothing is asked for too long, and when the client takes no byte of an answer for too long, be it that the socket is full
-//! (`server/activity_stream.rs`) or that the client of HTTP/2 opens no window (`server/write_tracking.rs`); a request that is being served never
-//! counts as silence. What it must not do: know what is asked.
+//! Time spent serving a request never counts as inactivity. A connection is closed when:
+//! - A request head takes too long or never starts.
+//! - It is idle for too long.
+//! - The client accepts no response bytes for too long, because its socket is full (`activity_stream.rs`) or
+//!   its HTTP/2 window is closed (`write_tracking.rs`).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};

@@ -1,8 +1,8 @@
-//! Who is connected, and who has to go when there is no room.
+//! Connection limiter: total and per-address limits, with eviction of idle connections.
 //!
-//! What it promises: an overdue connection is closed soon; connections are bounded, in all and per address; at a bound, those on
-//! which nothing has been asked for longest make room, so that a crowd of idle connections keeps no heartbeat out; a connection
-//! with a request on it is never one of them. What it must not do: read or write.
+//! - A connection past its timeout is closed promptly.
+//! - At a limit, the longest-idle connections are evicted, so idle clients cannot lock out heartbeats.
+//! - A connection with a request in progress is never evicted.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

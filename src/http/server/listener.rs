@@ -1,8 +1,7 @@
-//! The accept loop.
+//! The accept loop, with graceful shutdown.
 //!
-//! What it promises: connections are bounded and watched (`server/connection_limits.rs`, `server/connection.rs`); when the server
-//! stops it takes no new connection, lets requests that are being served end for a bounded time, and returns. What it
-//! must not do: end the process; a listener that fails is tried again.
+//! Connections are limited (`connection_limits.rs`) and timed (`connection.rs`). A failed accept is retried.
+//! On shutdown the loop stops accepting and drains in-flight requests for a bounded time.
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -1,8 +1,7 @@
-//! What a server answers while it does not belong to a cluster yet: that it lives, that it is not ready and why, and its figures.
+//! Startup server: serves liveness, readiness and metrics until the node belongs to a cluster.
 //!
-//! What it promises: whoever asks is told at once, also when the server waits for hours for those that it founds its cluster
-//! with; a start that takes a moment is waited for. What it must not do: serve anything of the cluster, or outlive the start.
-//! Tested in `tests/server`.
+//! Bootstrap can wait hours for peers, and probes get the reason meanwhile. Requests during a short startup
+//! wait for it to finish instead. No cluster data is served.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;

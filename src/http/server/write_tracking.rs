@@ -1,11 +1,10 @@
-//! Answers on their way to a client, watched until it has taken them.
+//! Tracking of response bytes that the client has not read yet, for the slow-reader timeout.
 //!
-//! How much of an answer may come over HTTP/2 is for the client to say. One that never says so, and answers pings, leaves the socket
-//! free and the connection lively, with the answers in memory.
+//! An HTTP/2 client can keep its flow-control window closed and still answer pings. The socket then looks
+//! healthy while responses stay in memory.
 //!
-//! What it promises: a piece of an answer counts as on its way until its last byte is written or it is given up; an answer, also between two
-//! pieces, until the last one is taken from it. What it must not do: decide what is too long; `server/connection.rs` does. Tested below and in
-//! `tests/http`.
+//! A chunk is pending until its last byte is written or it is dropped. A response is pending until its last
+//! chunk is taken. `connection.rs` applies the timeout.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;

@@ -1,4 +1,4 @@
-//! Which snapshot a member is sent, where it is written, and what comes of a damaged one.
+//! Tests of which snapshot a member is sent, where it is written, and how a corrupt one is handled.
 
 use std::path::Path;
 use std::sync::OnceLock;

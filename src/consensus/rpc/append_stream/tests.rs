@@ -1,4 +1,4 @@
-//! When requests go out, and when their answers are told.
+//! Tests of when an append stream sends requests and yields responses.
 
 use std::sync::Arc;
 

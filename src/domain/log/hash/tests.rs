@@ -1,4 +1,4 @@
-//! What the hash tells apart, and that its buffer does not show.
+//! Tests that the hash distinguishes different values and does not depend on buffering.
 
 use super::*;
 use std::collections::BTreeMap;
