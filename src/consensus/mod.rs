@@ -16,7 +16,6 @@ mod errors;
 mod handle;
 mod identity;
 mod membership;
-mod newcomer;
 mod options;
 mod peer_status;
 mod proposals;

@@ -26,7 +26,6 @@ use super::membership::bootstrap::{Bootstrap, Bootstrapper, RequestMembership};
 use super::membership::removal_probe;
 use super::membership::rollback_guard;
 use super::membership::superseded_guard;
-use super::newcomer::Newcomer;
 use super::options::ConsensusOptions;
 use super::proposals::Proposals;
 use super::read_index::Barriers;
@@ -87,16 +86,12 @@ impl Consensus {
         let (network, log) = (NetworkFactory::new(peers.clone()), LogAdapter::new(Arc::clone(&store)));
         let snapshots = SnapshotDisk::new(snapshots, stop.clone());
         let (snapshot_failure, newest_bytes) = (snapshots.failure(), snapshots.newest_bytes());
-        let newcomer =
-            Newcomer::new(standing.node_id).filter(|_| standing.phase == JoinPhase::Joining && !is_begun);
-        let vote_watch = newcomer.as_ref().map(Newcomer::vote_watch);
-        let state_machine = StateMachine::new(replica.clone(), Arc::new(snapshots)).paced_by(newcomer);
+        let state_machine = StateMachine::new(replica.clone(), Arc::new(snapshots));
         let raft = Raft::new(standing.node_id, Arc::new(config), network, log, state_machine).await;
         let failed = |error: String| failed_start(error, store.as_ref(), &snapshot_failure);
         let engine = RaftGuard(raft.map_err(|error| failed(error.to_string()))?);
         let raft = engine.0.clone();
         server.attach(raft.clone());
-        tasks.extend(vote_watch.map(|watch| watch.run(raft.clone())));
         let entries_min = options.snapshot_interval_entries;
         let pace =
             SnapshotPolicy { raft: raft.clone(), store: Arc::clone(&store), newest_bytes, entries_min };

@@ -14,7 +14,6 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
 use tokio::time::Instant;
 
-use crate::consensus::newcomer::Newcomer;
 use crate::consensus::snapshot::catalog::SnapshotCatalog;
 use crate::consensus::types::{
     Answer, EntryPayload, LogId, Payload, Snapshot, SnapshotMeta, StoredMembership, TypeConfig, log_id,
@@ -29,7 +28,6 @@ pub struct StateMachine {
     snapshots: Arc<SnapshotCatalog>,
     last_applied: Option<LogId>,
     membership: StoredMembership,
-    newcomer: Option<Newcomer>,
 }
 
 /// The body of a snapshot: a sealed state.
@@ -78,12 +76,7 @@ impl StateMachine {
     /// A state machine that nothing has been applied to; the engine restores it from the newest snapshot and the log.
     pub fn new(replica: Replica, snapshots: Arc<dyn SnapshotStorage>) -> Self {
         let (last_applied, membership) = Default::default();
-        Self { replica, snapshots: SnapshotCatalog::new(snapshots), last_applied, membership, newcomer: None }
-    }
-
-    /// The same for a member that may have joined with nothing.
-    pub(crate) fn paced_by(self, newcomer: Option<Newcomer>) -> Self {
-        Self { newcomer, ..self }
+        Self { replica, snapshots: SnapshotCatalog::new(snapshots), last_applied, membership }
     }
 
     /// See [`SnapshotCatalog::read_newest`].
@@ -136,10 +129,6 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             self.last_applied = Some(entry.log_id);
             if let Some(responder) = responder {
                 responder.send(answer);
-            }
-            self.newcomer.take_if(|newcomer| !newcomer.is_in_no_hurry(&self.membership));
-            if let Some(newcomer) = &mut self.newcomer {
-                newcomer.give_way().await;
             }
         }
         Ok(())

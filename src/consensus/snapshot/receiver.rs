@@ -6,8 +6,6 @@
 //! - The sender's vote could have produced it.
 //! - It decodes to the state that it names, and that state is not older than the one it would replace.
 
-use std::cell::RefCell;
-use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,13 +15,12 @@ use tokio::time::timeout;
 use crate::background;
 use crate::codec::{CodecError, LARGEST_DECODABLE_BYTES};
 use crate::consensus::adapter::state_machine::SnapshotBody;
-use crate::consensus::newcomer::Courtesy;
 use crate::consensus::rpc::connection::{Connection, ConnectionError};
 use crate::consensus::rpc::messages::{Addresses, Refusal, Reply, Request, SnapshotBegin, SnapshotEnd};
 use crate::consensus::rpc::server::Server;
 use crate::consensus::types::{LogId, Raft, Snapshot, SnapshotMeta};
 use crate::domain::Revision;
-use crate::replica::{PreparedState, Replica, ReplicaError};
+use crate::replica::{PreparedState, ReplicaError};
 
 /// A sender that is silent for so long has given up.
 const PIECE_WITHIN: Duration = Duration::from_secs(30);
@@ -47,8 +44,9 @@ pub(crate) async fn receive(
         Ok(body) => body,
         Err(reason) => return Ok(Reply::Failed(reason)),
     };
-    let is_spare = is_spare(revision, &begin.meta, *raft.node_id());
-    let prepared = match prepare(server.replica(), body.clone(), is_spare).await {
+    // The engine installs the state that is decoded here, so it is in memory only once.
+    let (replica, sealed) = (server.replica().clone(), body.clone());
+    let prepared = match background::run(move || replica.prepare(&sealed)).await {
         Ok(opened) => opened.and_then(|prepared| check_age(raft, &begin, revision, prepared)),
         Err(panicked) => return Ok(Reply::Failed(panicked.to_string())),
     };
@@ -89,33 +87,6 @@ fn check(begin: &SnapshotBegin, committed: Option<LogId>) -> Result<(), String> 
         }
         _ => Ok(()),
     }
-}
-
-/// Whether nobody counts on this member until it has the snapshot: it has nothing yet, and no vote. What a voter misses, a commit may wait
-/// for.
-fn is_spare(revision: Revision, meta: &SnapshotMeta, node_id: u64) -> bool {
-    revision == Revision::default() && meta.last_membership.voter_ids().all(|voter| voter != node_id)
-}
-
-/// Opens the state beside the serving threads. It is not kept twice: what is opened here is what the engine installs.
-async fn prepare(
-    replica: &Replica,
-    body: Bytes,
-    is_spare: bool,
-) -> io::Result<Result<PreparedState, ReplicaError>> {
-    let replica = replica.clone();
-    if !is_spare {
-        return background::run(move || replica.prepare(&body)).await.map_err(io::Error::other);
-    }
-    // Others may share its machine.
-    let courtesy = RefCell::new(Courtesy::new());
-    background::aside(move |pace| {
-        pace.step_aside();
-        replica.prepare_yielding(&body, &|| {
-            courtesy.borrow_mut().iter_mut().for_each(Courtesy::give_way_blocking)
-        })
-    })
-    .await
 }
 
 /// A snapshot that reaches further than what is committed here can hold no state from before `revision`, which was applied
@@ -188,26 +159,11 @@ async fn receive_body(
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
-    use openraft::Membership;
-
     use super::*;
-    use crate::consensus::types::{StoredMembership, log_id};
 
     #[test]
     fn room_is_made_for_the_whole_snapshot_but_not_for_any_that_is_announced() {
         assert_eq!(room_for(1_000_000).capacity(), 1_000_000);
         assert!(room_for(2 * BELIEVED_BYTES_MAX).capacity() as u64 <= BELIEVED_BYTES_MAX);
-    }
-
-    #[test]
-    fn a_member_without_a_state_is_counted_on_if_it_has_a_vote() {
-        let membership = Membership::new_with_defaults(vec![BTreeSet::from([1, 2])], [1, 2, 3]);
-        let last_log_id = Some(log_id(1, 9));
-        let meta = SnapshotMeta { last_log_id, last_membership: StoredMembership::new(None, membership) };
-        let is_spare = |revision, node_id| is_spare(Revision(revision), &meta, node_id);
-        assert!(is_spare(0, 3) && is_spare(0, 4), "learners, whether the snapshot knows them or not");
-        assert!(!is_spare(0, 2) && !is_spare(1, 3));
     }
 }
