@@ -25,6 +25,7 @@ mod rpc;
 mod snapshot;
 mod start;
 mod status;
+mod stop;
 mod timing;
 mod types;
 
@@ -38,9 +39,10 @@ pub use membership::NodeIdMinter;
 pub use membership::bootstrap::{Bootstrap, FIRST_MEMBERS_MAX, RequestMembership};
 pub use options::{ConsensusOptions, SNAPSHOT_INTERVAL_ENTRIES};
 pub use proposals::RECORD_BYTES_MAX;
+pub use recovery::plan::{RandomSource, RecoveryPlan};
 pub use recovery::preflight::{Probe, ProbeResult};
 pub use recovery::source_dir::RecoverySource;
-pub use recovery::{RandomSource, Recovery, RecoveryPlan, recover};
+pub use recovery::{Recovery, recover};
 #[cfg(fuzzing)]
 pub use rpc::connection::is_peer_message;
 pub use rpc::counters::ReceivedCounts;

@@ -37,6 +37,7 @@ use super::rpc::server::Server;
 use super::snapshot::disk::SnapshotDisk;
 use super::snapshot::policy::SnapshotPolicy;
 use super::status::{self, status_of};
+use super::stop::{Stop, end};
 use super::timing::engine_config;
 use super::types::Raft;
 use crate::background;
@@ -47,8 +48,6 @@ use crate::storage::{LogStorage, OpenStores, StorageError, Stores};
 const JOIN_EVERY: Duration = Duration::from_secs(3);
 /// Between two looks for a change of the membership that was left unfinished.
 const FINISH_EVERY: Duration = Duration::from_secs(1);
-
-pub(crate) type Stop = watch::Sender<Option<StopReason>>;
 
 impl Consensus {
     /// Starts the node. Returns when it has an identity and its engine runs, which for a new node means that the
@@ -324,19 +323,5 @@ async fn finish_changes(membership: Arc<Membership>) {
         if leads && let Err(error) = membership.finish_interrupted().await {
             tracing::debug!(%error, "an unfinished change of the membership stays for now");
         }
-    }
-}
-
-/// The first reason stands.
-pub(crate) fn end(stop: &Stop, reason: StopReason) {
-    let is_first = stop.send_if_modified(|standing| {
-        let is_first = standing.is_none();
-        if is_first {
-            *standing = Some(reason.clone());
-        }
-        is_first
-    });
-    if is_first && !matches!(reason, StopReason::Shutdown) {
-        tracing::error!(%reason, "this node no longer takes part");
     }
 }

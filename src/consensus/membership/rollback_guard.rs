@@ -20,7 +20,7 @@ use crate::consensus::errors::StopReason;
 use crate::consensus::identity::LocalNode;
 use crate::consensus::rpc::client::{Peers, Target};
 use crate::consensus::rpc::messages::{Reply, Request};
-use crate::consensus::start::{Stop, end};
+use crate::consensus::stop::{Stop, end};
 use crate::consensus::types::{Raft, TypeConfig};
 
 /// Looks into each of the `suspicions`, which name who has sent such a heartbeat, until this node ends.

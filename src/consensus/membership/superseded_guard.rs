@@ -19,7 +19,7 @@ use crate::consensus::errors::StopReason;
 use crate::consensus::identity::LocalNode;
 use crate::consensus::rpc::client::{Peers, Target};
 use crate::consensus::rpc::messages::{HelloReply, PeerStanding, Reply, Request};
-use crate::consensus::start::{Stop, end};
+use crate::consensus::stop::{Stop, end};
 use crate::domain::ClusterId;
 
 /// Between two questions; refusals come with every heartbeat.

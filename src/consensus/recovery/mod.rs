@@ -10,45 +10,24 @@
 //! entries, or if a new cluster was already recovered from these logs.
 
 pub(crate) mod log_merge;
+pub(crate) mod plan;
 pub(crate) mod preflight;
 pub(crate) mod source_dir;
 pub(crate) mod target_dir;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use uuid::Uuid;
 
 use self::log_merge::{MergedLog, join};
+use self::plan::{RandomSource, RecoveryPlan};
 use self::preflight::{Probe, check_end, check_quorum, check_silence, check_succession};
 use self::source_dir::{Opened, RecoverySource, in_directory, open, replay};
 use self::target_dir::{beside, write};
 use super::errors::RecoveryError;
 use super::types::StoredMembership;
-use crate::domain::LogicalTime;
 use crate::storage::DataDir;
-
-/// What is to be done.
-#[derive(Debug, Clone)]
-pub struct RecoveryPlan {
-    /// The data directories that are left.
-    pub from: Vec<PathBuf>,
-    /// The data directory to make.
-    pub into: PathBuf,
-    /// Where clients will reach the new server.
-    pub api_addr: String,
-    /// Where other servers will reach it.
-    pub peer_addr: String,
-    /// Go on although a quorum is left.
-    pub although_quorum: bool,
-    /// Go on although the log that can be had may lack what was acknowledged.
-    pub although_incomplete: bool,
-    /// Go on although a new cluster was begun from these logs before, and lose what that one has acknowledged.
-    pub although_recovered: bool,
-    /// The wall clock of this moment.
-    pub begun_at: LogicalTime,
-}
 
 /// What was done.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -76,9 +55,6 @@ pub struct Recovery {
     /// When it was written, by the former leader's clock, in milliseconds since the Unix epoch.
     pub last_written_at_ms: u64,
 }
-
-/// 64 random bits at each call.
-pub type RandomSource = Arc<dyn Fn() -> u64 + Send + Sync>;
 
 /// Makes the directory of a new cluster out of what is left. Blocks.
 ///
@@ -196,26 +172,9 @@ fn voters_of(membership: &StoredMembership) -> BTreeMap<u64, String> {
 }
 
 #[cfg(test)]
-impl RecoveryPlan {
-    /// One that goes on although nothing.
-    pub(crate) fn strict(from: &[&std::path::Path], into: PathBuf) -> Self {
-        let address = || "127.0.0.1:1".to_owned();
-        Self {
-            from: from.iter().map(|path| path.to_path_buf()).collect(),
-            into,
-            api_addr: address(),
-            peer_addr: address(),
-            although_quorum: false,
-            although_incomplete: false,
-            although_recovered: false,
-            begun_at: LogicalTime(2_000),
-        }
-    }
-}
-
-#[cfg(test)]
 mod tests {
     use std::path::Path;
+    use std::sync::Arc;
 
     use bytes::Bytes;
 
@@ -226,6 +185,7 @@ mod tests {
     use crate::consensus::adapter::state_machine::{meta_bytes, snapshot_id};
     use crate::consensus::identity::LocalNode;
     use crate::consensus::rpc::messages::Adoption;
+    use crate::domain::LogicalTime;
     use crate::domain::{ClusterId, Record, SessionStart};
     use crate::replica::{Replica, seal};
     use crate::storage::{DataDirOptions, LogOptions, LogStore, SnapshotStore};

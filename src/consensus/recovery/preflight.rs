@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use uuid::Uuid;
 
-use super::RecoveryPlan;
 use super::log_merge::Gap;
+use super::plan::RecoveryPlan;
 use super::source_dir::{Opened, RecoverySource};
 use crate::consensus::errors::RecoveryError;
 

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use uuid::Uuid;
 
-use super::RandomSource;
 use super::log_merge::{LogSource, MergedLog, Place};
+use super::plan::RandomSource;
 use crate::codec;
 use crate::consensus::adapter::entry_codec::from_stored;
 use crate::consensus::errors::RecoveryError;
@@ -230,8 +230,9 @@ mod tests {
 
     use super::*;
     use crate::consensus::recovery::log_merge::join;
+    use crate::consensus::recovery::plan::RecoveryPlan;
+    use crate::consensus::recovery::recover;
     use crate::consensus::recovery::target_dir::durably;
-    use crate::consensus::recovery::{RecoveryPlan, recover};
     use crate::storage::{Identity, LogEntry};
 
     /// A member's directory, with an identity whose details nobody can read.

@@ -10,8 +10,8 @@ use std::sync::mpsc;
 use bytes::Bytes;
 use uuid::Uuid;
 
+use super::plan::{RandomSource, RecoveryPlan};
 use super::source_dir::{fresh_id, in_directory};
-use super::{RandomSource, RecoveryPlan};
 use crate::codec;
 use crate::consensus::adapter::state_machine::{meta_bytes, snapshot_id};
 use crate::consensus::errors::RecoveryError;

@@ -19,7 +19,7 @@ use tokio::time::sleep;
 
 use super::connection::{Connection, ConnectionError, Frames, open_request, seal_reply};
 use super::messages::{Addresses, AppendReply, Envelope, Refusal, Reply, Request};
-use super::server::Server;
+use super::receiver_context::ReceiverContext;
 use crate::codec::{check_version, sealed_bytes};
 use crate::consensus::engine_state;
 use crate::consensus::types::{EntryPayload, Payload, Raft, TypeConfig};
@@ -42,17 +42,17 @@ enum Unfit {
 
 /// Serves the stream that `first` has opened until it ends.
 pub(crate) async fn serve(
-    server: Arc<Server>,
+    context: &Arc<ReceiverContext>,
     raft: &Raft,
     connection: Connection,
     (addresses, first): (Addresses, AppendEntriesRequest<TypeConfig>),
 ) -> Result<(), ConnectionError> {
     let (mut answers, requests) = connection.frames.split();
-    let counting = Arc::clone(&server);
+    let counting = Arc::clone(context);
     let following = requests.scan((), move |(), message| {
         let message = message.inspect_err(|error| tracing::debug!(%error, "a stream of entries broke")).ok();
         let next = message.and_then(|message| next_append(&addresses, &message));
-        let next = next.inspect(|_| counting.received().count_append());
+        let next = next.inspect(|_| counting.received.count_append());
         std::future::ready(next)
     });
     let unfit = Arc::new(OnceLock::new());
@@ -65,12 +65,12 @@ pub(crate) async fn serve(
         return Ok(());
     }
     let Some(reason) = unfit.get() else { return Ok(()) };
-    let refusal = refuse(&server, &addresses, reason).await;
+    let refusal = refuse(context, &addresses, reason).await;
     Ok(answers.send(seal_reply(&refusal)).await?)
 }
 
 /// The answer to entries that end a stream, once it is due.
-async fn refuse(server: &Server, addresses: &Addresses, reason: &Unfit) -> Reply {
+async fn refuse(context: &ReceiverContext, addresses: &Addresses, reason: &Unfit) -> Reply {
     let from = addresses.from;
     match reason {
         Unfit::Impossible(reason) => {
@@ -78,7 +78,7 @@ async fn refuse(server: &Server, addresses: &Addresses, reason: &Unfit) -> Reply
             Reply::Failed(reason.clone())
         }
         Unfit::LaterRelease(reason) => {
-            if server.is_first(from.node_id, Refusal::LaterRelease) {
+            if context.record_refusal(from.node_id, Refusal::LaterRelease) {
                 tracing::error!(
                     %from,
                     reason,

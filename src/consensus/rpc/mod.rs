@@ -18,5 +18,6 @@ pub(crate) mod match_index;
 pub(crate) mod messages;
 pub(crate) mod network;
 pub(crate) mod peer_streams;
+pub(crate) mod receiver_context;
 pub(crate) mod server;
 pub(crate) mod transport;

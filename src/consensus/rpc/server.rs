@@ -5,12 +5,11 @@
 //! - The bootstrap requests (hello and adopt) are answered before the node belongs to a cluster.
 //! - Connections are limited, and the first message on each has a deadline.
 
-use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -22,6 +21,7 @@ use super::heartbeat_receiver::{self, Unanswered};
 use super::match_index::MatchIndexes;
 use super::messages::{Addresses, AppliedChain, Envelope, Refusal, Reply, Request, TransferReply};
 use super::peer_streams::PeerStreams;
+use super::receiver_context::ReceiverContext;
 use super::transport::{BoxedStream, PeerListener};
 use crate::background;
 use crate::consensus::identity::LocalNode;
@@ -35,23 +35,17 @@ use crate::storage::SpaceState;
 pub const PEER_CONNECTIONS_MAX: usize = 512;
 /// A connection whose first message does not come is closed.
 const FIRST_MESSAGE_WITHIN: Duration = Duration::from_secs(10);
-/// Refusals that are remembered, so that the log has one line for each.
-const LOGGED_REFUSALS_MAX: usize = 1_024;
 
 /// What answers on the peer port.
 pub(crate) struct Server {
     local: Arc<LocalNode>,
-    replica: Replica,
+    context: Arc<ReceiverContext>,
     reports: PeerStatus,
     raft: OnceLock<Raft>,
     peer_streams: PeerStreams,
-    received: RequestCounters,
-    logged_refusals: Mutex<BTreeSet<(u64, Refusal)>>,
     removed: watch::Sender<bool>,
     suspicions: watch::Sender<Option<u64>>,
     acknowledged: Arc<MatchIndexes>,
-    /// One snapshot at a time.
-    pub(crate) snapshot_slot: Semaphore,
 }
 
 impl Server {
@@ -59,15 +53,12 @@ impl Server {
         Arc::new(Self {
             local,
             reports: PeerStatus::new(replica.clone()),
-            replica,
+            context: Arc::new(ReceiverContext::new(replica)),
             raft: OnceLock::new(),
             peer_streams: PeerStreams::default(),
-            received: RequestCounters::default(),
-            logged_refusals: Mutex::default(),
             removed: watch::Sender::new(false),
             suspicions: watch::Sender::new(None),
             acknowledged,
-            snapshot_slot: Semaphore::new(1),
         })
     }
 
@@ -81,20 +72,16 @@ impl Server {
     }
 
     pub(crate) fn received(&self) -> &RequestCounters {
-        &self.received
+        &self.context.received
     }
 
     pub(crate) fn reports(&self) -> &PeerStatus {
         &self.reports
     }
 
-    pub(crate) fn replica(&self) -> &Replica {
-        &self.replica
-    }
-
     /// The refusals that were given, one per sender and kind.
     pub(crate) fn refusals(&self) -> Vec<(u64, Refusal)> {
-        self.logged_refusals.lock().unwrap_or_else(PoisonError::into_inner).iter().copied().collect()
+        self.context.refusals()
     }
 
     /// Becomes true when the leader has said that this node is no longer a member.
@@ -168,7 +155,7 @@ impl Server {
             };
             is_first = false;
             let Some(Envelope { addresses, body }) = next? else { return Ok(()) };
-            self.received.count(&body);
+            self.context.received.count(&body);
             let raft = match self.admit(&addresses, &body) {
                 Ok(raft) => raft,
                 Err(refusal) => {
@@ -180,12 +167,12 @@ impl Server {
             let reply = match (body, raft) {
                 (Request::Append(first), Some(raft)) => {
                     let peer_stream = self.peer_streams.enter(addresses.from.node_id);
-                    append_receiver::serve(Arc::clone(&self), &raft, connection, (addresses, first)).await?;
+                    append_receiver::serve(&self.context, &raft, connection, (addresses, first)).await?;
                     drop(peer_stream);
                     return Ok(());
                 }
                 (Request::SnapshotBegin(begin), Some(raft)) => {
-                    receiver::receive(&self, &raft, &mut connection, (addresses, begin)).await?
+                    receiver::receive(&self.context, &raft, &mut connection, (addresses, begin)).await?
                 }
                 (Request::Heartbeat(heartbeat), Some(raft)) => {
                     peer_stream.get_or_insert_with(|| self.peer_streams.enter(addresses.from.node_id));
@@ -262,7 +249,7 @@ impl Server {
                 Err(error) => failed(&error),
             },
             (Request::Chain(up_to), Some(_)) => {
-                let applied = self.replica.chain_up_to(up_to);
+                let applied = self.context.replica.chain_up_to(up_to);
                 Reply::Chain(applied.map(|(revision, chain)| AppliedChain { revision, chain }))
             }
             (Request::Room, Some(_)) => Reply::Room(self.has_room().await),
@@ -283,16 +270,9 @@ impl Server {
 
     fn note_refusal(&self, addresses: &Addresses, refusal: Refusal) {
         let is_worth_it = !matches!(refusal, Refusal::NotReady | Refusal::Busy);
-        if is_worth_it && self.is_first(addresses.from.node_id, refusal) {
+        if is_worth_it && self.context.record_refusal(addresses.from.node_id, refusal) {
             tracing::warn!(from = %addresses.from, to = %addresses.to, %refusal, "a peer's request was refused");
         }
-    }
-
-    /// Takes notice of a refusal and says whether it is the first of its kind to this sender, and worth a word in the log.
-    pub(crate) fn is_first(&self, sender: u64, refusal: Refusal) -> bool {
-        let mut known = self.logged_refusals.lock().unwrap_or_else(PoisonError::into_inner);
-        // Strangers say what they like about who they are.
-        known.len() < LOGGED_REFUSALS_MAX && known.insert((sender, refusal))
     }
 }
 

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::watch;
 
 use crate::consensus::errors::StopReason;
-use crate::consensus::start::end;
+use crate::consensus::stop::end;
 use crate::storage::{NewBody, Snapshot, SnapshotId, SnapshotStorage, StorageError};
 
 pub(crate) struct SnapshotDisk {

@@ -17,7 +17,7 @@ use crate::codec::{CodecError, LARGEST_DECODABLE_BYTES};
 use crate::consensus::adapter::state_machine::SnapshotBody;
 use crate::consensus::rpc::connection::{Connection, ConnectionError};
 use crate::consensus::rpc::messages::{Addresses, Refusal, Reply, Request, SnapshotBegin, SnapshotEnd};
-use crate::consensus::rpc::server::Server;
+use crate::consensus::rpc::receiver_context::ReceiverContext;
 use crate::consensus::types::{LogId, Raft, Snapshot, SnapshotMeta};
 use crate::domain::Revision;
 use crate::replica::{PreparedState, ReplicaError};
@@ -29,23 +29,23 @@ const BELIEVED_BYTES_MAX: u64 = 1 << 30;
 
 /// Receives what `begin` announces and gives the answer to it.
 pub(crate) async fn receive(
-    server: &Server,
+    context: &ReceiverContext,
     raft: &Raft,
     connection: &mut Connection,
     (addresses, begin): (Addresses, SnapshotBegin),
 ) -> Result<Reply, ConnectionError> {
-    let Ok(_slot) = server.snapshot_slot.try_acquire() else { return Ok(Reply::Refused(Refusal::Busy)) };
+    let Ok(_slot) = context.snapshot_slot.try_acquire() else { return Ok(Reply::Refused(Refusal::Busy)) };
     if let Err(reason) = check(&begin, committed(raft)) {
         return Ok(Reply::Failed(reason));
     }
     tracing::info!(from = %addresses.from, meta = %begin.meta, bytes = begin.body_bytes, "receiving a snapshot");
-    let revision = server.replica().revision();
+    let revision = context.replica.revision();
     let body = match receive_body(connection, &addresses, begin.body_bytes).await? {
         Ok(body) => body,
         Err(reason) => return Ok(Reply::Failed(reason)),
     };
     // The engine installs the state that is decoded here, so it is in memory only once.
-    let (replica, sealed) = (server.replica().clone(), body.clone());
+    let (replica, sealed) = (context.replica.clone(), body.clone());
     let prepared = match background::run(move || replica.prepare(&sealed)).await {
         Ok(opened) => opened.and_then(|prepared| check_age(raft, &begin, revision, prepared)),
         Err(panicked) => return Ok(Reply::Failed(panicked.to_string())),
@@ -57,7 +57,7 @@ pub(crate) async fn receive(
             SnapshotBody::own(body)
         }
         Ok(prepared) => SnapshotBody::received(body, prepared),
-        Err(error) => return Ok(refuse(server, &addresses, &begin, &error)),
+        Err(error) => return Ok(refuse(context, &addresses, &begin, &error)),
     };
     let snapshot = Snapshot { meta: begin.meta, snapshot: body };
     Ok(match raft.install_full_snapshot(begin.vote, snapshot).await {
@@ -104,12 +104,17 @@ fn check_age(
     Ok(prepared)
 }
 
-fn refuse(server: &Server, addresses: &Addresses, begin: &SnapshotBegin, error: &ReplicaError) -> Reply {
+fn refuse(
+    context: &ReceiverContext,
+    addresses: &Addresses,
+    begin: &SnapshotBegin,
+    error: &ReplicaError,
+) -> Reply {
     let refusal = match error {
         ReplicaError::State(CodecError::NewerVersion { .. }) => Refusal::LaterRelease,
         _ => Refusal::UnsoundSnapshot,
     };
-    if server.is_first(addresses.from.node_id, refusal) {
+    if context.record_refusal(addresses.from.node_id, refusal) {
         tracing::error!(
             from = %addresses.from,
             meta = %begin.meta,
