@@ -16,7 +16,7 @@ use tokio::time::sleep;
 use crate::consensus::identity::{JoinPhase, Standing};
 use crate::consensus::rpc::client::{Peers, Target};
 use crate::consensus::rpc::messages::Request;
-use crate::consensus::types::{Raft, Vote};
+use crate::consensus::types::{Raft, TypeConfig, Vote};
 
 /// Between two rounds of questions; long enough for a cluster that is being founded.
 const ASK_EVERY: Duration = Duration::from_secs(3);
@@ -29,7 +29,8 @@ pub(crate) async fn ask_whether_it_was_removed(raft: Raft, peers: Peers, standin
     let others = standing.members.into_iter().filter(|(node_id, _)| *node_id != standing.node_id);
     let others: Vec<Target> = others.map(|(node_id, address)| Target { node_id, address }).collect();
     // Nobody gives a vote for it, and asking for one changes nothing; but who knows that the sender was removed says so.
-    let question = Request::PreVote(VoteRequest::new(Vote::new(0, standing.node_id), None));
+    let question =
+        Request::PreVote(VoteRequest::<TypeConfig>::new(Vote::new(0, standing.node_id), None).into());
     loop {
         sleep(ASK_EVERY).await;
         if raft.metrics().borrow_watched().last_log_index.is_some() {

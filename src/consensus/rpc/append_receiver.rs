@@ -20,6 +20,7 @@ use tokio::time::sleep;
 use super::connection::{Connection, ConnectionError, Frames, open_request, seal_reply};
 use super::messages::{Addresses, AppendReply, Envelope, Refusal, Reply, Request};
 use super::receiver_context::ReceiverContext;
+use super::wire::AppendRequest;
 use crate::codec::{check_version, sealed_bytes};
 use crate::consensus::engine_state;
 use crate::consensus::types::{EntryPayload, Payload, Raft, TypeConfig};
@@ -45,7 +46,7 @@ pub(crate) async fn serve(
     context: &Arc<ReceiverContext>,
     raft: &Raft,
     connection: Connection,
-    (addresses, first): (Addresses, AppendEntriesRequest<TypeConfig>),
+    (addresses, first): (Addresses, AppendRequest),
 ) -> Result<(), ConnectionError> {
     let (mut answers, requests) = connection.frames.split();
     let counting = Arc::clone(context);
@@ -57,9 +58,8 @@ pub(crate) async fn serve(
     });
     let unfit = Arc::new(OnceLock::new());
     let found = Arc::clone(&unfit);
-    let fit = stream::once(std::future::ready(first)).chain(following).take_while(move |append| {
-        let checked = check(append).map_err(|reason| found.set(reason));
-        std::future::ready(checked.is_ok())
+    let fit = stream::once(std::future::ready(first)).chain(following).scan((), move |(), append| {
+        std::future::ready(admit(append).map_err(|reason| found.set(reason)).ok())
     });
     if !relay_all(raft, fit.boxed(), &mut answers).await? {
         return Ok(());
@@ -146,7 +146,7 @@ fn last_index(append: &AppendEntriesRequest<TypeConfig>) -> Option<u64> {
     append.entries.last().map(|entry| entry.log_id).or(append.prev_log_id).map(|last| last.index)
 }
 
-fn next_append(expected: &Addresses, message: &bytes::BytesMut) -> Option<AppendEntriesRequest<TypeConfig>> {
+fn next_append(expected: &Addresses, message: &bytes::BytesMut) -> Option<AppendRequest> {
     match open_request(message) {
         Ok(Envelope { addresses, body: Request::Append(append) }) if addresses == *expected => Some(append),
         Ok(_) => {
@@ -158,6 +158,14 @@ fn next_append(expected: &Addresses, message: &bytes::BytesMut) -> Option<Append
             None
         }
     }
+}
+
+/// Converts a request for the engine, if it passes [`check`].
+fn admit(append: AppendRequest) -> Result<AppendEntriesRequest<TypeConfig>, Unfit> {
+    let append =
+        AppendEntriesRequest::try_from(append).map_err(|error| Unfit::Impossible(error.to_string()))?;
+    check(&append)?;
+    Ok(append)
 }
 
 /// Whether a leader can have sent this: each entry follows the one before it, in a term that can follow, and holds a whole

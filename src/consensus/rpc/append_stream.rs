@@ -197,8 +197,8 @@ where
         self.term = request.vote.leader_id.term;
         let sent = Sent { at: Instant::now(), has_entries: !request.entries.is_empty() };
         let request = match self.purpose {
-            Purpose::Heartbeat => Request::Heartbeat(request),
-            _ => Request::Append(request),
+            Purpose::Heartbeat => Request::Heartbeat(request.into()),
+            _ => Request::Append(request.into()),
         };
         Pin::new(&mut connection.frames).start_send(seal_request(self.addresses, &request))?;
         if self.in_flight.is_empty() {

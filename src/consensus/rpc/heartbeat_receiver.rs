@@ -18,6 +18,7 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use thiserror::Error;
 
 use super::messages::AppendReply;
+use super::wire::AppendRequest;
 use crate::consensus::engine_state;
 use crate::consensus::types::{LogId, Raft, TypeConfig};
 
@@ -33,13 +34,12 @@ pub(crate) enum Unanswered {
 }
 
 /// Hands a heartbeat to the engine and gives the answer to it, or why there is none.
-pub(crate) async fn answer(
-    raft: &Raft,
-    heartbeat: AppendEntriesRequest<TypeConfig>,
-) -> Result<AppendReply, Unanswered> {
+pub(crate) async fn answer(raft: &Raft, heartbeat: AppendRequest) -> Result<AppendReply, Unanswered> {
     if !heartbeat.entries.is_empty() {
         return Err(Unanswered::Failed("a heartbeat carries no entries".to_owned()));
     }
+    let heartbeat = AppendEntriesRequest::<TypeConfig>::try_from(heartbeat)
+        .map_err(|error| Unanswered::Failed(error.to_string()))?;
     let (vote, matching) = (heartbeat.vote, heartbeat.prev_log_id);
     let mut answered = pin!(maybe_done(raft.append_entries(heartbeat)));
     let mut asked = pin!(engine_state::look(raft, |state| *state.vote_ref()));
@@ -53,7 +53,7 @@ pub(crate) async fn answer(
         return reply(answer, matching);
     }
     if vote_after.ok_or_else(|| Unanswered::Failed("the engine has ended".to_owned()))? == vote {
-        return Ok(AppendReply::Matched(matching));
+        return Ok(AppendReply::Matched(matching.map(Into::into)));
     }
     answered.as_mut().await;
     reply(answered.take_output().expect("it has just come"), matching)
@@ -64,10 +64,10 @@ fn reply(
     matching: Option<LogId>,
 ) -> Result<AppendReply, Unanswered> {
     match (answer, matching) {
-        (Ok(AppendEntriesResponse::HigherVote(vote)), _) => Ok(AppendReply::HigherVote(vote)),
+        (Ok(AppendEntriesResponse::HigherVote(vote)), _) => Ok(AppendReply::HigherVote(vote.into())),
         // A leader that got this as a conflict would never send to this node again.
         (Ok(AppendEntriesResponse::Conflict), Some(matching)) => Err(Unanswered::Missing(matching)),
-        (Ok(_), matching) => Ok(AppendReply::Matched(matching)),
+        (Ok(_), matching) => Ok(AppendReply::Matched(matching.map(Into::into))),
         (Err(RaftError::Fatal(fatal)), _) => Err(Unanswered::Failed(fatal.to_string())),
         (Err(RaftError::APIError(never)), _) => match never {},
     }

@@ -10,7 +10,7 @@ use std::sync::{Mutex, PoisonError};
 use serde::{Deserialize, Serialize};
 
 use super::messages::AppendReply;
-use crate::consensus::types::LogId;
+use super::wire::LogId;
 
 /// The last entry that a follower has acknowledged to the leader of a term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,9 +60,12 @@ impl MatchIndexes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::consensus::types::log_id;
 
     const FOLLOWER: u64 = 2;
+
+    fn log_id(term: u64, index: u64) -> LogId {
+        LogId { term, index }
+    }
 
     #[test]
     fn who_lacks_what_it_acknowledged_in_the_term_is_noticed() {

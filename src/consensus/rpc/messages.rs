@@ -9,16 +9,14 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
-use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderRequest, VoteRequest,
-    VoteResponse,
-};
+use openraft::raft::{StreamAppendError, StreamAppendResult, TransferLeaderError, TransferLeaderResponse};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::match_index::Acknowledgement;
+use super::wire::{AppendRequest, LogId, SnapshotMeta, TransferRequest, Vote, VoteRequest, VoteResponse};
 use crate::codec::Format;
-use crate::consensus::types::{LogId, NodeAddress, SnapshotMeta, TypeConfig, Vote};
+use crate::consensus::types::{NodeAddress, TypeConfig};
 use crate::domain::{ChainHash, Revision, StateHash};
 
 /// A request with its addresses.
@@ -58,13 +56,13 @@ pub(crate) struct Envelope<B> {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Request {
     /// Entries; a connection that has carried some carries nothing else.
-    Append(AppendEntriesRequest<TypeConfig>),
+    Append(AppendRequest),
     /// A vote in an election.
-    Vote(VoteRequest<TypeConfig>),
+    Vote(VoteRequest),
     /// Whether a vote would be given.
-    PreVote(VoteRequest<TypeConfig>),
+    PreVote(VoteRequest),
     /// The leader asks a follower to take over.
-    TransferLeader(TransferLeaderRequest<TypeConfig>),
+    TransferLeader(TransferRequest),
     /// A snapshot follows in pieces.
     SnapshotBegin(SnapshotBegin),
     /// The next piece of a snapshot.
@@ -80,7 +78,7 @@ pub(crate) enum Request {
     /// The receiver is no longer a member; its id is never used again.
     Removed,
     /// Is the leader still heard? Without entries, and answered before anything is written.
-    Heartbeat(AppendEntriesRequest<TypeConfig>),
+    Heartbeat(AppendRequest),
     /// What have you applied up to this revision? Costs nothing, where a report takes a hash of the whole state.
     Chain(Revision),
     /// What have I acknowledged to you as leader?
@@ -126,7 +124,7 @@ pub(crate) enum Reply {
     /// Of an append, in the order of the requests.
     Append(AppendReply),
     /// Of a vote or a pre-vote.
-    Vote(VoteResponse<TypeConfig>),
+    Vote(VoteResponse),
     /// Of a request to take over.
     TransferLeader(TransferReply),
     /// Of a snapshot: the receiver's vote.
@@ -163,9 +161,9 @@ pub(crate) enum AppendReply {
 impl From<StreamAppendResult<TypeConfig>> for AppendReply {
     fn from(result: StreamAppendResult<TypeConfig>) -> Self {
         match result {
-            Ok(matched) => Self::Matched(matched),
-            Err(StreamAppendError::Conflict(log_id)) => Self::Conflict(log_id),
-            Err(StreamAppendError::HigherVote(vote)) => Self::HigherVote(vote),
+            Ok(matched) => Self::Matched(matched.map(Into::into)),
+            Err(StreamAppendError::Conflict(log_id)) => Self::Conflict(log_id.into()),
+            Err(StreamAppendError::HigherVote(vote)) => Self::HigherVote(vote.into()),
         }
     }
 }
@@ -173,9 +171,9 @@ impl From<StreamAppendResult<TypeConfig>> for AppendReply {
 impl From<AppendReply> for StreamAppendResult<TypeConfig> {
     fn from(reply: AppendReply) -> Self {
         match reply {
-            AppendReply::Matched(matched) => Ok(matched),
-            AppendReply::Conflict(log_id) => Err(StreamAppendError::Conflict(log_id)),
-            AppendReply::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote)),
+            AppendReply::Matched(matched) => Ok(matched.map(Into::into)),
+            AppendReply::Conflict(log_id) => Err(StreamAppendError::Conflict(log_id.into())),
+            AppendReply::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote.into())),
         }
     }
 }
@@ -199,6 +197,35 @@ pub(crate) enum TransferReply {
         /// The receiver's last durable entry.
         actual: Option<LogId>,
     },
+}
+
+impl From<TransferLeaderResponse<TypeConfig>> for TransferReply {
+    fn from(response: TransferLeaderResponse<TypeConfig>) -> Self {
+        match response {
+            Ok(()) => Self::Accepted,
+            Err(TransferLeaderError::VoteChanged { expected, actual }) => {
+                Self::VoteChanged { expected: expected.into(), actual: actual.into() }
+            }
+            Err(TransferLeaderError::LogNotFlushed { expected, actual }) => {
+                Self::NotFlushed { expected: expected.map(Into::into), actual: actual.map(Into::into) }
+            }
+        }
+    }
+}
+
+impl From<TransferReply> for TransferLeaderResponse<TypeConfig> {
+    fn from(reply: TransferReply) -> Self {
+        match reply {
+            TransferReply::Accepted => Ok(()),
+            TransferReply::VoteChanged { expected, actual } => {
+                Err(TransferLeaderError::VoteChanged { expected: expected.into(), actual: actual.into() })
+            }
+            TransferReply::NotFlushed { expected, actual } => Err(TransferLeaderError::LogNotFlushed {
+                expected: expected.map(Into::into),
+                actual: actual.map(Into::into),
+            }),
+        }
+    }
 }
 
 /// Who a node is.
@@ -289,66 +316,4 @@ pub enum Refusal {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::codec;
-    use crate::consensus::types::log_id;
-
-    fn golden(reply: Reply) -> Vec<u8> {
-        codec::encode(&reply).unwrap()
-    }
-
-    #[test]
-    fn the_layout_of_requests_does_not_change() {
-        let endpoint = |node_id| Endpoint { node_id, incarnation: Uuid::nil() };
-        let addresses = Addresses { cluster_id: Uuid::nil(), from: endpoint(1), to: endpoint(2) };
-        let uuid = [&[16_u8][..], &[0; 16]].concat();
-        let head = [uuid.clone(), vec![1], uuid.clone(), vec![2], uuid].concat();
-        let bytes = |body| codec::encode(&Envelope { addresses, body }).unwrap();
-        assert_eq!(bytes(Request::Hello), [head.clone(), vec![7]].concat());
-        let vote = VoteRequest::new(Vote::new(5, 1), Some(log_id(4, 9)));
-        assert_eq!(bytes(Request::PreVote(vote)), [head.clone(), vec![2, 5, 1, 1, 0, 1, 4, 9, 0]].concat());
-        let append = AppendEntriesRequest {
-            vote: Vote::new_committed(5, 1),
-            prev_log_id: Some(log_id(4, 9)),
-            entries: Vec::new(),
-            leader_commit: None,
-        };
-        let fields = [5, 1, 1, 1, 1, 4, 9, 0, 0];
-        let heartbeat = Request::Heartbeat(append.clone());
-        assert_eq!(bytes(Request::Append(append)), [&head[..], &[0], &fields].concat());
-        assert_eq!(bytes(heartbeat), [&head[..], &[11], &fields].concat());
-        assert_eq!(bytes(Request::Chain(Revision(8))), [&head[..], &[12, 8]].concat());
-        assert_eq!(bytes(Request::Acknowledged), [&head[..], &[13]].concat());
-        assert_eq!(bytes(Request::Room), [&head[..], &[14]].concat());
-    }
-
-    #[test]
-    fn the_layout_of_replies_does_not_change() {
-        assert_eq!(golden(Reply::Append(AppendReply::Matched(Some(log_id(4, 9))))), [0, 0, 1, 4, 9]);
-        assert_eq!(golden(Reply::Append(AppendReply::Conflict(log_id(4, 9)))), [0, 1, 4, 9]);
-        assert_eq!(golden(Reply::Append(AppendReply::HigherVote(Vote::new(5, 1)))), [0, 2, 5, 1, 1, 0]);
-        assert_eq!(golden(Reply::TransferLeader(TransferReply::Accepted)), [2, 0]);
-        assert_eq!(golden(Reply::Snapshot(Vote::new(5, 1))), [3, 5, 1, 1, 0]);
-        assert_eq!(golden(Reply::Done), [5]);
-        assert_eq!(golden(Reply::Refused(Refusal::Busy)), [7, 7]);
-        assert_eq!(golden(Reply::Refused(Refusal::UnsoundSnapshot)), [7, 8]);
-        assert_eq!(golden(Reply::Refused(Refusal::LaterRelease)), [7, 9]);
-        let chain = AppliedChain { revision: Revision(3), chain: ChainHash([6; 32]) };
-        assert_eq!(golden(Reply::Chain(Some(chain))), [&[9, 1, 3][..], &[6; 32]].concat());
-        let acknowledged = Acknowledgement { term: 5, log_id: log_id(4, 9) };
-        assert_eq!(golden(Reply::Acknowledged(Some(acknowledged))), [10, 1, 5, 4, 9]);
-        assert_eq!(golden(Reply::Room(true)), [11, 1]);
-    }
-
-    #[test]
-    fn what_came_of_an_append_survives_the_way_back() {
-        for reply in [
-            AppendReply::Matched(None),
-            AppendReply::Conflict(log_id(1, 2)),
-            AppendReply::HigherVote(Vote::new(3, 4)),
-        ] {
-            assert_eq!(AppendReply::from(StreamAppendResult::<TypeConfig>::from(reply.clone())), reply);
-        }
-    }
-}
+mod tests;

@@ -21,3 +21,4 @@ pub(crate) mod peer_streams;
 pub(crate) mod receiver_context;
 pub(crate) mod server;
 pub(crate) mod transport;
+pub(crate) mod wire;

@@ -17,14 +17,14 @@ use openraft::network::{
     RaftNetworkFactory,
 };
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderError, TransferLeaderRequest,
+    AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RPCTypes};
 
 use super::append_stream::AppendStream;
 use super::client::{CallError, Peers, Purpose, Target};
-use super::messages::{AppendReply, Refusal, Reply, Request, TransferReply};
+use super::messages::{AppendReply, Refusal, Reply, Request};
 use crate::consensus::adapter::state_machine::SnapshotBody;
 use crate::consensus::snapshot::sender;
 use crate::consensus::types::{NodeAddress, Snapshot, TypeConfig, Vote};
@@ -121,8 +121,8 @@ impl NetVote<TypeConfig> for Network {
         // All the time that the engine gives. Who votes follows the former leader no more, and if the answer is not waited for, the next
         // try takes another term. A pre-vote gets less: where its answer is only just in time, that of a vote, which is written to a disk
         // first, would be late.
-        match self.call(&Request::Vote(rpc), option.hard_ttl(), RPCTypes::Vote).await? {
-            Reply::Vote(response) => Ok(response),
+        match self.call(&Request::Vote(rpc.into()), option.hard_ttl(), RPCTypes::Vote).await? {
+            Reply::Vote(response) => Ok(response.into()),
             _ => Err(self.rpc_error(&CallError::Unexpected, RPCTypes::Vote)),
         }
     }
@@ -132,8 +132,8 @@ impl NetVote<TypeConfig> for Network {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
-        match self.call(&Request::PreVote(rpc), option.soft_ttl(), RPCTypes::Vote).await? {
-            Reply::Vote(response) => Ok(response),
+        match self.call(&Request::PreVote(rpc.into()), option.soft_ttl(), RPCTypes::Vote).await? {
+            Reply::Vote(response) => Ok(response.into()),
             _ => Err(self.rpc_error(&CallError::Unexpected, RPCTypes::Vote)),
         }
     }
@@ -146,14 +146,8 @@ impl NetTransferLeader<TypeConfig> for Network {
         option: RPCOption,
     ) -> RpcResult<TransferLeaderResponse<TypeConfig>> {
         let action = RPCTypes::TransferLeader;
-        match self.call(&Request::TransferLeader(rpc), option.soft_ttl(), action).await? {
-            Reply::TransferLeader(TransferReply::Accepted) => Ok(Ok(())),
-            Reply::TransferLeader(TransferReply::VoteChanged { expected, actual }) => {
-                Ok(Err(TransferLeaderError::VoteChanged { expected, actual }))
-            }
-            Reply::TransferLeader(TransferReply::NotFlushed { expected, actual }) => {
-                Ok(Err(TransferLeaderError::LogNotFlushed { expected, actual }))
-            }
+        match self.call(&Request::TransferLeader(rpc.into()), option.soft_ttl(), action).await? {
+            Reply::TransferLeader(reply) => Ok(reply.into()),
             _ => Err(self.rpc_error(&CallError::Unexpected, action)),
         }
     }
@@ -202,7 +196,7 @@ impl NetSnapshot<TypeConfig> for Network {
         let within = option.soft_ttl().max(self.peers.timing().answer_timeout());
         let Snapshot { meta, snapshot } = snapshot;
         let last = meta.last_log_id;
-        let (term, holds) = (vote.leader_id.term, AppendReply::Matched(last));
+        let (term, holds) = (vote.leader_id.term, AppendReply::Matched(last.map(Into::into)));
         let log_retention = self.peers.log_retention().clone();
         log_retention.begins(self.target.node_id, last.map_or(0, |last| last.index));
         // The engine tries again, with the one that is the newest then.
@@ -269,12 +263,13 @@ mod tests {
             let (near, far) = tokio::io::duplex(1 << 16);
             let (mut voter, late) = (Connection::new(Box::new(far)), self.0);
             tokio::spawn(async move {
-                let vote = match voter.next_request().await.unwrap().unwrap().body {
-                    Request::Vote(vote) | Request::PreVote(vote) => vote,
+                let vote: VoteRequest<TypeConfig> = match voter.next_request().await.unwrap().unwrap().body {
+                    Request::Vote(vote) | Request::PreVote(vote) => vote.into(),
                     other => panic!("{other:?}"),
                 };
                 tokio::time::sleep(late).await;
-                let granted = Reply::Vote(VoteResponse::new(vote.vote, vote.last_log_id, true));
+                let granted =
+                    Reply::Vote(VoteResponse::<TypeConfig>::new(vote.vote, vote.last_log_id, true).into());
                 // Who has asked may have given up.
                 let _ = voter.send(seal_reply(&granted)).await;
             });

@@ -19,7 +19,7 @@ use super::counters::RequestCounters;
 use super::handshake_limit::{HandshakeLimit, PendingHandshake};
 use super::heartbeat_receiver::{self, Unanswered};
 use super::match_index::MatchIndexes;
-use super::messages::{Addresses, AppliedChain, Envelope, Refusal, Reply, Request, TransferReply};
+use super::messages::{Addresses, AppliedChain, Envelope, Refusal, Reply, Request};
 use super::peer_streams::PeerStreams;
 use super::receiver_context::ReceiverContext;
 use super::transport::{BoxedStream, PeerListener};
@@ -232,14 +232,16 @@ impl Server {
                     Err(error) => failed(&error),
                 }
             }
-            (Request::Vote(vote), Some(raft)) => {
-                raft.vote(vote).await.map_or_else(|e| failed(&e), Reply::Vote)
-            }
-            (Request::PreVote(vote), Some(raft)) => {
-                raft.pre_vote(vote).await.map_or_else(|error| failed(&error), Reply::Vote)
-            }
+            (Request::Vote(vote), Some(raft)) => raft
+                .vote(vote.into())
+                .await
+                .map_or_else(|error| failed(&error), |vote| Reply::Vote(vote.into())),
+            (Request::PreVote(vote), Some(raft)) => raft
+                .pre_vote(vote.into())
+                .await
+                .map_or_else(|error| failed(&error), |vote| Reply::Vote(vote.into())),
             (Request::TransferLeader(request), Some(raft)) => {
-                match raft.handle_transfer_leader(request).await {
+                match raft.handle_transfer_leader(request.into()).await {
                     Ok(result) => Reply::TransferLeader(result.into()),
                     Err(error) => failed(&error),
                 }
@@ -287,7 +289,7 @@ fn check_sender(raft: &Raft, addresses: &Addresses, request: &Request) -> Result
         return Err(Refusal::ReplacedSender);
     }
     let last_log_id: Option<LogId> = match request {
-        Request::Vote(vote) | Request::PreVote(vote) => vote.last_log_id,
+        Request::Vote(vote) | Request::PreVote(vote) => vote.last_log_id.map(Into::into),
         _ => return Ok(()),
     };
     // Who was made a voter later than what is known here to be committed has the entry that did it, and so a later last entry
@@ -298,17 +300,6 @@ fn check_sender(raft: &Raft, addresses: &Addresses, request: &Request) -> Result
     let known: Option<LogId> = metrics.local_committed.max(*committed.log_id());
     let decided_later = known > last_log_id;
     if !is_member && decided_later { Err(Refusal::RemovedSender) } else { Ok(()) }
-}
-
-impl From<openraft::raft::TransferLeaderResponse<crate::consensus::types::TypeConfig>> for TransferReply {
-    fn from(response: openraft::raft::TransferLeaderResponse<crate::consensus::types::TypeConfig>) -> Self {
-        use openraft::raft::TransferLeaderError::{LogNotFlushed, VoteChanged};
-        match response {
-            Ok(()) => Self::Accepted,
-            Err(VoteChanged { expected, actual }) => Self::VoteChanged { expected, actual },
-            Err(LogNotFlushed { expected, actual }) => Self::NotFlushed { expected, actual },
-        }
-    }
 }
 
 fn is_about_one_connection(error: &std::io::Error) -> bool {

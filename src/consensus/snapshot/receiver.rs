@@ -18,7 +18,7 @@ use crate::consensus::adapter::state_machine::SnapshotBody;
 use crate::consensus::rpc::connection::{Connection, ConnectionError};
 use crate::consensus::rpc::messages::{Addresses, Refusal, Reply, Request, SnapshotBegin, SnapshotEnd};
 use crate::consensus::rpc::receiver_context::ReceiverContext;
-use crate::consensus::types::{LogId, Raft, Snapshot, SnapshotMeta};
+use crate::consensus::types::{LogId, Raft, Snapshot, SnapshotMeta, Vote};
 use crate::domain::Revision;
 use crate::replica::{PreparedState, ReplicaError};
 
@@ -26,6 +26,13 @@ use crate::replica::{PreparedState, ReplicaError};
 const PIECE_WITHIN: Duration = Duration::from_secs(30);
 /// A sender is believed that so much will come: a state of some seven million slots.
 const BELIEVED_BYTES_MAX: u64 = 1 << 30;
+
+/// A [`SnapshotBegin`] in openraft's types.
+struct Announced {
+    vote: Vote,
+    meta: SnapshotMeta,
+    body_bytes: u64,
+}
 
 /// Receives what `begin` announces and gives the answer to it.
 pub(crate) async fn receive(
@@ -35,6 +42,10 @@ pub(crate) async fn receive(
     (addresses, begin): (Addresses, SnapshotBegin),
 ) -> Result<Reply, ConnectionError> {
     let Ok(_slot) = context.snapshot_slot.try_acquire() else { return Ok(Reply::Refused(Refusal::Busy)) };
+    let begin = match SnapshotMeta::try_from(begin.meta) {
+        Ok(meta) => Announced { vote: begin.vote.into(), meta, body_bytes: begin.body_bytes },
+        Err(error) => return Ok(Reply::Failed(error.to_string())),
+    };
     if let Err(reason) = check(&begin, committed(raft)) {
         return Ok(Reply::Failed(reason));
     }
@@ -61,7 +72,7 @@ pub(crate) async fn receive(
     };
     let snapshot = Snapshot { meta: begin.meta, snapshot: body };
     Ok(match raft.install_full_snapshot(begin.vote, snapshot).await {
-        Ok(response) => Reply::Snapshot(response.vote),
+        Ok(response) => Reply::Snapshot(response.vote.into()),
         Err(fatal) => Reply::Failed(fatal.to_string()),
     })
 }
@@ -74,7 +85,7 @@ fn committed(raft: &Raft) -> Option<LogId> {
 
 /// The engine ends the process over a snapshot that its own sender's vote can not have made, or that contradicts what is
 /// committed; better not to show it one.
-fn check(begin: &SnapshotBegin, committed: Option<LogId>) -> Result<(), String> {
+fn check(begin: &Announced, committed: Option<LogId>) -> Result<(), String> {
     if begin.body_bytes > LARGEST_DECODABLE_BYTES as u64 {
         return Err(format!("a snapshot of {} bytes is more than can be read", begin.body_bytes));
     }
@@ -93,7 +104,7 @@ fn check(begin: &SnapshotBegin, committed: Option<LogId>) -> Result<(), String> 
 /// when the snapshot began to arrive. One that does not reach further is put aside by the engine, whatever it holds.
 fn check_age(
     raft: &Raft,
-    begin: &SnapshotBegin,
+    begin: &Announced,
     revision: Revision,
     prepared: PreparedState,
 ) -> Result<PreparedState, ReplicaError> {
@@ -107,7 +118,7 @@ fn check_age(
 fn refuse(
     context: &ReceiverContext,
     addresses: &Addresses,
-    begin: &SnapshotBegin,
+    begin: &Announced,
     error: &ReplicaError,
 ) -> Reply {
     let refusal = match error {

@@ -30,7 +30,7 @@ pub(crate) async fn send(
 ) -> Result<Vote, CallError> {
     let (mut connection, _) = peers.connection(target, Purpose::Snapshot).await?;
     let addresses = peers.addresses_to(target);
-    let begin = SnapshotBegin { vote, meta, body_bytes: body.len() as u64 };
+    let begin = SnapshotBegin { vote: vote.into(), meta: meta.into(), body_bytes: body.len() as u64 };
     let mut sent =
         send_step(&mut connection, seal_request(addresses, &Request::SnapshotBegin(begin)), within).await;
     let mut body_checksum = 0;
@@ -61,7 +61,7 @@ pub(crate) async fn send(
     match peers.checked(target, reply)? {
         Reply::Snapshot(vote) => {
             peers.keep(target, Purpose::Snapshot, connection);
-            Ok(vote)
+            Ok(vote.into())
         }
         _ => Err(CallError::Unexpected),
     }

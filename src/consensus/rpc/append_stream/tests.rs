@@ -51,7 +51,7 @@ async fn only_a_late_answer_behind_which_there_are_nothing_but_news_waits_for_th
         requests.send(append(6, entries_behind, 6)).unwrap();
         tokio::time::sleep(moment).await;
         let mut is_told_of = async |index| {
-            let answer = Reply::Append(AppendReply::Matched(Some(log_id(1, index))));
+            let answer = Reply::Append(AppendReply::Matched(Some(log_id(1, index).into())));
             follower.send(seal_reply(&answer)).await.unwrap();
             matches!(timeout(moment, told.recv()).await, Ok(Some(Ok(_))))
         };
