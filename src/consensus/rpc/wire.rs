@@ -148,7 +148,7 @@ impl From<raft::AppendEntriesRequest<TypeConfig>> for AppendRequest {
             vote: request.vote.into(),
             prev_log_id: request.prev_log_id.map(Into::into),
             entries: request.entries.into_iter().map(Into::into).collect(),
-            leader_commit: request.leader_commit.map(Into::into),
+            leader_commit: known_commit(request.vote.into(), request.leader_commit.map(Into::into)),
         }
     }
 }
@@ -161,9 +161,18 @@ impl TryFrom<AppendRequest> for raft::AppendEntriesRequest<TypeConfig> {
             vote: request.vote.into(),
             prev_log_id: request.prev_log_id.map(Into::into),
             entries: request.entries.into_iter().map(Entry::into_raft).collect::<Result<_, _>>()?,
-            leader_commit: request.leader_commit.map(Into::into),
+            leader_commit: known_commit(request.vote, request.leader_commit).map(Into::into),
         })
     }
+}
+
+/// Drops a commit position that the leader of `vote` cannot know.
+///
+/// A replication stream of openraft that outlives its leadership can send its old vote with the commit position of a later
+/// term. The follower would then commit entries that the later leader has replaced. The sender filters to protect followers
+/// of the first release, and the receiver filters to protect itself from leaders of that release.
+fn known_commit(vote: Vote, leader_commit: Option<LogId>) -> Option<LogId> {
+    leader_commit.filter(|commit| commit.term <= vote.term)
 }
 
 /// Raft's `RequestVote`, also used for a pre-vote.
@@ -275,6 +284,24 @@ mod tests {
         let received = sent.into_raft().unwrap();
         let types::EntryPayload::Normal(types::Payload(moved)) = received.payload else { panic!() };
         assert_eq!(moved.as_ptr(), record.as_ptr());
+    }
+
+    #[test]
+    fn a_commit_of_a_later_term_than_the_vote_is_neither_sent_nor_accepted() {
+        let vote = types::Vote::new_committed(5, 1);
+        for (term, is_kept) in [(4, true), (5, true), (6, false)] {
+            let commit = types::log_id(term, 9);
+            let sent = AppendRequest::from(raft::AppendEntriesRequest::<TypeConfig> {
+                vote,
+                prev_log_id: None,
+                entries: Vec::new(),
+                leader_commit: Some(commit),
+            });
+            assert_eq!(sent.leader_commit, is_kept.then_some(commit.into()));
+            let unfiltered = AppendRequest { leader_commit: Some(commit.into()), ..sent };
+            let received = raft::AppendEntriesRequest::<TypeConfig>::try_from(unfiltered).unwrap();
+            assert_eq!(received.leader_commit, is_kept.then_some(commit));
+        }
     }
 
     #[test]
