@@ -47,6 +47,8 @@ pub use recovery::{Recovery, recover};
 pub use rpc::connection::is_peer_message;
 pub use rpc::counters::ReceivedCounts;
 pub use rpc::messages::{AppliedChain, PeerReport, Refusal};
+pub use rpc::name_cache::Resolver;
+pub(crate) use rpc::name_cache::{NameCache, SystemResolver};
 pub use rpc::server::PEER_CONNECTIONS_MAX;
 pub use rpc::transport::{BoxedStream, ByteStream, PeerListener, TcpTransport, Transport};
 pub use status::{Member, MemberRole, Role, Status};

@@ -30,6 +30,7 @@ use super::options::ConsensusOptions;
 use super::proposals::Proposals;
 use super::read_index::Barriers;
 use super::rpc::client::Peers;
+use super::rpc::dialer::Dialer;
 use super::rpc::match_index::MatchIndexes;
 use super::rpc::messages::Endpoint;
 use super::rpc::network::NetworkFactory;
@@ -70,7 +71,8 @@ impl Consensus {
             tasks.spawn(ask_to_join(Arc::clone(&local), Arc::clone(request)));
         }
         let mint_cluster_id = options.mint_cluster_id.as_ref();
-        let settling = Bootstrapper { local: &local, transport: &options.transport, mint_cluster_id };
+        let dialer = Dialer::new(options.transport);
+        let settling = Bootstrapper { local: &local, dialer: &dialer, mint_cluster_id };
         let standing = settling.settle(&options.bootstrap).await?;
         let (store, snapshots) = open(&local, options.stores).await?;
         let started_with = store.bounds().last.map(|(index, _)| index);
@@ -81,7 +83,7 @@ impl Consensus {
         }
         let me = Endpoint { node_id: standing.node_id, incarnation: local.address().incarnation };
         let names = (standing.cluster_id, me);
-        let peers = Peers::new(Arc::clone(&options.transport), names, options.timing, acknowledged);
+        let peers = Peers::new(dialer.clone(), names, options.timing, acknowledged);
         let (network, log) = (NetworkFactory::new(peers.clone()), LogAdapter::new(Arc::clone(&store)));
         let snapshots = SnapshotDisk::new(snapshots, stop.clone());
         let (snapshot_failure, newest_bytes) = (snapshots.failure(), snapshots.newest_bytes());
@@ -101,7 +103,7 @@ impl Consensus {
         let membership = Arc::new(Membership {
             raft: raft.clone(),
             peers: peers.clone(),
-            transport: options.transport,
+            dialer,
             local: Arc::clone(&local),
             timing: options.timing,
             minter: Mutex::default(),
@@ -171,6 +173,7 @@ impl Running {
         tasks.spawn(answering);
         tasks.spawn(status::publish(raft.clone(), cluster_id, published));
         tasks.spawn(fast_failover::run(raft.clone(), server.peer_streams().clone(), peers.clone()));
+        tasks.spawn(membership.dialer.clone().prefetch_members(raft.clone()));
         tasks.spawn(finish_changes(Arc::clone(&membership)));
         let asking = (raft.clone(), peers.clone());
         tasks.spawn(rollback_guard::watch(server.suspicions(), asking, Arc::clone(&local), stop.clone()));

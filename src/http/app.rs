@@ -15,6 +15,7 @@ use super::middleware::refusal_throttle::RefusalThrottle;
 use super::options::HttpOptions;
 use super::response::error::Refusal;
 use crate::clock::Clock;
+use crate::consensus::SystemResolver;
 use crate::domain::{ClusterId, JobId, Outcome, Reply, RequestKey, Revision, State, StrategyName};
 use crate::leader::{Intent, Leader, Leadership, Submission, SubmitError};
 use crate::replica::Replica;
@@ -74,7 +75,7 @@ pub(crate) struct Written {
 impl App {
     /// Shares `services` under `options`; `stopping` is cancelled when the server stops.
     pub fn new(services: Services, options: HttpOptions, stopping: CancellationToken) -> Self {
-        let forwarder = Forwarder::new(&options);
+        let forwarder = Forwarder::new(&options, Arc::new(SystemResolver));
         let leadership = services.cluster.leadership();
         let admission = Admission::new(Arc::clone(&services.clock), options.in_progress_target);
         let throttle = RefusalThrottle::new(services.clock.now());

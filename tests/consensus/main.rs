@@ -11,6 +11,7 @@ mod commit;
 #[path = "../support/directories.rs"]
 mod directories;
 mod disks;
+mod dns;
 mod failover;
 mod membership;
 mod older_directory;

@@ -46,9 +46,10 @@ async fn end_lease(raft: &Raft, peers: &Peers, lost: u64, vote: Vote) {
     let address = raft.metrics().borrow_watched().membership_config.membership().get_node(&lost).cloned();
     let Some(address) = address else { return };
     let leader = Target { node_id: lost, address };
-    let over_at = Instant::now() + peers.timing().lease();
+    let lost_at = Instant::now();
+    let over_at = lost_at + peers.timing().lease();
     while Instant::now() < over_at {
-        if timeout_at(over_at, peers.has_ended(&leader)).await == Ok(true) {
+        if timeout_at(over_at, peers.has_ended(&leader, lost_at)).await == Ok(true) {
             tracing::info!(leader = lost, "nobody listens at the leader's address; its lease is over");
             // The engine ends a lease where a leader hands over, which this one would do if it could; to whom, the votes decide.
             let _ = raft.handle_transfer_leader(TransferLeaderRequest::new(vote, lost, None)).await;

@@ -23,10 +23,10 @@ use crate::background;
 use crate::consensus::errors::StartError;
 use crate::consensus::identity::{LocalNode, Standing};
 use crate::consensus::rpc::client::{CallError, ask_address};
+use crate::consensus::rpc::dialer::Dialer;
 use crate::consensus::rpc::messages::{
     Addresses, Adoption, Endpoint, HelloReply, PeerStanding, Refusal, Reply, Request,
 };
-use crate::consensus::rpc::transport::Transport;
 use crate::consensus::types::NodeAddress;
 
 /// Ids up to this one belong to first members; nodes that join get ids above it.
@@ -66,7 +66,7 @@ impl fmt::Debug for Bootstrap {
 /// What founding and joining need.
 pub(crate) struct Bootstrapper<'a> {
     pub(crate) local: &'a Arc<LocalNode>,
-    pub(crate) transport: &'a Arc<dyn Transport>,
+    pub(crate) dialer: &'a Dialer,
     /// A fresh random id for a new cluster.
     pub(crate) mint_cluster_id: &'a (dyn Fn() -> Uuid + Send + Sync),
 }
@@ -180,7 +180,7 @@ impl Bootstrapper<'_> {
         };
         let request = Request::Adopt(adoption);
         loop {
-            match ask_address(self.transport, &address.peer_addr, (addresses, &request), ASK_WITHIN).await {
+            match ask_address(self.dialer, &address.peer_addr, (addresses, &request), ASK_WITHIN).await {
                 Ok(_) => return Ok(()),
                 Err(CallError::Refused(refusal)) if refusal != Refusal::Busy => {
                     return Err(StartError::PeerRefuses { peer: address.peer_addr.clone(), refusal });
@@ -194,18 +194,14 @@ impl Bootstrapper<'_> {
     }
 
     async fn hello(&self, peer: &str) -> Result<HelloReply, CallError> {
-        hello(self.transport, peer, self.local.endpoint()).await
+        hello(self.dialer, peer, self.local.endpoint()).await
     }
 }
 
 /// Asks a node that is known by its address only who it is.
-pub(crate) async fn hello(
-    transport: &Arc<dyn Transport>,
-    peer: &str,
-    from: Endpoint,
-) -> Result<HelloReply, CallError> {
+pub(crate) async fn hello(dialer: &Dialer, peer: &str, from: Endpoint) -> Result<HelloReply, CallError> {
     let addresses = Addresses { cluster_id: Uuid::nil(), from, to: Endpoint::default() };
-    match ask_address(transport, peer, (addresses, &Request::Hello), ASK_WITHIN).await? {
+    match ask_address(dialer, peer, (addresses, &Request::Hello), ASK_WITHIN).await? {
         Reply::Hello(hello) => Ok(hello),
         _ => Err(CallError::Unexpected),
     }

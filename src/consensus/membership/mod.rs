@@ -32,10 +32,10 @@ use super::errors::{MembershipConflict, MembershipError};
 use super::identity::LocalNode;
 use super::proposals::leader;
 use super::rpc::client::{CallError, Peers, Target, ask_address};
+use super::rpc::dialer::Dialer;
 use super::rpc::messages::{
     Addresses, Adoption, Endpoint, HelloReply, PeerStanding, Refusal, Reply, Request,
 };
-use super::rpc::transport::Transport;
 use super::status::Member;
 use super::timing::Timing;
 use super::types::{Metrics, NodeAddress, Raft, TypeConfig};
@@ -70,7 +70,7 @@ pub trait NodeIdMinter: Send + Sync {
 pub(crate) struct Membership {
     pub(crate) raft: Raft,
     pub(crate) peers: Peers,
-    pub(crate) transport: Arc<dyn Transport>,
+    pub(crate) dialer: Dialer,
     pub(crate) local: Arc<LocalNode>,
     pub(crate) timing: Timing,
     pub(crate) minter: Mutex<Option<Arc<dyn NodeIdMinter>>>,
@@ -91,7 +91,7 @@ impl Membership {
         let _changing = self.begin_change().await?;
         self.ensure_leader()?;
         let refuse = |reason: String| MembershipConflict::NewNode { address: peer_addr.to_owned(), reason };
-        let asked = hello(&self.transport, peer_addr, self.local.endpoint()).await;
+        let asked = hello(&self.dialer, peer_addr, self.local.endpoint()).await;
         let newcomer = asked.map_err(|error| refuse(error.to_string()))?;
         if newcomer.address.api_addr != api_addr || newcomer.address.peer_addr != peer_addr {
             return Err(refuse(format!("the node calls itself {}", newcomer.address)).into());
@@ -184,7 +184,7 @@ impl Membership {
         let addresses = Addresses { cluster_id: standing.cluster_id, from: self.local.endpoint(), to };
         let request = Request::Adopt(adoption);
         let asked =
-            ask_address(&self.transport, &address.peer_addr, (addresses, &request), NEW_NODE_WITHIN).await;
+            ask_address(&self.dialer, &address.peer_addr, (addresses, &request), NEW_NODE_WITHIN).await;
         match asked {
             Ok(Reply::Done) => Ok(()),
             Ok(_) => Err(self.new_node(address, "it answered something else")),

@@ -6,21 +6,20 @@
 //! - A refusal which says that this node was removed is recorded.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use thiserror::Error;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 
 use super::connection::{Connection, ConnectionError, seal_request};
+use super::dialer::Dialer;
 use super::heartbeat_acks::HeartbeatAcks;
 use super::log_retention::LogRetention;
 use super::match_index::MatchIndexes;
 use super::messages::{Addresses, AppendReply, Endpoint, Refusal, Reply, Request};
-use super::transport::Transport;
 use crate::consensus::timing::Timing;
 use crate::consensus::types::NodeAddress;
 
@@ -85,7 +84,7 @@ pub(crate) struct Peers {
 }
 
 struct Shared {
-    transport: Arc<dyn Transport>,
+    dialer: Dialer,
     cluster_id: Uuid,
     me: Endpoint,
     timing: Timing,
@@ -101,13 +100,13 @@ struct Shared {
 
 impl Peers {
     pub(crate) fn new(
-        transport: Arc<dyn Transport>,
+        dialer: Dialer,
         (cluster_id, me): (Uuid, Endpoint),
         timing: Timing,
         acknowledged: Arc<MatchIndexes>,
     ) -> Self {
         let shared = Shared {
-            transport,
+            dialer,
             cluster_id,
             me,
             timing,
@@ -162,8 +161,7 @@ impl Peers {
                 return Ok((connection, true));
             }
         }
-        let opened =
-            connect(&self.shared.transport, &target.address.peer_addr, self.timing().connect_timeout());
+        let opened = connect(&self.shared.dialer, &target.address.peer_addr, self.timing().connect_timeout());
         Ok((opened.await?, false))
     }
 
@@ -181,12 +179,11 @@ impl Peers {
         self.idle().retain(|(kept_for, _), _| *kept_for != node_id);
     }
 
-    /// Whether the machine of a peer says that nobody listens at the peer's address, which is so when its process has ended. Takes at
-    /// most the time between two heartbeats.
-    pub(crate) async fn has_ended(&self, target: &Target) -> bool {
-        let connecting = self.shared.transport.connect(&target.address.peer_addr);
-        let connected = timeout(Duration::from_millis(self.timing().heartbeat_ms), connecting).await;
-        matches!(connected, Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused)
+    /// Whether the peer's machine refuses connections to its port, which shows that its process has ended. Uses no DNS answer from
+    /// before `since`. Takes at most one heartbeat interval.
+    pub(crate) async fn has_ended(&self, target: &Target, since: Instant) -> bool {
+        let refused = self.shared.dialer.is_refused(&target.address.peer_addr, since);
+        timeout(Duration::from_millis(self.timing().heartbeat_ms), refused).await == Ok(true)
     }
 
     /// Sends one request and waits for its answer. A kept connection that turns out to be dead is replaced once.
@@ -291,28 +288,27 @@ async fn ask(connection: &mut Connection, message: bytes::Bytes) -> Result<Reply
     connection.next_reply().await
 }
 
-async fn connect(
-    transport: &Arc<dyn Transport>,
-    address: &str,
-    within: Duration,
-) -> Result<Connection, CallError> {
+async fn connect(dialer: &Dialer, address: &str, within: Duration) -> Result<Connection, CallError> {
     let unreachable = |reason: String| CallError::Unreachable { address: address.to_owned(), reason };
-    match timeout(within, transport.connect(address)).await {
+    match timeout(within, dialer.connect(address)).await {
         Ok(Ok(stream)) => Ok(Connection::new(stream)),
         Ok(Err(error)) => Err(unreachable(error.to_string())),
         Err(_) => Err(unreachable(format!("no connection within {within:?}"))),
     }
 }
 
-/// Asks a node that is known by its address only, over a connection of its own.
+/// Asks a node that is known by its address only, over a connection of its own. `within` starts after the DNS lookup.
 pub(crate) async fn ask_address(
-    transport: &Arc<dyn Transport>,
+    dialer: &Dialer,
     address: &str,
     (addresses, request): (Addresses, &Request),
     within: Duration,
 ) -> Result<Reply, CallError> {
+    let resolved = dialer.resolve(address).await;
+    resolved
+        .map_err(|error| CallError::Unreachable { address: address.to_owned(), reason: error.to_string() })?;
     let conversation = async {
-        let mut connection = connect(transport, address, within).await?;
+        let mut connection = connect(dialer, address, within).await?;
         Ok(ask(&mut connection, seal_request(addresses, request)).await?)
     };
     match timeout(within, conversation).await.unwrap_or(Err(CallError::Timeout(within)))? {

@@ -5,11 +5,14 @@
 
 use std::fmt;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
+
+use super::name_cache::{Resolver, SystemResolver};
 
 /// Both directions of a connection.
 pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -34,6 +37,12 @@ pub trait Transport: Send + Sync + fmt::Debug {
 
     /// Listens on `address`; port 0 takes a free one.
     async fn listen(&self, address: &str) -> io::Result<Box<dyn PeerListener>>;
+
+    /// The resolver for host names. With one, a node resolves and caches names in the background, and passes IP addresses to
+    /// [`Self::connect`]. Without one, it passes every address unchanged.
+    fn resolver(&self) -> Option<Arc<dyn Resolver>> {
+        None
+    }
 }
 
 /// Takes connections in.
@@ -80,6 +89,10 @@ impl Transport for TcpTransport {
 
     async fn listen(&self, address: &str) -> io::Result<Box<dyn PeerListener>> {
         Ok(Box::new(TcpListener::bind(address).await?))
+    }
+
+    fn resolver(&self) -> Option<Arc<dyn Resolver>> {
+        Some(Arc::new(SystemResolver))
     }
 }
 

@@ -3,19 +3,26 @@
 //! A request travels one hop, unchanged and with the same idempotency key. A failure says whether the request
 //! may have reached the leader. `dispatch.rs` decides about retries.
 
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
+use std::{io, vec};
 
 use axum::body::Body;
 use axum::http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use axum::http::{Method, Request, Response, Uri, request};
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use http_body_util::Full;
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::legacy::connect::dns::Name;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use tokio::sync::watch;
 
 use crate::api::headers::{FORWARDED_BY, FORWARDED_IN};
+use crate::consensus::{NameCache, Resolver};
 use crate::domain::ClusterId;
 use crate::http::options::HttpOptions;
 use crate::leader::{LeaderAddress, Leadership};
@@ -64,16 +71,36 @@ pub(crate) struct Outgoing<'a> {
     pub(crate) timeout: Duration,
 }
 
+/// Resolves the leader's name from a cache, so that forwarding survives slow or failing DNS.
+#[derive(Debug, Clone)]
+struct CachedDns(NameCache);
+
+impl tower::Service<Name> for CachedDns {
+    type Response = vec::IntoIter<SocketAddr>;
+    type Error = io::Error;
+    type Future = BoxFuture<'static, io::Result<Self::Response>>;
+
+    fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, name: Name) -> Self::Future {
+        let names = self.0.clone();
+        // The pool keeps a connection under the name, so a current address is worth a short wait.
+        Box::pin(async move { names.current(name.as_str()).await.map(Vec::into_iter) })
+    }
+}
+
 /// A pool of connections to the other replicas.
 #[derive(Debug, Clone)]
 pub struct Forwarder {
-    client: Client<HttpConnector, Full<Bytes>>,
+    client: Client<HttpConnector<CachedDns>, Full<Bytes>>,
 }
 
 impl Forwarder {
     /// A pool without connections.
-    pub(crate) fn new(options: &HttpOptions) -> Self {
-        let mut connector = HttpConnector::new();
+    pub(crate) fn new(options: &HttpOptions, resolver: Arc<dyn Resolver>) -> Self {
+        let mut connector = HttpConnector::new_with_resolver(CachedDns(NameCache::new(resolver)));
         connector.set_nodelay(true);
         connector.set_connect_timeout(Some(options.connect_timeout));
         let client = Client::builder(TokioExecutor::new())
@@ -163,4 +190,54 @@ async fn replaced(leader: u64, leadership: &mut watch::Receiver<Leadership>) {
         std::future::pending::<()>().await;
     }
     tokio::time::sleep(REPLACED_LEADER_GRACE).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    /// Answers the first lookup with the loopback address and fails all later ones.
+    #[derive(Debug, Default)]
+    struct AnswersOnce(AtomicBool);
+
+    #[async_trait::async_trait]
+    impl Resolver for AnswersOnce {
+        async fn lookup(&self, _host: &str) -> io::Result<Vec<SocketAddr>> {
+            if self.0.swap(true, Ordering::SeqCst) {
+                return Err(io::Error::other("SERVFAIL"));
+            }
+            Ok(vec![SocketAddr::from(([127, 0, 0, 1], 0))])
+        }
+    }
+
+    #[tokio::test]
+    async fn new_connections_reach_the_leader_while_dns_fails() {
+        let leader = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let uri = format!("http://leader.test:{}/", leader.local_addr().unwrap().port());
+        tokio::spawn(async move {
+            for _ in 0..2 {
+                let mut lines = BufReader::new(leader.accept().await.unwrap().0).lines();
+                while lines.next_line().await.unwrap().is_some_and(|line| !line.is_empty()) {}
+                lines
+                    .get_mut()
+                    .write_all(b"HTTP/1.1 204 No Content\r\nconnection: close\r\n\r\n")
+                    .await
+                    .unwrap();
+            }
+        });
+        let forwarder = Forwarder::new(&HttpOptions::default(), Arc::new(AnswersOnce::default()));
+        for _ in 0..2 {
+            let request = Request::get(&uri).body(Full::default()).unwrap();
+            assert_eq!(forwarder.client.request(request).await.unwrap().status(), 204);
+            // Ages the cached answer.
+            tokio::time::pause();
+            tokio::time::advance(Duration::from_secs(60)).await;
+            tokio::time::resume();
+        }
+    }
 }

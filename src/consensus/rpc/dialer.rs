@@ -1,0 +1,168 @@
+//! Opens connections to peers by `host:port`, with host names taken from the DNS cache.
+//!
+//! IP addresses, and all addresses of a transport without a resolver, go to the transport unchanged.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::async_runtime::WatchReceiver;
+use tokio::time::{Instant, timeout};
+
+use super::name_cache::NameCache;
+use super::transport::{BoxedStream, Transport};
+use crate::consensus::types::Raft;
+
+/// Between two background lookups of every member.
+const PREFETCH_EVERY: Duration = Duration::from_secs(10);
+/// How long [`Dialer::resolve`] waits for the first answer.
+const RESOLVE_WITHIN: Duration = Duration::from_secs(10);
+
+/// A transport with its DNS cache. Clones share both.
+#[derive(Debug, Clone)]
+pub(crate) struct Dialer {
+    transport: Arc<dyn Transport>,
+    names: Option<NameCache>,
+}
+
+impl Dialer {
+    pub(crate) fn new(transport: Arc<dyn Transport>) -> Self {
+        Self { names: transport.resolver().map(NameCache::new), transport }
+    }
+
+    /// Connects to the first of the host's addresses that accepts. The caller sets the deadline.
+    pub(crate) async fn connect(&self, address: &str) -> io::Result<BoxedStream> {
+        let Some((names, host, port)) = self.named(address) else {
+            return self.transport.connect(address).await;
+        };
+        let mut last_error = io::Error::from(io::ErrorKind::AddrNotAvailable);
+        for resolved in names.cached(host).await? {
+            match self.transport.connect(&with_port(resolved, port)).await {
+                Ok(stream) => return Ok(stream),
+                Err(error) => last_error = error,
+            }
+        }
+        Err(last_error)
+    }
+
+    /// Brings the cache up to date, before a single call starts its deadline.
+    pub(crate) async fn resolve(&self, address: &str) -> io::Result<()> {
+        let Some((names, host, _)) = self.named(address) else { return Ok(()) };
+        let late =
+            || io::Error::other(format!("the DNS lookup of {host} took longer than {RESOLVE_WITHIN:?}"));
+        timeout(RESOLVE_WITHIN, names.current(host)).await.map_err(|_| late())?.map(drop)
+    }
+
+    /// Whether every address of the host refuses connections. Only a lookup that started at `since` or later counts, because the
+    /// peer may be running at a newer address than the cached one.
+    pub(crate) async fn is_refused(&self, address: &str, since: Instant) -> bool {
+        let Some((names, host, port)) = self.named(address) else { return self.refuses(address).await };
+        let Some(addresses) = names.confirmed_since(host, since).await else { return false };
+        for resolved in addresses {
+            if !self.refuses(&with_port(resolved, port)).await {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Keeps the names of the other members resolved until Raft stops. A follower may not connect to them before an election.
+    pub(crate) async fn prefetch_members(self, raft: Raft) {
+        if self.names.is_none() {
+            return;
+        }
+        let mut metrics = raft.server_metrics();
+        loop {
+            let stored = Arc::clone(&metrics.borrow_watched().membership_config);
+            let others = stored.membership().nodes().filter(|(node_id, _)| *node_id != raft.node_id());
+            for (names, host, _) in others.filter_map(|(_, member)| self.named(&member.peer_addr)) {
+                names.prefetch(host);
+            }
+            if let Ok(Err(_)) = timeout(PREFETCH_EVERY, metrics.changed()).await {
+                return;
+            }
+        }
+    }
+
+    async fn refuses(&self, address: &str) -> bool {
+        let connected = self.transport.connect(address).await;
+        connected.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
+    }
+
+    /// The cache, host and port, if `address` needs a lookup.
+    fn named<'a>(&self, address: &'a str) -> Option<(&NameCache, &'a str, u16)> {
+        let names = self.names.as_ref().filter(|_| address.parse::<SocketAddr>().is_err())?;
+        let (host, port) = address.rsplit_once(':')?;
+        Some((names, host, port.parse().ok()?))
+    }
+}
+
+fn with_port(mut address: SocketAddr, port: u16) -> String {
+    address.set_port(port);
+    address.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use async_trait::async_trait;
+    use tokio::time::sleep;
+
+    use super::super::name_cache::Resolver;
+    use super::super::name_cache::tests::{ScriptedResolver, loopback};
+    use super::super::transport::PeerListener;
+    use super::*;
+
+    const PEER: &str = "peer.test:7401";
+    const LISTENING: &str = "127.0.0.2:7401";
+
+    /// An in-memory network in which only [`LISTENING`] accepts connections.
+    #[derive(Debug)]
+    struct OneListener(Arc<ScriptedResolver>);
+
+    #[async_trait]
+    impl Transport for OneListener {
+        async fn connect(&self, address: &str) -> io::Result<BoxedStream> {
+            if address != LISTENING {
+                return Err(io::ErrorKind::ConnectionRefused.into());
+            }
+            Ok(Box::new(tokio::io::duplex(1).0))
+        }
+
+        async fn listen(&self, _address: &str) -> io::Result<Box<dyn PeerListener>> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+
+        fn resolver(&self) -> Option<Arc<dyn Resolver>> {
+            Some(self.0.clone())
+        }
+    }
+
+    fn dialer(addresses: Vec<SocketAddr>) -> (Dialer, Arc<ScriptedResolver>) {
+        let resolver = ScriptedResolver::new(Duration::from_millis(5), addresses);
+        (Dialer::new(Arc::new(OneListener(Arc::clone(&resolver)))), resolver)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn every_address_of_a_host_is_tried_and_an_ip_address_needs_no_lookup() {
+        let (dialer, resolver) = dialer([loopback(1), loopback(2)].concat());
+        assert!(dialer.connect(PEER).await.is_ok());
+        assert!(!dialer.is_refused(PEER, Instant::now()).await);
+        resolver.set(None);
+        assert!(dialer.connect(LISTENING).await.is_ok());
+        assert!(dialer.is_refused("[::1]:7401", Instant::now()).await);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_refusal_at_a_stale_address_does_not_count() {
+        for (now_resolves_to, is_refused) in
+            [(Some(loopback(1)), true), (Some(loopback(2)), false), (None, false)]
+        {
+            let (dialer, resolver) = dialer(loopback(1));
+            dialer.resolve(PEER).await.unwrap();
+            resolver.set(now_resolves_to);
+            sleep(Duration::from_millis(1)).await;
+            assert_eq!(dialer.is_refused(PEER, Instant::now()).await, is_refused);
+        }
+    }
+}
