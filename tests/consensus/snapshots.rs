@@ -353,6 +353,7 @@ async fn a_snapshot_of_many_pieces_arrives_whole() {
     cluster.apply(session(1)).await;
     let follower = cluster.follower().await;
     cluster.kill(follower);
+    let left_at = cluster.node(cluster.leader().await).consensus.status().last_log_index;
     // More entries than what they come to, so that a snapshot is less than the way to it.
     for round in 0..100 {
         let applied = cluster.apply(jobs(round % 25)).await;
@@ -361,9 +362,7 @@ async fn a_snapshot_of_many_pieces_arrives_whole() {
     let leader = cluster.leader().await;
     let body = cluster.node(leader).replica.snapshot().encode().unwrap();
     assert!(body.len() > 2 << 20, "{} bytes fit into too few pieces", body.len());
-    cluster
-        .status_when(leader, "the log is purged", |status| status.purged_index.is_some_and(|p| p > 30))
-        .await;
+    cluster.status_when(leader, "the log is purged", |status| status.purged_index > Some(left_at)).await;
     cluster.restart(follower).await;
     cluster.apply(record(5_000)).await;
     cluster.agree().await;
