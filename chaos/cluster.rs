@@ -1,8 +1,9 @@
-//! Real `slotkeeper server` processes, on loopback or in network namespaces, for tests and measurements.
+//! Test cluster of real `slotkeeper server` processes, on loopback or in network namespaces.
 //!
-//! What it promises: each cluster has loopback addresses and a folder of its own, so that runs side by side do not
-//! clash; waiting is for conditions with a deadline; processes are ended by the ids that were started here, also when a
-//! test fails. What it must not do: reach into a server by any way that an operator does not have.
+//! - Each cluster has its own addresses and directory, so runs can be concurrent.
+//! - Every wait is for a condition and has a deadline.
+//! - Processes are ended by their own ids, even when a test fails.
+//! - Servers are accessed only as an operator could access them.
 
 use std::ffi::OsStr;
 use std::fs::File;

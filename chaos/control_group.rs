@@ -1,9 +1,8 @@
-//! Processes that get too little of the machine, by control groups of the kernel, of version 1 or 2, whichever has the controller on
-//! this machine.
+//! Resource limits through cgroups v1 or v2, whichever has the controller.
 //!
-//! What it promises: a dropped limit is gone, and its processes are back where they came from. Where no group can be made, a process that
-//! is to get a tenth of a processor is stopped nine tenths of the time, and `how` says so. What it must not do: take a limit that
-//! was set for one that was felt. Storms and `tests/failover` use it.
+//! Dropping a limit removes it and moves its processes back. Without cgroups, a CPU limit of 10% is emulated
+//! by stopping the process 90% of the time, and `how` says so. Setting a limit does not prove that it had an
+//! effect.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,10 +1,11 @@
-//! Measures how long a cluster does not acknowledge writes while its leader ends, and after all of its servers were killed.
+//! Measures write unavailability under load, during a failover and after a full restart.
 //!
-//! What it promises: a client that tries the other servers without pause allocates and releases from the signal on, until
-//! it was served after the leader's process had ended; the figure is the longest time in which nothing was acknowledged. So an
-//! old leader that still serves while it hands over counts neither as the next one nor as an outage. Where all were killed, two come
-//! back, and the figure is the time from the start of the second one until a write is acknowledged. The cluster is under
-//! load meanwhile.
+//! For a failover, a client allocates and releases from the signal until it is served after the leader has
+//! exited, and tries other servers without pause. The result is the longest gap between acknowledgements. An
+//! old leader that serves during a transfer thus counts as neither the new leader nor an outage.
+//!
+//! For a full restart, all servers are killed and two return. The result is the time from the start of the
+//! second to the first acknowledged write.
 
 use std::path::Path;
 use std::time::{Duration, Instant};

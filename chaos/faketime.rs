@@ -1,7 +1,6 @@
-//! Wrong clocks for a server, by libfaketime.
+//! Clock skew injection with libfaketime.
 //!
-//! What it promises: whoever starts a program behind these words gives it the clock that was asked for, and how wrong it was can be
-//! read from the log. What it must not do: take a clock for wrong because it was asked to be. Storms and `tests/failover` use it.
+//! A command prefix gives a server the requested clock. The actual skew is read from its log, never assumed.
 
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};

@@ -1,8 +1,8 @@
-//! Measures what clients of the typed client notice of leadership that is handed over on purpose.
+//! Measures the effect of a planned leadership transfer on users of the typed client.
 //!
-//! What it promises: every client allocates and releases through `slotkeeper::client` with its defaults, so a call fails only
-//! when the client gave up; the gap of a hand-over is the longest time in which no call of any client succeeded, from just before
-//! the order until service is as it was. What it must not do: count a call as failed that the client repeated by itself.
+//! Clients allocate and release with the defaults of `slotkeeper::client`, so a call fails only when its
+//! retries are exhausted. The gap is the longest time without a successful call, from just before the
+//! transfer until service is back to normal.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};

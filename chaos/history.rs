@@ -1,7 +1,7 @@
-//! What the workload saw, one JSON document a line.
+//! The workload's history, as JSON lines.
 //!
-//! What it promises: every operation that was acknowledged is in the file before the next one of its client begins.
-//! Times are milliseconds on one monotonic clock of the workload.
+//! An acknowledged operation is written before its client starts the next. Times are milliseconds on one
+//! monotonic clock.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};

@@ -1,8 +1,7 @@
-//! An independent client of the HTTP contract, for checking the service from outside.
+//! Independent HTTP client for black-box checks.
 //!
-//! What it promises: a write is tried again under the same idempotency key until its outcome is known or the deadline
-//! passes; a timeout is never taken for "did not happen". What it must not do: share code with the product's client, so
-//! that a mistake there can not hide itself here.
+//! It shares no code with the product's client, so a bug there cannot hide here. A write is retried with the
+//! same idempotency key until its outcome is known or the deadline passes. A timeout is an unknown outcome.
 
 use std::time::{Duration, Instant};
 

@@ -1,7 +1,6 @@
-//! `slotkeeper-chaos`: the verifying workload and its verdict, storms and the check of their histories, and the measurement
-//! of fail-overs and hand-overs.
+//! `slotkeeper-chaos`: verifying workload, nemesis runs, linearizability checks and failover measurements.
 //!
-//! Exit status: 0 sound, 1 a violation, 2 an invalid run (which is not a pass).
+//! Exit status: 0 pass, 1 violation, 2 invalid run (which is not a pass).
 
 // The tests use more of it than the measurement does.
 #[allow(dead_code)]

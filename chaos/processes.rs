@@ -1,8 +1,7 @@
-//! What every server process of a run keeps, whatever was done to it: it ends as `docs/operations.md` says, it does not
-//! panic, and what it takes of the machine stays within bounds.
+//! Checks on every server process of a run, including those that have exited.
 //!
-//! What it promises: it looks at every process that the cluster started, also at those that have ended. What it must not
-//! do: wait, or change anything. Storms use it, and the test programs that use `drill.rs`.
+//! Under any fault, a server must exit as `docs/operations.md` says, must not panic, and must keep its
+//! resource use bounded. The checks are read-only and never wait.
 
 use std::path::{Path, PathBuf};
 

@@ -1,8 +1,7 @@
-//! `strace` on servers: to record what they ask of the kernel, and to make the kernel refuse or take its time.
+//! System call tracing and fault injection (errors and delays) with `strace`.
 //!
-//! What it promises: a tracer is attached to all threads when `attach` returns, and gone when `detach` returns, with
-//! the whole trace written, or when the value is dropped; the traced servers live on. What it must not do: decide what a
-//! trace proves. Storms and `tests/durability` use it.
+//! The tracer is attached to all threads when `attach` returns. It is gone after `detach`, which completes
+//! the trace, or after a drop. The traced servers keep running.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};

@@ -1,8 +1,7 @@
-//! The workload's own TaskManagers: they register, heartbeat, confirm, and watch their fencing tokens.
+//! Simulated TaskManagers of the workload: they register, send heartbeats, confirm and give up revoked slots.
 //!
-//! What it promises: within one epoch the generation never falls, and on one slot the token never falls over the whole
-//! run; both are checked at each answer; nor is it taken for lost before the time is over that the last answer gave it. What it must not do:
-//! keep a slot that it was told to give up.
+//! Each response is checked: the generation never decreases within an epoch, a slot's fencing token never
+//! decreases, and no TaskManager is declared lost before its lease ends.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,8 +1,10 @@
-//! The verdict: the history against the final state.
+//! Final check of the workload's history against the cluster's state, through the HTTP API alone.
 //!
-//! What it promises: it says *violation* when a slot had two owners at any revision, an acknowledged grant or release is
-//! gone without a reason that this workload gives, a token fell, a read went back, or the replicas differ; it says *invalid* when it
-//! could not look, and never takes that for a pass. It reads only through the HTTP contract.
+//! If it cannot read the state, the run is invalid and not a pass. These are violations:
+//! - A slot with two owners at any revision.
+//! - An acknowledged grant or release that disappeared without a reason from this workload.
+//! - A decreasing fencing token or a stale read.
+//! - Diverged replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

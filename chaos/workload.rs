@@ -1,8 +1,10 @@
-//! The verifying workload: TaskManagers and jobs that hold on to what they were told.
+//! Verifying workload: TaskManagers and jobs that check the responses they get.
 //!
-//! What it promises: each client owns one job and knows exactly what that job holds; every write carries a key and is
-//! tried until its outcome is known; some are sent again on purpose; linearizable reads must show what the client knows.
-//! What it must not do: decide at the end (that is `verdict.rs`, over the whole history).
+//! - Each client owns one job and knows exactly what it holds. Linearizable reads must agree.
+//! - Every write has an idempotency key and is retried until its outcome is known. Some are repeated on
+//!   purpose.
+//!
+//! `verdict.rs` checks the whole history at the end.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

@@ -1,7 +1,7 @@
-//! The rules of the house as tests: which room may use which, which crate is named where, how long a file gets.
+//! Architecture tests: allowed dependencies between modules, where each crate may be used, and file length.
 //!
-//! The tables here are the ones of `docs/architecture.md`. A failure names the file, the line and the rule. Exceptions are
-//! a list with a ceiling each; ceilings only fall.
+//! The tables match `docs/architecture.md`. A failure names the file, the line and the rule. Each exception
+//! has a ceiling, which may only be lowered.
 
 use std::fs;
 use std::path::{Path, PathBuf};

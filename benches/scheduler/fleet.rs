@@ -1,4 +1,4 @@
-//! States to decide on, and commands applied to them without consensus.
+//! Benchmark states, built by applying commands without consensus.
 
 use std::sync::Arc;
 

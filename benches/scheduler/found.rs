@@ -1,6 +1,4 @@
-//! What was found, for the record, and how the bars stand by it.
-//!
-//! Must not: measure.
+//! Results of the scheduler benchmark, evaluated against the targets.
 
 use std::time::Duration;
 

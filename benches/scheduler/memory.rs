@@ -1,8 +1,8 @@
-//! What an allocated slot takes in memory: the state with all its indexes, in a process without consensus.
+//! Memory per allocated slot: the state and its indexes, without the log, snapshots or stored answers.
 //!
-//! Promises: slots are placed as the leader places them, in requests of a thousand and without idempotency keys; TaskManagers are
-//! told apart. The figure is what the process takes of the machine, with the program's allocator, so what that holds back
-//! counts too. Must not: count the log, snapshots or answers, which are not the state.
+//! Slots are placed as the leader places them, in requests of 1,000 without idempotency keys. TaskManagers
+//! are reported separately. The figure is process memory under the program's allocator, including what that
+//! retains.
 
 use serde_json::{Value, json};
 use slotkeeper::domain::State;

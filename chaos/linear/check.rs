@@ -1,7 +1,6 @@
-//! The check of a whole history: the invariants over all operations, then the search in every part.
+//! Checks a whole history: global invariants first, then the linearizability search per partition.
 //!
-//! What it promises: a history is sound only if nothing was found and every search came to an end. What it must not do:
-//! look at the cluster.
+//! A history passes only if there is no violation and every search completed.
 
 use std::fmt;
 use std::time::{Duration, Instant};

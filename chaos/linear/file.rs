@@ -1,8 +1,7 @@
-//! A history as a file: what is fixed, then one operation a line, then how many there are.
+//! File format of a history: a header, one operation per line, and the count of operations.
 //!
-//! What it promises: whatever its bytes are, a file is read whole or refused with the line that is wrong. One that is cut or has lost
-//! operations is never taken for a shorter history, because what is missing may explain whatever is found in the rest. What it must not
-//! do: judge an answer.
+//! A file is either read completely or rejected with the faulty line. A truncated file is never read as a
+//! shorter history, because the missing operations could explain an apparent violation.
 
 use std::collections::HashSet;
 use std::fs::File;

@@ -1,8 +1,10 @@
-//! What must hold over all operations of a history, without a search: linear in its length.
-//!
-//! What it promises: it finds an allocation granted twice or shown otherwise than it was granted, a fencing token that fell or came twice,
-//! two lives on one slot at one revision, an acknowledged grant that is gone without a release, a queue above its maximum, and an answer
-//! of any kind whose revision is one of the past.
+//! Linear-time invariant checks over a history. They detect:
+//! - An allocation that was granted twice, or shown differently from its grant.
+//! - A fencing token that decreased or repeated.
+//! - Two live allocations on one slot at one revision.
+//! - An acknowledged grant that disappeared without a release.
+//! - A queue above its maximum.
+//! - A response with a stale revision.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 

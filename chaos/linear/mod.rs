@@ -1,8 +1,10 @@
-//! Linearizability of the real cluster: a recorded history, a model, and the search for an order that explains it.
+//! Linearizability checker for histories of a real cluster. It shares no code with the product.
 //!
-//! What it promises: a history passes only if, part by part, one order of all operations exists that respects real time and
-//! in which the model gives every answer that was seen; a search that reaches its limit is a failure, and so is a history with
-//! holes. What it must not do: share code with the product, or take a timeout for "did not happen".
+//! A history passes only if each partition has an order of its operations that respects real time and in
+//! which the model gives every observed response. A search that hits its limit fails, as does an incomplete
+//! history. A timeout is an unknown outcome.
+//!
+//! `operation` and `file` define a history, and `check` runs `invariants` and then `search` against `model`.
 
 pub mod check;
 pub mod file;

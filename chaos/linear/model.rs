@@ -1,12 +1,10 @@
-//! The model: what one part of the state must answer, operation by operation.
+//! Sequential specification of one partition: a queue with a maximum, its own slots and a few jobs.
 //!
-//! A part is a queue with a maximum, a pool of slots of its own and a few jobs. Parts share nothing, so each is checked on
-//! its own. What the model promises: given a state and an operation with its answer it says whether the answer is the
-//! one that the state demands, and which state follows. Refusals are answers like all others: a request is refused exactly
-//! when there is not enough, a best-effort request gets exactly what there is.
+//! Partitions share nothing and are checked independently. Given a state and an operation, the model says
+//! whether the response is correct and returns the next state. Refusals are checked too: a request is refused
+//! exactly when capacity is short, and a best-effort request gets exactly what is free.
 //!
-//! Allocations of a request whose answer was lost have no names at first: they are counted, and named by the first read
-//! that shows them.
+//! Allocations from a lost response are anonymous until the first read that shows them.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 

@@ -1,7 +1,7 @@
-//! One operation of the history: what was asked, what was answered, and when.
+//! One operation of a history: request, response, and times in nanoseconds on one monotonic clock.
 //!
-//! What it promises: times are nanoseconds on one monotonic clock; an operation without an end stays open for ever: nobody knows its
-//! outcome, or it was told when the storm was over and says nothing about when it took effect. What it must not do: guess.
+//! An operation without an end time stays open forever. Its outcome is either unknown, or was learned after
+//! the run and says nothing about when it took effect.
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;

@@ -1,13 +1,12 @@
-//! The search of Wing, Gong and Lowe: is there an order of all operations that explains every answer?
+//! Linearizability search (Wing, Gong and Lowe).
 //!
-//! What it promises: *yes* comes with an order that was walked; *no* only after every order was ruled out; a limit that was
-//! reached is neither. Operations without an end may take effect at any time after they began, or never; of those that ask for the same
-//! and of which nobody knows more, the one that began first goes first, which rules out no order that matters. Each pair of (operations
-//! placed so far, state) is looked at once; the set of placed operations is kept as the bits behind its first gap, so memory grows
-//! with the overlap of operations and not with the square of the history. What is tried first is what the revisions and tokens of the
-//! answers say came first: a hint that makes the search of a sound history short and rules nothing out. A read, a
-//! refusal and whatever else never changes anything comes as soon as its answer is right, and nothing else is tried in its place: if there
-//! is an order, there is one with it here.
+//! The result is a witness order, a proof that none exists, or that a limit was reached. An open operation
+//! may take effect at any time after its start, or never. These optimizations lose no valid order:
+//! - Indistinguishable open operations are tried in the order of their start.
+//! - Each pair of placed operations and state is visited once. The set is stored as the bits after its first
+//!   gap, so memory grows with concurrency and not quadratically with the history.
+//! - Candidates are tried in the order suggested by revisions and tokens, which shortens a valid search.
+//! - A read-only operation is placed as soon as its response matches, without alternatives.
 
 use std::collections::HashSet;
 use std::rc::Rc;

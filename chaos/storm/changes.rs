@@ -1,7 +1,7 @@
-//! The changes of a storm that an operator asks for: leadership is handed over, a member is replaced.
+//! Operator actions in a nemesis run: leadership transfer and member replacement.
 //!
-//! What it promises: `Ok` means that the change was seen to have happened. A change that the service refuses or does not come to is a
-//! finding: the cluster was whole. What it must not do: take an answer for a change.
+//! `Ok` means that the change was observed, not merely acknowledged. The cluster is healthy at that point, so
+//! a refused or unfinished change is a violation.
 
 use std::time::{Duration, Instant};
 

@@ -1,9 +1,10 @@
-//! The clients of a storm: each works on one part, and writes down what it asked and what it was told.
+//! Clients of a nemesis run. Each works on one partition and records its requests and responses.
 //!
-//! What it promises: every write has a key of its own and is tried under it until its outcome is known or the client's
-//! patience is over; later, at the latest when the storm is over, it is asked for again, but for every fourth, whose outcome stays unknown; every tenth
-//! is sent again on purpose and must give the same answer; an answer that the contract does not allow is a violation. What it must not do: judge an answer that the
-//! contract allows.
+//! - Every write has its own idempotency key, and is retried until its outcome is known or the client times
+//!   out.
+//! - Timed-out writes are resolved by the end of the run, except every fourth, which stays unknown.
+//! - Every tenth write is repeated on purpose and must get the same response.
+//! - A response that the API contract forbids is a violation. The checker evaluates all others.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};

@@ -1,10 +1,8 @@
-//! Faults of a link that delivers everything, and late: delay, jitter, another order, duplicates.
+//! Lossless link faults: delay, jitter, reordering and duplication.
 //!
-//! For as long as the fault lasts, the packets of one server go over two TAP devices and a relay in this process instead of
-//! its own link. Its address and hardware address stay, so connections stay too.
-//!
-//! What it promises: `Ok` means that frames were seen to be late, to overtake each other or to come twice, as the fault asks,
-//! and that links and addresses are as they were before. What it must not do: lose a frame on purpose.
+//! During the fault, one server's packets pass through two TAP devices and a relay in this process. Its IP
+//! and MAC addresses stay the same, so connections survive. `Ok` means that the effect was observed and the
+//! links were restored.
 
 use std::ops::Range;
 use std::time::{Duration, Instant};

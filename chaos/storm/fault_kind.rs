@@ -1,4 +1,4 @@
-//! The kinds of faults, and what each leaves of a cluster.
+//! The kinds of faults, and how much of the cluster each leaves working.
 
 use clap::ValueEnum;
 

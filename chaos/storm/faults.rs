@@ -1,8 +1,8 @@
-//! The faults of a storm: what each does, how long it lasts, and how it is seen to bite.
+//! Fault injection: the action, duration and observed effect of each fault.
 //!
-//! What it promises: a fault that ends with `Ok` has had its effect, which was looked at; afterwards nothing of it is left.
-//! `Err` means that it could not be made or did not bite. What a fault finds out about the service is in `Scene::findings`, whatever the
-//! fault came to. What it must not do: leave out a fault in silence.
+//! `Ok` means that the effect was observed and the fault was fully removed. `Err` means that it could not be
+//! injected or had no effect; no fault is skipped silently. Violations go to `Scene::findings` in either
+//! case.
 
 use std::time::{Duration, Instant};
 

@@ -1,8 +1,9 @@
-//! Frames that are late, out of order or doubled: what a bad link does to them, without the link and without a clock.
+//! Pure model of a link that delays, reorders and duplicates frames.
 //!
-//! What it promises: the same weather, seed, arrivals and times give the same departures; a frame leaves when it is due and
-//! never before; where order is kept, no frame passes another one of its direction; memory is bounded, and what does not
-//! fit is dropped and counted. What it must not do: read a clock, or look into a frame. Tested in `tests/linearizability`.
+//! - The same parameters, seed, arrivals and times give the same departures.
+//! - A frame leaves when it is due, never earlier.
+//! - In ordered mode, no frame overtakes another in its direction.
+//! - The buffer is bounded; overflow is dropped and counted.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -1,7 +1,7 @@
-//! Who led when, as every server itself sees it.
+//! Leadership history as each server reports it. Two leaders in one term are a violation.
 //!
-//! What it promises: a term with two leaders is a violation; leaders that came and went between two looks are not counted, but
-//! their terms are, and so are those in which nobody was elected.
+//! A leader that came and went between two samples is missed. Its term is still counted, as are terms without
+//! a leader.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;

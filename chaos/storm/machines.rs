@@ -1,7 +1,7 @@
-//! What the machine of a server does to it: a disk that refuses or is slow, a wrong clock, too little of a processor.
+//! Host faults: a failing or slow disk, a skewed clock, and CPU starvation.
 //!
-//! What it promises: each counts only if the server felt it, which `strace`, its own log or the kernel says; afterwards it runs on a
-//! machine without fault. What it must not do: take a server that serves on behind a broken disk for a run that can not be judged.
+//! A fault counts only if `strace`, the server's log or the kernel shows its effect, and it is removed
+//! afterwards. A server that keeps serving on a failed disk is a violation, not an invalid run.
 
 use std::ops::Range;
 use std::time::{Duration, Instant};

@@ -1,8 +1,10 @@
-//! A storm: real servers in network namespaces, clients that record what they were told, and faults drawn by a seed.
+//! Nemesis run ("storm"): real servers in network namespaces, recording clients, and seeded random faults.
 //!
-//! What it promises: a run ends sound, with a violation, or invalid; a fault whose effect was not seen makes it invalid, and
-//! so does a kind of fault that was asked for and did not come. What it must not do: judge by time, except that a whole
-//! cluster must serve within a generous bound.
+//! A run ends as a pass, a violation or invalid. It is invalid if a fault had no observed effect, or if a
+//! requested kind of fault never ran. The only timing check is that a healthy cluster serves within a
+//! generous bound.
+//!
+//! `run` drives the `clients` and the `faults`; `leaders`, `samples` and `service` observe the cluster.
 
 mod changes;
 mod clients;

@@ -1,7 +1,7 @@
-//! The network of a storm: one namespace for each server and one for the clients, and what is done to their packets.
+//! Packet filtering in a nemesis run, with one namespace per server and one for the clients.
 //!
-//! What it promises: rules lie in tables of this run's own namespaces and nowhere else; every rule counts what it hits, so
-//! that it can be shown to bite. What it must not do: make or remove namespaces (`chaos/linearizability` does).
+//! Rules exist only in this run's namespaces, and each counts its matches to prove its effect.
+//! `chaos/linearizability` creates and removes the namespaces.
 
 use std::process::Stdio;
 

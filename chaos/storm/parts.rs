@@ -1,7 +1,7 @@
-//! What a storm is about: independent parts, each with a queue, a pool of slots and a few jobs of its own.
+//! Independent partitions of the workload, each with its own queue, TaskManagers and jobs.
 //!
-//! What it promises: parts share no queue, no job and no TaskManager, so the history of each can be judged on its own; no
-//! TaskManager is given up while the run lasts, so nothing ends unless a client ends it.
+//! Each partition's history can be checked alone. No TaskManager expires during a run, so only clients end
+//! allocations.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;

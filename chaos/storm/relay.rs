@@ -1,12 +1,8 @@
-//! Two TAP devices and a thread that carries frames from one to the other, late.
+//! User-space relay that delays frames between two TAP devices, for kernels without `netem`.
 //!
-//! The kernel of the machines that this runs on has no `netem`. On TAP devices it computes checksums and cuts segments
-//! itself, so a frame can be carried by any program, which need not look into it. A thread, because a task would be as late
-//! as the runtime is busy.
-//!
-//! What it promises: the devices live as long as the relay does and no longer, also when the process is killed; frames that
-//! are under way when the relay is told to end leave at once. What it must not do: know namespaces, bridges or addresses
-//! (`detour.rs` does).
+//! On TAP devices the kernel does checksums and segmentation itself, so the relay need not parse frames. It
+//! runs on a thread, because a busy runtime would add delay to a task. The devices vanish with the relay,
+//! even if the process is killed. On shutdown, queued frames are sent at once.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read, Write};

@@ -1,8 +1,8 @@
-//! One storm from beginning to end.
+//! Driver of one nemesis run.
 //!
-//! What it promises: faults are a shuffled deck, so that all that was asked for comes before anything comes again; the
-//! run lasts until its time is over and the deck was dealt once; then comes a calm; at the end everything is healed,
-//! everything is read, and the replicas are compared. What it must not do: take a run that shows too little for a pass.
+//! Faults are drawn without replacement, so every requested kind runs before any repeats. The run lasts until
+//! its time is up and each kind has run, followed by a period without faults. Finally it heals everything,
+//! reads the whole state and compares the replicas. A run with too little evidence is not a pass.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -1,7 +1,4 @@
-//! What the servers of a storm take of the machine, looked at every second.
-//!
-//! What it promises: it sees every server that runs for a second, also one that ends later. What it must not do: have bars of its own;
-//! they are those of the drills (`processes.rs`).
+//! Samples every server's resource use once a second. `chaos/processes.rs` defines the limits.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,9 +1,7 @@
-//! How long a storm's cluster did not serve: the longest time without an acknowledged write during each fault, and from its end to
-//! the next one, or to the end of the calm after the last.
+//! Availability in a nemesis run: the longest time without an acknowledged write during and after each fault.
 //!
-//! What it promises: a fault that leaves no majority whose servers all hear each other is measured from its end alone; a
-//! moment after which nothing was acknowledged has no time and is told as such. What it must not do: take a read or a
-//! refusal for a write.
+//! A fault that leaves no fully connected majority is measured only from its end. If no write follows, that
+//! is reported instead of a duration. Reads and refusals do not count.
 
 use std::fmt::Write;
 

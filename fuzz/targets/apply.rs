@@ -1,7 +1,8 @@
-//! Any records, one after the other, on the real state: none panics, every invariant holds after each, and a replica that was
-//! restored in the middle comes to the same state.
+//! Fuzzes `apply` with sequences of records.
 //!
-//! The input is a row of records, each behind its length in two bytes; what is no record is left out, as a node refuses it.
+//! No record may panic, every invariant must hold after each, and a replica restored midway must reach the
+//! same state. The input is a sequence of records, each prefixed with a two-byte length. Undecodable ones are
+//! skipped, since a node refuses them.
 #![no_main]
 
 use slotkeeper::codec;

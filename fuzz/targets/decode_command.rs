@@ -1,5 +1,4 @@
-//! A record of the log whose checksum is right and whose content is anything: it is refused, or it is a record that reads the
-//! same after it was written again.
+//! Fuzzes log records that have a valid checksum. Each is rejected or survives a round trip.
 #![no_main]
 
 use slotkeeper::codec;

@@ -1,5 +1,7 @@
-//! A snapshot whose checksum is right and whose content is anything: it is refused, and what the replica had stays. One that
-//! carries the hash of its own content, as only a writer can make it, is installed as it is or refused as well.
+//! Fuzzes snapshots that have a valid checksum.
+//!
+//! A snapshot is rejected and leaves the replica unchanged. Only one that also has a matching state hash may
+//! instead be installed, unaltered.
 #![no_main]
 
 use slotkeeper::codec;

@@ -1,5 +1,5 @@
-//! A slot of the tip record or a frame of the journal whose checksum is right and whose content is anything: it is none, or it
-//! is one that reads the same after it was written again.
+//! Fuzzes checkpoint slots and WAL frames that have a valid checksum. Each is rejected or survives a round
+//! trip.
 #![no_main]
 
 use slotkeeper::storage::{is_frame, is_tip};

@@ -1,5 +1,6 @@
-//! Bodies of requests: each is refused with the field that is wrong, or it is a request that reads the same after it was
-//! written again. The first byte says which request it is the body of.
+//! Fuzzes JSON request bodies. Each is rejected with the faulty field or survives a round trip.
+//!
+//! The first byte selects the request type.
 #![no_main]
 
 use std::fmt::Debug;

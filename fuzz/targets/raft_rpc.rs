@@ -1,5 +1,4 @@
-//! What comes in on the peer port with a right checksum and any content: it is refused, or it is a request or an answer that
-//! reads the same after it was sent on.
+//! Fuzzes peer messages that have a valid checksum. Each is rejected or survives a round trip.
 #![no_main]
 
 use slotkeeper::consensus::is_peer_message;

@@ -1,4 +1,4 @@
-//! Hooks that are commands: what they are told, how they fail, and that nothing of a failed one is left.
+//! Tests of command hooks: their input, their failures, and cleanup after a failure.
 
 use std::path::Path;
 use std::sync::Arc;

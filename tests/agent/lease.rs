@@ -1,4 +1,4 @@
-//! The agent's own deadline.
+//! Tests of the agent's lease deadline and self-fencing.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A cluster that does as the test says, hooks that record, and an agent between them.
+//! Test fixture: an agent between a scripted cluster and recording hooks.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,4 +1,4 @@
-//! Command lines and configuration files that can not be meant.
+//! Tests of invalid command lines and configuration files.
 
 use std::process::{Command, Stdio};
 

@@ -1,7 +1,7 @@
-//! Messages between peers that are whole, in the name of the real leader, and can not be true.
+//! Tests of well-formed but impossible peer messages, sent in the real leader's name.
 //!
-//! Each is written in the layout of `src/consensus/rpc/messages.rs`, by hand. What is asserted: none is agreed to, no state
-//! changes, no node ends, and what is written next gets the next revision.
+//! Each is encoded by the test in the layout of `src/consensus/rpc/messages.rs`. None may be accepted, change
+//! the state or stop a node, and the next write must get the next revision.
 
 use std::time::Duration;
 

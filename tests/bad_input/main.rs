@@ -1,8 +1,8 @@
-//! Bad input of every kind that reaches a server: HTTP requests, peer messages, stored bytes, command lines, files.
+//! Robustness tests with invalid HTTP requests, peer messages, stored bytes, command lines and files.
 //!
-//! Each run draws its corpora from a seed of its own, which a failure names; the seeds of the fuzzers are stored (`seeds.rs`).
-//! `SLOTKEEPER_BAD_INPUTS` multiplies the sizes for longer runs. What is asserted everywhere: a refusal or a closed connection, no
-//! panic, no change.
+//! Every input must cause a refusal or a closed connection, with no panic and no state change. Each run
+//! generates its inputs from a seed, which a failure prints. `SLOTKEEPER_BAD_INPUTS` multiplies their number.
+//! `seeds.rs` maintains the stored fuzz seeds.
 
 #[path = "../../chaos/cluster.rs"]
 #[allow(dead_code)]

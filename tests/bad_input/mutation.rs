@@ -1,4 +1,4 @@
-//! Small changes to bytes, chosen by a seed.
+//! Seeded byte mutations.
 
 /// Numbers that look random and are the same everywhere.
 #[derive(Debug, Clone)]

@@ -1,4 +1,4 @@
-//! Words on the peer port that no honest node would say.
+//! Tests of invalid traffic on the peer port.
 
 use std::io;
 use std::sync::{Arc, Mutex};

@@ -1,6 +1,6 @@
-//! Snapshots that arrive whole, in the name of the real leader, and can not be taken.
+//! Tests of intact but invalid snapshots, sent in the real leader's name.
 //!
-//! What is asserted: each is refused to its sender by name, the node lives on with the state that it has, and follows as before.
+//! Each must be refused with a named reason, and the node must keep its state and continue to follow.
 
 use slotkeeper::codec::{self, Format};
 use slotkeeper::consensus::Refusal;

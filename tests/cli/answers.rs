@@ -1,4 +1,4 @@
-//! Answers as a server gives them.
+//! Canned server responses for the CLI tests.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! `bench`: a short run against three embedded replicas, and command lines that can not be meant.
+//! Tests of `bench`: a short run against three embedded replicas, and invalid options.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};

@@ -1,4 +1,4 @@
-//! How a run ends that the cluster refused, that nobody served, or whose outcome is not known.
+//! Tests of CLI output and exit status for refused, unavailable and unknown outcomes.
 
 use std::net::TcpListener;
 

@@ -1,4 +1,4 @@
-//! `jobs`, verb by verb.
+//! Tests of the `jobs` subcommands.
 
 use serde_json::json;
 

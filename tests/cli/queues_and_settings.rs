@@ -1,4 +1,4 @@
-//! `queues` and `settings`, verb by verb.
+//! Tests of the `queues` and `settings` subcommands.
 
 use serde_json::json;
 

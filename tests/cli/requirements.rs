@@ -1,4 +1,4 @@
-//! `requirements`, verb by verb.
+//! Tests of the `requirements` subcommands.
 
 use serde_json::json;
 

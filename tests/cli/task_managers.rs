@@ -1,4 +1,4 @@
-//! `task-managers`, verb by verb.
+//! Tests of the `task-managers` subcommands.
 
 use serde_json::json;
 

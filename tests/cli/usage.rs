@@ -1,4 +1,4 @@
-//! Command lines that can not be meant, help, and questions that nobody can answer.
+//! Tests of usage errors, help, and confirmation prompts without a terminal.
 
 use crate::run::run_alone;
 

@@ -1,4 +1,4 @@
-//! `--watch`: the same data again and again.
+//! Tests of `--watch`.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 

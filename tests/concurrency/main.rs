@@ -1,10 +1,9 @@
-//! Threads that meet in memory, under a scheduler that tries thousands of interleavings (shuttle).
+//! Randomized interleaving tests with shuttle.
 //!
-//! What it promises: the code under test is the product's own file, included here with the scheduler's locks in place
-//! of the system's; a failure prints a schedule that repeats it. The queue between the callers of the log, its writer and
-//! its watchdog is the only place where the program waits and locks by itself for what it acknowledges; everything else
-//! of that kind is a task that owns its data, and channels of tokio. Beside it, a connection waits for what it is told, and writes count themselves in and out. What it
-//! must not do: look at weak memory orders.
+//! The product's own files are included with shuttle's locks, and a failure prints a schedule that replays
+//! it. The tests cover the log's write queue, the close signal and admission control. The write queue is the
+//! only hand-written synchronization on the path to an acknowledgement; the rest uses tasks and tokio
+//! channels. Weak memory orderings are not modelled.
 
 mod http;
 mod storage;

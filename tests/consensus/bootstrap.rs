@@ -1,4 +1,4 @@
-//! How a cluster begins, and what can not begin: every step can be repeated, and an emptied directory never comes back.
+//! Tests of bootstrap: every step is idempotent, and a wiped directory never regains its old id.
 
 use std::sync::Arc;
 use std::time::Duration;

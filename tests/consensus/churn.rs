@@ -1,5 +1,6 @@
-//! Everything at once: nodes die, links are cut, leadership moves, members come and go, the log is short, and clients go on
-//! proposing. Whatever was acknowledged is there at the end, in the place and with the history that were acknowledged.
+//! Churn test: crashes, partitions, transfers, membership changes and log compaction, all under load.
+//!
+//! Every acknowledged record must survive, at its acknowledged position and with the same history.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

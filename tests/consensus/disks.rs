@@ -1,4 +1,4 @@
-//! A disk that fails ends its node's part in the cluster, and the others go on.
+//! Tests that a disk failure stops its node while the others continue.
 
 use std::fs::File;
 use std::io;

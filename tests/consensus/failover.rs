@@ -1,4 +1,4 @@
-//! Leaders come and go: elections, the fast path, hand-overs, and what is left of each.
+//! Tests of elections, fast failover and leadership transfer.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

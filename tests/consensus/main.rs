@@ -1,7 +1,6 @@
-//! Tests of the consensus room: the engine's own suite on the real store, and clusters of real nodes in one process.
+//! Tests of the consensus module: openraft's storage suite, and clusters of real nodes in one process.
 //!
-//! Each file says what it proves. `cluster.rs` holds the set-up that they share: nodes on loopback with real data
-//! directories, waited for by condition.
+//! `cluster.rs` is the shared fixture: nodes on loopback with real data directories.
 
 mod bootstrap;
 mod churn;

@@ -1,4 +1,4 @@
-//! Nodes come and go: added as learners, given votes, removed for ever, and never counted twice.
+//! Tests of membership changes: adding learners, promotion and permanent removal. No node counts twice.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! An older copy of a data directory is brought back to its own address: a restored disk, a snapshot of a virtual machine.
+//! Tests of rollback detection: a node restarts from a restored disk or a VM snapshot.
 
 use slotkeeper::consensus::{Bootstrap, StartError, StopReason};
 

@@ -1,4 +1,5 @@
-//! Cut links: the majority goes on, the minority decides nothing and serves nothing, and healing disturbs nobody.
+//! Tests of partitions: the majority continues, the minority serves nothing, and healing causes no
+//! disruption.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! Proposals keep their order, and a node that can not decide says so at once and truthfully.
+//! Tests that proposals keep their order, and fail fast with an accurate error when they cannot commit.
 
 use std::time::{Duration, Instant};
 

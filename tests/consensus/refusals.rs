@@ -1,4 +1,4 @@
-//! Who may not speak: nodes of another cluster, in another place, or with another life of their data directory.
+//! Tests that peers with the wrong cluster, address or incarnation are refused.
 
 use slotkeeper::consensus::{Bootstrap, Consensus, ConsensusOptions, Refusal, StartError};
 use slotkeeper::replica::Replica;

@@ -1,4 +1,4 @@
-//! A lost voter is replaced by one change: nobody gets a vote too many, and nobody who is there loses its own.
+//! Tests of voter replacement: it adds no extra voter and removes no live one.
 
 use slotkeeper::consensus::{MemberRole, MembershipConflict, MembershipError, StopReason};
 

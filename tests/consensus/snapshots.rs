@@ -1,4 +1,4 @@
-//! Snapshots: taken by count, sent to whom the log no longer reaches, found again after a restart.
+//! Tests of snapshots: creation by entry count, transfer to lagging members, and loading after a restart.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,4 +1,4 @@
-//! A cluster that was given up for lost comes back beside the one that was begun in its place.
+//! Tests of the split-brain guard: a superseded cluster returns beside its recovered successor.
 
 use std::sync::Arc;
 

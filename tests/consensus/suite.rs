@@ -1,4 +1,4 @@
-//! The engine's own suite for stores, on the real log and the real snapshots: fresh, and reopened around every call.
+//! openraft's storage test suite on the real log and snapshots, both fresh and reopened around every call.
 
 use std::fmt::Debug;
 use std::io;

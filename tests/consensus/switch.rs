@@ -1,5 +1,4 @@
-//! A network whose links can be cut, each direction for itself: bytes vanish and nothing is reset, as behind a dead
-//! switch. What a node is answered can be late, too.
+//! Test network with per-direction partitions and delayed responses. A cut link drops bytes without a reset.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;

@@ -1,7 +1,7 @@
-//! One example of every variant of everything that is stored, and what makes sure that none is missing.
+//! One example of every variant of every stored type. `all` fails if one is missing.
 //!
-//! What it promises: `all` fails if a variant has no example. To add a variant: append it to its enum, add an example
-//! here at the end of its list, and run the golden test, which prints the line to append to `tests/golden/values.txt`.
+//! To add a variant, append it to its enum, append an example to its list here, and run the golden test. It
+//! prints the line to append to `tests/golden/values.txt`.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Debug};

@@ -1,9 +1,8 @@
-//! Random runs of a cluster over small pools of ids.
+//! Generator of random command sequences over small pools of ids.
 //!
-//! A run is a list of steps of small numbers; each step becomes commands only when it is played, so that many commands
-//! fit the state at hand (current epochs, living allocations) and many just miss it. What it promises: the same steps
-//! give the same log. `play` checks every invariant after every command, that what is refused or answered again
-//! changes nothing, and that everything else changes what the model (`model.rs`) says.
+//! A run is a list of steps that become commands only when played, so many commands fit the current state and
+//! many narrowly miss. The same steps give the same log. After every command, `play` checks all invariants,
+//! that a refusal or replay changed nothing, and that any other change matches `model.rs`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,7 +1,8 @@
-//! The rules of the domain, told as sentences, and the properties that hold for every log.
+//! Example and property tests of the domain.
 //!
-//! `rules_*` hold one resource each; `properties` replays, splits, restores and retries random logs made by `generator`;
-//! `golden` compares stored bytes and hashes with those of earlier releases; `processes` replays in two processes.
+//! Each `rules_*` file covers one resource. `properties` replays, splits, restores and retries random logs
+//! from `generator`. `golden` compares bytes and hashes with earlier releases, and `processes` replays in two
+//! processes.
 
 #[path = "../support/domain.rs"]
 mod support;

@@ -1,8 +1,8 @@
-//! Who holds what, by the rules that a user reads, in plain maps: a second opinion beside the state.
+//! Reference model of slot ownership, written from the documented rules with plain maps.
 //!
-//! What it promises: it says which allocations live after every command, for whom and where, and which slot, id and token each new one
-//! gets, from nothing but what was asked and that it was not refused. What it leaves to others: what is refused, and what of a lowered
-//! declaration or of what is due has to go (`rules_*`); here nothing goes with it that must not.
+//! From the accepted commands alone it predicts the live allocations and each new one's slot, id and token.
+//! It does not predict refusals, or which allocations a lowered requirement or a deadline ends; it only
+//! checks that nothing else ends with them. The `rules_*` tests cover those.
 
 use std::collections::BTreeMap;
 

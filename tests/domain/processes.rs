@@ -1,8 +1,8 @@
-//! Processes replay one log and print one hash: nothing depends on a hash seed, an address, the environment, or where a
-//! replica was given the next batch or the snapshot of another.
+//! Cross-process determinism test: two processes replay the same logs and must print the same hash.
 //!
-//! The test starts its own program twice; a child finds the logs through `SLOTKEEPER_REPLAY_LOG` and where to cut them
-//! through `SLOTKEEPER_REPLAY_CUTS`. `SLOTKEEPER_REPLAYS` sets how many logs there are (2,000 if not set).
+//! The result must not depend on hash seeds, addresses, the environment, batching or snapshot points. The
+//! test starts its own binary twice, passing the logs in `SLOTKEEPER_REPLAY_LOG` and the cut points in
+//! `SLOTKEEPER_REPLAY_CUTS`. `SLOTKEEPER_REPLAYS` sets the number of logs.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};

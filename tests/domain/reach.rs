@@ -1,4 +1,4 @@
-//! The generator is worth its time only if it reaches what can happen: every command done, and nearly every refusal.
+//! Coverage test of the generator: it must reach every command and nearly every refusal.
 
 use std::collections::BTreeMap;
 

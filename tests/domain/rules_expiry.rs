@@ -1,4 +1,4 @@
-//! Rules of what ends by the state's own clock.
+//! Rules of deadlines on the logical clock.
 
 use slotkeeper::domain::{Command, Condition, Event, LogicalTime, Reply, SettingsPatch, limits};
 

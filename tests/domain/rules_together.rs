@@ -1,4 +1,4 @@
-//! One command for many slots leaves what as many commands for one slot each leave, in the same round.
+//! Tests that one command for many slots equals many single-slot commands in the same round.
 
 use slotkeeper::domain::{Allocate, AllocationId, Command, Event, Fulfil, KeyedCommand, Offer};
 

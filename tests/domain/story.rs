@@ -1,6 +1,6 @@
-//! One fixed run of a cluster that does every kind of command, from which the golden log was recorded.
+//! The fixed scenario behind the golden log, which uses every kind of command.
 //!
-//! What it must not do: change. A later release that has more to tell writes another story and another log.
+//! It must never change. A later release adds a new scenario and a new log.
 
 use std::sync::Arc;
 

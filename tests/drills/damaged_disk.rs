@@ -1,5 +1,7 @@
-//! Data directories that are damaged while their server is down: it says so and ends with the documented status, the others
-//! go on, and one documented command puts a new server in its place, which gets everything from its peers.
+//! Drill: a data directory is corrupted while its server is down.
+//!
+//! The server must exit with the documented status while the others continue. One documented command replaces
+//! it, and the new server catches up from its peers.
 
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};

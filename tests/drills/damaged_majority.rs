@@ -1,4 +1,5 @@
-//! The disks of a majority are damaged, each in another place, and the rest lacks what came last: together they have everything.
+//! Drill: a majority of disks is corrupted in different places and the rest lags. Together they hold every
+//! entry.
 
 use std::path::Path;
 use std::process::{Command, Output};

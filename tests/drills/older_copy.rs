@@ -1,4 +1,4 @@
-//! An older copy of a data directory was brought back and found out; then the majority is lost, and it is among what is left.
+//! Drill: recovery from a lost majority, where one surviving directory is a detected rollback.
 
 use std::path::Path;
 use std::process::{Command, Output};

@@ -1,7 +1,7 @@
-//! A new server that takes the place of a member which does not come back, by commands that the runbook prints.
+//! Fixture that replaces a lost member with the runbook's commands.
 //!
-//! What it promises: the words of those commands mean what they mean to a person: a new directory, addresses that no member
-//! has, the id of the old member. What it must not do: choose the commands.
+//! It fills in their placeholders as an operator would: a new directory, unused addresses and the old
+//! member's id.
 
 use std::time::{Duration, Instant};
 

@@ -1,8 +1,7 @@
-//! A replica whose state really differs: it names the others and ends itself, they serve on, and the documented command puts a
-//! new server in its place.
+//! Drill: a diverged replica exits, the others continue, and the documented command replaces it.
 //!
-//! The snapshot of a server that is down is altered through the library's own formats,
-//! so that every checksum holds and only the comparison between the replicas can tell.
+//! A stopped server's snapshot is altered through the library's own formats. Every checksum stays valid, so
+//! only the comparison between replicas can detect it.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -1,7 +1,6 @@
-//! The runbook as something that runs: the commands below a heading, with the words in capitals filled in.
+//! Executable runbook: extracts the commands under a heading and fills in their upper-case placeholders.
 //!
-//! What it promises: a person who does what the document prints does what is done here, in the same order; the table of
-//! exit statuses is followed as it stands. What it must not do: know a command that the document does not print.
+//! It runs only commands from the document, in their order, and follows its table of exit statuses.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Every acknowledgement follows the syncs that it promises: traced on a cluster of three, rules in `proof.rs`.
+//! Traces a cluster of three to show that every acknowledgement follows its syncs. `proof.rs` has the rules.
 
 use std::collections::BTreeSet;
 

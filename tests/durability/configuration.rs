@@ -1,4 +1,4 @@
-//! What a server says to a configuration that it can not use.
+//! Tests of a server's error messages for unusable configurations.
 
 use std::net::TcpListener;
 

@@ -1,7 +1,6 @@
-//! Single runs of the program `slotkeeper`, for what it says and the status that it ends with.
+//! Runs `slotkeeper` once, under a deadline, and captures its output and exit status.
 //!
-//! What it promises: every run ends within a deadline, also when the program would go on for ever. What it must not do:
-//! be used for clusters under load (`tests/support/drill.rs` does that).
+//! For clusters under load, use `tests/support/drill.rs`.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};

@@ -1,15 +1,10 @@
-//! What a trace of a whole cluster proves: no acknowledgement before its syncs.
+//! Trace checker: no acknowledgement precedes its syncs. Every instance in the trace must obey three rules:
+//! 1. A 2xx response to a keyed request is sent only after a majority has made an entry with that key durable
+//!    since the request arrived: in a synced WAL frame, or in synced sled followed by a synced checkpoint.
+//! 2. A follower acknowledges an index only after a synced WAL frame or checkpoint holds it.
+//! 3. A checkpoint is written only after all earlier writes to sled are synced.
 //!
-//! Three rules, each over every instance in the trace:
-//!
-//! 1. an answer 2xx to a request under a key is sent only after a majority of the servers have, since the request came
-//!    in, written an entry that holds the key into the journal and synced it, or into the log, synced that, written the tip
-//!    record and synced it;
-//! 2. a follower tells the leader that its log agrees up to an index only after a synced frame of the journal or tip record
-//!    holds that index;
-//! 3. a tip record is written only when everything that was written to the log before it is synced.
-//!
-//! What it must not do: run anything. The checks at the end show that each rule can be broken.
+//! The tests at the end show that a violation of each rule is detected.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! A server that was restarted: what it shows before it has caught up with itself.
+//! Tests of what a restarted server exposes before it has replayed its own log.
 
 use std::time::{Duration, Instant};
 

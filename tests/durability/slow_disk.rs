@@ -1,6 +1,8 @@
-//! Disks that are slow and work. Where each sync takes longer than a follower waits for a leader, neither an election comes of it
-//! nor a leader that may not lead, because heartbeats are answered before anything is written. Where each sync of the leader
-//! takes a second, writes go on, under it or under another one.
+//! Tests with slow but working disks.
+//!
+//! Syncs longer than the election timeout must cause no election and no loss of the leader lease, because
+//! heartbeats do not wait for the disk. If each sync of the leader takes a second, writes must continue under
+//! it or under a new leader.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};

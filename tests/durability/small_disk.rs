@@ -1,8 +1,7 @@
-//! A disk of their own for servers: a file system in a file, on which faults can be made that a shared disk forbids.
+//! A private file system in a file, for faults that a shared disk does not allow.
 //!
-//! What it promises: servers find their data directories there through links, so that the disk can be taken away, repaired
-//! and put back in the same place; it is gone when the value is dropped, also under running servers. What it must not do:
-//! decide what a server does about it.
+//! Servers reach their data directories through symbolic links, so the disk can be removed, repaired and put
+//! back. Dropping the value removes it, even under running servers.
 
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;

@@ -1,7 +1,8 @@
-//! A server that is killed while it installs the leader's snapshot, at one system call after the other: it starts again and catches up.
+//! Crash-point test: kills a server at successive system calls of a snapshot install. It must restart and
+//! catch up.
 //!
-//! An installation goes through several threads (the snapshot's file, then the purge of the log), and `strace` counts calls for each by
-//! itself. So it only holds each call back and tells of it; they are counted here.
+//! An install spans several threads, and `strace` counts calls per thread. So `strace` only delays and
+//! reports each call, and the test does the counting.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -1,8 +1,7 @@
-//! What `strace -f -yy` wrote, as calls in the order in which the kernel was seen to begin and to end them.
+//! Parser for the output of `strace -f -yy`: system calls in the order of their entry and exit.
 //!
-//! What it promises: a call that was interrupted by lines of other threads is put together again; text is turned back
-//! into the bytes that it stands for. One tracer of several processes gives one order for all of them: a thread that
-//! has not been let go on after a call can not have caused what comes later. What it must not do: judge (`proof.rs`).
+//! It rejoins interrupted calls and unescapes their data. One tracer gives a total order over several
+//! processes, because a thread stopped at a call cannot have caused a later event.
 
 use std::collections::BTreeMap;
 

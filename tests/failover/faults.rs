@@ -1,6 +1,6 @@
-//! What happens to processes: they die, stop, go on, and come back.
+//! Tests of process faults: kills, pauses and restarts.
 //!
-//! `SLOTKEEPER_LEADER_RESTARTS` sets how many leaders restart faster than an election (10 if not set).
+//! `SLOTKEEPER_LEADER_RESTARTS` sets how many leaders restart faster than an election.
 
 use std::time::{Duration, Instant};
 

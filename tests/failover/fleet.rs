@@ -1,7 +1,7 @@
-//! A thousand TaskManagers while leaders die: nobody who reports in time is declared lost, and the next leader meets no flood.
+//! Failover with 1,000 TaskManagers: no punctual one is declared lost, and the new leader is not flooded.
 //!
-//! The TaskManagers are light: they register, send heartbeats as often as they are told to, and hold nothing.
-//! `SLOTKEEPER_LEADER_KILLS` sets how many leaders die (2 if not set).
+//! The TaskManagers only register and send heartbeats. `SLOTKEEPER_LEADER_KILLS` sets the number of
+//! failovers.
 
 use std::convert::Infallible;
 use std::sync::Arc;

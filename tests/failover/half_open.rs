@@ -1,5 +1,4 @@
-//! Connections whose other end is gone without a word: a machine that lost its power, a link that is cut. No end and no reset ever
-//! comes, so whoever only waits for one holds such a connection for ever.
+//! Tests of half-open connections, as left by a power loss or a cut link. No FIN or reset ever arrives.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;

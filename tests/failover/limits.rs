@@ -1,7 +1,7 @@
-//! Servers that get too little of the machine: a tenth of a processor, or less memory than they ask for.
+//! Tests of servers that are starved of CPU (a tenth of a core) or memory.
 //!
-//! Control groups of the kernel set the limits (`chaos/control_group.rs`). Where none can be made, the server is stopped nine tenths
-//! of the time, or killed as the kernel would do it; what was done is printed.
+//! cgroups set the limits (`chaos/control_group.rs`). Without cgroups the server is stopped 90% of the time,
+//! or killed as the kernel would kill it. The test prints which method it used.
 
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;

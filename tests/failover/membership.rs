@@ -1,4 +1,4 @@
-//! What happens to the membership: a node is replaced while the cluster works, and a wiped disk does not come back.
+//! Tests of membership under load: a node is replaced, and a wiped disk cannot rejoin under its old id.
 
 use serde_json::{Value, json};
 

@@ -1,5 +1,7 @@
-//! A real `slotkeeper agent` that stands still past its deadline: what it says late is refused, its slot goes on under a newer
-//! token, and when it wakes it has ended its work itself before anything new starts.
+//! Fencing test with a real `slotkeeper agent` that is paused past its lease.
+//!
+//! Its late messages are refused and its slot gets a newer token. On waking it stops its old work before it
+//! starts any new work.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};

@@ -1,4 +1,4 @@
-//! A small client: one call, one answer, nothing tried again.
+//! Minimal test client without retries.
 
 use std::net::SocketAddr;
 

@@ -1,5 +1,7 @@
-//! The express lane against the ordinary way: the same requests on two equal clusters, once as clients send them and once with
-//! a header that no express request has, must be answered alike; and a connection goes from the one to the other without a loss.
+//! Differential tests of the fast path against hyper.
+//!
+//! Two equal clusters get the same requests, one with an extra header that disables the fast path. The
+//! responses must match, and a connection must lose nothing when it falls back.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! Any replica takes any request; what happens while leaders come and go; how fresh reads are; idempotency keys.
+//! Tests of forwarding, leader changes, read consistency and idempotency keys.
 
 use std::time::{Duration, Instant};
 

@@ -1,7 +1,7 @@
-//! Names that somebody would suffer from, in a path and in a body.
+//! Tests of injection attempts in names, in paths and in bodies.
 //!
-//! What it promises: they are refused without being echoed as markup or cut into a header, and nothing is made of them. They are
-//! sent as they are written here, because clients rewrite paths.
+//! Each must be refused without effect, and never echoed as markup or into a header. The requests are sent
+//! raw, because clients normalize paths.
 
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

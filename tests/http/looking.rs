@@ -1,4 +1,4 @@
-//! Whoever looks at the cluster holds nobody up.
+//! Tests that reading the cluster status does not block other requests.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;

@@ -1,4 +1,4 @@
-//! Router and OpenAPI document describe the same server, and what is in neither is refused politely.
+//! Tests that the router matches the OpenAPI document, and that other requests get a proper error.
 
 use std::collections::BTreeMap;
 

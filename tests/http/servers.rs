@@ -1,4 +1,4 @@
-//! Three whole servers: nothing is replaced, the log is Raft's.
+//! End-to-end tests with three complete servers and real Raft.
 
 use std::path::Path;
 use std::sync::Arc;

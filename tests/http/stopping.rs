@@ -1,4 +1,4 @@
-//! What a client gets from a server that is asked to stop: every answer that is under way, whole, also if it sends on meanwhile.
+//! Tests of graceful shutdown: every in-flight response is delivered in full, even to a pipelining client.
 
 use tokio::io::AsyncReadExt;
 

@@ -1,4 +1,4 @@
-//! What the leader does on its own by the state's clock.
+//! Tests of the leader's timers on the logical clock.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What callers are told when leadership ends, and what a node does that must not go on.
+//! Tests of the errors that callers get when leadership ends, and of fatal faults.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What TaskManagers say they hold, reconciled with what they should.
+//! Tests of reconciliation between reported and assigned slots.
 
 use slotkeeper::domain::{AllocationId, Command, Epoch, Generation};
 use slotkeeper::leader::{Heartbeat, HeartbeatAnswer};

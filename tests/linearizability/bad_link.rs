@@ -1,4 +1,4 @@
-//! The bad link of the storms: frames are late by what the weather says, in order or not, once or twice, and memory ends.
+//! Tests of the link model of nemesis runs: delay, reordering, duplication and its memory bound.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! Histories written by hand: one small story each, legal or not, alone and among operations that do not matter to it.
+//! Small example histories, legal and illegal, checked alone and among unrelated operations.
 
 use std::time::{Duration, Instant};
 

@@ -1,7 +1,7 @@
-//! Legal histories: clients whose operations overlap, each taking effect at one moment between its beginning and its end.
+//! Generator of linearizable histories: overlapping operations that each take effect at one instant.
 //!
-//! What it promises: the order of the moments explains every answer; some operations never get their answer, and of those
-//! some take effect and some do not; of some the outcome is told when all is over. It keeps a state of its own, so that a mistake of the model shows.
+//! Some operations get no response, with or without taking effect, and some outcomes are revealed only at the
+//! end. The generator keeps its own state, so that it exposes bugs in the model.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,6 @@
-//! `slotkeeper-chaos linearizability FILE`, which checks a kept history again: a history that shows too little, or of which a part is
-//! missing, is no pass, and no bytes make the check end in another way than it says.
+//! Tests of `slotkeeper-chaos linearizability FILE`, which rechecks a saved history.
+//!
+//! An incomplete or too small history must not pass, and any input must give a documented exit status.
 
 use std::process::Command;
 

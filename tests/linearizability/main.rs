@@ -1,8 +1,8 @@
-//! The linearizability checker of `chaos/`, itself under test: it must find what is wrong and nothing else; the storms'
-//! bad link, which must do what the weather says and no more; and what storms count: silences and terms.
+//! Tests of the tools in `chaos/`: the linearizability checker, the link model, and the counts of outages and
+//! terms.
 //!
-//! Histories are made by a generator that runs the model on a clock of its own, so they are legal by construction; illegal
-//! ones are written by hand or are legal ones with one answer altered.
+//! Legal histories come from a generator. Illegal ones are small examples, or legal ones with one altered
+//! response.
 
 #[path = "../../chaos/storm/fault_kind.rs"]
 #[allow(dead_code)]

@@ -1,4 +1,4 @@
-//! What a strategy says of its batch_hints changes nothing: it decides as if it were asked for every slot.
+//! Tests that a batch hint gives the same plan as asking the strategy for every slot.
 
 use std::sync::Arc;
 

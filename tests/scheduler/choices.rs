@@ -1,4 +1,4 @@
-//! Random worlds and requests: every plan equals the reference's, stands when applied, and explains itself.
+//! Property tests: every plan equals the reference planner's, applies cleanly and explains any shortfall.
 
 use std::collections::BTreeMap;
 

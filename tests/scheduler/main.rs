@@ -1,8 +1,7 @@
-//! Tests of the scheduler through its public face, on states that were made by applying commands.
+//! Tests of the scheduler's public API, on states built by applying commands.
 //!
-//! `choices` compares every plan with a reference that looks at every TaskManager for every slot; `fixtures` has
-//! examples that can be followed by hand, Flink's among them; `batch_hints` compares what strategies are spared with what they would
-//! have chosen; `requirements` is about declared lines.
+//! `choices` compares plans with a naive `reference`, `fixtures` has small examples including Flink's,
+//! `batch_hints` checks batched placement, and `requirements` covers declared requirements.
 
 mod batch_hints;
 mod choices;

@@ -1,4 +1,4 @@
-//! The planner as one would write it without an index: for every slot it looks at every TaskManager. Slow and plain.
+//! Naive reference planner: scans every TaskManager for every slot.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! Declared lines: minimum first, then growth, by priority and age, within a budget.
+//! Tests of declared requirements: minimum first, then growth, by priority and age, within a budget.
 
 use slotkeeper::domain::*;
 use slotkeeper::scheduler::{RequirementCursor, WalkBudget, explain_requirement};

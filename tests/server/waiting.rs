@@ -1,4 +1,4 @@
-//! A server that waits for its cluster: whoever asks it hears why.
+//! Tests of a server that waits for its cluster and reports why.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};

@@ -1,4 +1,5 @@
-//! TaskManagers: they register, report, hold what they are told to hold, and stop by their own clock when nobody answers.
+//! Simulated TaskManagers: they register, report, hold their assigned slots and stop when their lease
+//! expires.
 
 use std::collections::{BTreeMap, BTreeSet};
 

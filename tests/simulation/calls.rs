@@ -1,4 +1,4 @@
-//! Requests from outside to the servers, and the answers, over a network that delays, loses and doubles them.
+//! Simulated client network, which delays, drops and duplicates requests and responses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};

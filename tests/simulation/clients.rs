@@ -1,5 +1,4 @@
-//! Jobs: each client speaks for one, asks for slots and gives them back, and tries every write under one key until it
-//! knows what came of it.
+//! Simulated clients, one per job. Each retries a write with the same key until its outcome is known.
 
 use std::collections::BTreeSet;
 

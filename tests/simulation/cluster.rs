@@ -1,7 +1,6 @@
-//! The cluster simulation: the Raft engine, our adapters and the leader on simulated machines, networks and disks.
+//! Cluster simulation: openraft, our adapters and the leader on simulated machines, networks and disks.
 //!
-//! Here a cluster is founded, run and observed; what goes wrong is in `trouble.rs`, who changes its members in
-//! `operator.rs`, what every node must show in `witness.rs`.
+//! `trouble.rs` injects faults, `operator.rs` changes the membership, and `witness.rs` checks each node.
 
 use bytes::Bytes;
 use slotkeeper::consensus::{Status, StopReason, Timing};

@@ -1,7 +1,7 @@
-//! The disk of one machine: what is synced survives a crash, of the rest a random part does, perhaps half of the last write.
+//! Simulated disk. A crash keeps synced data and a random part of the rest, possibly with a torn last write.
 //!
-//! It stands in the place of sled and the snapshot files, behind the same traits. Writes are seen by readers at once and
-//! acknowledged after a sync that takes its time, in order, as the real store does it (`disk/stores.rs`).
+//! It replaces sled and the snapshot files behind the same traits. As in the real store, writes are readable
+//! at once and acknowledged in order after a sync (`disk/stores.rs`).
 
 mod image;
 mod stores;

@@ -1,4 +1,4 @@
-//! What the seed decides: the same sequence for the same seed, on every machine.
+//! Seeded random numbers, identical on every machine.
 
 use std::ops::RangeInclusive;
 

@@ -1,9 +1,9 @@
-//! Randomness of the operating system, replaced by the seed.
+//! Replaces the operating system's randomness with the seed.
 //!
-//! Maps that hash, `select!`, election timers and minted ids all begin with bytes from `getrandom`. The standard library
-//! asks for that symbol weakly so that a program can put its own in the place; this one does. On a thread that was given a
-//! seed the bytes come from the seed, on every other thread from the system. Together with a process per seed (tokio and
-//! futures count the runtimes and generators of a process) that closes these sources without a flag for the compiler.
+//! Hash maps, `select!`, election timers and ids all start from `getrandom`. The standard library links that
+//! symbol weakly, and this file overrides it: a seeded thread gets bytes from its seed, and any other from
+//! the system. tokio and futures also keep per-process counters, so each seed runs in its own process. No
+//! compiler flag is needed.
 
 use std::cell::RefCell;
 use std::ffi::{c_long, c_uint, c_void};

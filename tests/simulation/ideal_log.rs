@@ -1,8 +1,8 @@
-//! A log without consensus: what is proposed by the leader of the moment is committed in order, a little later.
+//! Idealized log without consensus: commits the current leader's proposals in order, after a delay.
 //!
-//! It does what a correct Raft may do to its users and nothing else: a deposed leader believes in itself for a while, some
-//! of what it proposed is committed before its successor's first record and the rest is lost, and it is told nothing of
-//! either; replicas lag behind each other.
+//! It shows exactly the behaviour that correct Raft allows. A deposed leader still believes that it leads for
+//! a while. Some of its proposals commit before its successor's first record and the rest are lost, without
+//! notice. Replicas lag behind each other.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};

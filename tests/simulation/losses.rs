@@ -1,7 +1,7 @@
-//! How many TaskManagers may be declared lost, and when (C4): so many in a second, and nobody while too many are silent.
+//! Check C4: TaskManager expiries obey the rate limit, and none occurs during mass silence.
 //!
-//! An observer sees when a verdict is in the log, not when it fell. So it reckons with the earliest time at which a verdict
-//! can have fallen, and with the latest time at which the lease of somebody silent can have run out.
+//! An observer sees when an expiry is in the log, not when it was decided. So the check uses the earliest
+//! possible decision time and the latest possible end of each silent lease.
 
 use std::collections::{BTreeMap, VecDeque};
 

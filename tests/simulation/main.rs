@@ -1,7 +1,7 @@
-//! Simulations: whole clusters in one thread, on clocks, networks and disks that a seed decides about.
+//! Deterministic simulation: whole clusters in one thread, with seeded clocks, networks and disks.
 //!
-//! `domain.rs` runs state, scheduler and leader over an ideal log; `cluster.rs` runs the Raft engine below them. Around
-//! both are the same clients, TaskManagers and oracle (`world.rs`). How to run more seeds or one: `chaos/README.md`.
+//! `domain.rs` runs state, scheduler and leader over an ideal log; `cluster.rs` runs them over openraft. Both
+//! share clients, TaskManagers and the oracle (`world.rs`). `chaos/README.md` says how to choose seeds.
 
 mod agents;
 mod calls;

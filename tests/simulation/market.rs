@@ -1,6 +1,6 @@
-//! Sizes and places of slots, drawn by the seed: what TaskManagers offer and what jobs ask for.
+//! Seeded resource profiles and placement rules for offers and requests.
 //!
-//! Most ask for any slot anywhere, so that there is somebody to compete with for what fits the others.
+//! Most requests accept any slot anywhere, so that they compete with the constrained ones.
 
 use slotkeeper::domain::{
     Constraint, LabelOperator, Labels, Name, Offer, PlacementRules, ResourceProfile, TaskManagerId,

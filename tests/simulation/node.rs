@@ -1,4 +1,4 @@
-//! One node of the cluster simulation: the engine, the adapters and the leader of the product on a simulated machine.
+//! One node of the cluster simulation: openraft and the product's adapters and leader on a simulated machine.
 
 use std::sync::{Arc, Mutex};
 

@@ -1,7 +1,7 @@
-//! The operator: replaces nodes, adds some, takes some away and moves leadership while everything else goes wrong.
+//! Simulated operator: adds, removes and replaces nodes and transfers leadership during faults.
 //!
-//! It uses the product's own changes of the membership, asks over the same bad network as every client, and tries each step
-//! until it is known to be done. A node that was removed never comes back; who comes in its stead has a disk of its own.
+//! It uses the product's membership calls over the faulty client network, and retries each step until it is
+//! confirmed. A removed node never returns, and its replacement has a fresh disk.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -1,7 +1,7 @@
-//! What must be true: a reference state that every committed record is applied to, and what everybody was told.
+//! Test oracle: applies every committed record to a reference state and checks the responses against it.
 //!
-//! Every invariant is checked after every record. The numbers in the messages are those of `docs/invariants.md` for the
-//! state, and words for what only an observer of the whole can see.
+//! Every invariant is checked after every record. Numbers in its messages refer to `docs/invariants.md`;
+//! checks that need a global view are described in words.
 
 use std::collections::BTreeMap;
 

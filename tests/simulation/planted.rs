@@ -1,7 +1,7 @@
-//! Bugs that the harness can commit in the layers that are its own, to prove that it would find them.
+//! Deliberate bugs in the harness's own layers, which prove that the checks detect them.
 //!
-//! `SLOTKEEPER_PLANTED` names one; the program that ships has no such switch. Bugs in the program itself are patches in
-//! `chaos/planted/`.
+//! `SLOTKEEPER_PLANTED` selects one; the shipped program has no such switch. Bugs in the program itself are
+//! patches in `chaos/planted/`.
 
 use std::cell::OnceCell;
 

@@ -1,7 +1,7 @@
-//! What the faults of a run came to: one counts where its effect is seen, and not where it is begun.
+//! Fault coverage: counts the faults whose effect was observed.
 //!
-//! What it promises: the same seed counts the same, and reports it at the end of its line; `runner.rs` adds the lines up, and a whole run
-//! that hardly saw one of the effects fails, because it has proved little. What it must not do: change what happens.
+//! Counts are deterministic per seed and do not influence the run. `runner.rs` sums them, and fails a run in
+//! which some effect was too rare to prove anything.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! What happened in a run: a hash over every line, and the last lines for whoever has to understand a failure.
+//! Trace of a run: a hash over all lines, and the last lines for debugging a failure.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;

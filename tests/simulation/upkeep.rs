@@ -1,6 +1,7 @@
-//! What those do who run the cluster while jobs hold slots: settings change, the queue's maximum, and which TaskManagers take work.
+//! Simulated administration during a run: changes to settings, the queue's maximum and TaskManager
+//! availability.
 //!
-//! What it promises: whatever they have closed or lowered, `amends` puts right. What it must not do: send anything; `clients.rs` does.
+//! `amends` undoes every restriction. `clients.rs` sends the requests.
 
 use slotkeeper::domain::{Command, QueueName, QueuePhase, ResourceLimit, SettingsPatch, State, TaskManager};
 

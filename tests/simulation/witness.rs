@@ -1,7 +1,7 @@
-//! What only an observer of all nodes sees: who leads in which term, and that no node goes back on what it promised.
+//! Global observer of Raft safety: the leader of each term, and that no node loses what it acknowledged.
 //!
-//! It looks at every node whenever that has something new, through the node's own status, and holds it against what its disk has
-//! acknowledged. The messages name its invariants C1 to C3, and those of `losses.rs` C4, as `chaos/README.md` does.
+//! On every change it compares a node's status with what its disk has acknowledged. `chaos/README.md`
+//! describes these checks (C1 to C3) and that of `losses.rs` (C4).
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,4 @@
-//! Everything outside the servers: clients, TaskManagers, their network, and the oracle that watches.
-//!
-//! The two simulations differ in what is below the leader: an ideal log, or the Raft engine on simulated networks and
-//! disks. What they have in common is here.
+//! Environment shared by both simulations: clients, TaskManagers, their network and the oracle.
 
 use slotkeeper::domain::TaskManagerId;
 use slotkeeper::leader::LeaderOptions;

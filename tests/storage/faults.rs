@@ -1,10 +1,10 @@
-//! Single faults below the engine: a closed or killed store whose files are damaged in one place.
+//! Corruption tests: one fault in the files of a closed or killed store.
 //!
-//! A fault is a flipped bit, a zeroed page or stretch of pages, a truncated file, a page over another, or a page as it was earlier; in the
-//! engine's files, the tip, a snapshot or the identity. A process of its own then opens the directory. It must find
-//! everything or say that it does not; it must neither lose anything silently nor end in a panic, and a server that meets such an
-//! error must end with the status that `docs/operations.md` has for it. The table of outcomes is printed.
-//! `SLOTKEEPER_STORAGE_FAULTS` sets how many faults (300 if not set); each run draws others.
+//! A fault is a flipped bit, zeroed pages, a truncation, a misplaced page or a stale page, in sled's files,
+//! the checkpoint, a snapshot or the identity. A child process then opens the directory. It must find
+//! everything or report the loss, never panic, and map the error to the exit status in `docs/operations.md`.
+//!
+//! `SLOTKEEPER_STORAGE_FAULTS` sets the number of faults. The test prints a table of outcomes.
 
 use std::collections::BTreeMap;
 use std::fs;

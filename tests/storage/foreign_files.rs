@@ -1,4 +1,4 @@
-//! A file that was put there from the directory of another server: no server starts, and the rest can be read.
+//! Tests with a file from another server's directory: no server starts, and the rest stays readable.
 
 use std::fs;
 use std::path::Path;

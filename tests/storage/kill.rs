@@ -1,7 +1,7 @@
-//! Processes that are killed at any moment, and processes that come second.
+//! Tests that kill a process at random moments, and that open a directory from a second process.
 //!
-//! A kill leaves the page cache as it is, so this proves nothing about syncs; it proves that no moment leaves files
-//! behind that cannot be opened.
+//! A kill preserves the page cache, so this proves nothing about syncs. It proves that the files can always
+//! be reopened.
 
 use std::time::{Duration, Instant};
 

@@ -1,8 +1,8 @@
-//! Writes that the kernel claims to have made and has not: the next opening finds what is missing, or nothing is.
+//! Tests of lost writes that the kernel reports as done. Reopening must find everything or report the loss.
 //!
-//! `strace` leaves one `pwrite64` of a writer out and returns that it wrote so many bytes; the writer puts the rest behind
-//! them, as it would after a short write. It counts per thread, so one number stands for a few places. Syncs succeed. What is written
-//! differs from run to run.
+//! `strace` skips one `pwrite64` and returns a byte count; the writer continues as after a short write, and
+//! syncs succeed. `strace` counts per thread, so one number covers a few call sites. The data differs from
+//! run to run.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,7 +1,8 @@
-//! Every kind of loss and damage that opening must name, one case each, and the crash states that it must accept.
+//! Tests of each kind of loss and corruption that opening must report, and of the crash states it must
+//! accept.
 //!
-//! The cases change a closed store through the engine itself, so that the engine sees nothing wrong and only the
-//! guard can notice. Faults below the engine are in `faults.rs`.
+//! The cases modify a closed store through sled, so only our own checks can notice. `faults.rs` corrupts the
+//! files directly.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! What can be read of a log past its engine: everything that is whole, and after damage everything but what was damaged.
+//! Tests of salvage: every intact entry can be read without sled, before and after corruption.
 
 use std::collections::BTreeMap;
 use std::fs;

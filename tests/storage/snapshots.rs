@@ -1,4 +1,4 @@
-//! Snapshots are whole or not there, and the one before is kept until the next is safe.
+//! Tests that a snapshot is published atomically, and that the previous one is kept until then.
 
 use std::fs;
 use std::path::{Path, PathBuf};

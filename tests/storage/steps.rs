@@ -1,6 +1,6 @@
-//! The steps in which the engine gets its values: small, and synced one by one, also those that only remove.
+//! Tests that writes to sled, including deletions, happen in small steps that are synced one by one.
 //!
-//! Until a step is synced, sled moves what it had written before: a power cut within a large one could take what was durable long before it.
+//! sled relocates older data until a step is synced, so a power cut in a large step could lose durable data.
 
 use slotkeeper::storage::{LogStore, StorageError};
 

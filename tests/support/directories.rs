@@ -1,4 +1,4 @@
-//! Whole directories, as the tests of several rooms handle them.
+//! Helpers for whole directories, shared by several test programs.
 
 use std::path::Path;
 

@@ -1,7 +1,7 @@
-//! A state and the log that led to it, with short names for what tests need.
+//! Test fixture: a state and the log that produced it, with shorthand constructors.
 //!
-//! What it promises: every record goes through `State::apply`, and every invariant is checked after it. What it must not
-//! do: reach into the state. Other test programs take it in with `#[path]`.
+//! Every record goes through `State::apply`, and all invariants are checked after it. Other test programs
+//! include this file with `#[path]`.
 
 #![allow(dead_code)]
 

@@ -1,9 +1,9 @@
-//! A drill: three real servers under the verifying workload of `chaos/`, one thing that happens to them, and the verdict.
+//! Drill harness: three real servers under the verifying workload of `chaos/`, and the final check.
 //!
-//! What it promises: the verdict is over the whole history and over every process that was started (`processes.rs`), and a
-//! run that proves nothing fails as well; two clusters at a time in each test program; what fails prints its seed and the
-//! command that repeats it. What it must not do: inject anything itself. Shared by several test programs, which bring
-//! the modules of `chaos/` that it names.
+//! The test injects the fault. The check covers the whole history and every process started, and a run with
+//! too little evidence fails. At most two clusters run at once per test program. A failure prints its seed
+//! and the command that repeats it. A test program that includes this file must also include the `chaos/`
+//! modules it uses.
 
 use std::fs::File;
 use std::io::{BufReader, Read};

@@ -1,7 +1,7 @@
-//! What overloads leave behind: elections, lost TaskManagers, memory, slowness.
+//! After-effects of overload: elections, lost TaskManagers, memory and latency.
 //!
-//! Promises: elections and losses of all clusters add up, the memory is that of the largest server of all. Must not: judge
-//! memory that the remembered keys explain, beyond what the bar grants for each.
+//! Elections and losses are summed over all clusters; memory is that of the largest server. The memory target
+//! includes an allowance for each stored idempotency key.
 
 use std::error::Error;
 

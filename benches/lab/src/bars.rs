@@ -1,7 +1,6 @@
-//! The bars: what has to be reached, which command measures it, and whether a measurement reaches it.
+//! Performance targets: each threshold, the command that measures it, and whether it is met.
 //!
-//! Promises: a bar is judged only by a measurement under the conditions that it names; anything else is told and not
-//! judged. Must not: measure.
+//! A target is evaluated only under its stated conditions. Other measurements are reported without a result.
 
 /// Which side of its limit a figure has to be on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,7 +1,7 @@
-//! A chart as SVG: lines or steps over two axes, each linear or logarithmic.
+//! SVG line and step charts with linear or logarithmic axes.
 //!
-//! Promises: the same data give the same bytes; it can be read on light and on dark pages, and where colours can not be told
-//! apart, because every series also has a dash of its own. Must not: know what is drawn.
+//! Output is deterministic and readable on light and dark pages. Each series has its own dash pattern as well
+//! as its own colour.
 
 use std::fmt::Write as _;
 

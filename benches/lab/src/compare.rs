@@ -1,4 +1,4 @@
-//! etcd and Slotkeeper by turns, on one disk: throughput and latency over clients, and the time of a fail-over.
+//! Comparison with etcd, in alternating runs on one disk: throughput, latency and failover time.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};

@@ -1,7 +1,6 @@
-//! Connections beside the load: idle ones, slow ones, and one tenant that asks for far more than it may have.
+//! Unmeasured background traffic: idle connections, slow connections, and a tenant far over its quota.
 //!
-//! Promises: a connection that the server closed is opened again, so the crowd keeps its size; what could not be opened is
-//! told. Must not: count for anything itself.
+//! Closed connections are reopened to keep their number constant. Failures to connect are reported.
 
 use std::error::Error;
 use std::sync::Arc;

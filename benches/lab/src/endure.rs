@@ -1,6 +1,4 @@
-//! Full load for minutes, without faults: nobody is elected, nothing fails.
-//!
-//! Promises: the load is a closed loop, so the cluster is at its capacity all the time. Must not: inject anything.
+//! Soak test: minutes of closed-loop load at capacity, without faults. No election or error may occur.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};

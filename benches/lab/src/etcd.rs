@@ -1,8 +1,9 @@
-//! Three etcd nodes on loopback, and a load on them: one compare-and-put transaction per slot, over gRPC to the leader.
+//! etcd baseline: three nodes on loopback, with one compare-and-put per slot over gRPC to the leader.
 //!
-//! Promises: etcd runs with its defaults and full durability; the clients share up to a hundred connections, which is how
-//! etcd's own benchmark does best; a latency is measured like that of `slotkeeper bench`, in the open loop from when a
-//! transaction was due. Must not: repeat a transaction whose outcome is open.
+//! - etcd runs with its defaults and full durability.
+//! - Clients share up to 100 connections, which is where etcd's own benchmark does best.
+//! - Latency is measured as in `slotkeeper bench`: in the open loop, from the scheduled time.
+//! - A transaction with an unknown outcome is not retried.
 
 use std::cell::{Cell, RefCell};
 use std::error::Error;

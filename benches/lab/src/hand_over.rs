@@ -1,7 +1,6 @@
-//! Leadership handed over under the load of the typed client: how long nothing is acknowledged, and what fails.
+//! Leadership transfer under load: evaluates and records the write gap and the failed calls.
 //!
-//! Promises: `slotkeeper-chaos hand-over` runs servers, clients and hand-overs, because the typed client lives beside it;
-//! here its report is judged and recorded. Must not: measure by itself.
+//! `slotkeeper-chaos hand-over` takes the measurement, because it has the typed client.
 
 use std::error::Error;
 use std::path::PathBuf;

@@ -1,7 +1,6 @@
-//! A fleet that only says that it is alive: what that takes of the leader, and that it leaves nothing in the log.
+//! Cost of heartbeats: the leader's CPU time, and a check that they add nothing to the log.
 //!
-//! Promises: processor time and log entries are those of windows in which every TaskManager is registered and nothing but
-//! heartbeats comes; an idle window before shows what is no heartbeat's. Must not: count registrations.
+//! The measured windows start after all TaskManagers have registered. An earlier idle window is the baseline.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};

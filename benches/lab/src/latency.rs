@@ -1,7 +1,7 @@
-//! Latency over load: an open loop at shares of the capacity, etcd beside Slotkeeper.
+//! Latency against load for Slotkeeper and etcd, in an open loop at fractions of each system's own capacity.
 //!
-//! Promises: the capacity of each is found in the same run, with a closed loop; a latency counts from when a request was due,
-//! so the requests that a stall holds up count. Must not: compare the two at the same rate; each has its own capacity.
+//! Capacity is measured with a closed loop in the same run. Latency counts from a request's scheduled time,
+//! which avoids coordinated omission.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};

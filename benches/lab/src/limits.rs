@@ -1,7 +1,7 @@
-//! What the machine can do at all: bare exchanges over TCP, requests that are only parsed, writes that are only synced.
+//! Machine baselines: bare TCP round trips, request parsing alone, and synced writes alone.
 //!
-//! Promises: nothing of Slotkeeper is in the figures, so they bound every server on this machine that answers one request with one
-//! answer; both ends of an exchange are counted, because both take from the same cores. Must not: judge.
+//! They involve no Slotkeeper code, so they bound any request-response server on this machine. Both ends of a
+//! round trip are counted, because they share the cores.
 
 use std::error::Error;
 use std::fs::File;

@@ -1,6 +1,6 @@
-//! Measurements on processes: Slotkeeper beside etcd, overloaded, with a million slots, and what is drawn from them.
+//! Benchmark driver for real processes: the comparison with etcd, overload, a million slots, and plots.
 //!
-//! The scripts `benches/*` build it and start it; each says what it needs.
+//! The scripts in `benches/` build and start it.
 
 mod aftermath;
 mod bars;

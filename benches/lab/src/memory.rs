@@ -1,6 +1,4 @@
-//! What the servers take of memory, and how much of it each slot costs.
-//!
-//! Promises: what is not a slot's (the log in memory, remembered answers) is told beside it. Must not: put any load on the cluster.
+//! Memory of idle servers, in total and per slot. The log cache and stored answers are reported separately.
 
 use std::error::Error;
 

@@ -1,8 +1,7 @@
-//! Clients of one tenant while another one is greedy and modest by turns, many times within one load: what a shared machine does to one
-//! p99 it does to both.
+//! Tenant isolation: the latency of one tenant while another alternates between heavy and light load.
 //!
-//! Promises: a time counts only if it lay within one turn; they ask so seldom that they add little to the load.
-//! Must not: count a refusal.
+//! Frequent alternation exposes both cases to the same machine noise. Only successful requests within one
+//! phase count. The measuring clients add little load.
 
 use std::cell::{Cell, RefCell};
 use std::error::Error;

@@ -1,7 +1,7 @@
-//! More requests than a cluster can serve: goodput, refusals, elections, memory, and how soon it is itself again.
+//! Overload benchmark: goodput, refusals, elections, memory and recovery time.
 //!
-//! Promises: the capacity is measured in the same run; what the generator could not offer is told; each step has servers of its own,
-//! so that none of them stands before the keys that the others left. Must not: count what was never sent as refused.
+//! Capacity is measured in the same run. Each step gets fresh servers, so none inherits idempotency keys.
+//! Requests that the generator could not send are reported separately from refusals.
 
 use std::cell::RefCell;
 use std::error::Error;

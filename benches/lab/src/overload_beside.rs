@@ -1,7 +1,7 @@
-//! The same load alone and beside something that should not matter to it: a crowd of connections, a greedy tenant.
+//! Interference benchmark: the same load with and without many extra connections or a greedy tenant.
 //!
-//! Promises: with and without it take turns within one run, because one p99 on a shared machine says little. Must not:
-//! judge the crowd's own processor time, on both sides, which is missing to the load.
+//! The two cases alternate within one run, because a single p99 on a shared machine says little. The CPU time
+//! of the extra connections, in client and server, is not evaluated.
 
 use std::error::Error;
 use std::rc::Rc;

@@ -1,6 +1,6 @@
-//! One step of an overload: what was offered, what was served, what was refused, and how the bars stand by it.
+//! Result of one overload step: offered, served and refused requests, evaluated against the targets.
 //!
-//! Promises: what was never sent counts neither as served nor as refused. Must not: send anything.
+//! A request that was never sent counts as neither served nor refused.
 
 use serde_json::{Value, json};
 

@@ -1,7 +1,6 @@
-//! Plots and the table of bars, from what was recorded.
+//! Plots and the table of targets, generated only from recorded results.
 //!
-//! Promises: nothing is measured; what is missing is named with the command that makes it, and the rest is drawn. Must not: show a
-//! figure that no record has.
+//! A missing record is reported with the command that produces it, and the rest is still drawn.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};

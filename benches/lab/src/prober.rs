@@ -1,8 +1,7 @@
-//! Clients beside the load that look at the refusals themselves: how soon they come, and whether each says when to come again.
-//! The load itself waits for its own turn on the processors that it shares with the servers; who asks now and then does not.
+//! Probe clients that measure refusals (429 and 503): their latency, and whether each has a retry delay.
 //!
-//! Promises: they ask so seldom that they add nothing to the load, and what they count are answers with 429 or 503.
-//! Must not: judge anything else.
+//! The load generator competes with the servers for CPU, which distorts its own timings. Probes send rarely,
+//! so they avoid that wait and add no load.
 
 use std::cell::RefCell;
 use std::io::ErrorKind;

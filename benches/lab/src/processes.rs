@@ -1,6 +1,4 @@
-//! Processes that were started here: where they log, what they use, and their end.
-//!
-//! Promises: a process ends with its value, also when the run fails. Must not: touch a process of somebody else.
+//! Child processes of a benchmark: their logs and resource use. Dropping the value ends the process.
 
 use std::fs::File;
 use std::io;

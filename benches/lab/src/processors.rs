@@ -1,7 +1,7 @@
-//! Which processors the servers have, and which the load: in a fleet the clients of a cluster have machines of their own.
+//! CPU affinity that separates the servers from the load, as separate machines would.
 //!
-//! Promises: after [`part`] this process and the load generators that it starts share no processor with the servers that it starts, if there are
-//! at least two. Must not: touch a process that runs.
+//! After `part`, this process and new load generators share no core with new servers, given at least two
+//! cores. Processes that already run are not changed.
 
 use std::io;
 use std::sync::OnceLock;

@@ -1,7 +1,6 @@
-//! What a run measured, as JSON in a file: from it come the plots and the table of bars.
+//! Writes a run's results as a JSON record, the input for the plots and the table of targets.
 //!
-//! Promises: a record says on which machine, under which load, how durable, of which commit and from how many samples.
-//! Must not: name folders or hosts, which say nothing about the figures.
+//! A record states hardware, load, durability, commit and sample count. It contains no paths or host names.
 
 use std::fs::File;
 use std::io::Write as _;

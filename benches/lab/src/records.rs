@@ -1,7 +1,7 @@
-//! Records of measurements, read from a folder.
+//! Reads benchmark records from a directory.
 //!
-//! Promises: a record that is not there is named together with the command that makes it; one that does not have what it
-//! should is an error that names the file and the field. Must not: guess a missing figure.
+//! A missing record is reported with the command that produces it. A missing field is an error that names the
+//! file and the field.
 
 use std::path::{Path, PathBuf};
 

@@ -1,8 +1,7 @@
-//! A cluster that is filled slot by slot: what a slot costs, and what stays as fast as in a small cluster.
+//! Scale benchmark: fills a cluster, and measures the cost per slot and which operations stay as fast.
 //!
-//! Promises: memory is told before and after filling, on a cluster that has served nothing else, and without
-//! idempotency keys unless they are asked for; what is not a slot's (the log in memory, remembered answers) is told beside it.
-//! Must not: judge a bar at another size than the one that it names.
+//! Memory is measured before and after filling a fresh cluster, by default without idempotency keys. The log
+//! cache and stored answers are reported separately. A target is evaluated only at its stated size.
 
 use std::cell::Cell;
 use std::error::Error;

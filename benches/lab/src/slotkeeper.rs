@@ -1,6 +1,6 @@
 //! Slotkeeper servers on loopback, driven by `slotkeeper bench`.
 //!
-//! Promises: the servers run as an operator would start them, with full durability; only documented commands are used.
+//! They run with full durability, and only documented commands are used.
 
 use std::error::Error;
 use std::path::PathBuf;

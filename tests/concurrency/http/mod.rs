@@ -1,4 +1,4 @@
-//! The part of `src/http` that threads share and wait for, with the scheduler's atomics, and what must hold of it.
+//! The shared-memory code of `src/http`, compiled with shuttle's atomics, and its tests.
 
 #[path = "../../../src/http/middleware/admission.rs"]
 #[allow(dead_code)]

@@ -1,4 +1,4 @@
-//! Writes that want the last places of a leader at once, in thousands of interleavings.
+//! Interleaving tests of writes that race for the last permits of admission control.
 
 use std::sync::Arc;
 use std::time::Duration;

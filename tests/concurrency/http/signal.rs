@@ -1,6 +1,4 @@
-//! A connection and those who tell it to go, in thousands of interleavings.
-//!
-//! What it promises: a word that the connection sleeps through is a deadlock that the scheduler finds.
+//! Interleaving tests of a connection's close signal. A lost wake-up shows as a deadlock.
 
 use shuttle::future::block_on;
 use shuttle::sync::Arc;

@@ -1,8 +1,7 @@
-//! The queue between the callers of the log, its writer and its watchdog, in thousands of interleavings.
+//! Interleaving tests of the write queue between the log's callers, its writer and its watchdog.
 //!
-//! The writer here does what `src/storage/log/writer.rs` does, on a disk that is a list. What it promises: a caller that is
-//! never answered, or a thread that is never woken, is a deadlock that the scheduler finds; every answer is held against
-//! what was on the disk when it came.
+//! The writer imitates `src/storage/log/writer.rs` on an in-memory disk. A lost answer or wake-up shows as a
+//! deadlock. Each answer is checked against the disk's content at that moment.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The part of `src/storage` that threads share, with the scheduler's locks, and what must hold of it.
+//! The shared-memory code of `src/storage`, compiled with shuttle's locks, and its tests.
 
 #[path = "../../../src/storage/log/cache.rs"]
 #[allow(dead_code)]

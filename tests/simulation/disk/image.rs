@@ -1,4 +1,4 @@
-//! What a simulated disk holds, what is written to it, and what it has promised.
+//! Contents of a simulated disk: stored data, writes, and what it has acknowledged.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The log and the snapshots of one life of a machine, on its simulated disk.
+//! Log and snapshot stores on a simulated disk, for one run of a machine between crashes.
 
 use std::sync::Arc;
 
