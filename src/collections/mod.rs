@@ -1,4 +1,8 @@
-//! Deterministic collections for the replicated state. Most are copy-on-write, so a snapshot is a cheap clone.
+//! Deterministic collections for the replicated state. Most are copy-on-write, so a snapshot is a cheap
+//! clone.
+//!
+//! `cow_map` underlies `cow_set` and `cow_queue`. `packed_queue` stores encoded values, `digest_index` finds
+//! them by hash, and `lookup_cache` speeds up repeated searches.
 
 #![deny(
     clippy::float_arithmetic,
