@@ -20,19 +20,19 @@ BUILT="${PROFILE/#dev/debug}"
 # shellcheck disable=SC2034
 PROGRAMS="$TARGET/$BUILT"
 
-# build_programs NAME...
+# build_programs NAME [CARGO OPTIONS]
 # Without the tests, cargo would build the crates of a program once more, with other features.
 build_programs() {
   [ "$PROFILE" != dev ] || [ ! -x "$PROGRAMS/$1" ] || return 0
-  cargo build --quiet --locked --profile "$PROFILE" "${@/#/--bin=}"
+  cargo build --quiet --locked --profile "$PROFILE" --bin "$@"
 }
 
 build_lab() {
-  CARGO_TARGET_DIR="$TARGET/lab" cargo build --quiet --locked --profile "$PROFILE" --manifest-path benches/lab/Cargo.toml
+  CARGO_TARGET_DIR="$TARGET/lab" cargo build --quiet --locked --profile "$PROFILE" --examples --manifest-path benches/lab/Cargo.toml
 }
 
 # laboratory WHAT [OPTIONS]: becomes the laboratory.
-laboratory() { exec "$TARGET/lab/$BUILT/slotkeeper-lab" "$@"; }
+laboratory() { exec "$TARGET/lab/$BUILT/examples/slotkeeper-lab" "$@"; }
 
 install_etcd() {
   local as_root=()

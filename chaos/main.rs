@@ -30,7 +30,7 @@ use clap::{Parser, Subcommand, ValueEnum};
 use tokio::signal::unix::{Signal, SignalKind};
 
 use crate::failover_time::Ending;
-use crate::linear::file::History;
+use crate::linear::recheck::{check_history, exit_status};
 
 #[derive(Parser)]
 #[command(about = "Checks a Slotkeeper cluster from outside while faults are injected")]
@@ -173,9 +173,9 @@ struct StormArguments {
     folder: PathBuf,
 }
 
-/// The server's program is built into the same folder as this one.
+/// Cargo builds this program into `examples/`, one folder below the server.
 fn server_program() -> PathBuf {
-    std::env::current_exe().unwrap_or_default().with_file_name("slotkeeper")
+    std::env::current_exe().unwrap_or_default().with_file_name("../slotkeeper")
 }
 
 #[tokio::main]
@@ -212,7 +212,7 @@ async fn main() -> ExitCode {
             verdict.violations.is_empty()
         })),
         Verb::Storm(arguments) => finish(unless_ended(run_storm(arguments)).await),
-        Verb::Linearizability { history, each_within } => finish(check_history(&history, each_within)),
+        Verb::Linearizability { history, each_within } => finish(check_history(&history, each_within, tell)),
         Verb::HandOver(arguments) => finish(unless_ended(run_hand_overs(&arguments)).await),
         Verb::FailoverTime { binary, runs, signal, clients, median_within, all_within } => {
             let gaps = unless_ended(failover_time::run(&binary, runs, signal, clients)).await;
@@ -298,25 +298,6 @@ async fn run_storm(arguments: StormArguments) -> Result<bool, String> {
     Ok(result.violations.is_empty())
 }
 
-fn check_history(path: &std::path::Path, each_within: Duration) -> Result<bool, String> {
-    let History { setting, operations, mut shortfalls, is_counted } = linear::file::load(path)?;
-    if !is_counted {
-        tell("the history does not say how many operations it has: whether some are missing can not be told");
-    }
-    let report = linear::check::check(&setting, operations, each_within);
-    tell(&report.counts.to_string());
-    for violation in &report.violations {
-        tell(&format!("VIOLATION {violation}"));
-    }
-    for (part, account) in &report.undecided {
-        shortfalls.push(format!("the search reached its limit in part {part}: {account}"));
-    }
-    if report.violations.is_empty() && !shortfalls.is_empty() {
-        return Err(shortfalls.join("; "));
-    }
-    Ok(report.violations.is_empty())
-}
-
 /// Does `work` until somebody ends it early; its servers end with it.
 async fn unless_ended<T>(work: impl Future<Output = Result<T, String>>) -> Result<T, String> {
     let mut terminated =
@@ -337,12 +318,8 @@ async fn stop_in_time(stop: Arc<AtomicBool>, duration: Duration, mut asked: Sign
 }
 
 fn finish(result: Result<bool, String>) -> ExitCode {
-    match result {
-        Ok(true) => ExitCode::SUCCESS,
-        Ok(false) => ExitCode::from(1),
-        Err(why) => {
-            tracing::error!("invalid run: {why}");
-            ExitCode::from(2)
-        }
+    if let Err(why) = &result {
+        tracing::error!("invalid run: {why}");
     }
+    ExitCode::from(exit_status(&result))
 }

@@ -6,9 +6,10 @@
 # How long a run waits for another one that uses the same folder.
 ALONE_SECONDS=1800
 
-# Prints the program $1 of Cargo's target folder, the release build first.
+# Prints the program $1 of Cargo's target folder, the release build first. Every program but the server is an example target.
 built_program() {
   local profile folder="${CARGO_TARGET_DIR:-$TOP/target}"
+  [ "$1" = slotkeeper ] || set -- "examples/$1"
   for profile in release debug; do
     if [ -x "$folder/$profile/$1" ]; then
       echo "$folder/$profile/$1"
@@ -34,8 +35,8 @@ refuse_old_programs() {
   top=$(cd "$TOP" && pwd -P)
   for program in "$@"; do
     while read -r source; do
-      [[ $source == "$top"/* ]] || invalid "$program was built from another tree ($source); cargo build --release in $top first"
-      [ ! "$source" -nt "$program" ] || invalid "$program is older than $source; cargo build --release first"
+      [[ $source == "$top"/* ]] || invalid "$program was built from another tree ($source); cargo build --release --bins --examples in $top first"
+      [ ! "$source" -nt "$program" ] || invalid "$program is older than $source; cargo build --release --bins --examples first"
     done < <(sources_of "$program")
   done
 }

@@ -11,4 +11,5 @@ pub mod file;
 pub mod invariants;
 pub mod model;
 pub mod operation;
+pub mod recheck;
 pub mod search;

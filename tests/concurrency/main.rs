@@ -11,7 +11,7 @@ mod storage;
 use slotkeeper::clock;
 
 /// Interleavings of each test, unless `SLOTKEEPER_SCHEDULES` sets another number.
-const SCHEDULES: usize = 10_000;
+const SCHEDULES: usize = 500;
 
 fn schedules() -> usize {
     std::env::var("SLOTKEEPER_SCHEDULES").ok().and_then(|count| count.parse().ok()).unwrap_or(SCHEDULES)

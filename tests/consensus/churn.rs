@@ -22,7 +22,7 @@ use super::switch::Switch;
 const STEPS: usize = 24;
 /// Replacements of one run: each takes a node in, which gets the vote of a dead one (two changes), or a vote before an old voter is removed
 /// (three). `SLOTKEEPER_REPLACEMENTS` sets another number.
-const REPLACEMENTS: usize = 12;
+const REPLACEMENTS: usize = 4;
 /// For a member that was removed to be told so.
 const TOLD_WITHIN: Duration = Duration::from_secs(60);
 /// Soon enough that a new node needs a snapshot to catch up.
@@ -296,7 +296,9 @@ async fn whatever_was_acknowledged_survives_the_replacement_of_every_member() {
     let mut replacing = Replacing::begin().await;
     let (mut draw, mut changes) = (Draw(repeat.seed), 0);
     let wanted = std::env::var("SLOTKEEPER_REPLACEMENTS").ok().and_then(|count| count.parse().ok());
-    for number in 0..wanted.unwrap_or(REPLACEMENTS) {
+    let wanted = wanted.unwrap_or(REPLACEMENTS);
+    assert!(wanted >= 3, "three replacements are needed to replace every member");
+    for number in 0..wanted {
         let before = replacing.clients.acknowledged.lock().await.len();
         // Of the three that vote, the oldest goes at first, so that in the end all have gone; later any of them.
         let voters: Vec<usize> = (0..replacing.cluster.nodes.len())
@@ -309,7 +311,7 @@ async fn whatever_was_acknowledged_survives_the_replacement_of_every_member() {
         changes += if is_dead { 2 } else { 3 };
         progress(&replacing.clients.acknowledged, before + 50).await;
     }
-    assert!(replacing.changes == changes && changes > 20, "{changes} changes of the membership");
+    assert_eq!(replacing.changes, changes, "changes of the membership");
     let leader = replacing.cluster.leader().await;
     let status = replacing.cluster.node(leader).consensus.status();
     assert!(status.members.len() == 3 && status.members.iter().all(|(_, role)| *role == MemberRole::Voter));

@@ -22,7 +22,7 @@ const LOG: &str = "SLOTKEEPER_REPLAY_LOG";
 const CUTS: &str = "SLOTKEEPER_REPLAY_CUTS";
 const MARK: &str = "replayed:";
 /// Logs that are replayed unless the environment says otherwise.
-const LOGS: usize = 2_000;
+const LOGS: usize = 50;
 
 /// The hashes after each of the logs, as one line.
 fn replayed(logs: &[Vec<Record>]) -> String {

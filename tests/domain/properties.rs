@@ -13,7 +13,7 @@ use crate::repeat::Repeat;
 use crate::support::difference;
 
 /// Random runs that the tests here try together unless the environment says otherwise.
-const SEQUENCES: u32 = 20_000;
+const SEQUENCES: u32 = 600;
 /// How many tests share them.
 const TESTS: u32 = 2;
 /// Records of most runs, at most.

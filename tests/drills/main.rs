@@ -1,7 +1,7 @@
 //! Drills: what `docs/operations.md` tells a person to do at night, done by its own words to real servers.
 //!
 //! The commands are read out of the document, so that a step that does not work fails here. Where the cluster is under load,
-//! the verdict of `chaos/` is over its whole history; a full disk and a replica that differs are tried without.
+//! the verdict of `chaos/` is over its whole history; a replica that differs is tried without.
 
 #[path = "../../chaos/cluster.rs"]
 #[allow(dead_code)]
@@ -31,10 +31,10 @@ mod workload;
 
 mod damaged_disk;
 mod damaged_majority;
-mod full_disk;
 mod lost_member;
 mod lost_quorum;
 mod older_copy;
 mod replacement;
 mod replica_differs;
+#[allow(dead_code)]
 mod runbook;

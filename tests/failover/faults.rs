@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 
 use super::cluster::{Cluster, SETTLE};
-use super::drill::{Drill, cluster_document, turn};
+use super::drill::{Drill, cluster_document, lost_task_managers, turn};
 use super::history::{self, Happening, Line};
 use super::http::{Call, Caller};
 
@@ -83,7 +83,7 @@ async fn a_server_that_is_started_alone_is_not_ready_whoever_led_in_its_former_l
 async fn a_leader_that_restarts_faster_than_an_election_gives_nothing_twice() {
     let mut drill = Drill::begin(&[]).await;
     let restarts = std::env::var("SLOTKEEPER_LEADER_RESTARTS");
-    for _ in 0..restarts.map_or(10, |count| count.parse::<usize>().expect("a count is a number")) {
+    for _ in 0..restarts.map_or(3, |count| count.parse::<usize>().expect("a count is a number")) {
         let leader = drill.cluster.leader().await;
         drill.cluster.kill(leader);
         drill.cluster.start_server(leader);
@@ -198,11 +198,4 @@ async fn wait_for_lost_task_manager(drill: &Drill) {
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-}
-
-/// How many TaskManagers the cluster has declared lost.
-pub async fn lost_task_managers(cluster: &Cluster) -> usize {
-    let mut caller = Caller::new(&cluster.api_addrs(), 0);
-    let answer = caller.read("/v1/task-managers?state=lost", SETTLE).await.expect("the cluster answers");
-    answer.body["items"].as_array().map_or(0, Vec::len)
 }

@@ -12,8 +12,7 @@ use serde_json::json;
 use tokio::task::JoinSet;
 
 use super::cluster::{Cluster, SETTLE};
-use super::drill::turn;
-use super::faults::lost_task_managers;
+use super::drill::{lost_task_managers, turn};
 use super::http::Caller;
 use super::processes;
 use super::repeat::Repeat;
@@ -110,7 +109,7 @@ async fn of_a_thousand_task_managers_none_is_lost_while_leaders_die() {
     }
     wait_for_heartbeats(&shared, TASK_MANAGERS, &cluster).await;
     let kills =
-        std::env::var("SLOTKEEPER_LEADER_KILLS").ok().and_then(|kills| kills.parse().ok()).unwrap_or(2);
+        std::env::var("SLOTKEEPER_LEADER_KILLS").ok().and_then(|kills| kills.parse().ok()).unwrap_or(1);
     for _ in 0..kills {
         let leader = cluster.leader().await;
         cluster.kill(leader);

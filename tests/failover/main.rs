@@ -11,13 +11,9 @@
 mod cluster;
 #[path = "../support/commit.rs"]
 mod commit;
-#[path = "../../chaos/control_group.rs"]
-mod control_group;
 #[path = "../support/drill.rs"]
 #[allow(dead_code)]
 mod drill;
-#[path = "../../chaos/faketime.rs"]
-mod faketime;
 #[path = "../../chaos/history.rs"]
 mod history;
 #[path = "../../chaos/http.rs"]
@@ -34,11 +30,7 @@ mod verdict;
 #[path = "../../chaos/workload.rs"]
 mod workload;
 
-mod clocks;
 mod faults;
 mod fleet;
-mod half_open;
-mod limits;
 mod membership;
-mod private_network;
 mod sleeping_agent;

@@ -11,8 +11,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
 use super::cluster::{Cluster, SETTLE};
-use super::drill::{must, turn};
-use super::faults::lost_task_managers;
+use super::drill::{lost_task_managers, must, turn};
 use super::http::{Answer, Caller};
 
 /// An agent with one slot, whose hooks write down what they are asked for.

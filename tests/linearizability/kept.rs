@@ -2,15 +2,15 @@
 //!
 //! An incomplete or too small history must not pass, and any input must give a documented exit status.
 
-use std::process::Command;
-
 use super::generator;
+use super::linear::check::SEARCH_TIME_MAX;
 use super::linear::file::{Coverage, HistoryWriter};
 use super::linear::operation::{Action, Operation, Outcome, Setting};
+use super::linear::recheck::{check_history, exit_status};
 
-const PASS: i32 = 0;
-const VIOLATION: i32 = 1;
-const INVALID: i32 = 2;
+const PASS: u8 = 0;
+const VIOLATION: u8 = 1;
+const INVALID: u8 = 2;
 
 /// What a run leaves that asks for so many answers, so many of them during faults, and was short of this beside.
 fn kept(operations: &[Operation], (completed, in_fault): (usize, usize), shortfalls: &[&str]) -> String {
@@ -24,15 +24,15 @@ fn kept(operations: &[Operation], (completed, in_fault): (usize, usize), shortfa
 }
 
 /// Checks a file with these bytes: it has to end with this status and say this.
-fn assert_ends(bytes: impl AsRef<[u8]>, status: i32, with: &str) {
+fn assert_ends(bytes: impl AsRef<[u8]>, status: u8, with: &str) {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("history.jsonl");
     std::fs::write(&path, bytes).unwrap();
-    let mut command = Command::new(env!("CARGO_BIN_EXE_slotkeeper-chaos"));
-    let output = command.arg("linearizability").arg(path).output().unwrap();
-    let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-    let is_as_it_should = output.status.code() == Some(status) && said.contains(with);
-    assert!(is_as_it_should, "{} and not {status} with `{with}`:\n{said}", output.status);
+    let mut said = String::new();
+    let result = check_history(&path, SEARCH_TIME_MAX, |line| said.extend([line, "\n"]));
+    said.extend(result.clone().err());
+    let found = exit_status(&result);
+    assert!(found == status && said.contains(with), "{found} and not {status} with `{with}`:\n{said}");
 }
 
 fn sound() -> Vec<Operation> {

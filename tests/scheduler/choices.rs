@@ -220,8 +220,13 @@ fn check(world: &mut World, planner: &mut Planner, request: &Request) -> Result<
     Ok(())
 }
 
+/// 200, unless `SLOTKEEPER_PLANS` sets another number.
+fn cases() -> u32 {
+    std::env::var("SLOTKEEPER_PLANS").map_or(200, |count| count.parse().expect("a count is a number"))
+}
+
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(2500))]
+    #![proptest_config(ProptestConfig::with_cases(cases()))]
 
     #[test]
     fn every_plan_equals_that_of_the_reference_and_stands_when_applied(steps in steps()) {

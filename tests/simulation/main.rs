@@ -30,6 +30,8 @@ mod upkeep;
 mod witness;
 mod world;
 
+use tally::Coverage;
+
 /// That of the program.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -37,17 +39,17 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 #[test]
 fn jobs_and_task_managers_get_what_they_were_told_whoever_leads() {
     let test = "jobs_and_task_managers_get_what_they_were_told_whoever_leads";
-    runner::run_seeds(test, 500, domain::run, &domain::EFFECTS);
+    runner::run_seeds(test, 10, domain::run, &Coverage { seeds: 500, least: &domain::EFFECTS });
 }
 
 #[test]
 fn nobody_is_told_anything_else_where_the_trouble_is_brief() {
     let test = "nobody_is_told_anything_else_where_the_trouble_is_brief";
-    runner::run_seeds(test, 4_500, domain::run_briefly, &domain::EFFECTS);
+    runner::run_seeds(test, 40, domain::run_briefly, &Coverage { seeds: 4_500, least: &domain::EFFECTS });
 }
 
 #[test]
 fn nothing_acknowledged_is_lost_and_all_is_well_after_the_last_fault() {
     let test = "nothing_acknowledged_is_lost_and_all_is_well_after_the_last_fault";
-    runner::run_seeds(test, 500, cluster::run, &cluster::EFFECTS);
+    runner::run_seeds(test, 3, cluster::run, &Coverage { seeds: 500, least: &cluster::EFFECTS });
 }

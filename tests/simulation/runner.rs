@@ -2,7 +2,7 @@
 //!
 //! `SLOTKEEPER_SEED` runs one seed and prints its whole trace; `SLOTKEEPER_SEEDS` says how many seeds are run, from 1 or
 //! `SLOTKEEPER_FIRST_SEED` on; with `SLOTKEEPER_STOP_AT_FIRST` no seed is begun after one that failed. A long run says now and then how far it is
-//! and what runs the rest. Every 25th seed, 1 among them, is run a second time and must leave the same trace. A seed that hangs has failed as
+//! and what runs the rest. Every 25th seed, the first among them, is run a second time and must leave the same trace. A seed that hangs has failed as
 //! well, and so has a whole run whose faults had hardly any effect.
 
 use std::collections::BTreeMap;
@@ -15,12 +15,13 @@ use std::thread;
 use std::time::Duration;
 
 use crate::commit::commit;
-use crate::tally::{self, Effect, Tally};
+use crate::tally::{self, Coverage, Tally};
 use crate::{entropy, planted, trace};
 
 /// Says to a process that it is the run of this seed.
 const CHILD: &str = "SLOTKEEPER_SIMULATED_SEED";
 const REPEATED_EVERY: u64 = 25;
+const EXTRA_SEEDS_AT_ONCE: u64 = 2;
 const TOLD_EVERY: usize = 250;
 /// In real time. A seed takes seconds, and minutes with the lowest priority on a busy machine.
 const SEED_MAX: Duration = Duration::from_secs(600);
@@ -34,32 +35,47 @@ pub type Run = fn(seed: u64) -> String;
 /// What the seeds that have ended came to, each in words.
 type Ended = BTreeMap<u64, Result<String, String>>;
 
-/// Runs `usual` seeds of the test that is called `test`, or those that the environment asks for. So many have to see the effects of their
-/// faults `least` so often.
-pub fn run_seeds(test: &str, usual: u64, run: Run, least: &[(Effect, u64)]) {
-    if let Some(seed) = number("SLOTKEEPER_SIMULATED_SEED") {
+/// Runs `usual` seeds of the test that is called `test`, or those that the environment asks for, and checks their fault coverage.
+pub fn run_seeds(test: &str, usual: u64, run: Run, coverage: &Coverage) {
+    if let Some(seed) = number(CHILD) {
         return run_here(seed, run);
     }
     planted::check();
-    let seeds = seeds(usual, number);
-    assert!(!seeds.is_empty(), "no seed is to be run");
-    let (mut failures, mut passed, mut seen) = (Vec::new(), 0, Tally::default());
-    for (seed, ended) in run_all(test, &seeds) {
+    let asked = seeds(usual, number);
+    assert!(!asked.is_empty(), "no seed is to be run");
+    let mut seen = Tally::default();
+    run_and_tally(test, &asked, asked.start, &mut seen);
+    if number("SLOTKEEPER_SEED").is_some() {
+        // The replay of one seed is no sample.
+        return;
+    }
+    // A few seeds can miss a rare fault by chance, so more are run until every fault was seen.
+    let count = asked.end - asked.start;
+    let (mut end, end_max) = (asked.end, asked.end + coverage.extra_seeds_max(count));
+    while end < end_max && !seen.too_rare(coverage, count).is_empty() {
+        let extra = end..end_max.min(end + EXTRA_SEEDS_AT_ONCE);
+        run_and_tally(test, &extra, asked.start, &mut seen);
+        end = extra.end;
+    }
+    println!("{} seeds passed and saw {seen}", end - asked.start);
+    let rare = seen.too_rare(coverage, count);
+    assert!(rare.is_empty(), "these faults had less effect than they should: {rare:?}; seen were {seen}");
+}
+
+/// Runs `seeds`, a part of the run that began with seed `first`. Panics if a seed fails.
+fn run_and_tally(test: &str, seeds: &Range<u64>, first: u64, seen: &mut Tally) {
+    let mut failures = Vec::new();
+    for (seed, ended) in run_all(test, seeds, first) {
         match ended {
             Ok(line) => {
                 println!("seed {seed}: {line}");
                 seen.take(&line);
-                passed += 1;
             }
             Err(failure) => failures.push(failure),
         }
     }
     if let Some(failure) = failures.first() {
-        panic!("{failure}\n{} of {} seeds failed", failures.len(), seeds.end - seeds.start);
-    }
-    println!("{passed} seeds passed and saw {seen}");
-    if passed >= usual {
-        seen.check(least);
+        panic!("{failure}\n{} of {} seeds failed", failures.len(), seeds.end - first);
     }
 }
 
@@ -73,7 +89,7 @@ fn seeds(usual: u64, asked: impl Fn(&str) -> Option<u64>) -> Range<u64> {
 }
 
 /// Runs seeds side by side, the lowest first.
-fn run_all(test: &str, seeds: &Range<u64>) -> Ended {
+fn run_all(test: &str, seeds: &Range<u64>, first: u64) -> Ended {
     let (next, all) = (AtomicU64::new(seeds.start), Mutex::new(Ended::new()));
     thread::scope(|scope| {
         for _ in 0..thread::available_parallelism().map_or(1, usize::from) {
@@ -83,7 +99,7 @@ fn run_all(test: &str, seeds: &Range<u64>) -> Ended {
                     if seed >= seeds.end {
                         break;
                     }
-                    let ended = run_seed(test, seed);
+                    let ended = run_seed(test, seed, (seed - first).is_multiple_of(REPEATED_EVERY));
                     if let Err(failure) = &ended {
                         println!("seed {seed} failed: {}", last_words(failure));
                         if env::var_os("SLOTKEEPER_STOP_AT_FIRST").is_some() {
@@ -116,9 +132,8 @@ fn progress(seeds: &Range<u64>, ended: &Ended) -> Option<String> {
     ))
 }
 
-fn run_seed(test: &str, seed: u64) -> Result<String, String> {
+fn run_seed(test: &str, seed: u64, is_repeated: bool) -> Result<String, String> {
     let first = run_in_a_process(test, seed, SEED_MAX)?;
-    let is_repeated = seed % REPEATED_EVERY == 1 || number("SLOTKEEPER_SEED").is_some();
     if is_repeated {
         let second = run_in_a_process(test, seed, SEED_MAX)?;
         if first != second {

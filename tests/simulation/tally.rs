@@ -42,6 +42,20 @@ pub enum Effect {
     OtherOffer,
 }
 
+/// How often a run must see each effect. The minimums scale with the number of seeds and are never zero.
+pub struct Coverage {
+    /// The number of seeds that `least` is given for.
+    pub seeds: u64,
+    pub least: &'static [(Effect, u64)],
+}
+
+impl Coverage {
+    /// How many seeds a run of `seeds` seeds may add to reach its minimums. A large sample gets none.
+    pub fn extra_seeds_max(&self, seeds: u64) -> u64 {
+        self.seeds.saturating_sub(seeds).min(self.seeds / 5)
+    }
+}
+
 /// How often each effect was seen, by its name.
 #[derive(Debug, Clone, Default)]
 pub struct Tally(BTreeMap<String, u64>);
@@ -73,11 +87,11 @@ impl Tally {
         }
     }
 
-    /// Fails unless each of these was seen so often.
-    pub fn check(&self, least: &[(Effect, u64)]) {
+    /// The effects that were seen less often than a run of `seeds` seeds must see them, each with its minimum.
+    pub fn too_rare(&self, coverage: &Coverage, seeds: u64) -> Vec<(Effect, u64)> {
         let count = |effect: &Effect| self.0.get(&format!("{effect:?}")).copied().unwrap_or_default();
-        let rare: Vec<_> = least.iter().filter(|(effect, least)| count(effect) < *least).collect();
-        assert!(rare.is_empty(), "these faults had less effect than they should: {rare:?}; seen were {self}");
+        let scaled = |&(effect, least): &(Effect, u64)| (effect, (least * seeds).div_ceil(coverage.seeds));
+        coverage.least.iter().map(scaled).filter(|(effect, least)| count(effect) < *least).collect()
     }
 }
 
@@ -86,4 +100,19 @@ impl fmt::Display for Tally {
         let counts: Vec<String> = self.0.iter().map(|(effect, count)| format!("{effect} {count}")).collect();
         formatter.write_str(&counts.join(", "))
     }
+}
+
+#[test]
+fn the_minimums_scale_with_the_seeds_and_hold_for_the_smallest_run() {
+    let coverage = Coverage { seeds: 500, least: &[(Effect::Crash, 1_000), (Effect::Pause, 50)] };
+    let too_rare = |line: &str, seeds| {
+        let mut seen = Tally::default();
+        seen.take(line);
+        format!("{:?}", seen.too_rare(&coverage, seeds))
+    };
+    assert_eq!(too_rare("saw Crash 2", 1), "[(Pause, 1)]");
+    assert_eq!(too_rare("saw Crash 2, Pause 1", 1), "[]");
+    assert_eq!(too_rare("saw Crash 999, Pause 50", 500), "[(Crash, 1000)]");
+    assert_eq!(too_rare("saw Crash 2000, Pause 99", 1_000), "[(Pause, 100)]");
+    assert_eq!([4, 450, 500].map(|seeds| coverage.extra_seeds_max(seeds)), [100, 50, 0]);
 }

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use slotkeeper::storage::{Disk, LogStore, RealDisk, SnapshotId, SnapshotStore, StorageError};
 
-use crate::faults;
+use crate::opener;
 use crate::script::Script;
 use crate::store::{answer, directory_on, log_options};
 
@@ -86,7 +86,7 @@ fn plays_its_role_if_it_is_a_child() {
     let report = PathBuf::from(std::env::var(REPORT).unwrap());
     let seed: u64 = std::env::var(SEED).unwrap().parse().unwrap();
     if role == Role::Opener.name() {
-        std::fs::write(report, faults::open_and_describe(&home, seed)).unwrap();
+        std::fs::write(report, opener::open_and_describe(&home, seed)).unwrap();
     } else if role == Role::BoundedWriter.name() {
         write_and_end(&home, &report, seed);
     } else if role == Role::LyingWriter.name() {

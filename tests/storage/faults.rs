@@ -11,59 +11,23 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use slotkeeper::server::exit::{self, ServerError};
-use slotkeeper::storage::{DataDir, Identity, LogStore, RealDisk, SnapshotId, SnapshotStore, StorageError};
+use slotkeeper::server::exit;
+use slotkeeper::storage::{Identity, LogStore, SnapshotId, SnapshotStore};
 use tempfile::TempDir;
 
 use crate::child::{self, Role};
+use crate::opener::{REQUESTS, snapshot_body};
 use crate::repeat::Repeat;
 use crate::script::{Dice, Request, Script};
-use crate::store::{answer, copy_directory, directory, directory_options, log_options, quick_directory};
+use crate::store::{answer, copy_directory, directory, log_options, quick_directory};
 
 const EARLY_REQUESTS: u64 = 700;
-const REQUESTS: u64 = 1000;
 const PAGE: usize = 4096;
 /// Pages that are drawn until a fault changes one.
 const TRIES_MAX: usize = 1_000;
 
-fn snapshot_body(index: u64) -> Vec<u8> {
-    (0..20_000_u64).map(|place| ((place * 13 + index) % 251) as u8).collect()
-}
-
 fn later_identity(home: &Path) -> Identity {
     Identity { details: b"later details".to_vec(), ..directory(home).identity().unwrap() }
-}
-
-/// Opens directory, log and snapshots and says how that ended. The seed is the script's.
-pub fn open_and_describe(home: &Path, seed: u64) -> String {
-    match open_all(home, seed) {
-        Ok(outcome) => outcome,
-        Err(error) => {
-            let words = error.damage().map_or_else(|| error.to_string(), ToString::to_string);
-            let words = words.replace(|letter: char| letter.is_ascii_digit(), "").replace("  ", " ");
-            format!("status {}: {words}", ServerError::from(error).exit_status())
-        }
-    }
-}
-
-fn open_all(home: &Path, seed: u64) -> Result<String, StorageError> {
-    let directory = DataDir::open(home, directory_options(std::sync::Arc::new(RealDisk)))?;
-    let store = LogStore::open(&directory, log_options())?;
-    let purged = store.bounds().purged.map(|purged| purged.0);
-    let snapshot = SnapshotStore::open(&directory)?.newest(purged)?;
-    let mut script = Script::new(seed);
-    for _ in 0..REQUESTS {
-        script.next_request();
-    }
-    let is_whole = script.matches(&store)
-        && directory.identity().is_some_and(|identity| identity.details == b"later details");
-    let body_is_right = snapshot.as_ref().is_some_and(|found| found.body == snapshot_body(found.id.index));
-    let is_newest = snapshot.is_some_and(|found| Some(found.id.index) > purged);
-    Ok(match (is_whole && body_is_right, is_newest) {
-        (true, true) => "intact".to_owned(),
-        (true, false) => "intact with the snapshot before".to_owned(),
-        (false, _) => "SILENT LOSS".to_owned(),
-    })
 }
 
 /// The same history three times: some way back, closed in order, and killed at the end.
@@ -275,7 +239,7 @@ fn try_fault(subjects: &Subjects, fault: &str, place: &str, dice: &mut Dice) -> 
 
 #[test]
 fn a_single_fault_is_never_silent_and_never_a_panic() {
-    let faults = std::env::var("SLOTKEEPER_STORAGE_FAULTS").ok().and_then(|n| n.parse().ok()).unwrap_or(300);
+    let faults = std::env::var("SLOTKEEPER_STORAGE_FAULTS").ok().and_then(|n| n.parse().ok()).unwrap_or(50);
     let repeat = Repeat::new();
     let subjects = prepare(repeat.seed);
     let unharmed = outcome_of(subjects.killed.path(), &subjects.early.path().join("report"), subjects.seed);

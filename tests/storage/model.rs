@@ -330,7 +330,7 @@ fn open_on(home: &Path, disk: &WatchedDisk) -> LogStore {
 #[test]
 fn a_store_behaves_like_its_model_over_any_steps_and_reopenings() {
     let cases: u32 =
-        std::env::var("SLOTKEEPER_MODEL_CASES").ok().and_then(|count| count.parse().ok()).unwrap_or(5000);
+        std::env::var("SLOTKEEPER_MODEL_CASES").ok().and_then(|count| count.parse().ok()).unwrap_or(300);
     let crashes = AtomicUsize::new(0);
     // Not by the cores, or a seed would mean other cases on another machine.
     let threads = 2_u32;

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
+use slotkeeper::server::exit;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::JoinHandle;
 
@@ -160,4 +161,19 @@ pub async fn wait_for_member(caller: &mut Caller, api_addr: &str, role: &str) ->
         assert!(Instant::now() < deadline, "`{api_addr}` does not become a {role}: {document}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
+}
+
+/// How many TaskManagers the cluster has declared lost.
+pub async fn lost_task_managers(cluster: &Cluster) -> usize {
+    let mut caller = Caller::new(&cluster.api_addrs(), 0);
+    let answer = caller.read("/v1/task-managers?state=lost", SETTLE).await.expect("the cluster answers");
+    answer.body["items"].as_array().map_or(0, Vec::len)
+}
+
+/// Waits until a server has ended for its disk; gives the end of its log.
+pub fn ends_for_its_disk(drill: &mut Drill, victim: usize) -> String {
+    let status = drill.cluster.wait_exit(victim);
+    let said = drill.cluster.log_tail(victim);
+    assert_eq!(status, Some(i32::from(exit::STORAGE)), "{said}");
+    said
 }

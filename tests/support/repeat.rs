@@ -1,6 +1,6 @@
 //! The seed of a test's choices.
 //!
-//! What it promises: `SLOTKEEPER_SEED` sets it, otherwise each run has one of its own; a test that fails prints it with the commit and the
+//! What it promises: `SLOTKEEPER_SEED` or `SLOTKEEPER_FIRST_SEED` sets it, otherwise each run has one of its own; a test that fails prints it with the commit and the
 //! command that repeats it. What it must not do: choose anything. Keep it on the thread of the test for as long as that may fail.
 
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -14,8 +14,8 @@ pub struct Repeat {
 
 impl Repeat {
     pub fn new() -> Self {
-        let given =
-            std::env::var("SLOTKEEPER_SEED").ok().map(|seed| seed.parse().expect("a seed is a number"));
+        let given = std::env::var("SLOTKEEPER_SEED").or_else(|_| std::env::var("SLOTKEEPER_FIRST_SEED"));
+        let given = given.ok().map(|seed| seed.parse().expect("a seed is a number"));
         let fresh =
             || SystemTime::now().duration_since(UNIX_EPOCH).map_or(1, |now| u64::from(now.subsec_micros()));
         Self { seed: given.unwrap_or_else(fresh) }
@@ -32,7 +32,7 @@ impl Drop for Repeat {
                 .filter_map(|(name, value)| {
                     Some((name.into_string().ok()?, value.to_str()?.parse::<u64>().ok()?))
                 })
-                .filter(|(name, _)| name.starts_with("SLOTKEEPER_") && name != "SLOTKEEPER_SEED")
+                .filter(|(name, _)| name.starts_with("SLOTKEEPER_") && !name.ends_with("_SEED"))
                 .map(|(name, number)| format!("{name}={number} "))
                 .collect();
             eprintln!(

@@ -14,7 +14,6 @@ use crate::child::{self, Role};
 use crate::repeat::Repeat;
 use crate::script::requests_in;
 use crate::store::{directory, open, quick_directory};
-use crate::tools::strace_is_here;
 
 /// Every kind of call with which the storage room changes files.
 const CALLS: [&str; 8] =
@@ -67,9 +66,6 @@ fn check_snapshots(home: &Path, report: &Path, place: &str) {
 
 #[test]
 fn a_process_that_is_killed_at_a_system_call_leaves_what_it_acknowledged() {
-    if !strace_is_here() {
-        return;
-    }
     let repeat = Repeat::new();
     let mut points = 0;
     for call in CALLS {

@@ -10,8 +10,7 @@ use serde_json::json;
 
 use super::cluster::SETTLE;
 use super::control_group::{Group, Tenth, Version};
-use super::drill::{Drill, must, term};
-use super::faults::lost_task_managers;
+use super::drill::{Drill, lost_task_managers, must, term};
 use super::http::Caller;
 
 /// How long the leader is slow.

@@ -39,9 +39,6 @@ fn fill(store: &LogStore, seed: u64) -> (u64, StorageError) {
 
 #[test]
 fn a_full_disk_stops_the_store_and_with_space_again_nothing_is_missing() {
-    if loop_device::is_missing() {
-        return;
-    }
     let (_room, mounted) = small_disk();
     let home = mounted.point.join("data");
     let ballast = mounted.point.join("ballast");
@@ -81,9 +78,6 @@ fn open_on_full_disk(mounted: &Mounted, from: &std::path::Path) -> StorageError 
 
 #[test]
 fn a_damaged_log_without_room_for_a_copy_is_left_as_it_is() {
-    if loop_device::is_missing() {
-        return;
-    }
     let (_room, mounted) = small_disk();
     let home = mounted.point.join("data");
     let store = open(&home).unwrap();

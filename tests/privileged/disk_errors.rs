@@ -4,7 +4,6 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use super::drill::Drill;
 use super::strace::{self, Strace};
-use super::tools::strace_is_here;
 use super::trace;
 
 /// Status of a server whose disk refused something; `docs/operations.md`.
@@ -48,18 +47,14 @@ async fn a_leader_whose_sync_fails_ends_and_comes_back() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_sync_that_failed_once_is_not_tried_again() {
     let fault = inject("fdatasync", "error=EIO:when=3");
-    if let Some(ending) = ends_and_comes_back(Role::Leader, fault).await {
-        ending.assert_nothing_is_tried_again();
-    }
+    ends_and_comes_back(Role::Leader, fault).await.assert_nothing_is_tried_again();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_that_failed_once_is_not_tried_again() {
     // What `journal-end` lacks is no loss, so not every write may fail here.
     let fault = Fault { file: Some("journal"), ..inject("pwrite64", "error=EIO:when=3") };
-    if let Some(ending) = ends_and_comes_back(Role::Leader, fault).await {
-        ending.assert_nothing_is_tried_again();
-    }
+    ends_and_comes_back(Role::Leader, fault).await.assert_nothing_is_tried_again();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -81,13 +76,13 @@ async fn a_leader_whose_writes_fail_with_an_input_output_error_ends_and_comes_ba
 async fn a_leader_whose_disk_hangs_is_ended_by_its_watchdog() {
     // In microseconds; six times as long as the watchdog waits.
     let ending = ends_and_comes_back(Role::Leader, inject("fdatasync", "delay_enter=60000000")).await;
-    assert!(ending.is_none_or(|ending| ending.log.contains("the disk hangs")), "the reason is not named");
+    assert!(ending.log.contains("the disk hangs"), "the reason is not named");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_whose_disk_hangs_is_ended_by_its_watchdog() {
     let ending = ends_and_comes_back(Role::Follower, inject("fdatasync", "delay_enter=60000000")).await;
-    assert!(ending.is_none_or(|ending| ending.log.contains("the disk hangs")), "the reason is not named");
+    assert!(ending.log.contains("the disk hangs"), "the reason is not named");
 }
 
 /// What a server with a bad disk left.
@@ -122,11 +117,8 @@ impl Ending {
     }
 }
 
-/// Gives one of three servers under load a bad disk; gives how it ended, or nothing where that can not be tried.
-async fn ends_and_comes_back(role: Role, fault: Fault) -> Option<Ending> {
-    if !strace_is_here() {
-        return None;
-    }
+/// Gives one of three servers under load a bad disk; gives how it ended.
+async fn ends_and_comes_back(role: Role, fault: Fault) -> Ending {
     let mut drill = Drill::begin(&[]).await;
     let leader = drill.cluster.leader().await;
     let victim = match role {
@@ -157,7 +149,7 @@ async fn ends_and_comes_back(role: Role, fault: Fault) -> Option<Ending> {
     drill.wait_for_acknowledgements(100).await;
     drill.cluster.start_server(victim);
     drill.end().await;
-    Some(ending)
+    ending
 }
 
 /// Waits until the first thread of a process is gone, which is what is left when it has asked to exit. Bounded by the

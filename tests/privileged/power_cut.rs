@@ -2,7 +2,7 @@
 //! nothing that was acknowledged is lost.
 //!
 //! Servers that lose their power together share a disk of their own. They are stopped, the disk is copied without what only the
-//! page cache knows, they are killed, and the copy takes the disk's place. `tests/storage/power_cut.rs` proves that such a copy
+//! page cache knows, they are killed, and the copy takes the disk's place. `store_power_cut.rs` proves that such a copy
 //! is one. `SLOTKEEPER_POWER_CUTS` sets how many cuts each test makes (5 if not set).
 
 use std::ops::Range;
@@ -16,19 +16,18 @@ use super::small_disk::SmallDisk;
 const SHORT_LOG: [&str; 2] = ["--snapshot-interval", "300"];
 /// Its history is read again and again, so a cluster does not live for a night.
 const CUTS_OF_A_CLUSTER: usize = 5;
+/// Unless `SLOTKEEPER_POWER_CUTS` sets another number. Two cuts reach both the leader and a follower.
+const CUTS: usize = 2;
 
 /// The numbers of the cuts of each cluster.
 fn clusters() -> Vec<Range<usize>> {
     let cuts = std::env::var("SLOTKEEPER_POWER_CUTS").ok().and_then(|cuts| cuts.parse().ok());
-    let cuts = cuts.unwrap_or(CUTS_OF_A_CLUSTER);
+    let cuts = cuts.unwrap_or(CUTS);
     (0..cuts).step_by(CUTS_OF_A_CLUSTER).map(|first| first..cuts.min(first + CUTS_OF_A_CLUSTER)).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_lost_when_the_power_fails_for_all_at_once() {
-    if loop_device::is_missing() {
-        return;
-    }
     for cuts in clusters() {
         let (mut drill, mut disk) = Drill::begin_prepared(&SHORT_LOG, None, |cluster| {
             SmallDisk::under(&[0, 1, 2].map(|number| cluster.future_data_dir(number)))
@@ -56,9 +55,6 @@ async fn nothing_is_lost_when_the_power_fails_for_all_at_once() {
 /// A follower without something that it had acknowledged would hear of it from the leader, and end.
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_lost_when_the_power_fails_for_one_and_the_others_serve_on() {
-    if loop_device::is_missing() {
-        return;
-    }
     for cuts in clusters() {
         let (mut drill, mut disks) = Drill::begin_prepared(&SHORT_LOG, None, |cluster| {
             [0, 1, 2].map(|number| Some(SmallDisk::under(&[cluster.future_data_dir(number)])))

@@ -1,8 +1,7 @@
 //! Disks that fill up under running servers: writes are refused with a code of their own, releases and the leader's own duties go
 //! on, whoever has room leads, and a server that ran into the end of its disk comes back by the steps of "The disk is full".
 //!
-//! Each server has a file system of its own in memory. That needs root; `SLOTKEEPER_WITHOUT_LOOP=1` accepts in writing
-//! that this is not tried, as for the other tests with file systems.
+//! Each server has a file system of its own in memory. That needs root.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -71,22 +70,12 @@ fn run(program: &str, arguments: &[&str], last: &Path) -> Result<(), String> {
     if output.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&output.stderr).into_owned()) }
 }
 
-fn disks(cluster: &Cluster) -> Option<Vec<SmallDisk>> {
+fn disks(cluster: &Cluster) -> Vec<SmallDisk> {
     let mount = |number| {
         let point = cluster.folder().join(format!("disk-{number}"));
         SmallDisk::mount(point, &cluster.future_data_dir(number))
     };
-    let mounted: Result<Vec<_>, _> = (0..3).map(mount).collect();
-    match mounted {
-        Ok(disks) => Some(disks),
-        Err(reason) if std::env::var("SLOTKEEPER_WITHOUT_LOOP").is_ok_and(|value| value == "1") => {
-            println!("not tried: {reason}");
-            None
-        }
-        Err(reason) => panic!(
-            "this test needs root to mount small disks: {reason}; set SLOTKEEPER_WITHOUT_LOOP=1 to go without"
-        ),
-    }
+    (0..3).map(mount).collect::<Result<_, _>>().expect("mounting needs root")
 }
 
 /// Fills them all, and waits until each server has seen it: one that has not looked yet would take the writes of the others.
@@ -116,7 +105,7 @@ async fn until(cluster: &Cluster, path: &str, holds: impl Fn(&Answer) -> bool) -
 async fn where_disks_are_full_writes_are_refused_and_whoever_has_room_leads() {
     let _turn = turn().await;
     let mut cluster = Cluster::empty(Path::new(env!("CARGO_BIN_EXE_slotkeeper")), &[]);
-    let Some(disks) = disks(&cluster) else { return };
+    let disks = disks(&cluster);
     cluster.found(3).await;
     let mut caller = Caller::new(&cluster.api_addrs(), 0);
     for job in ["kept", "gone"] {
@@ -144,7 +133,7 @@ async fn where_disks_are_full_writes_are_refused_and_whoever_has_room_leads() {
 async fn where_all_disks_are_full_a_leader_stays_and_declares_lost_who_is_silent() {
     let _turn = turn().await;
     let mut cluster = Cluster::empty(Path::new(env!("CARGO_BIN_EXE_slotkeeper")), &[]);
-    let Some(disks) = disks(&cluster) else { return };
+    let disks = disks(&cluster);
     cluster.found(3).await;
     let mut caller = Caller::new(&cluster.api_addrs(), 0);
     let offer = json!({"task_manager_id": "tm", "session_id": "s", "address": "a:1", "slots": 4});
@@ -192,7 +181,7 @@ async fn write_until_ended(cluster: &mut Cluster, victim: usize) -> Option<i32> 
 async fn a_server_that_ran_into_the_end_of_its_disk_comes_back_by_the_steps_of_the_runbook() {
     let _turn = turn().await;
     let mut cluster = Cluster::empty(Path::new(env!("CARGO_BIN_EXE_slotkeeper")), &[]);
-    let Some(disks) = disks(&cluster) else { return };
+    let disks = disks(&cluster);
     cluster.found(3).await;
     let victim = (cluster.leader().await + 1) % 3;
     let kept = disks[victim].fill_up();

@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 
 use super::cluster::{Cluster, SETTLE};
 use super::drill::Drill;
-use super::tools::strace_is_here;
 
 const SHORT_LOG: [&str; 2] = ["--snapshot-interval", "100"];
 /// The calls by which something gets into the log, gets its name or becomes durable.
@@ -22,9 +21,6 @@ const POINTS: usize = 7;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_is_killed_while_it_installs_a_snapshot_starts_again_and_catches_up() {
-    if !strace_is_here() {
-        return;
-    }
     let mut kinds = BTreeSet::new();
     for point in 0..POINTS {
         let mut drill = Drill::begin(&SHORT_LOG).await;

@@ -13,7 +13,6 @@ use crate::child::{self, Role};
 use crate::repeat::Repeat;
 use crate::script::requests_in;
 use crate::store::{open, quick_directory};
-use crate::tools::strace_is_here;
 
 /// Which files are lied about, how many bytes are claimed, which is no more than any write there has, and at which call of one
 /// thread.
@@ -55,9 +54,6 @@ fn lie(file: &str, claimed_bytes: u64, number: u64, seed: u64) -> Option<String>
 
 #[test]
 fn a_write_that_was_only_claimed_is_never_missed_in_silence() {
-    if !strace_is_here() {
-        return;
-    }
     let repeat = Repeat::new();
     let mut outcomes: BTreeMap<String, Vec<(&str, u64)>> = BTreeMap::new();
     for (file, claimed_bytes, numbers) in LIES {

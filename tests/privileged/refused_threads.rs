@@ -2,15 +2,11 @@
 
 use super::drill::{Drill, wait_until_said};
 use super::strace::Strace;
-use super::tools::strace_is_here;
 
 const SHORT_LOG: [&str; 2] = ["--snapshot-interval", "100"];
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_gets_no_thread_for_its_snapshots_takes_them_all_the_same() {
-    if !strace_is_here() {
-        return;
-    }
     let drill = Drill::begin(&SHORT_LOG).await;
     let leader = drill.cluster.leader().await;
     let refused = ["-o", "/dev/null", "-e", "trace=clone,clone3", "-e", "inject=clone,clone3:error=EAGAIN"];

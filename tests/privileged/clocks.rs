@@ -1,19 +1,16 @@
 //! Clocks that are wrong: nothing in a cluster may depend on them.
 //!
 //! libfaketime shows a server another wall clock, which a test sets while the server runs; the monotonic clock goes on
-//! unharmed, or both go too fast or too slow. A time namespace gives a restarted server another monotonic clock. `tests/run` installs what is needed;
-//! `SLOTKEEPER_WITHOUT_CLOCKS=1` accepts in writing that it is not there.
+//! unharmed, or both go too fast or too slow. A time namespace gives a restarted server another monotonic clock.
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use serde_json::json;
 
 use super::cluster::{Cluster, SETTLE};
-use super::drill::{Drill, cluster_document, member, must, term};
+use super::drill::{Drill, cluster_document, lost_task_managers, member, must, term};
 use super::faketime;
-use super::faults::lost_task_managers;
 use super::http::Caller;
 
 const HOUR: i64 = 3_600;
@@ -22,19 +19,6 @@ const DAY: i64 = 24 * HOUR;
 const PATIENT: [&str; 2] = ["--profile", "slow"];
 /// Steps of the wall clock, one a second.
 const STEPS: usize = 8;
-
-/// Whether something that the machine must have is missing, and that is accepted.
-fn is_missing(what: &str, is_here: bool) -> bool {
-    let accepted = std::env::var("SLOTKEEPER_WITHOUT_CLOCKS").is_ok_and(|value| value == "1");
-    assert!(
-        is_here || accepted,
-        "{what} is missing: run `tests/run`, or set SLOTKEEPER_WITHOUT_CLOCKS=1 to go without"
-    );
-    if !is_here {
-        println!("not tried: {what} is missing");
-    }
-    !is_here
-}
 
 /// The wall clock that one server sees.
 struct WallClock {
@@ -83,11 +67,7 @@ async fn wait_until_logged(cluster: &Cluster, number: usize, offset: i64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_wall_clock_changes_a_lease_an_order_or_a_token() {
-    let library = faketime::library();
-    if is_missing("libfaketime", library.is_some()) {
-        return;
-    }
-    let library = library.unwrap_or_default();
+    let library = faketime::library().expect("libfaketime is installed");
     let mut drill = Drill::begin(&PATIENT).await;
     let mut clocks = Vec::new();
     for number in 0..3 {
@@ -132,11 +112,7 @@ fn ahead(cluster: &Cluster, number: usize) -> f64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn clocks_that_run_a_tenth_too_fast_or_too_slow_lose_no_task_manager() {
-    let library = faketime::library();
-    if is_missing("libfaketime", library.is_some()) {
-        return;
-    }
-    let library = library.unwrap_or_default();
+    let library = faketime::library().expect("libfaketime is installed");
     let mut drill = Drill::begin(&PATIENT).await;
     for (number, rate) in RATES.into_iter().enumerate() {
         let pace = format!("FAKETIME=+0 x{rate}");
@@ -185,14 +161,6 @@ const ELSEWHERE: [&str; 8] = [
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_restarts_on_another_monotonic_clock_starts_normally() {
-    let mut tried = Command::new(ELSEWHERE[0]);
-    tried.args(&ELSEWHERE[1..]).args(["readlink", "/proc/self/ns/time"]);
-    let clock = tried.stderr(Stdio::null()).output().map(|output| output.stdout).unwrap_or_default();
-    let own = std::fs::read_link("/proc/self/ns/time").unwrap_or_default();
-    let clock = String::from_utf8_lossy(&clock).trim().to_owned();
-    if is_missing("a time namespace", !clock.is_empty() && own.as_os_str() != clock.as_str()) {
-        return;
-    }
     let mut drill = Drill::begin(&[]).await;
     for of_leader in [true, false] {
         let leader = drill.cluster.leader().await;

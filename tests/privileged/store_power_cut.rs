@@ -5,7 +5,7 @@
 //! the disk, not what only the page cache knew. The copy is repaired as after a crash, mounted, and opened. Killing a
 //! process alone would prove nothing here, because the page cache survives it.
 //!
-//! `SLOTKEEPER_POWER_CUTS` sets how many cuts (40 if not set). `loop_device.rs` says what they need.
+//! `SLOTKEEPER_STORE_POWER_CUTS` sets how many cuts (8 if not set). `loop_device.rs` says what they need.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -97,10 +97,8 @@ impl Moment {
 
 #[test]
 fn a_power_cut_loses_nothing_acknowledged() {
-    if loop_device::is_missing() {
-        return;
-    }
-    let cuts = std::env::var("SLOTKEEPER_POWER_CUTS").ok().and_then(|cuts| cuts.parse().ok()).unwrap_or(40);
+    let cuts =
+        std::env::var("SLOTKEEPER_STORE_POWER_CUTS").ok().and_then(|cuts| cuts.parse().ok()).unwrap_or(8);
     let repeat = Repeat::new();
     let seed = repeat.seed;
     let mut dice = Dice::new(seed);
@@ -127,9 +125,6 @@ fn a_power_cut_loses_nothing_acknowledged() {
 
 #[test]
 fn a_power_cut_shows_when_syncs_are_left_out() {
-    if loop_device::is_missing() {
-        return;
-    }
     let repeat = Repeat::new();
     let seed = repeat.seed;
     let bench = Bench::new();

@@ -1,7 +1,6 @@
 //! File systems in files, mounted through a loop device, for faults that need a file system of their own.
 //!
-//! Without root, loop devices and the tools of ext4 the tests fail, because a fault that is not tried is not survived;
-//! `SLOTKEEPER_WITHOUT_LOOP=1` accepts that in writing. Shared by `tests/storage` and `tests/durability`.
+//! Needs root, loop devices and the ext4 tools.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -82,23 +81,4 @@ impl Drop for Mounted {
 pub fn make_image(image: &Path, bytes: u64) -> Result<(), String> {
     File::create(image).unwrap().set_len(bytes).unwrap();
     run("mkfs.ext4", &["-q", "-F", "-m", "0", text(image)])
-}
-
-/// Whether these tests cannot be made and that is accepted.
-pub fn is_missing() -> bool {
-    let room = tempfile::tempdir().unwrap();
-    let image = room.path().join("disk.img");
-    let tried = make_image(&image, 16 << 20)
-        .and_then(|()| Mounted::new(&image, room.path().join("mounted")).map(drop));
-    let accepted = std::env::var("SLOTKEEPER_WITHOUT_LOOP").is_ok_and(|value| value == "1");
-    match tried {
-        Ok(()) => false,
-        Err(reason) if accepted => {
-            println!("not tried: {reason}");
-            true
-        }
-        Err(reason) => panic!(
-            "this test needs root, loop devices and ext4 tools: {reason}; set SLOTKEEPER_WITHOUT_LOOP=1 to go without"
-        ),
-    }
 }

@@ -11,7 +11,6 @@ use super::cluster::SETTLE;
 use super::drill::{Drill, cluster_document};
 use super::http::Caller;
 use super::strace::Strace;
-use super::tools::strace_is_here;
 
 /// Elections are due after 200 to 300 ms of silence.
 const LONGER_THAN_AN_ELECTION: Duration = Duration::from_millis(350);
@@ -37,9 +36,6 @@ fn slow_syncs(trace: &Path) -> usize {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_leader_and_no_session_changes_while_every_sync_takes_longer_than_an_election() {
-    if !strace_is_here() {
-        return;
-    }
     let drill = Drill::begin(&[]).await;
     let (tracer, trace) = slow_down(&drill, &[0, 1, 2], LONGER_THAN_AN_ELECTION);
     let mut caller = Caller::new(&drill.cluster.api_addrs(), 0);
@@ -66,9 +62,6 @@ async fn no_leader_and_no_session_changes_while_every_sync_takes_longer_than_an_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_go_on_while_every_sync_of_the_leader_takes_a_second() {
-    if !strace_is_here() {
-        return;
-    }
     let drill = Drill::begin(&[]).await;
     let leader = drill.cluster.leader().await;
     let (tracer, trace) = slow_down(&drill, &[leader], Duration::from_secs(1));

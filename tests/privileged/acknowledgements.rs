@@ -10,7 +10,6 @@ use super::http::Caller;
 use super::program;
 use super::proof::{self, Traced};
 use super::strace::Strace;
-use super::tools::strace_is_here;
 
 const CLIENTS: usize = 4;
 const REQUESTS_OF_EACH: usize = 25;
@@ -25,9 +24,6 @@ const TRACING: [&str; 5] = [
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_acknowledged_before_a_majority_has_synced_it() {
-    if !strace_is_here() {
-        return;
-    }
     let _turn = turn().await;
     let mut cluster = Cluster::start(program::path(), 3, &["--profile", "slow"]).await;
     let mut caller = Caller::new(&cluster.api_addrs(), 0);
