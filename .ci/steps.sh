@@ -1,0 +1,209 @@
+# shellcheck shell=bash
+#
+# The steps of both CI tiers: step NAME is the function step_NAME. Sourced by .ci/driver.sh; the counts come from .ci/run or .ci/full.
+
+# The simulations of the full tier, each with its number of seeds.
+declare -A SIMULATIONS=(
+  [jobs_and_task_managers_get_what_they_were_told_whoever_leads]=500
+  [nobody_is_told_anything_else_where_the_trouble_is_brief]=4500
+  [nothing_acknowledged_is_lost_and_all_is_well_after_the_last_fault]=500
+)
+
+# Runs a test command with the seed and the counts of this tier.
+seeded() { env SLOTKEEPER_FIRST_SEED="$CI_SEED" ${COUNTS[@]+"${COUNTS[@]}"} "$@"; }
+
+step_tools() {
+  install_missing git:git shellcheck:shellcheck curl:curl jq:jq ping:iputils-ping ip:iproute2 nft:nftables strace:strace \
+    mkfs.ext4:e2fsprogs mount:mount nsenter:util-linux unshare:util-linux faketime:faketime g++:g++ readelf:binutils
+  if ! cargo fmt --version || ! cargo clippy --version; then rustup component add rustfmt clippy; fi
+}
+
+# The full tier leaves the unit tests to the step `unit`.
+step_build-tests() {
+  if [ "$TIER" = run ]; then
+    cargo test --locked --no-run
+  else
+    cargo build --locked --config "profile.dev.package.slotkeeper.opt-level=$TEST_OPT_LEVEL" --example slotkeeper-chaos --test '*'
+  fi
+}
+
+# The test command of the README.
+step_cargo-test() { seeded cargo test --locked --no-fail-fast; }
+
+# Optimising the unit tests' own copy of the library takes four times as long as they run.
+step_unit() { seeded cargo test --locked --lib; }
+
+# All test programs of `cargo test`, without the long simulations.
+step_test() {
+  local name arguments=()
+  for name in $(cargo metadata --locked --no-deps --format-version 1 | jq -r '.packages[].targets[] | select(.kind == ["test"] and .test).name'); do
+    arguments+=(--test "$name")
+  done
+  arguments+=(--no-fail-fast --)
+  for name in "${!SIMULATIONS[@]}"; do arguments+=("--skip=$name"); done
+  seeded tests/run --locked "${arguments[@]}"
+}
+
+step_privileged() { seeded tests/run-privileged --locked; }
+
+# One after the other, because each uses all processors.
+step_simulation() {
+  local name
+  for name in "${!SIMULATIONS[@]}"; do
+    grep -q "^fn $name()" tests/simulation/main.rs || { say "there is no simulation $name"; return 1; }
+    seeded SLOTKEEPER_SEEDS="${SIMULATIONS[$name]}" tests/run --locked --test simulation -- --exact "$name"
+  done
+}
+
+step_format() {
+  cargo fmt --check
+  cargo fmt --check --manifest-path fuzz/Cargo.toml
+  cargo fmt --check --manifest-path benches/lab/Cargo.toml
+}
+
+step_lint() {
+  cargo clippy --locked --all-targets -- -D warnings
+  # `--all-targets` leaves out a test with `test = false`.
+  cargo clippy --locked --test privileged -- -D warnings
+}
+
+# The program without debug assertions, as users build it, and the laboratory, which is a workspace of its own.
+step_lint-more() {
+  cargo clippy --locked --bins --config 'profile.dev.package.slotkeeper.debug-assertions=false' -- -D warnings
+  export CARGO_TARGET_DIR="$BUILT/lab"
+  cargo clippy --locked --all-targets --manifest-path benches/lab/Cargo.toml -- -D warnings
+  cargo test --quiet --locked --manifest-path benches/lab/Cargo.toml
+}
+
+step_documentation() { RUSTDOCFLAGS="-D warnings" cargo doc --locked --no-deps; }
+
+# conda-forge has a binary. Otherwise it is compiled unoptimised, because it runs for only a second.
+install_cargo_deny() {
+  local tools="$BUILT/tools"
+  command -v cargo-deny >/dev/null && return
+  if command -v micromamba >/dev/null && micromamba create --yes --quiet --prefix "$tools" --channel conda-forge cargo-deny; then
+    PATH="$tools/bin:$PATH"
+  else
+    CARGO_PROFILE_DEV_DEBUG=0 cargo install --locked --debug cargo-deny
+  fi
+}
+
+# The advisories need a copy of the RustSec database, which cargo-deny keeps below Cargo's home once it could fetch it.
+step_dependencies() {
+  local databases="${CARGO_HOME:-$HOME/.cargo}/advisory-dbs"
+  install_cargo_deny
+  cargo deny --version
+  cargo deny --locked check --hide-inclusion-graph bans licenses sources
+  if compgen -G "$databases/advisory-db-*" >/dev/null; then
+    cargo deny --offline --locked check --hide-inclusion-graph advisories
+  else
+    not_done ADVISORIES "no copy of the RustSec database on this machine"
+  fi
+}
+
+# Every bash script. The files that the two tiers source are checked with them.
+step_scripts() {
+  local scripts
+  mapfile -t scripts < <(grep -rlE --exclude-dir=target '^(#!/usr/bin/env bash|# shellcheck shell=bash)' benches chaos docker tests)
+  shellcheck --external-sources "${scripts[@]}"
+  shellcheck --external-sources --check-sourced .ci/run .ci/full
+}
+
+# `cargo install --git` reads every manifest in the repository and refuses if more than one package has a binary.
+step_package() {
+  local binaries
+  binaries=$(find . -name target -prune -o -name Cargo.toml -print0 |
+    xargs -0 -n 1 cargo metadata --no-deps --format-version 1 --manifest-path | jq -r '.packages[].targets[] | select(.kind == ["bin"]).name')
+  [ "$binaries" = slotkeeper ] || { say "the only binary must be slotkeeper; make the others examples: $binaries"; return 1; }
+  cargo package --locked --allow-dirty --no-verify
+}
+
+# Installs from the packaged crate, which also shows that the package has every file that the build reads.
+step_install() {
+  local work="$BUILT/install" program
+  program="$work/root/bin/slotkeeper"
+  rm -rf "$work/root" "$work/crate" "$work/package"
+  mkdir -p "$work/crate"
+  cargo package --locked --allow-dirty --no-verify --target-dir "$work"
+  tar -xzmf "$work"/package/slotkeeper-*.crate -C "$work/crate" --strip-components 1
+  cargo install --locked --path "$work/crate" --root "$work/root" --target-dir "$work/build"
+  [ "$(ls "$work/root/bin")" = slotkeeper ] || { say "more than slotkeeper was installed"; return 1; }
+  readelf --sections --wide "$program" >"$work/sections"
+  if grep -E '\.debug_(info|line)' "$work/sections"; then say "the installed program has debug information"; return 1; fi
+  "$program" --version
+  du -h "$program"
+}
+
+# One fault on real processes in network namespaces.
+step_partition() {
+  if [ "$(id -u)" != 0 ] || ! chaos/doctor --need netns,nft,http; then
+    not_done PARTITION "this machine can not cut networks (see the table above)"
+    return
+  fi
+  chaos/scenario partition-leader --target local --seed "$CI_SEED" "${SCENARIO[@]}"
+}
+
+# Whether there is the source of the program that a cluster is upgraded from.
+has_baseline() { git cat-file -e "$(chaos/upgrade --baseline)^{commit}" 2>/dev/null; }
+
+step_build-upgrade() { ! has_baseline || chaos/upgrade --build; }
+
+# A cluster of the program before this one gets this one, server by server under load, and one of them goes back.
+step_upgrade() {
+  if ! has_baseline; then
+    not_done HISTORY "this source has no history back to what a cluster is upgraded from (git fetch --unshallow)"
+    return
+  fi
+  if [ "$(id -u)" != 0 ] || ! chaos/doctor --need netns,http; then
+    not_done UPGRADE "this machine can not run servers in namespaces (see the table above)"
+    return
+  fi
+  chaos/upgrade ${UPGRADE[@]+"${UPGRADE[@]}"}
+}
+
+# The released CLI, agent and Rust program against this version.
+step_compatibility() {
+  local status=0
+  tests/compatibility/run || status=$?
+  [ "$status" = 3 ] || return "$status"
+  not_done COMPATIBILITY "the git history or the Rust program that was written against the release is missing"
+}
+
+# Random faults with a linearizability check. Three storms have every kind of fault; the seed selects the first.
+step_storms() {
+  if [ "$(id -u)" != 0 ] || ! chaos/doctor --need netns,nft,tap,tbf,stop,attach,faketime; then
+    not_done STORMS "this machine can not make the faults (see the table above)"
+    return
+  fi
+  chaos/linearizability --ci --runs "$STORM_RUNS" --seed "$CI_SEED"
+}
+
+# The time to the next acknowledged write after the leader is killed, and after all three servers are.
+step_failover() {
+  "$CHAOS_BIN" failover-time --runs "$KILLED_LEADERS" --signal kill --median-within 2s --all-within 4s
+  "$CHAOS_BIN" failover-time --runs "$KILLED_CLUSTERS" --signal kill-all --all-within 5s
+}
+
+step_build-planted() { chaos/planted-bugs --build; }
+
+# The simulations must find known bugs. The seeds are fixed, because not every range of seeds finds every bug.
+step_planted() { chaos/planted-bugs "${PLANTED[@]}"; }
+
+step_build-fuzz() { chaos/fuzz --build; }
+
+step_fuzz() { chaos/fuzz --seconds "$FUZZ_SECONDS" --seed "$CI_SEED"; }
+
+# Twice and ten times the capacity, twelve thousand idle and slow connections, a greedy tenant: nothing is lost, broken or unbounded, and a good
+# part of the capacity is served all the time.
+step_overload() { benches/overload --clients 2000 --seconds 4 --factors 2,10 --turns 1 --without-speed-bars; }
+
+# The image, the cluster and one fault in containers.
+step_containers() {
+  if ! timeout 10 docker info >/dev/null 2>&1; then
+    not_done CONTAINERS "no Docker engine answers here; the image, the compose file and the fault in containers were not tried"
+    return
+  fi
+  trap 'docker/compose-down' EXIT
+  SLOTKEEPER_BINARY="$SLOTKEEPER_BIN" docker/compose-up
+  chaos/scenario kill --target compose --seed "$CI_SEED" "${SCENARIO[@]}"
+}
