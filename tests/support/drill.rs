@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::{Value, json};
 use slotkeeper::server::exit;
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -27,6 +28,10 @@ static TURNS: Semaphore = Semaphore::const_new(2);
 
 /// For tests that have a cluster and no workload; they keep it for as long as the cluster.
 pub async fn turn() -> SemaphorePermit<'static> {
+    // The usual soft limit of 1,024 open files is too low for the connections of a thousand TaskManagers.
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })
+        .expect("a process may raise its soft limit");
     TURNS.acquire().await.expect("nobody closes it")
 }
 
