@@ -10,6 +10,7 @@ use super::constraints::{Constraint, ConstraintMembers};
 use super::objects::{object_only, unique_map};
 use super::reasons::RefusalReasonCount;
 use super::resources::Profile;
+use super::tolerant::{self, Fallback};
 use super::units::{DurationText, Timestamp};
 use crate::domain::ids::{
     AllocationId, FencingToken, JobId, JobMasterId, Name, RequirementName, Revision, StrategyName,
@@ -97,6 +98,11 @@ pub enum AllocationState {
     Active,
 }
 
+impl Fallback for AllocationState {
+    /// The slot is still held. An agent keeps its work running and confirms it, which is idempotent.
+    const FALLBACK: Self = Self::Pending;
+}
+
 /// A slot that a job holds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(example = json!({
@@ -119,11 +125,13 @@ pub struct Allocation {
     /// Which slot there.
     pub slot_index: u32,
     /// What the slot has.
+    #[serde(deserialize_with = "tolerant::profile")]
     pub profile: Profile,
     /// What the holder shows; a TaskManager refuses lower ones for the same slot.
     #[schema(value_type = u64)]
     pub fencing_token: FencingToken,
     /// Whether it is confirmed.
+    #[serde(deserialize_with = "tolerant::value")]
     pub state: AllocationState,
     /// The requirement line that it serves, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -149,6 +157,7 @@ pub struct EndedAllocation {
     #[schema(value_type = u64)]
     pub fencing_token: FencingToken,
     /// Always `ended`.
+    #[serde(deserialize_with = "tolerant::value")]
     pub state: Ended,
     /// Why, for example `released` or `task_manager_lost`.
     pub reason: String,
@@ -171,14 +180,19 @@ pub enum Ended {
     Ended,
 }
 
+impl Fallback for Ended {
+    const FALLBACK: Self = Self::Ended;
+}
+
 /// One allocation, alive or ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(untagged)]
 pub enum AllocationDetails {
-    /// It is held.
-    Living(Allocation),
+    // Tried first: `state` does not tell the two apart for a tolerant reader, and only this one has `ended_at`.
     /// It is over.
     Ended(EndedAllocation),
+    /// It is held.
+    Living(Allocation),
 }
 
 /// The answer to an [`AllocationRequest`].

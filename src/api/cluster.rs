@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::tolerant::{self, Fallback};
 use crate::domain::ids::{ClusterId, Revision};
 
 /// Whether a member votes.
@@ -13,6 +14,11 @@ pub enum MemberRole {
     Voter,
     /// It receives the log and does not count.
     Learner,
+}
+
+impl Fallback for MemberRole {
+    /// The member is not counted on for a quorum.
+    const FALLBACK: Self = Self::Learner;
 }
 
 /// What a member is doing, as far as the answering node knows.
@@ -31,6 +37,11 @@ pub enum MemberState {
     Unreachable,
 }
 
+impl Fallback for MemberState {
+    /// The member is not taken to be healthy.
+    const FALLBACK: Self = Self::Unreachable;
+}
+
 /// One member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Member {
@@ -41,8 +52,10 @@ pub struct Member {
     /// Where it speaks Raft.
     pub peer_addr: String,
     /// Whether it votes.
+    #[serde(deserialize_with = "tolerant::value")]
     pub role: MemberRole,
     /// What it is doing.
+    #[serde(deserialize_with = "tolerant::value")]
     pub state: MemberState,
     /// The last log entry that it has applied; null if it did not answer.
     pub applied_index: Option<u64>,
@@ -109,6 +122,7 @@ pub struct MemberChanged {
     /// Where it speaks Raft.
     pub peer_addr: String,
     /// Whether it votes; null if it is no member any more.
+    #[serde(default, deserialize_with = "tolerant::optional_value")]
     pub role: Option<MemberRole>,
 }
 

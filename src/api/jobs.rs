@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::resources::Used;
+use super::tolerant::{self, Fallback};
 use super::units::{DurationText, Timestamp};
 use crate::domain::ids::{Epoch, JobId, JobMasterId, QueueName, RequirementVersion, Revision};
 
@@ -61,6 +62,11 @@ pub enum JobState {
     Finished,
 }
 
+impl Fallback for JobState {
+    /// The job may hold slots, so a caller must not replace it without asking.
+    const FALLBACK: Self = Self::Running;
+}
+
 /// Why a job ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
@@ -83,9 +89,11 @@ pub struct Job {
     /// Higher goes first.
     pub priority: i32,
     /// Whether it may hold slots.
+    #[serde(deserialize_with = "tolerant::value")]
     pub state: JobState,
     /// Why it ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "tolerant::value_if_known")]
     pub end_reason: Option<JobEndReason>,
     /// When it ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]

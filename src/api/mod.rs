@@ -23,6 +23,7 @@ pub mod requirements;
 pub mod resources;
 pub mod settings;
 pub mod task_managers;
+mod tolerant;
 pub mod units;
 
 /// The ids that the shapes are made of, for users of the shapes.

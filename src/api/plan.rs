@@ -7,6 +7,7 @@ use super::allocations::{AllocationMode, AllocationRequest, Preference};
 use super::constraints::{Constraint, ConstraintMembers};
 use super::reasons::RefusalReasonCount;
 use super::resources::Profile;
+use super::tolerant::{self, Fallback};
 use super::units::DurationText;
 use crate::domain::ids::{JobId, JobMasterId, Revision, StrategyName, TaskManagerId};
 
@@ -78,6 +79,10 @@ pub enum PlanDecision {
     Refused,
 }
 
+impl Fallback for PlanDecision {
+    const FALLBACK: Self = Self::Refused;
+}
+
 /// Where one slot would go.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PlannedSlot {
@@ -85,6 +90,7 @@ pub struct PlannedSlot {
     #[schema(value_type = String)]
     pub task_manager_id: TaskManagerId,
     /// What the slot would have.
+    #[serde(deserialize_with = "tolerant::profile")]
     pub profile: Profile,
 }
 
@@ -92,6 +98,7 @@ pub struct PlannedSlot {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Plan {
     /// What would be decided.
+    #[serde(deserialize_with = "tolerant::value")]
     pub decision: PlanDecision,
     /// Where the slots would go.
     pub placements: Vec<PlannedSlot>,

@@ -43,6 +43,14 @@ macro_rules! problem_codes {
                 }
             }
 
+            /// The text of the page about `code`. A code without a page does not compile.
+            pub(crate) fn page_text(code: &str) -> Option<&'static str> {
+                match code {
+                    $($text => Some(include_str!(concat!("../../docs/errors/", $text, ".md"))),)*
+                    _ => None,
+                }
+            }
+
             /// The HTTP status.
             pub fn status(self) -> u16 {
                 match self {
@@ -258,7 +266,11 @@ impl Problem {
 
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} ({})", self.detail, self.code)
+        let code = match self.page.strip_prefix(PROBLEM_PAGE_PREFIX) {
+            Some(sent) if self.code == ProblemCode::Unknown => sent,
+            _ => self.code.as_str(),
+        };
+        write!(f, "{} ({code})", self.detail)
     }
 }
 

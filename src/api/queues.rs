@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::resources::{Ceiling, Used};
+use super::tolerant::{self, Fallback};
 use crate::domain::ids::{QueueName, Revision};
 
 /// Whether a queue takes new grants.
@@ -15,6 +16,11 @@ pub enum QueueState {
     Running,
     /// It does not; what is granted stays.
     Stopped,
+}
+
+impl Fallback for QueueState {
+    /// Existing grants stay, and no new ones are expected.
+    const FALLBACK: Self = Self::Stopped;
 }
 
 /// Puts a queue: creates it, or replaces its configuration as a whole.
@@ -36,8 +42,10 @@ pub struct Queue {
     #[schema(value_type = String)]
     pub name: QueueName,
     /// The hard ceiling.
+    #[serde(deserialize_with = "tolerant::ceiling")]
     pub maximum: Ceiling,
     /// Whether it takes new grants.
+    #[serde(deserialize_with = "tolerant::value")]
     pub state: QueueState,
     /// What its jobs hold.
     pub used: Used,

@@ -8,6 +8,7 @@ use super::constraints::{Constraint, ConstraintMembers};
 use super::objects::object_only;
 use super::reasons::RefusalReasonCount;
 use super::resources::Profile;
+use super::tolerant;
 use crate::domain::ids::{JobId, JobMasterId, RequirementName, RequirementVersion, StrategyName};
 
 /// One line of what a job wants.
@@ -67,6 +68,7 @@ pub struct RequirementStatus {
     #[schema(value_type = String)]
     pub name: RequirementName,
     /// What each slot must have; null is the default slot of the TaskManager.
+    #[serde(default, deserialize_with = "tolerant::optional_profile")]
     pub profile: Option<Profile>,
     /// The least that is useful.
     pub min: u32,
@@ -82,6 +84,7 @@ pub struct RequirementStatus {
     /// All of these must hold.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<ConstraintMembers>)]
+    #[serde(deserialize_with = "tolerant::constraints")]
     pub constraints: Vec<Constraint>,
 }
 

@@ -8,6 +8,7 @@ use utoipa::ToSchema;
 use super::allocations::Allocation;
 use super::objects::{object_only, unique_map};
 use super::resources::Profile;
+use super::tolerant::{self, Fallback};
 use super::units::{DurationText, Timestamp};
 use crate::domain::ids::{
     AllocationId, Epoch, Generation, Name, Revision, TaskManagerId, TaskManagerSession,
@@ -194,6 +195,11 @@ pub enum TaskManagerState {
     Lost,
 }
 
+impl Fallback for TaskManagerState {
+    /// Existing slots stay, and no new ones are expected.
+    const FALLBACK: Self = Self::Cordoned;
+}
+
 impl TaskManagerState {
     /// All states, in the order of the documentation.
     pub const ALL: [Self; 5] = [Self::Active, Self::Cordoned, Self::Draining, Self::Drained, Self::Lost];
@@ -228,6 +234,7 @@ pub struct TaskManager {
     /// Where jobs reach it.
     pub address: String,
     /// Whether it takes new slots.
+    #[serde(deserialize_with = "tolerant::value")]
     pub state: TaskManagerState,
     /// When a drain releases the rest.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -242,10 +249,13 @@ pub struct TaskManager {
     /// Of those, free; 0 where it is lost.
     pub slots_free: u64,
     /// All there is.
+    #[serde(deserialize_with = "tolerant::profile")]
     pub total_profile: Profile,
     /// What of it is free.
+    #[serde(deserialize_with = "tolerant::profile")]
     pub free_profile: Profile,
     /// What a default slot has.
+    #[serde(deserialize_with = "tolerant::profile")]
     pub slot_profile: Profile,
     /// What it is like.
     #[schema(value_type = BTreeMap<String, String>)]

@@ -15,6 +15,10 @@ use crate::domain::LogicalTime;
 
 pub use crate::consensus::{Recovery, RecoveryError, RecoverySource};
 
+// The name of the first release.
+#[doc(hidden)]
+pub use self::RecoverySource as Survivor;
+
 /// Make a new cluster from the disks that are left, when a majority is lost for good
 ///
 /// Takes the longest log among the directories that are left, fills what damage has taken from it out of the others, and writes a new data directory with a new cluster id,

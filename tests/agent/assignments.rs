@@ -92,3 +92,21 @@ async fn a_slot_that_can_not_be_cleaned_takes_nothing_new_until_a_later_stop_suc
     until("the slot serves again", || stage.confirmed().contains(&id(3))).await;
     assert!(!stage.hooks.has("start 2"));
 }
+
+#[tokio::test]
+async fn work_goes_on_when_a_later_server_sends_unknown_values_and_members() {
+    let later = |number, slot_index| {
+        let mut allocation = allocation(number, slot_index);
+        allocation["state"] = "later_value".into();
+        allocation["profile"]["later_member"] = 1.into();
+        allocation["later_member"] = 1.into();
+        allocation
+    };
+    let stage = Stage::with(vec![allocation(1, 0)]).await;
+    let agent = stage.settled_agent().await;
+    stage.assign(vec![later(1, 0), later(2, 1)]);
+    until("the second is confirmed", || stage.confirmed().contains(&id(2))).await;
+    stage.more_heartbeats(3).await;
+    assert_eq!(running(&agent.view()), 2);
+    assert_eq!(stage.hooks.calls(), ["start 1", "start 2"]);
+}

@@ -39,43 +39,10 @@ pub(crate) async fn get_index() -> Answer<Index> {
     responses((status = 200, content_type = "text/markdown", body = String)))]
 pub(crate) async fn get_error_page(path: PathParameters) -> Result<Response, Refusal> {
     let code: String = path.get("code")?;
-    let page =
-        page(&code).ok_or_else(|| Refusal::new(ProblemCode::NotFound, "there is no such problem code"))?;
+    let page = ProblemCode::page_text(&code)
+        .ok_or_else(|| Refusal::new(ProblemCode::NotFound, "there is no such problem code"))?;
     let mut response = Body::from(page).into_response();
     let media_type = HeaderValue::from_static("text/markdown; charset=utf-8");
     response.headers_mut().insert(header::CONTENT_TYPE, media_type);
     Ok(response)
-}
-
-macro_rules! pages {
-    ($($code:literal)*) => {
-        /// The page about `code`.
-        fn page(code: &str) -> Option<&'static str> {
-            match code {
-                $($code => Some(include_str!(concat!("../../../docs/errors/", $code, ".md"))),)*
-                _ => None,
-            }
-        }
-    };
-}
-
-pages! {
-    "invalid_request" "cross_site_request" "not_found" "unknown_task_manager" "unknown_job" "unknown_allocation"
-    "unknown_queue" "unknown_member" "method_not_allowed" "request_timeout" "stale_epoch" "stale_version"
-    "version_reused" "stale_job_master" "job_holds_slots" "insufficient_resources" "queue_in_use"
-    "queue_above_maximum" "queue_protected" "limit_reached" "membership_conflict" "place_taken"
-    "body_too_large" "idempotency_key_reused" "overloaded" "idempotency_table_full" "internal_error" "no_leader" "leadership_lost"
-    "disk_full" "shutting_down" "outcome_unknown" "revision_timeout"
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_problem_code_has_a_page() {
-        for code in ProblemCode::ALL {
-            assert!(page(code.as_str()).is_some(), "{code} has no page");
-        }
-    }
 }
