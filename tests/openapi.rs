@@ -1,6 +1,6 @@
 //! The OpenAPI document: stored as it is served, complete, and in step with the contract and the problem codes.
 //!
-//! `SLOTKEEPER_UPDATE=1 cargo test --test openapi` writes `docs/openapi.json` anew.
+//! `tests/regenerate` writes `docs/openapi.json` anew.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -33,11 +33,11 @@ fn operations(document: &Value) -> Vec<(String, &Value)> {
 fn the_stored_document_is_the_one_that_is_served() {
     let stored = root().join("docs/openapi.json");
     let served = slotkeeper::http::openapi_json();
-    if std::env::var_os("SLOTKEEPER_UPDATE").is_some() {
+    if std::env::var("SLOTKEEPER_REGENERATE").is_ok_and(|value| value == "1") {
         fs::write(&stored, served).unwrap();
     }
     let text = fs::read_to_string(&stored).unwrap_or_default();
-    assert!(text == served, "docs/openapi.json is old; run SLOTKEEPER_UPDATE=1 cargo test --test openapi");
+    assert!(text == served, "docs/openapi.json is old; run tests/regenerate");
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! The stored seeds of the fuzz targets: one line of hexadecimal each, in `fuzz/seeds/TARGET.txt`.
 //!
-//! They come from the golden bytes and from random runs. `SLOTKEEPER_WRITE_SEEDS=1 cargo test --test bad_input seeds` writes
+//! They come from the golden bytes and from random runs. `tests/regenerate` writes
 //! them anew, so that a new command is among them once the generator knows it.
 
 use std::fmt::Write as _;
@@ -28,7 +28,7 @@ const SEEDS_BYTES_MAX: u64 = 300 << 10;
 
 #[test]
 fn the_stored_seeds_are_what_their_targets_read() {
-    if std::env::var("SLOTKEEPER_WRITE_SEEDS").is_ok_and(|value| value == "1") {
+    if std::env::var("SLOTKEEPER_REGENERATE").is_ok_and(|value| value == "1") {
         write_all();
     }
     let stored = TARGETS.iter().map(|target| std::fs::metadata(path(target)).unwrap().len());

@@ -8,6 +8,7 @@ mod cluster;
 mod failures;
 mod jobs;
 mod queues_and_settings;
+mod reference;
 mod requirements;
 mod run;
 #[path = "../../src/client/tests/scripted_server.rs"]

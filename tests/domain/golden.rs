@@ -4,7 +4,7 @@
 //! never change: a node of this release must read what a node of the last one wrote, and the encoding carries no
 //! names that would notice a swap. `tests/golden/log-*.txt` hold a log, its chain hash and its state hash: the same
 //! records must lead to the same state for ever. New lines and logs are written by
-//! `SLOTKEEPER_WRITE_GOLDEN=1 cargo test --test domain golden`, which never touches what is there.
+//! `tests/regenerate`, which never touches what is there.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -15,8 +15,7 @@ use slotkeeper::domain::*;
 use crate::examples;
 use crate::story;
 
-const HOW_TO_ADD: &str =
-    "to append what is new, run: SLOTKEEPER_WRITE_GOLDEN=1 cargo test --test domain golden";
+const HOW_TO_ADD: &str = "to append what is new, run: tests/regenerate";
 const WHY_NOT: &str = "variants are append-only and fields of stored types do not change; to change a meaning, append \
     a new variant, or raise the version of the format and read both (docs/invariants.md, section Stored bytes)";
 
@@ -25,7 +24,7 @@ fn folder() -> PathBuf {
 }
 
 fn may_write() -> bool {
-    std::env::var_os("SLOTKEEPER_WRITE_GOLDEN").is_some()
+    std::env::var("SLOTKEEPER_REGENERATE").is_ok_and(|value| value == "1")
 }
 
 fn hex(bytes: &[u8]) -> String {

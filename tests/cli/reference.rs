@@ -1,0 +1,48 @@
+//! `docs/cli-reference.md` is the help of every verb. `tests/regenerate` rewrites it.
+
+use crate::run::{program, run_command};
+
+const INTRODUCTION: &str = "# Command-line reference\n\n\
+    `tests/regenerate` generates this page from the program's help. [cli.md](cli.md) explains output, retries and exit statuses.\n";
+const GLOBAL_OPTIONS: &str = "\nOptions of all verbs:\n";
+
+async fn help(verb: &str) -> String {
+    let mut command = program(&verb.split_whitespace().chain(["-h"]).collect::<Vec<_>>());
+    command.env("COLUMNS", "120");
+    run_command(command).await.assert_status(0).out.clone()
+}
+
+fn verbs_in(help: &str) -> Vec<&str> {
+    let listed =
+        help.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
+    // A wrapped description is indented further.
+    let names = listed.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+    names.filter(|name| !name.is_empty() && *name != "help").collect()
+}
+
+/// The options of all verbs are shown once, with the program itself.
+fn without_global_options(help: &str) -> String {
+    let Some((before, options)) = help.split_once(GLOBAL_OPTIONS) else { return help.to_owned() };
+    options.split_once("\n\n").map_or_else(|| before.to_owned(), |(_, after)| format!("{before}\n{after}"))
+}
+
+#[tokio::test]
+async fn the_reference_is_the_help_of_every_verb() {
+    let mut reference = INTRODUCTION.to_owned();
+    let mut verbs = vec![String::new()];
+    while let Some(verb) = verbs.pop() {
+        let help = help(&verb).await;
+        verbs.extend(verbs_in(&help).iter().rev().map(|below| format!("{verb} {below}")));
+        let shown = if verb.is_empty() { help } else { without_global_options(&help) };
+        let lines: Vec<_> = shown.lines().map(str::trim_end).collect();
+        reference += &format!("\n## slotkeeper{verb}\n\n```text\n{}\n```\n", lines.join("\n"));
+    }
+    assert!(reference.contains("## slotkeeper jobs put\n"), "the verbs were not found");
+
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/cli-reference.md");
+    if std::env::var("SLOTKEEPER_REGENERATE").is_ok_and(|value| value == "1") {
+        std::fs::write(path, &reference).unwrap();
+    }
+    let stored = std::fs::read_to_string(path).unwrap_or_default();
+    assert!(stored == reference, "docs/cli-reference.md is old; run tests/regenerate");
+}
