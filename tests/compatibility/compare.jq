@@ -1,0 +1,15 @@
+# Prints each value in the transcript $old that the transcript $new lacks or has changed. $new may hold more.
+
+# Members that differ from run to run. Only their types are compared.
+def varies: IN(
+  "allocation_id", "SLOTKEEPER_ALLOCATION_ID", "released", "cluster_id", "session_id", "epoch", "generation", "term", "hash",
+  "revision", "changed_in_revision", "changed_in_revisions", "applied_index", "last_log_index", "lag",
+  "created_at", "finished_at", "registered_at", "drain_deadline", "last_heartbeat_ago_ms",
+  "bench");
+
+($old | add) as $old | ($new | add) as $new
+| $old | paths(type | IN("object", "array") | not) as $path
+| ($old | getpath($path)) as $was
+| (try ($new | getpath($path[:-1]) | if has($path[-1]) then [.[$path[-1]]] else [] end) catch []) as $found
+| select($found == [] or if any($path[]; varies) then ($was | type) != ($found[0] | type) else $was != $found[0] end)
+| "\($path | map(tostring) | join(" / ")): \($was | tojson) is now \(if $found == [] then "missing" else $found[0] | tojson end)"
