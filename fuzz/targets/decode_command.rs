@@ -1,11 +1,12 @@
 //! Fuzzes log records that have a valid checksum. Each is rejected or survives a round trip.
 #![no_main]
 
-use slotkeeper::codec;
-use slotkeeper::replica::{RECORD_FORMAT, open, seal};
+use slotkeeper::codec::{self, FeatureLevel};
+use slotkeeper::replica::{open, record_format, seal};
 
 libfuzzer_sys::fuzz_target!(|content: &[u8]| {
-    if let Ok(record) = open(&codec::seal_bytes(RECORD_FORMAT, content)) {
+    for level in (1..=FeatureLevel::NEWEST.0).map(FeatureLevel) {
+        let Ok(record) = open(&codec::seal_bytes(record_format(level), content)) else { continue };
         assert_eq!(
             open(&seal(&record)).as_ref(),
             Ok(&record),

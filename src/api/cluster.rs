@@ -65,6 +65,10 @@ pub struct Member {
     pub lag: Option<u64>,
     /// The hash of its state, with the revision that it belongs to; null if it did not answer.
     pub state_hash: Option<StateHash>,
+    /// The version of the program that it runs; null if it did not answer.
+    pub release: Option<String>,
+    /// The highest feature level that it supports; null if it did not answer.
+    pub feature_level_max: Option<u16>,
 }
 
 /// A hash of the whole state; equal on two replicas at one revision.
@@ -87,8 +91,32 @@ pub struct Cluster {
     pub leader_id: Option<u64>,
     /// The term.
     pub term: u64,
+    /// The stored formats and features in use. It rises only through `POST /v1/cluster/finalize-upgrade`.
+    #[serde(default = "first_level")]
+    pub feature_level: u16,
     /// All members, by node id.
     pub members: Vec<Member>,
+}
+
+fn first_level() -> u16 {
+    1
+}
+
+impl Cluster {
+    /// The level to which `finalize-upgrade` would raise the cluster, once every member supports a higher one.
+    pub fn finalizable_level(&self) -> Option<u16> {
+        let common = self.members.iter().map(|member| member.feature_level_max).min()??;
+        (common > self.feature_level).then_some(common)
+    }
+}
+
+/// The cluster is at the newest feature level.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct UpgradeFinalized {
+    /// The level now.
+    pub feature_level: u16,
+    /// The level before this request; the same if there was nothing to do.
+    pub previous_feature_level: u16,
 }
 
 /// A node that is to join as a learner.

@@ -123,6 +123,10 @@ problem_codes! {
     MembershipConflict = "membership_conflict", 409, true, "The membership can not change like this now";
     /// A member was to lose its place and keeps it.
     PlaceTaken = "place_taken", 409, false, "The place of this member can not be had";
+    /// The request needs a higher feature level.
+    UpgradeNotFinalized = "upgrade_not_finalized", 409, false, "The upgrade of the cluster is not finalized";
+    /// A member is older or unreachable, so the feature level stays.
+    UpgradeBlocked = "upgrade_blocked", 409, false, "A member is not upgraded or does not answer";
     /// More bytes than the limit.
     BodyTooLarge = "body_too_large", 413, false, "The request is too large";
     /// One key, two requests.

@@ -291,3 +291,17 @@ pub struct TaskManagerChanged {
     #[schema(value_type = u64)]
     pub revision: Revision,
 }
+
+/// The cordon or drain of a TaskManager that has left, or whose tombstone has expired.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct KeptCordon {
+    /// The TaskManager.
+    #[schema(value_type = String)]
+    pub task_manager_id: TaskManagerId,
+    /// The state in which it returns: `cordoned` or `drained`.
+    #[serde(deserialize_with = "tolerant::value")]
+    pub state: TaskManagerState,
+    /// When its registration was removed.
+    #[schema(value_type = String, format = DateTime)]
+    pub absent_since: Timestamp,
+}

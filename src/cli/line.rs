@@ -4,6 +4,7 @@ use super::agent::AgentVerb;
 use super::alloc::Alloc;
 use super::bench::BenchOptions;
 use super::context::GlobalOptions;
+use super::finalize_upgrade::FinalizeUpgrade;
 use super::jobs::Jobs;
 use super::members::Members;
 use super::queues::Queues;
@@ -74,6 +75,7 @@ pub(super) enum Verb {
         verb: Members,
     },
     TransferLeadership(TransferLeadership),
+    FinalizeUpgrade(FinalizeUpgrade),
     Recover(Box<RecoverOptions>),
     Bench(Box<BenchOptions>),
 }

@@ -16,6 +16,7 @@ mod confirm;
 mod context;
 mod exit;
 mod failure;
+mod finalize_upgrade;
 mod jobs;
 mod line;
 mod members;
@@ -97,6 +98,7 @@ async fn dispatch(verb: &Verb, context: &Context) -> Result<ExitCode, Failure> {
         Verb::Settings { verb } => settings::run(verb, context).await?,
         Verb::Members { verb } => members::run(verb, context).await?,
         Verb::TransferLeadership(transfer) => transfer_leadership::run(transfer, context).await?,
+        Verb::FinalizeUpgrade(_) => finalize_upgrade::run(context).await?,
         Verb::Agent(agent) => agent::run(agent, context).await?,
         Verb::Recover(options) => recover::run(options, context).await?,
         Verb::Bench(options) => bench::run(options, context).await?,

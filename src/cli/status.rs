@@ -114,10 +114,11 @@ fn show(context: &Context, shown: &Shown) {
             head(&shown.cluster, shown.ready.as_ref()).render(),
             members_table(&shown.cluster).render()
         );
-        match &shown.overview {
+        let state = match &shown.overview {
             Some(overview) => format!("{members}\n{}{}", counts(overview).render(), alarms(overview)),
             None => members,
-        }
+        };
+        state + &upgrade_notice(&shown.cluster)
     });
 }
 
@@ -149,6 +150,26 @@ fn head(cluster: &Cluster, ready: Option<&Readiness>) -> Details {
         .with("leader", leader.unwrap_or_else(|| "none".to_owned()))
         .with("term", cluster.term)
         .with_some("revision", ready.map(|ready| ready.revision))
+}
+
+/// A notice while some member supports more than the cluster's feature level.
+fn upgrade_notice(cluster: &Cluster) -> String {
+    let level = cluster.feature_level;
+    let newest = cluster.members.iter().filter_map(|member| member.feature_level_max).max();
+    match cluster.finalizable_level() {
+        Some(next) => format!(
+            "\nThe cluster is at feature level {level}, and every member supports {next}: run `slotkeeper finalize-upgrade`.\n"
+        ),
+        None if newest > Some(level) => {
+            let behind = cluster.members.iter().filter(|member| member.feature_level_max < newest);
+            let ids: Vec<String> = behind.map(|member| member.node_id.to_string()).collect();
+            format!(
+                "\nThe cluster is at feature level {level}. Members that are older or do not answer: {}.\n",
+                ids.join(", ")
+            )
+        }
+        None => String::new(),
+    }
 }
 
 fn alarms(overview: &Overview) -> String {

@@ -7,6 +7,7 @@ use super::error::ClientError;
 use super::request::{Method, Request, Target};
 use crate::api::cluster::{
     AddMember, Cluster, LeadershipTransferred, MemberChanged, PromoteMember, TransferLeadership,
+    UpgradeFinalized,
 };
 
 /// For so long the leader waits for a learner to catch up, and somewhat longer. Asked again meanwhile, it would refuse because of itself.
@@ -67,5 +68,14 @@ impl Client {
     pub async fn transfer_leadership(&self, to: Option<u64>) -> Result<LeadershipTransferred, ClientError> {
         let target = Target::new(&["v1", "cluster", "transfer-leadership"])?;
         self.call(Request::new(Method::Post, target).with_body(&TransferLeadership { to })?).await
+    }
+
+    /// Raises the feature level to the newest one; no server can go back to the earlier release afterwards.
+    ///
+    /// # Errors
+    /// See [`ClientError`]; `upgrade_blocked` names the members that are older or do not answer.
+    pub async fn finalize_upgrade(&self) -> Result<UpgradeFinalized, ClientError> {
+        let target = Target::new(&["v1", "cluster", "finalize-upgrade"])?;
+        self.call(Request::new(Method::Post, target).repeatable()).await
     }
 }

@@ -6,6 +6,7 @@ use super::call::Client;
 use super::error::ClientError;
 use super::request::{Method, Request, Target};
 use crate::api::Page;
+use crate::api::task_managers::KeptCordon;
 use crate::api::task_managers::{
     AssignedAllocations, Confirm, Confirmed, Drain, Heartbeat, HeartbeatAnswer, RegisterTaskManager,
     TaskManager, TaskManagerChanged, TaskManagerRegistered, TaskManagerState,
@@ -101,6 +102,23 @@ impl Client {
             match page.next_cursor {
                 Some(cursor) => filter.cursor = Some(cursor),
                 None => return Ok(all),
+            }
+        }
+    }
+
+    /// All cordons and drains that are kept for TaskManagers that are not registered.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn kept_cordons(&self) -> Result<Vec<KeptCordon>, ClientError> {
+        let (mut all, mut cursor) = (Vec::new(), None::<String>);
+        loop {
+            let target = Target::new(&["v1", "cordons"])?.query_if("cursor", cursor.as_deref());
+            let page: Page<KeptCordon> = self.call(Request::new(Method::Get, target)).await?;
+            all.extend(page.items);
+            cursor = page.next_cursor;
+            if cursor.is_none() {
+                return Ok(all);
             }
         }
     }

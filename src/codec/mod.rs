@@ -13,6 +13,7 @@
 mod compression;
 mod envelope;
 mod error;
+mod level;
 mod pieces;
 mod plain;
 
@@ -21,6 +22,7 @@ pub use envelope::{
     ENVELOPE_BYTES, Format, check_version, open, open_bytes, open_known, seal, seal_bytes, sealed_bytes,
 };
 pub use error::CodecError;
+pub use level::{FeatureLevel, at_level, level_2, needed_by};
 pub use pieces::{Pieces, seal_into};
 pub use plain::{LARGEST_DECODABLE_BYTES, decode, decode_yielding, encode, encode_onto, encoded_bytes};
 

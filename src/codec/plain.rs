@@ -16,6 +16,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::CodecError;
+use super::level;
 
 /// The longest input that [`decode`] accepts, whatever limit its caller gives: 64 GiB, more than a server has memory for. What can be
 /// written must be readable: a state that no replica can read any more is lost with the log behind it.
@@ -45,7 +46,7 @@ pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, CodecError> {
 /// # Errors
 /// [`CodecError::Unencodable`] if the type's own serialization refuses; `bytes` may have grown.
 pub fn encode_onto<T: Serialize + ?Sized>(bytes: &mut Vec<u8>, value: &T) -> Result<(), CodecError> {
-    bincode::serde::encode_into_writer(value, Appending(bytes), options())
+    level::checked(|| bincode::serde::encode_into_writer(value, Appending(bytes), options()))?
         .map_err(|error| CodecError::Unencodable { reason: error.to_string() })
 }
 
@@ -65,7 +66,7 @@ impl Writer for Appending<'_> {
 /// # Errors
 /// [`CodecError::Unencodable`] if the type's own serialization refuses.
 pub fn encoded_bytes<T: Serialize + ?Sized>(value: &T) -> Result<usize, CodecError> {
-    bincode::serde::encode_into_std_write(value, &mut io::sink(), options())
+    level::checked(|| bincode::serde::encode_into_std_write(value, &mut io::sink(), options()))?
         .map_err(|error| CodecError::Unencodable { reason: error.to_string() })
 }
 
@@ -74,7 +75,8 @@ pub fn encoded_bytes<T: Serialize + ?Sized>(value: &T) -> Result<usize, CodecErr
 /// # Errors
 /// Those of `writer`, and [`CodecError::Unencodable`] in the error if the type's own serialization refuses.
 pub(super) fn encode_into<T: Serialize + ?Sized>(writer: &mut impl io::Write, value: &T) -> io::Result<()> {
-    match bincode::serde::encode_into_std_write(value, writer, options()) {
+    let encoded = level::checked(|| bincode::serde::encode_into_std_write(value, writer, options()));
+    match encoded.map_err(io::Error::other)? {
         Ok(_) => Ok(()),
         Err(EncodeError::Io { inner, .. }) => Err(inner),
         Err(error) => Err(io::Error::other(CodecError::Unencodable { reason: error.to_string() })),

@@ -46,7 +46,7 @@ pub use recovery::{Recovery, recover};
 #[cfg(fuzzing)]
 pub use rpc::connection::is_peer_message;
 pub use rpc::counters::ReceivedCounts;
-pub use rpc::messages::{AppliedChain, PeerReport, Refusal};
+pub use rpc::messages::{AppliedChain, PeerReport, Refusal, Release};
 pub use rpc::name_cache::Resolver;
 pub(crate) use rpc::name_cache::{NameCache, SystemResolver};
 pub use rpc::server::PEER_CONNECTIONS_MAX;

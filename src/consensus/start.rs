@@ -107,7 +107,8 @@ impl Consensus {
             local: Arc::clone(&local),
             timing: options.timing,
             minter: Mutex::default(),
-            changing: tokio::sync::Mutex::default(),
+            changing: Arc::default(),
+            replica: replica.clone(),
         });
         let running = Running {
             engine,

@@ -12,17 +12,16 @@ mod encoding;
 use std::hash::{DefaultHasher, Hasher as _};
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-
 use super::command::RequestKey;
 use super::ids::{IdempotencyKey, LogicalTime, Revision};
 use super::outcome::{Outcome, Rejection, Reply};
 use super::settings::Settings;
+use crate::codec::{FeatureLevel, at_level};
 use crate::collections::digest_index::DigestIndex;
 use crate::collections::packed_queue::{Encoded, PackedQueue};
 
 /// A remembered answer.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct Remembered {
     /// The key and what it was used for.
     pub request: RequestKey,
@@ -32,6 +31,8 @@ pub struct Remembered {
     pub revision: Revision,
     /// The answer.
     pub result: Arc<Result<Reply, Rejection>>,
+    /// The feature level at which the answer was given and is encoded.
+    pub level: FeatureLevel,
 }
 
 /// How long answers are kept on the state's clock.
@@ -238,7 +239,7 @@ impl IdempotencyTable {
     /// The same for who has the digest of that key.
     pub(super) fn remember_under(&mut self, digest: KeyDigest, remembered: Remembered) {
         let newest = Forgettable::of(&remembered, digest);
-        let place = self.answers.push_back(&remembered, newest);
+        let place = at_level(remembered.level, || self.answers.push_back(&remembered, newest));
         self.by_key.insert(newest.digest.0, place);
         self.weight = self.weight.saturating_add(newest.weight);
     }
@@ -298,6 +299,7 @@ mod tests {
     fn remembered(key: &str, number: u8) -> Remembered {
         let key = IdempotencyKey::new(key).unwrap();
         Remembered {
+            level: FeatureLevel::ONE,
             request: RequestKey { key, fingerprint: [number; 16] },
             at: LogicalTime(1),
             revision: Revision(1),

@@ -55,7 +55,7 @@ pub struct Invariant {
 }
 
 /// All invariants in the order of their numbers. Append only.
-pub const INVARIANTS: [Invariant; 15] = [
+pub const INVARIANTS: [Invariant; 17] = [
     Invariant {
         number: 1,
         name: "one allocation per slot",
@@ -145,6 +145,18 @@ pub const INVARIANTS: [Invariant; 15] = [
         name: "everything is bounded",
         description: "Every list of the state is within its limit.",
         check: Check::State(amounts::everything_is_bounded),
+    },
+    Invariant {
+        number: 16,
+        name: "the feature level never falls",
+        description: "The feature level never falls, and is one that this release supports.",
+        check: Check::Step(growth::the_feature_level_never_falls),
+    },
+    Invariant {
+        number: 17,
+        name: "kept cordons are of absent TaskManagers",
+        description: "A kept cordon is a cordon or a drain of a TaskManager that is not registered; level 1 keeps none.",
+        check: Check::State(membership::kept_cordons_are_of_absent_task_managers),
     },
 ];
 

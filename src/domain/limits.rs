@@ -31,6 +31,8 @@ pub const CONSTRAINTS_MAX: usize = 32;
 pub const CONSTRAINT_VALUES_MAX: usize = 256;
 /// Known TaskManagers, lost ones included. Beyond it: `limit_reached`.
 pub const TASK_MANAGERS_MAX: usize = 200_000;
+/// Cordons of TaskManagers that are not registered. Beyond it the oldest is forgotten.
+pub const KEPT_CORDONS_MAX: usize = 100_000;
 /// Known jobs, finished ones included. Beyond it: `limit_reached`.
 pub const JOBS_MAX: usize = 200_000;
 /// Queues. Beyond it: `limit_reached`.

@@ -36,6 +36,7 @@ pub use crate::collections::{cow_map as shared_map, lookup_cache as recurring};
 pub use log::{command, event, hash, outcome};
 pub use model::{allocation, constraint, ids, job, queue, resources, settings, task_manager};
 
+pub use crate::codec::FeatureLevel;
 pub use crate::collections::cow_map::CowMap;
 pub use crate::collections::cow_queue::CowQueue;
 pub use crate::collections::cow_set::CowSet;
@@ -56,6 +57,7 @@ pub use ids::{
 pub use indexes::{Indexes, PendingRequirement};
 pub use invariants::{Checked, Violation};
 pub use job::{Job, JobEnd, JobPhase, JobSummary, Requirement, RequirementState};
+pub use model::cordons::{KeptCordon, KeptCordons};
 pub use model::taken_slots::TakenSlots;
 pub use outcome::{
     Applied, ChainHash, Grant, Outcome, RefusalCount, RefusalReason, Rejection, Reply, RequirementStatus,

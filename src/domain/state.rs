@@ -18,10 +18,12 @@ use super::ids::{
 };
 use super::indexes::Indexes;
 use super::job::Job;
+use super::model::cordons::KeptCordons;
 use super::outcome::{ChainHash, Grant, Outcome};
 use super::queue::Queue;
 use super::settings::{FormerTimeout, SettingChanges, Settings};
 use super::task_manager::TaskManager;
+use crate::codec::{FeatureLevel, level_2};
 use crate::collections::cow_map::CowMap;
 use crate::collections::cow_queue::CowQueue;
 
@@ -49,6 +51,13 @@ pub struct MintedNode {
     pub peer_addr: String,
 }
 
+/// The parts of the state that feature level 2 added. At level 1 all have their defaults.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Level2 {
+    pub(super) feature_level: FeatureLevel,
+    pub(super) kept_cordons: KeptCordons,
+}
+
 /// The whole replicated state. A clone shares what neither side changes, so it is cheap.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct State {
@@ -66,6 +75,8 @@ pub struct State {
     #[serde(deserialize_with = "super::model::interning::allocations")]
     pub(super) allocations: CowMap<AllocationId, Arc<Allocation>>,
     pub(super) ended: CowQueue<Arc<EndedAllocation>>,
+    #[serde(with = "level_2")]
+    pub(super) level_2: Level2,
     pub(super) idempotency: IdempotencyTable,
     pub(super) minted_nodes: Vec<MintedNode>,
     /// Encoded beside the state (`replica/format.rs`), so that states of earlier logs keep their bytes and hashes.
@@ -105,6 +116,7 @@ impl State {
             queues: BTreeMap::from([(default_queue, Queue::default())]),
             allocations: CowMap::new(),
             ended: CowQueue::default(),
+            level_2: Level2::default(),
             idempotency: IdempotencyTable::default(),
             minted_nodes: Vec::new(),
             setting_changes: SettingChanges::default(),
@@ -130,6 +142,7 @@ impl State {
             queues: self.queues.clone(),
             allocations: self.allocations.clone(),
             ended: self.ended.clone(),
+            level_2: self.level_2.clone(),
             idempotency: self.idempotency.without_index(),
             minted_nodes: self.minted_nodes.clone(),
             setting_changes: self.setting_changes.clone(),
@@ -181,6 +194,7 @@ impl State {
             queues,
             allocations,
             ended,
+            level_2: added,
             idempotency,
             minted_nodes,
             // These two come beside the state, and what is derived is not encoded.
@@ -189,13 +203,23 @@ impl State {
             indexes: _,
         } = self;
         let small = (cluster, revision, session, session_node, now, chain, counters, settings);
-        let before = (small, (task_managers, jobs, queues, allocations, ended));
+        let before = (small, (task_managers, jobs, queues, allocations, ended), level_2::Field(added));
         (before, idempotency, minted_nodes.as_slice())
     }
 
     /// The cluster, once the first session has begun.
     pub fn cluster(&self) -> Option<ClusterId> {
         self.cluster
+    }
+
+    /// The formats and the behaviour that the cluster uses. It never falls.
+    pub fn feature_level(&self) -> FeatureLevel {
+        self.level_2.feature_level
+    }
+
+    /// Cordons and drains of TaskManagers that are not registered.
+    pub fn kept_cordons(&self) -> &KeptCordons {
+        &self.level_2.kept_cordons
     }
 
     /// How many records have been applied.

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::hash::ValueHasher;
 use super::state::State;
+use crate::codec::at_level;
 
 /// Of a whole state, so many that the hash works on several blocks at once, which is several times as fast.
 const STATE_BUFFER_BYTES: usize = 64 << 10;
@@ -49,7 +50,7 @@ impl State {
     fn hash_with(&self, answers: &impl Serialize, yield_now: &dyn Fn()) -> StateHash {
         let mut hasher = ValueHasher::yielding(STATE_BUFFER_BYTES, yield_now);
         let (before, _, after) = self.parts();
-        hasher.write(&(before, answers, after));
+        at_level(self.feature_level(), || hasher.write(&(before, answers, after)));
         // Appended only where there is any, so that states of earlier logs keep their hashes.
         if !self.setting_changes.is_empty() {
             hasher.write(&("setting changes", &self.setting_changes));

@@ -9,6 +9,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio::sync::watch;
 
+use crate::consensus::Release;
 use crate::domain::{ClusterId, Revision, StateHash};
 use crate::leader::{LeaderAddress, Leadership};
 
@@ -184,4 +185,17 @@ pub trait ClusterView: Send + Sync + 'static {
     /// # Errors
     /// See [`MembershipFailure`].
     async fn transfer_leadership(&self, to: Option<u64>) -> Result<LeaderAddress, MembershipFailure>;
+
+    /// Asks every member for its release, for a bounded time; `None` for a member that does not answer.
+    async fn releases(&self) -> BTreeMap<u64, Option<Release>> {
+        self.picture().members.iter().map(|member| (member.node_id, None)).collect()
+    }
+
+    /// Keeps the membership as it is until the returned guard is dropped.
+    ///
+    /// # Errors
+    /// See [`MembershipFailure`].
+    async fn lock_membership(&self) -> Result<Box<dyn Send>, MembershipFailure> {
+        Ok(Box::new(()))
+    }
 }

@@ -15,7 +15,7 @@ use super::handle::{Leader, WeakLeader};
 use super::intent::{Intent, Submission};
 use super::log::{BarrierFailed, LeaderAddress, Leadership, Log, NodeIdentity, ProposalError};
 use crate::consensus::{Consensus, NodeIdMinter, ProposeError, Status};
-use crate::domain::{Applied, ClusterId, Command, Reply};
+use crate::domain::{Applied, ClusterId, Command, FeatureLevel, Reply};
 
 /// The log of a running node.
 pub struct ConsensusLog {
@@ -82,6 +82,11 @@ impl Log for ConsensusLog {
     fn identity(&self) -> Option<NodeIdentity> {
         let status = self.consensus.status();
         Some(NodeIdentity { cluster: ClusterId(status.cluster_id), node_id: status.node_id })
+    }
+
+    fn common_feature_level(&self) -> BoxFuture<'static, FeatureLevel> {
+        let consensus = self.consensus.clone();
+        async move { consensus.common_feature_level().await }.boxed()
     }
 }
 

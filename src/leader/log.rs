@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use tokio::sync::watch;
 
-use crate::domain::{Applied, ClusterId};
+use crate::domain::{Applied, ClusterId, FeatureLevel};
 
 /// The node that leads and where its API is.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,4 +69,9 @@ pub trait Log: Send + Sync + 'static {
 
     /// Who this node is; `None` until it belongs to a cluster.
     fn identity(&self) -> Option<NodeIdentity>;
+
+    /// The highest feature level that every member confirms now. The first leader founds the cluster at it.
+    fn common_feature_level(&self) -> BoxFuture<'static, FeatureLevel> {
+        Box::pin(async { FeatureLevel::ONE })
+    }
 }

@@ -7,32 +7,52 @@ use std::io;
 
 use bytes::Bytes;
 
-use crate::codec::{self, CodecError, Format, Pieces};
+use crate::codec::{self, CodecError, FeatureLevel, Format, Pieces};
 use crate::domain::{FormerTimeout, KeyedCommand, Record, SettingChanges, State, StateHash};
 
 use super::ReplicaError;
 
-/// One entry of the log, as the leader proposes it. Every version up to this one is read; a record is written under the lowest that
-/// knows all that it holds (ADR 20), and version 1 knows all that there is.
-pub const RECORD_FORMAT: Format = Format { magic: *b"SKrc", version: 1 };
-/// The body of a snapshot. Version 1 had no changes of single settings, version 2 no former timeout, version 3 a hash over
-/// remembered answers as values.
-pub const STATE_FORMAT: Format = Format { magic: *b"SKst", version: 4 };
+/// One entry of the log. Its version is the lowest feature level that holds the record; this is the newest.
+pub const RECORD_FORMAT: Format = record_format(FeatureLevel::NEWEST);
 
-/// The bytes under which a record is proposed, stored and sent.
+/// The body of a snapshot. Its version follows the state's feature level; this is the newest.
+pub const STATE_FORMAT: Format = state_format(FeatureLevel::NEWEST);
+
+/// Snapshot versions up to this one predate the first release.
+const UNRELEASED_STATE_VERSIONS: u16 = 3;
+
+/// The format of a record of this level.
+pub const fn record_format(level: FeatureLevel) -> Format {
+    Format { magic: *b"SKrc", version: level.0 }
+}
+
+/// The format of a snapshot of a state at this level.
+pub const fn state_format(level: FeatureLevel) -> Format {
+    Format { magic: *b"SKst", version: UNRELEASED_STATE_VERSIONS + level.0 }
+}
+
+/// The bytes under which a record is proposed, stored and sent, at the lowest level that holds it.
 ///
 /// # Panics
 /// Never: every field of a record has an encoded form.
 pub fn seal(record: &Record) -> Bytes {
-    codec::seal(RECORD_FORMAT, record).expect("every record has an encoded form")
+    let seal_at = |level| codec::at_level(level, || codec::seal(record_format(level), record));
+    let (sealed, needed) = codec::needed_by(|| seal_at(FeatureLevel::ONE));
+    sealed.or_else(|_| seal_at(needed)).expect("every record has an encoded form")
 }
 
-/// How many bytes `keyed` adds to a record with many commands.
+/// How many bytes `keyed` adds to a record at most.
+pub fn command_bytes(keyed: &KeyedCommand) -> usize {
+    measure_command(keyed).0
+}
+
+/// How many bytes `keyed` adds to a record at most, and the feature level that it needs.
 ///
 /// # Panics
 /// Never: every field of a command has an encoded form.
-pub fn command_bytes(keyed: &KeyedCommand) -> usize {
-    codec::encoded_bytes(keyed).expect("every command has an encoded form")
+pub fn measure_command(keyed: &KeyedCommand) -> (usize, FeatureLevel) {
+    let measure = || codec::encoded_bytes(keyed).expect("every command has an encoded form");
+    codec::needed_by(|| codec::at_level(FeatureLevel::NEWEST, measure))
 }
 
 /// Whether this release knows the version of the state that `body` holds. Nothing else of it is looked at.
@@ -48,16 +68,12 @@ pub fn check_release(body: &[u8]) -> Result<(), ReplicaError> {
 /// # Errors
 /// [`ReplicaError::Record`] names what is wrong with the bytes.
 pub fn open(payload: &[u8]) -> Result<Record, ReplicaError> {
-    let opened = codec::open_known(RECORD_FORMAT, payload);
-    opened.and_then(|(_, body)| codec::decode(body, body.len())).map_err(ReplicaError::Record)
+    let (version, body) = codec::open_known(RECORD_FORMAT, payload).map_err(ReplicaError::Record)?;
+    codec::at_level(FeatureLevel(version), || codec::decode(body, body.len())).map_err(ReplicaError::Record)
 }
 
 /// What was written: the hash, the state, and what was encoded beside it.
 type Opened = ([u8; 32], State, SettingChanges, Option<FormerTimeout>);
-/// Version 2.
-type OpenedTwo = ([u8; 32], State, SettingChanges);
-/// Version 1.
-type OpenedOne = ([u8; 32], State);
 
 /// Writes a whole state, as [`Opened`] is read, in pieces: its bytes may be more than there is room for. `rest` is called after each, and
 /// again and again while the hash is taken.
@@ -72,7 +88,8 @@ pub(super) fn seal_state(state: &State, writer: &mut dyn io::Write, yield_now: &
         answers.encoded().try_for_each(|page| body.copy(page.bytes()))?;
         body.encode(&(after, state.setting_changes(), state.former_timeout()))
     };
-    codec::seal_into(STATE_FORMAT, &write_body, writer, yield_now)
+    let level = state.feature_level();
+    codec::at_level(level, || codec::seal_into(state_format(level), &write_body, writer, yield_now))
 }
 
 /// The state that `body` holds, with its indexes rebuilt; `rest` is called after each of many small steps.
@@ -84,27 +101,29 @@ pub(super) fn open_state(body: &[u8], yield_now: &dyn Fn()) -> Result<State, Rep
     let (version, body) = codec::open_known(STATE_FORMAT, body).map_err(ReplicaError::State)?;
     let (hash, mut state) = decoded(version, body, yield_now).map_err(ReplicaError::State)?;
     state.rebuild_indexes_yielding(yield_now);
-    let found = if version < 4 { state.hash_over_values() } else { state.hash_yielding(yield_now) };
+    let found = state.hash_yielding(yield_now);
     if found.0 != hash {
         return Err(ReplicaError::StateHash { written: StateHash(hash), found });
     }
     Ok(state)
 }
 
-/// The written hash and the state, of any version that was ever written.
+/// The written hash and the state, of any released version.
 fn decoded(version: u16, body: &[u8], yield_now: &dyn Fn()) -> Result<([u8; 32], State), CodecError> {
-    let (hash, state, setting_changes, former_timeout): Opened = match version {
-        1 => {
-            let (hash, state): OpenedOne = codec::decode_yielding(body, body.len(), yield_now)?;
-            (hash, state, SettingChanges::default(), None)
-        }
-        2 => {
-            let (hash, state, setting_changes): OpenedTwo =
-                codec::decode_yielding(body, body.len(), yield_now)?;
-            (hash, state, setting_changes, None)
-        }
-        _ => codec::decode_yielding(body, body.len(), yield_now)?,
-    };
+    if version <= UNRELEASED_STATE_VERSIONS {
+        return Err(CodecError::OlderVersion {
+            found: version,
+            supported: state_format(FeatureLevel::ONE).version,
+        });
+    }
+    let level = FeatureLevel(version - UNRELEASED_STATE_VERSIONS);
+    let (hash, state, setting_changes, former_timeout): Opened =
+        codec::at_level(level, || codec::decode_yielding(body, body.len(), yield_now))?;
+    if state.feature_level() != level {
+        let reason =
+            format!("a snapshot of feature level {level} holds a state of level {}", state.feature_level());
+        return Err(CodecError::Malformed { reason });
+    }
     Ok((hash, state.with(setting_changes, former_timeout)))
 }
 
@@ -173,7 +192,7 @@ mod tests {
         state.apply(&Record::Round(Batch { session, at, commands: commands.collect() }));
         assert_eq!(state.idempotency().len(), 201);
         let whole = (state.hash().0, &state, state.setting_changes(), state.former_timeout());
-        assert_eq!(sealed(&state), codec::seal(STATE_FORMAT, &whole).unwrap());
+        assert_eq!(sealed(&state), codec::seal(state_format(FeatureLevel::ONE), &whole).unwrap());
     }
 
     #[test]
@@ -184,26 +203,54 @@ mod tests {
             let commands = vec![keyed.clone(); count];
             seal(&Record::Round(Batch { session: SessionNumber(1), at: LogicalTime(1), commands })).len()
         };
-        assert_eq!(sealed_with(3) - sealed_with(0), 3 * command_bytes(&keyed));
+        assert!((1..=3 * command_bytes(&keyed)).contains(&(sealed_with(3) - sealed_with(0))));
+        let at_newest = codec::at_level(FeatureLevel::NEWEST, || codec::encode(&keyed)).unwrap();
+        assert_eq!(measure_command(&keyed), (at_newest.len(), FeatureLevel::ONE));
+    }
+
+    fn version_of(sealed: &[u8]) -> u16 {
+        u16::from_le_bytes([sealed[4], sealed[5]])
+    }
+
+    fn round(key: &str, command: Command) -> Record {
+        let key = Some(RequestKey { key: IdempotencyKey::new(key).unwrap(), fingerprint: [1; 16] });
+        let commands = vec![KeyedCommand { key, command }];
+        Record::Round(Batch { session: SessionNumber(1), at: LogicalTime(2_000), commands })
+    }
+
+    fn raise() -> Command {
+        Command::RaiseFeatureLevel { level: FeatureLevel::TWO, confirmed_in: SessionNumber(1) }
     }
 
     #[test]
-    fn states_of_earlier_versions_are_read() {
-        let format = |version| Format { version, ..STATE_FORMAT };
-        let state = begun();
-        let one = codec::seal(format(1), &(state.hash_over_values().0, &state)).unwrap();
-        assert_eq!(opened(&one).unwrap().hash(), state.hash());
+    fn a_record_has_the_lowest_version_that_holds_it() {
+        for (command, version) in [(Command::ExpireDue, 1), (raise(), 2)] {
+            let record = round("key", command);
+            let sealed = seal(&record);
+            assert_eq!((version_of(&sealed), open(&sealed)), (version, Ok(record)));
+        }
+    }
 
-        let state = changed(SettingsPatch { heartbeat_timeout_ms: Some(4_000), ..SettingsPatch::default() });
-        let (changes, timeout) = (state.setting_changes(), state.former_timeout());
-        let without_timeout = state.clone().with(changes.clone(), None);
-        let hash = without_timeout.hash_over_values().0;
-        let two = codec::seal(format(2), &(hash, &state, changes)).unwrap();
-        assert_eq!(opened(&two).unwrap().hash(), without_timeout.hash());
+    #[test]
+    fn a_snapshot_has_the_version_of_its_level_and_keeps_the_answers_of_both_levels() {
+        let mut state = changed(SettingsPatch { lease_grace_ms: Some(1), ..SettingsPatch::default() });
+        assert_eq!(version_of(&sealed(&state)), 4);
+        state.apply(&round("raise", raise()));
+        state.apply(&round("after", Command::ChangeSettings(SettingsPatch::default())));
+        assert_eq!(version_of(&sealed(&state)), 5);
+        let read = opened(&sealed(&state)).unwrap();
+        assert_eq!((read.feature_level(), read.hash()), (FeatureLevel::TWO, state.hash()));
+        for key in ["key", "raise", "after"] {
+            let key = RequestKey { key: IdempotencyKey::new(key).unwrap(), fingerprint: [1; 16] };
+            assert!(read.replay(&key).is_some_and(|outcome| outcome.result.is_ok()));
+            assert_eq!(read.replay(&key), state.replay(&key));
+        }
+    }
 
-        let hash = state.hash_over_values().0;
-        assert_ne!(hash, state.hash().0, "the state remembers an answer");
-        let three = codec::seal(format(3), &(hash, &state, changes, timeout)).unwrap();
-        assert_eq!(opened(&three).unwrap().hash(), state.hash());
+    #[test]
+    fn a_snapshot_from_before_the_first_release_is_refused_by_its_version() {
+        let old = codec::seal_bytes(Format { version: 3, ..STATE_FORMAT }, b"state");
+        let refused = ReplicaError::State(CodecError::OlderVersion { found: 3, supported: 4 });
+        assert_eq!(opened(&old).unwrap_err(), refused);
     }
 }

@@ -23,7 +23,10 @@ use tokio::sync::{broadcast, watch};
 use crate::domain::{Applied, ChainHash, LogicalTime, RecoveryRefused, Revision, State, StateHash};
 
 pub use error::ReplicaError;
-pub use format::{RECORD_FORMAT, STATE_FORMAT, check_release, command_bytes, open, seal};
+pub use format::{
+    RECORD_FORMAT, STATE_FORMAT, check_release, command_bytes, measure_command, open, record_format, seal,
+    state_format,
+};
 use hashed::Hashed;
 use recent::Recent;
 

@@ -11,6 +11,7 @@ use async_trait::async_trait;
 use tokio::sync::watch;
 
 use crate::clock::Clock;
+use crate::consensus::Release;
 use crate::consensus::{
     BarrierError, Consensus, Member, MemberRole, MembershipConflict, MembershipError, Refusal, Role, Status,
 };
@@ -194,6 +195,14 @@ impl ClusterView for ConsensusView {
     async fn transfer_leadership(&self, to: Option<u64>) -> Result<LeaderAddress, MembershipFailure> {
         let leader = self.consensus.transfer_leadership(to).await.map_err(failure)?;
         Ok(address(&leader))
+    }
+
+    async fn releases(&self) -> BTreeMap<u64, Option<Release>> {
+        self.consensus.releases().await
+    }
+
+    async fn lock_membership(&self) -> Result<Box<dyn Send>, MembershipFailure> {
+        Ok(Box::new(self.consensus.lock_membership().await.map_err(failure)?))
     }
 }
 

@@ -271,6 +271,8 @@ struct ConditionLabels {
 pub struct StateMetrics {
     /// The revision.
     pub revision: Gauge,
+    /// The feature level.
+    pub feature_level: Gauge,
     task_managers: Family<ConditionLabels, Gauge>,
     /// Slots of TaskManagers that are not lost.
     pub slots_total: Gauge,
@@ -292,6 +294,7 @@ impl StateMetrics {
     pub(super) fn register(to: &mut Registration) -> Self {
         Self {
             revision: to.gauge("revision", "The applied revision"),
+            feature_level: to.gauge("feature_level", "The feature level of the applied state"),
             task_managers: to.add("task_managers", "TaskManagers by state", Family::default()),
             slots_total: to.gauge("slots", "Slots of TaskManagers that are not lost"),
             slots_free: to.gauge("slots_free", "Free slots"),

@@ -20,6 +20,8 @@ use slotkeeper::domain::{Record, State};
 use slotkeeper::replica::{RECORD_FORMAT, Replica, STATE_FORMAT, open, seal};
 
 use crate::stored::played;
+use slotkeeper::domain::FeatureLevel;
+use slotkeeper::replica::{record_format, state_format};
 
 const TARGETS: [&str; 6] =
     ["decode_command", "decode_snapshot", "decode_tip", "http_json", "raft_rpc", "apply"];
@@ -35,10 +37,11 @@ fn the_stored_seeds_are_what_their_targets_read() {
     assert!(stored.sum::<u64>() <= SEEDS_BYTES_MAX, "the seeds are too large for the tree");
     assert!(TARGETS.iter().all(|target| read(target).len() >= 4), "a target has hardly any seeds");
     for content in read("decode_command") {
-        open(&codec::seal_bytes(RECORD_FORMAT, &content)).unwrap();
+        assert!(levels().any(|level| open(&codec::seal_bytes(record_format(level), &content)).is_ok()));
     }
     for content in read("decode_snapshot") {
-        Replica::new().install(&codec::seal_bytes(STATE_FORMAT, &content)).unwrap();
+        let install = |level| Replica::new().install(&codec::seal_bytes(state_format(level), &content));
+        assert!(levels().any(|level| install(level).is_ok()));
     }
     assert_eq!(read("decode_tip"), [tips(), frames()].concat());
     assert_eq!(read("http_json"), bodies());
@@ -64,7 +67,8 @@ fn records(mut row: &[u8]) -> Vec<Record> {
     let mut records = Vec::new();
     while let Some((length, rest)) = row.split_first_chunk::<2>() {
         let (content, rest) = rest.split_at(usize::from(u16::from_le_bytes(*length)));
-        records.push(codec::decode(content, content.len()).unwrap());
+        let decode = |level| codec::at_level(level, || codec::decode(content, content.len())).ok();
+        records.push(levels().find_map(decode).unwrap());
         row = rest;
     }
     records
@@ -83,7 +87,12 @@ fn write_all() {
 }
 
 fn content(record: &Record) -> Vec<u8> {
-    codec::encode(record).unwrap()
+    codec::open_known(RECORD_FORMAT, &seal(record)).unwrap().1.to_vec()
+}
+
+/// The targets try their input at each of these.
+fn levels() -> impl Iterator<Item = FeatureLevel> {
+    (1..=FeatureLevel::NEWEST.0).map(FeatureLevel)
 }
 
 /// The records of `tests/golden/log-1.txt`: one of each kind of command.
@@ -105,7 +114,7 @@ fn snapshot(log: &[Record]) -> Vec<u8> {
         replica.apply(&seal(record)).unwrap();
     }
     let sealed = replica.snapshot().encode().unwrap();
-    codec::open_bytes(STATE_FORMAT, &sealed).unwrap().to_vec()
+    codec::open_known(STATE_FORMAT, &sealed).unwrap().1.to_vec()
 }
 
 /// Frames as `src/storage/log/wal/mod.rs` lays them out: with a hint, a vote and an entry, and with two entries alone.

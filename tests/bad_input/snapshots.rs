@@ -19,11 +19,11 @@ const FAILED: u8 = 8;
 
 /// Bodies whose checksum will be right and that hold no state, or a wrong one.
 fn unsound_bodies(sound: &[u8]) -> Vec<(&'static str, Vec<u8>)> {
-    let state = codec::open_bytes(STATE_FORMAT, sound).unwrap();
+    let (version, state) = codec::open_known(STATE_FORMAT, sound).unwrap();
     let mut renamed = state.to_vec();
     // The hash comes first.
     renamed[0] ^= 1;
-    let sealed = |state: &[u8]| codec::seal_bytes(STATE_FORMAT, state).to_vec();
+    let sealed = |state: &[u8]| codec::seal_bytes(codec::Format { version, ..STATE_FORMAT }, state).to_vec();
     vec![
         ("that is no state", b"no state".to_vec()),
         ("that is empty", Vec::new()),

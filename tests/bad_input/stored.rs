@@ -15,6 +15,7 @@ use crate::consensus_cluster::{Cluster, Place, Settings, record, session};
 use crate::generator::{Played, play, run};
 use crate::mutation::{Dice, cases, mutated};
 use crate::repeat::Repeat;
+use slotkeeper::domain::FeatureLevel;
 
 /// A run of a cluster of up to so many steps that is the same every time.
 pub fn played(seed: u8, steps: usize) -> Played {
@@ -39,7 +40,7 @@ fn a_record_of_wrong_content_is_refused_or_applied_without_breaking_a_rule() {
     for number in 0..20 {
         let log = played(number, 40).log;
         let state = state_before_last(&log);
-        let body = codec::encode(log.last().unwrap()).unwrap();
+        let body = codec::at_level(FeatureLevel::NEWEST, || codec::encode(log.last().unwrap())).unwrap();
         let mut dice = Dice::new(repeat.seed + u64::from(number));
         for case in 0..cases(100) {
             let sealed = codec::seal_bytes(RECORD_FORMAT, &mutated(&body, &mut dice));
@@ -82,7 +83,7 @@ fn a_state_of_wrong_content_is_refused_whole() {
         replica.apply(&seal(record)).unwrap();
     }
     let sealed = replica.snapshot().encode().unwrap();
-    let body = codec::open_bytes(STATE_FORMAT, &sealed).unwrap();
+    let (version, body) = codec::open_known(STATE_FORMAT, &sealed).unwrap();
     let repeat = Repeat::new();
     let mut dice = Dice::new(repeat.seed);
     for case in 0..cases(1_000) {
@@ -90,7 +91,8 @@ fn a_state_of_wrong_content_is_refused_whole() {
         if wrong == body {
             continue;
         }
-        let installed = Replica::new().install(&codec::seal_bytes(STATE_FORMAT, &wrong));
+        let installed =
+            Replica::new().install(&codec::seal_bytes(codec::Format { version, ..STATE_FORMAT }, &wrong));
         assert!(installed.is_err(), "case {case}: a state was taken that nobody wrote");
     }
 }

@@ -78,7 +78,8 @@ fn of_later_release(request: &[u8]) -> Vec<u8> {
     while let Some(before) = body[place..].windows(4).position(|bytes| bytes == RECORD_FORMAT.magic) {
         let start = place + before;
         place = start + codec::sealed_bytes(&body[start..]).unwrap();
-        let record = codec::seal_bytes(later, codec::open_bytes(RECORD_FORMAT, &body[start..place]).unwrap());
+        let record =
+            codec::seal_bytes(later, codec::open_known(RECORD_FORMAT, &body[start..place]).unwrap().1);
         body[start..place].copy_from_slice(&record);
     }
     codec::seal_bytes(REQUEST_FORMAT, &body).to_vec()

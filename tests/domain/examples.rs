@@ -1,7 +1,6 @@
-//! One example of every variant of every stored type. `all` fails if one is missing.
+//! One example of every variant of everything that is stored. `all` fails if a variant has no example.
 //!
-//! To add a variant, append it to its enum, append an example to its list here, and run the golden test. It
-//! prints the line to append to `tests/golden/values.txt`.
+//! To add a variant, append its example to the list of its type and run `tests/regenerate`.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Debug};
@@ -21,6 +20,10 @@ pub struct Example {
     pub label: String,
     /// The encoded value.
     pub bytes: Vec<u8>,
+    /// The lowest feature level that holds the value; `bytes` are of that level.
+    pub level: FeatureLevel,
+    /// The value at the newest level.
+    pub newest_bytes: Vec<u8>,
     /// Decodes such bytes and encodes the value again.
     pub again: fn(&[u8]) -> Result<Vec<u8>, String>,
 }
@@ -114,10 +117,18 @@ where
         let variant = variant_of(value);
         let count = counts.entry(variant.clone()).or_default();
         *count += 1;
-        let bytes = codec::encode(value).unwrap();
-        let decoded: T = codec::decode(&bytes, bytes.len()).unwrap();
+        let (_, level) = codec::needed_by(|| codec::encode(value));
+        let bytes = codec::at_level(level, || codec::encode(value)).unwrap();
+        let decoded: T = codec::at_level(level, || codec::decode(&bytes, bytes.len())).unwrap();
         assert_eq!(decoded, *value, "decode(encode(x)) is x");
-        examples.push(Example { label: format!("{name}/{variant}/{count}"), bytes, again: again::<T> });
+        let newest_bytes = codec::at_level(FeatureLevel::NEWEST, || codec::encode(value)).unwrap();
+        examples.push(Example {
+            label: format!("{name}/{variant}/{count}"),
+            bytes,
+            level,
+            newest_bytes,
+            again: again::<T>,
+        });
     }
     for variant in variants_of::<T>() {
         assert!(
@@ -286,6 +297,7 @@ fn commands() -> Vec<Command> {
         },
         Command::EndNotHeld { id: task_manager("tm"), epoch: Epoch(7), allocations: vec![allocation(1)] },
         Command::ChangeSettings(patch()),
+        Command::RaiseFeatureLevel { level: FeatureLevel::TWO, confirmed_in: SessionNumber(7) },
     ]
 }
 
@@ -305,6 +317,10 @@ fn records() -> Vec<Record> {
             after: Revision(7),
             batch: Batch { session: SessionNumber(1), at: LogicalTime(START_MS), commands },
         }),
+        Record::Found {
+            level: FeatureLevel::TWO,
+            start: SessionStart { cluster: cluster(), node_id: 1, at: LogicalTime(START_MS) },
+        },
     ]
 }
 
@@ -394,6 +410,7 @@ fn rejections() -> Vec<Rejection> {
         }),
         Rejection::InvalidCommand { field: "slots".to_owned(), problem: "1 to 10000".to_owned() },
         Rejection::WrongCluster,
+        Rejection::UpgradeNotFinalized { needed: FeatureLevel::TWO, current: FeatureLevel::ONE },
     ]
 }
 
@@ -475,5 +492,7 @@ fn events() -> Vec<Event> {
         Event::QueueDeleted { name: queue("team") },
         Event::SettingsChanged,
         Event::NodeIdMinted { node_id: 4 },
+        Event::FeatureLevelRaised { level: FeatureLevel::TWO },
+        Event::KeptCordonChanged { id: task_manager("tm"), condition: Condition::Drained },
     ]
 }

@@ -19,6 +19,8 @@ use uuid::Uuid;
 
 use crate::model::Model;
 use crate::support::*;
+use slotkeeper::codec;
+use slotkeeper::domain::FeatureLevel;
 
 /// One command to come: what kind, and numbers from which the rest is chosen.
 #[derive(Debug, Clone)]
@@ -77,7 +79,8 @@ pub fn play(steps: &[Step]) -> Result<Played, TestCaseError> {
         history: Vec::new(),
         model: Model::default(),
     };
-    player.begin(1)?;
+    // Half of the runs are of a new cluster, the others of one that may be upgraded on the way.
+    player.begin(1, steps.len().is_multiple_of(2))?;
     player.step(&furnished())?;
     for step in steps {
         player.step(step)?;
@@ -102,9 +105,11 @@ struct Player {
 }
 
 impl Player {
-    fn begin(&mut self, node_id: u64) -> Result<(), TestCaseError> {
+    fn begin(&mut self, node_id: u64, founds: bool) -> Result<(), TestCaseError> {
         let at = LogicalTime(self.wall_ms);
-        let record = Record::Begin(SessionStart { cluster: cluster(), node_id, at });
+        let start = SessionStart { cluster: cluster(), node_id, at };
+        let record =
+            if founds { Record::Found { level: FeatureLevel::NEWEST, start } } else { Record::Begin(start) };
         let before = self.played.state.clone();
         let applied = self.played.state.apply(&record);
         self.check(&before)?;
@@ -120,7 +125,7 @@ impl Player {
             waits => self.wall_ms + u64::from(waits) * 10,
         };
         let session = match step.session {
-            0..=7 => return self.begin(u64::from(step.session % 3) + 1),
+            0..=7 => return self.begin(u64::from(step.session % 3) + 1, step.session == 0),
             8..=11 => SessionNumber(self.played.state.session().0.saturating_sub(1)),
             _ => self.played.state.session(),
         };
@@ -151,6 +156,12 @@ impl Player {
             self.history.push(keyed);
         }
         let applied = self.played.state.end_round(round);
+        let (_, needed) = codec::needed_by(|| codec::encode(&applied));
+        prop_assert!(
+            needed <= self.played.state.feature_level(),
+            "an older member gives another result: {:?}",
+            applied
+        );
         prop_assert_eq!(self.played.state.violations_since(&before), []);
         let batch = Batch { session, at, commands };
         self.played.log.push(Record::RoundAfter(RoundAfter { after: before.revision(), batch }));
@@ -177,11 +188,11 @@ impl Player {
         let id = task_manager(&task_manager_name(choice.who));
         match choice.kind {
             0..=19 => register_choice(choice),
-            20 => Command::DeregisterTaskManager { id },
+            20 | 39 => Command::DeregisterTaskManager { id },
             21 => Command::LeaveTaskManager { epoch: self.epoch(choice), id },
             22..=26 => Command::ExpireTaskManager { epoch: self.epoch(choice), id },
             27..=30 => Command::Cordon { id },
-            31..=39 => Command::Uncordon { id },
+            31..=38 => Command::Uncordon { id },
             40..=44 => {
                 Command::Drain { id, deadline_ms: (choice.what > 80).then_some(u64::from(choice.what) * 20) }
             }
@@ -196,8 +207,12 @@ impl Player {
             190..=219 => self.fulfil_choice(choice),
             220..=228 => put_queue_choice(choice),
             229..=232 => Command::DeleteQueue { name: queue(queue_name(choice.who)) },
-            233..=234 => Command::PatchSettings(patch_choice(choice)),
-            235..=236 => Command::ChangeSettings(patch_choice(choice)),
+            233 => Command::PatchSettings(patch_choice(choice)),
+            234 => Command::ChangeSettings(patch_choice(choice)),
+            235..=236 => Command::RaiseFeatureLevel {
+                level: FeatureLevel::TWO,
+                confirmed_in: self.played.state.session(),
+            },
             237..=247 => Command::ExpireDue,
             _ => Command::MintNodeId {
                 peer_addr: Arc::from(task_manager_name(choice.who)),

@@ -1,30 +1,34 @@
-//! Stored bytes and the behaviour of `apply`, compared with what was recorded earlier.
+//! Golden files: stored bytes and the behaviour of `apply`.
 //!
-//! `tests/golden/values.txt` holds the bytes of one example of every variant, one line each: label, then hex. Old lines
-//! never change: a node of this release must read what a node of the last one wrote, and the encoding carries no
-//! names that would notice a swap. `tests/golden/log-*.txt` hold a log, its chain hash and its state hash: the same
-//! records must lead to the same state for ever. New lines and logs are written by
-//! `tests/regenerate`, which never touches what is there.
+//! - `tests/golden/values.txt` has one example of every variant of feature level 1: label, then hex. The encoding has no
+//!   names, so only these bytes show a swapped or added field.
+//! - `tests/golden/log-1.txt` has a log of level 1 with its chain hash and state hash.
+//! - Both are frozen by their hash. `tests/golden/values-2.txt` has every example at level 2; until that level is released,
+//!   `tests/regenerate` rewrites it.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use slotkeeper::codec;
 use slotkeeper::domain::*;
 
-use crate::examples;
-use crate::story;
+use crate::{examples, story};
 
-const HOW_TO_ADD: &str = "to append what is new, run: tests/regenerate";
-const WHY_NOT: &str = "variants are append-only and fields of stored types do not change; to change a meaning, append \
-    a new variant, or raise the version of the format and read both (docs/invariants.md, section Stored bytes)";
+/// The files of released levels, with the BLAKE3 hash of each. Never change a line of this table.
+const FROZEN: [(&str, &str); 2] = [
+    ("values.txt", "d948c1eddba7780441af0756f031c32e150e446cb435846335d9941ef4427df4"),
+    ("log-1.txt", "1f75e056a5e20f12bfb28be96b98f1217c608768930b18c2380f4fdac50a96d8"),
+];
 
-fn folder() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden")
+const HOW_TO_CHANGE: &str = "level 1 is frozen: mark a new field with `level_2` and a new variant with `level_2::variant` \
+    (CONTRIBUTING.md)";
+
+fn path(name: &str) -> std::path::PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(name)
 }
 
-fn may_write() -> bool {
-    std::env::var("SLOTKEEPER_REGENERATE").is_ok_and(|value| value == "1")
+fn read(name: &str) -> String {
+    std::fs::read_to_string(path(name)).unwrap()
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -49,55 +53,45 @@ fn recorded(text: &str) -> BTreeMap<String, String> {
 }
 
 #[test]
-fn the_bytes_of_every_stored_variant_never_change() {
-    let path = folder().join("values.txt");
-    let text = std::fs::read_to_string(&path).unwrap_or_default();
-    let mut golden = recorded(&text);
-    let mut missing = String::new();
-    for example in examples::all() {
-        let bytes = hex(&example.bytes);
-        let Some(line) = golden.remove(&example.label) else {
-            missing.push_str(&format!("{} {bytes}\n", example.label));
-            continue;
-        };
-        assert_eq!(line, bytes, "the stored form of {} changed; {WHY_NOT}", example.label);
-        assert_eq!((example.again)(&from_hex(&line)), Ok(example.bytes), "{} does not decode", example.label);
+fn the_files_of_released_levels_are_frozen() {
+    for (name, hash) in FROZEN {
+        let text = read(name).replace("\r\n", "\n");
+        assert_eq!(blake3::hash(text.as_bytes()).to_string(), hash, "{name} changed; {HOW_TO_CHANGE}");
+    }
+}
+
+#[test]
+fn level_1_holds_exactly_the_released_values_with_their_bytes() {
+    let mut golden = recorded(&read("values.txt"));
+    for example in examples::all().into_iter().filter(|example| example.level == FeatureLevel::ONE) {
+        let line = golden.remove(&example.label);
+        assert_eq!(line, Some(hex(&example.bytes)), "{}; {HOW_TO_CHANGE}", example.label);
+        assert_eq!((example.again)(&example.bytes), Ok(example.bytes), "{} does not decode", example.label);
     }
     let gone: Vec<_> = golden.keys().collect();
-    assert!(gone.is_empty(), "these are still in logs, but have no example any more: {gone:?}; {WHY_NOT}");
-    if !missing.is_empty() && may_write() {
-        std::fs::write(&path, text + &missing).unwrap();
-    } else {
-        assert!(missing.is_empty(), "not in {}; {HOW_TO_ADD}\n{missing}", path.display());
+    assert!(gone.is_empty(), "these have no example at level 1 any more: {gone:?}; {HOW_TO_CHANGE}");
+}
+
+#[test]
+fn the_bytes_of_level_2_are_the_recorded_ones() {
+    let lines = examples::all()
+        .into_iter()
+        .map(|example| format!("{} {}\n", example.label, hex(&example.newest_bytes)));
+    let found = "# Every example at feature level 2. Written by tests/regenerate.\n".to_owned()
+        + &lines.collect::<String>();
+    if std::env::var("SLOTKEEPER_REGENERATE").is_ok_and(|value| value == "1") {
+        std::fs::write(path("values-2.txt"), &found).unwrap();
     }
-}
-
-/// A server takes every record of a version that it knows, and ends over one that holds more than that version.
-#[test]
-fn version_1_of_the_log_knows_what_the_first_release_knows() {
-    let known = [
-        examples::variants_of::<Record>().len(),
-        examples::variants_of::<Command>().len(),
-        examples::variants_of::<Offer>().len(),
-        examples::variants_of::<Constraint>().len(),
-        examples::variants_of::<LabelOperator>().len(),
-        examples::variants_of::<QueuePhase>().len(),
-        examples::variants_of::<AllocationMode>().len(),
-        examples::variants_of::<RefusalReason>().len(),
-        examples::variants_of::<FailureCause>().len(),
-    ];
-    let what_to_do = "count a new variant here until the first release is out; from then on its records need a later version, and \
-        may be written once every member reads that (docs/adr/0020-records-of-a-later-release.md)";
-    assert_eq!(known, [3, 23, 2, 3, 6, 2, 2, 11, 3], "{what_to_do}");
+    assert_eq!(
+        recorded(&found),
+        recorded(&read("values-2.txt")),
+        "if the change is meant, run tests/regenerate"
+    );
 }
 
 #[test]
-fn a_log_of_an_earlier_release_leads_to_the_same_state() {
-    let path = folder().join("log-1.txt");
-    let Ok(text) = std::fs::read_to_string(&path) else {
-        assert!(may_write(), "{} is missing; {HOW_TO_ADD}", path.display());
-        return write_log(&path);
-    };
+fn a_log_of_level_1_leads_to_the_released_state() {
+    let text = read("log-1.txt");
     let mut state = State::new();
     for line in text.lines().filter_map(|line| line.strip_prefix("record ")) {
         let bytes = from_hex(line);
@@ -105,26 +99,9 @@ fn a_log_of_an_earlier_release_leads_to_the_same_state() {
         state.apply(&record);
     }
     let expected = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)).unwrap().to_owned();
-    let changed = "an old log leads to another state than the releases before this one: replicas of two releases would \
-        diverge. Make the new behaviour a new command, or a setting that the log switches on";
+    let changed = "replicas of two releases would diverge: make new behaviour a new command, or let it depend on the feature level";
     assert_eq!(hex(&state.chain().0), expected("chain "), "{changed}");
     assert_eq!(state.hash_over_values().to_string(), expected("state "), "{changed}");
     assert_eq!(state.hash().to_string(), expected("state-with-answers-as-bytes "), "{changed}");
-}
-
-fn write_log(path: &Path) {
-    let ledger = story::told();
-    let mut text =
-        "# A log of every kind of command, its chain hash and the hash of its state. Never changes.\n"
-            .to_owned();
-    for record in &ledger.log {
-        text.push_str(&format!("record {}\n", hex(&codec::encode(record).unwrap())));
-    }
-    text.push_str(&format!(
-        "chain {}\nstate {}\n",
-        hex(&ledger.state.chain().0),
-        ledger.state.hash_over_values()
-    ));
-    text.push_str(&format!("state-with-answers-as-bytes {}\n", ledger.state.hash()));
-    std::fs::write(path, text).unwrap();
+    assert_eq!(story::told().state.chain(), state.chain(), "the story no longer tells this log");
 }

@@ -20,6 +20,7 @@ mod reach;
 mod repeat;
 mod rules_allocations;
 mod rules_expiry;
+mod rules_feature_level;
 mod rules_idempotency;
 mod rules_jobs;
 mod rules_queues;

@@ -42,16 +42,15 @@ fn holds(property: impl Fn(&Played, usize) -> Result<(), TestCaseError>) {
 
 /// A record as a replica gets it: through bytes.
 fn through_bytes(record: &Record) -> Record {
-    let bytes = codec::encode(record).unwrap();
-    codec::decode(&bytes, bytes.len()).unwrap()
+    slotkeeper::replica::open(&slotkeeper::replica::seal(record)).unwrap()
 }
 
 /// A state as a replica gets it that is too far behind: through bytes, with its indexes derived anew.
 fn through_snapshot(state: &State) -> State {
     let parts = (state.without_indexes(), state.setting_changes(), state.former_timeout());
-    let bytes = codec::encode(&parts).unwrap();
+    let bytes = codec::at_level(state.feature_level(), || codec::encode(&parts)).unwrap();
     let (restored, changes, former): (State, SettingChanges, Option<FormerTimeout>) =
-        codec::decode(&bytes, bytes.len()).unwrap();
+        codec::at_level(state.feature_level(), || codec::decode(&bytes, bytes.len())).unwrap();
     let mut restored = restored.with(changes, former);
     restored.rebuild_indexes();
     restored

@@ -9,9 +9,10 @@ use slotkeeper::domain::{Command, Event, Record, Rejection, RoundAfter, StaleDec
 use crate::examples::{variant_of, variants_of};
 use crate::generator::{play, run};
 
-/// What random runs do not reach: the first two need more entries than a run has, the edges refuse the third, and
-/// runs are of one cluster.
-const OUT_OF_REACH: [&str; 4] = ["IdempotencyTableFull", "LimitReached", "UnknownAllocation", "WrongCluster"];
+/// What random runs do not reach: the first two need more entries than a run has, the edges refuse the third, runs are
+/// of one cluster, and only the leader gives the last.
+const OUT_OF_REACH: [&str; 5] =
+    ["IdempotencyTableFull", "LimitReached", "UnknownAllocation", "WrongCluster", "UpgradeNotFinalized"];
 
 /// How often each command was done, each refusal given, each event told.
 #[derive(Default)]

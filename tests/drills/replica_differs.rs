@@ -39,12 +39,14 @@ fn alter_snapshot(data_dir: &Path) {
 fn altered(body: &[u8]) -> bytes::Bytes {
     let replica = Replica::new();
     replica.install(body).unwrap();
-    let mut json = serde_json::to_value(&*replica.read()).unwrap();
-    let byte = json["chain"][0].as_u64().unwrap();
-    json["chain"][0] = (byte ^ 1).into();
-    let state: State = serde_json::from_value(json).unwrap();
-    let sealed = (state.hash().0, &state, state.setting_changes(), state.former_timeout());
-    codec::seal(STATE_FORMAT, &sealed).unwrap()
+    codec::at_level(replica.read().feature_level(), || {
+        let mut json = serde_json::to_value(&*replica.read()).unwrap();
+        let byte = json["chain"][0].as_u64().unwrap();
+        json["chain"][0] = (byte ^ 1).into();
+        let state: State = serde_json::from_value(json).unwrap();
+        let sealed = (state.hash().0, &state, state.setting_changes(), state.former_timeout());
+        codec::seal(STATE_FORMAT, &sealed).unwrap()
+    })
 }
 
 async fn write(caller: &mut Caller, number: usize) {

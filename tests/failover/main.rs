@@ -31,6 +31,7 @@ mod verdict;
 mod workload;
 
 mod faults;
+mod feature_level;
 mod fleet;
 mod membership;
 mod sleeping_agent;

@@ -123,7 +123,7 @@ impl Rig {
                 Record::RoundAfter(RoundAfter { batch, .. }) => {
                     Some(batch.commands.into_iter().map(|keyed| keyed.command).collect())
                 }
-                Record::Begin(_) => None,
+                Record::Begin(_) | Record::Found { .. } => None,
             })
             .collect()
     }

@@ -160,3 +160,15 @@ fn the_directory_of_a_killed_first_release_opens_whole_and_goes_on() {
 fn the_directory_of_a_stopped_first_release_opens_whole_and_goes_on() {
     opens_whole_and_goes_on("bdb4f87-stopped");
 }
+
+#[test]
+fn a_directory_of_the_first_release_stays_at_level_1_until_it_is_finalized() {
+    let server = Stored::open("bdb4f87-killed").kill_and_restart();
+    assert_eq!(server.read("/v1/cluster")["feature_level"], 1);
+    let (_, finalized) = server.ask("POST", "/v1/cluster/finalize-upgrade", "", "");
+    assert_eq!(finalized, serde_json::json!({"feature_level": 2, "previous_feature_level": 1}));
+    let server = server.kill_and_restart();
+    assert_eq!(server.read("/v1/cluster")["feature_level"], 2);
+    server.assert_state_is_whole();
+    server.assert_keys_replay();
+}

@@ -153,7 +153,7 @@ impl Client {
             65..=74 => self.declare(),
             75..=77 => self.submit(Intent::Command(Command::DeleteJob { id: self.job.clone() })),
             78..=81 => {
-                let change = upkeep::change(&mut self.draw);
+                let change = upkeep::change(&mut self.draw, oracle.state());
                 self.submit(Intent::Command(change));
             }
             _ => {

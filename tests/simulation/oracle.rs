@@ -72,7 +72,7 @@ impl Oracle {
         assert_eq!(self.state.violations(), [], "after {record:?}");
         assert_eq!(self.state.violations_since(&previous), [], "after {record:?}");
         let batch = match &record {
-            Record::Begin(_) => None,
+            Record::Begin(_) | Record::Found { .. } => None,
             Record::Round(batch) => Some(batch),
             Record::RoundAfter(round) => Some(&round.batch),
         };

@@ -8,6 +8,7 @@ use slotkeeper::domain::{Command, QueueName, QueuePhase, ResourceLimit, Settings
 use crate::agents::{GRACE_MS, INTERVAL_MS, TIMEOUT_MS};
 use crate::draw::Draw;
 use crate::market::{TASK_MANAGERS_MAX, task_manager};
+use slotkeeper::domain::FeatureLevel;
 
 /// The first clients set the cluster up.
 pub fn first_command(number: usize, draw: &mut Draw) -> Option<Command> {
@@ -26,9 +27,12 @@ pub fn first_command(number: usize, draw: &mut Draw) -> Option<Command> {
 }
 
 /// Something changes under everybody.
-pub fn change(draw: &mut Draw) -> Command {
+pub fn change(draw: &mut Draw, state: &State) -> Command {
     let id = task_manager(draw.index(TASK_MANAGERS_MAX));
     match draw.index(8) {
+        0 if state.feature_level() < FeatureLevel::NEWEST => {
+            Command::RaiseFeatureLevel { level: FeatureLevel::NEWEST, confirmed_in: state.session() }
+        }
         0..=3 => change_settings(draw),
         4 | 5 => put_queue(Some(draw.within(4..=16))),
         6 => Command::Uncordon { id },
@@ -62,6 +66,9 @@ fn put_queue(slots: Option<u64>) -> Command {
 pub fn amends(state: &State) -> Option<Command> {
     let is_closed = |one: &TaskManager| one.returns_as.is_some() || !(one.is_accepting() || one.is_lost());
     if let Some((id, _)) = state.task_managers().iter().find(|(_, one)| is_closed(one)) {
+        return Some(Command::Uncordon { id: id.clone() });
+    }
+    if let Some(id) = state.kept_cordons().by_id().keys().next() {
         return Some(Command::Uncordon { id: id.clone() });
     }
     let is_limited = state.queues()[&queue()].maximum.slots.is_some();

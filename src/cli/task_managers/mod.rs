@@ -1,6 +1,7 @@
 //! `slotkeeper task-managers`: inspects TaskManagers and takes them out of service.
 
 mod cordon;
+mod cordons;
 mod drain;
 mod get;
 mod list;
@@ -19,6 +20,7 @@ pub(super) enum TaskManagers {
     Cordon(cordon::Cordon),
     Uncordon(uncordon::Uncordon),
     Drain(drain::Drain),
+    Cordons(cordons::Cordons),
     #[command(alias = "delete", alias = "deregister")]
     Remove(remove::Remove),
 }
@@ -30,6 +32,7 @@ pub(super) async fn run(verb: &TaskManagers, context: &Context) -> Result<(), Fa
         TaskManagers::Cordon(cordon) => cordon::run(cordon, context).await,
         TaskManagers::Uncordon(uncordon) => uncordon::run(uncordon, context).await,
         TaskManagers::Drain(drain) => drain::run(drain, context).await,
+        TaskManagers::Cordons(_) => cordons::run(context).await,
         TaskManagers::Remove(remove) => remove::run(remove, context).await,
     }
 }

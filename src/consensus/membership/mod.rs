@@ -9,6 +9,7 @@
 //! and `superseded_guard` detect a node that must no longer take part.
 
 pub(crate) mod bootstrap;
+mod releases;
 pub(crate) mod removal_probe;
 pub(crate) mod replacement;
 pub(crate) mod rollback_guard;
@@ -23,7 +24,7 @@ use futures::future::join_all;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, ForwardReason, ForwardToLeader, RaftError};
 use openraft::{ChangeMembers, ServerState};
-use tokio::sync::MutexGuard;
+use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 
@@ -39,6 +40,7 @@ use super::rpc::messages::{
 use super::status::Member;
 use super::timing::Timing;
 use super::types::{Metrics, NodeAddress, Raft, TypeConfig};
+use crate::replica::Replica;
 
 /// How long a change waits for one that is about to end.
 const CHANGE_BEGINS_WITHIN: Duration = Duration::from_secs(2);
@@ -75,14 +77,15 @@ pub(crate) struct Membership {
     pub(crate) timing: Timing,
     pub(crate) minter: Mutex<Option<Arc<dyn NodeIdMinter>>>,
     /// Held during a change.
-    pub(crate) changing: tokio::sync::Mutex<()>,
+    pub(crate) changing: Arc<tokio::sync::Mutex<()>>,
+    pub(crate) replica: Replica,
 }
 
 impl Membership {
     /// Waits for a change that is about to end: a learner is listed a moment before the change that took it in is done, and who
     /// sees it there may promote it at once.
-    pub(crate) async fn begin_change(&self) -> Result<MutexGuard<'_, ()>> {
-        let begun = timeout(CHANGE_BEGINS_WITHIN, self.changing.lock()).await;
+    pub(crate) async fn begin_change(&self) -> Result<OwnedMutexGuard<()>> {
+        let begun = timeout(CHANGE_BEGINS_WITHIN, Arc::clone(&self.changing).lock_owned()).await;
         begun.map_err(|_| MembershipConflict::InProgress.into())
     }
 
@@ -110,6 +113,7 @@ impl Membership {
         let minted =
             minter.mint(peer_addr, newcomer.address.incarnation).await.map_err(MembershipConflict::Mint)?;
         let node_id = FIRST_MEMBERS_MAX + minted;
+        self.check_supports_level(&Target { node_id, address: newcomer.address.clone() }).await?;
         self.adopt(&newcomer, node_id).await?;
         let address = newcomer.address;
         let added =

@@ -17,7 +17,7 @@ use super::match_index::Acknowledgement;
 use super::wire::{AppendRequest, LogId, SnapshotMeta, TransferRequest, Vote, VoteRequest, VoteResponse};
 use crate::codec::Format;
 use crate::consensus::types::{NodeAddress, TypeConfig};
-use crate::domain::{ChainHash, Revision, StateHash};
+use crate::domain::{ChainHash, FeatureLevel, Revision, StateHash};
 
 /// A request with its addresses.
 pub(crate) const REQUEST_FORMAT: Format = Format { magic: *b"SKpq", version: 1 };
@@ -85,6 +85,8 @@ pub(crate) enum Request {
     Acknowledged,
     /// Has your disk room for new writes?
     Room,
+    /// Which release do you run? Answered like `Hello`. The first release closes the connection instead.
+    Release,
 }
 
 /// The head of a snapshot.
@@ -145,6 +147,8 @@ pub(crate) enum Reply {
     Acknowledged(Option<Acknowledgement>),
     /// Of a question for room: whether there is.
     Room(bool),
+    /// The release, and the incarnation of the data directory that it runs on.
+    Release(Release, Uuid),
 }
 
 /// What came of an append.
@@ -269,6 +273,15 @@ pub struct PeerReport {
     pub revision: Revision,
     /// Hash of its state at this revision.
     pub state_hash: StateHash,
+}
+
+/// The program that a node runs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Release {
+    /// Its version.
+    pub version: String,
+    /// The highest feature level that it supports.
+    pub feature_level_max: FeatureLevel,
 }
 
 /// What a node has applied.

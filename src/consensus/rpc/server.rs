@@ -19,7 +19,7 @@ use super::counters::RequestCounters;
 use super::handshake_limit::{HandshakeLimit, PendingHandshake};
 use super::heartbeat_receiver::{self, Unanswered};
 use super::match_index::MatchIndexes;
-use super::messages::{Addresses, AppliedChain, Envelope, Refusal, Reply, Request};
+use super::messages::{Addresses, AppliedChain, Envelope, Refusal, Release, Reply, Request};
 use super::peer_streams::PeerStreams;
 use super::receiver_context::ReceiverContext;
 use super::transport::{BoxedStream, PeerListener};
@@ -199,7 +199,7 @@ impl Server {
     fn admit(&self, addresses: &Addresses, request: &Request) -> Result<Option<Raft>, Refusal> {
         let me = self.local.endpoint();
         match request {
-            Request::Hello => return Ok(None),
+            Request::Hello | Request::Release => return Ok(None),
             Request::Adopt(_) if addresses.to.incarnation == me.incarnation => return Ok(None),
             Request::Adopt(_) => return Err(Refusal::WrongIncarnation),
             _ => {}
@@ -223,6 +223,7 @@ impl Server {
         let failed = |error: &dyn std::fmt::Display| Reply::Failed(error.to_string());
         match (request, raft) {
             (Request::Hello, _) => Reply::Hello(self.local.hello()),
+            (Request::Release, _) => Reply::Release(Release::own(), self.local.endpoint().incarnation),
             (Request::Adopt(adoption), _) => {
                 let local = Arc::clone(&self.local);
                 match background::run(move || local.adopt(&adoption)).await {

@@ -11,7 +11,7 @@
 
 mod allocations;
 mod expiry;
-mod fetching;
+
 mod jobs;
 mod placing;
 mod queues;
@@ -33,6 +33,7 @@ use super::ids::{LogicalTime, Revision, SessionNumber};
 use super::limits;
 use super::outcome::{Applied, ChainHash, Outcome, Rejection, Reply};
 use super::state::State;
+use crate::codec::{FeatureLevel, at_level};
 
 /// A round between `State::begin_round` and `State::end_round`.
 #[derive(Debug)]
@@ -69,7 +70,8 @@ impl State {
     /// its events.
     pub fn apply(&mut self, record: &Record) -> Applied {
         match record {
-            Record::Begin(start) => self.begin_session(start),
+            Record::Begin(start) => self.begin_session(start, FeatureLevel::ONE),
+            Record::Found { level, start } => self.begin_session(start, *level),
             Record::Round(batch) => self.apply_batch(batch, true, Keeping::Retention),
             Record::RoundAfter(round) => {
                 self.apply_batch(&round.batch, round.after == self.revision, Keeping::RetentionAtAnyRate)
@@ -83,15 +85,8 @@ impl State {
         let digests: Vec<_> = batch.commands.iter().map(digest_of).collect();
         self.idempotency.fetch(digests.iter().flatten().copied());
         round.outcomes.reserve(digests.len());
-        let events = batch.commands.iter().map(|keyed| fetching::placements_of(keyed).len().max(1));
-        round.events.reserve(events.sum());
-        let (mut digests, mut left) = (digests.into_iter(), batch.commands.as_slice());
-        while let (run @ [_, ..], behind) = fetching::split_run(left) {
-            self.fetch_places(run);
-            for (keyed, digest) in run.iter().zip(&mut digests) {
-                self.take_in(&mut round, keyed, digest);
-            }
-            left = behind;
+        for (keyed, digest) in batch.commands.iter().zip(digests) {
+            self.take_in(&mut round, keyed, digest);
         }
         self.end_round(round)
     }
@@ -127,7 +122,6 @@ impl State {
 
     /// Applies one command of a round, or gives the remembered answer to its key.
     pub fn apply_command(&mut self, round: &mut RoundInProgress, keyed: &KeyedCommand) -> Outcome {
-        self.fetch_places(std::slice::from_ref(keyed));
         self.take_in(round, keyed, digest_of(keyed)).clone()
     }
 
@@ -138,14 +132,14 @@ impl State {
         digest: Option<KeyDigest>,
     ) -> &'a Outcome {
         let outcome = self.answer(round, keyed, digest);
-        round.hasher.write(&(keyed, &outcome));
+        at_level(self.feature_level(), || round.hasher.write(&(keyed, &outcome)));
         round.outcomes.push_mut(outcome)
     }
 
     /// Ends a round: takes its revision and extends the chain hash.
     pub fn end_round(&mut self, round: RoundInProgress) -> Applied {
         let RoundInProgress { revision, mut hasher, outcomes, events, .. } = round;
-        hasher.write(&("end", revision, &events));
+        at_level(self.feature_level(), || hasher.write(&("end", revision, &events)));
         self.revision = revision;
         self.chain = ChainHash(hasher.finish());
         Applied { revision, outcomes, events, chain: self.chain }
@@ -178,7 +172,13 @@ impl State {
             let result = outcome.result.clone();
             self.idempotency.remember_under(
                 digest,
-                Remembered { request: request.clone(), at: self.now, revision, result },
+                Remembered {
+                    request: request.clone(),
+                    at: self.now,
+                    revision,
+                    result,
+                    level: self.feature_level(),
+                },
             );
         }
         outcome
@@ -235,6 +235,7 @@ impl Transaction<'_> {
                 self.report(id, *epoch, started, failed.iter().map(ended).collect())
             }
             Command::EndNotHeld { id, epoch, allocations } => self.end_not_held(id, *epoch, allocations),
+            Command::RaiseFeatureLevel { level, .. } => self.raise_feature_level(*level),
         }
     }
 }

@@ -9,6 +9,7 @@ use uuid::Uuid;
 
 use super::shape::{check_length, check_room};
 use super::{RoundInProgress, Transaction};
+use crate::codec::FeatureLevel;
 use crate::domain::command::SessionStart;
 use crate::domain::event::Event;
 use crate::domain::hash::ValueHasher;
@@ -19,8 +20,8 @@ use crate::domain::outcome::{Applied, Outcome, Rejection, Reply};
 use crate::domain::state::{MintedNode, State};
 
 impl State {
-    /// Applies the beginning of a session. The first one gives the state its cluster and sets its clock.
-    pub(super) fn begin_session(&mut self, start: &SessionStart) -> Applied {
+    /// Applies the beginning of a session. The first one sets the cluster, its clock and its feature level.
+    pub(super) fn begin_session(&mut self, start: &SessionStart, level: FeatureLevel) -> Applied {
         let mut hasher = ValueHasher::default();
         hasher.write(&(self.chain, "begin", start));
         let revision = self.revision.next();
@@ -32,6 +33,10 @@ impl State {
                 None => start.at,
                 Some(_) => self.now.max(start.at.min(self.now.after(limits::TIME_STEP_MAX_MS))),
             };
+            if self.cluster.is_none() && is_supported_raise(self.feature_level(), level) {
+                self.level_2.feature_level = level;
+                events.push(Event::FeatureLevelRaised { level });
+            }
             self.cluster = Some(start.cluster);
             self.session = SessionNumber(revision.0);
             self.session_node = start.node_id;
@@ -52,6 +57,14 @@ impl State {
 }
 
 impl Transaction<'_> {
+    pub(super) fn raise_feature_level(&mut self, level: FeatureLevel) -> Result<Reply, Rejection> {
+        if is_supported_raise(self.state.feature_level(), level) {
+            self.state.level_2.feature_level = level;
+            self.events.push(Event::FeatureLevelRaised { level });
+        }
+        Ok(Reply::Done)
+    }
+
     pub(super) fn mint_node_id(&mut self, peer_addr: &str, incarnation: Uuid) -> Result<Reply, Rejection> {
         let asked_before =
             |node: &&MintedNode| node.incarnation == incarnation && node.peer_addr == peer_addr;
@@ -67,4 +80,9 @@ impl Transaction<'_> {
         self.events.push(Event::NodeIdMinted { node_id });
         Ok(Reply::NodeId(node_id))
     }
+}
+
+/// A record that names a later level has a later version, and this release never applies it.
+fn is_supported_raise(current: FeatureLevel, level: FeatureLevel) -> bool {
+    current < level && level <= FeatureLevel::NEWEST
 }

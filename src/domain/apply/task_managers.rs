@@ -8,11 +8,13 @@ use std::sync::Arc;
 
 use super::Transaction;
 use super::shape::{check_labels, check_length, check_offer, check_room, cut_reason, invalid};
+use crate::codec::FeatureLevel;
 use crate::domain::allocation::{AllocationPhase, EndReason, FailureCause};
 use crate::domain::constraint::Labels;
 use crate::domain::event::Event;
 use crate::domain::ids::{AllocationId, Epoch, TaskManagerId, TaskManagerSession};
 use crate::domain::limits;
+use crate::domain::model::cordons::KeptCordon;
 use crate::domain::model::taken_slots::TakenSlots;
 use crate::domain::outcome::{Rejection, Reply};
 use crate::domain::task_manager::{Condition, Offer, TaskManager};
@@ -81,7 +83,9 @@ impl Transaction<'_> {
         self.state.counters.epoch = epoch;
         let known = self.state.task_managers.get(id).cloned();
         let condition = match &known {
-            None => Condition::Active,
+            None => {
+                self.state.level_2.kept_cordons.remove(id).map_or(Condition::Active, |kept| kept.condition)
+            }
             Some(known) if known.is_lost() => known.returns_as.unwrap_or(Condition::Active),
             Some(known) => known.condition,
         };
@@ -125,11 +129,34 @@ impl Transaction<'_> {
         self.deregister_task_manager(id)
     }
 
-    /// Removes a TaskManager that holds nothing.
+    /// Removes a TaskManager that holds nothing. From level 2 on, its cordon or drain is kept.
     pub(super) fn forget_task_manager(&mut self, id: &TaskManagerId) {
         let record = self.state.task_managers.remove(id).expect("only a known TaskManager is forgotten");
         self.state.indexes.remove_task_manager(id, &record);
+        if self.state.feature_level() >= FeatureLevel::TWO
+            && let Some(condition) = record.condition_on_return()
+        {
+            self.state
+                .level_2
+                .kept_cordons
+                .insert(id, KeptCordon { condition, absent_since: self.state.now });
+        }
         self.events.push(Event::TaskManagerRemoved { id: id.clone() });
+    }
+
+    /// Changes how an absent TaskManager returns, if its cordon is kept.
+    fn change_kept_cordon(&mut self, id: &TaskManagerId, condition: Condition) -> Result<Reply, Rejection> {
+        let cordons = &mut self.state.level_2.kept_cordons;
+        let kept = *cordons.by_id().get(id).ok_or_else(|| Rejection::UnknownTaskManager(id.clone()))?;
+        match (kept.condition, condition) {
+            (_, Condition::Active) => {
+                cordons.remove(id);
+            }
+            (Condition::Cordoned, Condition::Drained) => cordons.insert(id, KeptCordon { condition, ..kept }),
+            _ => return Ok(Reply::Done),
+        }
+        self.events.push(Event::KeptCordonChanged { id: id.clone(), condition });
+        Ok(Reply::Done)
     }
 
     pub(super) fn expire_task_manager(
@@ -142,11 +169,7 @@ impl Transaction<'_> {
             return Ok(Reply::Done);
         }
         let held: Vec<_> = record.slots.allocations().copied().collect();
-        let returns_as = match record.condition {
-            Condition::Cordoned => Some(Condition::Cordoned),
-            Condition::Draining { .. } | Condition::Drained => Some(Condition::Drained),
-            Condition::Active | Condition::Lost { .. } => None,
-        };
+        let returns_as = record.condition_on_return();
         self.set_condition(id, Condition::Lost { since: self.state.now });
         self.set_return(id, returns_as);
         self.end_allocations(held, &EndReason::TaskManagerLost);
@@ -155,7 +178,10 @@ impl Transaction<'_> {
 
     /// A cordon on what takes no slots anyway changes nothing; on a lost TaskManager it waits for its return.
     pub(super) fn cordon(&mut self, id: &TaskManagerId) -> Result<Reply, Rejection> {
-        match self.task_manager(id)?.condition {
+        let Ok(record) = self.task_manager(id) else {
+            return self.change_kept_cordon(id, Condition::Cordoned);
+        };
+        match record.condition {
             Condition::Active => self.set_condition(id, Condition::Cordoned),
             Condition::Lost { .. } if self.task_manager(id)?.returns_as.is_none() => {
                 self.set_return(id, Some(Condition::Cordoned));
@@ -166,7 +192,8 @@ impl Transaction<'_> {
     }
 
     pub(super) fn uncordon(&mut self, id: &TaskManagerId) -> Result<Reply, Rejection> {
-        match self.task_manager(id)?.condition {
+        let Ok(record) = self.task_manager(id) else { return self.change_kept_cordon(id, Condition::Active) };
+        match record.condition {
             Condition::Active => {}
             Condition::Lost { .. } => self.set_return(id, None),
             _ => self.set_condition(id, Condition::Active),
@@ -176,7 +203,10 @@ impl Transaction<'_> {
 
     /// A second drain replaces the deadline of the first.
     pub(super) fn drain(&mut self, id: &TaskManagerId, deadline_ms: Option<u64>) -> Result<Reply, Rejection> {
-        match self.task_manager(id)?.condition {
+        let Ok(record) = self.task_manager(id) else {
+            return self.change_kept_cordon(id, Condition::Drained);
+        };
+        match record.condition {
             Condition::Drained => {}
             Condition::Lost { .. } => self.set_return(id, Some(Condition::Drained)),
             _ => {

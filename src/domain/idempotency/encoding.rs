@@ -3,13 +3,67 @@
 //! Answers are written oldest first, independent of their numbers and the index, and are packed one by one as
 //! they are read. The bytes must stay identical to what earlier releases wrote and hashed.
 
+use std::borrow::Cow;
 use std::fmt;
+use std::sync::Arc;
 
 use serde::de::{SeqAccess, Visitor};
 use serde::ser::SerializeSeq;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::IdempotencyTable;
+use super::{IdempotencyTable, Remembered};
+use crate::codec::{FeatureLevel, at_level};
+use crate::domain::outcome::{Rejection, Reply};
+
+/// A stored answer. It names its own level, because the answers of level 1 stay in the table, as bytes, after an
+/// upgrade. The first two variants are those of `Result`.
+#[derive(Serialize, Deserialize)]
+enum StoredResult<'a> {
+    Ok(Cow<'a, Reply>),
+    Err(Cow<'a, Rejection>),
+    Level2(#[serde(with = "at_level_2")] Cow<'a, Result<Reply, Rejection>>),
+}
+
+mod at_level_2 {
+    use super::{Deserialize, Deserializer, FeatureLevel, Serialize, Serializer, at_level};
+
+    pub(super) fn serialize<T: Serialize, S: Serializer>(
+        value: &T,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        at_level(FeatureLevel::TWO, || value.serialize(serializer))
+    }
+
+    pub(super) fn deserialize<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<T, D::Error> {
+        at_level(FeatureLevel::TWO, || T::deserialize(deserializer))
+    }
+}
+
+impl Serialize for Remembered {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let result = match (self.level, &*self.result) {
+            (FeatureLevel::ONE, Ok(reply)) => StoredResult::Ok(Cow::Borrowed(reply)),
+            (FeatureLevel::ONE, Err(rejection)) => StoredResult::Err(Cow::Borrowed(rejection)),
+            (_, result) => StoredResult::Level2(Cow::Borrowed(result)),
+        };
+        at_level(FeatureLevel::ONE, || (&self.request, self.at, self.revision, result).serialize(serializer))
+    }
+}
+
+impl<'de> Deserialize<'de> for Remembered {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let (request, at, revision, result) =
+            at_level(FeatureLevel::ONE, || Deserialize::deserialize(deserializer))?;
+        let (level, result) = match result {
+            StoredResult::Ok(reply) => (FeatureLevel::ONE, Ok(reply.into_owned())),
+            StoredResult::Err(rejection) => (FeatureLevel::ONE, Err(rejection.into_owned())),
+            StoredResult::Level2(result) => (FeatureLevel::TWO, result.into_owned()),
+        };
+        Ok(Self { request, at, revision, result: Arc::new(result), level })
+    }
+}
 
 impl IdempotencyTable {
     /// All answers as the bytes that they are kept as.

@@ -75,6 +75,7 @@ pub(super) fn everything_is_bounded(state: &Checked<'_>) -> Finding {
         ("queues", state.queues.len(), limits::QUEUES_MAX),
         ("ended allocations", state.ended.len(), limits::ENDED_ALLOCATIONS_MAX),
         ("node ids", state.minted_nodes.len(), limits::MINTED_NODES_MAX),
+        ("kept cordons", state.kept_cordons().by_id().len(), limits::KEPT_CORDONS_MAX),
     ];
     for (what, count, max) in counts {
         require(count <= max, || format!("{count} {what}, at most {max} are allowed"))?;

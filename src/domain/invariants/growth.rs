@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use super::{Checked, Finding, require};
+use crate::codec::FeatureLevel;
 use crate::collections::cow_set::CowSet;
 use crate::domain::state::State;
 
@@ -80,4 +81,11 @@ pub(super) fn what_is_minted_is_unique(state: &Checked<'_>) -> Finding {
         })?;
     }
     Ok(())
+}
+
+pub(super) fn the_feature_level_never_falls(previous: &State, state: &Checked<'_>) -> Finding {
+    let (before, after) = (previous.feature_level(), state.feature_level());
+    require((before..=FeatureLevel::NEWEST).contains(&after), || {
+        format!("the feature level went from {before} to {after}")
+    })
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Checked, Finding, require};
+use crate::codec::FeatureLevel;
 use crate::collections::cow_set::CowSet;
 use crate::domain::indexes::Indexes;
 use crate::domain::task_manager::Condition;
@@ -111,4 +112,16 @@ pub(super) fn drains_end(state: &Checked<'_>) -> Finding {
         })?;
     }
     Ok(())
+}
+
+pub(super) fn kept_cordons_are_of_absent_task_managers(state: &Checked<'_>) -> Finding {
+    for (id, kept) in state.each(state.kept_cordons().by_id()) {
+        require(state.feature_level() >= FeatureLevel::TWO, || format!("level 1 keeps a cordon of {id}"))?;
+        require(state.task_managers.get(id).is_none(), || {
+            format!("{id} is registered and has a kept cordon")
+        })?;
+        let is_cordon = matches!(kept.condition, Condition::Cordoned | Condition::Drained);
+        require(is_cordon, || format!("{id} is to return as {:?}", kept.condition))?;
+    }
+    require(state.kept_cordons().is_consistent(), || "the two orders of the kept cordons differ".to_owned())
 }

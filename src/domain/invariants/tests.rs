@@ -13,6 +13,7 @@ use crate::domain::{
     RequestKey, Requirement, RequirementName, RequirementVersion, ResourceLimit, ResourceProfile, Revision,
     SessionNumber, SessionStart, TakenSlots, TaskManager, TaskManagerId, TaskManagerSession, limits,
 };
+use crate::domain::{FeatureLevel, KeptCordon};
 
 const CLUSTER: ClusterId = ClusterId(Uuid::from_u128(7 << 64));
 
@@ -310,4 +311,27 @@ fn i15_notices_a_list_beyond_its_limit() {
             state.queues.insert(QueueName::new(&format!("queue-{number}")).unwrap(), Default::default());
         }
     });
+}
+
+#[test]
+fn i16_notices_a_feature_level_that_fell() {
+    let mut earlier = sound();
+    earlier.level_2.feature_level = FeatureLevel::TWO;
+    let found: Vec<u8> = sound().violations_since(&earlier).iter().map(|found| found.number).collect();
+    assert_eq!(found, [16]);
+}
+
+#[test]
+fn i17_notices_a_kept_cordon_that_can_not_be() {
+    let absent = TaskManagerId::new("absent").unwrap();
+    for (level, id, condition) in [
+        (FeatureLevel::ONE, absent.clone(), Condition::Cordoned),
+        (FeatureLevel::TWO, task_manager_id(), Condition::Cordoned),
+        (FeatureLevel::TWO, absent, Condition::Active),
+    ] {
+        notices(17, |state| {
+            state.level_2.feature_level = level;
+            state.level_2.kept_cordons.insert(&id, KeptCordon { condition, absent_since: LogicalTime(1) });
+        });
+    }
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::outcome::RefusalCount;
+use crate::codec::{FeatureLevel, level_2};
 use crate::domain::allocation::FailedWork;
 use crate::domain::constraint::Labels;
 use crate::domain::ids::{
@@ -28,6 +29,14 @@ pub enum Record {
     Round(Batch),
     /// What one round of the leader decided on the state of exactly one revision.
     RoundAfter(RoundAfter),
+    /// The first session of a new cluster, whose members all support `level`. In any later session it is a `Begin`.
+    Found {
+        /// The feature level at which the cluster starts.
+        #[serde(with = "level_2::variant")]
+        level: FeatureLevel,
+        /// The session.
+        start: SessionStart,
+    },
 }
 
 /// A round that counts only on the state that it was decided on. Many rounds are proposed before the first is answered, and
@@ -292,6 +301,15 @@ pub enum Command {
     },
     /// Settings change; what keeps its value counts as unchanged.
     ChangeSettings(SettingsPatch),
+    /// Finalizes an upgrade. A level that is not above the state's changes nothing.
+    RaiseFeatureLevel {
+        /// The new level.
+        #[serde(with = "level_2::variant")]
+        level: FeatureLevel,
+        /// The session in which every member said that it supports the level. The leader of any other session
+        /// drops the command: a member may have joined since.
+        confirmed_in: SessionNumber,
+    },
 }
 
 impl Command {

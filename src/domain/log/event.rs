@@ -4,6 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::codec::{FeatureLevel, level_2};
 use crate::domain::allocation::EndReason;
 use crate::domain::ids::{
     AllocationId, Epoch, FencingToken, JobId, QueueName, RequirementVersion, SessionNumber, TaskManagerId,
@@ -109,5 +110,19 @@ pub enum Event {
     NodeIdMinted {
         /// Which.
         node_id: u64,
+    },
+    /// An upgrade was finalized.
+    FeatureLevelRaised {
+        /// The new level.
+        #[serde(with = "level_2::variant")]
+        level: FeatureLevel,
+    },
+    /// The kept cordon of an absent TaskManager changed.
+    KeptCordonChanged {
+        /// The TaskManager.
+        #[serde(with = "level_2::variant")]
+        id: TaskManagerId,
+        /// The condition in which it returns.
+        condition: Condition,
     },
 }

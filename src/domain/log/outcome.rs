@@ -8,6 +8,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::event::Event;
+use crate::codec::{FeatureLevel, level_2};
 use crate::domain::allocation::{Allocation, AllocationPhase};
 use crate::domain::ids::{
     AllocationId, Epoch, FencingToken, Generation, JobId, QueueName, RequirementName, RequirementVersion,
@@ -329,6 +330,17 @@ pub enum Rejection {
     /// The log is of another cluster.
     #[error("the record belongs to another cluster")]
     WrongCluster,
+    /// The command needs a higher feature level. The leader refuses it before it reaches the log.
+    #[error(
+        "this needs feature level {needed} and the cluster is at {current}; run `slotkeeper finalize-upgrade`"
+    )]
+    UpgradeNotFinalized {
+        /// The level that the command needs.
+        #[serde(with = "level_2::variant")]
+        needed: FeatureLevel,
+        /// The level of the cluster.
+        current: FeatureLevel,
+    },
 }
 
 /// Which check of a placement failed.

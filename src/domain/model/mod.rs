@@ -2,6 +2,7 @@
 
 pub mod allocation;
 pub mod constraint;
+pub(crate) mod cordons;
 pub mod ids;
 pub(crate) mod interning;
 pub mod job;

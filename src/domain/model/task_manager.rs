@@ -124,4 +124,14 @@ impl TaskManager {
         let lowest = self.slots.lowest_free(from);
         (lowest < self.offer.slots_max()).then_some(lowest)
     }
+
+    /// The condition in which the TaskManager returns after an absence; `None` is `Active`.
+    pub fn condition_on_return(&self) -> Option<Condition> {
+        match self.condition {
+            Condition::Active => None,
+            Condition::Cordoned => Some(Condition::Cordoned),
+            Condition::Draining { .. } | Condition::Drained => Some(Condition::Drained),
+            Condition::Lost { .. } => self.returns_as,
+        }
+    }
 }

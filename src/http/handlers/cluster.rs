@@ -3,6 +3,7 @@
 use axum::extract::State;
 
 use crate::api::cluster::{Cluster, Member, MemberRole, MemberState, StateHash};
+use crate::consensus::Release;
 use crate::http::App;
 use crate::http::cluster_view::{ClusterMember, MemberReport};
 use crate::http::request::extract::QueryParameters;
@@ -21,7 +22,7 @@ pub(crate) async fn get_cluster(
     query: QueryParameters,
 ) -> Result<Answer<Cluster>, Refusal> {
     query.finish()?;
-    let reports = app.services.cluster.reports().await;
+    let (reports, releases) = tokio::join!(app.services.cluster.reports(), app.services.cluster.releases());
     let own_id = app.node_id();
     let picture = app.services.cluster.picture();
     let leader_id = picture.leader_id;
@@ -32,11 +33,14 @@ pub(crate) async fn get_cluster(
         .map(|member| {
             let is_candidate = picture.is_candidate && member.node_id == own_id;
             let state = member_state(member, leader_id, is_candidate, reports.contains_key(&member.node_id));
-            shown(member, state, reports.get(&member.node_id), last_index)
+            let release = releases.get(&member.node_id).and_then(Option::as_ref);
+            shown(member, state, reports.get(&member.node_id), release, last_index)
         })
         .collect();
     members.sort_by_key(|member| member.node_id);
-    let body = Cluster { cluster_id: picture.cluster_id, leader_id, term: picture.term, members };
+    let feature_level = app.state().feature_level().0;
+    let body =
+        Cluster { cluster_id: picture.cluster_id, leader_id, term: picture.term, feature_level, members };
     Ok(Answer::read(app.services.replica.revision(), body))
 }
 
@@ -44,6 +48,7 @@ fn shown(
     member: &ClusterMember,
     state: MemberState,
     report: Option<&MemberReport>,
+    release: Option<&Release>,
     leader_last_index: Option<u64>,
 ) -> Member {
     let lag = |report: &MemberReport| Some(leader_last_index?.saturating_sub(report.applied_index));
@@ -56,6 +61,8 @@ fn shown(
         applied_index: report.map(|report| report.applied_index),
         last_log_index: report.map(|report| report.last_log_index),
         lag: report.and_then(lag),
+        release: release.map(|release| release.version.clone()),
+        feature_level_max: release.map(|release| release.feature_level_max.0),
         state_hash: report
             .map(|report| StateHash { hash: report.state_hash.to_string(), revision: report.revision }),
     }

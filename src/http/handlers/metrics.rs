@@ -36,6 +36,7 @@ fn set_state_figures(app: &App) {
     };
     let figures = &app.services.metrics.state;
     figures.revision.set(signed(counts.revision.0));
+    figures.feature_level.set(i64::from(app.state().feature_level().0));
     for (state, count) in [
         ("active", counts.task_managers.active),
         ("cordoned", counts.task_managers.cordoned),

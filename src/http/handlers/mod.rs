@@ -16,6 +16,7 @@ pub(crate) mod queues;
 pub(crate) mod requirements;
 pub(crate) mod settings;
 pub(crate) mod task_managers;
+pub(crate) mod upgrade;
 
 use super::routes::Route;
 
@@ -37,6 +38,7 @@ pub(super) fn routes() -> impl Iterator<Item = Route> {
         requirements::routes(),
         settings::routes(),
         task_managers::routes(),
+        upgrade::routes(),
     ]
     .into_iter()
     .flatten()

@@ -4,6 +4,7 @@ use axum::extract::State;
 
 use crate::api::Page;
 use crate::api::resources::Profile;
+use crate::api::task_managers::KeptCordon;
 use crate::api::task_managers::{
     Drain, RegisterTaskManager, TaskManager, TaskManagerChanged, TaskManagerRegistered, TaskManagerState,
 };
@@ -27,6 +28,7 @@ routes! {
     cordon_task_manager: Leader;
     uncordon_task_manager: Leader;
     drain_task_manager: Leader;
+    list_kept_cordons: Read;
 }
 
 /// Registers a TaskManager.
@@ -98,6 +100,30 @@ pub(crate) async fn list_task_managers(
     drop(state);
     body.items.iter_mut().for_each(|item| tell_heartbeat(&app, item));
     Ok(Answer::read(revision, body))
+}
+
+/// Lists the cordons and drains of TaskManagers that are not registered now. Each returns in that state.
+#[utoipa::path(get, path = "/v1/cordons", tag = "TaskManagers",
+    params(
+        ("limit" = Option<u32>, Query, description = "Items of a page, 1 to 1000, default 100"),
+        ("cursor" = Option<String>, Query, description = "`next_cursor` of the page before")),
+    responses((status = 200, body = Page<KeptCordon>)))]
+pub(crate) async fn list_kept_cordons(
+    State(app): State<App>,
+    mut query: QueryParameters,
+) -> Result<Answer<Page<KeptCordon>>, Refusal> {
+    let page = PageOf::<TaskManagerId>::take(&mut query)?;
+    query.finish()?;
+    let state = app.state();
+    let body = page.fill(state.kept_cordons().by_id().range(page.range()), |id, kept| {
+        let shown = KeptCordon {
+            task_manager_id: (*id).clone(),
+            state: render::task_manager_state(kept.condition),
+            absent_since: render::timestamp(kept.absent_since),
+        };
+        Some((shown, 0))
+    });
+    Ok(Answer::read(state.revision(), body))
 }
 
 fn state_named(text: &str) -> Result<TaskManagerState, String> {
@@ -204,7 +230,7 @@ pub(crate) async fn cordon_task_manager(
     change(&app, key, id.clone(), Command::Cordon { id }).await
 }
 
-/// New slots on a TaskManager again. Also ends a drain.
+/// New slots on a TaskManager again. Also ends a drain, and drops the kept cordon of an absent TaskManager.
 #[utoipa::path(post, path = "/v1/task-managers/{id}/uncordon", tag = "TaskManagers",
     params(("id" = String, Path, description = "The TaskManager")),
     responses((status = 200, body = TaskManagerChanged)))]

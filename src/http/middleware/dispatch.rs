@@ -22,6 +22,7 @@ use super::panics;
 use crate::api::ProblemCode;
 use crate::api::headers::{FORWARD, FORWARD_NEVER, FORWARDED_BY, FORWARDED_IN};
 use crate::http::App;
+use crate::http::handlers::upgrade;
 use crate::http::request::body;
 use crate::http::request::extract::Key;
 use crate::http::request::idempotency;
@@ -126,7 +127,10 @@ async fn serve(app: &App, place: Place, request: Request, next: Next) -> Respons
     }
     match prepare(app, request, place).await {
         Ok(exchange) if exchange.freshness.is_stale_enough => serve_here(app, &exchange, next).await,
-        Ok(exchange) => serve_by_leader(app, &exchange, next).await,
+        Ok(exchange) => {
+            let response = serve_by_leader(app, &exchange, next).await;
+            upgrade::name_older_leader(app, exchange.head.uri.path(), response).await
+        }
         Err(refusal) => refusal.into_response(),
     }
 }

@@ -257,6 +257,7 @@ fn code(rejection: &Rejection) -> ProblemCode {
         Rejection::LimitReached { .. } => ProblemCode::LimitReached,
         Rejection::InvalidSetting(_) | Rejection::InvalidCommand { .. } => ProblemCode::InvalidRequest,
         Rejection::WrongCluster => ProblemCode::InternalError,
+        Rejection::UpgradeNotFinalized { .. } => ProblemCode::UpgradeNotFinalized,
     }
 }
 

@@ -241,6 +241,7 @@ impl BatchBuilder {
         match command {
             Command::ExpireTaskManager { id, epoch } => self.session.leases.verdict_stands(id, *epoch),
             Command::ExpireJob { id, epoch } => self.session.leases.job_verdict_stands(id, *epoch),
+            Command::RaiseFeatureLevel { confirmed_in, .. } => *confirmed_in == self.session.number,
             _ => true,
         }
     }
@@ -310,6 +311,6 @@ fn may_serve_more(event: &Event) -> bool {
         | Event::AllocationGranted { .. }
         | Event::AllocationActive { .. }
         | Event::QueueDeleted { .. }
-        | Event::NodeIdMinted { .. } => false,
+        | Event::NodeIdMinted { .. } | Event::FeatureLevelRaised { .. } | Event::KeptCordonChanged { .. } => false,
     }
 }

@@ -14,8 +14,8 @@ use bytes::Bytes;
 use super::submission::ReplyChannel;
 use crate::consensus::RECORD_BYTES_MAX;
 use crate::domain::{
-    Applied, Batch, ChainHash, Event, KeyedCommand, LogicalTime, Outcome, Record, Rejection, Revision,
-    RoundAfter, RoundInProgress, SessionNumber, State,
+    Applied, Batch, ChainHash, Command, Event, FeatureLevel, KeyedCommand, LogicalTime, Outcome, Record,
+    Rejection, Revision, RoundAfter, RoundInProgress, SessionNumber, State,
 };
 use crate::leader::liveness::Touched;
 use crate::replica;
@@ -71,13 +71,15 @@ pub(crate) struct Draft {
 pub(crate) struct Measured {
     pub(crate) keyed: KeyedCommand,
     bytes: usize,
+    /// The feature level that the command needs.
+    level: FeatureLevel,
 }
 
 impl Measured {
     /// Measures `keyed`.
     pub(crate) fn of(keyed: KeyedCommand) -> Self {
-        let bytes = replica::command_bytes(&keyed);
-        Self { keyed, bytes }
+        let (bytes, level) = replica::measure_command(&keyed);
+        Self { keyed, bytes, level }
     }
 }
 
@@ -187,9 +189,14 @@ impl Speculation {
         mut measured: Measured,
         askers: Vec<ReplyChannel>,
     ) -> Outcome {
+        // A member that supports only the current level could not read the record.
+        let (needed, current) = (measured.level, self.state.feature_level());
+        if needed > current && !matches!(measured.keyed.command, Command::RaiseFeatureLevel { .. }) {
+            return self.refuse(draft, askers, Rejection::UpgradeNotFinalized { needed, current });
+        }
         if measured.keyed.key.is_some() && !self.may_take_a_key(draft) {
             if !measured.keyed.command.is_release() {
-                return self.refuse_key(draft, askers);
+                return self.refuse(draft, askers, Rejection::IdempotencyTableFull);
             }
             measured.keyed.key = None;
         }
@@ -217,8 +224,8 @@ impl Speculation {
         Outcome { result: Arc::new(Err(rejection)), revision: self.state.revision(), replayed: false }
     }
 
-    fn refuse_key(&self, draft: &mut Draft, askers: Vec<ReplyChannel>) -> Outcome {
-        let outcome = self.refusal(Rejection::IdempotencyTableFull);
+    fn refuse(&self, draft: &mut Draft, askers: Vec<ReplyChannel>, rejection: Rejection) -> Outcome {
+        let outcome = self.refusal(rejection);
         let given = |reply_to| Awaiting { source: Source::Given(outcome.clone()), reply_to };
         draft.awaiting.extend(askers.into_iter().map(given));
         outcome
@@ -300,5 +307,27 @@ mod tests {
         assert_eq!(speculation.state().violations(), []);
         let second = round(&mut speculation, "b");
         assert_eq!(replica.apply(&second.payload).unwrap().chain, second.decided.chain);
+    }
+
+    #[test]
+    fn a_command_above_the_feature_level_stays_out_of_the_log() {
+        let mut state = State::new();
+        let cluster = ClusterId(uuid::Uuid::from_u128(1 << 64));
+        state.apply(&Record::Begin(SessionStart { cluster, node_id: 1, at: LogicalTime(1) }));
+        let mut speculation = Speculation::new(state, SessionNumber(1));
+        let new_draft = || Draft::new(LogicalTime(2), RoundLimits { bytes: 1 << 10, commands: 8 });
+        let measured = |command| Measured::of(KeyedCommand { key: None, command });
+        let of_level_2 = || Measured { level: FeatureLevel::TWO, ..measured(Command::ExpireDue) };
+
+        let mut draft = new_draft();
+        let refused =
+            Rejection::UpgradeNotFinalized { needed: FeatureLevel::TWO, current: FeatureLevel::ONE };
+        assert_eq!(*speculation.decide(&mut draft, of_level_2(), Vec::new()).result, Err(refused));
+        assert!(speculation.seal(draft).is_err(), "nothing is proposed");
+
+        let mut draft = new_draft();
+        let raise = Command::RaiseFeatureLevel { level: FeatureLevel::TWO, confirmed_in: SessionNumber(1) };
+        assert!(speculation.decide(&mut draft, measured(raise), Vec::new()).result.is_ok());
+        assert!(speculation.decide(&mut draft, of_level_2(), Vec::new()).result.is_ok());
     }
 }

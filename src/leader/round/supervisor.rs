@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use super::SessionLoop;
 use super::inbox::Inbox;
 use super::speculation::Speculation;
-use crate::domain::{LogicalTime, Record, Rejection, SessionNumber, SessionStart, State};
+use crate::domain::{FeatureLevel, LogicalTime, Record, Rejection, SessionNumber, SessionStart, State};
 use crate::leader::context::Shared;
 use crate::leader::fault::LeaderFault;
 use crate::leader::intent::SubmitError;
@@ -189,7 +189,8 @@ async fn try_open(shared: &Shared, term: u64) -> Result<(Arc<Session>, State), O
     let identity = shared.deps.log.identity().ok_or(OpenFailure::NoIdentity)?;
     let at = beginning_time(shared).await?;
     let begin = SessionStart { cluster: identity.cluster, node_id: identity.node_id, at };
-    let proposed = shared.deps.log.propose(replica::seal(&Record::Begin(begin)));
+    let record = first_record(shared, begin).await;
+    let proposed = shared.deps.log.propose(replica::seal(&record));
     let applied = proposed.await.map_err(|error| OpenFailure::NotProposed(error.to_string()))?;
     if applied.outcomes.iter().any(|outcome| matches!(&*outcome.result, Err(Rejection::WrongCluster))) {
         return Err(OpenFailure::Fault(LeaderFault::WrongCluster));
@@ -216,4 +217,11 @@ async fn try_open(shared: &Shared, term: u64) -> Result<(Arc<Session>, State), O
         end,
     };
     Ok((Arc::new(session), state))
+}
+
+/// The record that begins a session. A new cluster starts at the highest level that all its members support.
+async fn first_record(shared: &Shared, start: SessionStart) -> Record {
+    let is_new = shared.deps.replica.read().cluster().is_none();
+    let level = if is_new { shared.deps.log.common_feature_level().await } else { FeatureLevel::ONE };
+    if level == FeatureLevel::ONE { Record::Begin(start) } else { Record::Found { level, start } }
 }

@@ -1,0 +1,25 @@
+//! `slotkeeper task-managers cordons`.
+
+use crate::cli::context::Context;
+use crate::cli::failure::Failure;
+use crate::cli::table::Table;
+
+/// Lists the cordons and drains that are kept for TaskManagers that are not registered
+#[derive(Debug, clap::Args)]
+pub(in crate::cli) struct Cordons {}
+
+pub(super) async fn run(context: &Context) -> Result<(), Failure> {
+    let items = context.client.kept_cordons().await?;
+    context.printer.data(&items, |items| {
+        let mut table = Table::new(&["TASK MANAGER", "RETURNS AS", "ABSENT SINCE"]);
+        for item in items {
+            table.row([
+                item.task_manager_id.to_string(),
+                item.state.as_str().to_owned(),
+                item.absent_since.to_string(),
+            ]);
+        }
+        table.render()
+    });
+    Ok(())
+}
