@@ -249,3 +249,12 @@ async fn leadership_is_handed_to_whom_the_option_names() {
     run(&server, &["transfer-leadership"]).await.assert_status(0);
     assert_eq!((&server.asked()[0].body, &server.asked()[1].body), (&json!({"to": 2}), &json!({})));
 }
+
+#[tokio::test]
+async fn finalize_upgrade_at_a_server_of_the_first_release_says_that_the_server_is_old() {
+    let server = one("POST /v1/cluster/finalize-upgrade", Reply::problem(404, "not_found", false)).await;
+    run(&server, &["finalize-upgrade"]).await.assert_status(1).assert_out(&[]).assert_err(&[
+        "error: the server that answered runs an earlier release, which can not finalize an upgrade (not_found)",
+        "hint: upgrade every server first; `slotkeeper members list` shows the members",
+    ]);
+}
