@@ -20,6 +20,7 @@ const NOT_STORED: [&str; 3] = ["last_heartbeat_ago_ms", "defaults", "ranges"];
 /// The addresses that the stored server advertised.
 const NAMES: [&str; 4] =
     ["--advertise-api-addr", "stored.invalid:1", "--advertise-peer-addr", "stored.invalid:2"];
+const UNKNOWN_ALLOCATION: &str = r#"{"allocation_ids": ["00000000-0000-0000-0000-000000000001"]}"#;
 
 /// A write that the release answered.
 #[derive(Deserialize)]
@@ -115,7 +116,9 @@ fn token(granted: &Value) -> u64 {
 fn start(data_dir: &Path, api: &str, peer: &str) -> Running {
     let data_dir = data_dir.to_str().unwrap();
     let own = ["server", "--data-dir", data_dir, "--api-addr", api, "--peer-addr", peer];
-    let running = Running::start(&[own.as_slice(), &NAMES, &["--free-space-floor", "1MiB"]].concat());
+    let running = Running::start(
+        &[own.as_slice(), &NAMES, &["--free-space-floor", "1MiB", "--snapshot-interval", "100"]].concat(),
+    );
     eventually("the server is ready", || {
         get(api, "/readyz").is_some_and(|answer| answer.starts_with("HTTP/1.1 200"))
     });
@@ -165,10 +168,29 @@ fn the_directory_of_a_stopped_first_release_opens_whole_and_goes_on() {
 fn a_directory_of_the_first_release_stays_at_level_1_until_it_is_finalized() {
     let server = Stored::open("bdb4f87-killed").kill_and_restart();
     assert_eq!(server.read("/v1/cluster")["feature_level"], 1);
+
     let (_, finalized) = server.ask("POST", "/v1/cluster/finalize-upgrade", "", "");
-    assert_eq!(finalized, serde_json::json!({"feature_level": 2, "previous_feature_level": 1}));
+    let cluster = server.read("/v1/cluster");
+    let level = cluster["feature_level"].as_u64().unwrap();
+    assert!(level > 1 && cluster["members"][0]["feature_level_max"] == level, "{cluster}");
+    assert_eq!(finalized, serde_json::json!({"feature_level": level, "previous_feature_level": 1}));
+
+    let assert_whole = |server: &Stored| {
+        assert_eq!(server.read("/v1/cluster")["feature_level"], level);
+        server.assert_state_is_whole();
+        server.assert_keys_replay();
+    };
+    // First from the release's snapshot and the log, then from a snapshot of the new level.
     let server = server.kill_and_restart();
-    assert_eq!(server.read("/v1/cluster")["feature_level"], 2);
-    server.assert_state_is_whole();
-    server.assert_keys_replay();
+    assert_whole(&server);
+    let snapshots = || server.running.said().matches("snapshot saved").count();
+    let before = snapshots();
+    eventually("the server saves a snapshot", || {
+        // A record that changes nothing.
+        server.ask("POST", "/v1/jobs/asks/release", "", UNKNOWN_ALLOCATION);
+        snapshots() > before
+    });
+    let server = server.kill_and_restart();
+    assert_whole(&server);
+    assert!(server.allocate() > server.stored_token());
 }
