@@ -1,6 +1,6 @@
 //! The OpenAPI document: stored as it is served, complete, and in step with the contract and the problem codes.
 //!
-//! `tests/regenerate` writes `docs/openapi.json` anew.
+//! `tests/regenerate` rewrites `docs/openapi.json`.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -11,8 +11,8 @@ use futures::future::FutureExt;
 use tokio::sync::watch;
 
 use super::config::ConfigError;
+use super::deps::NodeDeps;
 use super::exit::ServerError;
-use super::node::NodeDeps;
 use super::replacing::{Place, make_way, sentence};
 use crate::api::cluster::AddMember;
 use crate::client::{Client, ClientDeps, ClientOptions};

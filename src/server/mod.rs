@@ -9,6 +9,7 @@
 
 pub mod config;
 mod consensus_view;
+mod deps;
 pub mod dev;
 mod dev_ports;
 mod directory_watch;

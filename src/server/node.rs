@@ -13,7 +13,6 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
-use uuid::Uuid;
 
 use super::config::{ClusterStart, ServerConfig};
 use super::consensus_view::ConsensusView;
@@ -25,7 +24,7 @@ use super::open_files;
 use super::options::ProfileOption;
 use super::replacing::{Place, Replacement};
 use super::{directory_watch, panic_hook, space_watch};
-use crate::clock::Clock;
+
 use crate::consensus::{Bootstrap, Consensus, ConsensusOptions, PeerListener, Timing, Transport};
 use crate::http::{self, HttpOptions, Services};
 use crate::leader::{ConsensusLog, Leader, LeaderDeps, LeaderOptions, LeaderTask, Log, LogMinter};
@@ -34,36 +33,11 @@ use crate::scheduler::Registry;
 use crate::storage::{DataDir, DataDirOptions, DiskStores};
 use crate::telemetry::Metrics;
 
+pub use super::deps::NodeDeps;
+
 // Names of the first release.
 #[doc(hidden)]
 pub use self::NodeDeps as NodeSeams;
-
-/// What a node does not have of its own.
-#[derive(Clone)]
-pub struct NodeDeps {
-    /// The time.
-    pub clock: Arc<dyn Clock>,
-    /// How bytes get to other nodes.
-    pub transport: Arc<dyn Transport>,
-    /// 64 random bits at each call: ids of the cluster and the data directory, jitter.
-    pub random: Arc<dyn Fn() -> u64 + Send + Sync>,
-    /// The threads that serve clients; `None` if they are those of the node. With threads of their own no heartbeat between
-    /// nodes waits behind the requests of a thousand clients.
-    pub serving: Option<Handle>,
-}
-
-impl NodeDeps {
-    fn mint(&self) -> Arc<dyn Fn() -> Uuid + Send + Sync> {
-        let random = self.random.clone();
-        Arc::new(move || {
-            let (high, low) = (random().to_be_bytes(), random().to_be_bytes());
-            let mut bytes = [0; 16];
-            bytes[..8].copy_from_slice(&high);
-            bytes[8..].copy_from_slice(&low);
-            uuid::Builder::from_random_bytes(bytes).into_uuid()
-        })
-    }
-}
 
 /// The ports of a node, taken before anything else, so that a port that is in use shows at once.
 pub struct Listeners {

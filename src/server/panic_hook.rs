@@ -111,7 +111,7 @@ mod tests {
     const FAIL_POINT: &str = "SLOTKEEPER_FAIL_POINT";
     /// The modules of a server's own tasks: the round loop, the engine's core, its clock, and what applies entries.
     const TASKS: [&str; 4] = [
-        "slotkeeper::leader::rounds",
+        "slotkeeper::leader::round::supervisor",
         "openraft::core::raft_core",
         "openraft::core::tick",
         "openraft::core::sm::worker",

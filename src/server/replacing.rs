@@ -13,8 +13,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use super::config::ConfigError;
+use super::deps::NodeDeps;
 use super::exit::ServerError;
-use super::node::NodeDeps;
 use crate::api::ProblemCode;
 use crate::api::cluster::{AddMember, Member, MemberChanged, MemberRole, MemberState};
 use crate::client::{Client, ClientDeps, ClientError, ClientOptions};

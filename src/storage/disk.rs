@@ -10,6 +10,8 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use super::StorageError;
+
 /// Operations that make bytes durable. `path` names the file for recording; it is not opened again.
 pub trait Disk: Debug + Send + Sync + 'static {
     /// Writes `bytes` at `offset` of an open file.
@@ -55,4 +57,24 @@ impl Disk for RealDisk {
         let file_system = rustix::fs::statvfs(path)?;
         Ok(file_system.f_bavail.saturating_mul(file_system.f_frsize))
     }
+}
+
+/// Creates a directory and those above it, and makes each new name durable in its parent.
+pub(crate) fn create_durably(disk: &dyn Disk, path: &Path) -> Result<(), StorageError> {
+    if path.is_dir() {
+        return Ok(());
+    }
+    let parent = path.parent();
+    if let Some(parent) = parent {
+        create_durably(disk, parent)?;
+    }
+    match fs::create_dir(path) {
+        Err(error) if !path.is_dir() => return Err(StorageError::io("create", path, &error)),
+        _ => {}
+    }
+    parent.map_or(Ok(()), |parent| sync_directory(disk, parent))
+}
+
+pub(crate) fn sync_directory(disk: &dyn Disk, path: &Path) -> Result<(), StorageError> {
+    disk.sync_directory(path).map_err(|error| StorageError::io("sync", path, &error))
 }

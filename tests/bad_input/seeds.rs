@@ -1,7 +1,7 @@
 //! The stored seeds of the fuzz targets: one line of hexadecimal each, in `fuzz/seeds/TARGET.txt`.
 //!
-//! They come from the golden bytes and from random runs. `tests/regenerate` writes
-//! them anew, so that a new command is among them once the generator knows it.
+//! They come from the golden bytes and from random runs. `tests/regenerate` rewrites
+//! them, so that a new command is among them once the generator knows it.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};

@@ -1,7 +1,7 @@
-//! Disks that fill up under running servers: writes are refused with a code of their own, releases and the leader's own duties go
-//! on, whoever has room leads, and a server that ran into the end of its disk comes back by the steps of "The disk is full".
+//! Full disks under running servers.
 //!
-//! Each server has a file system of its own in memory. That needs root.
+//! Writes are refused with `disk_full`, releases and expiries go on, a server with free space takes over, and a server
+//! that filled its disk returns by the steps of "The disk is full". Each server has its own tmpfs, which needs root.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

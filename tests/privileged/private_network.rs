@@ -1,7 +1,7 @@
-//! A network that belongs to one test: a namespace for each server, and one for the clients with a bridge between them all.
+//! Network namespaces for one test: one for each server, and one for the clients with a bridge between them.
 //!
-//! What it promises: no packet leaves it, so its addresses can be the same in every run; whoever vanishes from it does so without
-//! a word to the others; it is gone when this is dropped. Needs root and iproute2, which `tests/run-privileged` installs.
+//! No packet leaves them, so every run can use the same addresses. A removed server closes no connection. Dropping the
+//! value deletes the namespaces. Needs root and iproute2, which `tests/run-privileged` installs.
 
 use std::fs::File;
 use std::os::fd::AsFd;

@@ -1,4 +1,4 @@
-//! Tests of the storage room against real files: model, quarantine, faults, order of durability.
+//! Tests of the storage module against real files: model, quarantine, faults, order of durability.
 //!
 //! Each file says what it proves. `store.rs` holds the set-up that they share.
 

@@ -1,7 +1,7 @@
-//! The seed of a test's choices.
+//! The seed of a test's random choices.
 //!
-//! What it promises: `SLOTKEEPER_SEED` or `SLOTKEEPER_FIRST_SEED` sets it, otherwise each run has one of its own; a test that fails prints it with the commit and the
-//! command that repeats it. What it must not do: choose anything. Keep it on the thread of the test for as long as that may fail.
+//! `SLOTKEEPER_SEED` or `SLOTKEEPER_FIRST_SEED` sets it; otherwise each run draws one. A failing test prints the seed, the
+//! commit and the command that repeats it. Keep the value on the test's thread for as long as the test may fail.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

@@ -22,6 +22,7 @@
 pub(crate) mod identity;
 pub(crate) mod lock;
 pub(crate) mod owner;
+mod owner_vote;
 pub(crate) mod space;
 pub(crate) mod superseded_marker;
 
@@ -38,7 +39,7 @@ use self::identity::{Identity, StoredIdentity};
 use self::lock::{Lock, lock, lock_path};
 use self::owner::Owner;
 use self::space::{Space, SpaceState};
-use super::disk::{Disk, RealDisk};
+use super::disk::{Disk, RealDisk, create_durably, sync_directory};
 use super::log::wal::Wal;
 use super::log::wal::checkpoint::{self, CheckpointFile};
 use super::{Damage, StorageError};
@@ -123,7 +124,7 @@ impl DataDir {
     pub fn open_damaged(path: impl AsRef<Path>, options: DataDirOptions) -> Result<DataDir, StorageError> {
         let path = std::path::absolute(path.as_ref())
             .map_err(|error| StorageError::io("resolve", path.as_ref(), &error))?;
-        let Some(identity) = owner::identity_said_by_most(&path) else {
+        let Some(identity) = owner_vote::identity_said_by_most(&path) else {
             return DataDir::open(path, options);
         };
         let lock = lock(&path)?;
@@ -270,7 +271,7 @@ fn refuse_foreign(identity: &Identity, path: &Path) -> Result<(), StorageError> 
     if found == said {
         return Ok(());
     }
-    let owner = owner::identity_said_by_most(path).map_or(said, |identity| Owner::of(&identity));
+    let owner = owner_vote::identity_said_by_most(path).map_or(said, |identity| Owner::of(&identity));
     owner.check(&identity::identity_path(path), said)?;
     owner.check(&CheckpointFile::path_in(path), found)
 }
@@ -304,24 +305,4 @@ fn first_data_file(directory: &Path) -> Result<Option<PathBuf>, StorageError> {
         return Ok(Some(tip));
     }
     Ok(None)
-}
-
-/// Creates a directory and those above it, and makes each new name durable in its parent.
-pub(crate) fn create_durably(disk: &dyn Disk, path: &Path) -> Result<(), StorageError> {
-    if path.is_dir() {
-        return Ok(());
-    }
-    let parent = path.parent();
-    if let Some(parent) = parent {
-        create_durably(disk, parent)?;
-    }
-    match fs::create_dir(path) {
-        Err(error) if !path.is_dir() => return Err(StorageError::io("create", path, &error)),
-        _ => {}
-    }
-    parent.map_or(Ok(()), |parent| sync_directory(disk, parent))
-}
-
-pub(crate) fn sync_directory(disk: &dyn Disk, path: &Path) -> Result<(), StorageError> {
-    disk.sync_directory(path).map_err(|error| StorageError::io("sync", path, &error))
 }

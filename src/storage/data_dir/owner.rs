@@ -9,18 +9,15 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::identity::{self, Identity};
-use crate::storage::log::wal::Wal;
-use crate::storage::log::wal::checkpoint;
-use crate::storage::log::wal::end_marker::EndMarker;
+use super::identity::Identity;
 use crate::storage::{Damage, StorageError};
 
 /// A directory's cluster, node and life; the same for as long as it exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Owner {
-    cluster_id: Uuid,
-    node_id: u64,
-    incarnation: Uuid,
+    pub(super) cluster_id: Uuid,
+    pub(super) node_id: u64,
+    pub(super) incarnation: Uuid,
 }
 
 impl fmt::Display for Owner {
@@ -49,22 +46,4 @@ impl Owner {
         let detail = format!("{} names {found}; the directory is that of {self}", path.display());
         Err(StorageError::quarantine(Damage::ForeignFile, detail))
     }
-}
-
-/// The identity of a damaged directory, as most of its files say; without its details where its own file is lost.
-pub(crate) fn identity_said_by_most(directory: &Path) -> Option<Identity> {
-    let stored = identity::read_identity(directory).ok().flatten().map(|stored| stored.identity);
-    let said = [
-        EndMarker::owner_in(directory),
-        Wal::owner_in(directory),
-        checkpoint::remaining(directory).map(|(owner, _, _)| owner),
-        stored.as_ref().map(Owner::of),
-    ];
-    let said: Vec<Owner> = said.into_iter().flatten().collect();
-    // Of two that are named as often the later one counts.
-    let owner = *said.iter().max_by_key(|owner| said.iter().filter(|other| other == owner).count())?;
-    stored.filter(|identity| Owner::of(identity) == owner).or_else(|| {
-        let Owner { cluster_id, node_id, incarnation } = owner;
-        Some(Identity { cluster_id, node_id, incarnation, details: Vec::new() })
-    })
 }

@@ -17,8 +17,8 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::codec::{self, CodecError, ENVELOPE_BYTES};
-use crate::storage::data_dir::sync_directory;
 use crate::storage::disk::Disk;
+use crate::storage::disk::sync_directory;
 use crate::storage::{Damage, StorageError, format};
 
 const TRAILER_BYTES: usize = 12;

@@ -19,8 +19,8 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use self::file::{Found, SnapshotHead, SnapshotWriter};
-use super::data_dir::create_durably;
 use super::disk::Disk;
+use super::disk::create_durably;
 use super::{Damage, DataDir, StorageError};
 
 /// How many snapshots stay: the newest, and one to fall back to.

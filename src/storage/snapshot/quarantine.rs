@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 use super::{files_of, parse_name};
 use crate::storage::StorageError;
-use crate::storage::data_dir::sync_directory;
 use crate::storage::disk::Disk;
+use crate::storage::disk::sync_directory;
 
 const EXTENSION: &str = "damaged";
 const KEPT: usize = 2;

@@ -25,8 +25,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use self::record::Key;
-use crate::storage::data_dir::{create_durably, sync_directory};
 use crate::storage::disk::Disk;
+use crate::storage::disk::{create_durably, sync_directory};
 use crate::storage::{Damage, StorageError};
 
 /// Pages up to a quarter of this stay in the synced file; part of the stored format.

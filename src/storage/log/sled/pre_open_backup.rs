@@ -16,8 +16,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::storage::StorageError;
-use crate::storage::data_dir::sync_directory;
 use crate::storage::disk::Disk;
+use crate::storage::disk::sync_directory;
 
 /// A copy of the file. Dropped, it stays for the next start.
 pub(crate) struct PreOpenBackup {

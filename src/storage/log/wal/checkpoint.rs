@@ -102,7 +102,7 @@ impl CheckpointFile {
         }
         disk.sync_data(&file, &beside).map_err(failed("sync"))?;
         disk.rename(&beside, &path).map_err(failed("rename"))?;
-        crate::storage::data_dir::sync_directory(disk.as_ref(), directory)
+        crate::storage::disk::sync_directory(disk.as_ref(), directory)
     }
 
     /// Opens the file and reads its newest slot.
