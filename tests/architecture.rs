@@ -6,7 +6,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// A room, and the rooms that it may use besides itself.
+/// A module, and the modules that it may use besides itself.
 const MODULES: [(&str, &[&str]); 17] = [
     ("collections", &["codec"]),
     ("domain", &["codec", "collections"]),
@@ -45,7 +45,7 @@ const MODULES: [(&str, &[&str]); 17] = [
     ),
 ];
 
-/// A crate, and the only rooms that may name it.
+/// A crate, and the only modules that may name it.
 const CRATE_HOMES: [(&str, &[&str]); 15] = [
     ("bincode", &["codec"]),
     ("lz4_flex", &["codec"]),
@@ -64,7 +64,7 @@ const CRATE_HOMES: [(&str, &[&str]); 15] = [
     ("prometheus_client", &["telemetry"]),
 ];
 
-/// Crates that the pure rooms may not name: no clock, no I/O, no tasks, no logs, no randomness.
+/// Crates that the pure modules may not name: no clock, no I/O, no tasks, no logs, no randomness.
 const IMPURE: [&str; 6] = ["tokio", "tracing", "rand", "futures", "std::fs", "std::net"];
 
 const FILE_LINES_MAX: usize = 500;
@@ -112,7 +112,7 @@ fn collect(folder: &Path, files: &mut Vec<PathBuf>) {
 }
 
 impl Source {
-    /// The room that the file is in; `None` for `lib.rs` and `main.rs`.
+    /// The module that the file is in; `None` for `lib.rs` and `main.rs`.
     fn module(&self) -> Option<String> {
         let below = self.path.strip_prefix("src").ok()?;
         let first = below.components().next()?.as_os_str().to_str()?;
@@ -176,7 +176,7 @@ fn a_module_uses_only_the_modules_below_it() {
             }
         }
     }
-    assert_none("rooms", &findings);
+    assert_none("modules", &findings);
 }
 
 #[test]
@@ -204,11 +204,11 @@ fn the_pure_modules_name_no_clock_no_task_and_no_socket() {
         }
         for (number, line) in source.code_lines() {
             if let Some(name) = IMPURE.iter().find(|name| names(line, name)) {
-                findings.push(format!("{}:{number}: `{name}` in a pure room", source.path.display()));
+                findings.push(format!("{}:{number}: `{name}` in a pure module", source.path.display()));
             }
         }
     }
-    assert_none("pure rooms", &findings);
+    assert_none("pure modules", &findings);
 }
 
 #[test]

@@ -1,17 +1,24 @@
 //! `slotkeeper finalize-upgrade`.
 
-use super::context::Context;
+use std::io::IsTerminal as _;
+
+use super::context::{Context, client_of};
 use super::exit::Exit;
 use super::failure::Failure;
 use crate::api::ProblemCode;
-use crate::client::ClientError;
+
+use crate::api::cluster::UpgradeFinalized;
 
 /// Turns on the features of this release once every server runs it; there is no rollback afterwards
 #[derive(Debug, clap::Args)]
 pub(super) struct FinalizeUpgrade {}
 
 pub(super) async fn run(context: &Context) -> Result<(), Failure> {
-    let answer = context.client.finalize_upgrade().await.map_err(explain)?;
+    // A script needs no `--yes`: the command loses no data.
+    if std::io::stdin().is_terminal() && std::io::stderr().is_terminal() {
+        context.confirm("Finalize the upgrade? No server can go back to the earlier release afterwards.")?;
+    }
+    let answer = finalize(context).await?;
     let (previous, level) = (answer.previous_feature_level, answer.feature_level);
     let sentence = if previous == level {
         format!("the cluster is at feature level {level}; there is nothing to finalize")
@@ -22,13 +29,20 @@ pub(super) async fn run(context: &Context) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A server of the first release does not have the endpoint.
-fn explain(error: ClientError) -> Failure {
-    if error.code() != Some(ProblemCode::NotFound) {
-        return error.into();
+/// A server of the first release does not have the endpoint, so the others are asked: a newer one names the old members.
+async fn finalize(context: &Context) -> Result<UpgradeFinalized, Failure> {
+    match context.client.finalize_upgrade().await {
+        Err(error) if error.code() == Some(ProblemCode::NotFound) => {}
+        answer => return Ok(answer?),
+    }
+    for server in &context.servers {
+        match client_of(vec![server.clone()], context.deadline)?.finalize_upgrade().await {
+            Err(error) if error.code() == Some(ProblemCode::NotFound) => {}
+            answer => return Ok(answer?),
+        }
     }
     let message =
         "the server that answered runs an earlier release, which can not finalize an upgrade (not_found)";
-    Failure::new(Exit::Refused, message)
-        .with_hint("upgrade every server first; `slotkeeper members list` shows the members")
+    Err(Failure::new(Exit::Refused, message)
+        .with_hint("upgrade every server first; `slotkeeper members list` shows the members"))
 }

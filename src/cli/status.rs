@@ -16,7 +16,7 @@ use super::failure::Failure;
 use super::members::list::members_table;
 use super::table::{Details, Table};
 use super::watch::{self, WatchOption};
-use crate::api::cluster::{Cluster, Readiness};
+use crate::api::cluster::{Cluster, Member, Readiness};
 use crate::api::overview::Overview;
 use crate::client::{Client, ClientError};
 
@@ -162,11 +162,12 @@ fn upgrade_notice(cluster: &Cluster) -> String {
         ),
         None if newest > Some(level) => {
             let behind = cluster.members.iter().filter(|member| member.feature_level_max < newest);
-            let ids: Vec<String> = behind.map(|member| member.node_id.to_string()).collect();
-            format!(
-                "\nThe cluster is at feature level {level}. Members that are older or do not answer: {}.\n",
-                ids.join(", ")
-            )
+            let cause = |member: &Member| match &member.release {
+                Some(release) => format!("member {} runs {release}", member.node_id),
+                None => format!("member {} does not answer", member.node_id),
+            };
+            let causes: Vec<String> = behind.map(cause).collect();
+            format!("\nThe cluster stays at feature level {level}: {}.\n", causes.join(", "))
         }
         None => String::new(),
     }

@@ -69,12 +69,14 @@ pub fn settings() -> Value {
 pub fn cluster(leader_id: Option<u64>) -> Value {
     json!({
         "cluster_id": "6f1c2d52-7d64-4f0e-8000-000000000000", "leader_id": leader_id, "term": 3,
+        "feature_level": 2,
         "members": [
             {"node_id": 1, "api_addr": "a:7400", "peer_addr": "a:7401", "role": "voter", "state": "leader",
-             "applied_index": 40, "last_log_index": 40, "lag": 0,
+             "applied_index": 40, "last_log_index": 40, "lag": 0, "release": "0.2.0", "feature_level_max": 2,
              "state_hash": {"hash": "0123456789abcdef0123", "revision": 17}},
             {"node_id": 2, "api_addr": "b:7400", "peer_addr": "b:7401", "role": "learner", "state": "unreachable",
-             "applied_index": null, "last_log_index": null, "lag": null, "state_hash": null}
+             "applied_index": null, "last_log_index": null, "lag": null, "state_hash": null,
+             "release": null, "feature_level_max": null}
         ]
     })
 }

@@ -258,3 +258,49 @@ async fn finalize_upgrade_at_a_server_of_the_first_release_says_that_the_server_
         "hint: upgrade every server first; `slotkeeper members list` shows the members",
     ]);
 }
+
+#[tokio::test]
+async fn status_says_when_the_upgrade_can_be_finalized() {
+    for (level, release, notice) in [
+        (json!(2), json!("0.2.0"), "every member supports 2: run `slotkeeper finalize-upgrade`."),
+        (json!(1), json!("0.1.0"), "feature level 1: member 2 runs 0.1.0."),
+        (json!(null), json!(null), "feature level 1: member 2 does not answer."),
+    ] {
+        let mut upgraded = cluster(Some(1));
+        upgraded["feature_level"] = json!(1);
+        upgraded["members"][1]["feature_level_max"] = level;
+        upgraded["members"][1]["release"] = release;
+        let server = several(vec![
+            ("GET /v1/cluster", Reply::ok(upgraded)),
+            ("GET /v1/overview", Reply::ok(overview())),
+            ("GET /readyz", Reply::ok(readiness(true))),
+        ])
+        .await;
+        let shown = run(&server, &["status"]).await;
+        assert!(shown.assert_status(0).out.contains(notice), "{}", shown.out);
+    }
+}
+
+#[tokio::test]
+async fn finalize_upgrade_says_whether_the_level_rose() {
+    for (previous, said) in [
+        (1, "the upgrade is finalized: feature level 1 is now 2"),
+        (2, "the cluster is at feature level 2; there is nothing to finalize"),
+    ] {
+        let answer = json!({"feature_level": 2, "previous_feature_level": previous});
+        let server = one("POST /v1/cluster/finalize-upgrade", Reply::ok(answer)).await;
+        run(&server, &["finalize-upgrade"]).await.assert_status(0).assert_err(&[said]);
+    }
+}
+
+#[tokio::test]
+async fn finalize_upgrade_passes_over_a_server_of_the_first_release() {
+    let old = one("POST /v1/cluster/finalize-upgrade", Reply::problem(404, "not_found", false)).await;
+    let new = one("POST /v1/cluster/finalize-upgrade", Reply::problem(409, "upgrade_blocked", false)).await;
+    // The client picks its first server at random.
+    for _ in 0..8 {
+        let servers = format!("{},{}", old.address(), new.address());
+        let refused = run_alone(&["finalize-upgrade", "--servers", &servers]).await;
+        assert!(refused.assert_status(1).err.contains("upgrade_blocked"), "{}", refused.err);
+    }
+}

@@ -68,3 +68,12 @@ async fn a_drain_may_have_a_deadline() {
     run(&server, &["task-managers", "drain", "tm-1", "--deadline", "10m"]).await.assert_status(0);
     assert_eq!(server.asked()[0].body, json!({"deadline": "10m"}));
 }
+
+#[tokio::test]
+async fn cordons_lists_the_absent_task_managers_that_are_out_of_service() {
+    let kept = json!({"task_manager_id": "worker-1", "state": "drained", "absent_since": "2026-01-02T03:04:05.000Z"});
+    let server = one("GET /v1/cordons", Reply::ok(json!({"items": [kept], "next_cursor": null}))).await;
+    let table =
+        ["TASK MANAGER  RETURNS AS  ABSENT SINCE", "worker-1      drained     2026-01-02T03:04:05.000Z"];
+    run(&server, &["task-managers", "cordons"]).await.assert_status(0).assert_out(&table);
+}

@@ -20,7 +20,7 @@ use uuid::Uuid;
 use crate::model::Model;
 use crate::support::*;
 use slotkeeper::codec;
-use slotkeeper::domain::FeatureLevel;
+use slotkeeper::domain::{FeatureLevel, TaskManagerId};
 
 /// One command to come: what kind, and numbers from which the rest is chosen.
 #[derive(Debug, Clone)]
@@ -188,11 +188,11 @@ impl Player {
         let id = task_manager(&task_manager_name(choice.who));
         match choice.kind {
             0..=19 => register_choice(choice),
-            20 | 39 => Command::DeregisterTaskManager { id },
+            20 | 38..=39 => Command::DeregisterTaskManager { id: self.closed().unwrap_or(id) },
             21 => Command::LeaveTaskManager { epoch: self.epoch(choice), id },
             22..=26 => Command::ExpireTaskManager { epoch: self.epoch(choice), id },
             27..=30 => Command::Cordon { id },
-            31..=38 => Command::Uncordon { id },
+            31..=37 => Command::Uncordon { id: self.absent().filter(|_| choice.what > 50).unwrap_or(id) },
             40..=44 => {
                 Command::Drain { id, deadline_ms: (choice.what > 80).then_some(u64::from(choice.what) * 20) }
             }
@@ -204,12 +204,12 @@ impl Player {
             97..=144 => self.allocate_choice(choice),
             145..=164 => self.release_choice(choice),
             165..=189 => self.declare_choice(choice),
-            190..=219 => self.fulfil_choice(choice),
+            190..=217 => self.fulfil_choice(choice),
             220..=228 => put_queue_choice(choice),
             229..=232 => Command::DeleteQueue { name: queue(queue_name(choice.who)) },
-            233 => Command::PatchSettings(patch_choice(choice)),
-            234 => Command::ChangeSettings(patch_choice(choice)),
-            235..=236 => Command::RaiseFeatureLevel {
+            233..=234 => Command::PatchSettings(patch_choice(choice)),
+            235..=236 => Command::ChangeSettings(patch_choice(choice)),
+            218..=219 => Command::RaiseFeatureLevel {
                 level: FeatureLevel::TWO,
                 confirmed_in: self.played.state.session(),
             },
@@ -219,6 +219,17 @@ impl Player {
                 incarnation: Uuid::from_u128(u128::from(choice.what % 2)),
             },
         }
+    }
+
+    /// A TaskManager that takes no slots.
+    fn closed(&self) -> Option<TaskManagerId> {
+        let mut known = self.played.state.task_managers().iter();
+        known.find(|(_, record)| !record.is_accepting()).map(|(id, _)| id.clone())
+    }
+
+    /// A TaskManager whose cordon is kept.
+    fn absent(&self) -> Option<TaskManagerId> {
+        self.played.state.kept_cordons().by_id().keys().next().cloned()
     }
 
     /// Mostly the epoch in force.

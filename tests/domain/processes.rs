@@ -64,7 +64,8 @@ fn replayed_in_batches(logs: &[Vec<Record>], cuts: u64) -> String {
 fn a_child_process_prints_its_hashes() {
     let Some(path) = std::env::var_os(LOG) else { return };
     let bytes = std::fs::read(path).unwrap();
-    let logs: Vec<Vec<Record>> = codec::decode(&bytes, bytes.len()).unwrap();
+    let logs: Vec<Vec<Record>> =
+        codec::at_level(codec::FeatureLevel::NEWEST, || codec::decode(&bytes, bytes.len())).unwrap();
     let cuts = std::env::var(CUTS).unwrap().parse().unwrap();
     println!("{MARK}{}", replayed_in_batches(&logs, cuts));
 }
@@ -96,7 +97,8 @@ fn processes_replay_a_log_to_the_same_hash_however_it_is_cut_into_batches() {
         (0..count).map(|_| play(&run(60).new_tree(&mut runner).unwrap().current()).unwrap().log).collect();
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("logs");
-    std::fs::write(&path, codec::encode(&logs).unwrap()).unwrap();
+    std::fs::write(&path, codec::at_level(codec::FeatureLevel::NEWEST, || codec::encode(&logs)).unwrap())
+        .unwrap();
     let children = [repeat.seed, repeat.seed + 1].map(|cuts| (cuts, start_child(&path, cuts)));
     let expected = replayed(&logs);
     for (cuts, child) in children {

@@ -58,7 +58,7 @@ impl Plots {
 }
 
 impl Bars {
-    /// Prints the table of bars, in the form of `docs/performance.md`.
+    /// Prints the table of bars as Markdown.
     pub fn run(&self) -> Result<(), Failed> {
         println!("| Bar | Wanted | Measured | | Command |\n|---|---|---|---|---|");
         for bar in &BARS {

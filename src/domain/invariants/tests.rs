@@ -144,7 +144,7 @@ fn notices_since(number: u8, damage: impl FnOnce(&mut State)) {
 #[test]
 fn the_numbers_are_in_order_and_the_names_differ() {
     let numbers: Vec<_> = INVARIANTS.iter().map(|invariant| invariant.number).collect();
-    assert_eq!(numbers, (1..=15).collect::<Vec<u8>>());
+    assert_eq!(numbers, (1..).take(INVARIANTS.len()).collect::<Vec<u8>>());
     let names: std::collections::BTreeSet<_> = INVARIANTS.iter().map(|invariant| invariant.name).collect();
     assert_eq!(names.len(), INVARIANTS.len());
 }
