@@ -13,7 +13,9 @@ use crate::api::{Answered, Api};
 use crate::cluster::Cluster;
 
 /// Codes that other tests provoke (`forwarding`, `limits`), or that only a fault inside the server can.
-const ELSEWHERE: [&str; 11] = [
+const ELSEWHERE: [&str; 12] = [
+    // No request needs level 2 yet; `leader/round/speculation.rs` tests the refusal.
+    "upgrade_not_finalized",
     "no_leader",
     "outcome_unknown",
     "revision_timeout",
@@ -68,6 +70,10 @@ async fn requests(api: &Api, seen: &Seen) {
         seen.expect(refused, 403, "cross_site_request");
     }
     api.call(Method::GET, "/v1/jobs", &[("sec-fetch-site", "cross-site")], "").await.expect(200);
+    // This cluster is at level 1, and its members do not tell their releases.
+    let blocked =
+        seen.expect(api.post("/v1/cluster/finalize-upgrade", json!({})).await, 409, "upgrade_blocked");
+    assert!(blocked["detail"].as_str().unwrap().contains("member 1 at "), "{blocked}");
     seen.expect(api.post("/v1/cluster/members/99/promote", json!({})).await, 404, "unknown_member");
     seen.expect(api.post("/v1/cluster/members/1/promote", json!({})).await, 409, "membership_conflict");
     seen.expect(api.post("/v1/cluster/members/1/promote", json!({"replace": 1})).await, 409, "place_taken");

@@ -117,6 +117,12 @@ impl Client {
         }
         if pending.call.is_none() && now_ms >= pending.next_try_ms {
             pending.tries += 1;
+            // Each try of `finalize-upgrade` asks the members again, in the session of that moment.
+            if let Intent::Command(Command::RaiseFeatureLevel { confirmed_in, .. }) =
+                &mut pending.submission.intent
+            {
+                *confirmed_in = oracle.state().session();
+            }
             let call = calls.send(now_ms, self.place, Request::Submit(Box::new(pending.submission.clone())));
             pending.call = Some((call, now_ms));
         }
