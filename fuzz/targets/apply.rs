@@ -28,7 +28,8 @@ fn records(mut input: &[u8]) -> Vec<Record> {
     let mut records = Vec::new();
     while let Some((length, rest)) = input.split_first_chunk::<2>() {
         let (content, rest) = rest.split_at(usize::from(u16::from_le_bytes(*length)).min(rest.len()));
-        let decode = |level| codec::at_level(FeatureLevel(level), || codec::decode(content, content.len())).ok();
+        let decode =
+            |level| codec::at_level(FeatureLevel(level), || codec::decode(content, content.len())).ok();
         records.extend((1..=FeatureLevel::NEWEST.0).find_map::<Record, _>(decode));
         input = rest;
         if records.len() == RECORDS_MAX {
