@@ -277,3 +277,14 @@ async fn a_job_with_a_lease_ends_without_heartbeats_and_goes_on_with_them() {
     let gone = rig.leader.job_heartbeat(&job_id("kept"), None).await.unwrap_err();
     assert!(matches!(gone, HeartbeatError::Unavailable(SubmitError::NoLeader { .. })));
 }
+
+#[tokio::test]
+async fn a_timeout_that_is_raised_and_lowered_at_once_still_covers_earlier_registrations() {
+    let rig = rig().await;
+    rig.task_manager("earlier", 1).await;
+    let timeout = |ms| rig.patch(SettingsPatch { heartbeat_timeout_ms: Some(ms), ..Default::default() });
+    tokio::join!(biased; timeout(3 * TIMEOUT_MS), timeout(TIMEOUT_MS));
+    rig.submit(put_job("sentinel", 0, Some(TIMEOUT_MS + 10))).await;
+    advance(&rig, TIMEOUT_MS + 20, "sentinel").await;
+    assert!(!is_lost(&rig.replica.read(), "earlier"), "its answer may have promised the raised timeout");
+}

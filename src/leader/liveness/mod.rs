@@ -218,6 +218,11 @@ impl LeaseTracker {
         self.verdict_known.notify_waiters();
     }
 
+    /// A longer timeout is about to enter the log. The answer to an earlier registration may promise it.
+    pub(crate) fn timeout_raised(&self, timeout: Duration, now: Instant) {
+        self.held().task_managers.spare_all(now + timeout);
+    }
+
     /// Whether the verdict on `epoch` of `id` still stands. Asked just before it enters the log.
     pub(crate) fn verdict_stands(&self, id: &TaskManagerId, epoch: Epoch) -> bool {
         self.held().task_managers.get(id).is_some_and(|lease| lease.epoch == epoch && lease.is_judged)

@@ -251,7 +251,13 @@ impl BatchBuilder {
             return;
         }
         let registers = registered_id(&measured.keyed.command);
+        let timeout_before = liveness::timeout(self.speculation.state().settings());
         let outcome = self.speculation.decide(draft, measured, vec![reply_to]);
+        let timeout = liveness::timeout(self.speculation.state().settings());
+        if timeout > timeout_before {
+            // The failure detector samples the setting, and misses a raise that is taken back between two samples.
+            self.session.leases.timeout_raised(timeout, self.shared.deps.clock.now());
+        }
         if let Some(id) = registers {
             self.note_registration(&id, &outcome);
         }
