@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 
 use tokio::task::AbortHandle;
 
-/// Held by the task of a connection until somebody has spoken on it as a member.
+/// Held by the task of a connection until a member has sent a request on it.
 #[derive(Debug, Default)]
 pub(crate) struct PendingHandshake(Arc<()>);
 

@@ -348,7 +348,7 @@ mod tests {
         let tracker = LeaseTracker::begin(replica.clone(), &replica.read(), now);
         let (id, epoch) = (TaskManagerId::new("tm").unwrap(), Epoch(1));
         tracker.held().task_managers.start(&id, epoch, now);
-        assert!(!tracker.verdict_stands(&id, epoch), "nobody has judged yet");
+        assert!(!tracker.verdict_stands(&id, epoch), "no verdict exists yet");
         assert_eq!(tracker.held().task_managers.judge_next(now), Some((id.clone(), epoch)));
         assert!(tracker.verdict_stands(&id, epoch));
         tracker.registration_decided(&id, epoch, now, Duration::from_secs(5));
@@ -363,7 +363,7 @@ mod tests {
         let session = || LeaseTracker::begin(replica.clone(), &replica.read(), now);
         let (id, epoch, tracker) = (JobId::new("job").unwrap(), Epoch(1), session());
         tracker.held().jobs.start(&id, epoch, now);
-        assert!(!tracker.job_verdict_stands(&id, epoch), "nobody has judged yet");
+        assert!(!tracker.job_verdict_stands(&id, epoch), "no verdict exists yet");
         tracker.held().jobs.judge_next(now);
         assert!(tracker.job_verdict_stands(&id, epoch));
         let next = session();

@@ -11,7 +11,7 @@ use crate::schedules;
 fn a_connection_wakes_for_every_word_that_is_more_than_it_knows() {
     let interleaving = || {
         let signal = Arc::new(CloseSignal::default());
-        // The server stops while the connection is found overdue, and somebody else makes room.
+        // The server stops while the connection is found overdue, and the limiter evicts it.
         let telling = [CloseLevel::Drain, CloseLevel::Abort, CloseLevel::Drain].map(|what| {
             let signal = signal.clone();
             thread::spawn(move || signal.raise(what))
