@@ -1,7 +1,7 @@
 //! CPU and memory limits through Linux cgroups, v1 and v2.
 //!
-//! Each allocation gets a cgroup below the agent's own, so the limits of the agent's service or container
-//! still apply. The controllers of `cgroups_rs` are used directly, because its `Cgroup` changes every ancestor.
+//! Each allocation gets a cgroup below that of its supervisor, so the limits of the service or container still
+//! apply. No ancestor is changed.
 
 use std::fs::{self, File};
 use std::io;
@@ -9,11 +9,6 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use cgroups_rs::fs::cgroup::get_cgroups_relative_paths;
-use cgroups_rs::fs::cpu::CpuController;
-use cgroups_rs::fs::hierarchies::{UNIFIED_MOUNTPOINT, V1, is_cgroup2_unified_mode};
-use cgroups_rs::fs::memory::MemController;
-use cgroups_rs::fs::{Controller as _, Controllers};
 use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
 use uuid::Uuid;
@@ -26,7 +21,7 @@ const CPU_QUOTA_MICROS_MIN: u64 = 1000;
 /// In v2 a cgroup with limited children may hold no process, so the agent moves into this child.
 const AGENT_LEAF: &str = "slotkeeper-agent";
 
-/// The cgroup below which the agent creates those of its allocations.
+/// The cgroup below which those of the allocations are created.
 #[derive(Debug)]
 pub(super) struct Parent(Cgroup);
 
@@ -48,32 +43,24 @@ impl Parent {
     }
 
     fn find() -> io::Result<Self> {
-        let paths = get_cgroups_relative_paths().map_err(io::Error::other)?;
-        let own = |controller: &str, (mount, root): (PathBuf, PathBuf)| {
-            Some(mount.join(Path::new(paths.get(controller)?).strip_prefix(root).ok()?))
-        };
-        let missing = |name: &str| io::Error::other(format!("the {name} hierarchy is not mounted"));
-        let parent = Self(if is_cgroup2_unified_mode() {
-            let own = own("", (UNIFIED_MOUNTPOINT.into(), "/".into())).ok_or_else(|| missing("unified"))?;
-            let dir = enable_controllers(&own)?;
-            Cgroup { cpu: dir.clone(), memory: dir, accounting: None, is_v2: true }
-        } else {
-            let mounts = V1::new();
-            let find = |name: &str, controller| {
-                mounts
-                    .get_mount_point(controller)
-                    .and_then(|mount| own(name, mount))
-                    .ok_or_else(|| missing(name))
-            };
-            let (cpu, memory) = (find("cpu", Controllers::Cpu)?, find("memory", Controllers::Mem)?);
-            // Most systems mount `cpuacct` together with `cpu`.
-            let accounting =
-                find("cpuacct", Controllers::CpuAcct).ok().filter(|dir| *dir != cpu && is_writable(dir));
-            Cgroup { cpu, memory, accounting, is_v2: false }
+        let mounts = fs::read_to_string("/proc/self/mountinfo")?;
+        let memberships = fs::read_to_string("/proc/self/cgroup")?;
+        let own = |controller| own_directory(&mounts, &memberships, controller);
+        let parent = Self(match (own("cpu"), own("memory"), own("")) {
+            (Some(cpu), Some(memory), _) => {
+                // Most systems mount `cpuacct` together with `cpu`.
+                let accounting = own("cpuacct").filter(|dir| *dir != cpu && is_writable(dir));
+                Cgroup { cpu, memory, accounting, is_v2: false }
+            }
+            (_, _, Some(unified)) => {
+                let dir = enable_controllers(&unified)?;
+                Cgroup { cpu: dir.clone(), memory: dir, accounting: None, is_v2: true }
+            }
+            _ => return Err(io::Error::other("no hierarchy with the cpu and memory controllers is mounted")),
         });
         let probe = parent.child();
         let created = probe.create(&Profile::default());
-        probe.remove();
+        let _never_used = probe.remove();
         created.map(|_| parent)
     }
 
@@ -87,6 +74,27 @@ impl Parent {
             is_v2: self.0.is_v2,
         }
     }
+}
+
+/// This process's directory in the v1 hierarchy of `controller`, or for an empty name in the v2 hierarchy.
+/// The texts have the formats of proc_pid_mountinfo(5) and cgroups(7).
+fn own_directory(mounts: &str, memberships: &str, controller: &str) -> Option<PathBuf> {
+    let lists = |names: &str| names.split(',').any(|name| name == controller);
+    let path = memberships.lines().find_map(|line| {
+        let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
+        lists(controllers).then_some(Path::new(path))
+    })?;
+    mounts.lines().find_map(|line| {
+        let (mount, source) = line.split_once(" - ")?;
+        let (mut mount, mut source) = (mount.split(' ').skip(3), source.split(' '));
+        let is_wanted = match source.next()? {
+            "cgroup2" => controller.is_empty(),
+            "cgroup" => lists(source.nth(1)?),
+            _ => false,
+        };
+        let (root, mount_point) = (mount.next()?, mount.next()?);
+        Some(Path::new(mount_point).join(path.strip_prefix(root).ok().filter(|_| is_wanted)?))
+    })
 }
 
 fn is_writable(dir: &Path) -> bool {
@@ -115,7 +123,7 @@ fn enable_controllers(own: &Path) -> io::Result<PathBuf> {
     let processes = fs::read_to_string(dir.join("cgroup.procs"))?;
     if !lists_both("cgroup.controllers") || !processes.lines().all(|pid| ours.iter().any(|our| our == pid)) {
         let problem = "needs the cpu and memory controllers and no other process (systemd: `Delegate=yes`)";
-        return Err(io::Error::other(format!("the agent's cgroup `{}` {problem}", dir.display())));
+        return Err(io::Error::other(format!("the cgroup `{}` {problem}", dir.display())));
     }
     let leaf = dir.join(AGENT_LEAF);
     fs::create_dir_all(&leaf)?;
@@ -126,8 +134,20 @@ fn enable_controllers(own: &Path) -> io::Result<PathBuf> {
     Ok(dir.to_owned())
 }
 
+/// `top` and all cgroups below it, parents first.
+fn subtree(top: &Path) -> Vec<PathBuf> {
+    let (mut dirs, mut next) = (vec![top.to_owned()], 0);
+    while let Some(dir) = dirs.get(next) {
+        let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+        let children = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+        dirs.extend(children.map(|entry| entry.path()));
+        next += 1;
+    }
+    dirs
+}
+
 /// The cgroup of one allocation: two directories in v1, the same one twice in v2.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Cgroup {
     cpu: PathBuf,
     memory: PathBuf,
@@ -138,29 +158,17 @@ pub(super) struct Cgroup {
 }
 
 impl Cgroup {
+    fn directories(&self) -> impl Iterator<Item = &PathBuf> {
+        let cpu = (self.cpu != self.memory).then_some(&self.cpu);
+        [&self.memory].into_iter().chain(cpu).chain(&self.accounting)
+    }
+
     /// Creates the cgroup with the limits of `profile`; an amount of zero sets no limit. A process enters it by
     /// writing `0` to each of the returned files.
     pub(super) fn create(&self, profile: &Profile) -> io::Result<Vec<File>> {
-        let (cpu, memory) = (self.cpu(), self.memory());
-        cpu.create().and_then(|()| memory.create()).map_err(io::Error::other)?;
-        let signed = |amount: u64| i64::try_from(amount).unwrap_or(i64::MAX);
+        self.directories().try_for_each(fs::create_dir_all)?;
         if profile.cpu_cores.millis > 0 {
-            let quota = profile.cpu_cores.millis.saturating_mul(CPU_PERIOD_MICROS / 1000);
-            let quota = signed(quota.max(CPU_QUOTA_MICROS_MIN));
-            // v1 refuses a quota above that of an ancestor, which then is the limit.
-            if let Err(error) = cpu.set_cfs_quota_and_period(Some(quota), Some(CPU_PERIOD_MICROS)) {
-                warn!(%error, "the CPU quota of a process cannot be set");
-            }
-            // If CPU is overcommitted, busy slots share it in proportion to their sizes. One core has the kernel's default weight.
-            let millis = profile.cpu_cores.millis;
-            let (file, weight) = if self.is_v2 {
-                ("cpu.weight", (millis / 10).clamp(1, 10_000))
-            } else {
-                ("cpu.shares", (millis.saturating_mul(1024) / 1000).clamp(2, 262_144))
-            };
-            if let Err(error) = fs::write(self.cpu.join(file), weight.to_string()) {
-                warn!(%error, "the CPU weight of a process cannot be set");
-            }
+            self.limit_cpu(profile.cpu_cores.millis)?;
         }
         let sizes = [
             profile.task_heap_memory,
@@ -168,21 +176,47 @@ impl Cgroup {
             profile.managed_memory,
             profile.network_memory,
         ];
-        let bytes = signed(sizes.iter().fold(0, |sum: u64, size| sum.saturating_add(size.bytes)));
-        if bytes > 0 {
-            memory.set_limit(bytes).map_err(io::Error::other)?;
-            // No swap: v1 limits the sum, v2 the swap alone. The file is missing if the kernel does not count swap.
-            let _ = memory.set_memswap_limit(if self.is_v2 { 0 } else { bytes });
-        }
-        self.accounting.iter().try_for_each(fs::create_dir_all)?;
-        [&self.cpu, &self.memory]
-            .into_iter()
-            .chain(&self.accounting)
-            .map(|dir| File::create(dir.join("cgroup.procs")))
-            .collect()
+        self.limit_memory(sizes.iter().fold(0, |sum: u64, size| sum.saturating_add(size.bytes)))?;
+        self.directories().map(|dir| File::create(dir.join("cgroup.procs"))).collect()
     }
 
-    /// The processor time so far, and the bytes in use without the inactive file cache. `None` once the cgroup is gone.
+    /// If CPU is overcommitted, busy slots share it by their weights. One core has the kernel's default weight.
+    fn limit_cpu(&self, millis: u64) -> io::Result<()> {
+        let set = |file: &str, value: String| fs::write(self.cpu.join(file), value);
+        let quota = millis.saturating_mul(CPU_PERIOD_MICROS / 1000).max(CPU_QUOTA_MICROS_MIN);
+        let quota_set = if self.is_v2 {
+            set("cpu.weight", (millis / 10).clamp(1, 10_000).to_string())?;
+            set("cpu.max", format!("{quota} {CPU_PERIOD_MICROS}"))
+        } else {
+            set("cpu.shares", (millis.saturating_mul(1024) / 1000).clamp(2, 262_144).to_string())?;
+            set("cpu.cfs_quota_us", quota.to_string())
+        };
+        // The kernel refuses a quota beyond its range, and v1 one above that of an ancestor, which then is the limit.
+        quota_set
+            .or_else(|error| if error.kind() == io::ErrorKind::InvalidInput { Ok(()) } else { Err(error) })
+    }
+
+    fn limit_memory(&self, bytes: u64) -> io::Result<()> {
+        let set = |file: &str, value: u64| fs::write(self.memory.join(file), value.to_string());
+        if self.is_v2 {
+            // Otherwise the kernel kills one process, and the others go on as if their work were whole.
+            set("memory.oom.group", 1)?;
+        }
+        if bytes == 0 {
+            return Ok(());
+        }
+        let (limit, swap) = match self.is_v2 {
+            true => ("memory.max", ("memory.swap.max", 0)),
+            false => ("memory.limit_in_bytes", ("memory.memsw.limit_in_bytes", bytes)),
+        };
+        set(limit, bytes)?;
+        // The file is missing if the kernel does not count swap.
+        let _ = set(swap.0, swap.1);
+        Ok(())
+    }
+
+    /// The processor time so far, and the bytes in use without the inactive file cache. `None` once the cgroup
+    /// is gone.
     pub(super) fn measure(&self) -> Option<(Duration, u64)> {
         let (time, used, cache) = if self.is_v2 {
             (
@@ -198,31 +232,32 @@ impl Cgroup {
         Some((time, counter(&self.memory.join(used), "")?.saturating_sub(cache)))
     }
 
+    /// The processes of this cgroup and of those that the work has created below it.
     pub(super) fn processes(&self) -> Vec<i32> {
-        self.memory().procs().iter().filter_map(|process| i32::try_from(process.pid).ok()).collect()
+        let lists =
+            subtree(&self.memory).into_iter().flat_map(|dir| fs::read_to_string(dir.join("cgroup.procs")));
+        lists.flat_map(|list| list.lines().flat_map(str::parse).collect::<Vec<i32>>()).collect()
+    }
+
+    /// Kills all processes in one step, which no fork can outrun. Only v2 of Linux 5.14 and later can do that.
+    pub(super) fn kill(&self) {
+        if self.is_v2 {
+            // The caller also signals each process.
+            let _ = fs::write(self.memory.join("cgroup.kill"), "1");
+        }
     }
 
     /// Whether the kernel has killed a process of this cgroup for lack of memory.
     pub(super) fn was_out_of_memory(&self) -> bool {
         let file = if self.is_v2 { "memory.events" } else { "memory.oom_control" };
-        let counters = fs::read_to_string(self.memory.join(file)).unwrap_or_default();
-        counters.lines().filter_map(|line| line.strip_prefix("oom_kill ")).any(|count| count != "0")
+        counter(&self.memory.join(file), "oom_kill ").is_some_and(|kills| kills > 0)
     }
 
-    pub(super) fn remove(&self) {
-        // It may never have been created, and a failure below names the cause.
-        let _ = self.accounting.iter().try_for_each(fs::remove_dir);
-        if let Err(error) = self.memory().delete().and(self.cpu().delete()) {
-            warn!(cgroup = %self.memory.display(), %error, "a cgroup cannot be removed");
-        }
-    }
-
-    fn cpu(&self) -> CpuController {
-        CpuController::new(self.cpu.clone(), PathBuf::new(), self.is_v2)
-    }
-
-    fn memory(&self) -> MemController {
-        MemController::new(self.memory.clone(), PathBuf::new(), self.is_v2)
+    /// Removes the cgroup and those below it. One that does not exist is no error.
+    pub(super) fn remove(&self) -> io::Result<()> {
+        let children_first = self.directories().flat_map(|top| subtree(top).into_iter().rev());
+        let failures: Vec<io::Error> = children_first.filter_map(|dir| fs::remove_dir(dir).err()).collect();
+        failures.into_iter().find(|error| error.kind() != io::ErrorKind::NotFound).map_or(Ok(()), Err)
     }
 }
 
@@ -235,6 +270,18 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         files.iter().for_each(|(name, text)| fs::write(dir.path().join(name), text).unwrap());
         dir
+    }
+
+    #[test]
+    fn the_own_directory_is_found_in_both_versions_and_below_the_root_of_a_mount() {
+        let mounts = "30 25 0:26 / /sys/fs/cgroup/unified rw shared:4 - cgroup2 cgroup2 rw\n\
+                      31 25 0:27 /docker/a /sys/fs/cgroup/cpu,cpuacct rw - cgroup cgroup rw,cpu,cpuacct\n\
+                      32 25 0:28 / /sys/fs/cgroup/cpuset rw - cgroup cgroup rw,cpuset";
+        let memberships = "3:cpuset:/\n2:cpu,cpuacct:/docker/a/b\n0::/system.slice/a:b.service";
+        let own = |controller| own_directory(mounts, memberships, controller);
+        assert_eq!(own("cpu"), Some("/sys/fs/cgroup/cpu,cpuacct/b".into()));
+        assert_eq!(own(""), Some("/sys/fs/cgroup/unified/system.slice/a:b.service".into()));
+        assert_eq!(own("memory"), None);
     }
 
     #[test]

@@ -4,7 +4,6 @@
 //! them, and `output` stores what they print. `work_dir` keeps the files and cleans up after a killed agent.
 //! `meter` reads what the processes use.
 
-#[cfg_attr(not(target_os = "linux"), path = "no_cgroup.rs")]
 mod cgroup;
 mod config;
 mod meter;

@@ -126,7 +126,8 @@ fn supervise(
 ) -> Result<Option<Exit>, String> {
     let cgroup = plan.cgroup.clone();
     let mut record = Record { cgroup: cgroup.clone(), leader: None };
-    let mut child = spawn(&mut plan, &record).inspect_err(|_| cgroup.iter().for_each(Cgroup::remove))?;
+    let mut child =
+        spawn(&mut plan, &record).inspect_err(|_| cgroup.iter().for_each(|cgroup| drop(cgroup.remove())))?;
     let pid = Pid::from_child(&child);
     let mut tree = Tree::of_child(pid, &plan.dir, cgroup.clone());
     record.leader = tree.leader();
@@ -150,7 +151,7 @@ fn supervise(
     }
     let status = child.wait();
     let was_out_of_memory = cgroup.as_ref().is_some_and(Cgroup::was_out_of_memory);
-    cgroup.iter().for_each(Cgroup::remove);
+    cgroup.iter().for_each(|cgroup| drop(cgroup.remove()));
     let output = watched.map_err(|error| format!("the process cannot be supervised: {error}"))?;
     let status = status.ok();
     let exit = Exit {

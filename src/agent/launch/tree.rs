@@ -78,6 +78,7 @@ impl Tree {
     pub(super) fn kill(&mut self) -> Result<(), usize> {
         let (began, mut pauses) = (Instant::now(), Pauses::default());
         loop {
+            self.cgroup.iter().for_each(Cgroup::kill);
             match self.signal(Signal::KILL) {
                 0 => return Ok(()),
                 left if began.elapsed() >= KILL_TIMEOUT => return Err(left),

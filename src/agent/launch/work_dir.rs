@@ -67,7 +67,7 @@ impl WorkDir {
         tree.kill().map_err(|left| {
             io::Error::other(format!("{left} processes of `{}` survive SIGKILL", dir.display()))
         })?;
-        record.cgroup.iter().for_each(Cgroup::remove);
+        record.cgroup.iter().for_each(|cgroup| drop(cgroup.remove()));
         self.mark_ended(dir);
         Ok(())
     }
