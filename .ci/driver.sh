@@ -7,7 +7,7 @@
 #   --list        the names of the steps
 #
 #   CI_SEED              the seed of all random choices; by default derived from the commit id
-#   CI_ACCEPT_NOT_DONE   the checks that this machine may be unable to do; by default ADVISORIES,CONTAINERS,HISTORY,COMPATIBILITY.
+#   CI_ACCEPT_NOT_DONE   the checks that this machine may be unable to do; each tier has a default.
 #                        Any other such check fails the run. All of them are listed at the end.
 #   CI_BUDGET_SECONDS    the time limit of the whole run; by default 85 minutes
 #
@@ -31,7 +31,7 @@ export SLOTKEEPER_PORT_1="${SLOTKEEPER_PORT_1:-27411}" SLOTKEEPER_PORT_2="${SLOT
 export SLOTKEEPER_PORT_3="${SLOTKEEPER_PORT_3:-27413}"
 # The steps write here what they could not do.
 export CI_NOT_DONE="${CI_NOT_DONE:-}"
-ACCEPTED=",${CI_ACCEPT_NOT_DONE-ADVISORIES,CONTAINERS,HISTORY,COMPATIBILITY},"
+ACCEPTED=",${CI_ACCEPT_NOT_DONE-$MAY_BE_NOT_DONE},"
 BUDGET="${CI_BUDGET_SECONDS:-5100}"
 # The programs that the tests were built with, which also check debug assertions.
 export SLOTKEEPER_BIN="$BUILT/debug/slotkeeper" CHAOS_BIN="$BUILT/debug/examples/slotkeeper-chaos" LAB_PROFILE=dev

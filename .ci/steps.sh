@@ -60,6 +60,7 @@ step_format() {
   cargo fmt --check
   cargo fmt --check --manifest-path fuzz/Cargo.toml
   cargo fmt --check --manifest-path benches/lab/Cargo.toml
+  cargo fmt --check --manifest-path tests/public-api/Cargo.toml
 }
 
 step_lint() {
@@ -75,6 +76,8 @@ step_lint-more() {
   cargo clippy --locked --all-targets --manifest-path benches/lab/Cargo.toml -- -D warnings
   cargo test --quiet --locked --manifest-path benches/lab/Cargo.toml
 }
+
+step_public-api() { tests/public-api/run; }
 
 step_documentation() { RUSTDOCFLAGS="-D warnings" cargo doc --locked --no-deps; }
 
@@ -188,7 +191,7 @@ step_compatibility() {
   local status=0
   tests/compatibility/run || status=$?
   [ "$status" = 3 ] || return "$status"
-  not_done COMPATIBILITY "the git history or the Rust program that was written against the release is missing"
+  not_done HISTORY "this source has no history back to the last release (git fetch --unshallow)"
 }
 
 # Real Flink, downloaded with pip. Each entry of FLINK_RUNS is a version and parts of the names of its tests.

@@ -1,6 +1,6 @@
 //! Which allocations the agent takes, in which order it acts on them, and what it reports.
 
-use crate::stage::{Stage, allocation, id, running, until};
+use super::stage::{Stage, allocation, id, running, until};
 
 #[tokio::test]
 async fn new_work_is_started_and_confirmed_and_withdrawn_work_is_stopped() {

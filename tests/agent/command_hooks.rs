@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::Value;
 use slotkeeper::agent::{CommandHooks, Hooks, StopReason, Work};
 
-use crate::stage::{allocation, until};
+use super::stage::{allocation, until};
 
 fn work() -> Work {
     Work::from(&serde_json::from_value(allocation(9, 3)).unwrap())

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use slotkeeper::agent::{Agent, AgentEnd, AgentHandle, LaunchConfig, Launcher};
 use slotkeeper::api::ids::Name;
 
-use crate::stage::{LEASE, Mood, Stage, allocation, id, running, until};
+use super::stage::{LEASE, Mood, Stage, allocation, id, running, until};
 
 /// Longer than any test may take, so a process that ends was not killed by the end of its grace.
 const ENDLESS: Duration = Duration::from_secs(3600);

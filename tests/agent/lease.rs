@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use slotkeeper::agent::AgentState;
 
-use crate::stage::{LEASE, Mood, Stage, allocation, running, until};
+use super::stage::{LEASE, Mood, Stage, allocation, running, until};
 
 #[tokio::test]
 async fn past_its_deadline_the_agent_stops_all_work_by_itself_and_says_so() {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::Value;
 use slotkeeper::agent::{Agent, AgentEnd, AgentStartError, AgentState};
 
-use crate::stage::{Mood, Stage, TASK_MANAGER, allocation, until};
+use super::stage::{Mood, Stage, TASK_MANAGER, allocation, until};
 
 const DEREGISTERS: &str = "DELETE /v1/task-managers/tm-1";
 

@@ -3,7 +3,7 @@
 use serde_json::json;
 use slotkeeper::agent::{AgentEnd, AgentState};
 
-use crate::stage::{LEASE, Mood, Stage, allocation, id, running, until};
+use super::stage::{LEASE, Mood, Stage, allocation, id, running, until};
 
 #[tokio::test]
 async fn a_registration_that_is_gone_is_made_again_with_the_same_session() {

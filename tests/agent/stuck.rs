@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::stage::{Mood, Stage, allocation, id, until};
+use super::stage::{Mood, Stage, allocation, id, until};
 
 fn stuck_lists(stage: &Stage) -> Vec<Value> {
     let asked = stage.server.asked().into_iter().filter(|asked| asked.path.ends_with("/stuck-slots"));

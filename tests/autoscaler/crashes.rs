@@ -6,9 +6,9 @@ use slotkeeper::autoscaler::{Action, Call, CallResult, Observed};
 use slotkeeper::domain::pool::PoolConfig;
 use slotkeeper::domain::*;
 
+use super::world::World;
 use crate::pools::{config, pool};
 use crate::support::*;
-use crate::world::World;
 
 #[derive(Default)]
 struct Run {

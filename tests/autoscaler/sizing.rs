@@ -9,10 +9,10 @@ use slotkeeper::domain::pool::{PoolConfig, ThresholdStep, Thresholds, WORKER_ID_
 use slotkeeper::domain::*;
 use slotkeeper::scheduler::Cause;
 
+use super::world::World;
 use crate::level_2::*;
 use crate::pools::{config, pool, put};
 use crate::support::*;
-use crate::world::World;
 
 fn sized(name: &str, cores: u64, count: u32) -> Requirement {
     Requirement { profile: Some(profile(cores * 1000, cores << 30)), ..requirement(name, 0, count) }

@@ -4,7 +4,7 @@ use std::process::{Command, Stdio};
 
 use slotkeeper::server::{ServerConfig, ServerOptions};
 
-use crate::mutation::{Dice, cases, mutated};
+use super::mutation::{Dice, cases, mutated};
 use crate::repeat::Repeat;
 
 /// Lines that are right as they stand.

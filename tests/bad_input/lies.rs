@@ -9,8 +9,8 @@ use slotkeeper::codec;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::consensus_cluster::{Cluster, record};
-use crate::peers::{ADDRESSES_BYTES, ListeningTransport, REQUEST_FORMAT, honest_messages, listened_cluster};
+use super::consensus_cluster::{Cluster, record};
+use super::peers::{ADDRESSES_BYTES, ListeningTransport, REQUEST_FORMAT, honest_messages, listened_cluster};
 
 /// A request for appending begins so.
 const APPEND: u8 = 0;
@@ -167,7 +167,7 @@ impl Truth {
         let read = tokio::time::timeout(ANSWER_WITHIN, stream.read_to_end(&mut answer)).await;
         assert!(read.is_ok(), "neither an answer nor an end");
         let contents = |message: &Vec<u8>| message[codec::ENVELOPE_BYTES..].to_vec();
-        crate::peers::messages(&answer).iter().map(contents).collect()
+        super::peers::messages(&answer).iter().map(contents).collect()
     }
 }
 

@@ -10,8 +10,8 @@ use slotkeeper::consensus::{BoxedStream, PeerListener, TcpTransport, Transport};
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::consensus_cluster::{Cluster, Settings, record, session};
-use crate::mutation::{Dice, cases, mutated};
+use super::consensus_cluster::{Cluster, Settings, record, session};
+use super::mutation::{Dice, cases, mutated};
 use crate::repeat::Repeat;
 
 /// The envelope of requests between peers.

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
+use super::mutation::{Dice, cases, mutated};
 use crate::cluster::{Cluster, SETTLE};
 use crate::http::Caller;
-use crate::mutation::{Dice, cases, mutated};
 use crate::repeat::Repeat;
 
 const METHODS: [&str; 13] = [

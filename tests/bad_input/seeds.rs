@@ -19,7 +19,7 @@ use slotkeeper::codec;
 use slotkeeper::domain::{Record, State};
 use slotkeeper::replica::{RECORD_FORMAT, Replica, STATE_FORMAT, open, seal};
 
-use crate::stored::played;
+use super::stored::played;
 use slotkeeper::domain::FeatureLevel;
 use slotkeeper::replica::{record_format, state_format};
 

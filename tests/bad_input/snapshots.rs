@@ -6,9 +6,9 @@ use slotkeeper::codec::{self, Format};
 use slotkeeper::consensus::Refusal;
 use slotkeeper::replica::{Replica, STATE_FORMAT};
 
-use crate::consensus_cluster::record;
-use crate::lies::{Truth, snapshot, vote};
-use crate::peers::listened_cluster;
+use super::consensus_cluster::record;
+use super::lies::{Truth, snapshot, vote};
+use super::peers::listened_cluster;
 
 /// How a refusal of such a snapshot is answered; see the golden bytes in `src/consensus/rpc/messages.rs`.
 const UNSOUND: [u8; 2] = [7, 8];

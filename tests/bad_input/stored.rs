@@ -11,9 +11,9 @@ use slotkeeper::replica::{self, RECORD_FORMAT, Replica, STATE_FORMAT, seal};
 use slotkeeper::storage::{DataDir, DataDirOptions, Identity, RealDisk};
 use uuid::Uuid;
 
-use crate::consensus_cluster::{Cluster, Place, Settings, record, session};
-use crate::generator::{Played, play, run};
-use crate::mutation::{Dice, cases, mutated};
+use super::consensus_cluster::{Cluster, Place, Settings, record, session};
+use super::generator::{Played, play, run};
+use super::mutation::{Dice, cases, mutated};
 use crate::repeat::Repeat;
 use slotkeeper::domain::FeatureLevel;
 

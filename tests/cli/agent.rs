@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::answers::allocation;
-use crate::run::{program, run};
+use super::answers::allocation;
+use super::run::{program, run};
 use crate::scripted_server::{Asked, Reply, ScriptedServer};
 
 /// A cluster that registers one TaskManager and gives it one allocation until it leaves.

@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use crate::answers::{ALLOCATION, allocation, job, page};
-use crate::run::{one, run, several};
+use super::answers::{ALLOCATION, allocation, job, page};
+use super::run::{one, run, several};
 use crate::scripted_server::{Asked, Reply};
 
 const ALLOCATE: &str = "POST /v1/jobs/wordcount/allocations";

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::run::{Run, program, run_command};
+use super::run::{Run, program, run_command};
 
 /// The second job finds an idle worker, and the third finds none.
 const JOBS: &str = r#"{"task_managers": 9, "slots": 9}

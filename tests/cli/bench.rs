@@ -6,14 +6,14 @@ use std::sync::{Arc, OnceLock};
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
-use crate::answers::{cluster, job, overview};
-use crate::run::{end_of, interrupt, program, run, run_alone};
+use super::answers::{cluster, job, overview};
+use super::run::{end_of, interrupt, program, run, run_alone};
 use crate::scripted_server::{Asked, Reply, ScriptedServer};
 
 const SMALL: [&str; 8] =
     ["--embedded", "--duration", "1s", "--warm-up", "100ms", "--task-managers", "4", "--clients=4"];
 
-async fn bench(args: &[&str]) -> crate::run::Run {
+async fn bench(args: &[&str]) -> super::run::Run {
     let all: Vec<&str> = ["bench"].iter().chain(args).chain(&SMALL).copied().collect();
     run_alone(&all).await
 }

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use crate::answers::{cluster, member_changed, overview, readiness};
-use crate::run::{one, run, run_alone, several};
+use super::answers::{cluster, member_changed, overview, readiness};
+use super::run::{one, run, run_alone, several};
 use crate::scripted_server::{Reply, ScriptedServer};
 
 const MEMBERS: [&str; 3] = [

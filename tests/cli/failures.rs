@@ -4,8 +4,8 @@ use std::net::TcpListener;
 
 use serde_json::json;
 
-use crate::answers::job;
-use crate::run::{one, run, run_alone};
+use super::answers::job;
+use super::run::{one, run, run_alone};
 use crate::scripted_server::{Reply, ScriptedServer};
 
 #[tokio::test]

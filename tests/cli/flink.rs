@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use serde_json::json;
 use tempfile::TempDir;
 
-use crate::run::{Run, program, run, run_alone, run_command, several};
+use super::run::{Run, program, run, run_alone, run_command, several};
 use crate::scripted_server::Reply;
 
 /// A directory that looks like a Flink installation, and like a Java runtime if `java` is its version.

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Child;
 
-use crate::run::{Run, program, run_command};
+use super::run::{Run, program, run_command};
 
 struct Cluster {
     servers: String,

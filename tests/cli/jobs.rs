@@ -2,8 +2,8 @@
 
 use serde_json::json;
 
-use crate::answers::{allocation, job, page};
-use crate::run::{one, run, several};
+use super::answers::{allocation, job, page};
+use super::run::{one, run, several};
 use crate::scripted_server::Reply;
 
 const DETAILS: [&str; 10] = [

@@ -2,8 +2,8 @@
 
 use serde_json::json;
 
-use crate::answers::{page, queue, settings};
-use crate::run::{one, run};
+use super::answers::{page, queue, settings};
+use super::run::{one, run};
 use crate::scripted_server::Reply;
 
 const DETAILS: [&str; 7] = [

@@ -1,6 +1,6 @@
 //! `docs/cli-reference.md` is the help of every verb. `tests/regenerate` rewrites it.
 
-use crate::run::{program, run_command};
+use super::run::{program, run_command};
 
 const INTRODUCTION: &str = "# Command-line reference\n\n\
     `tests/regenerate` generates this page from the program's help. [cli.md](cli.md) explains output, retries and exit statuses.\n";

@@ -2,8 +2,8 @@
 
 use serde_json::json;
 
-use crate::answers::requirements;
-use crate::run::{one, run, run_with_input, several};
+use super::answers::requirements;
+use super::run::{one, run, run_with_input, several};
 use crate::scripted_server::{Reply, ScriptedServer};
 
 const TABLE: [&str; 2] = [

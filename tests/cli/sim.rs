@@ -6,7 +6,7 @@ use flate2::write::GzEncoder;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::run::{Run, program, run_command};
+use super::run::{Run, program, run_command};
 
 /// On 4 processors, job 2 waits for job 1. Job 4 backfills; job 3 would delay job 2, so it goes last. Job 5 never ran.
 const SWF: &str = "; MaxNodes: 2\n; MaxProcs: 4\n\

@@ -2,8 +2,8 @@
 
 use serde_json::json;
 
-use crate::answers::{changed, page, task_manager};
-use crate::run::{one, run};
+use super::answers::{changed, page, task_manager};
+use super::run::{one, run};
 use crate::scripted_server::Reply;
 
 #[tokio::test]

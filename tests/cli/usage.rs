@@ -1,6 +1,6 @@
 //! Tests of usage errors, help, and confirmation prompts without a terminal.
 
-use crate::run::run_alone;
+use super::run::run_alone;
 
 #[tokio::test]
 async fn what_can_not_be_meant_ends_with_2_and_says_why_on_standard_error() {

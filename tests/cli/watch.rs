@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, BufReader};
 
-use crate::answers::{job, page};
-use crate::run::{interrupt, program, run};
+use super::answers::{job, page};
+use super::run::{interrupt, program, run};
 use crate::scripted_server::{Reply, ScriptedServer};
 
 #[tokio::test]

@@ -15,8 +15,8 @@ use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 
 use super::cluster::{Cluster, CountingMinter, Place, Settings, record, session, until};
-use super::repeat::Repeat;
 use super::switch::Switch;
+use crate::repeat::Repeat;
 
 /// Steps of one run.
 const STEPS: usize = 24;

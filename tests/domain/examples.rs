@@ -12,8 +12,9 @@ use slotkeeper::codec;
 use slotkeeper::domain::*;
 use uuid::Uuid;
 
+use super::{elections, examples_2};
 use crate::support::*;
-use crate::{elections, examples_2, pools, tokens};
+use crate::{pools, tokens};
 
 /// The bytes of one example under a stable label.
 pub struct Example {

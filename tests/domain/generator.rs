@@ -17,9 +17,10 @@ use slotkeeper::domain::{
 };
 use uuid::Uuid;
 
-use crate::model::Model;
+use super::model::Model;
+use super::{elections, generator_2};
 use crate::support::*;
-use crate::{elections, generator_2, pools, tokens};
+use crate::{pools, tokens};
 use slotkeeper::codec;
 use slotkeeper::domain::{FeatureLevel, TaskManagerId};
 

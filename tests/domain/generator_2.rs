@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use slotkeeper::domain::*;
 
-use crate::generator::{Choice, job_name, queue_name, task_manager_name};
+use super::generator::{Choice, job_name, queue_name, task_manager_name};
 use crate::level_2::*;
 use crate::support::*;
 

@@ -12,7 +12,7 @@ use std::path::Path;
 use slotkeeper::codec;
 use slotkeeper::domain::*;
 
-use crate::{examples, story};
+use super::{examples, story};
 
 /// The files of released levels, with the BLAKE3 hash of each. Never change a line of this table.
 const FROZEN: [(&str, &str); 3] = [

@@ -15,7 +15,7 @@ use slotkeeper::codec;
 use slotkeeper::domain::{Record, State};
 use slotkeeper::replica::{Replica, seal};
 
-use crate::generator::{play, run};
+use super::generator::{play, run};
 use crate::repeat::Repeat;
 
 const LOG: &str = "SLOTKEEPER_REPLAY_LOG";
@@ -72,7 +72,7 @@ fn a_child_process_prints_its_hashes() {
 
 fn start_child(log: &Path, cuts: u64) -> Child {
     Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "processes::a_child_process_prints_its_hashes", "--nocapture"])
+        .args(["--exact", "domain::processes::a_child_process_prints_its_hashes", "--nocapture"])
         .env(LOG, log)
         .env(CUTS, cuts.to_string())
         .stdout(Stdio::piped())

@@ -8,7 +8,7 @@ use proptest::test_runner::{Config, RngSeed, TestRunner};
 use slotkeeper::codec;
 use slotkeeper::domain::{FormerTimeout, Record, SettingChanges, State};
 
-use crate::generator::{Played, play, run};
+use super::generator::{Played, play, run};
 use crate::repeat::Repeat;
 use crate::support::difference;
 

@@ -6,8 +6,8 @@ use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 use slotkeeper::domain::{Command, Event, Record, Rejection, RoundAfter, StaleDecision};
 
-use crate::examples::{variant_of, variants_of};
-use crate::generator::{play, run};
+use super::examples::{variant_of, variants_of};
+use super::generator::{play, run};
 
 /// What random runs do not reach: the first two need more entries than a run has, the edges refuse the third, runs are
 /// of one cluster, and only the leader gives the last.

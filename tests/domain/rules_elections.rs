@@ -5,7 +5,7 @@ use slotkeeper::domain::election::{
 };
 use slotkeeper::domain::*;
 
-use crate::elections::{candidacy, command, name, write};
+use super::elections::{candidacy, command, name, write};
 use crate::support::*;
 
 fn ledger() -> Ledger {

@@ -4,11 +4,11 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use super::cluster::SETTLE;
-use super::drill::{Drill, must, wait_for_member};
-use super::http::Caller;
 use super::runbook::{Hands, steps};
 use super::secured::PROGRAM;
+use crate::cluster::SETTLE;
+use crate::drill::{Drill, must, wait_for_member};
+use crate::http::Caller;
 
 async fn token_and_term(caller: &mut Caller, name: &str) -> (u64, u64) {
     let worker = json!({"task_manager_id": name, "session_id": "s", "address": "a", "slots": 1});

@@ -9,10 +9,10 @@ use std::time::Instant;
 
 use slotkeeper::server::exit;
 
-use super::cluster::{Cluster, SETTLE};
-use super::drill::{Drill, wait_until_said};
 use super::replacement::{Replacement, replace};
 use super::runbook::{steps, steps_after};
+use crate::cluster::{Cluster, SETTLE};
+use crate::drill::{Drill, wait_until_said};
 
 /// So that a log soon begins behind a snapshot.
 const SHORT_LOG: [&str; 2] = ["--snapshot-interval", "100"];

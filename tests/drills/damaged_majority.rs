@@ -6,10 +6,10 @@ use std::process::{Command, Output};
 
 use serde_json::json;
 
-use super::cluster::{Cluster, SETTLE};
 use super::damaged_disk::is_quarantined;
-use super::drill::{must, turn};
-use super::http::Caller;
+use crate::cluster::{Cluster, SETTLE};
+use crate::drill::{must, turn};
+use crate::http::Caller;
 
 const JOBS: usize = 120;
 

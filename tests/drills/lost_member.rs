@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
-use super::cluster::{Cluster, SETTLE};
-use super::drill::{Drill, cluster_document, turn};
-use super::http::Caller;
 use super::replacement::Replacement;
 use super::runbook::steps;
+use crate::cluster::{Cluster, SETTLE};
+use crate::drill::{Drill, cluster_document, turn};
+use crate::http::Caller;
 
 /// A cluster under load that has just lost a member with its disk, and a place for a new server.
 async fn lose_one() -> (Drill, Replacement) {

@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::cluster::{Cluster, SETTLE};
 use super::damaged_disk::{cut_log, flip_bytes, is_quarantined};
-use super::drill::{Drill, member, must, turn, wait_for_member};
-use super::http::{Answer, Call, Caller};
 use super::runbook::{Hands, steps};
+use crate::cluster::{Cluster, SETTLE};
+use crate::drill::{Drill, member, must, turn, wait_for_member};
+use crate::http::{Answer, Call, Caller};
 
 const HEADING: &str = "The majority is lost for good";
 

@@ -4,11 +4,11 @@ use std::path::Path;
 
 use serde_json::json;
 
-use super::cluster::{Cluster, SETTLE};
-use super::drill::{must, turn, wait_for_member};
-use super::http::Caller;
 use super::runbook::{Hands, steps};
 use super::secured::{PROGRAM, host};
+use crate::cluster::{Cluster, SETTLE};
+use crate::drill::{must, turn, wait_for_member};
+use crate::http::Caller;
 
 /// Starts the directory of server `number` on the ports from `port` on.
 fn start_at(cluster: &mut Cluster, number: usize, port: u16, step: &str) -> String {

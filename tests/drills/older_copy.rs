@@ -5,10 +5,10 @@ use std::process::{Command, Output};
 
 use serde_json::json;
 
-use super::cluster::{Cluster, SETTLE};
-use super::directories::copy_directory;
-use super::drill::{must, turn};
-use super::http::Caller;
+use crate::cluster::{Cluster, SETTLE};
+use crate::directories::copy_directory;
+use crate::drill::{must, turn};
+use crate::http::Caller;
 
 /// Slow machines may not change the leader here: only the one to which more was acknowledged notices the older copy.
 const PATIENT: [&str; 2] = ["--profile", "slow"];

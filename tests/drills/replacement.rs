@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use super::cluster::{Cluster, SETTLE};
-use super::drill::{cluster_document, member, wait_for_member, wait_until_said};
-use super::http::Caller;
 use super::runbook::Hands;
+use crate::cluster::{Cluster, SETTLE};
+use crate::drill::{cluster_document, member, wait_for_member, wait_until_said};
+use crate::http::Caller;
 
 /// The place of a new server.
 pub struct Replacement {

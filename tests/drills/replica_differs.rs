@@ -15,11 +15,11 @@ use slotkeeper::server::exit;
 use slotkeeper::storage::{DataDir, DataDirOptions, SnapshotStore};
 use uuid::Uuid;
 
-use super::cluster::{Cluster, SETTLE};
-use super::drill::{cluster_document, must, turn};
-use super::http::Caller;
 use super::replacement::replace;
 use super::runbook::steps_after;
+use crate::cluster::{Cluster, SETTLE};
+use crate::drill::{cluster_document, must, turn};
+use crate::http::Caller;
 
 /// As many entries as a snapshot needs at the least, and some more.
 const SHORT_LOG: [&str; 2] = ["--snapshot-interval", "100"];

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use tokio::sync::SemaphorePermit;
 
-use super::cluster::{Cluster, SETTLE};
-use super::drill::turn;
-use super::http::{ACCESS, Access};
 use super::runbook::{Hands, steps};
+use crate::cluster::{Cluster, SETTLE};
+use crate::drill::turn;
+use crate::http::{ACCESS, Access};
 
 pub const PROGRAM: &str = env!("CARGO_BIN_EXE_slotkeeper");
 pub const ADMIN: &str = "canary-of-the-admin-token-file-0123456789";

@@ -4,11 +4,11 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use super::cluster::SETTLE;
-use super::drill::{Drill, wait_for_member, wait_until_said};
-use super::http::Caller;
 use super::runbook::{Hands, steps};
 use super::secured::{ADMIN, Secured, environment, eventually, host, let_callers_in, make_files};
+use crate::cluster::SETTLE;
+use crate::drill::{Drill, wait_for_member, wait_until_said};
+use crate::http::Caller;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_open_cluster_changes_over_to_tls_and_tokens_under_load() {

@@ -4,10 +4,10 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use super::cluster::{Cluster, SETTLE};
-use super::drill::turn;
 use super::runbook::{Hands, steps};
 use super::secured::{ADMIN, PROGRAM, Secured, environment, eventually};
+use crate::cluster::{Cluster, SETTLE};
+use crate::drill::turn;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_bootstrap_works_once_and_a_lost_admin_token_is_replaced() {

@@ -3,9 +3,9 @@
 
 use std::time::{Duration, Instant};
 
-use super::cluster::SETTLE;
-use super::drill::{Drill, cluster_document, ends_for_its_disk, member, wait_for_member};
-use super::http::Caller;
+use crate::cluster::SETTLE;
+use crate::drill::{Drill, cluster_document, ends_for_its_disk, member, wait_for_member};
+use crate::http::Caller;
 
 /// So that a server whose directory is gone would be found out by its next snapshot only much later.
 const LONG_LOG: [&str; 2] = ["--snapshot-interval", "100000"];

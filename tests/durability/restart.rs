@@ -4,10 +4,10 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use super::cluster::{Cluster, SETTLE};
-use super::drill::{must, turn};
-use super::http::{Answer, Call, Caller};
 use super::program;
+use crate::cluster::{Cluster, SETTLE};
+use crate::drill::{must, turn};
+use crate::http::{Answer, Call, Caller};
 
 async fn once(cluster: &Cluster, number: usize, path: &str) -> Option<Answer> {
     let caller = Caller::new(&cluster.api_addrs(), 0);

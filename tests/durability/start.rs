@@ -5,10 +5,10 @@ use std::process::{Child, Command, Stdio};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
-use super::cluster::{Cluster, SETTLE, free_host};
-use super::drill::{Drill, must};
-use super::http::Caller;
 use super::program;
+use crate::cluster::{Cluster, SETTLE, free_host};
+use crate::drill::{Drill, must};
+use crate::http::Caller;
 
 /// Status of a server that something outside keeps from starting; `docs/operations.md`.
 const UNAVAILABLE: i32 = 3;

@@ -5,8 +5,8 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use super::cluster::Cluster;
-use super::drill::turn;
+use crate::cluster::Cluster;
+use crate::drill::turn;
 
 /// The exit status and the JSON output of `slotkeeper elections WORDS`.
 fn elections(cluster: &Cluster, words: &str) -> (i32, Value) {

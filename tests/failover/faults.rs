@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use super::cluster::{Cluster, SETTLE};
-use super::drill::{Drill, cluster_document, lost_task_managers, turn};
-use super::history::{self, Happening, Line};
-use super::http::{Call, Caller};
+use crate::cluster::{Cluster, SETTLE};
+use crate::drill::{Drill, cluster_document, lost_task_managers, turn};
+use crate::history::{self, Happening, Line};
+use crate::http::{Call, Caller};
 
 /// Small enough that a follower is soon further behind than the log reaches.
 const SHORT_LOG: [&str; 2] = ["--snapshot-interval", "200"];

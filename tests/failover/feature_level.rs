@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 
-use super::cluster::SETTLE;
-use super::drill::{Drill, cluster_document, must};
-use super::http::Caller;
+use crate::cluster::SETTLE;
+use crate::drill::{Drill, cluster_document, must};
+use crate::http::Caller;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_cluster_is_at_the_newest_level_and_keeps_a_cordon_across_a_failover() {

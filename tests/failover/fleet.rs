@@ -11,11 +11,11 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 use tokio::task::JoinSet;
 
-use super::cluster::{Cluster, SETTLE};
-use super::drill::{lost_task_managers, turn};
-use super::http::Caller;
-use super::processes;
-use super::repeat::Repeat;
+use crate::cluster::{Cluster, SETTLE};
+use crate::drill::{lost_task_managers, turn};
+use crate::http::Caller;
+use crate::processes;
+use crate::repeat::Repeat;
 
 const TASK_MANAGERS: usize = 1_000;
 /// TaskManagers that share connections.
@@ -100,7 +100,7 @@ async fn of_a_thousand_task_managers_none_is_lost_while_leaders_die() {
     // A false verdict would still come while the test runs.
     let interval = format!("{}s", INTERVAL.as_secs());
     let settings = json!({"heartbeat_interval": interval, "heartbeat_timeout": "8s", "lease_grace": "1s"});
-    super::drill::must(&mut caller, ("PATCH", "/v1/settings"), "settings", &settings).await;
+    crate::drill::must(&mut caller, ("PATCH", "/v1/settings"), "settings", &settings).await;
     let shared = Arc::new(Shared::default());
     let lanes: Vec<Caller> = (0..LANES).map(|lane| Caller::new(&cluster.api_addrs(), lane)).collect();
     let mut fleet = JoinSet::new();

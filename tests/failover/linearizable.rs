@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use super::cluster::{Cluster, SETTLE};
-use super::drill::turn;
-use super::history::Recorder;
-use super::http::Caller;
-use super::linear::check::{SEARCH_TIME_MAX, check};
-use super::linear::file::{self, Coverage, HistoryWriter};
 use super::storm::clients::{Client, Shared};
 use super::storm::{elections, parts};
+use crate::cluster::{Cluster, SETTLE};
+use crate::drill::turn;
+use crate::history::Recorder;
+use crate::http::Caller;
+use crate::linear::check::{SEARCH_TIME_MAX, check};
+use crate::linear::file::{self, Coverage, HistoryWriter};
 
 const CLIENTS: u16 = 4;
 /// Terms that the election goes through between two faults.

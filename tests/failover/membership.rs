@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use super::drill::{Drill, cluster_document, member, must, wait_for_member};
-use super::http::Caller;
+use crate::drill::{Drill, cluster_document, member, must, wait_for_member};
+use crate::http::Caller;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_is_replaced_by_a_new_one_under_load() {

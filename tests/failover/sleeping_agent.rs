@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-use super::cluster::{Cluster, SETTLE};
-use super::drill::{lost_task_managers, must, turn};
-use super::http::{Answer, Caller};
+use crate::cluster::{Cluster, SETTLE};
+use crate::drill::{lost_task_managers, must, turn};
+use crate::http::{Answer, Caller};
 
 /// An agent with one slot, whose hooks write down what they are asked for.
 struct Agent {

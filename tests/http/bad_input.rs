@@ -3,8 +3,8 @@
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::api::Api;
-use crate::cluster::Cluster;
+use super::api::Api;
+use super::cluster::Cluster;
 
 /// Bodies that no endpoint that takes a body may accept.
 const NO_BODIES: [&str; 29] = [
@@ -333,7 +333,7 @@ pub async fn prepared() -> Cluster {
     cluster
 }
 
-async fn call(api: &Api, target: &str, body: Vec<u8>) -> crate::api::Answered {
+async fn call(api: &Api, target: &str, body: Vec<u8>) -> super::api::Answered {
     let (method, path) = target.split_once(' ').unwrap();
     api.call(Method::from_bytes(method.as_bytes()).unwrap(), path, &[], body).await
 }

@@ -3,9 +3,9 @@
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::api::Api;
-use crate::cluster::Cluster;
-use crate::resources::text;
+use super::api::Api;
+use super::cluster::Cluster;
+use super::resources::text;
 
 async fn at_level_2() -> (Cluster, Api) {
     let cluster = Cluster::single().await;

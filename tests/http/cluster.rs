@@ -30,7 +30,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-use crate::api::Api;
+use super::api::Api;
 
 /// What the nodes share.
 pub struct Shared {

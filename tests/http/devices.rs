@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use crate::api::Api;
-use crate::cluster::Cluster;
+use super::api::Api;
+use super::cluster::Cluster;
 
 const ALLOCATIONS: &str = "/v1/jobs/job/allocations";
 

@@ -10,8 +10,8 @@ use slotkeeper::client::{Client, ClientDeps, ClientOptions};
 use slotkeeper::http::HttpOptions;
 use tokio::task::JoinHandle;
 
-use crate::api::{Answered, Api};
-use crate::cluster::Cluster;
+use super::api::{Answered, Api};
+use super::cluster::Cluster;
 
 const CAMPAIGN: &str = "/v1/elections/e/campaign";
 const RECORDS: &str = "/v1/elections/e/records";

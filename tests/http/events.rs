@@ -8,8 +8,8 @@ use slotkeeper::api::ProblemCode;
 use slotkeeper::client::{Client, ClientDeps, ClientOptions, EventFilter};
 use slotkeeper::http::HttpOptions;
 
-use crate::api::Api;
-use crate::cluster::Cluster;
+use super::api::Api;
+use super::cluster::Cluster;
 
 /// The data of the events in a response, after checking their `id` and `event` lines.
 fn parse(text: &str) -> Vec<Value> {

@@ -11,7 +11,7 @@ use slotkeeper::http::HttpOptions;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::cluster::Cluster;
+use super::cluster::Cluster;
 
 const EXPRESS: &str = "connection: keep-alive\r\n";
 const ORDINARY: &str = "connection: keep-alive\r\nsec-fetch-site: none\r\n";

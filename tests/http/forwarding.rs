@@ -9,7 +9,7 @@ use slotkeeper::leader::LeaderAddress;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::cluster::Cluster;
+use super::cluster::Cluster;
 
 /// Options under which a test does not wait long for what never comes.
 fn impatient() -> HttpOptions {

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::api::Api;
-use crate::cluster::Cluster;
-use crate::resources::text;
+use super::api::Api;
+use super::cluster::Cluster;
+use super::resources::text;
 
 const TM: &str = "/v1/task-managers/tm";
 

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::bad_input::prepared;
-use crate::cluster::Cluster;
+use super::bad_input::prepared;
+use super::cluster::Cluster;
 
 /// Names as they stand in a path, as a browser, a shell, a log or a file system would suffer from them.
 const HOSTILE_NAMES: [&str; 64] = [

@@ -16,7 +16,7 @@ use slotkeeper::http::HttpOptions;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::cluster::Cluster;
+use super::cluster::Cluster;
 
 /// Short timeouts, so that a test sees them pass.
 fn strict() -> HttpOptions {

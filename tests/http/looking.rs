@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use serde_json::json;
 
-use crate::cluster::Cluster;
+use super::cluster::Cluster;
 
 const TASK_MANAGERS: usize = 400;
 /// Clients that look and clients that write, with one request at a time, and clients that send heartbeats.

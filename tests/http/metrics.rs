@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use slotkeeper::telemetry::Metrics;
 
-use crate::cluster::Cluster;
+use super::cluster::Cluster;
 
 const INTRODUCTION: &str = "\
 # Metrics

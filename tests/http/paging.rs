@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use crate::api::Api;
-use crate::cluster::Cluster;
+use super::api::Api;
+use super::cluster::Cluster;
 
 /// Lists everything under `path` in pages of `limit`, calling `between` after each page.
 async fn list(api: &Api, path: &str, limit: usize, mut between: impl AsyncFnMut(usize)) -> Vec<Value> {

@@ -6,14 +6,20 @@ use std::process::{Command, Output};
 
 use slotkeeper::server::{exit, panic_hook};
 
-use crate::cluster::Cluster;
+use super::cluster::Cluster;
 
 const CASE: &str = "SLOTKEEPER_PANIC_CASE";
 
 /// Runs `case` in a process of its own.
 fn run(case: &str) -> Output {
     Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "panics::runs_its_case_if_it_is_a_child", "--nocapture", "--test-threads", "1"])
+        .args([
+            "--exact",
+            "http::panics::runs_its_case_if_it_is_a_child",
+            "--nocapture",
+            "--test-threads",
+            "1",
+        ])
         .env(CASE, case)
         .output()
         .unwrap()

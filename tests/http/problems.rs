@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 use slotkeeper::api::ProblemCode;
 use slotkeeper::http::HttpOptions;
 
-use crate::api::{Answered, Api};
-use crate::cluster::Cluster;
+use super::api::{Answered, Api};
+use super::cluster::Cluster;
 
 /// Codes that other tests provoke (`elections`, `forwarding`, `limits`, the drills of tokens), or that only a fault inside the server can.
 const ELSEWHERE: [&str; 20] = [

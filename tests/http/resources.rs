@@ -5,7 +5,7 @@ use std::time::Duration;
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::cluster::Cluster;
+use super::cluster::Cluster;
 
 #[tokio::test]
 async fn a_profile_of_nothing_asks_for_a_default_slot() {

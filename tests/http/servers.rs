@@ -14,7 +14,7 @@ use slotkeeper::storage::{DataDir, DataDirOptions};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 
-use crate::api::Api;
+use super::api::Api;
 
 struct Servers {
     nodes: Vec<Option<Node>>,

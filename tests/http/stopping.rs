@@ -2,7 +2,7 @@
 
 use tokio::io::AsyncReadExt;
 
-use crate::express::{ALLOCATE, Raw, World, request, slots_of, until_in_flight};
+use super::express::{ALLOCATE, Raw, World, request, slots_of, until_in_flight};
 
 /// An idle connection to the server of `world`.
 async fn idle_connection(world: &World) -> Raw {

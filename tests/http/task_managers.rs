@@ -5,8 +5,8 @@ use std::time::Duration;
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::cluster::Cluster;
-use crate::resources::text;
+use super::cluster::Cluster;
+use super::resources::text;
 
 #[tokio::test]
 async fn a_task_manager_registers_lives_confirms_and_leaves() {

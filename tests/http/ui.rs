@@ -5,7 +5,7 @@ use std::path::Path;
 
 use reqwest::Method;
 
-use crate::cluster::Cluster;
+use super::cluster::Cluster;
 
 const SIZE_MAX: usize = 300_000;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use slotkeeper::domain::LogicalTime;
 use slotkeeper::leader::Intent;
 
-use crate::rig::{Rig, eventually, keyed, put_job};
+use super::rig::{Rig, eventually, keyed, put_job};
 
 /// The wall clock when a manual rig begins.
 const START_MS: u64 = 1_700_000_000_000;

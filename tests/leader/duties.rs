@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use slotkeeper::domain::{Command, Condition};
 
-use crate::rig::{Rig, allocate, tm_id};
+use super::rig::{Rig, allocate, tm_id};
 
 #[tokio::test]
 async fn a_drain_ends_at_its_deadline() {
@@ -28,6 +28,6 @@ async fn nothing_is_proposed_while_nothing_is_due() {
     let before = rig.replica.revision();
     rig.clock.advance(Duration::from_millis(1_500));
     let barriers = rig.log.barriers();
-    crate::rig::eventually("the loop ticks", || rig.log.barriers() > barriers + 3).await;
+    super::rig::eventually("the loop ticks", || rig.log.barriers() > barriers + 3).await;
     assert_eq!(rig.replica.revision(), before);
 }

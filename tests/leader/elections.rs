@@ -9,7 +9,7 @@ use slotkeeper::leader::{HeartbeatError, Standing, SubmitError};
 use slotkeeper::replica;
 use tokio::task::JoinHandle;
 
-use crate::rig::{DEADLINE, Rig, eventually};
+use super::rig::{DEADLINE, Rig, eventually};
 
 const LEASE_MS: u64 = 600;
 const GRACE_MS: u64 = 400;

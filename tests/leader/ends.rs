@@ -6,7 +6,7 @@ use slotkeeper::domain::{ClusterId, Command, JobId, LogicalTime, Record, Reply, 
 use slotkeeper::leader::{Alarm, Intent, LeaderFault, LeaderOptions, ProposalError, Submission, SubmitError};
 use slotkeeper::replica;
 
-use crate::rig::{DEADLINE, Rig, allocate, eventually, options, put_job};
+use super::rig::{DEADLINE, Rig, allocate, eventually, options, put_job};
 
 #[tokio::test]
 async fn a_follower_says_who_leads() {
@@ -163,7 +163,7 @@ async fn a_result_that_differs_from_the_copy_stops_the_node() {
         }
         other => other,
     });
-    let answer = rig.leader.submit(crate::rig::keyed(
+    let answer = rig.leader.submit(super::rig::keyed(
         "key",
         1,
         slotkeeper::leader::Intent::Command(put_job("job", 0, None)),

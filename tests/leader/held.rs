@@ -3,7 +3,7 @@
 use slotkeeper::domain::{AllocationId, Command, Epoch, Generation};
 use slotkeeper::leader::{Heartbeat, HeartbeatAnswer};
 
-use crate::rig::{Rig, allocate, declare, granted, holds, tm_id};
+use super::rig::{Rig, allocate, declare, granted, holds, tm_id};
 
 impl Rig {
     async fn beat(

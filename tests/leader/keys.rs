@@ -5,7 +5,7 @@ use std::time::Duration;
 use slotkeeper::domain::{Command, Rejection, SettingsPatch};
 use slotkeeper::leader::{Intent, LeaderOptions};
 
-use crate::rig::{Rig, granted, job_id, keyed, put_job, register, request};
+use super::rig::{Rig, granted, job_id, keyed, put_job, register, request};
 
 fn ask(key: &str, body: u8, wait_ms: u64) -> slotkeeper::leader::Submission {
     keyed(key, body, Intent::Allocate(request("job", 1, wait_ms)))
@@ -73,7 +73,7 @@ async fn a_key_is_remembered_across_sessions() {
     rig.job("job", 0).await;
     let first = rig.leader.submit(ask("key", 1, 0)).await.unwrap();
     rig.log.follow(None);
-    crate::rig::eventually("the session is over", || !rig.leader.is_serving()).await;
+    super::rig::eventually("the session is over", || !rig.leader.is_serving()).await;
     rig.serve(2).await;
     let again = rig.leader.submit(ask("key", 1, 0)).await.unwrap();
     assert_eq!(granted(&first), granted(&again));

@@ -5,7 +5,7 @@ use std::time::Duration;
 use slotkeeper::domain::{Epoch, Generation, Rejection, SettingsPatch, State};
 use slotkeeper::leader::{Alarm, Heartbeat, HeartbeatAnswer, HeartbeatError, Intent, SubmitError};
 
-use crate::rig::{Rig, allocate, eventually, job_id, keyed, put_job, register, tm_id};
+use super::rig::{Rig, allocate, eventually, job_id, keyed, put_job, register, tm_id};
 
 const TIMEOUT_MS: u64 = 600;
 const GRACE_MS: u64 = 400;

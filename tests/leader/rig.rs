@@ -16,7 +16,7 @@ use slotkeeper::replica::Replica;
 use slotkeeper::scheduler::Registry;
 use slotkeeper::telemetry::Metrics;
 
-use crate::loopback::LoopbackLog;
+use super::loopback::LoopbackLog;
 
 /// Long enough for a loaded machine; a test that waits this long has failed.
 pub const DEADLINE: Duration = Duration::from_secs(20);

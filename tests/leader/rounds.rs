@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use slotkeeper::domain::{Command, Rejection, Reply};
 use slotkeeper::leader::{LeaderOptions, SubmitError};
 
-use crate::rig::{
+use super::rig::{
     Rig, allocate, eventually, granted, is_insufficient, job_id, options, put_job, register, request,
 };
 

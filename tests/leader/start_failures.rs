@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use slotkeeper::domain::{AllocationId, Command, Epoch, RequirementName, State, TaskManagerId};
 
-use crate::rig::{
+use super::rig::{
     Rig, allocate, declare, granted, holds, is_insufficient, job_id, put_job, register, request, tm_id,
 };
 

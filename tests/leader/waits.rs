@@ -7,7 +7,7 @@ use slotkeeper::domain::{
 };
 use slotkeeper::leader::{Intent, LeaderOptions, Submission, SubmitError};
 
-use crate::rig::{
+use super::rig::{
     Rig, allocate, declare, granted, holds, is_insufficient, job_id, options, put_job, register, tm_id,
 };
 

@@ -8,11 +8,11 @@ use rand::{Rng, SeedableRng};
 use uuid::Uuid;
 
 use super::generator;
-use super::linear::check::{Report, SEARCH_TIME_MAX, check};
-use super::linear::invariants::broken;
-use super::linear::model::Part;
-use super::linear::operation::{Action, Held, Operation, Outcome};
-use super::linear::search::{Finding, Limit, search};
+use crate::linear::check::{Report, SEARCH_TIME_MAX, check};
+use crate::linear::invariants::broken;
+use crate::linear::model::Part;
+use crate::linear::operation::{Action, Held, Operation, Outcome};
+use crate::linear::search::{Finding, Limit, search};
 
 fn find(history: &[Operation], configurations: usize) -> Finding {
     let limit = Limit { configurations, deadline: Instant::now() + Duration::from_secs(60) };

@@ -4,10 +4,10 @@ use std::time::{Duration, Instant};
 
 use uuid::Uuid;
 
-use super::linear::check::{SEARCH_TIME_MAX, check};
-use super::linear::model::Part;
-use super::linear::operation::{Action, Held, Operation, Outcome, Place, Setting};
-use super::linear::search::{Finding, Limit, search};
+use crate::linear::check::{SEARCH_TIME_MAX, check};
+use crate::linear::model::Part;
+use crate::linear::operation::{Action, Held, Operation, Outcome, Place, Setting};
+use crate::linear::search::{Finding, Limit, search};
 
 /// Two jobs, four slots, a maximum of three.
 const SETTING: Setting = Setting { parts: 1, jobs: 2, slots: 4, maximum: 3 };
@@ -380,7 +380,7 @@ fn alarms(mut history: Vec<Operation>, revisions: &[u64]) -> Vec<String> {
     for (operation, revision) in history.iter_mut().zip(revisions) {
         operation.revision = Some(*revision);
     }
-    super::linear::invariants::broken(&history)
+    crate::linear::invariants::broken(&history)
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! Small histories of an election with records, legal and illegal.
 
-use super::linear::check::{SEARCH_TIME_MAX, check};
-use super::linear::election::{Call, Record, Told};
-use super::linear::operation::{Action, Operation, Outcome, Setting};
+use crate::linear::check::{SEARCH_TIME_MAX, check};
+use crate::linear::election::{Call, Record, Told};
+use crate::linear::operation::{Action, Operation, Outcome, Setting};
 
 const MS: u64 = 1_000_000;
 const LEASE_MS: u64 = 100;

@@ -3,10 +3,10 @@
 //! An incomplete or too small history must not pass, and any input must give a documented exit status.
 
 use super::generator;
-use super::linear::check::SEARCH_TIME_MAX;
-use super::linear::file::{Coverage, HistoryWriter};
-use super::linear::operation::{Action, Operation, Outcome, Setting};
-use super::linear::recheck::{check_history, exit_status};
+use crate::linear::check::SEARCH_TIME_MAX;
+use crate::linear::file::{Coverage, HistoryWriter};
+use crate::linear::operation::{Action, Operation, Outcome, Setting};
+use crate::linear::recheck::{check_history, exit_status};
 
 const PASS: u8 = 0;
 const VIOLATION: u8 = 1;

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use futures::future::join_all;
 use slotkeeper::provider::InstanceState;
 
-use crate::bench::{Bench, assert_mentions, until};
+use super::bench::{Bench, assert_mentions, until};
 
 const STARTED: &str = r#"started with {"a":{"b":1}} {{c}} <CPS> 'd e' \z"#;
 
 /// One test for each rule. `$setup` gives a `Bench` and a value that keeps the outside system running.
 macro_rules! suite {
     ($setup:expr) => {
-        $crate::contract::suite!(
+        $crate::providers::contract::suite!(
             $setup,
             repeated_and_concurrent_starts_run_one_worker,
             repeated_and_concurrent_stops_end_only_the_named_worker,
@@ -25,7 +25,7 @@ macro_rules! suite {
         #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
         async fn $rule() {
             let (bench, _system) = $setup;
-            $crate::contract::$rule(&bench).await;
+            $crate::providers::contract::$rule(&bench).await;
             bench.stop_all().await;
         }
     )+};

@@ -4,7 +4,7 @@ use std::fs;
 
 use slotkeeper::provider::Kinds;
 
-use crate::bench::assert_mentions;
+use super::bench::assert_mentions;
 
 const SECRET: &str = "do-not-show-this-secret";
 

@@ -8,7 +8,7 @@ use futures::future::join_all;
 use serde_json::json;
 use slotkeeper::provider::{InstanceState, WorkerSpec};
 
-use crate::bench::{Bench, assert_mentions, until};
+use super::bench::{Bench, assert_mentions, until};
 
 fn bench() -> Bench {
     Bench::new(
@@ -17,7 +17,7 @@ fn bench() -> Bench {
     )
 }
 
-crate::contract::suite!((bench(), ()));
+super::contract::suite!((bench(), ()));
 
 /// A worker that first runs `commands`.
 fn worker_with(bench: &Bench, commands: &str) -> WorkerSpec {

@@ -7,7 +7,7 @@ use serde_json::json;
 use slotkeeper::provider::{InstanceState, ProviderError};
 use tokio::net::TcpListener;
 
-use crate::bench::{Bench, assert_mentions};
+use super::bench::{Bench, assert_mentions};
 
 async fn list(status: u16, body: String) -> Result<BTreeMap<String, InstanceState>, ProviderError> {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -4,8 +4,8 @@ use axum::http::StatusCode;
 use serde_json::json;
 use slotkeeper::provider::InstanceState;
 
-use crate::bench::{Bench, assert_mentions};
-use crate::yarn_double::{self, Shared};
+use super::bench::{Bench, assert_mentions};
+use super::yarn_double::{self, Shared};
 
 /// Every call meets both kinds of lone standby, and then one that redirects.
 async fn bench() -> (Bench, Shared) {
@@ -22,7 +22,7 @@ async fn bench() -> (Bench, Shared) {
     (bench, cluster)
 }
 
-crate::contract::suite!(bench().await);
+super::contract::suite!(bench().await);
 
 #[tokio::test]
 async fn the_service_has_the_queue_the_artifact_and_the_resources_rounded_up() {

@@ -7,7 +7,7 @@ use slotkeeper::scheduler::{
     AnyFit, BatchHint, Candidate, LeastUtilization, MostUtilization, Registry, Strategy, View,
 };
 
-use crate::world::{World, cpu, labels, name, request, static_offer};
+use super::world::{World, cpu, labels, name, request, static_offer};
 
 /// The same strategy under another name, without its habit.
 struct Asked<S>(S, &'static str);
@@ -70,7 +70,7 @@ fn a_batch_hint_gives_the_slots_that_asking_for_each_gives() {
             world.allocate(&wanted);
             let held = world.held("job");
             let every_third = held.into_iter().step_by(3).collect();
-            world.apply(Command::Release { job: crate::world::job("job"), allocations: every_third });
+            world.apply(Command::Release { job: super::world::job("job"), allocations: every_third });
         }
     }
 }

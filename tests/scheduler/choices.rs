@@ -7,8 +7,8 @@ use proptest::prelude::*;
 use slotkeeper::domain::*;
 use slotkeeper::scheduler::{AllocationRequest, Explains, Planner};
 
-use crate::reference::{Decision, Reference};
-use crate::world::{World, counts, job, labels, name, profile, tm};
+use super::reference::{Decision, Reference};
+use super::world::{World, counts, job, labels, name, profile, tm};
 
 const STRATEGIES: [&str; 3] = ["any_fit", "least_utilization", "most_utilization"];
 
@@ -233,8 +233,11 @@ fn cases() -> u32 {
     std::env::var("SLOTKEEPER_PLANS").map_or(200, |count| count.parse().expect("a count is a number"))
 }
 
+const KEPT_CASES: proptest::test_runner::FileFailurePersistence =
+    proptest::test_runner::FileFailurePersistence::Direct("tests/proptest-regressions/choices.txt");
+
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(cases()))]
+    #![proptest_config(ProptestConfig { failure_persistence: Some(Box::new(KEPT_CASES)), ..ProptestConfig::with_cases(cases()) })]
 
     #[test]
     fn every_plan_equals_that_of_the_reference_and_stands_when_applied(steps in steps()) {

@@ -7,7 +7,7 @@ use slotkeeper::scheduler::{
     AllocationRequest, Candidate, Explains, Order, Planner, Strategy, View, plan_allocation,
 };
 
-use crate::world::{World, counts, cpu, job, labels, name, profile, request, static_offer, tm};
+use super::world::{World, counts, cpu, job, labels, name, profile, request, static_offer, tm};
 
 const THREE: [&str; 3] = ["tm-1", "tm-2", "tm-3"];
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use slotkeeper::domain::*;
 use slotkeeper::scheduler::AllocationRequest;
 
-use crate::world::World;
+use super::world::World;
 
 #[derive(Debug, Clone)]
 struct Worker {

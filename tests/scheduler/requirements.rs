@@ -3,7 +3,7 @@
 use slotkeeper::domain::*;
 use slotkeeper::scheduler::{RequirementCursor, WalkBudget, explain_requirement};
 
-use crate::world::{World, counts, cpu, job, labels, name, static_offer};
+use super::world::{World, counts, cpu, job, labels, name, static_offer};
 
 const PLENTY: WalkBudget = WalkBudget { slots: 1000, lines: 1000 };
 

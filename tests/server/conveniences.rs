@@ -6,10 +6,10 @@ use std::process::Stdio;
 
 use serde_json::Value;
 
-use crate::dev::{ask, end, servers, start};
-use crate::dev_failover::{expect, status_of};
-use crate::process::{apart, run};
-use crate::waiting::get;
+use super::dev::{ask, end, servers, start};
+use super::dev_failover::{expect, status_of};
+use super::process::{apart, run};
+use super::waiting::get;
 
 #[test]
 fn formats_aliases_and_short_ids_work() {
@@ -61,7 +61,7 @@ fn formats_aliases_and_short_ids_work() {
         "slotkeeper_queue_used{queue=\"default\",resource=\"cpu_cores\"} 2.0",
         "flink_jobmanager_taskSlotsTotal 16",
     ] {
-        crate::dev::eventually(series, || text("/metrics").contains(series));
+        super::dev::eventually(series, || text("/metrics").contains(series));
     }
     expect(&servers, "jobs delete etl-daily -y", 0, "etl-daily");
     end(dev);

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::process::{DEADLINE, Running, run, run_until_it_writes};
-use crate::waiting::get;
+use super::process::{DEADLINE, Running, run, run_until_it_writes};
+use super::waiting::get;
 
 /// Waits until `holds`.
 pub fn eventually(what: &str, holds: impl Fn() -> bool) {

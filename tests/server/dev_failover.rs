@@ -6,9 +6,9 @@ use std::sync::mpsc;
 
 use serde_json::Value;
 
-use crate::dev::{ask, end, eventually, servers, start};
-use crate::process::{DEADLINE, run, slotkeeper};
-use crate::waiting::get;
+use super::dev::{ask, end, eventually, servers, start};
+use super::process::{DEADLINE, run, slotkeeper};
+use super::waiting::get;
 
 /// `slotkeeper events --follow`.
 struct Follower(Child, mpsc::Receiver<Value>);

@@ -6,10 +6,10 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::dev::{DEV, ask, end, servers, until_ready};
-use crate::process::{Running, apart};
+use super::dev::{DEV, ask, end, servers, until_ready};
+use super::process::{Running, apart};
 
-/// `cargo test` builds the examples beside the program; `cargo test --test server` alone does not.
+/// `cargo test` builds the examples beside the program; `cargo test --test program` alone does not.
 fn example(arguments: &[&str]) -> Command {
     let program = Path::new(env!("CARGO_BIN_EXE_slotkeeper")).with_file_name("examples/keep_together");
     assert!(program.exists(), "run `cargo build --examples` first");

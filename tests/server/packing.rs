@@ -5,8 +5,8 @@ use std::net::TcpStream;
 
 use serde_json::{Value, json};
 
-use crate::dev::{ask, end, eventually, servers, start};
-use crate::dev_failover::expect;
+use super::dev::{ask, end, eventually, servers, start};
+use super::dev_failover::expect;
 use crate::launch_site::{Site, outcome};
 
 /// The status and the body of one POST.
@@ -120,7 +120,7 @@ fn reported_use_gives_a_hint_at_a_better_size() {
     // A new leader has forgotten the report.
     eventually("the hint shows", || {
         assert_eq!(report(&epoch), (200, json!({"taken": 1})));
-        crate::dev_failover::status_of(&servers, "jobs get job")
+        super::dev_failover::status_of(&servers, "jobs get job")
             .1
             .contains("cpu=0.2 memory=128MiB  cpu=0.3 memory=160MiB")
     });

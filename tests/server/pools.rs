@@ -4,11 +4,11 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use crate::dev::{ask, end, eventually, servers, start};
-use crate::dev_failover::{expect, status_of};
+use super::dev::{ask, end, eventually, servers, start};
+use super::dev_failover::{expect, status_of};
+use super::process::{Running, run};
+use super::waiting::free_addresses;
 use crate::launch_site::is_alive;
-use crate::process::{Running, run};
-use crate::waiting::free_addresses;
 
 fn call(servers: &str, line: &str) -> Value {
     ask(servers, &line.split(' ').chain(["--timeout", "100s"]).collect::<Vec<_>>())

@@ -2,8 +2,8 @@
 
 use serde_json::json;
 
-use crate::dev::{ask, end, eventually, servers, start};
-use crate::dev_failover::{expect, status_of};
+use super::dev::{ask, end, eventually, servers, start};
+use super::dev_failover::{expect, status_of};
 
 const TREE: &str = "queues:
   teams: {guaranteed: {slots: 16}}

@@ -11,9 +11,9 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
-use crate::dev::eventually;
-use crate::process::{DEADLINE, Running};
-use crate::waiting::{free_addresses, get};
+use super::dev::eventually;
+use super::process::{DEADLINE, Running};
+use super::waiting::{free_addresses, get};
 
 /// Members that describe the moment or the answering build, not the stored state.
 const NOT_STORED: [&str; 4] = ["last_heartbeat_ago_ms", "resource_seconds", "defaults", "ranges"];

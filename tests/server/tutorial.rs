@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::process::{DEADLINE, Running, apart};
+use super::process::{DEADLINE, Running, apart};
 
 const TUTORIAL: &str = include_str!("../../docs/tutorial.md");
 /// Within a line it matches any text. As a whole line it allows further lines.

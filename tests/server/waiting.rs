@@ -4,8 +4,8 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
-use crate::dev::eventually;
-use crate::process::{DEADLINE, Running, run};
+use super::dev::eventually;
+use super::process::{DEADLINE, Running, run};
 
 /// Addresses that nobody listens at, all different. Clients connect from 127.0.0.1, so none of them takes one of these meanwhile.
 pub fn free_addresses<const COUNT: usize>() -> [String; COUNT] {

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use slotkeeper::storage::{DataDir, DataDirOptions, RECORD_CAP_BYTES, SpaceState, StorageError};
 
-use crate::store::{NODE, Waiting, answer, directory, directory_options, entry, log_options, opaque, open};
-use crate::watched_disk::WatchedDisk;
+use super::store::{NODE, Waiting, answer, directory, directory_options, entry, log_options, opaque, open};
+use super::watched_disk::WatchedDisk;
 
 #[test]
 fn everything_acknowledged_is_there_after_reopening() {

@@ -13,9 +13,9 @@ use std::time::{Duration, Instant};
 
 use slotkeeper::storage::{Disk, LogStore, RealDisk, SnapshotId, SnapshotStore, StorageError};
 
-use crate::opener;
-use crate::script::Script;
-use crate::store::{answer, directory_on, log_options};
+use super::opener;
+use super::script::Script;
+use super::store::{answer, directory_on, log_options};
 
 const ROLE: &str = "SLOTKEEPER_STORAGE_ROLE";
 const HOME: &str = "SLOTKEEPER_STORAGE_HOME";
@@ -52,7 +52,7 @@ pub fn start_under(program: &[&str], role: Role, (home, report): (&Path, &Path),
     let mut words = program.iter().map(std::ffi::OsStr::new).chain([own.as_os_str()]);
     Command::new(words.next().expect("at least this binary"))
         .args(words)
-        .args(["--exact", "child::plays_its_role_if_it_is_a_child", "--nocapture", "--test-threads", "1"])
+        .args(["child::plays_its_role_if_it_is_a_child", "--nocapture", "--test-threads", "1"])
         .env(ROLE, role.name())
         .env(HOME, home)
         .env(REPORT, report)

@@ -7,11 +7,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use slotkeeper::storage::{LogOptions, LogStore, RECORD_CAP_BYTES, StorageError};
 
-use crate::quarantine::{edit_engine, record_key};
-use crate::store::{
+use super::quarantine::{edit_engine, record_key};
+use super::store::{
     Waiting, answer, copy_directory, directory_on, entry, log_options, open, quick_directory,
 };
-use crate::watched_disk::{
+use super::watched_disk::{
     Event, WatchedDisk, engine_sync, file_names, journal_sync, journal_write, tip_sync, tip_write,
 };
 

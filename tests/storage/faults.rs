@@ -15,11 +15,11 @@ use slotkeeper::server::exit;
 use slotkeeper::storage::{Identity, LogStore, SnapshotId, SnapshotStore};
 use tempfile::TempDir;
 
-use crate::child::{self, Role};
-use crate::opener::{REQUESTS, snapshot_body};
+use super::child::{self, Role};
+use super::opener::{REQUESTS, snapshot_body};
+use super::script::{Dice, Request, Script};
+use super::store::{answer, copy_directory, directory, log_options, quick_directory};
 use crate::repeat::Repeat;
-use crate::script::{Dice, Request, Script};
-use crate::store::{answer, copy_directory, directory, log_options, quick_directory};
 
 const EARLY_REQUESTS: u64 = 700;
 const PAGE: usize = 4096;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use slotkeeper::storage::{Damage, DataDir, Identity, RealDisk, Salvage};
 use tempfile::TempDir;
 
-use crate::store::{CLUSTER, Waiting, directory_options, entry, open, quick_directory};
+use super::store::{CLUSTER, Waiting, directory_options, entry, open, quick_directory};
 
 /// Each of them says whose the directory is.
 const NAMING_FILES: [&str; 5] = ["identity", "tip", "journal", "journal-end", "log/db"];

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use slotkeeper::server::exit;
 
-use crate::child::{self, Role};
+use super::child::{self, Role};
+use super::script::{Dice, requests_in};
+use super::store::{open, quick_directory};
 use crate::repeat::Repeat;
-use crate::script::{Dice, requests_in};
-use crate::store::{open, quick_directory};
 
 #[test]
 fn a_writer_killed_at_any_moment_loses_nothing_acknowledged() {

@@ -18,9 +18,9 @@ use proptest::test_runner::{Config, RngSeed, TestRunner};
 use slotkeeper::storage::{Done, LogEntry, LogStore, RECORD_CAP_BYTES, StorageError};
 use tempfile::TempDir;
 
+use super::store::{answer, copy_directory, directory_on, entry, log_options, opaque, quick_directory};
+use super::watched_disk::WatchedDisk;
 use crate::repeat::Repeat;
-use crate::store::{answer, copy_directory, directory_on, entry, log_options, opaque, quick_directory};
-use crate::watched_disk::WatchedDisk;
 
 #[derive(Debug, Clone)]
 enum Step {

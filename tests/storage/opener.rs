@@ -5,8 +5,8 @@ use std::path::Path;
 use slotkeeper::server::exit::ServerError;
 use slotkeeper::storage::{DataDir, LogStore, RealDisk, SnapshotStore, StorageError};
 
-use crate::script::Script;
-use crate::store::{directory_options, log_options};
+use super::script::Script;
+use super::store::{directory_options, log_options};
 
 /// Requests in a complete directory.
 pub const REQUESTS: u64 = 1000;

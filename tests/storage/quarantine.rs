@@ -11,7 +11,7 @@ use slotkeeper::codec::ENVELOPE_BYTES;
 use slotkeeper::storage::{Damage, DataDir, Identity, LogStore, SnapshotId, SnapshotStore, StorageError};
 use tempfile::TempDir;
 
-use crate::store::{
+use super::store::{
     Waiting, copy_directory, directory, directory_options, entry, log_options, open, quick_directory,
 };
 

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use slotkeeper::storage::{Damage, DataDir, LogEntry, LogStore, Salvage, StorageError};
 
-use crate::child::{self, Role};
+use super::child::{self, Role};
+use super::script::Dice;
+use super::store::{CLUSTER, NODE, Waiting, copy_directory, directory_options, entry, open, quick_directory};
 use crate::repeat::Repeat;
-use crate::script::Dice;
-use crate::store::{CLUSTER, NODE, Waiting, copy_directory, directory_options, entry, open, quick_directory};
 
 fn remains(path: &Path) -> Salvage {
     let options = directory_options(std::sync::Arc::new(slotkeeper::storage::RealDisk));

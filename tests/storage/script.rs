@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use slotkeeper::storage::{Done, LogEntry, LogStore};
 
-use crate::store::{entry, opaque, payload};
+use super::store::{entry, opaque, payload};
 
 /// One request. An append is of one entry, because the writer may make a part of a larger one durable.
 #[derive(Debug, Clone, PartialEq)]

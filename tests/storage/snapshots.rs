@@ -9,8 +9,8 @@ use std::time::Duration;
 use rustix::fs::{CWD, Mode, mkfifoat};
 use slotkeeper::storage::{Damage, SnapshotId, SnapshotStore, StorageError, WriteBody};
 
-use crate::store::{directory, directory_on, quick_directory};
-use crate::watched_disk::{Event, WatchedDisk, file_names};
+use super::store::{directory, directory_on, quick_directory};
+use super::watched_disk::{Event, WatchedDisk, file_names};
 
 fn id(index: u64) -> SnapshotId {
     SnapshotId { index, term: 3 }
@@ -87,7 +87,7 @@ fn an_unfinished_file_is_removed_when_the_store_opens() {
     std::mem::forget(incoming);
     assert_eq!(names(home.path()), ["snap-3-10-1.tmp"]);
     let copy = quick_directory();
-    crate::store::copy_directory(home.path(), copy.path());
+    super::store::copy_directory(home.path(), copy.path());
     snapshots(copy.path());
     assert_eq!(names(copy.path()), [""; 0]);
 }
@@ -139,7 +139,7 @@ fn a_snapshot_of_another_cluster_is_set_aside() {
     let saved =
         snapshots(home.path()).save(id(10), b"meta", &|writer| writer.write_all(&b"body"[..])).unwrap();
     let content = fs::read(&saved.path).unwrap();
-    let options = crate::store::directory_options(std::sync::Arc::new(slotkeeper::storage::RealDisk));
+    let options = super::store::directory_options(std::sync::Arc::new(slotkeeper::storage::RealDisk));
     let stranger = slotkeeper::storage::DataDir::open(other.path(), options).unwrap();
     stranger
         .save_identity(&slotkeeper::storage::Identity {

@@ -4,8 +4,8 @@
 
 use slotkeeper::storage::{LogStore, StorageError};
 
-use crate::store::{Waiting, directory_on, entry, log_options, quick_directory};
-use crate::watched_disk::{Event, WatchedDisk, engine_sync, tip_sync, tip_write};
+use super::store::{Waiting, directory_on, entry, log_options, quick_directory};
+use super::watched_disk::{Event, WatchedDisk, engine_sync, tip_sync, tip_write};
 
 /// Too large for the journal, so that each entry goes to the engine at once.
 const ENTRY_BYTES: usize = 200_000;

@@ -3,7 +3,7 @@
 use axum::http::StatusCode;
 use serde_json::json;
 
-use crate::bench::{Bench, assert_mentions};
+use crate::providers::bench::{Bench, assert_mentions};
 use crate::{image, output};
 
 fn bench() -> Bench {
@@ -13,7 +13,7 @@ fn bench() -> Bench {
     })
 }
 
-crate::contract::suite!((bench(), ()));
+crate::providers::contract::suite!((bench(), ()));
 
 #[tokio::test]
 async fn a_worker_has_the_limits_of_its_spec_and_is_killed_above_its_memory() {

@@ -5,7 +5,7 @@ use std::fs;
 use serde_json::{Value, json};
 use slotkeeper::provider::InstanceState;
 
-use crate::bench::{Bench, assert_mentions, until};
+use crate::providers::bench::{Bench, assert_mentions, until};
 use crate::{image, output};
 
 const TEMPLATE: &str = "
@@ -52,7 +52,7 @@ fn edit_template(bench: &Bench, from: &str, to: &str) {
     fs::write(&path, fs::read_to_string(&path).unwrap().replace(from, to)).unwrap();
 }
 
-crate::contract::suite!((bench().await, ()));
+crate::providers::contract::suite!((bench().await, ()));
 
 #[tokio::test]
 async fn the_pod_keeps_its_template_and_gets_the_resources_and_its_address() {

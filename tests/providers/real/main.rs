@@ -1,11 +1,12 @@
 //! The providers that need Docker, Kubernetes or Python. `tests/providers/run` sets these up and runs the tests.
 
-#[path = "../bench.rs"]
-mod bench;
-#[path = "../contract.rs"]
-mod contract;
 mod docker;
 mod kubernetes;
+#[path = ".."]
+mod providers {
+    pub mod bench;
+    pub mod contract;
+}
 mod webhook;
 
 use std::process::Command;

@@ -7,8 +7,8 @@ use serde_json::json;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 
-use crate::bench::{Bench, assert_mentions};
 use crate::output;
+use crate::providers::bench::{Bench, assert_mentions};
 
 const SECRET: &str = "a secret of more than sixteen bytes";
 
@@ -43,7 +43,7 @@ async fn bench() -> (Bench, Child) {
     (bench, receiver)
 }
 
-crate::contract::suite!(bench().await);
+crate::providers::contract::suite!(bench().await);
 
 #[tokio::test]
 async fn a_wrong_secret_and_an_unknown_certificate_start_nothing() {

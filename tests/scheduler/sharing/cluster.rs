@@ -11,7 +11,7 @@ use slotkeeper::scheduler::{
 };
 
 use super::rules::Rules;
-use crate::world::{job, tm};
+use crate::scheduler::world::{job, tm};
 
 pub const CPU: Resource = Resource::Plain(0);
 const DECISIONS_MAX: usize = 5_000;

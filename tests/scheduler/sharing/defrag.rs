@@ -10,7 +10,7 @@ use slotkeeper::solver::TimedSolver;
 use super::cluster::*;
 use super::draw::Draw;
 use super::fleets::*;
-use crate::world::{job, tm};
+use crate::scheduler::world::{job, tm};
 
 const ALL: DefragGoal = DefragGoal::Free(u32::MAX);
 

@@ -7,7 +7,7 @@ use slotkeeper::scheduler::{Blocklist, Cause, Plan, SlotRequest};
 
 use super::cluster::*;
 use super::draw::Draw;
-use crate::world::{job, tm};
+use crate::scheduler::world::{job, tm};
 
 const SCORING: [&str; 3] = ["best_fit", "dot_product", "least_fragmentation"];
 

@@ -6,7 +6,7 @@ use slotkeeper::scheduler::{Blocklist, Cause, SlotRequest};
 use super::cluster::*;
 use super::draw::Draw;
 use super::fleets::*;
-use crate::world::job;
+use crate::scheduler::world::job;
 
 const OUT_OF_BUDGET: &str = "the exact search ran out of its budget";
 

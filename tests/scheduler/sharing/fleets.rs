@@ -9,7 +9,7 @@ use slotkeeper::solver::TimedSolver;
 
 use super::cluster::*;
 use super::draw::Draw;
-use crate::world::{labels, name, tm};
+use crate::scheduler::world::{labels, name, tm};
 
 /// The seeds of a property: `SLOTKEEPER_SEED` alone, or `usual` times `SLOTKEEPER_PLANS` / 200.
 pub fn seeds(usual: u64) -> std::ops::Range<u64> {

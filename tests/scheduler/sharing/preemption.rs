@@ -3,7 +3,7 @@
 use slotkeeper::domain::{Preemption, SchedulingPatch};
 
 use super::cluster::*;
-use crate::world::job;
+use crate::scheduler::world::job;
 
 /// `borrower` holds all ten cores. `owner` is guaranteed four, and has waited for six for a second.
 fn borrowed(mode: Preemption) -> Cluster {

@@ -71,7 +71,8 @@ fn requirements(draw: &mut Draw, cores_max: u64) -> Vec<Requirement> {
 /// One job starts, changes its demand or ends.
 fn change_a_job(cluster: &mut Cluster, draw: &mut Draw, cores_max: u64) {
     let id = *draw.one_of(&JOBS);
-    let is_running = cluster.state.jobs().get(&crate::world::job(id)).is_some_and(|job| job.is_running());
+    let is_running =
+        cluster.state.jobs().get(&crate::scheduler::world::job(id)).is_some_and(|job| job.is_running());
     let (leaf, priority, lines) = (*draw.one_of(&LEAVES), count(draw, 0, 2), requirements(draw, cores_max));
     match is_running {
         false => cluster.add(id, leaf, priority.cast_signed(), &lines),

@@ -9,7 +9,7 @@ use super::devices::{fleet, gpus};
 use super::draw::Draw;
 use super::fleets::{patient, seeds};
 use super::optimal::solve;
-use crate::world::job;
+use crate::scheduler::world::job;
 
 fn shares(count: u32, millis: u32) -> Requirement {
     Requirement { work: gpus(millis), ..gang(count) }

@@ -4,16 +4,9 @@
 //! generates its inputs from a seed, which a failure prints. `SLOTKEEPER_BAD_INPUTS` multiplies their number.
 //! `seeds.rs` maintains the stored fuzz seeds.
 
-#[path = "../../chaos/cluster.rs"]
-#[allow(dead_code)]
-mod cluster;
-#[path = "../support/commit.rs"]
-mod commit;
 #[path = "../consensus/cluster.rs"]
 #[allow(dead_code)]
 mod consensus_cluster;
-#[path = "../support/directories.rs"]
-mod directories;
 #[path = "../domain/elections.rs"]
 #[allow(dead_code)]
 mod elections;
@@ -22,22 +15,8 @@ mod elections;
 mod generator;
 #[path = "../domain/generator_2.rs"]
 mod generator_2;
-#[path = "../../chaos/http.rs"]
-#[allow(dead_code)]
-mod http;
-#[path = "../support/level_2.rs"]
-mod level_2;
 #[path = "../domain/model.rs"]
 mod model;
-#[path = "../support/pools.rs"]
-mod pools;
-#[path = "../support/repeat.rs"]
-mod repeat;
-#[path = "../support/domain.rs"]
-mod support;
-#[path = "../support/tokens.rs"]
-#[allow(dead_code)]
-mod tokens;
 
 mod command_line;
 mod lies;

@@ -11,12 +11,11 @@ mod failures;
 mod flink;
 mod input;
 mod jobs;
+mod manual;
 mod queues_and_settings;
 mod reference;
 mod requirements;
 mod run;
-#[path = "../../src/client/tests/scripted_server.rs"]
-mod scripted_server;
 mod sim;
 mod task_managers;
 mod usage;

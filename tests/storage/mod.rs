@@ -5,10 +5,6 @@
 mod basics;
 #[allow(dead_code)]
 mod child;
-#[path = "../support/commit.rs"]
-mod commit;
-#[path = "../support/directories.rs"]
-mod directories;
 mod durability;
 mod faults;
 mod foreign_files;
@@ -17,8 +13,6 @@ mod model;
 mod opener;
 mod quarantine;
 mod remains;
-#[path = "../support/repeat.rs"]
-mod repeat;
 mod script;
 mod snapshots;
 mod steps;

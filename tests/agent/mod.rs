@@ -8,7 +8,5 @@ mod launchers;
 mod lease;
 mod leaving;
 mod registration;
-#[path = "../../src/client/tests/scripted_server.rs"]
-mod scripted_server;
 mod stage;
 mod stuck;

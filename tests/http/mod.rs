@@ -15,6 +15,7 @@ mod hostile_names;
 mod limits;
 mod looking;
 mod metrics;
+mod openapi;
 mod paging;
 mod panics;
 mod problems;

@@ -7,18 +7,12 @@
 #[path = "../../chaos/storm/fault_kind.rs"]
 #[allow(dead_code)]
 mod fault_kind;
-#[path = "../../chaos/http.rs"]
-#[allow(dead_code)]
-mod http;
 #[path = "../../chaos/storm/late.rs"]
 #[allow(dead_code)]
 mod late;
 #[path = "../../chaos/storm/leaders.rs"]
 #[allow(dead_code)]
 mod leaders;
-#[path = "../../chaos/linear/mod.rs"]
-#[allow(dead_code)]
-mod linear;
 #[path = "../../chaos/storm/service.rs"]
 #[allow(dead_code)]
 mod service;

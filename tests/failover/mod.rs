@@ -6,38 +6,12 @@
 //! replicas. The workload sends a part of its writes twice under the same key, across each fault. A fleet of a thousand
 //! TaskManagers and an agent that sleeps are tried without that workload.
 
-#[path = "../../chaos/cluster.rs"]
-#[allow(dead_code)]
-mod cluster;
-#[path = "../support/commit.rs"]
-mod commit;
-#[path = "../support/drill.rs"]
-#[allow(dead_code)]
-mod drill;
-#[path = "../../chaos/history.rs"]
-mod history;
-#[path = "../../chaos/http.rs"]
-#[allow(dead_code)]
-mod http;
-#[path = "../../chaos/linear/mod.rs"]
-#[allow(dead_code)]
-mod linear;
-#[path = "../../chaos/processes.rs"]
-mod processes;
-#[path = "../support/repeat.rs"]
-mod repeat;
 #[path = "../../chaos/storm"]
 mod storm {
     pub mod clients;
     pub mod elections;
     pub mod parts;
 }
-#[path = "../../chaos/task_managers.rs"]
-mod task_managers;
-#[path = "../../chaos/verdict.rs"]
-mod verdict;
-#[path = "../../chaos/workload.rs"]
-mod workload;
 
 mod elections;
 mod faults;

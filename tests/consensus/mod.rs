@@ -5,10 +5,6 @@
 mod bootstrap;
 mod churn;
 mod cluster;
-#[path = "../support/commit.rs"]
-mod commit;
-#[path = "../support/directories.rs"]
-mod directories;
 mod disks;
 mod dns;
 mod failover;
@@ -18,8 +14,6 @@ mod partitions;
 mod proposals;
 mod refusals;
 mod releases;
-#[path = "../support/repeat.rs"]
-mod repeat;
 mod replacement;
 mod single;
 mod snapshots;

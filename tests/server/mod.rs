@@ -6,8 +6,6 @@ mod conveniences;
 mod dev;
 mod dev_failover;
 mod endings;
-#[path = "../support/launch_site.rs"]
-mod launch_site;
 mod launchers;
 mod own_strategy;
 mod packing;

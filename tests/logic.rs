@@ -1,0 +1,25 @@
+//! Tests that need no disk, socket or server: the state machine, the scheduler, the autoscaler and the leader.
+
+mod autoscaler;
+mod domain;
+mod leader;
+mod scheduler;
+
+#[path = "support/commit.rs"]
+#[allow(dead_code)]
+mod commit;
+#[path = "support/level_2.rs"]
+#[allow(dead_code)]
+mod level_2;
+#[path = "support/pools.rs"]
+#[allow(dead_code)]
+mod pools;
+#[path = "support/repeat.rs"]
+#[allow(dead_code)]
+mod repeat;
+#[path = "support/domain.rs"]
+#[allow(dead_code)]
+mod support;
+#[path = "support/tokens.rs"]
+#[allow(dead_code)]
+mod tokens;
