@@ -28,13 +28,14 @@ pub(crate) fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
     }
 }
 
-/// What the kernel takes off from the priority of work aside: it gets a tenth of the time of a thread that serves when there is
-/// not enough for both, which keeps it going.
+/// What the kernel takes off from the priority of work aside: it gets a tenth of the time of a thread that
+/// serves when there is not enough for both, which keeps it going.
 const ASIDE_NICE: i32 = 10;
-/// How long work aside goes on between two rests: whoever wakes up meanwhile waits as long, and a request wakes some ten threads.
+/// How long work aside goes on between two rests: whoever wakes up meanwhile waits as long, and a request
+/// wakes some ten threads.
 const TURN_MIN: Duration = Duration::from_micros(100);
-/// Where it has to wait for a processor after a rest, its next turn takes a tenth of that time: there its priority holds it back, and
-/// short turns would take from it most of what that leaves.
+/// Where it has to wait for a processor after a rest, its next turn takes a tenth of that time: there its
+/// priority holds it back, and short turns would take from it most of what that leaves.
 const WAIT_PER_TURN: u32 = 10;
 /// How long work aside rests, in times of what it has worked.
 const REST_PER_WORK: u32 = 3;
@@ -43,9 +44,9 @@ const LONG_REST_PER_WORK: u32 = 24;
 /// No turn and no rest is longer.
 const STRETCH_MAX: Duration = Duration::from_millis(5);
 
-/// Does `work` that nobody is in a hurry for: on a thread of its own. Work over a whole state takes seconds of processor time, and on a
-/// busy machine every request would wait for its turn beside it: so it calls [`Pace::step_aside`], as soon as it holds nothing that
-/// others wait for.
+/// Does `work` that nobody is in a hurry for: on a thread of its own. Work over a whole state takes seconds
+/// of processor time, and on a busy machine every request would wait for its turn beside it: so it calls
+/// [`Pace::step_aside`], as soon as it holds nothing that others wait for.
 ///
 /// # Errors
 /// If no thread can be started, or the work panicked.
@@ -63,8 +64,9 @@ pub(crate) async fn aside<T: Send + 'static>(
     done.await.map_err(io::Error::other)
 }
 
-/// Lets work aside rest now and then: the kernel lets even a thread of low priority finish its few milliseconds before those
-/// that wake up meanwhile get the processor, and a request passes through many threads.
+/// Lets work aside rest now and then: the kernel lets even a thread of low priority finish its few
+/// milliseconds before those that wake up meanwhile get the processor, and a request passes through many
+/// threads.
 pub(crate) struct Pace {
     /// The turn that the work is at; `None` where nothing runs beside it.
     turn: Option<Cell<Turn>>,
@@ -87,9 +89,11 @@ impl Turn {
         Self { lasts_until: SystemClock.now() + length, worked_before: thread_time(), length }
     }
 
-    /// What was worked in it, if it is over. Time in which others had the processor is no work: the turn lasts longer by as much.
+    /// What was worked in it, if it is over. Time in which others had the processor is no work: the turn
+    /// lasts longer by as much.
     fn worked(&mut self) -> Option<Duration> {
-        // Looking at this clock costs next to nothing, and it is never behind the other one, which asks the kernel.
+        // Looking at this clock costs next to nothing, and it is never behind the other one, which asks the
+        // kernel.
         let now = SystemClock.now();
         if now < self.lasts_until {
             return None;
@@ -101,8 +105,9 @@ impl Turn {
 }
 
 impl Pace {
-    /// Leaves the processors to those that serve from now on. Who holds a lock has to be as quick as those that wait for it: with a
-    /// tenth of the time, a copy of five milliseconds held up every request for fifty.
+    /// Leaves the processors to those that serve from now on. Who holds a lock has to be as quick as those
+    /// that wait for it: with a tenth of the time, a copy of five milliseconds held up every request for
+    /// fifty.
     pub(crate) fn step_aside(&self) {
         #[cfg(target_os = "linux")]
         if self.turn.is_some() {
@@ -110,13 +115,14 @@ impl Pace {
         }
     }
 
-    /// How long the work has gone on so far, without its rests. Nothing where nothing runs beside it: virtual clocks stand still meanwhile.
+    /// How long the work has gone on so far, without its rests. Nothing where nothing runs beside it: virtual
+    /// clocks stand still meanwhile.
     pub(crate) fn worked(&self) -> Duration {
         self.turn.as_ref().map_or(Duration::ZERO, |_| thread_time())
     }
 
-    /// Rests for some times as long as the work went on since the last rest, if that was long enough. It may be called for every little
-    /// step.
+    /// Rests for some times as long as the work went on since the last rest, if that was long enough. It may
+    /// be called for every little step.
     pub(crate) fn rest(&self) {
         self.rest_for(REST_PER_WORK);
     }

@@ -1,4 +1,5 @@
-//! Solves the scheduler's integer programmes with `microlp`. Every call has a time limit, and a panic ends only that call.
+//! Solves the scheduler's integer programmes with `microlp`. Every call has a time limit, and a panic ends
+//! only that call.
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -24,7 +24,8 @@ const STDERR_BYTES_MAX: usize = 190;
 /// How long a failed command's stderr may stay open. Only a process that left its group keeps it open.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Ends as a shell does that is to run the program `$1`: with 127 if it is not there, with 126 if it is no file that may be run.
+/// Ends as a shell does that is to run the program `$1`: with 127 if it is not there, with 126 if it is no
+/// file that may be run.
 const LOOK_FOR_PROGRAM: &str = "case $1 in \
     */*) test -e \"$1\" || exit 127; test -f \"$1\" && test -x \"$1\" || exit 126 ;; \
     *) command -v \"$1\" > /dev/null || exit 127 ;; esac";
@@ -60,7 +61,8 @@ impl Hooks for CommandHooks {
 }
 
 impl CommandHooks {
-    /// Looks for the programs of the commands. Without them no work would ever start, and no slot would ever be clean again.
+    /// Looks for the programs of the commands. Without them no work would ever start, and no slot would ever
+    /// be clean again.
     ///
     /// # Errors
     /// Names one that the shell does not find or can not run, and a command that is empty.
@@ -144,14 +146,16 @@ impl CommandHooks {
     }
 }
 
-/// The program that a command calls, if that is all it does and the name is plain. What comes of anything else only the shell can tell.
+/// The program that a command calls, if that is all it does and the name is plain. What comes of anything
+/// else only the shell can tell.
 fn program_of(command: &str) -> Option<&str> {
     let program = command.split_whitespace().next()?;
     let is_plain = program.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._/+-".contains(&byte));
     (is_plain && !command.contains(['&', '|', ';', '(', '\n'])).then_some(program)
 }
 
-/// Kills the process group of a command unless it has ended well: then what it left running is the work itself.
+/// Kills the process group of a command unless it has ended well: then what it left running is the work
+/// itself.
 struct KillOnDrop {
     group: Option<rustix::process::Pid>,
 }
@@ -183,7 +187,8 @@ async fn write_document(mut stdin: ChildStdin, document: String) {
     let _ = stdin.shutdown().await;
 }
 
-/// Logs what a command prints until every process that holds the pipe has ended: the work of a slot may print on.
+/// Logs what a command prints until every process that holds the pipe has ended: the work of a slot may print
+/// on.
 async fn log_lines(
     output: impl AsyncRead + Unpin,
     hook: &'static str,
@@ -205,7 +210,8 @@ async fn log_lines(
     }
 }
 
-/// Reads one line, keeping its first bytes only, so that output without line ends takes no memory. False at the end.
+/// Reads one line, keeping its first bytes only, so that output without line ends takes no memory. False at
+/// the end.
 async fn read_line(
     reader: &mut (impl AsyncBufReadExt + Unpin),
     line: &mut Vec<u8>,

@@ -34,7 +34,8 @@ impl AgentConfig {
     }
 }
 
-/// A session id from 128 random bits: chosen once per process, so that the cluster can tell a restart from a repetition.
+/// A session id from 128 random bits: chosen once per process, so that the cluster can tell a restart from a
+/// repetition.
 pub fn new_session_id(random: impl Fn() -> u64) -> String {
     format!("{:016x}{:016x}", random(), random())
 }

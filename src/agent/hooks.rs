@@ -15,10 +15,12 @@ pub struct HookFailure(pub String);
 /// Starts and stops the work of slots.
 #[async_trait]
 pub trait Hooks: Send + Sync {
-    /// Starts `work`; the slot counts as running when this returns well. Dropping the future breaks the start off.
+    /// Starts `work`; the slot counts as running when this returns well. Dropping the future breaks the start
+    /// off.
     ///
     /// # Errors
-    /// If the work could not be started; the allocation is reported as failed and `stop` is called to clear away.
+    /// If the work could not be started; the allocation is reported as failed and `stop` is called to clear
+    /// away.
     async fn start(&self, work: &Work) -> Result<(), HookFailure>;
 
     /// Stops `work`; its slot is clean when this returns well. Called again, after a pause, when it fails.

@@ -18,7 +18,8 @@ pub enum AgentState {
     Registering,
     /// It is registered and its lease holds.
     Registered,
-    /// Its lease ran out: everything is stopped until a heartbeat or a registration is answered.
+    /// Its lease ran out: only work within its `keep_for` runs, until a heartbeat or a registration is
+    /// answered.
     Fenced,
     /// It ends.
     Leaving,

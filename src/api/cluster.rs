@@ -103,7 +103,8 @@ fn first_level() -> u16 {
 }
 
 impl Cluster {
-    /// The level to which `finalize-upgrade` would raise the cluster, once every member supports a higher one.
+    /// The level to which `finalize-upgrade` would raise the cluster, once every member supports a higher
+    /// one.
     pub fn finalizable_level(&self) -> Option<u16> {
         let common = self.members.iter().map(|member| member.feature_level_max).min()??;
         (common > self.feature_level).then_some(common)
@@ -135,7 +136,8 @@ pub struct AddMember {
 #[serde(default, deny_unknown_fields)]
 #[schema(example = json!({"replace": 2}))]
 pub struct PromoteMember {
-    /// Whose vote it gets: a member that does not answer, and that is removed by the same change. Missing is a vote more.
+    /// Whose vote it gets: a member that does not answer, and that is removed by the same change. Missing is
+    /// a vote more.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replace: Option<u64>,
 }

@@ -11,7 +11,8 @@ use super::ids::Name;
 use super::objects::object_only;
 use super::units::CpuCores;
 
-/// The end of the extended resource that counts thousandths of devices in limits and sums, as in `gpu.millidevices`.
+/// The end of the extended resource that counts thousandths of devices in limits and sums, as in
+/// `gpu.millidevices`.
 pub const RESOURCE_SUFFIX: &str = ".millidevices";
 
 /// What each slot wants, by kind.

@@ -44,7 +44,8 @@ pub struct MissingSlots {
     pub requirement: Option<RequirementName>,
     /// How many.
     pub slots: u32,
-    /// `never_fits`, `no_capacity`, `queue_limit`, `queue_stopped`, `reserved`, `gang`, `preempting`, `backoff`, `waiting_for_workers` or `ready`.
+    /// `never_fits`, `no_capacity`, `queue_limit`, `queue_stopped`, `reserved`, `gang`, `preempting`,
+    /// `backoff`, `waiting_for_workers` or `ready`.
     pub cause: String,
     /// The cause in words, with amounts.
     pub detail: String,

@@ -14,7 +14,8 @@ pub const FORWARD: &str = "slotkeeper-forward";
 pub const FORWARD_NEVER: &str = "never";
 /// In forwarded requests: the node that forwarded. A request that has it is never forwarded again.
 pub const FORWARDED_BY: &str = "slotkeeper-forwarded-by";
-/// In forwarded requests: the cluster of the node that forwarded. A node of another cluster does not serve them.
+/// In forwarded requests: the cluster of the node that forwarded. A node of another cluster does not serve
+/// them.
 pub const FORWARDED_IN: &str = "slotkeeper-forwarded-in";
 /// In writes: 1 to 128 visible ASCII characters, the same for every try of one write.
 pub const IDEMPOTENCY_KEY: &str = "idempotency-key";

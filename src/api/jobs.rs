@@ -11,7 +11,8 @@ use crate::domain::ids::{Epoch, JobId, JobMasterId, QueueName, RequirementVersio
 /// The queue of a job that names none.
 pub const DEFAULT_QUEUE: &str = "default";
 
-/// Puts a job: creates it, or replaces its configuration as a whole: what is missing here has its default afterwards.
+/// Puts a job: creates it, or replaces its configuration as a whole: what is missing here has its default
+/// afterwards.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 #[schema(example = json!({"queue": "default", "priority": 10, "job_master_id": "jm-1", "lease": "30s"}))]

@@ -73,8 +73,8 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for ObjectVisitor<T> {
     }
 }
 
-/// A shape whose derived reader is kept beside the trait (`#[serde(remote = "Self")]`), so that the trait can be
-/// strict.
+/// A shape whose derived reader is kept beside the trait (`#[serde(remote = "Self")]`), so that the trait can
+/// be strict.
 pub(super) trait Members<'de>: Sized {
     /// Reads the members of an object.
     fn from_members<A: MapAccess<'de>>(access: A) -> Result<Self, A::Error>;

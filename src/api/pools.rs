@@ -35,7 +35,8 @@ pub struct WorkerTemplate {
     pub devices: Vec<Device>,
 }
 
-/// When a pool with a given number of workers changes its size. The load is the slots that are held or waited for.
+/// When a pool with a given number of workers changes its size. The load is the slots that are held or waited
+/// for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ThresholdStep {

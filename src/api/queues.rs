@@ -171,7 +171,8 @@ pub struct ResourceSeconds {
     pub extended_resources: BTreeMap<Name, u64>,
 }
 
-/// Changes a queue. A missing member stays as it is, and null resets it to its default. An amount is replaced as a whole.
+/// Changes a queue. A missing member stays as it is, and null resets it to its default. An amount is replaced
+/// as a whole.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 #[schema(example = json!({"weight": 2}))]

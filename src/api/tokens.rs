@@ -129,7 +129,8 @@ pub struct CreateToken {
     /// Requests per second on each server; by default no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rate_limit: Option<u32>,
-    /// The token's text, made by the caller from at least 128 random bits. With it, a retry is safe. By default the server makes one.
+    /// The token's text, made by the caller from at least 128 random bits. With it, a retry is safe. By
+    /// default the server makes one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub token: Option<Secret>,

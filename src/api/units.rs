@@ -1,7 +1,7 @@
 //! Amounts, durations and timestamps: the one grammar of the API, flags, the environment and files.
 //!
-//! Values are whole millicores, bytes and milliseconds. Every amount stays below 2^53, so no JSON reader rounds it.
-//! `docs/input.md` describes the grammar, and `patterns.rs` states it for OpenAPI.
+//! Values are whole millicores, bytes and milliseconds. Every amount stays below 2^53, so no JSON reader
+//! rounds it. `docs/input.md` describes the grammar, and `patterns.rs` states it for OpenAPI.
 
 pub mod patterns;
 
@@ -20,8 +20,8 @@ pub const CPU_CORES_MAX: u64 = 1_000_000_000;
 /// The longest duration in a request, in milliseconds: ten years of 365 days.
 pub const DURATION_MS_MAX: u64 = 10 * 365 * 86_400_000;
 
-/// CPU in thousandths of a core; in JSON a decimal number of cores with at most three places, or in requests also a
-/// string such as `"500m"`.
+/// CPU in thousandths of a core; in JSON a decimal number of cores with at most three places, or in requests
+/// also a string such as `"500m"`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CpuCores {
     /// Thousandths of a core.
@@ -89,8 +89,8 @@ impl Visitor<'_> for CpuCoresVisitor {
         }
     }
 
-    /// A decimal with three places is the only one that reads as the quotient of its thousandths and 1000: both are
-    /// the float nearest to the same number. So no amount is ever rounded to another one.
+    /// A decimal with three places is the only one that reads as the quotient of its thousandths and 1000:
+    /// both are the float nearest to the same number. So no amount is ever rounded to another one.
     fn visit_f64<E: de::Error>(self, cores: f64) -> Result<CpuCores, E> {
         let millis = (cores * 1000.0).round();
         let exact = cores >= 0.0 && cores <= CPU_CORES_MAX as f64 && millis / 1000.0 == cores;

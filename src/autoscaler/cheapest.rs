@@ -1,7 +1,8 @@
 //! The cheapest set of workers for given slots: bin packing with several bin sizes and prices.
 //!
-//! A greedy pass takes the most cost-efficient filling again and again. Its waste is in its last workers, so branch and bound
-//! searches those again. The result is exact for a small demand, and the work is bounded for a large one.
+//! A greedy pass takes the most cost-efficient filling again and again. Its waste is in its last workers, so
+//! branch and bound searches those again. The result is exact for a small demand, and the work is bounded for
+//! a large one.
 
 use std::collections::BTreeMap;
 
@@ -137,8 +138,8 @@ impl Search<'_> {
         self.cost -= self.supplies[supply].cost;
     }
 
-    /// The ways to fill one more worker, the most cost-efficient first. Each has a slot of the first missing group, which
-    /// some worker must take.
+    /// The ways to fill one more worker, the most cost-efficient first. Each has a slot of the first missing
+    /// group, which some worker must take.
     fn fillings(&self) -> Vec<Filling> {
         let Some(first) = self.missing.iter().position(|missing| *missing > 0) else { return Vec::new() };
         let mut all = Vec::new();

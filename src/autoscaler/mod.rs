@@ -1,9 +1,10 @@
 //! Autoscaling: which workers to start and stop, and which provider calls to make.
 //!
-//! It is pure, so the server and the simulator run the same code. What must outlive a leader is in the replicated state.
+//! It is pure, so the server and the simulator run the same code. What must outlive a leader is in the
+//! replicated state.
 //!
-//! `scaler` decides. It asks `packing` where the waiting demand would go, and `cheapest` improves that answer.
-//! `reconciler` turns committed decisions into provider calls, and their results into commands.
+//! `scaler` decides. It asks `packing` where the waiting demand would go, and `cheapest` improves that
+//! answer. `reconciler` turns committed decisions into provider calls, and their results into commands.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types, clippy::iter_over_hash_type, missing_docs)]
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]

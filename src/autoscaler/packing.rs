@@ -1,7 +1,8 @@
 //! Places the waiting demand on paper: first on free capacity, then on starting workers, then on new ones.
 //!
-//! Demand counts only as far as its queues allow it, and a gang only if all of it finds a place. This first-fit pass decides
-//! what is served; `cheapest` then looks for a cheaper set of workers for the same slots.
+//! Demand counts only as far as its queues allow it, and a gang only if all of it finds a place. This
+//! first-fit pass decides what is served; `cheapest` then looks for a cheaper set of workers for the same
+//! slots.
 
 use std::collections::{BTreeMap, BTreeSet};
 

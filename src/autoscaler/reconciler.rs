@@ -1,6 +1,7 @@
 //! Makes the providers agree with the committed state.
 //!
-//! - A call is made only for an intent that is committed, and any leader repeats it until its result is committed too.
+//! - A call is made only for an intent that is committed, and any leader repeats it until its result is
+//!   committed too.
 //! - A worker is ended only when it is vacated.
 //! - A listed worker that the state does not have is an orphan, and is ended.
 
@@ -102,7 +103,8 @@ impl Reconciler {
         wanted
     }
 
-    /// The commands that record a result. For a list, `state` must have all that was committed when the list ended.
+    /// The commands that record a result. For a list, `state` must have all that was committed when the list
+    /// ended.
     pub fn commands(state: &State, call: &Call, result: &CallResult) -> Vec<PoolCommand> {
         let known =
             |id: &str| TaskManagerId::new(id).ok().filter(|id| state.pools().workers().contains_key(id));
@@ -156,7 +158,8 @@ impl Reconciler {
                         .map(|id| Call { provider: call.provider.clone(), action: Action::Stop(id.clone()) }),
                 );
             }
-            // If the result was committed, the call is not due any more; if not, it must not be repeated at full speed.
+            // If the result was committed, the call is not due any more; if not, it must not be repeated at
+            // full speed.
             (_, result) => {
                 self.paused.insert(
                     call.clone(),

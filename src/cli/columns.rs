@@ -7,7 +7,8 @@ use serde_json::{Map, Value};
 
 use super::table;
 
-/// The members that events of many kinds have. The others go into `details`, so that a stream keeps its columns.
+/// The members that events of many kinds have. The others go into `details`, so that a stream keeps its
+/// columns.
 const EVENT_COLUMNS: [&str; 7] =
     ["time", "id", "kind", "job_id", "task_manager_id", "allocation_id", "reason"];
 
@@ -103,7 +104,8 @@ fn text(value: Option<&Value>) -> String {
     }
 }
 
-/// Text that neither a spreadsheet nor a terminal executes. Some spreadsheets also start a cell after a semicolon or a tab.
+/// Text that neither a spreadsheet nor a terminal executes. Some spreadsheets also start a cell after a
+/// semicolon or a tab.
 fn inert(given: &str) -> String {
     let (mut text, mut starts_cell) = (String::new(), true);
     for c in given.chars() {

@@ -1,4 +1,5 @@
-//! `slotkeeper agent --cpu-overcommit`: the agent offers more CPU than the machine has. It never offers more memory.
+//! `slotkeeper agent --cpu-overcommit`: the agent offers more CPU than the machine has. It never offers more
+//! memory.
 
 use super::failure::Failure;
 use crate::api::resources::Profile;

@@ -1,6 +1,7 @@
 //! Short forms of ids.
 //!
-//! Only `describe` takes the prefix of a name: scripts rely on `get` and `delete` to fail for a name that does not exist.
+//! Only `describe` takes the prefix of a name: scripts rely on `get` and `delete` to fail for a name that
+//! does not exist.
 
 use super::context::Context;
 use super::exit::Exit;
@@ -55,7 +56,8 @@ pub(super) fn allocation_text(text: &str) -> Result<String, String> {
     }
 }
 
-/// The id of the living allocation that starts or ends with `given`. The ids of one cluster differ at their ends.
+/// The id of the living allocation that starts or ends with `given`. The ids of one cluster differ at their
+/// ends.
 pub(super) async fn allocation(
     given: &str,
     job: Option<&str>,

@@ -1,6 +1,7 @@
 //! All CLI output: data on standard output, diagnostics on standard error.
 //!
-//! Standard output holds only the data, as a table, JSON, YAML or CSV. A closed pipe ends the output silently.
+//! Standard output holds only the data, as a table, JSON, YAML or CSV. A closed pipe ends the output
+//! silently.
 
 use std::io::{self, IsTerminal as _, Write as _};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -110,7 +111,8 @@ impl Printer {
         if let Some(hint) = &failure.hint {
             text.push_str(&format!("hint: {hint}\n"));
         }
-        // In a process with a log it follows the last lines there, and does not wait for who reads them either.
+        // In a process with a log it follows the last lines there, and does not wait for who reads them
+        // either.
         log::say(text.as_bytes());
     }
 

@@ -13,7 +13,8 @@ use crate::api::constraints::{Constraint, selector};
 use crate::api::resources::{Ceiling, Profile};
 use crate::api::units::in_words_of_json;
 
-/// The spellings of each member of a profile or ceiling, in any case and with `-` for `_`. The first is the API's.
+/// The spellings of each member of a profile or ceiling, in any case and with `-` for `_`. The first is the
+/// API's.
 const MEMBERS: [&[&str]; 6] = [
     &["slots", "slot"],
     &["cpu_cores", "cpu", "cpus", "core", "cores", "vcpu", "vcpus", "vcores"],
@@ -106,7 +107,8 @@ fn member(name: &str) -> Result<Option<&'static str>, String> {
     }
 }
 
-/// Whether one text becomes the other by adding, removing or changing one byte, or by swapping two neighbours.
+/// Whether one text becomes the other by adding, removing or changing one byte, or by swapping two
+/// neighbours.
 pub(super) fn is_one_edit_apart(left: &str, right: &str) -> bool {
     let same = left.bytes().zip(right.bytes()).take_while(|(left, right)| left == right).count();
     let (left, right) = (&left.as_bytes()[same..], &right.as_bytes()[same..]);

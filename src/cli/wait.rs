@@ -1,7 +1,7 @@
 //! `slotkeeper wait`: blocks until a job, an allocation or a TaskManager meets a condition.
 //!
-//! It reads the object, and reads it again after each event about it. The events start before the first read, so no
-//! change is missed.
+//! It reads the object, and reads it again after each event about it. The events start before the first read,
+//! so no change is missed.
 
 use clap::ValueEnum;
 use serde_json::json;

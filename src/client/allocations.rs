@@ -74,7 +74,8 @@ impl Client {
         self.release_as(job_id, release, None).await
     }
 
-    /// One page of the ended allocations that are remembered, newest first, of one job or of all. `filter.state` is ignored.
+    /// One page of the ended allocations that are remembered, newest first, of one job or of all.
+    /// `filter.state` is ignored.
     ///
     /// # Errors
     /// See [`ClientError`].

@@ -10,7 +10,8 @@ use crate::api::cluster::{
     UpgradeFinalized,
 };
 
-/// For so long the leader waits for a learner to catch up, and somewhat longer. Asked again meanwhile, it would refuse because of itself.
+/// For so long the leader waits for a learner to catch up, and somewhat longer. Asked again meanwhile, it
+/// would refuse because of itself.
 const PROMOTION_WAIT: Duration = Duration::from_secs(13);
 
 impl Client {
@@ -39,7 +40,8 @@ impl Client {
         self.promote(node_id, PromoteMember::default()).await
     }
 
-    /// Makes a learner a voter in the place of member `old_id`, which does not answer and is removed for ever.
+    /// Makes a learner a voter in the place of member `old_id`, which does not answer and is removed for
+    /// ever.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -61,7 +63,8 @@ impl Client {
         self.call(Request::new(Method::Delete, target)).await
     }
 
-    /// Hands leadership over, to node `to` or to the voter that is furthest; answers when the new leader serves.
+    /// Hands leadership over, to node `to` or to the voter that is furthest; answers when the new leader
+    /// serves.
     ///
     /// # Errors
     /// See [`ClientError`].

@@ -22,7 +22,8 @@ pub enum ConnectError {
 }
 
 impl Client {
-    /// Connects to a cluster, with the token and the CA of [`Credentials::from_env`]. `servers` are addresses separated by commas.
+    /// Connects to a cluster, with the token and the CA of [`Credentials::from_env`]. `servers` are addresses
+    /// separated by commas.
     ///
     /// ```
     /// use slotkeeper::api::allocations::{Release, SlotRequest};

@@ -34,7 +34,8 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// From `SLOTKEEPER_TOKEN_FILE` or `SLOTKEEPER_TOKEN`, and `SLOTKEEPER_TLS_CA` (a path) or `SLOTKEEPER_TLS_CA_PEM`.
+    /// From `SLOTKEEPER_TOKEN_FILE` or `SLOTKEEPER_TOKEN`, and `SLOTKEEPER_TLS_CA` (a path) or
+    /// `SLOTKEEPER_TLS_CA_PEM`.
     ///
     /// # Errors
     /// A variable is set and cannot be used.
@@ -74,7 +75,8 @@ impl Credentials {
         Self { token: Some(Arc::new(Mutex::new(token))), token_file: None, ..self }
     }
 
-    /// The same with the token in this file. The file is read for each request, so a new token needs no restart.
+    /// The same with the token in this file. The file is read for each request, so a new token needs no
+    /// restart.
     ///
     /// # Errors
     /// The file holds no token now.

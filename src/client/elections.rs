@@ -13,8 +13,8 @@ use crate::api::ids::Revision;
 use crate::api::units::DurationText;
 
 impl Client {
-    /// Asks to hold an election, or renews the lease. The caller holds it if the answer names its candidate, until
-    /// `lease_ms` after this call began.
+    /// Asks to hold an election, or renews the lease. The caller holds it if the answer names its candidate,
+    /// until `lease_ms` after this call began.
     ///
     /// # Errors
     /// See [`ClientError`]. After an error the candidate may have won; calling again finds out.
@@ -122,8 +122,8 @@ impl Client {
         self.call(Request::new(Method::Get, Target::new(&["v1", "elections", name, "records", key])?)).await
     }
 
-    /// All records whose keys begin with `prefix`. The revision is that of the first page, so a watch from there misses
-    /// no change.
+    /// All records whose keys begin with `prefix`. The revision is that of the first page, so a watch from
+    /// there misses no change.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -131,7 +131,8 @@ impl Client {
         self.watch_records(name, prefix, Revision(0), Duration::ZERO).await
     }
 
-    /// [`Client::records`], as soon as a record or the term has changed since the revision `after`, or after `wait`.
+    /// [`Client::records`], as soon as a record or the term has changed since the revision `after`, or after
+    /// `wait`.
     ///
     /// # Errors
     /// See [`ClientError`].

@@ -77,9 +77,10 @@ impl EventStream {
     /// The next event, or `None` after the filter's `until`. Cancelling the call loses no event.
     ///
     /// # Errors
-    /// - [`ClientError::Unavailable`] if no server serves the stream within the client's deadline. Another call
-    ///   continues at the same place.
-    /// - [`ClientError::Refused`] for an invalid filter, and with `revision_compacted` if the next event is gone.
+    /// - [`ClientError::Unavailable`] if no server serves the stream within the client's deadline. Another
+    ///   call continues at the same place.
+    /// - [`ClientError::Refused`] for an invalid filter, and with `revision_compacted` if the next event is
+    ///   gone.
     pub async fn next(&mut self) -> Result<Option<Event>, ClientError> {
         while !self.is_finished() {
             let Some(connection) = &mut self.connection else {

@@ -6,10 +6,12 @@ use super::request::{Method, Request, Target};
 use crate::api::cluster::Readiness;
 
 impl Client {
-    /// Whether the server that calls start at (with one server: that one) is ready, in its own words. Asks once.
+    /// Whether the server that calls start at (with one server: that one) is ready, in its own words. Asks
+    /// once.
     ///
     /// # Errors
-    /// [`ClientError::Unavailable`] if it does not answer, [`ClientError::Unreadable`] if it is no server of the API.
+    /// [`ClientError::Unavailable`] if it does not answer, [`ClientError::Unreadable`] if it is no server of
+    /// the API.
     pub async fn readiness(&self) -> Result<Readiness, ClientError> {
         let request = Request::new(Method::Get, Target::new(&["readyz"])?);
         let (server, exchanged) = self.single_exchange(&request).await;

@@ -25,7 +25,8 @@ const TRY_TIMEOUT_LEAST: Duration = Duration::from_millis(500);
 /// Addresses and time limits of a client.
 #[derive(Debug, Clone)]
 pub struct ClientOptions {
-    /// The servers, each `http://HOST:PORT`, `HOST:PORT` or `HOST`; at least one. Any replica serves any call.
+    /// The servers, each `http://HOST:PORT`, `HOST:PORT` or `HOST`; at least one. Any replica serves any
+    /// call.
     pub servers: Vec<String>,
     /// How long a connection may take to open. Default 1 s.
     pub connect_timeout: Duration,
@@ -52,8 +53,8 @@ impl ClientOptions {
         }
     }
 
-    /// The same with another limit for a call as a whole. A single try gets its share of it, so that one server that stands still leaves
-    /// time for the others.
+    /// The same with another limit for a call as a whole. A single try gets its share of it, so that one
+    /// server that stands still leaves time for the others.
     #[must_use]
     pub fn with_deadline(mut self, deadline: Duration) -> Self {
         self.deadline = deadline;

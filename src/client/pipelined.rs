@@ -170,7 +170,8 @@ impl PipelinedConnection {
     }
 }
 
-/// Carries requests and answers until the connection breaks or nobody can ask any more. Whoever still waits then hears that it has ended.
+/// Carries requests and answers until the connection breaks or nobody can ask any more. Whoever still waits
+/// then hears that it has ended.
 async fn carry(stream: impl AsyncRead + AsyncWrite, mut waiting: mpsc::UnboundedReceiver<Asked>) {
     let (mut reader, mut writer) = tokio::io::split(stream);
     let (mut outgoing, mut incoming, mut unanswered) = (Vec::new(), Vec::new(), VecDeque::new());

@@ -40,7 +40,8 @@ impl Client {
         self.call(Request::new(Method::Get, Target::new(&["v1", "queues", name])?)).await
     }
 
-    /// Puts a queue: creates it, or replaces its configuration as a whole. `force` allows a maximum below the use.
+    /// Puts a queue: creates it, or replaces its configuration as a whole. `force` allows a maximum below the
+    /// use.
     ///
     /// # Errors
     /// See [`ClientError`].

@@ -38,7 +38,8 @@ pub(super) struct Request {
     pub(super) wait: Duration,
     /// Whether the answer is remembered under a key; false for reads and heartbeats.
     pub(super) keyed: bool,
-    /// Whether it does no harm to carry it out twice, so that it can do without its key where no more can be remembered.
+    /// Whether it does no harm to carry it out twice, so that it can do without its key where no more can be
+    /// remembered.
     pub(super) repeatable: bool,
 }
 

@@ -43,9 +43,9 @@ impl Servers {
         (server + 1) % self.addresses.len()
     }
 
-    /// Takes what an answer of `server` told: the node that answered and the leader. A follower passes the leader's
-    /// answer on as it is, so a server may seem to be the leader and is not; that costs a hop, so such a server is as good
-    /// a start as any that serves.
+    /// Takes what an answer of `server` told: the node that answered and the leader. A follower passes the
+    /// leader's answer on as it is, so a server may seem to be the leader and is not; that costs a hop, so
+    /// such a server is as good a start as any that serves.
     pub(super) fn answered(&mut self, server: ServerIndex, node: Option<u64>, leader: Option<u64>) {
         if node.is_some() {
             self.nodes[server] = node;

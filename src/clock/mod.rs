@@ -16,8 +16,8 @@ pub trait Clock: Send + Sync + fmt::Debug {
     /// The monotonic clock: for durations and deadlines inside this process.
     fn now(&self) -> Instant;
 
-    /// The wall clock, in milliseconds since the Unix epoch: for stamps that people or other processes see. It may
-    /// step in both directions.
+    /// The wall clock, in milliseconds since the Unix epoch: for stamps that people or other processes see.
+    /// It may step in both directions.
     fn wall_ms(&self) -> u64;
 }
 
@@ -36,8 +36,8 @@ impl Clock for SystemClock {
     }
 }
 
-/// The clocks of the machine, of which the monotonic one goes on while the machine is suspended: for leases that others watch. Timers
-/// stand still meanwhile, so whoever uses it has to look again and again.
+/// The clocks of the machine, of which the monotonic one goes on while the machine is suspended: for leases
+/// that others watch. Timers stand still meanwhile, so whoever uses it has to look again and again.
 #[derive(Debug, Clone, Copy)]
 pub struct WakingClock {
     started: Instant,

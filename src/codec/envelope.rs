@@ -52,7 +52,8 @@ fn closed(format: Format, mut sealed: Vec<u8>) -> Bytes {
     sealed.into()
 }
 
-/// The header of a body of this length. `checksum` goes on over the body from the CRC32C of what is before it.
+/// The header of a body of this length. `checksum` goes on over the body from the CRC32C of what is before
+/// it.
 pub(super) fn header(
     format: Format,
     body_bytes: u64,
@@ -77,7 +78,8 @@ pub fn open<T: DeserializeOwned>(format: Format, sealed: &[u8]) -> Result<T, Cod
     decode(body, body.len())
 }
 
-/// Whether what begins like an envelope of this magic is of a version up to `format.version`. Nothing else is looked at.
+/// Whether what begins like an envelope of this magic is of a version up to `format.version`. Nothing else is
+/// looked at.
 ///
 /// # Errors
 /// [`CodecError::NewerVersion`].
@@ -133,8 +135,9 @@ pub fn open_known(format: Format, sealed: &[u8]) -> Result<(u16, &[u8]), CodecEr
     Ok((header.version, body))
 }
 
-/// How long the envelope at the start of `bytes` says it is, header included; nothing if there is not even a header
-/// or the length is beyond what this machine can address. The length is not checked, [`open`] does that.
+/// How long the envelope at the start of `bytes` says it is, header included; nothing if there is not even a
+/// header or the length is beyond what this machine can address. The length is not checked, [`open`] does
+/// that.
 pub fn sealed_bytes(bytes: &[u8]) -> Option<usize> {
     let (header, _) = bytes.split_first_chunk::<ENVELOPE_BYTES>()?;
     usize::try_from(Header::parse(header).body_bytes).ok()?.checked_add(ENVELOPE_BYTES)

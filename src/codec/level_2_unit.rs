@@ -1,4 +1,5 @@
-//! Marks a variant without fields that level 2 added: `#[serde(with = "crate::codec::level_2_unit")]` on the variant.
+//! Marks a variant without fields that level 2 added: `#[serde(with = "crate::codec::level_2_unit")]` on the
+//! variant.
 
 use serde::{Deserializer, Serializer};
 

@@ -10,11 +10,12 @@ use super::Format;
 use super::envelope::header;
 use super::plain::encode_into;
 
-/// What is held at a time. Encoding it takes a tenth of a millisecond, which is as long as work goes on that lets others go first.
+/// What is held at a time. Encoding it takes a tenth of a millisecond, which is as long as work goes on that
+/// lets others go first.
 const PIECE_BYTES: usize = 32 << 10;
 
-/// Seals a body that is too large to hold its bytes: they are written in pieces, and to know what the header says
-/// `write_body` is called twice. `rest` is called after each piece of either.
+/// Seals a body that is too large to hold its bytes: they are written in pieces, and to know what the header
+/// says `write_body` is called twice. `rest` is called after each piece of either.
 ///
 /// # Errors
 /// Those of `writer` and of `write_body`.
@@ -43,14 +44,16 @@ fn in_pieces(
     pieces.0.flush()
 }
 
-/// Takes the values of a body one after the other. Encoded one by one they are what they are as a tuple or a struct.
+/// Takes the values of a body one after the other. Encoded one by one they are what they are as a tuple or a
+/// struct.
 pub struct Pieces<'a>(BufWriter<Yielding<'a>>);
 
 impl Pieces<'_> {
     /// Adds `value`.
     ///
     /// # Errors
-    /// Those of the writer, and [`super::CodecError::Unencodable`] in the error if the type's own serialization refuses.
+    /// Those of the writer, and [`super::CodecError::Unencodable`] in the error if the type's own
+    /// serialization refuses.
     pub fn encode<T: Serialize + ?Sized>(&mut self, value: &T) -> io::Result<()> {
         encode_into(&mut self.0, value)
     }

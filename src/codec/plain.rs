@@ -18,13 +18,14 @@ use serde::de::DeserializeOwned;
 use super::CodecError;
 use super::level;
 
-/// The longest input that [`decode`] accepts, whatever limit its caller gives: 64 GiB, more than a server has memory for. What can be
-/// written must be readable: a state that no replica can read any more is lost with the log behind it.
+/// The longest input that [`decode`] accepts, whatever limit its caller gives: 64 GiB, more than a server has
+/// memory for. What can be written must be readable: a state that no replica can read any more is lost with
+/// the log behind it.
 pub const LARGEST_DECODABLE_BYTES: usize = 64 << 30;
 
-/// The decoder counts the width of an integer, not the bytes it takes in the input: for a `u128` sixteen, of which one byte
-/// may be there. With less, a value of such integers would not be readable; with this, a text or a byte string may be
-/// allocated at sixteen times the length of the input before it is found to be cut.
+/// The decoder counts the width of an integer, not the bytes it takes in the input: for a `u128` sixteen, of
+/// which one byte may be there. With less, a value of such integers would not be readable; with this, a text
+/// or a byte string may be allocated at sixteen times the length of the input before it is found to be cut.
 const CLAIMED_PER_BYTE: usize = 16;
 const DECODER_CLAIM_LIMIT_BYTES: usize = LARGEST_DECODABLE_BYTES * CLAIMED_PER_BYTE;
 
@@ -86,8 +87,8 @@ pub(super) fn encode_into<T: Serialize + ?Sized>(writer: &mut impl io::Write, va
 /// The value whose bytes are exactly `bytes`, of which there may be at most `limit_bytes`.
 ///
 /// # Errors
-/// [`CodecError::TooLarge`] before anything is read, [`CodecError::Malformed`] for bytes that are not such a value,
-/// [`CodecError::TrailingBytes`] if the value ends before the bytes do.
+/// [`CodecError::TooLarge`] before anything is read, [`CodecError::Malformed`] for bytes that are not such a
+/// value, [`CodecError::TrailingBytes`] if the value ends before the bytes do.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8], limit_bytes: usize) -> Result<T, CodecError> {
     decode_yielding(bytes, limit_bytes, || ())
 }
@@ -117,9 +118,9 @@ pub fn decode_yielding<T: DeserializeOwned>(
 fn read_value<T: DeserializeOwned>(unread: Unread<'_, impl Fn()>) -> Result<(T, usize), DecodeError> {
     let bytes = unread.bytes;
     let mut decoder = DecoderImpl::new(unread, options(), ());
-    // The decoder's own limit is fixed when it is compiled. A text or a byte string is allocated at the length that it
-    // announces, so this input may announce no more than it could hold of the densest integers: the rest of the limit
-    // counts as used.
+    // The decoder's own limit is fixed when it is compiled. A text or a byte string is allocated at the
+    // length that it announces, so this input may announce no more than it could hold of the densest
+    // integers: the rest of the limit counts as used.
     decoder.claim_bytes_read(DECODER_CLAIM_LIMIT_BYTES - bytes.len() * CLAIMED_PER_BYTE)?;
     let BorrowCompat(value) = BorrowCompat::borrow_decode(&mut decoder)?;
     Ok((value, decoder.reader().bytes.len()))
@@ -234,7 +235,8 @@ mod tests {
 
     #[test]
     fn a_forged_length_claims_no_memory() {
-        // More than there is in the world, and more than this input can hold although the decoder may read as much.
+        // More than there is in the world, and more than this input can hold although the decoder may read as
+        // much.
         for length in [i64::MAX as u64, 30 << 30, 1 << 20] {
             let forged = [&[253][..], &length.to_le_bytes()].concat();
             assert!(matches!(decode::<Vec<u64>>(&forged, 100), Err(CodecError::Malformed { .. })));

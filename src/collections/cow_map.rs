@@ -31,8 +31,8 @@ type Chunk<K, V> = Vec<(K, V)>;
 /// An ordered map whose clones share what neither of them has changed.
 #[derive(Clone)]
 pub struct CowMap<K, V> {
-    /// Every chunk with a bound that is at most its first key, in order; no chunk is empty. Few enough that a search among them, and now and
-    /// then moving some of them, costs less than a tree.
+    /// Every chunk with a bound that is at most its first key, in order; no chunk is empty. Few enough that a
+    /// search among them, and now and then moving some of them, costs less than a tree.
     chunks: VecDeque<(K, Arc<Chunk<K, V>>)>,
     len: usize,
     /// Where an entry was changed or taken out last. The next one often stands near it.

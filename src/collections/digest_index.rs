@@ -16,10 +16,12 @@ use std::sync::Arc;
 
 use hashbrown::HashTable;
 
-/// Entries of a bucket on average. One that is about to be split has twice as many, which a table of 512 places holds.
+/// Entries of a bucket on average. One that is about to be split has twice as many, which a table of 512
+/// places holds.
 const FILL: usize = 192;
 
-/// So much of a digest is kept. The other bits tell sixteen million places apart, four times the keys that a state may remember.
+/// So much of a digest is kept. The other bits tell sixteen million places apart, four times the keys that a
+/// state may remember.
 const DIGEST_BITS: u32 = 40;
 const PLACES: u64 = 1 << (u64::BITS - DIGEST_BITS);
 
@@ -51,7 +53,8 @@ fn end_of(digest: u64) -> u64 {
 /// Digests, each with the number of a place.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct DigestIndex {
-    /// Bucket `n` holds the digests that end with `n`; while their number is no power of two, the last ones are halves of earlier ones.
+    /// Bucket `n` holds the digests that end with `n`; while their number is no power of two, the last ones
+    /// are halves of earlier ones.
     buckets: Vec<Arc<HashTable<Entry>>>,
     len: usize,
 }
@@ -139,8 +142,8 @@ fn put(bucket: &mut HashTable<Entry>, entry: Entry) {
     bucket.insert_unique(within_bucket(entry.digest()), entry, |entry| within_bucket(entry.digest()));
 }
 
-/// What a bucket finds a digest by. The table goes by the highest bits, which are not kept, and the lowest, which are the same for all of a
-/// bucket.
+/// What a bucket finds a digest by. The table goes by the highest bits, which are not kept, and the lowest,
+/// which are the same for all of a bucket.
 fn within_bucket(digest: u64) -> u64 {
     end_of(digest).rotate_right(DIGEST_BITS - 12)
 }

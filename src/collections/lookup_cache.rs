@@ -17,7 +17,8 @@ pub use self::LookupCache as Recurring;
 #[derive(Debug)]
 pub struct LookupCache<'a, K, V> {
     found: SmallVec<[(&'a K, V); 1]>,
-    /// Where each is in `found`; empty as long as each came after all that are less, so that `found` is in order itself.
+    /// Where each is in `found`; empty as long as each came after all that are less, so that `found` is in
+    /// order itself.
     by_key: BTreeMap<&'a K, usize>,
     /// What was asked for last.
     last: usize,
@@ -32,8 +33,8 @@ impl<K, V> Default for LookupCache<'_, K, V> {
 }
 
 impl<'a, K: Ord, V> LookupCache<'a, K, V> {
-    /// The answer for `key`, and its number in the order of the first questions. What `search` finds is taken when a key comes
-    /// for the first time; it may be asked again later.
+    /// The answer for `key`, and its number in the order of the first questions. What `search` finds is taken
+    /// when a key comes for the first time; it may be asked again later.
     pub fn find(&mut self, key: &K, search: impl FnOnce() -> Option<(&'a K, V)>) -> Option<(usize, &mut V)> {
         let number = if !self.stays && self.is_above_all(key) {
             self.found.push(search()?);

@@ -25,7 +25,8 @@ const PAGE_VALUES: usize = 64;
 /// With so many bytes a page is full too, however few its values are.
 const PAGE_BYTES: usize = 16 * 1024;
 
-/// Larger pages stay as they are: to compress one would hold up whoever fills it, by a millisecond for each half megabyte.
+/// Larger pages stay as they are: to compress one would hold up whoever fills it, by a millisecond for each
+/// half megabyte.
 const COMPRESSED_BYTES_MAX: usize = 128 * 1024;
 
 /// Values one after the other.
@@ -100,7 +101,8 @@ impl<M: Copy> Page<M> {
         self.ends.push((end, mark));
         let length = self.bytes.len() - start;
         if self.is_full() {
-            // Copies, because an allocator may leave a block that shrinks to more than half of it where and as large as it is.
+            // Copies, because an allocator may leave a block that shrinks to more than half of it where and
+            // as large as it is.
             self.is_compressed = self.bytes.len() <= COMPRESSED_BYTES_MAX;
             let compressed = self.is_compressed.then(|| codec::compress(&self.bytes));
             self.bytes = compressed.as_ref().unwrap_or(&self.bytes).as_slice().to_vec();
@@ -134,7 +136,8 @@ impl<T: Serialize + DeserializeOwned, M: Copy> PackedQueue<T, M> {
         self.first == self.next
     }
 
-    /// How many bytes the values take before they are compressed. Up to a page of dropped ones may lie beside them.
+    /// How many bytes the values take before they are compressed. Up to a page of dropped ones may lie beside
+    /// them.
     pub fn bytes(&self) -> usize {
         self.bytes
     }

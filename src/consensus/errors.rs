@@ -25,7 +25,8 @@ pub enum ProposeError {
         /// Who leads, if it is known.
         leader: Option<Member>,
     },
-    /// This node leads but a quorum has not answered it recently, or too much is under way. Nothing was proposed.
+    /// This node leads but a quorum has not answered it recently, or too much is under way. Nothing was
+    /// proposed.
     #[error("a quorum of the nodes does not answer; nothing was proposed")]
     NoQuorum,
     /// The record is larger than what is sent in one piece. Nothing was proposed.
@@ -79,7 +80,8 @@ pub enum MembershipError {
     /// The cluster as it is does not allow it. Nothing was changed.
     #[error(transparent)]
     Conflict(#[from] MembershipConflict),
-    /// A quorum did not confirm the change in time, or the leader changed meanwhile: it may or may not take effect.
+    /// A quorum did not confirm the change in time, or the leader changed meanwhile: it may or may not take
+    /// effect.
     #[error("the outcome is not known; look at the members before trying again")]
     Unknown,
     /// This node is stopping.

@@ -34,8 +34,8 @@ use crate::domain::Applied;
 use crate::replica::Replica;
 use crate::storage::{LogStatistics, LogStorage, StorageError};
 
-/// For a member to report how far it is. Whoever looks at the cluster waits so long for a member that is stopped, and a
-/// health check has only a few seconds.
+/// For a member to report how far it is. Whoever looks at the cluster waits so long for a member that is
+/// stopped, and a health check has only a few seconds.
 const REPORT_WITHIN: Duration = Duration::from_secs(1);
 
 /// A running node. Clones share it; when the last one is dropped, everything it runs is ended.
@@ -79,8 +79,8 @@ impl Drop for RaftGuard {
 }
 
 impl Consensus {
-    /// Proposes a sealed record and gives what applying it gave. The place in the log is fixed by this call, so calls
-    /// need not wait for each other.
+    /// Proposes a sealed record and gives what applying it gave. The place in the log is fixed by this call,
+    /// so calls need not wait for each other.
     ///
     /// # Errors
     /// [`ProposeError`] says whether anything may have been proposed.
@@ -91,8 +91,8 @@ impl Consensus {
         self.shared.proposals.propose(payload)
     }
 
-    /// Proves that this node led at a moment after the call, and that its replica has everything that was acknowledged
-    /// before. Many callers share one round.
+    /// Proves that this node led at a moment after the call, and that its replica has everything that was
+    /// acknowledged before. Many callers share one round.
     ///
     /// # Errors
     /// This node does not lead, or a quorum did not confirm it in time.
@@ -131,8 +131,8 @@ impl Consensus {
         self.shared.server.refusals()
     }
 
-    /// Why the disk failed, once it has: under the log, and under the snapshots. It is known there before anything else
-    /// hears of it.
+    /// Why the disk failed, once it has: under the log, and under the snapshots. It is known there before
+    /// anything else hears of it.
     pub fn disk_failures(&self) -> [watch::Receiver<Option<StorageError>>; 2] {
         [self.shared.store.fatal(), self.shared.snapshot_failure.clone()]
     }
@@ -149,8 +149,8 @@ impl Consensus {
         join_all(nodes.map(|(id, address)| self.peer_report(*id, address.clone()))).await
     }
 
-    /// Asks every other voter what it has applied up to the revision that this node has; `None` for who does not answer in
-    /// time, or does not remember.
+    /// Asks every other voter what it has applied up to the revision that this node has; `None` for who does
+    /// not answer in time, or does not remember.
     pub async fn chains_of_other_voters(&self) -> Vec<(u64, Option<AppliedChain>)> {
         let question = Request::Chain(self.shared.replica.revision());
         let chain = |answer| if let Some(Reply::Chain(chain)) = answer { chain } else { None };
@@ -158,7 +158,8 @@ impl Consensus {
         answers.into_iter().map(|(node_id, answer)| (node_id, chain(answer))).collect()
     }
 
-    /// The other voters that could lead now and say that their disks have room. On the leader only: nobody else knows who could.
+    /// The other voters that could lead now and say that their disks have room. On the leader only: nobody
+    /// else knows who could.
     pub async fn successors_with_room(&self) -> Vec<u64> {
         let answers = self.ask_other_voters(&Request::Room).await;
         let metrics = self.metrics();
@@ -217,8 +218,8 @@ impl Consensus {
         self.change(move |membership| async move { membership.promote(node_id).await }).await
     }
 
-    /// Gives a learner the vote of a member that does not answer, which is removed for ever by the same change. On the leader
-    /// only.
+    /// Gives a learner the vote of a member that does not answer, which is removed for ever by the same
+    /// change. On the leader only.
     ///
     /// # Errors
     /// [`MembershipError`] says what stands against it.
@@ -226,7 +227,8 @@ impl Consensus {
         self.change(move |membership| async move { membership.replace(node_id, old_id).await }).await
     }
 
-    /// Removes a member for ever. On the leader only; a leader that is to be removed hands over first and refuses.
+    /// Removes a member for ever. On the leader only; a leader that is to be removed hands over first and
+    /// refuses.
     ///
     /// # Errors
     /// [`MembershipError`] says what stands against it.
@@ -251,13 +253,13 @@ impl Consensus {
         changed.await.unwrap_or(Err(MembershipError::Unknown))
     }
 
-    /// Waits until this node has applied everything that it may have applied before it was started: all of the log that
-    /// it was started with, but for a tail that a leader has replaced and that was therefore never applied. Until then
-    /// its state may be older than what it has shown to readers in an earlier life. Needs a leader unless the log was
-    /// empty; the caller brings the deadline.
+    /// Waits until this node has applied everything that it may have applied before it was started: all of
+    /// the log that it was started with, but for a tail that a leader has replaced and that was therefore
+    /// never applied. Until then its state may be older than what it has shown to readers in an earlier life.
+    /// Needs a leader unless the log was empty; the caller brings the deadline.
     ///
-    /// What a follower applied before it was on its own disk, and lost with the machine, is not known to the log any more;
-    /// only a linearizable read is safe from that.
+    /// What a follower applied before it was on its own disk, and lost with the machine, is not known to the
+    /// log any more; only a linearizable read is safe from that.
     ///
     /// # Errors
     /// [`BarrierError::Stopped`] if the node stops meanwhile.
@@ -272,7 +274,8 @@ impl Consensus {
         reached.map(drop).map_err(|_| BarrierError::Stopped)
     }
 
-    /// Remembers in the data directory that this node has applied other records than its cluster: it can not be started again.
+    /// Remembers in the data directory that this node has applied other records than its cluster: it can not
+    /// be started again.
     ///
     /// # Errors
     /// [`StorageError::Io`].
@@ -306,7 +309,8 @@ impl Consensus {
             is_first
         });
         *self.minter() = None;
-        // Before the engine, which reports everything that it is still asked after its end as an error. Other nodes go on asking.
+        // Before the engine, which reports everything that it is still asked after its end as an error. Other
+        // nodes go on asking.
         let tasks = std::mem::take(&mut *shared.tasks.lock().unwrap_or_else(PoisonError::into_inner));
         shutdown_tasks(tasks).await;
         if shared.engine.0.shutdown().await.is_err() {

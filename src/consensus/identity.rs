@@ -112,8 +112,8 @@ impl LocalNode {
         HelloReply { address: self.address.clone(), standing }
     }
 
-    /// Whether the directory may take part, and the node was started where its cluster knows it. A copy of its directory runs
-    /// somewhere else.
+    /// Whether the directory may take part, and the node was started where its cluster knows it. A copy of
+    /// its directory runs somewhere else.
     pub(crate) fn check(&self) -> Result<(), StartError> {
         let Some(Standing { node_id, members, phase, .. }) = self.standing() else { return Ok(()) };
         if self.directory.successor_epoch()?.is_some() {

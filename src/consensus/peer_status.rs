@@ -18,7 +18,8 @@ use crate::background;
 use crate::domain::{Revision, StateHash};
 use crate::replica::Replica;
 
-/// A large state takes longer to hash. The report then has the hash that was taken last: whoever asks waits for a second only.
+/// A large state takes longer to hash. The report then has the hash that was taken last: whoever asks waits
+/// for a second only.
 const HASH_WITHIN: Duration = Duration::from_millis(300);
 /// How long no new pass is begun, in times of what the last one worked: one percent of one processor.
 const REST_PER_PASS: u32 = 100;
@@ -59,7 +60,8 @@ impl PeerStatus {
         }
     }
 
-    /// The last hash, if it is of the state as it is, or if another pass would come too soon for those who change the state.
+    /// The last hash, if it is of the state as it is, or if another pass would come too soon for those who
+    /// change the state.
     async fn last_that_will_do(&self) -> Option<(Revision, StateHash)> {
         let last = self.replica.last_state_hash()?;
         let mut revision = self.replica.watch();

@@ -53,8 +53,8 @@ const JOIN_EVERY: Duration = Duration::from_secs(3);
 const FINISH_EVERY: Duration = Duration::from_secs(1);
 
 impl Consensus {
-    /// Starts the node. Returns when it has an identity and its engine runs, which for a new node means that the
-    /// cluster is founded or has taken it in. Dropping the future ends everything that was begun.
+    /// Starts the node. Returns when it has an identity and its engine runs, which for a new node means that
+    /// the cluster is founded or has taken it in. Dropping the future ends everything that was begun.
     ///
     /// # Errors
     /// [`StartError`]; nothing runs any more.

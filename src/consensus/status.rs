@@ -80,8 +80,8 @@ pub struct Status {
     pub term: u64,
     /// Index of the last entry of its log; 0 also for an empty log.
     pub last_log_index: u64,
-    /// Index of the last entry that it knows to be committed, which is never before the last that it has applied; 0 also
-    /// for none. A new leader first has to learn what the one before had committed.
+    /// Index of the last entry that it knows to be committed, which is never before the last that it has
+    /// applied; 0 also for none. A new leader first has to learn what the one before had committed.
     pub committed_index: u64,
     /// Index of the last entry that it has applied; 0 also for none.
     pub applied_index: u64,

@@ -47,8 +47,8 @@ pub struct Timing {
 }
 
 impl Timing {
-    /// One machine room: fail-over in some hundredths of a second when the leader's process ends, in about six tenths when it only falls
-    /// silent.
+    /// One machine room: fail-over in some hundredths of a second when the leader's process ends, in about
+    /// six tenths when it only falls silent.
     pub const LAN: Self = Self {
         heartbeat_ms: 75,
         election_min_ms: 200,
@@ -144,9 +144,10 @@ impl FromStr for Timing {
     }
 }
 
-/// For so many leases a leader that no quorum answers in time falls silent: long enough for the others to elect another one. It takes
-/// nothing then; were it heard all the same, nobody would stand for election while its link is slow. The others need two
-/// leases and a tick of the engine; a link that is late by more at one time and by less at another makes the silence that much shorter for them.
+/// For so many leases a leader that no quorum answers in time falls silent: long enough for the others to
+/// elect another one. It takes nothing then; were it heard all the same, nobody would stand for election
+/// while its link is slow. The others need two leases and a tick of the engine; a link that is late by more
+/// at one time and by less at another makes the silence that much shorter for them.
 const SILENT_LEASES: u64 = 5;
 
 /// The engine's configuration.
@@ -165,8 +166,8 @@ pub(crate) fn engine_config(
         election_timeout_max: timing.election_max_ms,
         enable_pre_vote: Some(true),
         quorum_loss_probe_interval: Some(timing.election_max_ms.saturating_mul(SILENT_LEASES)),
-        // A restarted leader has to win an election: its state machine may be behind, and if its disk lost the tail
-        // it would hand out the same log ids again.
+        // A restarted leader has to win an election: its state machine may be behind, and if its disk lost
+        // the tail it would hand out the same log ids again.
         enable_leader_restore: Some(false),
         allow_log_reversion: None,
         max_payload_entries: 64,

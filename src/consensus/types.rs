@@ -35,8 +35,8 @@ impl RaftTypeConfig for TypeConfig {
     type Vote = openraft::Vote<Self::LeaderId>;
     type Payload = openraft::EntryPayload<Payload, u64, NodeAddress>;
     type Entry = openraft::Entry<<Self::LeaderId as RaftLeaderId>::Committed, Self::Payload>;
-    // The engine marks its own name of the runtime as deprecated in favour of one more crate that would have to be
-    // pinned beside it.
+    // The engine marks its own name of the runtime as deprecated in favour of one more crate that would have
+    // to be pinned beside it.
     #[allow(deprecated)]
     type AsyncRuntime = openraft::impls::TokioRuntime;
     type Responder<T>

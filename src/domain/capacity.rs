@@ -181,8 +181,8 @@ impl Capacity {
         self.seats.insert(id.clone(), seat);
     }
 
-    /// Takes in what changed about a TaskManager; the same as [`Capacity::insert`], and cheaper where only what is taken of it
-    /// changed, as with every slot that is given or given back.
+    /// Takes in what changed about a TaskManager; the same as [`Capacity::insert`], and cheaper where only
+    /// what is taken of it changed, as with every slot that is given or given back.
     pub fn update(&mut self, id: &TaskManagerId, task_manager: &TaskManager) {
         let standing = Availability::of(task_manager);
         let is_as_before = |seat: &IndexEntry| {
@@ -198,8 +198,8 @@ impl Capacity {
         }
     }
 
-    /// Takes in that slots of a known TaskManager were taken or given back, and that nothing else about it changed: moves it to
-    /// where what is taken of it puts it.
+    /// Takes in that slots of a known TaskManager were taken or given back, and that nothing else about it
+    /// changed: moves it to where what is taken of it puts it.
     pub fn update_slots(&mut self, id: &TaskManagerId, task_manager: &TaskManager) {
         let mut reseating = self.reseating();
         reseating.update(id, task_manager);
@@ -310,13 +310,14 @@ impl Capacity {
         self.totals.get(&standing).copied().unwrap_or_default()
     }
 
-    /// Grows with every change. Counts from when this copy of the index was built, so it means nothing elsewhere.
+    /// Grows with every change. Counts from when this copy of the index was built, so it means nothing
+    /// elsewhere.
     pub fn changes(&self) -> u64 {
         self.history.changes
     }
 
-    /// Grows with every change that may make room where there was none: while it stands still, what found no place
-    /// before finds none now. As local as [`Capacity::changes`].
+    /// Grows with every change that may make room where there was none: while it stands still, what found no
+    /// place before finds none now. As local as [`Capacity::changes`].
     pub fn growth(&self) -> u64 {
         self.history.growth
     }

@@ -36,8 +36,8 @@ impl<'a> Room<'a> {
         }
     }
 
-    /// Whether there is a place for a slot of some profile. A dynamic TaskManager has none when all it offers is given
-    /// away, also for a slot that would cost nothing.
+    /// Whether there is a place for a slot of some profile. A dynamic TaskManager has none when all it offers
+    /// is given away, also for a slot that would cost nothing.
     pub fn has_free_slot(&self) -> bool {
         let is_spent = match self.offer {
             Offer::Static { .. } => false,
@@ -75,8 +75,8 @@ impl<'a> Room<'a> {
         }
     }
 
-    /// The cap on further default slots. Rounding down can leave room for more default slots than were offered; that
-    /// remainder serves only requests with a profile.
+    /// The cap on further default slots. Rounding down can leave room for more default slots than were
+    /// offered; that remainder serves only requests with a profile.
     fn default_slots_left(&self) -> u32 {
         let offered = self.capabilities.and_then(|capabilities| capabilities.default_slots);
         let (Some(offered), Offer::Dynamic { total, slot_profile }) = (offered, self.offer) else {
@@ -111,8 +111,8 @@ impl<'a> Room<'a> {
     }
 }
 
-/// The profile that a slot for `wanted` gets on an empty TaskManager with this offer: a whole slot of a static one, and
-/// what is asked for, or else the default slot, of a dynamic one.
+/// The profile that a slot for `wanted` gets on an empty TaskManager with this offer: a whole slot of a
+/// static one, and what is asked for, or else the default slot, of a dynamic one.
 ///
 /// # Errors
 /// `TooSmall` if even the empty TaskManager could not give it.
@@ -132,7 +132,8 @@ pub fn effective_profile<'a>(
     if fits { Ok(profile) } else { Err(RefusalReason::TooSmall) }
 }
 
-/// The profile that a slot for `wanted` gets in this room, if a TaskManager of this condition takes new slots.
+/// The profile that a slot for `wanted` gets in this room, if a TaskManager of this condition takes new
+/// slots.
 ///
 /// # Errors
 /// `Lost`, `NotAccepting`, or what [`Room::takes`] refuses with.
@@ -163,7 +164,8 @@ pub fn queue_admits(queue: &Queue, used: &Usage, profile: &ResourceProfile) -> R
     if queue.maximum.admits(&charged) { Ok(charged) } else { Err(RefusalReason::QueueMaximum) }
 }
 
-/// Whether [`queue_admits`] would admit `profile` and `devices` together. It builds no sum, so that it can be asked for many classes.
+/// Whether [`queue_admits`] would admit `profile` and `devices` together. It builds no sum, so that it can be
+/// asked for many classes.
 pub fn queue_has_room(
     queue: &Queue,
     used: &Usage,

@@ -60,12 +60,14 @@ const LOOKED_AT_ONE_IN: u64 = 16;
 /// Items in an answer that count as one more remembered key.
 const ITEMS_PER_WEIGHT: u64 = 8;
 
-/// Memory for each key that the settings allow: enough for answers with names and addresses of common lengths.
+/// Memory for each key that the settings allow: enough for answers with names and addresses of common
+/// lengths.
 const BYTES_PER_KEY: usize = 2_048;
 
 impl Remembered {
-    /// How many keys it counts for: one, and one more for every eight items that the answer lists. How large these are does not count,
-    /// and can not in logs that earlier releases apply: see [`IdempotencyTable::has_memory`].
+    /// How many keys it counts for: one, and one more for every eight items that the answer lists. How large
+    /// these are does not count, and can not in logs that earlier releases apply: see
+    /// [`IdempotencyTable::has_memory`].
     fn weight(&self) -> u64 {
         let items = match &*self.result {
             Ok(Reply::TaskManagerRegistered { allocations, .. }) => allocations.len(),
@@ -80,7 +82,8 @@ impl Remembered {
     }
 }
 
-/// The hash of a key. Keys with equal digests are told apart by their text, and no digest leaves the process, so nothing depends on which hash it is.
+/// The hash of a key. Keys with equal digests are told apart by their text, and no digest leaves the process,
+/// so nothing depends on which hash it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct KeyDigest(u64);
 
@@ -92,8 +95,8 @@ impl From<&IdempotencyKey> for KeyDigest {
     }
 }
 
-/// What has to be known of an answer to forget it. It lies beside the bytes of the answer: a round forgets a thousand answers,
-/// each of which may list ten thousand slots.
+/// What has to be known of an answer to forget it. It lies beside the bytes of the answer: a round forgets a
+/// thousand answers, each of which may list ten thousand slots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Forgettable {
     at: LogicalTime,
@@ -148,12 +151,14 @@ impl IdempotencyTable {
         self.answers.encoded_pages()
     }
 
-    /// A clone in which no key is found. New keys fall all over the index, so that a clone with it has one of its own within a second.
+    /// A clone in which no key is found. New keys fall all over the index, so that a clone with it has one of
+    /// its own within a second.
     pub(super) fn without_index(&self) -> Self {
         Self { answers: self.answers.clone(), by_key: DigestIndex::default(), weight: self.weight }
     }
 
-    /// Takes the index of a table with the same answers, if it has them under the same numbers; tells whether it did.
+    /// Takes the index of a table with the same answers, if it has them under the same numbers; tells whether
+    /// it did.
     pub(super) fn take_index_of(&mut self, equal: &mut Self) -> bool {
         let is_numbered_alike = self.answers.numbers() == equal.answers.numbers();
         if is_numbered_alike {
@@ -177,22 +182,23 @@ impl IdempotencyTable {
         Some(Outcome { result: remembered.result, revision: remembered.revision, replayed: true })
     }
 
-    /// What is shown beside `Settings::idempotency_keys_max`: the weight or, if the answers take more than that, how many keys their memory
-    /// is for.
+    /// What is shown beside `Settings::idempotency_keys_max`: the weight or, if the answers take more than
+    /// that, how many keys their memory is for.
     pub fn counted(&self) -> u64 {
         self.weight.max(self.memory_weight())
     }
 
-    /// Whether a round at `now` may find room for a new key: there is memory, and the table is not full or has a key that is old enough to be
-    /// forgotten. Only a leader may go by it, as by [`IdempotencyTable::has_memory`].
+    /// Whether a round at `now` may find room for a new key: there is memory, and the table is not full or
+    /// has a key that is old enough to be forgotten. Only a leader may go by it, as by
+    /// [`IdempotencyTable::has_memory`].
     pub fn may_take_a_key(&self, now: LogicalTime, settings: &Settings) -> bool {
         let is_due = |oldest: Forgettable| Keeping::RetentionAtAnyRate.end(oldest.at, settings) < now;
         self.has_memory(settings)
             && (!self.is_full(settings) || self.answers.front_mark().is_some_and(is_due))
     }
 
-    /// Whether there is memory for the answer to a new key. Only a leader may go by it: `apply` has to do the same as in releases that did
-    /// not ask.
+    /// Whether there is memory for the answer to a new key. Only a leader may go by it: `apply` has to do the
+    /// same as in releases that did not ask.
     pub fn has_memory(&self, settings: &Settings) -> bool {
         self.memory_weight() < settings.idempotency_keys_max
     }
@@ -206,8 +212,9 @@ impl IdempotencyTable {
         places.filter_map(|place| self.answers.get(place)).find(|remembered| remembered.request.key == *key)
     }
 
-    /// Brings into the processor's cache where keys that are about to be asked for would stand. Each is in a place of its own in memory; in a
-    /// row like this they are fetched side by side, and between two commands one after the other.
+    /// Brings into the processor's cache where keys that are about to be asked for would stand. Each is in a
+    /// place of its own in memory; in a row like this they are fetched side by side, and between two commands
+    /// one after the other.
     pub(super) fn fetch(&self, digests: impl Iterator<Item = KeyDigest>) {
         let found = digests.filter(|digest| self.by_key.may_have(digest.0));
         std::hint::black_box(found.count());
@@ -246,8 +253,8 @@ impl IdempotencyTable {
 }
 
 impl IdempotencyTable {
-    /// Whether what is kept beside the answers agrees with them; names the first thing that does not. Of many answers only some
-    /// are looked at, by `round` others each time, with `rest` after each.
+    /// Whether what is kept beside the answers agrees with them; names the first thing that does not. Of many
+    /// answers only some are looked at, by `round` others each time, with `rest` after each.
     pub(super) fn check(&self, round: u64, rest: &dyn Fn()) -> Result<(), String> {
         let (mut weight, mut places) = (0_u64, 0);
         let looked_at_one_in = if self.len() <= ANSWERS_LOOKED_AT { 1 } else { LOOKED_AT_ONE_IN };

@@ -1,9 +1,11 @@
 //! Quota: how much more a job may be granted under all the limits on its queue's path.
 //!
-//! The planner and `apply` share this code. It folds the limits into the `maximum` of one queue, so that a slot costs one check.
+//! The planner and `apply` share this code. It folds the limits into the `maximum` of one queue, so that a
+//! slot costs one check.
 //!
-//! A queue withholds `guaranteed - lending_limit - used`. Other queues must leave that amount free, in the fleet and under
-//! the ceilings of common ancestors. A grant that stays within what its own queue withholds is exempt.
+//! A queue withholds `guaranteed - lending_limit - used`. Other queues must leave that amount free, in the
+//! fleet and under the ceilings of common ancestors. A grant that stays within what its own queue withholds
+//! is exempt.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -155,7 +157,8 @@ impl State {
         lent.map(|limit| (limit.resource, limit.left)).collect()
     }
 
-    /// The most that `leaf` can get without taking what other queues withhold; `None` if they withhold nothing.
+    /// The most that `leaf` can get without taking what other queues withhold; `None` if they withhold
+    /// nothing.
     fn left_by_lenders(&self, leaf: &QueueName, resource: &Resource) -> Option<u64> {
         let withheld = Withheld::of(self, resource);
         // What the path has withheld for itself so far.
@@ -179,7 +182,8 @@ impl State {
         left
     }
 
-    /// The queue of `job`, with all limits of its path as its `maximum`, the strategy of its path, and stopped if an ancestor is.
+    /// The queue of `job`, with all limits of its path as its `maximum`, the strategy of its path, and
+    /// stopped if an ancestor is.
     pub fn quota_of(&self, job: &Job) -> Option<Cow<'_, Queue>> {
         let queue = self.queues.get(&job.queue)?;
         let policy = &queue.policy;
@@ -204,7 +208,8 @@ impl State {
         self.queue_path(leaf).find_map(|(_, queue)| queue.policy.strategy.as_ref())
     }
 
-    /// Checks that the path of `leaf` may wait for `more` slots; `also` gives a queue's waiting demand outside the state.
+    /// Checks that the path of `leaf` may wait for `more` slots; `also` gives a queue's waiting demand
+    /// outside the state.
     ///
     /// # Errors
     /// `PendingLimit`.

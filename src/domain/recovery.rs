@@ -15,16 +15,19 @@ use super::outcome::ChainHash;
 use super::state::State;
 use crate::codec::FeatureLevel;
 
-/// By how much counters jump: no cluster mints or applies so much between two looks of its members at each other.
+/// By how much counters jump: no cluster mints or applies so much between two looks of its members at each
+/// other.
 pub const RECOVERY_GAP: u64 = 1 << 32;
 /// The bits of a fencing token below the restore epoch.
 const TOKEN_BITS: u32 = 48;
-/// How many tokens a cluster may give out in a millisecond, on the average, and stay below those of one that is begun later.
+/// How many tokens a cluster may give out in a millisecond, on the average, and stay below those of one that
+/// is begun later.
 const TOKENS_PER_MS: u64 = 32;
-/// The last moment that makes a difference, in the year 2109. It leaves half of the tokens of its restore epoch.
+/// The last moment that makes a difference, in the year 2109. It leaves half of the tokens of its restore
+/// epoch.
 const LAST_MOMENT_MS: u64 = (1 << 42) - 1;
-/// How the second half of the id begins of a cluster that took the place of another one. That of a founded one is random, but for its first
-/// two bits, which are 10 in every UUID of version 4 and 01 here.
+/// How the second half of the id begins of a cluster that took the place of another one. That of a founded
+/// one is random, but for its first two bits, which are 10 in every UUID of version 4 and 01 here.
 const SUCCESSOR: u64 = 0x5107;
 
 /// Why a state can not begin anew.
@@ -39,8 +42,8 @@ pub enum RecoveryRefused {
 }
 
 impl ClusterId {
-    /// The id of the cluster that takes the place of this one in this restore epoch. It keeps the half that allocation ids carry, so that old ones
-    /// stay valid, and has random bits in the other one.
+    /// The id of the cluster that takes the place of this one in this restore epoch. It keeps the half that
+    /// allocation ids carry, so that old ones stay valid, and has random bits in the other one.
     fn succeeded_in(self, restore_epoch: u64, fresh: u64) -> Self {
         let (kept, _) = self.0.as_u64_pair();
         let own = (SUCCESSOR << 48) | (restore_epoch << 32) | (fresh & u64::from(u32::MAX));
@@ -54,15 +57,17 @@ impl ClusterId {
         if own >> 48 == SUCCESSOR { (own >> 32) & u64::from(u16::MAX) } else { 0 }
     }
 
-    /// Whether `other` was begun from the same logs in a later restore epoch, and has so taken the place of this one.
+    /// Whether `other` was begun from the same logs in a later restore epoch, and has so taken the place of
+    /// this one.
     #[must_use]
     pub fn is_succeeded_by(self, other: Self) -> bool {
         self.0.as_u64_pair().0 == other.0.as_u64_pair().0 && self.restore_epoch() < other.restore_epoch()
     }
 }
 
-/// The token after which the new cluster counts on: above those of all former ones by the restore epoch, and above those of any other one that was
-/// begun earlier in the same epoch, from a directory that did not know of it, by the moment.
+/// The token after which the new cluster counts on: above those of all former ones by the restore epoch, and
+/// above those of any other one that was begun earlier in the same epoch, from a directory that did not know
+/// of it, by the moment.
 fn last_token_before(restore_epoch: u64, begun_at: LogicalTime) -> u64 {
     (restore_epoch << TOKEN_BITS) + begun_at.0.min(LAST_MOMENT_MS) * TOKENS_PER_MS
 }
@@ -73,8 +78,9 @@ impl State {
         self.counters.fencing_token.0 >> TOKEN_BITS
     }
 
-    /// The state for the cluster that takes this one's place, under an id with `fresh` bits, so that the old members stay out. Up to
-    /// `used_epoch` there are clusters that were begun from the same state before; 0 if there is none.
+    /// The state for the cluster that takes this one's place, under an id with `fresh` bits, so that the old
+    /// members stay out. Up to `used_epoch` there are clusters that were begun from the same state before; 0
+    /// if there is none.
     ///
     /// # Errors
     /// [`RecoveryRefused`].

@@ -194,7 +194,8 @@ impl App {
 }
 
 impl App {
-    /// Waits before a job is told that there are not enough slots, if its queue was told so again and again just now.
+    /// Waits before a job is told that there are not enough slots, if its queue was told so again and again
+    /// just now.
     pub(crate) async fn hold_refusal(&self, job: &JobId) {
         let queue = self.state().jobs().get(job).map(|job| job.queue.clone());
         let held = queue.and_then(|queue| self.throttle.refused(queue, self.services.clock.now()));
@@ -214,7 +215,8 @@ impl App {
         })
     }
 
-    /// After how many milliseconds a write that asks for more is to come again, if there is no room for one at `now`.
+    /// After how many milliseconds a write that asks for more is to come again, if there is no room for one
+    /// at `now`.
     pub(crate) fn turn_away(&self, now: Instant) -> Option<u64> {
         self.admission.turn_away(now).map(|retry_after| self.turned_away_for_ms(retry_after))
     }

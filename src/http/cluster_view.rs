@@ -13,8 +13,8 @@ use crate::consensus::Release;
 use crate::domain::{ClusterId, Revision, StateHash};
 use crate::leader::{LeaderAddress, Leadership};
 
-/// How long ago a leader may have been heard, or a leader its quorum, and still count as there: above any gap between two
-/// heartbeats, below the two seconds in which `/readyz` must say no.
+/// How long ago a leader may have been heard, or a leader its quorum, and still count as there: above any gap
+/// between two heartbeats, below the two seconds in which `/readyz` must say no.
 pub const CONTACT_AGE_MAX: Duration = Duration::from_millis(1_500);
 
 /// A node of the cluster.
@@ -37,8 +37,8 @@ pub struct ClusterPicture {
     pub cluster_id: Option<ClusterId>,
     /// The term.
     pub term: u64,
-    /// Who leads in that term, if this node knows and has heard of it within [`CONTACT_AGE_MAX`]; read together with the
-    /// term, so that the two belong together.
+    /// Who leads in that term, if this node knows and has heard of it within [`CONTACT_AGE_MAX`]; read
+    /// together with the term, so that the two belong together.
     pub leader_id: Option<u64>,
     /// Whether this node stands for election.
     pub is_candidate: bool,
@@ -135,8 +135,8 @@ pub trait ClusterView: Send + Sync + 'static {
     /// Follows who leads.
     fn leadership(&self) -> watch::Receiver<Leadership>;
 
-    /// Whether the node that `leadership` names was heard within [`CONTACT_AGE_MAX`], or, if it is this node, its quorum
-    /// was. Cheap: asked for every answer.
+    /// Whether the node that `leadership` names was heard within [`CONTACT_AGE_MAX`], or, if it is this node,
+    /// its quorum was. Cheap: asked for every answer.
     fn hears_leader(&self) -> bool;
 
     /// What this node knows now.
@@ -152,13 +152,15 @@ pub trait ClusterView: Send + Sync + 'static {
         ClusterFigures::default()
     }
 
-    /// Waits until this node has applied again what it had applied before it was started; the caller brings the deadline.
+    /// Waits until this node has applied again what it had applied before it was started; the caller brings
+    /// the deadline.
     ///
     /// # Errors
     /// `Stopped` if the node stops meanwhile.
     async fn recovered(&self) -> Result<(), BarrierFailure>;
 
-    /// Proves that this node led at a moment after the call, with everything applied that was acknowledged before.
+    /// Proves that this node led at a moment after the call, with everything applied that was acknowledged
+    /// before.
     ///
     /// # Errors
     /// See [`BarrierFailure`].

@@ -5,8 +5,8 @@
 //! - Every wait and buffer is bounded (`options`).
 //!
 //! `server` accepts connections and `router` collects the `routes` that the handlers declare. A request
-//! passes `middleware` and `access`, is parsed by `request`, executed by `handlers` and rendered by `response`.
-//! `fast_path` bypasses hyper and the router for four high-volume endpoints.
+//! passes `middleware` and `access`, is parsed by `request`, executed by `handlers` and rendered by
+//! `response`. `fast_path` bypasses hyper and the router for four high-volume endpoints.
 
 mod access;
 mod app;
@@ -22,7 +22,8 @@ mod router;
 mod routes;
 mod server;
 
-/// What threads meet with. `tests/concurrency` includes `server/close_signal.rs` with a scheduler of its own in this place.
+/// What threads meet with. `tests/concurrency` includes `server/close_signal.rs` with a scheduler of its own
+/// in this place.
 mod sync {
     pub(super) use std::sync::atomic::AtomicU8;
     pub(super) use std::sync::{Mutex, MutexGuard};

@@ -5,11 +5,11 @@ use std::time::Duration;
 /// Bounds of one HTTP server. The defaults are those of `docs/operations.md`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HttpOptions {
-    /// Connections at once. Beyond it idle ones make room, or the new one is closed without an answer. Default 32,768: a TaskManager
-    /// holds two.
+    /// Connections at once. Beyond it idle ones make room, or the new one is closed without an answer.
+    /// Default 32,768: a TaskManager holds two.
     pub connections_max: usize,
-    /// Connections at once from one IP address. Beyond it: the same among those of the address. Default 32,768, because
-    /// workers behind one address share it.
+    /// Connections at once from one IP address. Beyond it: the same among those of the address. Default
+    /// 32,768, because workers behind one address share it.
     pub connections_per_address_max: usize,
     /// How long the head of a request may take. Beyond it: the connection is closed. Default 5 s.
     pub header_timeout: Duration,
@@ -27,14 +27,14 @@ pub struct HttpOptions {
     pub head_bytes_max: usize,
     /// HTTP/2 streams at once on one connection. Beyond it: refused. Default 100.
     pub streams_max: u32,
-    /// How long a request may take on this node, beside what it asked to wait. Beyond it: 504 for a write, 503 for a
-    /// read. Default 15 s.
+    /// How long a request may take on this node, beside what it asked to wait. Beyond it: 504 for a write,
+    /// 503 for a read. Default 15 s.
     pub request_timeout: Duration,
-    /// How long a write may be in progress on the leader while more comes than it can do; what would wait longer is turned
-    /// away with 429. Default 25 ms; a third of a heartbeat interval in a server.
+    /// How long a write may be in progress on the leader while more comes than it can do; what would wait
+    /// longer is turned away with 429. Default 25 ms; a third of a heartbeat interval in a server.
     pub in_progress_target: Duration,
-    /// How long a request waits for a leader to appear. Beyond it: 503 `no_leader`. Default 1 s, which covers a
-    /// fail-over.
+    /// How long a request waits for a leader to appear. Beyond it: 503 `no_leader`. Default 1 s, which covers
+    /// a fail-over.
     pub leader_wait: Duration,
     /// How long a read waits for `min_revision`. Beyond it: 504 `revision_timeout`. Default 10 s.
     pub revision_wait: Duration,

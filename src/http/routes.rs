@@ -1,7 +1,7 @@
 //! Route declarations: a handler, its method and path, and the node that serves it.
 //!
-//! Method and path are written once, in the handler's `#[utoipa::path]` attribute. The handler's file lists it in `routes!`.
-//! `router.rs` builds the router and the OpenAPI document from these declarations.
+//! Method and path are written once, in the handler's `#[utoipa::path]` attribute. The handler's file lists
+//! it in `routes!`. `router.rs` builds the router and the OpenAPI document from these declarations.
 
 use std::time::Duration;
 
@@ -67,7 +67,8 @@ pub(crate) fn sole_operation(item: &mut PathItem) -> (Method, &mut Operation) {
     described.expect("a handler describes its method")
 }
 
-/// Defines `routes()` for the handlers of one file. Each line is `handler: Place, Rule;`, so a route without a rule does not compile.
+/// Defines `routes()` for the handlers of one file. Each line is `handler: Place, Rule;`, so a route without
+/// a rule does not compile.
 macro_rules! routes {
     ($($handler:ident: $place:ident, $rule:ident;)*) => {
         pub(super) fn routes() -> Vec<$crate::http::routes::Route> {
@@ -91,8 +92,8 @@ pub(crate) fn find<'a>(routes: &'a [Route], method: &Method, path: &str) -> Opti
     routes.iter().find(|route| route.path == path && route.method == method)
 }
 
-/// Whether a read of `path` is about the replicas themselves, each with how far it is, rather than about what they hold.
-/// People need it most where nobody leads.
+/// Whether a read of `path` is about the replicas themselves, each with how far it is, rather than about what
+/// they hold. People need it most where nobody leads.
 pub(crate) fn is_about_replicas(path: &str) -> bool {
     path == "/v1/cluster"
 }

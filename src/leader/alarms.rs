@@ -10,8 +10,8 @@ use crate::telemetry::LeaseMetrics;
 /// Something that needs a person.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Alarm {
-    /// So many TaskManagers are silent at once that none is declared lost: the fault may be on our side. It ends when
-    /// enough of them report again, or when `mass_loss_share_percent` is raised.
+    /// So many TaskManagers are silent at once that none is declared lost: the fault may be on our side. It
+    /// ends when enough of them report again, or when `mass_loss_share_percent` is raised.
     MassLoss {
         /// TaskManagers that are silent.
         silent: usize,

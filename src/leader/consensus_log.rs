@@ -90,8 +90,8 @@ impl Log for ConsensusLog {
     }
 }
 
-/// Mints node ids through the leader's rounds. Consensus holds it and the leader holds consensus, so it must not keep the
-/// leader alive.
+/// Mints node ids through the leader's rounds. Consensus holds it and the leader holds consensus, so it must
+/// not keep the leader alive.
 #[derive(Clone)]
 pub struct LogMinter {
     leader: WeakLeader,

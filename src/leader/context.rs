@@ -55,8 +55,8 @@ pub struct LeaderOptions {
     pub lease_check_interval: Duration,
     /// The least time between two read barriers; longer than zero.
     pub barrier_spacing: Duration,
-    /// Commands and what they change, together, after which the leader takes its copy of the state anew, so that both share
-    /// what is old; with a large state it is more, see `Speculation::is_stale`.
+    /// Commands and what they change, together, after which the leader takes its copy of the state anew, so
+    /// that both share what is old; with a large state it is more, see `Speculation::is_stale`.
     pub copy_changes_max: u64,
 }
 

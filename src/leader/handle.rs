@@ -110,7 +110,8 @@ impl Leader {
         self.hand_in(submission)?.await
     }
 
-    /// [`Self::submit`] in two steps: `submission` is queued at once, and what waits for its outcome holds nothing of it.
+    /// [`Self::submit`] in two steps: `submission` is queued at once, and what waits for its outcome holds
+    /// nothing of it.
     ///
     /// # Errors
     /// Why it was not queued.
@@ -133,8 +134,8 @@ impl Leader {
         Ok(pending.wait(patience))
     }
 
-    /// The refusal of a new key for which the applied state has no room. Until keys have aged every client gets it, and none need wait for a
-    /// round for that.
+    /// The refusal of a new key for which the applied state has no room. Until keys have aged every client
+    /// gets it, and none need wait for a round for that.
     fn refusal_of_key(&self, submission: &Submission) -> Option<Outcome> {
         if !self.shared.lacks_room_for_keys.load(Ordering::Relaxed) || submission.intent.is_release() {
             return None;
@@ -193,7 +194,8 @@ impl Leader {
         self.shared.session()?.barriers.pass().await.map(drop)
     }
 
-    /// The state and the waiting demand, for the autoscaler. `apply` checks its decisions, so it needs no read barrier.
+    /// The state and the waiting demand, for the autoscaler. `apply` checks its decisions, so it needs no
+    /// read barrier.
     ///
     /// # Errors
     /// This node can not tell.
@@ -230,8 +232,8 @@ impl Leader {
         }
     }
 
-    /// Takes in a TaskManager's heartbeat. It is answered only after this node has proved, later than it arrived, that
-    /// it leads.
+    /// Takes in a TaskManager's heartbeat. It is answered only after this node has proved, later than it
+    /// arrived, that it leads.
     ///
     /// # Errors
     /// The sender has to register again, or this node can not tell.
@@ -255,7 +257,8 @@ impl Leader {
         answer
     }
 
-    /// Submits what an answered heartbeat calls for. If that is refused, the next heartbeat calls for it again.
+    /// Submits what an answered heartbeat calls for. If that is refused, the next heartbeat calls for it
+    /// again.
     fn follow_up(&self, heartbeat: &Heartbeat, not_held: Vec<AllocationId>) {
         let mut commands = health::after_heartbeat(&self.shared.deps.replica.read(), heartbeat);
         if !not_held.is_empty() {
@@ -269,7 +272,8 @@ impl Leader {
         }
     }
 
-    /// What `id` listed in its last heartbeat to this node. Locks the leases, as [`Leader::last_heartbeat_ago_ms`] does.
+    /// What `id` listed in its last heartbeat to this node. Locks the leases, as
+    /// [`Leader::last_heartbeat_ago_ms`] does.
     pub fn last_reported(&self, id: &TaskManagerId) -> Vec<AllocationId> {
         let session = self.shared.session().ok();
         session.and_then(|session| session.leases.held().reported.get(id).cloned()).unwrap_or_default()
@@ -297,8 +301,8 @@ impl Leader {
         .await
     }
 
-    /// How long ago the last heartbeat of `id` arrived at this node; `None` if none did in this session. Locks the leases: whoever holds the
-    /// state's lock must let go of it first.
+    /// How long ago the last heartbeat of `id` arrived at this node; `None` if none did in this session.
+    /// Locks the leases: whoever holds the state's lock must let go of it first.
     pub fn last_heartbeat_ago_ms(&self, id: &TaskManagerId) -> Option<u64> {
         let session = self.shared.session().ok()?;
         let silence = session.leases.silent_for(id, self.shared.deps.clock.now())?;
@@ -328,8 +332,9 @@ impl Leader {
         let _ = session.wait_for(Option::is_some).await;
     }
 
-    /// Why a declared line of `job` that lacks slots in `state` lacks them, counted over the TaskManagers that were looked at. What is
-    /// avoided because work failed to start there a moment ago only the node that leads knows; elsewhere it seems to have room.
+    /// Why a declared line of `job` that lacks slots in `state` lacks them, counted over the TaskManagers
+    /// that were looked at. What is avoided because work failed to start there a moment ago only the node
+    /// that leads knows; elsewhere it seems to have room.
     pub fn explain(
         &self,
         state: &State,
@@ -339,8 +344,8 @@ impl Leader {
         explain_requirement(state, self.strategies(), avoidance, job, line)
     }
 
-    /// Where nothing is placed now because work failed to start there. Waits for the planner: whoever holds the state's lock must let go of it
-    /// first.
+    /// Where nothing is placed now because work failed to start there. Waits for the planner: whoever holds
+    /// the state's lock must let go of it first.
     pub fn avoidance(&self) -> Blocklist {
         let session = self.shared.session();
         session.map(|session| session.start_failures().avoidance().clone()).unwrap_or_default()
@@ -358,8 +363,8 @@ impl Leader {
         found.ok().flatten().expect("the sender lives as long as this handle, and it was waited for")
     }
 
-    /// Says whether this node's disk is full. As long as it is, clients' writes are refused with `DiskFull`, except what
-    /// only ends things; the leader's own duties go on.
+    /// Says whether this node's disk is full. As long as it is, clients' writes are refused with `DiskFull`,
+    /// except what only ends things; the leader's own duties go on.
     pub fn note_disk_full(&self, is_full: bool) {
         self.shared.is_disk_full.store(is_full, Ordering::Relaxed);
         self.shared.deps.metrics.storage.is_disk_full.set(i64::from(is_full));

@@ -39,7 +39,8 @@ pub struct BarrierFailed(pub String);
 /// Who leads, as this node knows.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Leadership {
-    /// The term that this node leads in; `None` if it does not lead. Two stretches of leadership never share a term.
+    /// The term that this node leads in; `None` if it does not lead. Two stretches of leadership never share
+    /// a term.
     pub term: Option<u64>,
     /// Who leads, this node included; `None` if nobody is known to.
     pub leader: Option<LeaderAddress>,
@@ -60,8 +61,8 @@ pub trait Log: Send + Sync + 'static {
     /// polled; each resolves after the payload is committed and applied on this node.
     fn propose(&self, payload: Bytes) -> BoxFuture<'static, Result<Arc<Applied>, ProposalError>>;
 
-    /// Resolves to `Ok` if this node led at a moment after the call, with everything applied that was acknowledged
-    /// before that moment.
+    /// Resolves to `Ok` if this node led at a moment after the call, with everything applied that was
+    /// acknowledged before that moment.
     fn read_barrier(&self) -> BoxFuture<'static, Result<(), BarrierFailed>>;
 
     /// Follows who leads.

@@ -11,8 +11,8 @@
 //! - Every queue and table is bounded.
 //!
 //! `handle` is the entry point. `round` builds and commits batches, `scheduling` grants slots within one, and
-//! `liveness` tracks leases. `elections` serves campaigns. `defrag` moves slots, and `usage` keeps what agents measure.
-//! `read_index` serves linearizable reads, and `log` abstracts consensus.
+//! `liveness` tracks leases. `elections` serves campaigns. `defrag` moves slots, and `usage` keeps what
+//! agents measure. `read_index` serves linearizable reads, and `log` abstracts consensus.
 
 mod alarms;
 mod consensus_log;

@@ -16,8 +16,8 @@ use super::state_clock::StateClock;
 use crate::clock::Clock;
 use crate::domain::SessionNumber;
 
-/// The longest silence between two looks at the clock. Beyond it the process was stopped or starved, what happened
-/// meanwhile is not known, and the session ends.
+/// The longest silence between two looks at the clock. Beyond it the process was stopped or starved, what
+/// happened meanwhile is not known, and the session ends.
 pub(crate) const GAP_MAX: Duration = Duration::from_secs(2);
 
 /// One leadership session.

@@ -5,7 +5,8 @@
 //! - Each stamp is bounded relative to the previous one, not to the start of the session. Otherwise,
 //!   correcting a wall clock that was wrong for an hour would make time jump, or stall for as long.
 //! - Stamps never decrease, because all callers share one reading.
-//! - A new leader continues from the moment at which it applied the last record, so a fail-over loses no time.
+//! - A new leader continues from the moment at which it applied the last record, so a fail-over loses no
+//!   time.
 //!
 //! `apply` accepts these stamps unchanged; its own clamp guards against a faulty leader.
 
@@ -23,7 +24,8 @@ pub(crate) struct StateClock {
     last: Mutex<Reading>,
 }
 
-/// A stamp and when it was given. Finer than what is stamped, so that many stamps in one millisecond do not hold time up.
+/// A stamp and when it was given. Finer than what is stamped, so that many stamps in one millisecond do not
+/// hold time up.
 #[derive(Debug, Clone, Copy)]
 struct Reading {
     at: Instant,
@@ -31,8 +33,8 @@ struct Reading {
 }
 
 impl StateClock {
-    /// Goes on from `reached`, the time of the state in which the session begins. It was stamped before this call, so
-    /// counting from now can only be late.
+    /// Goes on from `reached`, the time of the state in which the session begins. It was stamped before this
+    /// call, so counting from now can only be late.
     pub(crate) fn begin(clock: Arc<dyn Clock>, reached: LogicalTime) -> Self {
         let at = clock.now();
         Self::since(clock, reached, at)
@@ -44,8 +46,8 @@ impl StateClock {
         Self { clock, last: Mutex::new(last) }
     }
 
-    /// The stamp for a round on a state at `recorded`. Never more than one step of `apply` beyond that: the rest
-    /// would not be taken, and the next rounds would make up for it at once.
+    /// The stamp for a round on a state at `recorded`. Never more than one step of `apply` beyond that: the
+    /// rest would not be taken, and the next rounds would make up for it at once.
     pub(crate) fn stamp(&self, recorded: LogicalTime) -> LogicalTime {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         // Read under the lock, so that readings follow each other as the stamps do.
@@ -83,8 +85,8 @@ impl LastApplied {
         }
     }
 
-    /// The stamp that begins a session on the state of `revision`, whose time is `recorded`. That time was stamped
-    /// before this node applied it, so the clock's rate stays within its upper bound across leaders.
+    /// The stamp that begins a session on the state of `revision`, whose time is `recorded`. That time was
+    /// stamped before this node applied it, so the clock's rate stays within its upper bound across leaders.
     pub(crate) fn stamp(
         &self,
         clock: Arc<dyn Clock>,
@@ -106,7 +108,8 @@ mod tests {
     const START_MS: u64 = 1_700_000_000_000;
     const HOUR_MS: u64 = 3_600_000;
 
-    /// A wall clock that reads `wall_ms` when the state is at `START_MS`, and the time that was recorded last.
+    /// A wall clock that reads `wall_ms` when the state is at `START_MS`, and the time that was recorded
+    /// last.
     struct Rig {
         clock: Arc<ManualClock>,
         state: StateClock,

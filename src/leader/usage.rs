@@ -1,6 +1,7 @@
 //! What agents measure of their slots. It stays in the leader's memory and never enters the log.
 //!
-//! Each report holds the totals since the start of the work, so a new leader knows everything after one report.
+//! Each report holds the totals since the start of the work, so a new leader knows everything after one
+//! report.
 
 use std::collections::BTreeMap;
 use std::sync::PoisonError;
@@ -34,7 +35,8 @@ pub(crate) struct Reports {
 const GROWTH_MIN: usize = 1_024;
 
 impl Leader {
-    /// Takes in a TaskManager's report. Returns the number of allocations in it that the TaskManager holds; it ignores others.
+    /// Takes in a TaskManager's report. Returns the number of allocations in it that the TaskManager holds;
+    /// it ignores others.
     ///
     /// # Errors
     /// The registration is not in force, or this node does not lead.

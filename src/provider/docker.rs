@@ -1,4 +1,5 @@
-//! The provider `docker`: one container for each worker. Its name is the worker's id, and a label holds the mark.
+//! The provider `docker`: one container for each worker. Its name is the worker's id, and a label holds the
+//! mark.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -23,7 +24,8 @@ const SYSTEM: &str = "Docker";
 const CLUSTER_LABEL: &str = "slotkeeper.cluster";
 const WORKER_LABEL: &str = "slotkeeper.worker";
 const STOP_GRACE_SECONDS: i32 = 5;
-/// How often, and at what interval, a call looks whether a concurrent one has created or removed the container.
+/// How often, and at what interval, a call looks whether a concurrent one has created or removed the
+/// container.
 const POLLS_MAX: u32 = 200;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 

@@ -1,7 +1,8 @@
 //! Providers: start, stop and list the workers of pools on an outside system.
 //!
-//! The leader logs each intent before it calls a provider, and any leader may repeat any call. So every call is
-//! idempotent by the worker's id, and a provider keeps no state in memory: the outside system is its only record.
+//! The leader logs each intent before it calls a provider, and any leader may repeat any call. So every call
+//! is idempotent by the worker's id, and a provider keeps no state in memory: the outside system is its only
+//! record.
 
 mod docker;
 mod input;
@@ -65,7 +66,8 @@ pub enum InstanceState {
     Failed(String),
 }
 
-/// A failed call. The message is shown to operators, so it has the outside system's own words and no credentials.
+/// A failed call. The message is shown to operators, so it has the outside system's own words and no
+/// credentials.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct ProviderError(pub String);
@@ -75,10 +77,12 @@ pub struct ProviderError(pub String);
 /// The caller limits the time of each call, and may drop it at any point.
 #[async_trait]
 pub trait Provider: Send + Sync {
-    /// Creates the worker with the mark, unless one with its id exists in any state. It need not wait until the worker runs.
+    /// Creates the worker with the mark, unless one with its id exists in any state. It need not wait until
+    /// the worker runs.
     async fn start(&self, cluster: &str, worker: &WorkerSpec) -> Result<(), ProviderError>;
 
-    /// Ends the worker and removes its record. An unknown worker is no error. A worker with another mark stays.
+    /// Ends the worker and removes its record. An unknown worker is no error. A worker with another mark
+    /// stays.
     async fn stop(&self, cluster: &str, worker_id: &str) -> Result<(), ProviderError>;
 
     /// Every worker that has the mark, by id. An ended worker is listed until it is stopped.

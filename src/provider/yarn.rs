@@ -1,7 +1,8 @@
 //! The provider `yarn`: one service of YARN's Services API for each worker.
 //!
-//! A plain application would need an ApplicationMaster of our own; a service gets one from YARN. The Services API
-//! has no list and no free tags, so the mark is a prefix of the name, and the list comes from the Applications API.
+//! A plain application would need an ApplicationMaster of our own; a service gets one from YARN. The Services
+//! API has no list and no free tags, so the mark is a prefix of the name, and the list comes from the
+//! Applications API.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -106,8 +107,9 @@ fn prefix(cluster: &str) -> String {
     format!("sk-{}-", &blake3::hash(cluster.as_bytes()).to_hex()[..16])
 }
 
-/// YARN replaces `{{`, `}}` and words such as `<CPS>` in a value, and writes it between double quotes into a shell
-/// script. An empty pair of quotes separates those characters. Those that could run a command are refused.
+/// YARN replaces `{{`, `}}` and words such as `<CPS>` in a value, and writes it between double quotes into a
+/// shell script. An empty pair of quotes separates those characters. Those that could run a command are
+/// refused.
 fn literal(name: &str, value: &str) -> Result<String, ProviderError> {
     let mut text = String::new();
     for character in value.chars() {

@@ -75,8 +75,8 @@ pub fn open(payload: &[u8]) -> Result<Record, ReplicaError> {
 /// What was written: the hash, the state, and what was encoded beside it.
 type Opened = ([u8; 32], State, SettingChanges, Option<FormerTimeout>);
 
-/// Writes a whole state, as [`Opened`] is read, in pieces: its bytes may be more than there is room for. `rest` is called after each, and
-/// again and again while the hash is taken.
+/// Writes a whole state, as [`Opened`] is read, in pieces: its bytes may be more than there is room for.
+/// `rest` is called after each, and again and again while the hash is taken.
 ///
 /// # Errors
 /// Those of `writer`; also if a part of the state has no encoded form.
@@ -95,8 +95,8 @@ pub(super) fn seal_state(state: &State, writer: &mut dyn io::Write, yield_now: &
 /// The state that `body` holds, with its indexes rebuilt; `rest` is called after each of many small steps.
 ///
 /// # Errors
-/// [`ReplicaError::State`] names what is wrong with the bytes; [`ReplicaError::StateHash`] says that they are whole but
-/// decode to another state than the one that was written.
+/// [`ReplicaError::State`] names what is wrong with the bytes; [`ReplicaError::StateHash`] says that they are
+/// whole but decode to another state than the one that was written.
 pub(super) fn open_state(body: &[u8], yield_now: &dyn Fn()) -> Result<State, ReplicaError> {
     let (version, body) = codec::open_known(STATE_FORMAT, body).map_err(ReplicaError::State)?;
     let (hash, mut state) = decoded(version, body, yield_now).map_err(ReplicaError::State)?;

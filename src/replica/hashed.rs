@@ -19,7 +19,8 @@ pub(super) struct Hashed {
 /// The last hash that was taken of this state.
 #[derive(Debug, Default)]
 struct LastHash {
-    /// Counts the passes, and the states that were put in place: what was begun before another one came is not of it.
+    /// Counts the passes, and the states that were put in place: what was begun before another one came is
+    /// not of it.
     begun: u64,
     hash: Option<(Revision, StateHash)>,
 }

@@ -2,7 +2,8 @@
 //!
 //! - An event's offset is its revision and its index in that revision. It is the same on every replica.
 //! - The history holds every event after its floor, and refuses a read that starts below the floor.
-//! - It is not part of the state. After a restart or an installed snapshot, the floor is the snapshot's revision.
+//! - It is not part of the state. After a restart or an installed snapshot, the floor is the snapshot's
+//!   revision.
 //! - Readers share immutable blocks and keep their own offsets, so `apply` never waits for a reader.
 
 use std::collections::VecDeque;

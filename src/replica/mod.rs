@@ -160,7 +160,8 @@ impl Replica {
         self.recent_mut().chain_at(revision)
     }
 
-    /// The chain hash after `up_to`, or after the last revision of a replica that is not as far; as long as it is remembered.
+    /// The chain hash after `up_to`, or after the last revision of a replica that is not as far; as long as
+    /// it is remembered.
     pub fn chain_up_to(&self, up_to: Revision) -> Option<(Revision, ChainHash)> {
         let last = {
             let state = self.read();
@@ -226,14 +227,14 @@ impl Replica {
         self.replace(self.prepare(body)?)
     }
 
-    /// The hash of the whole state and the revision it belongs to, taken after the call. Costs a pass over the state, outside the
-    /// lock; who asks while another one is under way waits for it.
+    /// The hash of the whole state and the revision it belongs to, taken after the call. Costs a pass over
+    /// the state, outside the lock; who asks while another one is under way waits for it.
     pub fn state_hash(&self) -> (Revision, StateHash) {
         self.state_hash_aside(|| (), &|| ())
     }
 
-    /// The same; calls `copied` once nobody waits for this any more who applies or reads, and from then on `rest` after each of many
-    /// small steps.
+    /// The same; calls `copied` once nobody waits for this any more who applies or reads, and from then on
+    /// `rest` after each of many small steps.
     pub fn state_hash_aside(&self, copied: impl FnOnce(), yield_now: &dyn Fn()) -> (Revision, StateHash) {
         self.shared.hashed.take(|| {
             let view = self.snapshot();

@@ -16,8 +16,8 @@ pub struct Blocklist {
     changes: u64,
 }
 
-/// Reserved TaskManagers, each with its class after the reserved slots. Other work may take only what is free in that class.
-/// `None` reserves the TaskManager whole.
+/// Reserved TaskManagers, each with its class after the reserved slots. Other work may take only what is free
+/// in that class. `None` reserves the TaskManager whole.
 pub(super) type Reserved = BTreeMap<TaskManagerId, Option<EquivalenceClass>>;
 
 /// What one job avoids.

@@ -1,7 +1,8 @@
 //! Defragmentation: the fewest moves that empty TaskManagers, or make room for a job's minimums.
 //!
-//! A move ends an allocation and grants its requirement a slot elsewhere. So only slots of declared requirements move. `greedy`
-//! finds a first plan, the solver improves it, and `moves` turns a plan into commands.
+//! A move ends an allocation and grants its requirement a slot elsewhere. So only slots of declared
+//! requirements move. `greedy` finds a first plan, the solver improves it, and `moves` turns a plan into
+//! commands.
 
 mod greedy;
 mod moves;
@@ -242,7 +243,8 @@ fn rearrangement(packing: &Packing<'_>, goal: &DefragGoal, gang: &Gang<'_>, valu
         let mut leaving: Vec<_> = departures
             .flat_map(|departure| &departure.allocations[..values[departure.variable] as usize])
             .collect();
-        // A slot that would make way for its like stays. One with devices may get others on the same TaskManager.
+        // A slot that would make way for its like stays. One with devices may get others on the same
+        // TaskManager.
         leaving.retain(|(_, allocation)| {
             let own = targets
                 .iter()

@@ -1,7 +1,8 @@
 //! Exact search for demand that the greedy pass has refused: depth first, TaskManager by TaskManager.
 //!
 //! - It finds a placement if one exists, or says that its budget of steps ran out.
-//! - It honours constraints, spreading, reservations, the blocklist and the queue's limits. It ignores preferences.
+//! - It honours constraints, spreading, reservations, the blocklist and the queue's limits. It ignores
+//!   preferences.
 //! - On each TaskManager it places the parts in their given order, as `apply` does.
 //!
 //! `docs/model.md` has the bounds and the complexity.
@@ -59,7 +60,8 @@ struct Choice {
     after: Standing,
 }
 
-/// All that the rest of a search depends on: the next TaskManager, the slots left, the spread counts and the limited amounts.
+/// All that the rest of a search depends on: the next TaskManager, the slots left, the spread counts and the
+/// limited amounts.
 type Subproblem = (usize, Vec<u32>, Vec<(usize, u32)>, Vec<u64>);
 
 struct Search<'t, 'a> {

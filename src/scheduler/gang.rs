@@ -1,7 +1,8 @@
 //! Places several parts together, on the real capacity or on an assumed one.
 //!
-//! The result does not depend on the names or the order of the parts. The part with the least room goes first. If a part
-//! then finds no place, it is moved to the front, and at last all parts are packed. If that fails too, `exact` searches.
+//! The result does not depend on the names or the order of the parts. The part with the least room goes
+//! first. If a part then finds no place, it is moved to the front, and at last all parts are packed. If that
+//! fails too, `exact` searches.
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -145,7 +146,8 @@ impl<'a> Placer<'a> {
         self.search(parts, order)
     }
 
-    /// A fixed rule gives each share its device, so the order of the parts matters. It tries the largest shares first, then last.
+    /// A fixed rule gives each share its device, so the order of the parts matters. It tries the largest
+    /// shares first, then last.
     fn search(&self, parts: &[Part<'a>], mut order: Vec<usize>) -> Found {
         order.sort_by_key(|index| Reverse(parts[*index].devices()));
         let has_share = |part: &&Part<'_>| {

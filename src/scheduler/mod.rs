@@ -5,10 +5,11 @@
 //! - Decisions are deterministic: no clock, I/O, randomness or iteration in hash order.
 //! - Only decisions are replicated, so the algorithms may change between releases.
 //!
-//! `sharing` has the [`Scheduler`]: the order, reservations and preemption. `gang` and `planner` place its demand: they compile
-//! the constraints (`need`) and place slots tentatively (`trial`). A `Strategy` from the `registry` picks each TaskManager.
-//! `explain` counts the reasons for a refusal, and `shortfall` puts them in words. `requirements` has the first release's order.
-//! `exact` searches when the greedy pass fails. `sharing/optimal` and `defrag` state an integer `programme` through `packing`.
+//! `sharing` has the [`Scheduler`]: the order, reservations and preemption. `gang` and `planner` place its
+//! demand: they compile the constraints (`need`) and place slots tentatively (`trial`). A `Strategy` from the
+//! `registry` picks each TaskManager. `explain` counts the reasons for a refusal, and `shortfall` puts them
+//! in words. `requirements` has the first release's order. `exact` searches when the greedy pass fails.
+//! `sharing/optimal` and `defrag` state an integer `programme` through `packing`.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types, clippy::iter_over_hash_type, missing_docs)]
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]

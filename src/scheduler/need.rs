@@ -61,7 +61,8 @@ impl<'a> Part<'a> {
         }
     }
 
-    /// The least that a slot is charged of `resource`. A default slot's size depends on its TaskManager, and counts as 0.
+    /// The least that a slot is charged of `resource`. A default slot's size depends on its TaskManager, and
+    /// counts as 0.
     pub(super) fn least_amount(&self, resource: &Resource) -> u64 {
         let nothing = ResourceProfile::default();
         self.charge(self.profile.unwrap_or(&nothing)).map_or(u64::MAX, |charge| charge.amount(resource))
@@ -182,8 +183,8 @@ impl<'a> Filter<'a> {
         shape.takes(self.wanted)
     }
 
-    /// The TaskManager that the constraints name, if they name one. If they name several, no TaskManager satisfies
-    /// them, and this is one of them.
+    /// The TaskManager that the constraints name, if they name one. If they name several, no TaskManager
+    /// satisfies them, and this is one of them.
     pub(super) fn only(&self) -> Option<&'a TaskManagerId> {
         self.rules.constraints.iter().find_map(|constraint| match constraint {
             Constraint::TaskManager(id) => Some(id),

@@ -1,7 +1,8 @@
-//! The rows that `optimal` and `defrag` share: slots arrive on TaskManagers and leave them, within capacity and constraints.
+//! The rows that `optimal` and `defrag` share: slots arrive on TaskManagers and leave them, within capacity
+//! and constraints.
 //!
-//! Slots that differ only in their job form one class, which keeps the programme small and free of symmetry. The rows count
-//! amounts; [`Packing::misfits`] checks a solution with the scheduler's own rules.
+//! Slots that differ only in their job form one class, which keeps the programme small and free of symmetry.
+//! The rows count amounts; [`Packing::misfits`] checks a solution with the scheduler's own rules.
 
 mod shares;
 
@@ -40,7 +41,8 @@ pub(super) struct Arrival {
     pub(super) variable: usize,
 }
 
-/// Allocations of one class that hold the same of a TaskManager. The first ones leave, as many as the variable says.
+/// Allocations of one class that hold the same of a TaskManager. The first ones leave, as many as the
+/// variable says.
 pub(super) struct Departure<'a> {
     pub(super) class: usize,
     pub(super) variable: usize,
@@ -198,8 +200,9 @@ impl<'a> Packing<'a> {
         }
     }
 
-    /// Adds rows that every whole solution satisfies anyway: each slot of `class` that does not fit now needs so many departures.
-    /// Without them the relaxation puts fractions of a large slot into all gaps, and its bound is 0 moves.
+    /// Adds rows that every whole solution satisfies anyway: each slot of `class` that does not fit now needs
+    /// so many departures. Without them the relaxation puts fractions of a large slot into all gaps, and its
+    /// bound is 0 moves.
     pub(super) fn add_clearing_rows(&mut self, class: usize) {
         let part = self.classes[class];
         for bin in &self.bins {
@@ -254,7 +257,8 @@ impl<'a> Packing<'a> {
         bin.arrivals.iter().filter(|arrival| values[arrival.variable] > 0).try_fold(shape, arrive).is_none()
     }
 
-    /// A checked solution. A TaskManager that misfits gets one slot less or loses another in the next attempt, which voids the proof.
+    /// A checked solution. A TaskManager that misfits gets one slot less or loses another in the next
+    /// attempt, which voids the proof.
     pub(super) fn solve(&self, solver: &dyn Solver, start: Option<&[u32]>) -> Option<Solution> {
         let mut programme = self.programme.clone();
         shares::add_rows(self, &mut programme);

@@ -35,8 +35,8 @@ pub enum Explains {
     Refusals,
 }
 
-/// Plans requests one after the other and remembers, as long as nothing changes, which could not be met: many like
-/// requests in a row that are refused cost one.
+/// Plans requests one after the other and remembers, as long as nothing changes, which could not be met: many
+/// like requests in a row that are refused cost one.
 #[derive(Debug, Clone, Default)]
 pub struct Planner {
     registry: Registry,
@@ -45,7 +45,8 @@ pub struct Planner {
     as_of: (SessionNumber, u64, u64),
 }
 
-/// A request that could not be met, apart from the job, which only matters to spreading and to what it avoids.
+/// A request that could not be met, apart from the job, which only matters to spreading and to what it
+/// avoids.
 #[derive(Debug, Clone)]
 struct Refusal {
     queue: (QueueName, ResourceLimit, QueuePhase),
@@ -69,7 +70,8 @@ impl Planner {
         &self.registry
     }
 
-    /// As [`plan_allocation`]. `state` is the same as at the last call, changed or not, or of a later session.
+    /// As [`plan_allocation`]. `state` is the same as at the last call, changed or not, or of a later
+    /// session.
     ///
     /// # Errors
     /// As [`plan_allocation`].
@@ -137,8 +139,8 @@ impl Refusal {
 /// Plans `request` against `state` as it is, away from what `avoidance` names.
 ///
 /// # Errors
-/// `UnknownJob`, `UnknownQueue`, or `InvalidCommand` for a strategy that is not known. That there are not enough slots is
-/// no error but a plan with something missing.
+/// `UnknownJob`, `UnknownQueue`, or `InvalidCommand` for a strategy that is not known. That there are not
+/// enough slots is no error but a plan with something missing.
 pub fn plan_allocation(
     state: &State,
     request: &AllocationRequest,
@@ -240,9 +242,9 @@ pub(super) fn plan(
     }
 }
 
-/// Places slots until `slots` are placed or nobody takes one: the one TaskManager that is asked for, or else the
-/// preferred ones by name, then those with the most preferred labels, then the rest. Returns false if advice or the strategy has
-/// left slots without a place on purpose.
+/// Places slots until `slots` are placed or nobody takes one: the one TaskManager that is asked for, or else
+/// the preferred ones by name, then those with the most preferred labels, then the rest. Returns false if
+/// advice or the strategy has left slots without a place on purpose.
 fn run(trial: &mut PlacementContext<'_>, strategy: &dyn Strategy, slots: u32) -> bool {
     let (mut left, mut is_declined) = (slots, false);
     let advice = trial.need.part.advice;

@@ -40,7 +40,8 @@ pub struct Solution {
 
 /// Solves programmes within a budget of its own. The scheduler checks every solution.
 pub trait Solver {
-    /// The best solution found; `None` if there is none, or the budget ran out first. `start` is a known solution.
+    /// The best solution found; `None` if there is none, or the budget ran out first. `start` is a known
+    /// solution.
     fn solve(&self, programme: &Programme, start: Option<&[u32]>) -> Option<Solution>;
 
     /// The optimum if values may be fractions, which no solution exceeds; `None` if it is not known.

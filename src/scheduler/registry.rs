@@ -87,8 +87,8 @@ impl Registry {
         wanted.unwrap_or_else(|| self.standing(quota.policy.strategy.as_ref(), settings))
     }
 
-    /// The strategy of a declaration that stands: its own, that of the settings, or `least_utilization`, the first of
-    /// them that is known here.
+    /// The strategy of a declaration that stands: its own, that of the settings, or `least_utilization`, the
+    /// first of them that is known here.
     pub fn standing(&self, wanted: Option<&StrategyName>, settings: &Settings) -> &dyn Strategy {
         let wanted = wanted.and_then(|name| self.get(name));
         wanted.or_else(|| self.get(&settings.strategy)).unwrap_or(self.fallback.as_ref())

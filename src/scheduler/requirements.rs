@@ -1,4 +1,5 @@
-//! The first release's cursor over declared requirements, kept for programs that use it. The server uses `Scheduler`.
+//! The first release's cursor over declared requirements, kept for programs that use it. The server uses
+//! `Scheduler`.
 //!
 //! - Higher priority goes first.
 //! - Within a priority, each requirement below its minimum first gets that minimum or nothing, longest wait
@@ -26,7 +27,8 @@ use super::registry::Registry;
 use super::request::Plan;
 use super::trial::PlacementContext;
 
-/// Lines that are only passed, because they lack nothing of what is being given, cost as much together as one that is looked at.
+/// Lines that are only passed, because they lack nothing of what is being given, cost as much together as one
+/// that is looked at.
 const PASSED_PER_LINE: u32 = 16;
 /// Profiles without room that are remembered at most. Jobs may declare new ones for as long as no room grows.
 const HOPELESS_PROFILES_MAX: usize = 4_096;
@@ -44,7 +46,8 @@ pub struct WalkBudget {
 #[derive(Debug, Clone, Default)]
 pub struct RequirementCursor {
     at: Position,
-    /// How far lines have been looked at that a change put behind the walk again: there it goes on at their turn.
+    /// How far lines have been looked at that a change put behind the walk again: there it goes on at their
+    /// turn.
     behind: Option<Position>,
     /// Where the next round goes on, while those behind have their turn.
     front: Option<Position>,
@@ -95,7 +98,8 @@ impl RequirementCursor {
         self.passes_left = budget.lines.saturating_mul(PASSED_PER_LINE);
     }
 
-    /// Goes on within the round after as many lines as its budget had; false if there is nothing left to look at or to give.
+    /// Goes on within the round after as many lines as its budget had; false if there is nothing left to look
+    /// at or to give.
     pub fn look_further(&mut self, lines: u32) -> bool {
         if self.is_finished || self.is_held || self.slots_left == 0 {
             return false;
@@ -104,8 +108,9 @@ impl RequirementCursor {
         true
     }
 
-    /// Gives the rest of the round to those behind where a change had the walk begin again; false if there are none, or if they are
-    /// held. Where something changes in every round, nobody would look at them otherwise.
+    /// Gives the rest of the round to those behind where a change had the walk begin again; false if there
+    /// are none, or if they are held. Where something changes in every round, nobody would look at them
+    /// otherwise.
     pub fn turn_to_those_behind(&mut self) -> bool {
         let is_let = |behind: &mut Position| self.floor.is_none() || behind.priority <= self.floor;
         let Some(behind) = self.behind.take_if(is_let) else { return false };
@@ -120,28 +125,29 @@ impl RequirementCursor {
         self.floor = priority.map(Reverse);
     }
 
-    /// Says that lines may be served that could not be before: room has grown, a queue or a declaration has changed. The
-    /// walk begins at the top again, or lower priorities would get what suits a higher one that it has passed.
+    /// Says that lines may be served that could not be before: room has grown, a queue or a declaration has
+    /// changed. The walk begins at the top again, or lower priorities would get what suits a higher one that
+    /// it has passed.
     pub fn note_change(&mut self) {
         let reached = std::mem::take(&mut self.at);
         self.behind = self.behind.take().max(Some(reached));
         self.front = None;
     }
 
-    /// Whether the walk has looked at every line since it began at the top and since the last change. While it has not,
-    /// the next round goes on.
+    /// Whether the walk has looked at every line since it began at the top and since the last change. While
+    /// it has not, the next round goes on.
     pub fn is_finished(&self) -> bool {
         self.is_finished
     }
 
-    /// Whether there is nobody left for now: the walk is finished, or held at lines of lower priority. That those behind are held says
-    /// nothing of the lines before them.
+    /// Whether there is nobody left for now: the walk is finished, or held at lines of lower priority. That
+    /// those behind are held says nothing of the lines before them.
     pub fn is_through(&self) -> bool {
         self.is_finished || (self.is_held && self.front.is_none())
     }
 
-    /// The next line that can be served, with where; `None` at the end of the budget or of the lines. Apply it to
-    /// `state` before asking again.
+    /// The next line that can be served, with where; `None` at the end of the budget or of the lines. Apply
+    /// it to `state` before asking again.
     pub fn next(&mut self, state: &State, registry: &Registry, avoidance: &Blocklist) -> Option<Fulfil> {
         let by = Judgement { registry, avoidance };
         self.hopeless.keep_up(state);
@@ -169,7 +175,8 @@ impl RequirementCursor {
         None
     }
 
-    /// The next line of this priority and phase; `None` when it turned to the next phase or priority, or reached the end.
+    /// The next line of this priority and phase; `None` when it turned to the next phase or priority, or
+    /// reached the end.
     fn step(&mut self, state: &State) -> Option<PendingRequirement> {
         let at = &mut self.at;
         let after = at.last.as_ref().or(at.before.as_ref());
@@ -286,8 +293,8 @@ fn plan_line(
     ))
 }
 
-/// Why a declared line gets no slot more now: what its next plan would say of its minimum, or of one slot more. Empty if
-/// nothing is missing, or if there is room, so that the next round serves it.
+/// Why a declared line gets no slot more now: what its next plan would say of its minimum, or of one slot
+/// more. Empty if nothing is missing, or if there is room, so that the next round serves it.
 pub fn explain_requirement(
     state: &State,
     registry: &Registry,
@@ -305,7 +312,8 @@ pub fn explain_requirement(
     reasons().unwrap_or_default()
 }
 
-/// Profiles of which so many slots had no room at all, whatever the rules, and can not have before some room grows.
+/// Profiles of which so many slots had no room at all, whatever the rules, and can not have before some room
+/// grows.
 #[derive(Debug, Clone, Default)]
 struct NegativeCache {
     slots: BTreeMap<Option<ResourceProfile>, u32>,

@@ -1,4 +1,5 @@
-//! A refusal in words, with amounts: how many slots are free, which resource is short, which constraint or limit applies.
+//! A refusal in words, with amounts: how many slots are free, which resource is short, which constraint or
+//! limit applies.
 
 use std::fmt::Write as _;
 
@@ -81,7 +82,8 @@ pub(super) fn cut(mut text: String) -> String {
     text
 }
 
-/// The least that `parts` are charged of a resource. A default slot's size depends on its TaskManager, and counts as 0.
+/// The least that `parts` are charged of a resource. A default slot's size depends on its TaskManager, and
+/// counts as 0.
 pub(super) fn least_cost(parts: &[Part<'_>], resource: &crate::domain::Resource) -> u64 {
     let cost = |part: &Part<'_>| part.least_amount(resource).saturating_mul(part.slots.into());
     parts.iter().map(cost).fold(0, u64::saturating_add)
@@ -110,7 +112,8 @@ fn slot_sizes(capacity: &Capacity) -> Vec<ResourceProfile> {
     capacity.offers().map(|offer| largest(offer)).collect()
 }
 
-/// Names each resource of which some of `available` have less than a slot wants, with the most that those have.
+/// Names each resource of which some of `available` have less than a slot wants, with the most that those
+/// have.
 fn short_resource(part: &Part<'_>, available: &[ResourceProfile], what: &str) -> String {
     let wanted = part.profile.into_iter().flat_map(ResourceProfile::amounts);
     let short = wanted.filter_map(|(resource, wanted)| {

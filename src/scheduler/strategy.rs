@@ -18,7 +18,8 @@ use crate::domain::{Allocation, DeviceDemand, JobId, Labels, ResourceProfile};
 
 /// Decides where the next slot goes.
 pub trait Strategy: Send + Sync {
-    /// Its name in requests and settings; a valid [`StrategyName`](crate::domain::StrategyName), unique in a registry.
+    /// Its name in requests and settings; a valid [`StrategyName`](crate::domain::StrategyName), unique in a
+    /// registry.
     fn name(&self) -> &'static str;
 
     /// One of the candidates of the view; `None` leaves the slot and all further ones without a place.
@@ -29,7 +30,8 @@ pub trait Strategy: Send + Sync {
         None
     }
 
-    /// Where the slots after a choice go, if that can be said beforehand. It spares the walk for each, and changes nothing.
+    /// Where the slots after a choice go, if that can be said beforehand. It spares the walk for each, and
+    /// changes nothing.
     fn batch_hint(&self) -> BatchHint {
         #[allow(deprecated)]
         self.habit().into()
@@ -87,7 +89,8 @@ impl<'v> View<'v> {
         self.trial.score(score, candidate)
     }
 
-    /// What recent arrivals say about later demand. Outside a [`Scheduler`](super::Scheduler) there were none.
+    /// What recent arrivals say about later demand. Outside a [`Scheduler`](super::Scheduler) there were
+    /// none.
     pub(super) fn estimate(&self) -> &'v Estimate {
         static NOTHING: std::sync::LazyLock<Estimate> = std::sync::LazyLock::new(Estimate::default);
         let need = &self.trial.need;
@@ -130,8 +133,8 @@ impl<'v> View<'v> {
         parameters.iter().find(|(key, _)| key.as_str() == name).map(|(_, value)| value.as_str())
     }
 
-    /// Every candidate, for a strategy that chooses by labels or names. It costs time in proportion to the fleet, and does
-    /// not go with [`BatchHint::RoundRobin`].
+    /// Every candidate, for a strategy that chooses by labels or names. It costs time in proportion to the
+    /// fleet, and does not go with [`BatchHint::RoundRobin`].
     pub fn all_candidates(&self) -> impl Iterator<Item = Candidate<'v>> + use<'v> {
         self.trial.all()
     }
@@ -141,8 +144,9 @@ impl<'v> View<'v> {
         self.trial.last()
     }
 
-    /// One candidate of every group of TaskManagers that differ in nothing but their names and labels: the first by
-    /// labels and name. Ordered by load, then offer and what is taken of it; the walk costs what is taken of it.
+    /// One candidate of every group of TaskManagers that differ in nothing but their names and labels: the
+    /// first by labels and name. Ordered by load, then offer and what is taken of it; the walk costs what is
+    /// taken of it.
     pub fn candidates(&self, order: Order) -> impl Iterator<Item = Candidate<'v>> + use<'v> {
         let settled = Directed { candidates: self.trial.settled(), order }.peekable();
         let moved = Directed { candidates: self.trial.moved(), order }.peekable();

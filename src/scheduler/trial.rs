@@ -118,8 +118,8 @@ impl<'a> PlacementContext<'a> {
         self.queue_refusal.is_none()
     }
 
-    /// How many slots there is room for at most, counted up to `enough`. More than there is if spreading or the queue
-    /// forbid some.
+    /// How many slots there is room for at most, counted up to `enough`. More than there is if spreading or
+    /// the queue forbid some.
     pub(super) fn slots_possible(&self, enough: u32) -> u32 {
         let allowed = |id| self.avoided.allowance(id, &self.need.part);
         if let Some(only) = self.need.only() {

@@ -1,6 +1,7 @@
 //! Runs the autoscaler while this node leads: submits its decisions, and makes its provider calls.
 //!
-//! Each call is a task of its own with a time limit, so a hung provider holds up neither allocations nor other pools.
+//! Each call is a task of its own with a time limit, so a hung provider holds up neither allocations nor
+//! other pools.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,7 +25,8 @@ use crate::leader::{Intent, Leader, Submission};
 use crate::provider::{InstanceState, ProviderError, WorkerSpec};
 use crate::replica::Replica;
 
-/// The pause between decisions. It grows with their cost, so that a large backlog takes at most a tenth of one core.
+/// The pause between decisions. It grows with their cost, so that a large backlog takes at most a tenth of
+/// one core.
 const PAUSE: Duration = Duration::from_millis(25);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -135,8 +137,8 @@ impl Autoscaling {
         (call, result)
     }
 
-    /// Gives a worker the CAs and a token of its own. A repeated start logs another token, and all stay valid: the call that
-    /// created the worker may have been any of them.
+    /// Gives a worker the CAs and a token of its own. A repeated start logs another token, and all stay
+    /// valid: the call that created the worker may have been any of them.
     async fn add_credentials(&self, id: &TaskManagerId, spec: &mut WorkerSpec) -> Result<(), ProviderError> {
         if let Some(tls) = &self.security.tls {
             spec.env.insert("SLOTKEEPER_TLS_CA_PEM".to_owned(), tls.authorities().pem().to_owned());

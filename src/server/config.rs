@@ -110,8 +110,8 @@ pub struct ServerConfig {
     pub submission_deadline: Duration,
     /// Least log entries between two snapshots.
     pub snapshot_interval_entries: u64,
-    /// Connections of clients at once, in all and from one address, because workers behind one address share it; `None` is what the limit
-    /// of open files leaves room for, and at most 32,768.
+    /// Connections of clients at once, in all and from one address, because workers behind one address share
+    /// it; `None` is what the limit of open files leaves room for, and at most 32,768.
     pub connections_max: Option<u32>,
     /// Threads that serve; `None` is one per processor and at least 2.
     pub worker_threads: Option<u32>,
@@ -120,7 +120,8 @@ pub struct ServerConfig {
 }
 
 impl ServerConfig {
-    /// Checks `flags` over the file that they name. A refused value of the file is reported with its line and key.
+    /// Checks `flags` over the file that they name. A refused value of the file is reported with its line and
+    /// key.
     ///
     /// # Errors
     /// As [`ServerOptions::with_file`] and [`Self::from_options`].

@@ -79,8 +79,9 @@ impl ConsensusView {
     }
 }
 
-/// Notes when the leader was heard: by the requests that only a leader sends, and by the news that this node was elected. Whom a node
-/// names that was started just now, be it itself, is what it remembers of its former life.
+/// Notes when the leader was heard: by the requests that only a leader sends, and by the news that this node
+/// was elected. Whom a node names that was started just now, be it itself, is what it remembers of its former
+/// life.
 async fn listen(
     consensus: Consensus,
     mut leadership: watch::Receiver<Leadership>,

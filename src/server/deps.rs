@@ -17,8 +17,8 @@ pub struct NodeDeps {
     pub transport: Arc<dyn Transport>,
     /// 64 random bits at each call: ids of the cluster and the data directory, jitter.
     pub random: Arc<dyn Fn() -> u64 + Send + Sync>,
-    /// The threads that serve clients; `None` if they are those of the node. With threads of their own no heartbeat between
-    /// nodes waits behind the requests of a thousand clients.
+    /// The threads that serve clients; `None` if they are those of the node. With threads of their own no
+    /// heartbeat between nodes waits behind the requests of a thousand clients.
     pub serving: Option<Handle>,
 }
 

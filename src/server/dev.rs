@@ -3,7 +3,8 @@
 //! It runs three ordinary replicas, each with real sockets and its own data directory, and a few TaskManagers
 //! with the launcher `sleep`. All traffic stays on loopback. A temporary directory is removed on exit.
 //!
-//! `replicas` and `task_managers` start the parts, `flink` adds a launcher, and `control` takes `dev kill` and `dev restart`.
+//! `replicas` and `task_managers` start the parts, `flink` adds a launcher, and `control` takes `dev kill`
+//! and `dev restart`.
 
 pub(crate) mod control;
 mod flink;

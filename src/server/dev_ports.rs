@@ -28,8 +28,8 @@ struct AddressFile {
     server: Vec<DevServer>,
 }
 
-/// The addresses of `count` servers whose folders lie in `folder`: those written down there, or else the usual ones from
-/// `first_port` on, or else free ones. They are written down for the next time.
+/// The addresses of `count` servers whose folders lie in `folder`: those written down there, or else the
+/// usual ones from `first_port` on, or else free ones. They are written down for the next time.
 ///
 /// # Errors
 /// `Unavailable` if the addresses can not be read, written or had.
@@ -61,7 +61,8 @@ fn write_whole(folder: &Path, path: &Path, text: &str) -> io::Result<()> {
     std::fs::File::open(folder)?.sync_all()
 }
 
-/// The usual ports, if there are such and all of them are free: API and peer port of the first server, then ten further on those of the next.
+/// The usual ports, if there are such and all of them are free: API and peer port of the first server, then
+/// ten further on those of the next.
 fn usual(count: u16, first_port: u16) -> Option<Vec<DevServer>> {
     if first_port == 0 {
         return None;
@@ -76,12 +77,12 @@ fn usual(count: u16, first_port: u16) -> Option<Vec<DevServer>> {
     all_free.then(|| ports.into_iter().map(|(api, peer)| server(api, peer)).collect())
 }
 
-/// Ports below those that systems give to outgoing connections: one of these would be taken by a connection of somebody
-/// else sooner or later, and a cluster that starts again needs the ports that it had.
+/// Ports below those that systems give to outgoing connections: one of these would be taken by a connection
+/// of somebody else sooner or later, and a cluster that starts again needs the ports that it had.
 const FREE_PORTS: std::ops::Range<u16> = 20_000..32_000;
 
-/// Free ports, from a place on that differs from process to process. All are held until the last is found, so that no two
-/// are the same.
+/// Free ports, from a place on that differs from process to process. All are held until the last is found, so
+/// that no two are the same.
 fn free(count: u16) -> io::Result<Vec<DevServer>> {
     let span = u32::from(FREE_PORTS.end - FREE_PORTS.start);
     let from =

@@ -11,8 +11,8 @@ use crate::storage::{DataDir, StorageError};
 
 /// How often it is looked for.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// Looks in a row that may fail for another reason than that it is gone: a file system that does not answer for a moment
-/// is no loss.
+/// Looks in a row that may fail for another reason than that it is gone: a file system that does not answer
+/// for a moment is no loss.
 const FAILED_LOOKS_MAX: u32 = 10;
 
 /// Looks until the directory is gone, and says so.

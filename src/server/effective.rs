@@ -6,8 +6,9 @@ use super::config::{ClusterStart, ConfigError, ServerConfig};
 use super::{Extensions, ServerOptions};
 use crate::api::units::{DurationText, MemorySize};
 
-/// Checks all that a start checks before it opens ports and data, and gives the options under their keys in the file.
-/// An option that the server decides at run time is left out. Providers show only their names, because they hold credentials.
+/// Checks all that a start checks before it opens ports and data, and gives the options under their keys in
+/// the file. An option that the server decides at run time is left out. Providers show only their names,
+/// because they hold credentials.
 pub(crate) fn configuration(
     options: ServerOptions,
     mut extensions: Extensions,

@@ -1,4 +1,5 @@
-//! What a program adds to a server: strategies and kinds of providers, and the providers that the configuration file makes of them.
+//! What a program adds to a server: strategies and kinds of providers, and the providers that the
+//! configuration file makes of them.
 
 use std::collections::BTreeMap;
 use std::path::Path;

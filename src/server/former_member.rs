@@ -17,8 +17,8 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 /// More than a description of a cluster has.
 const ANSWER_BYTES_MAX: u64 = 1 << 20;
 
-/// The server that listens at the address: it says so, or it takes a connection and says nothing, as a process that is
-/// stopped does. Somebody else who has the address now answers something else. Blocks.
+/// The server that listens at the address: it says so, or it takes a connection and says nothing, as a
+/// process that is stopped does. Somebody else who has the address now answers something else. Blocks.
 pub(super) fn probe(api_addr: &str) -> Option<ProbeResult> {
     let mut addresses = api_addr.to_socket_addrs().into_iter().flatten();
     let mut stream =

@@ -12,8 +12,9 @@ use crate::replica::Replica;
 
 /// The least time between two checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
-/// Between the checks of members that were started together. For some tenths of a second after a check has begun, whoever applies copies
-/// most of what it changes: not all of them shall have less time for requests at once.
+/// Between the checks of members that were started together. For some tenths of a second after a check has
+/// begun, whoever applies copies most of what it changes: not all of them shall have less time for requests
+/// at once.
 const STAGGER: Duration = Duration::from_secs(1);
 /// After much work for a check, the pause is this many times as long: one percent of one processor.
 const PAUSE_PER_COST: u32 = 100;
@@ -47,7 +48,8 @@ pub(super) async fn broken(replica: Replica, node_id: u64) -> String {
     }
 }
 
-/// Copies the state in force and checks the copy, after `copied` and with rests; freeing the earlier one is a part of the cost.
+/// Copies the state in force and checks the copy, after `copied` and with rests; freeing the earlier one is a
+/// part of the cost.
 fn check(
     replica: &Replica,
     earlier: Option<State>,

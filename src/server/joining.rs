@@ -24,7 +24,8 @@ const FIRST_WORD_AFTER: Duration = Duration::from_secs(2);
 /// Until the next one. What the cluster answers has lines of its own.
 const NEXT_WORD_AFTER: Duration = Duration::from_secs(60);
 
-/// The request to the cluster at `server` to take in the node at these addresses, API first, in the place `replace`.
+/// The request to the cluster at `server` to take in the node at these addresses, API first, in the place
+/// `replace`.
 ///
 /// # Errors
 /// `server` is not an address.
@@ -51,7 +52,8 @@ pub(super) fn request(
     }))
 }
 
-/// The same bootstrap; why the cluster does not take this server in yet becomes the `reason` that people are told.
+/// The same bootstrap; why the cluster does not take this server in yet becomes the `reason` that people are
+/// told.
 pub(super) fn telling(bootstrap: Bootstrap, reason: watch::Sender<String>) -> Bootstrap {
     let Bootstrap::Join(request) = bootstrap else { return bootstrap };
     Bootstrap::Join(Arc::new(move || {
@@ -68,8 +70,8 @@ pub(super) fn telling(bootstrap: Bootstrap, reason: watch::Sender<String>) -> Bo
     }))
 }
 
-/// Says in the log what the start waits for, soon and then rarely, until it is dropped. `reason` is a sentence for the operator, as it
-/// is at that moment.
+/// Says in the log what the start waits for, soon and then rarely, until it is dropped. `reason` is a
+/// sentence for the operator, as it is at that moment.
 pub(super) async fn log_waiting(reason: watch::Receiver<String>) -> Infallible {
     let mut pause = FIRST_WORD_AFTER;
     loop {

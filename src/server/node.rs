@@ -69,8 +69,8 @@ impl Listeners {
     }
 }
 
-/// Clients that may wait to be taken in: after a fail-over a whole fleet comes at once, and who finds no place waits a second for
-/// the next try. The kernel's own limit (`net.core.somaxconn`) may be lower.
+/// Clients that may wait to be taken in: after a fail-over a whole fleet comes at once, and who finds no
+/// place waits a second for the next try. The kernel's own limit (`net.core.somaxconn`) may be lower.
 const BACKLOG: u32 = 16_384;
 
 /// Listens at the first address of this name that can be had.
@@ -87,13 +87,15 @@ async fn listen(address: &str) -> std::io::Result<TcpListener> {
 
 fn listen_at(address: SocketAddr) -> std::io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-    // As every listener of the runtime: a server that was killed is not kept from its port by its old connections.
+    // As every listener of the runtime: a server that was killed is not kept from its port by its old
+    // connections.
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
     socket.listen(BACKLOG)
 }
 
-/// A running node. Dropping it ends its tasks without any order, a moment later; [`Node::stop`] stops it in order.
+/// A running node. Dropping it ends its tasks without any order, a moment later; [`Node::stop`] stops it in
+/// order.
 pub struct Node {
     api_addr: String,
     peer_addr: String,
@@ -111,8 +113,8 @@ pub struct Node {
     _cut_off: CutOff,
 }
 
-/// Ends the tasks that share the node's parts when the node is dropped; after an orderly stop there is nothing left to
-/// end. Whoever holds a part holds the data directory and the peer port.
+/// Ends the tasks that share the node's parts when the node is dropped; after an orderly stop there is
+/// nothing left to end. Whoever holds a part holds the data directory and the peer port.
 struct CutOff {
     stopping: CancellationToken,
     leader: Leader,
@@ -363,14 +365,16 @@ fn timing(profile: ProfileOption) -> Timing {
 
 fn http_options(config: &ServerConfig) -> HttpOptions {
     let connections_max = open_files::connections_that_fit(config.connections_max) as usize;
-    // The way to the other servers and back is shorter than a heartbeat interval, or the profile does not fit.
+    // The way to the other servers and back is shorter than a heartbeat interval, or the profile does not
+    // fit.
     let in_progress_target = Duration::from_millis(timing(config.profile).heartbeat_ms) / 3;
     let (connections_per_address_max, defaults) = (connections_max, HttpOptions::default());
     HttpOptions {
         connections_max,
         connections_per_address_max,
         in_progress_target,
-        // The leader says itself that an outcome is unknown, and what is open when a server stops gets half of the time.
+        // The leader says itself that an outcome is unknown, and what is open when a server stops gets half
+        // of the time.
         request_timeout: defaults.request_timeout.max(config.submission_deadline + Duration::from_secs(5)),
         shutdown_grace: config.stop_deadline / 2,
         ..defaults

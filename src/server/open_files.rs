@@ -7,7 +7,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::consensus::PEER_CONNECTIONS_MAX;
 
-/// Files that connections of clients never take: the log, snapshots, listeners, calls that are sent on, and whatever the peer port takes.
+/// Files that connections of clients never take: the log, snapshots, listeners, calls that are sent on, and
+/// whatever the peer port takes.
 const RESERVED: u64 = 256 + PEER_CONNECTIONS_MAX as u64;
 
 /// Connections of clients where nobody says how many there are to be; a TaskManager holds two.
@@ -15,7 +16,8 @@ const CONNECTIONS_MAX: u32 = 32_768;
 /// Where nobody has said it, the limit matters if it leaves room for fewer than these.
 const FEW: u32 = 1_024;
 
-/// How many of the `wanted` connections of clients this process can hold; raises its limit of open files first.
+/// How many of the `wanted` connections of clients this process can hold; raises its limit of open files
+/// first.
 pub(super) fn connections_that_fit(wanted: Option<u32>) -> u32 {
     let limit = raise();
     let fit = fitting(wanted.unwrap_or(CONNECTIONS_MAX), limit);

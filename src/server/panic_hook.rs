@@ -25,7 +25,8 @@ static DISKS: Mutex<Vec<watch::Receiver<Option<StorageError>>>> = Mutex::new(Vec
 /// Whether the process has begun to end.
 static IS_ENDING: AtomicBool = AtomicBool::new(false);
 
-/// Lets what the process ends for be the reason of panics that follow: several tasks of the engine may find it stopped at once.
+/// Lets what the process ends for be the reason of panics that follow: several tasks of the engine may find
+/// it stopped at once.
 pub(super) fn process_ends() {
     IS_ENDING.store(true, Ordering::Relaxed);
 }
@@ -115,7 +116,8 @@ mod tests {
 
     /// Tells a process of this test which task has to panic.
     const FAIL_POINT: &str = "SLOTKEEPER_FAIL_POINT";
-    /// The modules of a server's own tasks: the round loop, the engine's core, its clock, and what applies entries.
+    /// The modules of a server's own tasks: the round loop, the engine's core, its clock, and what applies
+    /// entries.
     const TASKS: [&str; 4] = [
         "slotkeeper::leader::round::supervisor",
         "openraft::core::raft_core",

@@ -27,8 +27,8 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone)]
 pub(super) struct Place {
     old_id: u64,
-    /// Whether this server has removed a voter from it, which nobody else has then. The number of voters does not tell: where two are
-    /// lost, two places may be free at once.
+    /// Whether this server has removed a voter from it, which nobody else has then. The number of voters does
+    /// not tell: where two are lost, two places may be free at once.
     is_vacated: Arc<AtomicBool>,
     /// How many voters there were when this server asked for the removal.
     voters_before: Arc<AtomicUsize>,
@@ -116,7 +116,8 @@ pub(super) async fn make_way(client: &Client, place: &Place, new: &AddMember) ->
     };
     let voters = members.iter().filter(|member| member.role == MemberRole::Voter).count();
     let Some(old) = members.into_iter().find(has_address) else {
-        // Where one voter is missing since this server asked, only the answer was lost. Otherwise somebody else has the place.
+        // Where one voter is missing since this server asked, only the answer was lost. Otherwise somebody
+        // else has the place.
         if voters + 1 == place.voters_before.load(Ordering::Relaxed) {
             place.is_vacated.store(true, Ordering::Relaxed);
         }

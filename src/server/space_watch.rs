@@ -13,8 +13,8 @@ use crate::storage::{DataDir, Space, SpaceState};
 
 /// How often the room is measured.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
-/// Looks between two hand-overs. Where all disks are about at the floor, room comes and goes, and leadership must
-/// not go with it each time: a new leader gives every lease its full time again.
+/// Looks between two hand-overs. Where all disks are about at the floor, room comes and goes, and leadership
+/// must not go with it each time: a new leader gives every lease its full time again.
 const LOOKS_BETWEEN_HAND_OVERS: u32 = 30;
 
 /// Measures until it is dropped.

@@ -1,4 +1,5 @@
-//! Synthetic loads. Jobs arrive as a Poisson process whose rate follows from the size of the fleet, or in bursts.
+//! Synthetic loads. Jobs arrive as a Poisson process whose rate follows from the size of the fleet, or in
+//! bursts.
 
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
@@ -26,7 +27,8 @@ pub enum Load {
     Bursty,
 }
 
-/// A trace of `jobs` jobs for `nodes`, or for a fleet that suits the load. The same arguments give the same trace.
+/// A trace of `jobs` jobs for `nodes`, or for a fleet that suits the load. The same arguments give the same
+/// trace.
 pub fn generate(load: Load, jobs: u32, seed: u64, nodes: Option<Vec<NodeGroup>>) -> Trace {
     let mut random = StdRng::seed_from_u64(seed);
     let nodes = nodes.unwrap_or_else(|| vec![load.fleet()]);

@@ -1,9 +1,9 @@
 //! The simulator: replays a trace through the real `Scheduler` and `State::apply`, on a simulated clock.
 //!
-//! It does no I/O and reads no clock, so the same input gives the same result. `formats` reads a [`Trace`] and
-//! `generate` makes one. `replay` runs it on a `cluster` under one [`Configuration`], `measures` and `summary` compute
-//! the figures, and `report` shows them. `pools` adds the autoscaler, and `scaling` proposes its thresholds.
-//! `packing` fills a fleet without time. `docs/simulator.md` is the reference.
+//! It does no I/O and reads no clock, so the same input gives the same result. `formats` reads a [`Trace`]
+//! and `generate` makes one. `replay` runs it on a `cluster` under one [`Configuration`], `measures` and
+//! `summary` compute the figures, and `report` shows them. `pools` adds the autoscaler, and `scaling`
+//! proposes its thresholds. `packing` fills a fleet without time. `docs/simulator.md` is the reference.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types, missing_docs)]
 

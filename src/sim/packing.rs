@@ -1,7 +1,8 @@
 //! Measures how densely a strategy packs devices, by the protocol of Weng et al., USENIX ATC 2023.
 //!
-//! Nodes and jobs are shuffled, and jobs drawn with replacement follow. They arrive one by one, never leave and are not
-//! retried. The figure is the share of the devices that is allocated when the demand reaches all of them.
+//! Nodes and jobs are shuffled, and jobs drawn with replacement follow. They arrive one by one, never leave
+//! and are not retried. The figure is the share of the devices that is allocated when the demand reaches all
+//! of them.
 
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;

@@ -21,7 +21,8 @@ use crate::scheduler::{Decision, Registry};
 
 const DAY_MS: u64 = 86_400_000;
 const SPAN_YEARS_MAX: u64 = 20;
-/// How long the scheduler's timers are followed when nothing runs or arrives; longer than any setting's delay.
+/// How long the scheduler's timers are followed when nothing runs or arrives; longer than any setting's
+/// delay.
 const QUIET_MS_MAX: u64 = 2 * DAY_MS;
 /// Decisions of the autoscaler at one instant. It needs a few.
 const DECISIONS_MAX: usize = 1_000;

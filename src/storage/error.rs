@@ -189,7 +189,8 @@ pub enum Damage {
     /// The journal is gone.
     #[error("the journal is missing")]
     JournalMissing,
-    /// The journal has another length than it was made with, its head cannot be read, or a frame in its middle.
+    /// The journal has another length than it was made with, its head cannot be read, or a frame in its
+    /// middle.
     #[error("the journal is damaged")]
     JournalDamaged,
     /// The file of the log engine is gone or empty although writes were acknowledged.

@@ -33,7 +33,8 @@ pub struct RoundMetrics {
     pub overloaded: Counter,
     /// Leadership sessions that this node began.
     pub sessions: Counter,
-    /// How far the wall clock of this node is ahead of the state's clock, in seconds; 0 where this node does not lead.
+    /// How far the wall clock of this node is ahead of the state's clock, in seconds; 0 where this node does
+    /// not lead.
     pub clock_offset_seconds: FloatGauge,
 }
 
@@ -189,7 +190,8 @@ impl StorageMetrics {
         }
     }
 
-    /// Raises the running totals to these figures. They never fall, in whatever order concurrent scrapes call this.
+    /// Raises the running totals to these figures. They never fall, in whatever order concurrent scrapes call
+    /// this.
     pub fn set_totals(&self, syncs: u64, written_bytes: u64, sync_time: Duration) {
         self.syncs_total.inner().fetch_max(syncs, Ordering::Relaxed);
         self.written_bytes_total.inner().fetch_max(written_bytes, Ordering::Relaxed);
@@ -306,7 +308,8 @@ impl HttpMetrics {
         self.duration_seconds.observe(seconds);
     }
 
-    /// Counts `count` requests with one method, route and status that were answered at once, as [`HttpMetrics::observe`] counts each.
+    /// Counts `count` requests with one method, route and status that were answered at once, as
+    /// [`HttpMetrics::observe`] counts each.
     pub fn observe_at_once(&self, (method, route): (&'static str, &'static str), status: u16, count: u64) {
         if count == 0 {
             return;

@@ -22,7 +22,8 @@ use super::metrics::Counter;
 const LINES_MAX: usize = 32 * 1024;
 /// Bytes of the lines that wait, unless one alone is longer.
 const BYTES_MAX: usize = 4 << 20;
-/// How long the end of the process waits for a reader that stands still. A panic waits twice, and ends the process within a second.
+/// How long the end of the process waits for a reader that stands still. A panic waits twice, and ends the
+/// process within a second.
 const LAST_LINES_DEADLINE: Duration = Duration::from_millis(400);
 
 static STANDARD_ERROR: Lines = Lines::new();
@@ -33,7 +34,8 @@ thread_local! {
     static IS_WRITER: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Lets a thread of its own write from now on. It calls `tell_lost` where lines are missing; what that says stands in their place.
+/// Lets a thread of its own write from now on. It calls `tell_lost` where lines are missing; what that says
+/// stands in their place.
 pub(super) fn start(tell_lost: fn(u64)) {
     let write = move || {
         IS_WRITER.set(true);
@@ -56,7 +58,8 @@ pub fn say(lines: &[u8]) {
     }
 }
 
-/// Waits until what was said is written, though not for a reader that stands still. For the last moment of a process.
+/// Waits until what was said is written, though not for a reader that stands still. For the last moment of a
+/// process.
 pub fn flush() {
     STANDARD_ERROR.is_written_within(LAST_LINES_DEADLINE);
 }

@@ -18,10 +18,11 @@ use tracing_subscriber::fmt;
 use super::lines;
 pub use super::lines::{flush, say};
 
-/// What is let through unless the operator says otherwise: our own lines from `info`, the libraries' from `warn`.
+/// What is let through unless the operator says otherwise: our own lines from `info`, the libraries' from
+/// `warn`.
 pub const DEFAULT_FILTER: &str = "warn,slotkeeper=info";
-/// The Raft engine repeats itself many times a second while a peer is away, and this program says what matters of it in
-/// its own lines. So it is let through only from `error`, unless the filter names it.
+/// The Raft engine repeats itself many times a second while a peer is away, and this program says what
+/// matters of it in its own lines. So it is let through only from `error`, unless the filter names it.
 const ENGINE_FILTER: (&str, &str) = ("openraft", "openraft=error");
 
 /// The crates that a filter may name.
@@ -84,8 +85,8 @@ pub enum LogError {
     AlreadySet,
 }
 
-/// Sets up the log of this process, in which panics are told too. Call [`flush`] before the process ends. `filter` is a list such as
-/// `info,slotkeeper::consensus=debug`; empty is [`DEFAULT_FILTER`].
+/// Sets up the log of this process, in which panics are told too. Call [`flush`] before the process ends.
+/// `filter` is a list such as `info,slotkeeper::consensus=debug`; empty is [`DEFAULT_FILTER`].
 ///
 /// # Errors
 /// A filter that does not parse, or a process that has a log already.

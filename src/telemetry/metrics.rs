@@ -79,8 +79,9 @@ impl Metrics {
     }
 }
 
-/// Converts the library's OpenMetrics text to the Prometheus format, where a counter's `HELP` and `TYPE` lines also have the
-/// suffix `_total`. `promtool` reads only this format, and only here can a counter `x_total` coexist with a gauge `x`.
+/// Converts the library's OpenMetrics text to the Prometheus format, where a counter's `HELP` and `TYPE`
+/// lines also have the suffix `_total`. `promtool` reads only this format, and only here can a counter
+/// `x_total` coexist with a gauge `x`.
 pub(super) fn with_counter_suffixes(open_metrics: &str) -> String {
     let mut text = String::with_capacity(open_metrics.len() + 1024);
     let mut lines = open_metrics.lines().peekable();

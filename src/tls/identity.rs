@@ -1,7 +1,7 @@
 //! What a verified certificate says about a server: its cluster and its hosts.
 //!
-//! The cluster is the subject's organization (O) and unit (OU), which every tool can set. A CA that also signs for
-//! other services or clusters thus does not let them into this one.
+//! The cluster is the subject's organization (O) and unit (OU), which every tool can set. A CA that also
+//! signs for other services or clusters thus does not let them into this one.
 
 use std::io;
 

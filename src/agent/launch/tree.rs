@@ -1,7 +1,7 @@
 //! Finds and signals all processes that descend from a launched process.
 //!
-//! With a cgroup the kernel has the list. Without one, a process belongs to the tree if it is in the session of
-//! the launched process, has inherited the [`MARKER`] variable, or is a child of a member.
+//! With a cgroup the kernel has the list. Without one, a process belongs to the tree if it is in the session
+//! of the launched process, has inherited the [`MARKER`] variable, or is a child of a member.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -31,7 +31,7 @@ pub(super) struct Tree {
     dir: PathBuf,
     cgroup: Option<Cgroup>,
     leader: Option<Identity>,
-    /// The launched process, if it is an unreaped child of this agent.
+    /// The launched process, if it is an unreaped child of this supervisor.
     child: Option<Pid>,
     /// Earlier members, which stay members when their parent ends.
     seen: BTreeSet<Identity>,
@@ -43,7 +43,7 @@ impl Tree {
         Self { child: Some(child), ..Self::left_behind(leader, dir, cgroup) }
     }
 
-    /// The tree of a process that an earlier agent launched.
+    /// The tree of a process whose supervisor is gone.
     pub(super) fn left_behind(leader: Option<Identity>, dir: &Path, cgroup: Option<Cgroup>) -> Self {
         Self { dir: dir.to_owned(), cgroup, leader, child: None, seen: BTreeSet::new() }
     }
@@ -102,7 +102,8 @@ impl Tree {
 
     fn is_member(&self, stat: &Stat) -> bool {
         let pid = stat.identity.pid;
-        // The id of a session that an earlier agent began may have been reused, so it is no proof by itself.
+        // The id of a session that an earlier supervisor began may have been reused, so it is no proof by
+        // itself.
         let works_here =
             || fs::read_link(format!("/proc/{pid}/cwd")).is_ok_and(|cwd| cwd.starts_with(&self.dir));
         let in_session = self.leader.is_some_and(|leader| leader.pid == stat.session);
@@ -128,7 +129,8 @@ struct Stat {
 }
 
 impl Stat {
-    /// All other processes. None if `/proc` is missing or belongs to another PID namespace, whose ids mean nothing here.
+    /// All other processes. None if `/proc` is missing or belongs to another PID namespace, whose ids mean
+    /// nothing here.
     fn all() -> impl Iterator<Item = Self> {
         let own = std::process::id().to_string();
         let is_usable = fs::read_link("/proc/self").is_ok_and(|link| link == Path::new(&own));

@@ -32,7 +32,8 @@ const RETRIES_MAX: u32 = 100;
 pub(super) struct Registered {
     pub(super) id: String,
     epoch: u64,
-    /// The version of its allocations that it was told last; as with a real one, only a newer list is sent to it.
+    /// The version of its allocations that it was told last; as with a real one, only a newer list is sent to
+    /// it.
     generation: u64,
     timeout: Duration,
 }
@@ -115,8 +116,8 @@ type Told = tokio::sync::oneshot::Sender<Result<(), Miss>>;
 
 impl Part {
     async fn run(self, told: Told) {
-        // Each keeps itself alive, as real ones do: a heartbeat may take as long as a proof of leadership, and one after the other they
-        // would be late.
+        // Each keeps itself alive, as real ones do: a heartbeat may take as long as a proof of leadership,
+        // and one after the other they would be late.
         let mut kept = JoinSet::new();
         let registered = self.register_all(&mut kept).await;
         // Nobody waits any more if another part has failed.

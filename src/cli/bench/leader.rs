@@ -88,7 +88,8 @@ async fn look(
     }
 }
 
-/// Asked of one server. A look at the whole cluster has each of them hash its state, which would be measured too.
+/// Asked of one server. A look at the whole cluster has each of them hash its state, which would be measured
+/// too.
 async fn still_leads(client: &Client, leader_id: Option<u64>) -> bool {
     client.readiness().await.is_ok_and(|told| told.ready && told.leader_id == leader_id)
 }

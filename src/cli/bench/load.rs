@@ -104,8 +104,9 @@ impl Load {
     ) {
         let now = SystemClock.now();
         tally.requests += 1;
-        // By the end of a request, not by when it was due: an open loop beyond the capacity is behind by ever more.
-        // A refusal of the warm-up that keeps its client away beyond it is why that one is missing in the figures.
+        // By the end of a request, not by when it was due: an open loop beyond the capacity is behind by ever
+        // more. A refusal of the warm-up that keeps its client away beyond it is why that one is missing in
+        // the figures.
         let stays_away = called.as_ref().err().and_then(|miss| self.pause_after(miss)).unwrap_or_default();
         if now + stays_away < self.window.counts {
             return;
@@ -126,7 +127,8 @@ impl Load {
         }
     }
 
-    /// Who is refused stays away for as long as it is asked to, as every good client does; in the open loop the others ask in its place.
+    /// Who is refused stays away for as long as it is asked to, as every good client does; in the open loop
+    /// the others ask in its place.
     fn pause_after(&self, miss: &Miss) -> Option<Duration> {
         let is_refusal = miss.pause > FAILURE_PAUSE;
         (!(self.options.impatient && is_refusal)).then_some(miss.pause)

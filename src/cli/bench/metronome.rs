@@ -73,7 +73,8 @@ impl Timer {
         use rustix::time::{TimerfdClockId, TimerfdFlags, timerfd_create};
         let timer =
             timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC)?;
-        // It is unsound for what may change its descriptor, which an `OwnedFd` never does; what takes its place is `unsafe`.
+        // It is unsound for what may change its descriptor, which an `OwnedFd` never does; what takes its
+        // place is `unsafe`.
         #[allow(deprecated)]
         tokio::io::unix::AsyncFd::new(timer).map(Self)
     }

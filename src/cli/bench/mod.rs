@@ -65,7 +65,8 @@ pub(super) async fn run(options: &BenchOptions, context: &Context) -> Result<(),
     measured
 }
 
-/// Nothing keeps the slots of a run from other jobs, nor its jobs from other slots: constraints would change what is measured.
+/// Nothing keeps the slots of a run from other jobs, nor its jobs from other slots: constraints would change
+/// what is measured.
 async fn ask_if_in_use(context: &Context) -> Result<(), Failure> {
     if context.yes {
         return Ok(());

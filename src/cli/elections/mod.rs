@@ -1,4 +1,5 @@
-//! `slotkeeper elections`: shows, wins, gives up and deletes elections. `records` has the verbs for their records.
+//! `slotkeeper elections`: shows, wins, gives up and deletes elections. `records` has the verbs for their
+//! records.
 
 mod records;
 

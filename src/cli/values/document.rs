@@ -153,8 +153,8 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for Skipping<A> {
     }
 }
 
-/// Reads a key with `seed`, or gives the seed back if the key is skipped. An unknown key fails while the parser is
-/// still at it, so the error has its line.
+/// Reads a key with `seed`, or gives the seed back if the key is skipped. An unknown key fails while the
+/// parser is still at it, so the error has its line.
 struct Key<K> {
     seed: K,
     skipped: &'static [&'static str],

@@ -87,8 +87,9 @@ impl RaftLogStorage<TypeConfig> for LogAdapter {
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
         let hint = decoded::<Option<LogId>>(self.store.committed())?.flatten();
-        // A crash between two writes of one step can leave the hint on the disk and take the entry that it names. What is
-        // left of the log comes before that entry, so it is committed; the engine would not start over the rest.
+        // A crash between two writes of one step can leave the hint on the disk and take the entry that it
+        // names. What is left of the log comes before that entry, so it is committed; the engine would not
+        // start over the rest.
         let last = self.store.bounds().last.map(|(index, term)| log_id(term, index));
         Ok(hint.min(last))
     }
@@ -112,8 +113,8 @@ impl RaftLogStorage<TypeConfig> for LogAdapter {
         let (answer, mut refusal) = oneshot::channel();
         let done = Box::new(move |result| drop(answer.send(result)));
         self.store.purge_through(log_id.index, log_id.leader_id.term, Bytes::new(), done);
-        // The engine sends no heartbeat while it waits here. What comes later comes after it on the disk too, and a purge that a crash takes
-        // back leaves a longer log. Only a refusal is known at once.
+        // The engine sends no heartbeat while it waits here. What comes later comes after it on the disk too,
+        // and a purge that a crash takes back leaves a longer log. Only a refusal is known at once.
         refusal.try_recv().unwrap_or(Ok(())).map_err(io::Error::from)
     }
 }

@@ -33,8 +33,8 @@ pub struct StateMachine {
 /// The body of a snapshot: a sealed state.
 pub struct SnapshotBody {
     sealed: Sealed,
-    /// The state that it holds, if it was opened before the engine got it. It moves on when the snapshot is installed,
-    /// so that there is one of it.
+    /// The state that it holds, if it was opened before the engine got it. It moves on when the snapshot is
+    /// installed, so that there is one of it.
     prepared: Option<PreparedState>,
 }
 
@@ -73,7 +73,8 @@ impl SnapshotBody {
 }
 
 impl StateMachine {
-    /// A state machine that nothing has been applied to; the engine restores it from the newest snapshot and the log.
+    /// A state machine that nothing has been applied to; the engine restores it from the newest snapshot and
+    /// the log.
     pub fn new(replica: Replica, snapshots: Arc<dyn SnapshotStorage>) -> Self {
         let (last_applied, membership) = Default::default();
         Self { replica, snapshots: SnapshotCatalog::new(snapshots), last_applied, membership }
@@ -221,7 +222,8 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
             Ok(written) => return written,
             Err(reason) => reason,
         };
-        // All entries since the last snapshot stay in memory until there is another one, and the system may refuse threads for days.
+        // All entries since the last snapshot stay in memory until there is another one, and the system may
+        // refuse threads for days.
         tracing::warn!(%reason, "a snapshot can not be written aside, and is written at full priority");
         let unwritten = Arc::clone(&self.0);
         in_background(move || write_once(&unwritten, &|| ())).await

@@ -41,7 +41,8 @@ pub(crate) async fn run(raft: Raft, peer_streams: PeerStreams, peers: Peers) {
     }
 }
 
-/// Ends the lease of the leader `lost` here once its process is known to have ended. Where that can not be seen, it ends by itself.
+/// Ends the lease of the leader `lost` here once its process is known to have ended. Where that can not be
+/// seen, it ends by itself.
 async fn end_lease(raft: &Raft, peers: &Peers, lost: u64, vote: Vote) {
     let address = raft.metrics().borrow_watched().membership_config.membership().get_node(&lost).cloned();
     let Some(address) = address else { return };
@@ -51,7 +52,8 @@ async fn end_lease(raft: &Raft, peers: &Peers, lost: u64, vote: Vote) {
     while Instant::now() < over_at {
         if timeout_at(over_at, peers.has_ended(&leader, lost_at)).await == Ok(true) {
             tracing::info!(leader = lost, "nobody listens at the leader's address; its lease is over");
-            // The engine ends a lease where a leader hands over, which this one would do if it could; to whom, the votes decide.
+            // The engine ends a lease where a leader hands over, which this one would do if it could; to
+            // whom, the votes decide.
             let _ = raft.handle_transfer_leader(TransferLeaderRequest::new(vote, lost, None)).await;
             return;
         }
@@ -76,8 +78,9 @@ async fn stand_for(raft: &Raft, peer_streams: &PeerStreams, peers: &Peers, lost:
     }
 }
 
-/// The vote that `lost` leads by, if this node follows it and may stand. The engine itself is asked: its metrics stay as they were while
-/// it writes its vote for itself to the disk, and whoever goes by them has it stand again, in another term, before that vote is counted.
+/// The vote that `lost` leads by, if this node follows it and may stand. The engine itself is asked: its
+/// metrics stay as they were while it writes its vote for itself to the disk, and whoever goes by them has it
+/// stand again, in another term, before that vote is counted.
 async fn orphaned(raft: &Raft, lost: u64) -> Option<Vote> {
     let (role, vote) = engine_state::look(raft, |state| (state.server_state, *state.vote_ref())).await?;
     let follows = role == ServerState::Follower && vote.committed && vote.leader_id.voted_for == lost;

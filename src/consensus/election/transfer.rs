@@ -15,8 +15,8 @@ use crate::consensus::types::Metrics;
 type Result<T> = std::result::Result<T, MembershipError>;
 
 impl Membership {
-    /// Makes another voter the leader: this one, or the one with the longest log. Gives the new leader. Who leads already
-    /// goes on: the request may be a retry.
+    /// Makes another voter the leader: this one, or the one with the longest log. Gives the new leader. Who
+    /// leads already goes on: the request may be a retry.
     pub(crate) async fn transfer(&self, to: Option<u64>) -> Result<Member> {
         let _changing = self.begin_change().await?;
         self.ensure_leader()?;
@@ -48,8 +48,8 @@ impl Membership {
         })
     }
 
-    /// Who is to lead. A leader that was just elected has not heard of everybody yet, so it listens for a moment before it says that there is
-    /// nobody.
+    /// Who is to lead. A leader that was just elected has not heard of everybody yet, so it listens for a
+    /// moment before it says that there is nobody.
     async fn wait_for_successor(&self, to: Option<u64>) -> Result<u64> {
         let (mut metrics, deadline) = (self.raft.metrics(), Instant::now() + self.timing.lease());
         loop {

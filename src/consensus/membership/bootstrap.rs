@@ -45,7 +45,8 @@ pub type RequestMembership = Arc<dyn Fn() -> BoxFuture<'static, Result<(), Strin
 /// What a node without data does.
 #[derive(Clone)]
 pub enum Bootstrap {
-    /// It founds a cluster with the nodes at these peer addresses, its own among them, in the same order everywhere.
+    /// It founds a cluster with the nodes at these peer addresses, its own among them, in the same order
+    /// everywhere.
     InitialCluster(Vec<String>),
     /// It asks to be taken in and waits until it is.
     Join(RequestMembership),
@@ -149,7 +150,8 @@ impl Bootstrapper<'_> {
             if let Ok(HelloReply { standing: standing @ PeerStanding::Member { .. }, .. }) =
                 self.hello(peer).await
             {
-                // A founding member becomes a member only after all were adopted, so this node was, or never will be.
+                // A founding member becomes a member only after all were adopted, so this node was, or never
+                // will be.
                 return if self.local.standing().is_some() { Ok(()) } else { Err(exists(peer, standing)) };
             }
             sleep(ASK_EVERY * 5).await;

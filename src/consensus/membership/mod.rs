@@ -83,14 +83,15 @@ pub(crate) struct Membership {
 }
 
 impl Membership {
-    /// Waits for a change that is about to end: a learner is listed a moment before the change that took it in is done, and who
-    /// sees it there may promote it at once.
+    /// Waits for a change that is about to end: a learner is listed a moment before the change that took it
+    /// in is done, and who sees it there may promote it at once.
     pub(crate) async fn begin_change(&self) -> Result<OwnedMutexGuard<()>> {
         let begun = timeout(CHANGE_BEGINS_WITHIN, Arc::clone(&self.changing).lock_owned()).await;
         begun.map_err(|_| MembershipConflict::InProgress.into())
     }
 
-    /// Takes the node at these addresses in, without a vote. Calling it again for the same node changes nothing.
+    /// Takes the node at these addresses in, without a vote. Calling it again for the same node changes
+    /// nothing.
     pub(crate) async fn add(&self, api_addr: &str, peer_addr: &str) -> Result<Member> {
         let _changing = self.begin_change().await?;
         self.ensure_leader()?;
@@ -124,8 +125,8 @@ impl Membership {
         Ok(Member::new(node_id, &address))
     }
 
-    /// Learners that nobody can reach any more, because a node with an empty directory has their address: they were lost on their way
-    /// to a vote. A voter is never dropped like this.
+    /// Learners that nobody can reach any more, because a node with an empty directory has their address:
+    /// they were lost on their way to a vote. A voter is never dropped like this.
     fn displaced_learners(&self, newcomer: &HelloReply) -> BTreeSet<u64> {
         let metrics = self.metrics();
         let membership = metrics.membership_config.membership();
@@ -142,7 +143,8 @@ impl Membership {
         }
     }
 
-    /// The member that the newcomer already is; an error if it can not become one, while all but `displaced` stay.
+    /// The member that the newcomer already is; an error if it can not become one, while all but `displaced`
+    /// stay.
     fn known(&self, newcomer: &HelloReply, displaced: &BTreeSet<u64>) -> Result<Option<Member>> {
         let metrics = self.metrics();
         let address = &newcomer.address;
@@ -201,7 +203,8 @@ impl Membership {
         MembershipConflict::NewNode { address: address.peer_addr.clone(), reason: reason.to_owned() }.into()
     }
 
-    /// Gives a learner a vote, once it has received the log. A member that has one keeps it: the request may be a retry.
+    /// Gives a learner a vote, once it has received the log. A member that has one keeps it: the request may
+    /// be a retry.
     pub(crate) async fn promote(&self, node_id: u64) -> Result<Member> {
         let _changing = self.begin_change().await?;
         self.ensure_leader()?;
@@ -210,7 +213,8 @@ impl Membership {
         let address = membership.get_node(&node_id).ok_or(MembershipError::UnknownMember(node_id))?;
         if membership.voter_ids().all(|voter| voter != node_id) {
             self.wait_until_caught_up(node_id).await?;
-            // With a vote it counts for the quorum, also if it has died meanwhile, and then nobody could take the vote back.
+            // With a vote it counts for the quorum, also if it has died meanwhile, and then nobody could take
+            // the vote back.
             self.check_answers(node_id, address).await?;
             self.check_quorum_of(membership.voter_ids().chain([node_id]).collect()).await?;
         }
@@ -275,7 +279,8 @@ impl Membership {
         self.greet(&target).await.map_err(|_| MembershipConflict::Silent(node_id).into())
     }
 
-    /// Asks a member whether it is there. Whoever has its address answers, also with another directory, and is another node then.
+    /// Asks a member whether it is there. Whoever has its address answers, also with another directory, and
+    /// is another node then.
     pub(crate) async fn greet(&self, member: &Target) -> std::result::Result<(), CallError> {
         match self.peers.call(member, &Request::Hello, VOTER_WITHIN).await? {
             Reply::Hello(hello) if hello.address.incarnation == member.address.incarnation => Ok(()),
@@ -283,7 +288,8 @@ impl Membership {
         }
     }
 
-    /// Asks all who would be the voters whether they answer now, and refuses a change after which they would be no quorum.
+    /// Asks all who would be the voters whether they answer now, and refuses a change after which they would
+    /// be no quorum.
     async fn check_quorum_of(&self, left: BTreeSet<u64>) -> Result<()> {
         let metrics = self.metrics();
         let membership = metrics.membership_config.membership();

@@ -1,8 +1,8 @@
 //! Members that run at new addresses with their old data directories.
 //!
-//! A moved server announces itself to its peers. Each peer uses the new address at once, so that an election works
-//! although all servers have moved, and the leader writes it into the membership. Raft's safety does not depend on
-//! addresses, because every message names the node and the data directory that it is meant for.
+//! A moved server announces itself to its peers. Each peer uses the new address at once, so that an election
+//! works although all servers have moved, and the leader writes it into the membership. Raft's safety does
+//! not depend on addresses, because every message names the node and the data directory that it is meant for.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -53,8 +53,8 @@ impl Membership {
         join_all(asked).await.into_iter().collect()
     }
 
-    /// Refuses a new node that does not support the cluster's level. Call it after a write of this change has been
-    /// applied: only then does the replica show every finalization that came before.
+    /// Refuses a new node that does not support the cluster's level. Call it after a write of this change has
+    /// been applied: only then does the replica show every finalization that came before.
     pub(super) async fn check_supports_level(&self, target: &Target) -> Result<()> {
         let level = self.replica.read().feature_level();
         if level == FeatureLevel::ONE {

@@ -16,9 +16,9 @@ use crate::consensus::status::Member;
 use crate::consensus::types::NodeAddress;
 
 impl Membership {
-    /// Gives the learner `node_id` the vote of `old_id`, which is none any more from then on. The old one may have been removed
-    /// already: then its place is free as long as the number of voters is even. Who has the place keeps it: the request may
-    /// be a retry.
+    /// Gives the learner `node_id` the vote of `old_id`, which is none any more from then on. The old one may
+    /// have been removed already: then its place is free as long as the number of voters is even. Who has the
+    /// place keeps it: the request may be a retry.
     pub(crate) async fn replace(&self, node_id: u64, old_id: u64) -> Result<Member, MembershipError> {
         let _changing = self.begin_change().await?;
         self.ensure_leader()?;
@@ -77,7 +77,8 @@ impl Membership {
     }
 }
 
-/// Whether the member itself has answered, be it that it has no time; another directory at its address has not.
+/// Whether the member itself has answered, be it that it has no time; another directory at its address has
+/// not.
 fn is_there(answer: &Result<(), CallError>) -> bool {
     matches!(answer, Ok(_) | Err(CallError::Refused(Refusal::Busy | Refusal::NotReady)))
 }

@@ -42,7 +42,8 @@ pub(crate) async fn watch(
     }
 }
 
-/// The reason to end, if this node has acknowledged more to `leader` in the term that it is in than its log has.
+/// The reason to end, if this node has acknowledged more to `leader` in the term that it is in than its log
+/// has.
 async fn lost_entries(raft: &Raft, peers: &Peers, leader: u64) -> Option<StopReason> {
     let address = raft.metrics().borrow_watched().membership_config.membership().get_node(&leader).cloned();
     let target = Target { node_id: leader, address: address? };

@@ -10,7 +10,8 @@ use std::collections::{BTreeSet, HashMap};
 
 use crate::storage::{LogEntry, Salvage, SalvagedEntry, Snapshot, StorageError};
 
-/// Term and index: of two logs the one that ends higher in this order is more up to date (Raft, section 5.4.1).
+/// Term and index: of two logs the one that ends higher in this order is more up to date (Raft, section
+/// 5.4.1).
 pub(crate) type Place = (u64, u64);
 
 /// What a directory has.
@@ -52,7 +53,8 @@ pub(crate) fn join(left: &[impl LogSource]) -> Result<MergedLog, StorageError> {
     let entries = entries_of(left)?;
     let ends = left.iter().filter_map(|left| left.remains().last.map(|(index, term)| (term, index)));
     let end = ends.max();
-    // Where that can not be had, any entry or snapshot before it may be the best that is left. Entries behind it were cut off once.
+    // Where that can not be had, any entry or snapshot before it may be the best that is left. Entries behind
+    // it were cut off once.
     let mut places: BTreeSet<Place> = entries.keys().copied().chain(end).collect();
     places.extend(left.iter().flat_map(LogSource::snapshots));
     let cut_off = end.map_or_else(BTreeSet::new, |(term, index)| places.split_off(&(term, index + 1)));
@@ -133,7 +135,8 @@ impl<L: LogSource> Walk<'_, L> {
         Ok(Ok(MergedLog { snapshot, entries, last: end, gap: None }))
     }
 
-    /// A leader only adds to its log, so before an entry of its term comes the one that it has put there, if it has.
+    /// A leader only adds to its log, so before an entry of its term comes the one that it has put there, if
+    /// it has.
     fn added_before(&self, term: u64, index: u64) -> Result<Option<u64>, StorageError> {
         let is_there = self.entries.contains_key(&(term, index)) || self.snapshot((term, index))?.is_some();
         Ok(is_there.then_some(term))

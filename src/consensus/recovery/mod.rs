@@ -41,11 +41,13 @@ pub struct Recovery {
     pub voters: BTreeMap<u64, String>,
     /// The former cluster.
     pub former_cluster_id: Uuid,
-    /// The restore epoch of the last cluster that was begun from the same logs before, if one was: what that has acknowledged is lost.
+    /// The restore epoch of the last cluster that was begun from the same logs before, if one was: what that
+    /// has acknowledged is lost.
     pub dropped_epoch: Option<u64>,
     /// The new one.
     pub cluster_id: Uuid,
-    /// How often the cluster was restored or recovered, this time included: the upper bits of new fencing tokens.
+    /// How often the cluster was restored or recovered, this time included: the upper bits of new fencing
+    /// tokens.
     pub restore_epoch: u64,
     /// The last entry that was taken.
     pub last_log_index: u64,

@@ -20,7 +20,8 @@ pub struct RecoveryPlan {
     pub although_quorum: bool,
     /// Go on although the log that can be had may lack what was acknowledged.
     pub although_incomplete: bool,
-    /// Go on although a new cluster was begun from these logs before, and lose what that one has acknowledged.
+    /// Go on although a new cluster was begun from these logs before, and lose what that one has
+    /// acknowledged.
     pub although_recovered: bool,
     /// The wall clock of this moment.
     pub begun_at: LogicalTime,

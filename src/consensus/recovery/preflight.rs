@@ -24,8 +24,9 @@ pub enum ProbeResult {
 /// Who answers at this API address; `None` for nobody, or nothing that could be a server.
 pub type Probe<'a> = &'a dyn Fn(&str) -> Option<ProbeResult>;
 
-/// The restore epoch of the last cluster that was begun in the place of this one, if one was. Whether that has served can not be told from here:
-/// its directory may have been moved to another machine, and what it has acknowledged is in none of the old logs.
+/// The restore epoch of the last cluster that was begun in the place of this one, if one was. Whether that
+/// has served can not be told from here: its directory may have been moved to another machine, and what it
+/// has acknowledged is in none of the old logs.
 pub(crate) fn check_succession(plan: &RecoveryPlan, opened: &[Opened]) -> Result<Option<u64>, RecoveryError> {
     let begun = opened.iter().filter_map(|opened| Some((opened.successor_epoch?, &opened.survivor.path)));
     match begun.max() {
@@ -76,8 +77,9 @@ pub(crate) fn check_end(
     }
 }
 
-/// Refuses while a server can be reached where a former member was. A former member may have a majority on the other side of a partition;
-/// a server of another cluster may be of the one that was begun in the place of this one, and that is told first.
+/// Refuses while a server can be reached where a former member was. A former member may have a majority on
+/// the other side of a partition; a server of another cluster may be of the one that was begun in the place
+/// of this one, and that is told first.
 pub(crate) fn check_silence(
     voters: &BTreeMap<u64, String>,
     former: Uuid,

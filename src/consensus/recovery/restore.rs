@@ -10,7 +10,8 @@ use super::{one_log, voters_of};
 use crate::consensus::errors::RecoveryError;
 use crate::replica::Replica;
 
-/// Makes the directory of a new cluster from `backup`, in a restore epoch above `used_epoch`, and gives its state. Blocks.
+/// Makes the directory of a new cluster from `backup`, in a restore epoch above `used_epoch`, and gives its
+/// state. Blocks.
 pub(crate) fn restore(
     plan: &RecoveryPlan,
     backup: &Replica,

@@ -96,7 +96,8 @@ pub(crate) fn fresh_id(fresh: &RandomSource) -> Uuid {
     uuid::Builder::from_random_bytes(Uuid::from_u64_pair(high, low).into_bytes()).into_uuid()
 }
 
-/// Opening checks all that a starting server checks. A directory that does not exist must not be created here.
+/// Opening checks all that a starting server checks. A directory that does not exist must not be created
+/// here.
 pub(crate) fn open(path: &Path, fresh: &RandomSource) -> Result<Opened, RecoveryError> {
     if !path.is_dir() {
         return Err(RecoveryError::NoMember(path.to_owned()));

@@ -28,8 +28,8 @@ use crate::replica::RECORD_FORMAT;
 
 /// Answers that are sent together if they are ready together.
 const BATCH_MAX: usize = 64;
-/// How long a leader waits to hear that only a later release can apply what it sends: its engine sends it again at once, and nothing
-/// but an upgrade helps. Less than the time in which an answer is due.
+/// How long a leader waits to hear that only a later release can apply what it sends: its engine sends it
+/// again at once, and nothing but an upgrade helps. Less than the time in which an answer is due.
 const UPGRADE_WAIT: Duration = Duration::from_secs(1);
 
 /// Why entries do not reach the engine.
@@ -100,8 +100,9 @@ async fn relay_all(
 ) -> Result<bool, ConnectionError> {
     // An engine that has stopped says so at the first request.
     let known = engine_state::look(raft, |state| state.log_ids.last().map(|last| last.index)).await.flatten();
-    // What the log has already goes in alone: the engine puts a note about it off until earlier writes are done, and a request
-    // with newer entries would overtake the note, which the engine's own checks take for a fault.
+    // What the log has already goes in alone: the engine puts a note about it off until earlier writes are
+    // done, and a request with newer entries would overtake the note, which the engine's own checks take for
+    // a fault.
     while let Some(request) = requests.next().await {
         let is_new = last_index(&request) > known;
         let input = stream::once(std::future::ready(request));
@@ -168,8 +169,9 @@ fn admit(append: AppendRequest) -> Result<AppendEntriesRequest<TypeConfig>, Unfi
     Ok(append)
 }
 
-/// Whether a leader can have sent this: each entry follows the one before it, in a term that can follow, and holds a whole
-/// envelope; and whether this release can read that. What is in the envelope is checked when it is applied.
+/// Whether a leader can have sent this: each entry follows the one before it, in a term that can follow, and
+/// holds a whole envelope; and whether this release can read that. What is in the envelope is checked when it
+/// is applied.
 fn check(append: &AppendEntriesRequest<TypeConfig>) -> Result<(), Unfit> {
     let mut before = append.prev_log_id;
     for entry in &append.entries {

@@ -23,8 +23,8 @@ use crate::consensus::types::TypeConfig;
 
 /// Requests that may be unanswered.
 const IN_FLIGHT_MAX: usize = 64;
-/// How long the news of what is committed waits for entries to go with. Under load they go together: a message, an answer and the
-/// threads that wake for them cost both sides more than the news.
+/// How long the news of what is committed waits for entries to go with. Under load they go together: a
+/// message, an answer and the threads that wake for them cost both sides more than the news.
 const NEWS_WAIT: Duration = Duration::from_millis(5);
 /// Answers of given-up heartbeats that a connection may owe and still be used.
 const OWED_MAX: usize = 16;
@@ -104,7 +104,8 @@ impl<S> AppendStream<S> {
         self.deadline.as_mut().reset(at);
     }
 
-    /// Takes the answer to the oldest request. Nothing comes of it where the answer to a later one is to stand for both.
+    /// Takes the answer to the oldest request. Nothing comes of it where the answer to a later one is to
+    /// stand for both.
     fn take_answer(&mut self, reply: Reply) -> Result<Option<AppendReply>, CallError> {
         let Reply::Append(reply) = self.peers.checked(&self.target, reply)? else {
             return Err(CallError::Unexpected);
@@ -119,9 +120,10 @@ impl<S> AppendStream<S> {
         Ok((!is_accepted || !self.would_pass_for_recent(&sent)).then_some(reply))
     }
 
-    /// The engine dates an answer by the newest request that ends at the same entry, and news of what is committed do. An answer that is too
-    /// late for a lease would give one that way: just long enough to begin another session, so that a leader that can serve nobody is never
-    /// silent and never replaced. Where entries follow, the leader does serve, and what they wait for must not be held up.
+    /// The engine dates an answer by the newest request that ends at the same entry, and news of what is
+    /// committed do. An answer that is too late for a lease would give one that way: just long enough to
+    /// begin another session, so that a leader that can serve nobody is never silent and never replaced.
+    /// Where entries follow, the leader does serve, and what they wait for must not be held up.
     fn would_pass_for_recent(&self, answered: &Sent) -> bool {
         let is_followed = self.news.is_some() || !self.in_flight.is_empty();
         is_followed
@@ -269,8 +271,8 @@ impl<S> Drop for AppendStream<S> {
     fn drop(&mut self) {
         let Some(mut connection) = self.connection.take() else { return };
         let is_finished = self.input.is_none() && self.in_flight.is_empty();
-        // A heartbeat that is given up after its interval leaves its answer owed; tearing the connection down for it
-        // would make a slow follower slower.
+        // A heartbeat that is given up after its interval leaves its answer owed; tearing the connection down
+        // for it would make a slow follower slower.
         let is_heartbeat =
             self.purpose == Purpose::Heartbeat && connection.owed.len() + self.in_flight.len() <= OWED_MAX;
         if is_finished || is_heartbeat {

@@ -131,7 +131,8 @@ impl Peers {
         self.shared.removed.subscribe()
     }
 
-    /// The last member at whose address this node was refused because a node of another cluster is there. Changes with each refusal.
+    /// The last member at whose address this node was refused because a node of another cluster is there.
+    /// Changes with each refusal.
     pub(crate) fn estranged(&self) -> watch::Receiver<Option<Target>> {
         self.shared.estranged.subscribe()
     }
@@ -184,15 +185,16 @@ impl Peers {
         self.idle().retain(|(kept_for, _), _| *kept_for != node_id);
     }
 
-    /// Whether the peer's machine refuses connections to its port, which shows that its process has ended. Uses no DNS answer from
-    /// before `since`. Takes at most one heartbeat interval.
+    /// Whether the peer's machine refuses connections to its port, which shows that its process has ended.
+    /// Uses no DNS answer from before `since`. Takes at most one heartbeat interval.
     pub(crate) async fn has_ended(&self, target: &Target, since: Instant) -> bool {
         let address = self.peer_addr(target);
         let refused = self.shared.dialer.is_refused(&address, since);
         timeout(Duration::from_millis(self.timing().heartbeat_ms), refused).await == Ok(true)
     }
 
-    /// Sends one request and waits for its answer. A kept connection that turns out to be dead is replaced once.
+    /// Sends one request and waits for its answer. A kept connection that turns out to be dead is replaced
+    /// once.
     pub(crate) async fn call(
         &self,
         target: &Target,
@@ -273,7 +275,8 @@ impl Peers {
         }
         let (peer, address) = (target.node_id, &target.address);
         if refusal == Refusal::NotReady {
-            // So it is whenever a cluster is founded or a member starts; the peer's `/readyz` says what it waits for.
+            // So it is whenever a cluster is founded or a member starts; the peer's `/readyz` says what it
+            // waits for.
             tracing::info!(peer, %address, "a peer is still starting");
         } else {
             tracing::warn!(peer, %address, %refusal, "a peer refuses this node");
@@ -308,7 +311,8 @@ async fn connect(dialer: &Dialer, address: &str, within: Duration) -> Result<Con
     }
 }
 
-/// Asks a node that is known by its address only, over a connection of its own. `within` starts after the DNS lookup.
+/// Asks a node that is known by its address only, over a connection of its own. `within` starts after the DNS
+/// lookup.
 pub(crate) async fn ask_address(
     dialer: &Dialer,
     address: &str,

@@ -49,7 +49,8 @@ impl From<io::Error> for ConnectionError {
 /// A connection, from either side.
 pub(crate) struct Connection {
     pub(crate) frames: Frames,
-    /// When heartbeats were sent that nobody waits for any more, and that the other side still owes an answer to.
+    /// When heartbeats were sent that nobody waits for any more, and that the other side still owes an answer
+    /// to.
     pub(crate) owed: VecDeque<Instant>,
     /// When the newest of those was sent that the other side has accepted after all, until somebody takes it.
     pub(crate) accepted_late: Option<Instant>,
@@ -131,8 +132,8 @@ fn open<T: DeserializeOwned>(format: codec::Format, message: &BytesMut) -> Resul
     codec::open(format, message).map_err(ConnectionError::Unreadable)
 }
 
-/// Whether these bytes are the content of a request or of an answer, for `fuzz/`. One that is must read the same after it
-/// was sent on.
+/// Whether these bytes are the content of a request or of an answer, for `fuzz/`. One that is must read the
+/// same after it was sent on.
 #[cfg(fuzzing)]
 pub fn is_peer_message(content: &[u8]) -> bool {
     fn is<T: Serialize + DeserializeOwned>(format: codec::Format, content: &[u8]) -> bool {

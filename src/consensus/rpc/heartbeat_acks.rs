@@ -31,8 +31,8 @@ impl HeartbeatAcks {
         });
     }
 
-    /// Waits until a majority in each of these sets of voters has accepted a heartbeat that was sent after `since`. Node `own` follows
-    /// itself.
+    /// Waits until a majority in each of these sets of voters has accepted a heartbeat that was sent after
+    /// `since`. Node `own` follows itself.
     pub(crate) async fn by_majorities(&self, voters: &[BTreeSet<u64>], own: u64, since: Instant) {
         let is_proved = |newest: &BTreeMap<u64, Instant>| {
             let follows = |voter: &u64| *voter == own || newest.get(voter).is_some_and(|at| *at >= since);

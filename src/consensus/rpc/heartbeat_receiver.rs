@@ -43,7 +43,8 @@ pub(crate) async fn answer(raft: &Raft, heartbeat: AppendRequest) -> Result<Appe
     let (vote, matching) = (heartbeat.vote, heartbeat.prev_log_id);
     let mut answered = pin!(maybe_done(raft.append_entries(heartbeat)));
     let mut asked = pin!(engine_state::look(raft, |state| *state.vote_ref()));
-    // The engine takes both in the order in which they are first polled: once it tells its vote, it has looked at the heartbeat.
+    // The engine takes both in the order in which they are first polled: once it tells its vote, it has
+    // looked at the heartbeat.
     let vote_after = poll_fn(|context| {
         let _ = answered.as_mut().poll(context);
         asked.as_mut().poll(context)

@@ -22,8 +22,9 @@ impl LogRetention {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&node_id);
     }
 
-    /// Up to where the log may go, of the entries up to `wanted`. `matched` says which entry each follower is known to have; who is not
-    /// there needs nothing, and neither does anybody who has come as far as `wanted`.
+    /// Up to where the log may go, of the entries up to `wanted`. `matched` says which entry each follower is
+    /// known to have; who is not there needs nothing, and neither does anybody who has come as far as
+    /// `wanted`.
     pub(crate) fn purgeable(&self, wanted: u64, matched: &BTreeMap<u64, Option<u64>>) -> u64 {
         let mut members = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         members.retain(|node_id, index| {

@@ -79,7 +79,8 @@ pub(crate) enum Request {
     Removed,
     /// Is the leader still heard? Without entries, and answered before anything is written.
     Heartbeat(AppendRequest),
-    /// What have you applied up to this revision? Costs nothing, where a report takes a hash of the whole state.
+    /// What have you applied up to this revision? Costs nothing, where a report takes a hash of the whole
+    /// state.
     Chain(Revision),
     /// What have I acknowledged to you as leader?
     Acknowledged,

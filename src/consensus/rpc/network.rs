@@ -29,11 +29,13 @@ use crate::consensus::adapter::state_machine::SnapshotBody;
 use crate::consensus::snapshot::sender;
 use crate::consensus::types::{NodeAddress, Snapshot, TypeConfig, Vote};
 
-/// A peer that has refused a snapshot would refuse it again; the next try finds the newest one, which may be another.
+/// A peer that has refused a snapshot would refuse it again; the next try finds the newest one, which may be
+/// another.
 const REFUSED_SNAPSHOT_AGAIN: Duration = Duration::from_secs(5);
 /// A peer that was not ready, or to which the connection broke, may fail again at once.
 const FAILED_SNAPSHOT_AGAIN: Duration = Duration::from_secs(1);
-/// How often to see whether a peer that needs a snapshot is back, in pauses between two tries of anything else.
+/// How often to see whether a peer that needs a snapshot is back, in pauses between two tries of anything
+/// else.
 const RETRIES_PER_LOOK: u32 = 5;
 
 type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
@@ -118,9 +120,9 @@ impl NetVote<TypeConfig> for Network {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
-        // All the time that the engine gives. Who votes follows the former leader no more, and if the answer is not waited for, the next
-        // try takes another term. A pre-vote gets less: where its answer is only just in time, that of a vote, which is written to a disk
-        // first, would be late.
+        // All the time that the engine gives. Who votes follows the former leader no more, and if the answer
+        // is not waited for, the next try takes another term. A pre-vote gets less: where its answer is only
+        // just in time, that of a vote, which is written to a disk first, would be late.
         match self.call(&Request::Vote(rpc.into()), option.hard_ttl(), RPCTypes::Vote).await? {
             Reply::Vote(response) => Ok(response.into()),
             _ => Err(self.rpc_error(&CallError::Unexpected, RPCTypes::Vote)),
@@ -167,7 +169,8 @@ impl NetStreamAppend<TypeConfig> for Network {
             let (connection, _) = match opened {
                 Ok(opened) => opened,
                 Err(error) => {
-                    // The engine backs off only between requests of a stream, and this one never asks for a request.
+                    // The engine backs off only between requests of a stream, and this one never asks for a
+                    // request.
                     tokio::time::sleep(self.peers.timing().retry()).await;
                     return Err(self.rpc_error(&error, RPCTypes::AppendEntries));
                 }

@@ -34,7 +34,8 @@ use crate::replica::Replica;
 use crate::storage::SpaceState;
 use crate::tls::{PeerCertificate, ServerTls};
 
-/// Connections to the peer port that may be open. Beyond it, one on which nobody has spoken as a member yet makes room.
+/// Connections to the peer port that may be open. Beyond it, one on which nobody has spoken as a member yet
+/// makes room.
 pub const PEER_CONNECTIONS_MAX: usize = 512;
 /// A connection whose first message does not come is closed.
 const FIRST_MESSAGE_WITHIN: Duration = Duration::from_secs(10);
@@ -110,7 +111,8 @@ impl Server {
         self.suspicions.subscribe()
     }
 
-    /// Accepts connections until the listener fails, which ends the node. Dropping the future closes them all.
+    /// Accepts connections until the listener fails, which ends the node. Dropping the future closes them
+    /// all.
     pub(crate) async fn run(self: Arc<Self>, mut listener: Box<dyn PeerListener>) -> std::io::Error {
         let (mut connections, mut handshakes) = (JoinSet::new(), HandshakeLimit::default());
         loop {
@@ -222,7 +224,8 @@ impl Server {
         }
     }
 
-    /// A member's certificate must be valid for its peer address. A sender that is not known here yet has only the cluster checked.
+    /// A member's certificate must be valid for its peer address. A sender that is not known here yet has
+    /// only the cluster checked.
     fn check_certificate(
         &self,
         certificate: Option<&PeerCertificate>,
@@ -256,7 +259,8 @@ impl Server {
         Reply::Failed(error.to_string())
     }
 
-    /// Whether the request is meant for this node and comes from where it says. Gives the engine for those that need it.
+    /// Whether the request is meant for this node and comes from where it says. Gives the engine for those
+    /// that need it.
     fn admit(&self, addresses: &Addresses, request: &Request) -> Result<Option<Raft>, Refusal> {
         let me = self.local.endpoint();
         match request {
@@ -340,7 +344,8 @@ impl Server {
     }
 }
 
-/// A sender that the membership knows must have the data directory that joined, and one that was removed must learn it.
+/// A sender that the membership knows must have the data directory that joined, and one that was removed must
+/// learn it.
 fn check_sender(raft: &Raft, addresses: &Addresses, request: &Request) -> Result<(), Refusal> {
     let from = addresses.from;
     let metrics = raft.metrics();
@@ -354,9 +359,10 @@ fn check_sender(raft: &Raft, addresses: &Addresses, request: &Request) -> Result
         Request::Vote(vote) | Request::PreVote(vote) => vote.last_log_id.map(Into::into),
         _ => return Ok(()),
     };
-    // Who was made a voter later than what is known here to be committed has the entry that did it, and so a later last entry
-    // (in the order of the log: term, then index). Whose last entry is not later and who is no member now was one before. The
-    // index alone does not tell: what a deposed leader added to its log may reach further than what was committed since.
+    // Who was made a voter later than what is known here to be committed has the entry that did it, and so a
+    // later last entry (in the order of the log: term, then index). Whose last entry is not later and who is
+    // no member now was one before. The index alone does not tell: what a deposed leader added to its log may
+    // reach further than what was committed since.
     let committed = &metrics.committed_membership_config;
     let is_member = committed.membership().get_node(&from.node_id).is_some();
     let known: Option<LogId> = metrics.local_committed.max(*committed.log_id());

@@ -1,7 +1,7 @@
 //! Raft's values as they appear in peer messages, with conversions from and to openraft's types.
 //!
-//! openraft changes the serialized form of its types between releases. These types keep the form of the first release of
-//! Slotkeeper, so servers of different releases can form one cluster.
+//! openraft changes the serialized form of its types between releases. These types keep the form of the first
+//! release of Slotkeeper, so servers of different releases can form one cluster.
 //!
 //! - The encoding is positional: fields and variants keep their order.
 //! - Conversions move entry payloads and never copy them.
@@ -168,9 +168,10 @@ impl TryFrom<AppendRequest> for raft::AppendEntriesRequest<TypeConfig> {
 
 /// Drops a commit position that the leader of `vote` cannot know.
 ///
-/// A replication stream of openraft that outlives its leadership can send its old vote with the commit position of a later
-/// term. The follower would then commit entries that the later leader has replaced. The sender filters to protect followers
-/// of the first release, and the receiver filters to protect itself from leaders of that release.
+/// A replication stream of openraft that outlives its leadership can send its old vote with the commit
+/// position of a later term. The follower would then commit entries that the later leader has replaced. The
+/// sender filters to protect followers of the first release, and the receiver filters to protect itself from
+/// leaders of that release.
 fn known_commit(vote: Vote, leader_commit: Option<LogId>) -> Option<LogId> {
     leader_commit.filter(|commit| commit.term <= vote.term)
 }

@@ -25,11 +25,12 @@ const LOOK_EVERY: Duration = Duration::from_millis(10);
 const IDLE_PAUSE: Duration = Duration::from_millis(100);
 /// Looks after which a snapshot that was asked for is asked for again.
 const LOOKS_MAX: u32 = 100;
-/// Bytes of entries behind the newest snapshot that call for another one, however few they are and however large it is. The entries
-/// between the two snapshots, in memory too, can be as many again, and sled keeps most of them a second time.
+/// Bytes of entries behind the newest snapshot that call for another one, however few they are and however
+/// large it is. The entries between the two snapshots, in memory too, can be as many again, and sled keeps
+/// most of them a second time.
 const LOG_BYTES_MAX: u64 = 24 << 20;
-/// The same for each slot that is held, where that is more. A snapshot costs in proportion to the slots: with a bound that does not grow with
-/// them, a large fleet would do nothing but write one after the other.
+/// The same for each slot that is held, where that is more. A snapshot costs in proportion to the slots: with
+/// a bound that does not grow with them, a large fleet would do nothing but write one after the other.
 const LOG_BYTES_PER_SLOT: u64 = 64;
 /// Bytes of entries in memory beyond which a member that was sent a snapshot has to take a newer one.
 const KEPT_BYTES_MAX: u64 = 256 << 20;
@@ -56,7 +57,8 @@ struct Behind {
 }
 
 impl SnapshotPolicy {
-    /// Asks for snapshots of `replica` until the engine ends, and keeps the log for those who are `log_retention`.
+    /// Asks for snapshots of `replica` until the engine ends, and keeps the log for those who are
+    /// `log_retention`.
     pub(crate) async fn run(self, replica: Replica, log_retention: LogRetention) {
         let mut known = self.newest();
         loop {
@@ -143,8 +145,8 @@ impl Behind {
         Self { entries: last.saturating_sub(newest), bytes }
     }
 
-    /// All members have the same log and would come to the same point at once. So each counts a little less than there is, up to a
-    /// fifth, by its own measure.
+    /// All members have the same log and would come to the same point at once. So each counts a little less
+    /// than there is, up to a fifth, by its own measure.
     fn as_counted_by(self, node_id: u64) -> Self {
         let counted = |amount: u64| amount - amount / 20 * (node_id % 5);
         Self { entries: counted(self.entries), bytes: counted(self.bytes) }

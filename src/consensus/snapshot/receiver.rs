@@ -77,15 +77,17 @@ pub(crate) async fn receive(
         .map_or_else(Reply::Failed, |vote| Reply::Snapshot(vote.into())))
 }
 
-/// Installs the snapshot and returns this node's vote, once everything that the snapshot covers is durable here.
+/// Installs the snapshot and returns this node's vote, once everything that the snapshot covers is durable
+/// here.
 async fn install(raft: &Raft, vote: Vote, snapshot: Snapshot) -> Result<Vote, String> {
     let prev_log_id = snapshot.meta.last_log_id;
     let response = raft.install_full_snapshot(vote, snapshot).await.map_err(|error| error.to_string())?;
     if response.vote != vote {
         return Ok(response.vote);
     }
-    // openraft skips a snapshot that ends within the committed log, and answers at once although that log may not be
-    // flushed. The leader would count those entries as durable. The answer to an empty append waits for the flush.
+    // openraft skips a snapshot that ends within the committed log, and answers at once although that log may
+    // not be flushed. The leader would count those entries as durable. The answer to an empty append waits
+    // for the flush.
     let flush = AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit: None };
     match raft.append_entries(flush).await.map_err(|error| error.to_string())? {
         AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_) => Ok(vote),
@@ -100,8 +102,8 @@ fn committed(raft: &Raft) -> Option<LogId> {
     metrics.local_committed.max(metrics.last_applied)
 }
 
-/// The engine ends the process over a snapshot that its own sender's vote can not have made, or that contradicts what is
-/// committed; better not to show it one.
+/// The engine ends the process over a snapshot that its own sender's vote can not have made, or that
+/// contradicts what is committed; better not to show it one.
 fn check(begin: &Announced, committed: Option<LogId>) -> Result<(), String> {
     if begin.body_bytes > LARGEST_DECODABLE_BYTES as u64 {
         return Err(format!("a snapshot of {} bytes is more than can be read", begin.body_bytes));
@@ -117,8 +119,9 @@ fn check(begin: &Announced, committed: Option<LogId>) -> Result<(), String> {
     }
 }
 
-/// A snapshot that reaches further than what is committed here can hold no state from before `revision`, which was applied
-/// when the snapshot began to arrive. One that does not reach further is put aside by the engine, whatever it holds.
+/// A snapshot that reaches further than what is committed here can hold no state from before `revision`,
+/// which was applied when the snapshot began to arrive. One that does not reach further is put aside by the
+/// engine, whatever it holds.
 fn check_age(
     raft: &Raft,
     begin: &Announced,
@@ -155,7 +158,8 @@ fn refuse(
     Reply::Refused(refusal)
 }
 
-/// Addresses for what is announced, which take memory only as it arrives. A body that grows is copied into new pages each time it doubles.
+/// Addresses for what is announced, which take memory only as it arrives. A body that grows is copied into
+/// new pages each time it doubles.
 fn room_for(body_bytes: u64) -> Vec<u8> {
     let mut body = Vec::new();
     // Where there are not as many it grows all the same; the announcement may be wrong.

@@ -16,12 +16,13 @@ use crate::consensus::types::{SnapshotMeta, Vote};
 /// Bytes of one piece. Each has a time limit, and a slow link must be able to keep it.
 const PIECE_BYTES: usize = 128 << 10;
 
-/// How long the receiver may take to open, store and install a snapshot: this, and a second for each so many bytes. One that dies
-/// meanwhile closes the connection.
+/// How long the receiver may take to open, store and install a snapshot: this, and a second for each so many
+/// bytes. One that dies meanwhile closes the connection.
 const INSTALLED_WITHIN: Duration = Duration::from_secs(60);
 const BYTES_PER_SECOND_LEAST: usize = 4 << 20;
 
-/// Sends the snapshot under the leader's vote and gives the receiver's vote. Each step of sending has `within` to finish.
+/// Sends the snapshot under the leader's vote and gives the receiver's vote. Each step of sending has
+/// `within` to finish.
 pub(crate) async fn send(
     peers: &Peers,
     target: &Target,

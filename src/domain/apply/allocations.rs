@@ -44,8 +44,8 @@ impl Transaction<'_> {
         Ok(Reply::Allocated { allocations, missing, reasons: reasons.clone() })
     }
 
-    /// Ends what the job holds among `allocations`. What ended before counts as released, so that a retry without a key
-    /// gets the same answer; also what is so old that its end is forgotten.
+    /// Ends what the job holds among `allocations`. What ended before counts as released, so that a retry
+    /// without a key gets the same answer; also what is so old that its end is forgotten.
     pub(super) fn release(&mut self, id: &JobId, allocations: &[AllocationId]) -> Result<Reply, Rejection> {
         check_length("allocation_ids", allocations.len(), limits::ALLOCATIONS_PER_REQUEST_MAX)?;
         let job = self.state.jobs.get(id).ok_or_else(|| Rejection::UnknownJob(id.clone()))?;

@@ -73,8 +73,8 @@ impl Transaction<'_> {
         Ok(Reply::Election(ElectionReply::Standing { term: elections.term(name), holder }))
     }
 
-    /// Takes the elections away from the process of an allocation that has ended. Only an exit proves that the process
-    /// no longer relies on its leases; in any other case they are revoked and have to run out.
+    /// Takes the elections away from the process of an allocation that has ended. Only an exit proves that
+    /// the process no longer relies on its leases; in any other case they are revoked and have to run out.
     pub(super) fn end_bound_leases(&mut self, allocation: AllocationId, has_exited: bool) {
         if self.state.elections().bound.is_empty() {
             return;

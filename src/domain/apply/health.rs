@@ -1,4 +1,5 @@
-//! Applies what is known of a TaskManager's health: missed heartbeats, flapping, stuck slots and the end of a drain.
+//! Applies what is known of a TaskManager's health: missed heartbeats, flapping, stuck slots and the end of a
+//! drain.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +20,8 @@ const FLAPS_MIN: u32 = 3;
 const HOLD_BACK_MS: u64 = 10_000;
 const HOLD_BACK_MAX_MS: u64 = 300_000;
 
-/// What a new registration inherits from `known`, which it replaces at `now`. `lost_work`: a restart has just ended slots.
+/// What a new registration inherits from `known`, which it replaces at `now`. `lost_work`: a restart has just
+/// ended slots.
 pub(super) fn inherited_status(
     known: &TaskManager,
     is_new_session: bool,
@@ -148,7 +150,8 @@ impl Transaction<'_> {
         Ok(Reply::Done)
     }
 
-    /// Withholds the reported slots. Unconfirmed grants that need their indexes or resources can not start, and end.
+    /// Withholds the reported slots. Unconfirmed grants that need their indexes or resources can not start,
+    /// and end.
     pub(super) fn report_stuck(
         &mut self,
         id: &TaskManagerId,

@@ -66,8 +66,9 @@ impl Transaction<'_> {
         Ok(Reply::JobPut { created, job: Box::new(summary) })
     }
 
-    /// The record after a put: what the put says, on top of what a running job already has. Of one that has ended only
-    /// the version is kept: what its old leader still sends must not pass for a declaration of the new one.
+    /// The record after a put: what the put says, on top of what a running job already has. Of one that has
+    /// ended only the version is kept: what its old leader still sends must not pass for a declaration of the
+    /// new one.
     fn job_put(&self, put: JobPut<'_>, epoch: Epoch, known: Option<Arc<Job>>) -> Job {
         let requirements_version = known.as_ref().map(|known| known.requirements_version).unwrap_or_default();
         let mut job = known.filter(|known| known.is_running()).map_or_else(

@@ -19,7 +19,8 @@ use crate::domain::state::State;
 use crate::domain::task_manager::TaskManager;
 use crate::domain::{DeviceDemand, DeviceRoom, DeviceShare, JobId, WorkSpec};
 
-/// A list that lasts for one command. Most commands are for one slot, and need no memory of their own for it then.
+/// A list that lasts for one command. Most commands are for one slot, and need no memory of their own for it
+/// then.
 pub(super) type MostlyOne<T> = SmallVec<[T; 1]>;
 
 /// Slots that passed every check.
@@ -45,7 +46,8 @@ pub(super) struct PlannedSlot {
 
 /// A TaskManager that gives slots.
 pub(super) struct PlannedPlace {
-    /// Its name as the state holds it: one out of a record is a copy of its own, which would live as long as the slot.
+    /// Its name as the state holds it: one out of a record is a copy of its own, which would live as long as
+    /// the slot.
     pub(super) id: TaskManagerId,
     pub(super) address: Arc<str>,
     /// What is free there once all planned slots are taken.
@@ -111,8 +113,9 @@ impl Transaction<'_> {
     }
 }
 
-/// `profile`, shared with the slot before it, with the newest of all slots or with one that the TaskManager has given already: a million
-/// slots have few different profiles. The newest is looked at first because it is still in the processor's cache.
+/// `profile`, shared with the slot before it, with the newest of all slots or with one that the TaskManager
+/// has given already: a million slots have few different profiles. The newest is looked at first because it
+/// is still in the processor's cache.
 fn shared_profile(
     state: &State,
     task_manager: &TaskManager,

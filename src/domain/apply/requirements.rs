@@ -1,7 +1,8 @@
 //! Applies declared requirements and the grants that serve them.
 //!
 //! - A declaration replaces the previous one and is versioned; a lower version never takes effect.
-//! - Slots that satisfy the new requirement of the same name are kept; at level 1 only those of an unchanged one.
+//! - Slots that satisfy the new requirement of the same name are kept; at level 1 only those of an unchanged
+//!   one.
 //! - Surplus slots are released at once, newest first.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -85,7 +86,8 @@ impl Transaction<'_> {
         unwanted
     }
 
-    /// Checks the `pending_max` of the job's queues. If nothing waits in its leaf, what is free now does not count.
+    /// Checks the `pending_max` of the job's queues. If nothing waits in its leaf, what is free now does not
+    /// count.
     fn check_backlog(&self, job: &Job, lines: &[Requirement], ending: usize) -> Result<(), Rejection> {
         if self.state.queue_path(&job.queue).all(|(_, queue)| queue.policy.pending_max.is_none()) {
             return Ok(());
@@ -168,7 +170,8 @@ fn is_same_slot(left: &Requirement, right: &Requirement) -> bool {
         && left.work == right.work
 }
 
-/// Whether an allocation satisfies `line`. `spread` counts the accepted allocations by constraint and label value.
+/// Whether an allocation satisfies `line`. `spread` counts the accepted allocations by constraint and label
+/// value.
 fn satisfies<'a>(
     state: &'a State,
     id: AllocationId,

@@ -9,8 +9,9 @@ use crate::domain::limits;
 use crate::domain::outcome::{Rejection, Reply};
 use crate::domain::settings::{FormerTimeout, Settings, SettingsPatch};
 
-/// How long after the stamp of a round that lowers the timeout a leader may still promise the former one: it decides the
-/// round, waits for its outcome, and ends its session if none comes. No round takes as long to decide as to wait for.
+/// How long after the stamp of a round that lowers the timeout a leader may still promise the former one: it
+/// decides the round, waits for its outcome, and ends its session if none comes. No round takes as long to
+/// decide as to wait for.
 const PROMISED_AFTER_STAMP_MS: u64 = 2 * limits::PROPOSAL_TIMEOUT_MAX_MS;
 
 impl Transaction<'_> {

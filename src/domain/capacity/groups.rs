@@ -27,7 +27,8 @@ pub struct Group {
 /// TaskManagers that differ only in their names.
 pub type Members = CowMap<Placement, ()>;
 
-/// Adds values to a set. Many are merged in one pass over both, which costs no search; few are put in one by one.
+/// Adds values to a set. Many are merged in one pass over both, which costs no search; few are put in one by
+/// one.
 pub fn add_all<T: Ord>(set: &mut BTreeSet<T>, added: Vec<T>) {
     if added.len() > set.len() / 8 {
         set.append(&mut added.into_iter().collect());
@@ -137,15 +138,15 @@ impl Groups {
         self.0.iter()
     }
 
-    /// The groups from one shape to another, both included, the least loaded first. None if the first is above the
-    /// last.
+    /// The groups from one shape to another, both included, the least loaded first. None if the first is
+    /// above the last.
     pub fn between(
         &self,
         first: &Shared<EquivalenceClass>,
         last: &Shared<EquivalenceClass>,
     ) -> impl DoubleEndedIterator<Item = (&Shared<EquivalenceClass>, &Group)> {
-        // `range` panics if its ends are the wrong way round; an end at `first` then makes the answer at most one
-        // group, which the filter drops.
+        // `range` panics if its ends are the wrong way round; an end at `first` then makes the answer at most
+        // one group, which the filter drops.
         let is_ordered = first <= last;
         let last = if is_ordered { last } else { first };
         self.0.range::<Shared<EquivalenceClass>, _>(first..=last).filter(move |_| is_ordered)

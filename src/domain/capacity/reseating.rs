@@ -19,7 +19,8 @@ pub(in super::super) struct Reindexing<'a> {
     row: Option<Row>,
 }
 
-/// TaskManagers that were alike and are alike again. Their seats say so already, their groups and the totals not yet.
+/// TaskManagers that were alike and are alike again. Their seats say so already, their groups and the totals
+/// not yet.
 struct Row {
     standing: Availability,
     labels: Shared<Labels>,

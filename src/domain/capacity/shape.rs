@@ -13,9 +13,9 @@ use super::super::task_manager::{Offer, TaskManager};
 use super::shared::Shared;
 use crate::domain::{Allocation, Capabilities, DeviceDemand, DeviceRoom, JobId, WorkSpec};
 
-/// How much of a TaskManager is taken, in parts per million of its dominant dimension, rounded down: the share of the
-/// slots of a static offer, the largest share over CPU, memory and extended resources of a dynamic one. Each kind of device
-/// is a dimension of both.
+/// How much of a TaskManager is taken, in parts per million of its dominant dimension, rounded down: the
+/// share of the slots of a static offer, the largest share over CPU, memory and extended resources of a
+/// dynamic one. Each kind of device is a dimension of both.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Load(pub u32);
 

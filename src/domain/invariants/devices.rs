@@ -1,4 +1,5 @@
-//! The invariant on devices. What is taken is summed by id from the allocations, not read from the running totals.
+//! The invariant on devices. What is taken is summed by id from the allocations, not read from the running
+//! totals.
 
 use std::collections::BTreeMap;
 

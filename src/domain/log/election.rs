@@ -19,8 +19,8 @@ pub struct ElectionCommand {
 /// What can be done to an election.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ElectionAction {
-    /// Makes the candidate the holder if the election is open to it, or widens the lease that it has. A candidate that
-    /// loses changes nothing.
+    /// Makes the candidate the holder if the election is open to it, or widens the lease that it has. A
+    /// candidate that loses changes nothing.
     Campaign(Candidacy),
     /// Ends the lease of this term, if it still exists.
     Resign(Term),
@@ -28,7 +28,8 @@ pub enum ElectionAction {
     Expire {
         /// The term of the lease.
         term: Term,
-        /// The session that judged. A later one may have renewed the lease, so the command does nothing there.
+        /// The session that judged. A later one may have renewed the lease, so the command does nothing
+        /// there.
         judged_in: SessionNumber,
     },
     /// Writes or deletes a record.

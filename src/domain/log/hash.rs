@@ -12,7 +12,8 @@ use serde::{Serialize, ser};
 /// Hashes any number of values, one after the other.
 #[derive(Debug, Clone)]
 pub(in crate::domain) struct ValueHasher<R = fn()> {
-    /// What the buffer did not hold went in here. Most rounds are small and never need it, which spares them its 2 KB.
+    /// What the buffer did not hold went in here. Most rounds are small and never need it, which spares them
+    /// its 2 KB.
     hasher: Option<Box<blake3::Hasher>>,
     buffer: Vec<u8>,
     buffer_max: usize,
@@ -57,7 +58,8 @@ impl<R: Fn()> ValueHasher<R> {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// Adds a whole value, or an item of a list or a map. Only these come in any number, so the buffer is looked at behind them alone.
+    /// Adds a whole value, or an item of a list or a map. Only these come in any number, so the buffer is
+    /// looked at behind them alone.
     #[inline]
     fn item<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Unhashable> {
         value.serialize(&mut *self)?;
@@ -86,7 +88,8 @@ impl<R: Fn()> ValueHasher<R> {
     }
 }
 
-/// Why a value can not be hashed; no type of the domain gives a reason. It holds nothing, because each field of each value returns one or none.
+/// Why a value can not be hashed; no type of the domain gives a reason. It holds nothing, because each field
+/// of each value returns one or none.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("a float, a list of unknown length, or a type that refuses")]
 pub(in crate::domain) struct Unhashable;

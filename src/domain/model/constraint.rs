@@ -41,8 +41,8 @@ pub enum Constraint {
         /// With what.
         values: Vec<String>,
     },
-    /// At most so many allocations of the same job (or requirement line) on TaskManagers that share a value of `label`.
-    /// TaskManagers without the label do not qualify.
+    /// At most so many allocations of the same job (or requirement line) on TaskManagers that share a value
+    /// of `label`. TaskManagers without the label do not qualify.
     SpreadBy {
         /// The label's key.
         label: Name,
@@ -54,7 +54,8 @@ pub enum Constraint {
 }
 
 impl Constraint {
-    /// Whether the TaskManager itself satisfies the constraint. `SpreadBy` asks here only that the label exists.
+    /// Whether the TaskManager itself satisfies the constraint. `SpreadBy` asks here only that the label
+    /// exists.
     pub fn admits(&self, id: &TaskManagerId, labels: &Labels) -> bool {
         match self {
             Self::TaskManager(wanted) => wanted == id,
@@ -62,7 +63,8 @@ impl Constraint {
         }
     }
 
-    /// As [`Constraint::admits`], as far as the labels tell: a constraint that names a TaskManager does not refuse here.
+    /// As [`Constraint::admits`], as far as the labels tell: a constraint that names a TaskManager does not
+    /// refuse here.
     pub fn admits_labels(&self, labels: &Labels) -> bool {
         match self {
             Self::TaskManager(_) => true,

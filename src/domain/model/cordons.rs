@@ -1,7 +1,7 @@
 //! Cordons and drains of TaskManagers that are not registered.
 //!
-//! A TaskManager's record goes when it leaves, or when its tombstone expires. Its cordon is kept here until the
-//! TaskManager registers again or an operator uncordons it.
+//! A TaskManager's record goes when it leaves, or when its tombstone expires. Its cordon is kept here until
+//! the TaskManager registers again or an operator uncordons it.
 
 use serde::{Deserialize, Serialize};
 
@@ -33,8 +33,8 @@ impl KeptCordons {
         &self.by_id
     }
 
-    /// Keeps a cordon. At the limit the oldest one goes: a fleet that drains workers and never reuses their ids
-    /// would otherwise grow the state for ever.
+    /// Keeps a cordon. At the limit the oldest one goes: a fleet that drains workers and never reuses their
+    /// ids would otherwise grow the state for ever.
     pub(in crate::domain) fn insert(&mut self, id: &TaskManagerId, cordon: KeptCordon) {
         self.remove(id);
         let oldest =

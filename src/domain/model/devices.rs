@@ -1,8 +1,8 @@
 //! Devices with identity, such as GPUs, granted whole or in shares.
 //!
 //! - Amounts are in thousandths of a device. A share lies on one device.
-//! - A decision names only the TaskManager. The devices follow from one fixed rule, which the planner and `apply` share:
-//!   the fullest device that has room, and the first among equals.
+//! - A decision names only the TaskManager. The devices follow from one fixed rule, which the planner and
+//!   `apply` share: the fullest device that has room, and the first among equals.
 //! - Queues and jobs are charged the amounts as the named resource `<kind>.millidevices`.
 
 use std::collections::BTreeMap;
@@ -29,7 +29,8 @@ pub struct Device {
 }
 
 impl Device {
-    /// The named resource that counts thousandths of devices of `kind`; `None` if the kind is too long for that.
+    /// The named resource that counts thousandths of devices of `kind`; `None` if the kind is too long for
+    /// that.
     pub fn resource(kind: &Name) -> Option<Name> {
         Name::new(&format!("{kind}{RESOURCE_SUFFIX}")).ok()
     }

@@ -1,6 +1,7 @@
 //! Elections: who holds each, in which term, and the records that only the holder may write.
 //!
-//! - The term changes whenever the holder does, also to none. Terms come from one counter, so they never repeat.
+//! - The term changes whenever the holder does, also to none. Terms come from one counter, so they never
+//!   repeat.
 //! - A lease can be revoked. Its candidate then is no longer the holder, but may still believe so. No other
 //!   candidate wins until that lease has ended.
 //! - The state knows the length of a lease, not its deadline. The leader tracks that (`leader/elections/`).
@@ -117,7 +118,8 @@ pub struct Candidacy {
 }
 
 impl Candidacy {
-    /// Whether `other` may come from the same process: the candidate is the same, and the allocations do not differ.
+    /// Whether `other` may come from the same process: the candidate is the same, and the allocations do not
+    /// differ.
     pub fn is_same_process(&self, other: &Self) -> bool {
         self.candidate == other.candidate
             && self.allocation.zip(other.allocation).is_none_or(|(own, other)| own == other)
@@ -145,7 +147,8 @@ pub struct Lease {
 pub struct FencedRecord {
     /// The text.
     pub value: Arc<str>,
-    /// The number of the write within the election, so a key that is deleted and put again repeats no version.
+    /// The number of the write within the election, so a key that is deleted and put again repeats no
+    /// version.
     pub version: u64,
 }
 
@@ -231,8 +234,8 @@ impl Elections {
         self.last_term
     }
 
-    /// Moves every election to a new term above `floor`, and so revokes every lease. After a recovery the state does
-    /// not know who held an election last.
+    /// Moves every election to a new term above `floor`, and so revokes every lease. After a recovery the
+    /// state does not know who held an election last.
     pub(in crate::domain) fn restart_above(&mut self, floor: Term, revision: Revision) {
         (self.last_term, self.deleted_in) = (self.last_term.max(floor), revision);
         for name in self.by_name.keys().cloned().collect::<Vec<_>>() {

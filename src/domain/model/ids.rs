@@ -1,7 +1,8 @@
 //! Newtypes for names, ids and counters.
 //!
 //! - Names are validated on construction. One with `:` or `/` needs feature level 2.
-//! - Job ids and requirement names have neither, because agents of the first release parse them in assignments.
+//! - Job ids and requirement names have neither, because agents of the first release parse them in
+//!   assignments.
 //! - Counters only increase and never wrap.
 //! - No id comes from a clock or randomness. An `AllocationId` is a counter formatted as a UUID, so every
 //!   replica generates the same one.
@@ -68,7 +69,8 @@ impl Alphabet {
 #[derive(Clone, Eq)]
 pub struct Name(Arc<str>);
 
-/// Equal texts. Most names that the state compares are clones of one, whose text need not be fetched from memory.
+/// Equal texts. Most names that the state compares are clones of one, whose text need not be fetched from
+/// memory.
 impl PartialEq for Name {
     fn eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0) || self.0 == other.0
@@ -116,7 +118,8 @@ impl Name {
             return Err(NameError::TooLong { length: text.len() });
         }
         let is_allowed = |byte: u8| alphabet.has(byte);
-        // Without a branch for each byte, which the processor would guess wrong again and again in a name of letters and digits.
+        // Without a branch for each byte, which the processor would guess wrong again and again in a name of
+        // letters and digits.
         let is_name = text.bytes().fold(true, |is_name, byte| is_name & is_allowed(byte));
         let refused = || text.chars().find(|character| !u8::try_from(*character).is_ok_and(is_allowed));
         match (!is_name).then(refused).flatten() {
@@ -174,7 +177,8 @@ impl Serialize for Name {
     }
 }
 
-/// A text, copied only if the input does not have it in one piece: a record names a TaskManager for each slot.
+/// A text, copied only if the input does not have it in one piece: a record names a TaskManager for each
+/// slot.
 #[derive(Deserialize)]
 #[serde(transparent)]
 struct Text<'a>(#[serde(borrow)] Cow<'a, str>);
@@ -310,8 +314,8 @@ counter_type! {
     Generation
 }
 counter_type! {
-    /// Number of a grant. Whoever uses a slot shows it, and a TaskManager refuses lower ones. The upper 16 bits hold
-    /// the restore epoch of the cluster, so that a restored cluster never repeats a token.
+    /// Number of a grant. Whoever uses a slot shows it, and a TaskManager refuses lower ones. The upper 16
+    /// bits hold the restore epoch of the cluster, so that a restored cluster never repeats a token.
     FencingToken
 }
 counter_type! {
@@ -335,8 +339,8 @@ impl LogicalTime {
         Self(self.0.saturating_add(milliseconds))
     }
 
-    /// A time that is reached no earlier than `milliseconds` of real time after this one: logical time runs at 5/4 of real
-    /// time at most (`leader/state_clock.rs`).
+    /// A time that is reached no earlier than `milliseconds` of real time after this one: logical time runs
+    /// at 5/4 of real time at most (`leader/state_clock.rs`).
     #[must_use]
     pub fn after_at_least(self, milliseconds: u64) -> Self {
         self.after(milliseconds).after(milliseconds.div_ceil(4))
@@ -359,7 +363,8 @@ impl fmt::Display for ClusterId {
 #[serde(transparent)]
 pub struct AllocationId(pub Uuid);
 
-/// The order of the bytes, compared as one number: every search among a million slots compares some forty ids.
+/// The order of the bytes, compared as one number: every search among a million slots compares some forty
+/// ids.
 impl Ord for AllocationId {
     fn cmp(&self, other: &Self) -> Ordering {
         self.0.as_u128().cmp(&other.0.as_u128())

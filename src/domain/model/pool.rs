@@ -1,7 +1,7 @@
 //! Pools, and the workers that providers run for them.
 //!
-//! A worker is in the state before its provider is called, and stays until the provider has ended it. Its id is never reused,
-//! and is also the id of its TaskManager.
+//! A worker is in the state before its provider is called, and stays until the provider has ended it. Its id
+//! is never reused, and is also the id of its TaskManager.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -52,7 +52,8 @@ impl Template {
     }
 }
 
-/// When a pool with a given number of workers changes its size. The load is the slots that are held or waited for.
+/// When a pool with a given number of workers changes its size. The load is the slots that are held or waited
+/// for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ThresholdStep {
     /// One more worker starts at this load or above.
@@ -255,7 +256,7 @@ impl Pools {
     }
 }
 
-/// Whether no work runs on a worker with this TaskManager, and none can start.
+/// Whether a worker with this TaskManager may be ended: it is drained or lost, so no work can start on it.
 pub fn is_vacated(task_manager: Option<&TaskManager>) -> bool {
     task_manager.is_none_or(|known| matches!(known.condition, Condition::Drained | Condition::Lost { .. }))
 }

@@ -1,6 +1,7 @@
 //! Queue: the account that jobs are charged to, and a node of the queue tree.
 //!
-//! Only leaves have jobs. `used` is the sum over the allocations in the queue's subtree. `quota.rs` has the limits on it.
+//! Only leaves have jobs. `used` is the sum over the allocations in the queue's subtree. `quota.rs` has the
+//! limits on it.
 
 use serde::{Deserialize, Serialize};
 

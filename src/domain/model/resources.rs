@@ -28,7 +28,8 @@ pub struct ResourceProfile {
     extended: Extended,
 }
 
-/// Named amounts, none of which is zero. Most profiles have none, and cost no more than their five numbers to copy, compare and add then.
+/// Named amounts, none of which is zero. Most profiles have none, and cost no more than their five numbers to
+/// copy, compare and add then.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct Extended(Option<Arc<BTreeMap<Name, u64>>>);
 
@@ -69,8 +70,8 @@ impl Extended {
     }
 }
 
-/// Leaves out zeros, also those that whoever wrote a record may have put in: what is free on a TaskManager would no longer equal its total
-/// less its allocations.
+/// Leaves out zeros, also those that whoever wrote a record may have put in: what is free on a TaskManager
+/// would no longer equal its total less its allocations.
 impl From<BTreeMap<Name, u64>> for Extended {
     fn from(mut amounts: BTreeMap<Name, u64>) -> Self {
         amounts.retain(|_, amount| *amount != 0);
@@ -169,7 +170,8 @@ impl ResourceProfile {
         self.map(|amount| amount.checked_mul(count))
     }
 
-    /// An equal share of `parts`, each amount rounded down (Flink's default slot profile). `parts` of zero count as one.
+    /// An equal share of `parts`, each amount rounded down (Flink's default slot profile). `parts` of zero
+    /// count as one.
     #[must_use]
     pub fn divided_by(&self, parts: u64) -> Self {
         let parts = parts.max(1);

@@ -73,7 +73,7 @@ pub enum Condition {
     },
     /// Was draining and holds nothing any more.
     Drained,
-    /// Its lease ran out; it holds nothing and must register again.
+    /// Its lease ran out; it holds only unreachable allocations, and must register again.
     Lost {
         /// When that was decided.
         since: LogicalTime,
@@ -95,8 +95,8 @@ pub struct TaskManager {
     pub labels: Labels,
     /// Whether it takes new slots.
     pub condition: Condition,
-    /// What a lost TaskManager is when it registers again, so that an operator's cordon or drain survives the loss:
-    /// `Cordoned` or `Drained`. `None` (always while it is not lost) is `Active`.
+    /// What a lost TaskManager is when it registers again, so that an operator's cordon or drain survives the
+    /// loss: `Cordoned` or `Drained`. `None` (always while it is not lost) is `Active`.
     pub returns_as: Option<Condition>,
     /// Version of `slots`: the revision of the last change.
     pub generation: Generation,
@@ -106,7 +106,7 @@ pub struct TaskManager {
     pub free: ResourceProfile,
     /// When it registered.
     pub registered_at: LogicalTime,
-    /// The revision of its registration.
+    /// The revision of its registration, or of the last change of its capabilities.
     pub registered_in: Revision,
     /// Capabilities, health and stuck slots.
     #[serde(with = "level_2")]

@@ -1,6 +1,7 @@
 //! Access tokens, and which tenants own which elections.
 //!
-//! The state holds only the hash of a token. A token has enough entropy that a fast hash without a salt is safe.
+//! The state holds only the hash of a token. A token has enough entropy that a fast hash without a salt is
+//! safe.
 
 use std::collections::BTreeSet;
 use std::fmt;

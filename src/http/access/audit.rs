@@ -1,7 +1,7 @@
 //! The audit log: one line of JSON for each write, with its actor and its outcome.
 //!
-//! A line holds no body, query or header, so it holds no secret. A thread writes the lines in batches, and a request
-//! never waits for it.
+//! A line holds no body, query or header, so it holds no secret. A thread writes the lines in batches, and a
+//! request never waits for it.
 
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt as _;

@@ -1,7 +1,7 @@
 //! Authentication, rate limits, authorization and audit.
 //!
-//! The server that executes a request decides about it, so a follower that lags refuses no new token. Both the router
-//! and the fast path go through [`Visit::admit`]. `rules` says what each role may do.
+//! The server that executes a request decides about it, so a follower that lags refuses no new token. Both
+//! the router and the fast path go through [`Visit::admit`]. `rules` says what each role may do.
 
 mod audit;
 mod rate_limit;
@@ -135,7 +135,8 @@ impl Actor {
         !self.is_tenant() || state.jobs().get(job).is_some_and(|job| self.sees_queue(state, &job.queue))
     }
 
-    /// Whether it sees what happened to a job at `time`. Before the job was created, its id may have been another tenant's.
+    /// Whether it sees what happened to a job at `time`. Before the job was created, its id may have been
+    /// another tenant's.
     pub(crate) fn sees_past_of(&self, state: &State, job: &JobId, time: LogicalTime) -> bool {
         !self.is_tenant()
             || (self.sees_job(state, job) && state.jobs().get(job).is_some_and(|job| job.created_at <= time))

@@ -84,7 +84,8 @@ impl Rule {
     }
 }
 
-/// Checks the subject of a request whose rule admits the actor's role. Another tenant's object looks like a missing one.
+/// Checks the subject of a request whose rule admits the actor's role. Another tenant's object looks like a
+/// missing one.
 pub(super) fn check_subject(
     state: &State,
     actor: &Actor,

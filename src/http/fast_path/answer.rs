@@ -59,7 +59,8 @@ impl Piece {
         }
     }
 
-    /// Under an overload there are nine of these for each request that is served, and nearly all say the same. So the last one is copied if it does.
+    /// Under an overload there are nine of these for each request that is served, and nearly all say the
+    /// same. So the last one is copied if it does.
     fn turn_away(&mut self, retry_after_ms: u64, is_last: bool) {
         self.turned_away += 1;
         let node = NodeFacts { is_last, ..self.node };

@@ -31,18 +31,21 @@ use super::server::close_signal::CloseLevel;
 use super::server::connection::{Activity, Serving};
 use super::server::socket::Socket;
 
-/// What thirty clients of a gateway ask together fits, and is answered in one piece: a read and a write cost more than all between them.
+/// What thirty clients of a gateway ask together fits, and is answered in one piece: a read and a write cost
+/// more than all between them.
 const READ_BYTES: usize = 8 * 1024;
 /// With so much read and not answered, nothing more is read.
 const UNANSWERED_BYTES_MAX: usize = 2 * request::REQUEST_BYTES_MAX;
 /// With so much to send, further answers wait.
 const ANSWERS_BYTES: usize = 64 * 1024;
-/// How long the rest of a request that has begun may take here. The ordinary way is patient and tells the client what is wrong.
+/// How long the rest of a request that has begun may take here. The ordinary way is patient and tells the
+/// client what is wrong.
 const REST_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long a client may take to close its end after the last answer.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Serves a connection for as long as only express requests come; gives it back for the ordinary way, or nothing if it has ended.
+/// Serves a connection for as long as only express requests come; gives it back for the ordinary way, or
+/// nothing if it has ended.
 pub(crate) async fn serve(
     app: &App,
     stream: ActivityStream<Socket>,
@@ -88,8 +91,8 @@ struct FastPath<'a> {
     serving: Option<Serving>,
     /// Until when the rest of the request that has begun to come has to be here.
     rest_until: Option<Instant>,
-    /// Whether the client has ever sent a request without waiting for the answer to the one before. The ordinary way would serve
-    /// one after the other.
+    /// Whether the client has ever sent a request without waiting for the answer to the one before. The
+    /// ordinary way would serve one after the other.
     sends_on: bool,
     /// Whether such a client has closed its end.
     has_ended: bool,
@@ -223,8 +226,9 @@ impl FastPath<'_> {
         poll_fn(|context| Poll::Ready(self.under_way.next_that_is_there(context))).await
     }
 
-    /// Reads on behind the last answer until the client has seen it: what nobody reads makes the kernel break the connection, and answers
-    /// that are still on their way are lost with it (RFC 9112, 9.6). Where the last one was given long ago, none is.
+    /// Reads on behind the last answer until the client has seen it: what nobody reads makes the kernel break
+    /// the connection, and answers that are still on their way are lost with it (RFC 9112, 9.6). Where the
+    /// last one was given long ago, none is.
     async fn take_leave(&mut self) {
         let activity = self.activity;
         let patience = LEAVE_TIMEOUT.saturating_sub(activity.idle_for().unwrap_or_default());
@@ -241,8 +245,8 @@ impl FastPath<'_> {
         }
     }
 
-    /// Reads more while nothing is under way. With a request that has begun to come, whatever comes in between is for the ordinary way to
-    /// judge.
+    /// Reads more while nothing is under way. With a request that has begun to come, whatever comes in
+    /// between is for the ordinary way to judge.
     async fn receive(&mut self) -> Step {
         if self.unanswered.is_empty() {
             let activity = self.activity;
@@ -266,7 +270,8 @@ impl FastPath<'_> {
     /// Reads what is there and says how much; nothing at the end of the stream, or if it is broken.
     async fn read(&mut self) -> usize {
         if self.unanswered.is_empty() {
-            // While nothing is asked, a connection keeps hardly any memory; the next one to be served finds it warm.
+            // While nothing is asked, a connection keeps hardly any memory; the next one to be served finds
+            // it warm.
             (self.unanswered, self.answers) = Default::default();
             self.stream.roused().await;
         }
@@ -274,7 +279,8 @@ impl FastPath<'_> {
         self.stream.read_buf(&mut self.unanswered).await.unwrap_or(0)
     }
 
-    /// Who sends on has more to say, and each look for the rest of it is a system call. The others may be many, and slow.
+    /// Who sends on has more to say, and each look for the rest of it is a system call. The others may be
+    /// many, and slow.
     fn read_bytes(&self) -> usize {
         if self.sends_on { READ_BYTES } else { READ_BYTES / 4 }
     }

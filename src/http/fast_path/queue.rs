@@ -18,8 +18,8 @@ pub(super) type Answering<'a> = Pin<Box<dyn Future<Output = Answered> + Send + '
 /// An answer with the bytes that its request has.
 pub(super) type Answer = (usize, Answered);
 
-/// The requests that have begun and are not answered yet, each with its bytes. They are no more than fit into the buffer of a connection, so
-/// all are looked at whenever one may have gone on.
+/// The requests that have begun and are not answered yet, each with its bytes. They are no more than fit into
+/// the buffer of a connection, so all are looked at whenever one may have gone on.
 #[derive(Default)]
 pub(super) struct Queue<'a>(VecDeque<(usize, Progress<'a>)>);
 
@@ -73,8 +73,8 @@ impl<'a> Queue<'a> {
         }
     }
 
-    /// Lets the requests under way go on while the client takes its answers, and never ends: they have places among those that are served, and
-    /// who reads nothing would keep them from all others.
+    /// Lets the requests under way go on while the client takes its answers, and never ends: they have places
+    /// among those that are served, and who reads nothing would keep them from all others.
     pub(super) async fn go_on(&mut self) -> Infallible {
         poll_fn(|context| self.poll_from(0, context)).await
     }

@@ -1,8 +1,8 @@
 //! Request parser of the fast path.
 //!
 //! It accepts only complete, small HTTP/1.1 requests that hyper would read identically: no header that
-//! changes its meaning, one content length, no transfer coding, no query and no percent-encoding. It never rejects a
-//! request; anything else falls back to hyper.
+//! changes its meaning, one content length, no transfer coding, no query and no percent-encoding. It never
+//! rejects a request; anything else falls back to hyper.
 
 use httparse::{Header, Status};
 
@@ -13,7 +13,8 @@ use crate::http::request::trace::TraceId;
 /// Bytes of a request that is small.
 pub(super) const REQUEST_BYTES_MAX: usize = 8 * 1024;
 const HEADERS_MAX: usize = 32;
-/// Headers that hyper or the router act on, beside those that start with `slotkeeper-`. Both ignore all others.
+/// Headers that hyper or the router act on, beside those that start with `slotkeeper-`. Both ignore all
+/// others.
 const ROUTER_HEADERS: [&str; 5] =
     ["transfer-encoding", "content-encoding", "expect", "origin", "sec-fetch-site"];
 

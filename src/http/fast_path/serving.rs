@@ -1,6 +1,7 @@
 //! Execution of one fast-path request.
 //!
-//! It uses the same access control, handler, limits and metrics as the router. It never waits for a new leader.
+//! It uses the same access control, handler, limits and metrics as the router. It never waits for a new
+//! leader.
 
 use std::pin::pin;
 use std::time::{Duration, Instant};
@@ -28,8 +29,9 @@ use crate::http::request::trace::{self, TraceId};
 use crate::http::response::Rendered;
 use crate::http::response::error::{self, Refusal};
 
-/// An answer that lists more slots, of some 300 bytes each, is a long one, and is only made when those before it are taken: of who sends on and
-/// reads nothing there are as many answers in memory as requests fit into the buffer.
+/// An answer that lists more slots, of some 300 bytes each, is a long one, and is only made when those before
+/// it are taken: of who sends on and reads nothing there are as many answers in memory as requests fit into
+/// the buffer.
 const SLOTS_BESIDE_OTHERS_MAX: usize = 100;
 
 /// What came of a request.
@@ -70,8 +72,8 @@ impl Answered {
     }
 }
 
-/// The answer to a request that asks for more where there is no room for it. That is seen before anything of it is understood, because there are
-/// the more of these the less the server can afford them.
+/// The answer to a request that asks for more where there is no room for it. That is seen before anything of
+/// it is understood, because there are the more of these the less the server can afford them.
 pub(super) fn turn_away(app: &App, request: &Request<'_>, arrived: Instant) -> Option<Answered> {
     let asks_for_more = matches!(request.target, Target::Allocate { .. });
     if !asks_for_more {
@@ -87,8 +89,8 @@ pub(super) fn count_turned_away(app: &App, count: u64) {
     metrics.observe_at_once((asked.method(), asked.route()), StatusCode::TOO_MANY_REQUESTS.as_u16(), count);
 }
 
-/// Takes `request` on, where this node leads; `is_alone` if the client has taken the answers to all before it. What serves it holds none of
-/// its bytes.
+/// Takes `request` on, where this node leads; `is_alone` if the client has taken the answers to all before
+/// it. What serves it holds none of its bytes.
 ///
 /// # Errors
 /// With nothing done: it is for the ordinary way, or has to wait until it is alone.
@@ -180,7 +182,8 @@ impl Call {
         Ok((call, Key(key)))
     }
 
-    /// Not if it may wait long, which the ordinary way is made for, or if its answer may be long and others come first.
+    /// Not if it may wait long, which the ordinary way is made for, or if its answer may be long and others
+    /// come first.
     fn may_begin(&self, app: &App, target: Target<'_>, is_alone: bool) -> Result<(), Behind> {
         let slots = match (self, target) {
             (Self::Allocate(_, request), _) if request.wait.ms > 0 => return Err(Behind::Other),

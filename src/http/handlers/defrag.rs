@@ -78,7 +78,8 @@ pub(crate) async fn plan_moves(
     Ok(Answer::read(state.revision(), body))
 }
 
-/// Carries out a plan in one log entry: its allocations end with the cause `moved`, and the new slots are granted.
+/// Carries out a plan in one log entry: its allocations end with the cause `moved`, and the new slots are
+/// granted.
 ///
 /// A plan that no longer fits is refused whole with `invalid_request`.
 #[utoipa::path(post, path = "/v1/defrag/moves", tag = "Allocations", request_body = Moves,

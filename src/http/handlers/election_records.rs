@@ -28,7 +28,8 @@ const BYTES_PER_ITEM: usize = 100;
 
 /// Lists the records of an election. One that does not exist has none.
 ///
-/// With `after` and `wait` a long poll: it answers when any record or the term has changed after that revision.
+/// With `after` and `wait` a long poll: it answers when any record or the term has changed after that
+/// revision.
 #[utoipa::path(get, path = "/v1/elections/{name}/records", tag = "Elections", params(
         ("name" = String, Path, description = "The election"),
         ("prefix" = Option<String>, Query, description = "Only keys that begin with this"),
@@ -87,7 +88,8 @@ pub(crate) async fn get_record(
 
 /// Writes a record.
 ///
-/// 409 `stale_term` unless `term` holds the election; 409 `version_mismatch` unless the record has `if_version`.
+/// 409 `stale_term` unless `term` holds the election; 409 `version_mismatch` unless the record has
+/// `if_version`.
 #[utoipa::path(put, path = "/v1/elections/{name}/records/{key}", tag = "Elections", request_body = PutRecord,
     params(("name" = String, Path, description = "The election"), ("key" = String, Path, description = "The record")),
     responses((status = 200, body = RecordWritten)))]

@@ -76,8 +76,9 @@ pub(crate) async fn get_election(
 
 /// Asks to hold an election, or renews the holder's lease.
 ///
-/// The caller holds the election if `leader` is its candidate, until `lease_ms` after it sent this request. A candidate
-/// that loses also gets 200. An idempotency key is ignored: a stored answer would promise a lease that may have ended.
+/// The caller holds the election if `leader` is its candidate, until `lease_ms` after it sent this request. A
+/// candidate that loses also gets 200. An idempotency key is ignored: a stored answer would promise a lease
+/// that may have ended.
 #[utoipa::path(post, path = "/v1/elections/{name}/campaign", tag = "Elections", request_body = Campaign,
     params(("name" = String, Path, description = "The election")), responses((status = 200, body = Election)))]
 pub(crate) async fn campaign(

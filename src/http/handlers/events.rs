@@ -47,9 +47,11 @@ pub(crate) const STREAMS_MAX: usize = 1_024;
 const FILTER_VALUES_MAX: usize = 100;
 /// How often an idle stream checks the replica's contact with the quorum.
 const CONTACT_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// Even an idle leader writes a record every 30 s. A replica that applies none for this long follows a leader without a quorum.
+/// Even an idle leader writes a record every 30 s. A replica that applies none for this long follows a leader
+/// without a quorum.
 const STANDSTILL_MAX: Duration = Duration::from_secs(60);
-/// The pause of a stream that has caught up. It keeps a busy cluster from waking every stream for every round.
+/// The pause of a stream that has caught up. It keeps a busy cluster from waking every stream for every
+/// round.
 const BATCH_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Streams the changes of the cluster's state as server-sent events.

@@ -33,10 +33,10 @@ routes! {
 
 /// A TaskManager is alive.
 ///
-/// Answered only by a leader that has proved its leadership after the heartbeat arrived. 404 `unknown_task_manager` or
-/// 409 `stale_epoch`: register again. A TaskManager that says what it holds is told the whole list if it holds more, and
-/// what it had confirmed and leaves out of two heartbeats in a row is released with reason `not_held`; what served a declared
-/// requirement is placed elsewhere.
+/// Answered only by a leader that has proved its leadership after the heartbeat arrived. 404
+/// `unknown_task_manager` or 409 `stale_epoch`: register again. A TaskManager that says what it holds is told
+/// the whole list if it holds more, and what it had confirmed and leaves out of two heartbeats in a row is
+/// released with reason `not_held`; what served a declared requirement is placed elsewhere.
 #[utoipa::path(post, path = "/v1/task-managers/{id}/heartbeat", tag = "TaskManagers", request_body = Heartbeat,
     params(("id" = String, Path, description = "The TaskManager")),
     responses((status = 200, body = HeartbeatAnswer)))]
@@ -65,7 +65,8 @@ pub(crate) async fn heartbeat_task_manager(
 
 /// What a TaskManager should hold.
 ///
-/// With `generation` and `wait` a long poll: it answers when the generation differs, or when the wait is over.
+/// With `generation` and `wait` a long poll: it answers when the generation differs, or when the wait is
+/// over.
 #[utoipa::path(get, path = "/v1/task-managers/{id}/allocations", tag = "TaskManagers", params(
         ("id" = String, Path, description = "The TaskManager"),
         ("generation" = Option<u64>, Query, description = "The version that the TaskManager has seen"),
@@ -122,8 +123,9 @@ fn assigned(app: &App, id: &TaskManagerId) -> Result<Answer<AssignedAllocations>
 
 /// A TaskManager says what it has started and what it does not run.
 ///
-/// A failed one is released with reason `start_failed`. What served a declared requirement is placed elsewhere; what a job
-/// had asked for by itself is the job's to ask for again, and does not come back to this TaskManager for a while.
+/// A failed one is released with reason `start_failed`. What served a declared requirement is placed
+/// elsewhere; what a job had asked for by itself is the job's to ask for again, and does not come back to
+/// this TaskManager for a while.
 #[utoipa::path(post, path = "/v1/task-managers/{id}/confirm", tag = "TaskManagers", request_body = StatusReport,
     params(("id" = String, Path, description = "The TaskManager")), responses((status = 200, body = Confirmed)))]
 pub(crate) async fn confirm_allocations(
@@ -166,7 +168,8 @@ fn exit(ExitedAllocation { allocation_id, exit }: ExitedAllocation) -> (domain::
 
 /// A TaskManager lists the slots whose work it could not stop.
 ///
-/// Their indexes and resources are not granted until a later list leaves them out. Unconfirmed grants that need them end.
+/// Their indexes and resources are not granted until a later list leaves them out. Unconfirmed grants that
+/// need them end.
 #[utoipa::path(put, path = "/v1/task-managers/{id}/stuck-slots", tag = "TaskManagers", request_body = StuckSlots,
     params(("id" = String, Path, description = "The TaskManager")),
     responses((status = 200, body = TaskManagerChanged)))]

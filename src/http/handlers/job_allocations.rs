@@ -27,8 +27,9 @@ routes! {
 
 /// Asks for slots.
 ///
-/// All of them or none, unless `mode` is `best_effort`. With `wait`, the request waits for capacity; a change of the
-/// leader ends the wait with a retryable 503. Not enough and the wait over: 409 `insufficient_resources` with reasons.
+/// All of them or none, unless `mode` is `best_effort`. With `wait`, the request waits for capacity; a change
+/// of the leader ends the wait with a retryable 503. Not enough and the wait over: 409
+/// `insufficient_resources` with reasons.
 #[utoipa::path(post, path = "/v1/jobs/{job_id}/allocations", tag = "Allocations", request_body = SlotRequest,
     params(("job_id" = String, Path, description = "The job")),
     responses((status = 200, body = AllocationsGranted)))]

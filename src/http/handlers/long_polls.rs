@@ -85,8 +85,8 @@ impl LongPolls {
         LongPoll { polls: self.clone(), topic, notify: Arc::clone(&entry.notify) }
     }
 
-    /// Wakes whom `replica`'s changes concern. Runs until it is dropped. While nobody waits, it hears of no change: to be woken by each
-    /// would cost a follower, which nobody asks, a tenth of its processor time.
+    /// Wakes whom `replica`'s changes concern. Runs until it is dropped. While nobody waits, it hears of no
+    /// change: to be woken by each would cost a follower, which nobody asks, a tenth of its processor time.
     pub(crate) async fn follow(self, replica: Replica) {
         loop {
             self.first.notified().await;

@@ -60,7 +60,8 @@ fn member_alarms(app: &App) -> Vec<Alarm> {
     members.filter(|member| unreachable.contains(&member.node_id)).map(alarm).collect()
 }
 
-/// Counts over `state`, without alarms, which are not part of it. Costs a pass over its jobs and none over its TaskManagers: applying waits meanwhile.
+/// Counts over `state`, without alarms, which are not part of it. Costs a pass over its jobs and none over
+/// its TaskManagers: applying waits meanwhile.
 pub(crate) fn overview(state: &domain::State) -> Overview {
     let capacity = state.indexes().capacity();
     let living = [

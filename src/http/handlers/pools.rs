@@ -146,7 +146,8 @@ pub(crate) async fn list_workers(
     Ok(Answer::read(state.revision(), body))
 }
 
-/// Forgets a stopping worker that its provider cannot end. If the provider lists it later, it is ended as an orphan.
+/// Forgets a stopping worker that its provider cannot end. If the provider lists it later, it is ended as an
+/// orphan.
 #[utoipa::path(delete, path = "/v1/workers/{worker_id}", tag = "Pools",
     params(("worker_id" = String, Path, description = "The worker")),
     responses((status = 200, body = TaskManagerChanged)))]
@@ -161,7 +162,8 @@ pub(crate) async fn forget_worker(
     Ok(Answer::written(written.revision, written.replayed, body))
 }
 
-/// Announces the loss of a TaskManager. It drains until the deadline, and its pool orders a replacement at once.
+/// Announces the loss of a TaskManager. It drains until the deadline, and its pool orders a replacement at
+/// once.
 #[utoipa::path(post, path = "/v1/task-managers/{id}/notice", tag = "TaskManagers", request_body = Notice,
     params(("id" = String, Path, description = "The TaskManager")),
     responses((status = 200, body = TaskManagerChanged)))]

@@ -53,8 +53,8 @@ pub(crate) async fn patch_settings(
     Ok(Answer::written(written.revision, written.replayed, body))
 }
 
-/// What is out of range now is refused before it costs an entry of the log, unless it has an answer already. Applying
-/// checks again.
+/// What is out of range now is refused before it costs an entry of the log, unless it has an answer already.
+/// Applying checks again.
 fn refuse_early(app: &App, key: Option<&RequestKey>, patch: &SettingsPatch) -> Result<(), Refusal> {
     let state = app.state();
     if key.is_some_and(|key| state.replay(key).is_some()) {

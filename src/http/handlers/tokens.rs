@@ -54,7 +54,8 @@ pub(crate) async fn bootstrap_token(
 
 /// Creates a token. Only this answer has its text.
 ///
-/// The cluster stores no text, so it cannot repeat the answer: without `token` in the body, a retry creates a second token.
+/// The cluster stores no text, so it cannot repeat the answer: without `token` in the body, a retry creates a
+/// second token.
 #[utoipa::path(post, path = "/v1/tokens", tag = "Tokens", request_body = CreateToken,
     responses((status = 201, body = TokenCreated)))]
 pub(crate) async fn create_token(

@@ -79,8 +79,8 @@ async fn get_file(State(app): State<App>, uri: Uri, request_headers: HeaderMap) 
     }
 }
 
-/// The content security policy. It allows images from the members: when its own server dies, the page loads their
-/// icons to find one that lives.
+/// The content security policy. It allows images from the members: when its own server dies, the page loads
+/// their icons to find one that lives.
 fn policy<'a>(addresses: impl Iterator<Item = &'a str>) -> String {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-:".contains(&byte);
     let sources = addresses.filter(|address| address.bytes().all(is_plain));

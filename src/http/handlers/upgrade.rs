@@ -21,8 +21,8 @@ routes! {
 
 /// Raises the feature level to the newest one. After it, no server can go back to the earlier release.
 ///
-/// Refused with 409 `upgrade_blocked` while a member is older or does not answer. A cluster that is at the newest
-/// level answers 200 and stays as it is.
+/// Refused with 409 `upgrade_blocked` while a member is older or does not answer. A cluster that is at the
+/// newest level answers 200 and stays as it is.
 #[utoipa::path(post, path = "/v1/cluster/finalize-upgrade", tag = "Cluster",
     responses((status = 200, body = UpgradeFinalized)))]
 pub(crate) async fn finalize_upgrade(
@@ -47,7 +47,8 @@ pub(crate) async fn finalize_upgrade(
     Ok(Answer::read(revision, body))
 }
 
-/// A leader of the first release answers this route with 404. The forwarding node then names the older members itself.
+/// A leader of the first release answers this route with 404. The forwarding node then names the older
+/// members itself.
 pub(crate) async fn name_older_leader(app: &App, path: &str, response: Response) -> Response {
     if response.status() != StatusCode::NOT_FOUND || path != "/v1/cluster/finalize-upgrade" {
         return response;

@@ -20,7 +20,8 @@ routes! {
     get_job_usage: Read, Job;
 }
 
-/// A slot counts for the CPU hint once it is measured for this long, because a start is often busier than the rest.
+/// A slot counts for the CPU hint once it is measured for this long, because a start is often busier than the
+/// rest.
 const SETTLED_MS: u64 = 60_000;
 /// Hints are multiples of these.
 const CPU_STEP_MILLIS: u64 = 100;
@@ -113,7 +114,8 @@ fn group(requirement: Option<RequirementName>, granted: SlotSize, slots: &[SlotU
     }
 }
 
-/// A quarter above `used`, if that saves a quarter of `granted` or `used` is above 90 % of it. Otherwise `granted`.
+/// A quarter above `used`, if that saves a quarter of `granted` or `used` is above 90 % of it. Otherwise
+/// `granted`.
 fn better(granted: u64, used: u64, step: u64) -> u64 {
     let suits = (used + used / 4).div_ceil(step).max(1) * step;
     if suits <= granted - granted / 4 || used > granted - granted / 10 { suits } else { granted }

@@ -22,10 +22,11 @@ pub(crate) const LIMIT_AT_FIRST: u64 = 1_024;
 const LIMIT_MAX: u64 = 1 << 20;
 /// After so long without a write, what could end in time before it says nothing of now.
 const SILENCE: Duration = Duration::from_secs(1);
-/// What is reckoned to end in a second at least. Where each write takes much longer than the target, by the way that it has to go, fewer
-/// in progress would mean that fewer end, and so on down.
+/// What is reckoned to end in a second at least. Where each write takes much longer than the target, by the
+/// way that it has to go, fewer in progress would mean that fewer end, and so on down.
 pub(crate) const ENDED_PER_SECOND_MIN: u64 = 8_000;
-/// For so many writes that end, one may be turned away: each takes about a quarter of the time of a write that is served.
+/// For so many writes that end, one may be turned away: each takes about a quarter of the time of a write
+/// that is served.
 const ENDED_PER_TURNED_AWAY: u64 = 8;
 /// Times the target after which a write that may wait is taken to wait.
 pub(crate) const WAITS_AFTER_TARGETS: u32 = 4;
@@ -103,14 +104,14 @@ impl Admission {
         Ok(InProgress(self))
     }
 
-    /// Says after how long a write is to come again if there is no room for it at `now`, and nothing if there is: what is surely turned away
-    /// need not be understood first.
+    /// Says after how long a write is to come again if there is no room for it at `now`, and nothing if there
+    /// is: what is surely turned away need not be understood first.
     pub(crate) fn turn_away(&self, now: Instant) -> Option<Duration> {
         self.counts().room(now, self.target).err()
     }
 
-    /// Gives what `write` gives. One that is not done after some times the target waits for something else than its turn, for
-    /// capacity, and is no longer counted.
+    /// Gives what `write` gives. One that is not done after some times the target waits for something else
+    /// than its turn, for capacity, and is no longer counted.
     pub(crate) async fn count<T>(&self, in_progress: InProgress<'_>, write: impl Future<Output = T>) -> T {
         let mut write = pin!(write);
         if let Ok(done) = tokio::time::timeout(WAITS_AFTER_TARGETS * self.target, &mut write).await {
@@ -141,8 +142,9 @@ impl Counts {
         if self.in_progress < self.limit { Ok(()) } else { Err(self.turn_away(now)) }
     }
 
-    /// At the end of a window: the limit is what can end in time if somebody had to be turned away, and grows back if nobody had. It does so, too,
-    /// if half of the places are free again: a crowd has come and is served, and what ended is what there was to do, not what can be done.
+    /// At the end of a window: the limit is what can end in time if somebody had to be turned away, and grows
+    /// back if nobody had. It does so, too, if half of the places are free again: a crowd has come and is
+    /// served, and what ended is what there was to do, not what can be done.
     fn follow(&mut self, now: Instant, target: Duration) {
         let elapsed = now.saturating_duration_since(self.window_began);
         if elapsed < WINDOW {

@@ -58,7 +58,8 @@ pub(crate) fn freshness(uri: &Uri) -> Result<Freshness, Refusal> {
 /// Waits until this replica has applied again what it had applied before it was restarted.
 ///
 /// # Errors
-/// `no_leader` after the time of the options: without a leader a restarted node does not know how much of its log holds.
+/// `no_leader` after the time of the options: without a leader a restarted node does not know how much of its
+/// log holds.
 pub(crate) async fn wait_for_recovery(app: &App) -> Result<(), Refusal> {
     if app.has_recovered.get().is_some() {
         return Ok(());

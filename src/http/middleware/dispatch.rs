@@ -224,8 +224,8 @@ async fn prepare(app: &App, request: Request, (place, target): (Place, Target)) 
     Ok(Exchange { head, target, body, place, freshness, timeout })
 }
 
-/// Refuses what a replica of another cluster has sent on. After a recovery a server that was left behind may still know the address of
-/// a leader, at which one of the new cluster listens.
+/// Refuses what a replica of another cluster has sent on. After a recovery a server that was left behind may
+/// still know the address of a leader, at which one of the new cluster listens.
 fn refuse_other_clusters(app: &App, head: &request::Parts) -> Result<(), Refusal> {
     let Some(sent_in) = head.headers.get(FORWARDED_IN) else { return Ok(()) };
     if app.cluster_id().is_none_or(|own| *sent_in == *own.to_string()) {
@@ -387,8 +387,9 @@ async fn send_on(app: &App, exchange: &Exchange, leader: &LeaderAddress, own_id:
     }
 }
 
-/// Has `leader` answer, unless this server stops meanwhile and another one can be asked: as with the long polls that it answers itself,
-/// nobody is kept waiting then. What has come of a write, only its answer tells.
+/// Has `leader` answer, unless this server stops meanwhile and another one can be asked: as with the long
+/// polls that it answers itself, nobody is kept waiting then. What has come of a write, only its answer
+/// tells.
 async fn forward(app: &App, exchange: &Exchange, leader: &LeaderAddress, own_id: u64) -> Option<Forwarded> {
     app.services.metrics.http.forwarded.inc();
     let outgoing = Outgoing {

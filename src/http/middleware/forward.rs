@@ -31,7 +31,8 @@ use crate::http::options::HttpOptions;
 use crate::leader::{LeaderAddress, Leadership};
 use crate::tls::ServerTls;
 
-/// In answers between replicas: nothing was decided because the asked node does not lead. Never reaches a client.
+/// In answers between replicas: nothing was decided because the asked node does not lead. Never reaches a
+/// client.
 pub(crate) const UNDECIDED: HeaderName = HeaderName::from_static("slotkeeper-undecided");
 
 /// How long a leader that has been replaced may still answer what was sent to it.
@@ -158,8 +159,8 @@ impl Forwarder {
         if self.connector.tls.is_some() { "https" } else { "http" }
     }
 
-    /// Sends the request to `leader` and waits for the head of its answer. Gives up early if `leadership` shows that
-    /// another node leads, unless that is what was asked for.
+    /// Sends the request to `leader` and waits for the head of its answer. Gives up early if `leadership`
+    /// shows that another node leads, unless that is what was asked for.
     pub(crate) async fn send(
         &self,
         leader: &LeaderAddress,
@@ -219,7 +220,8 @@ fn passed_back(method: &Method, response: Response<hyper::body::Incoming>) -> Re
     passed
 }
 
-/// Copies all but the hop-by-hop headers, which include those that `Connection` names (RFC 9110, section 7.6.1).
+/// Copies all but the hop-by-hop headers, which include those that `Connection` names (RFC 9110, section
+/// 7.6.1).
 fn copy_headers(from: &HeaderMap, to: &mut HeaderMap) {
     let options =
         from.get_all(header::CONNECTION).iter().flat_map(|list| list.as_bytes().split(|byte| *byte == b','));

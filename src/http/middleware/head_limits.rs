@@ -1,7 +1,7 @@
 //! Limits of a request's head, equal on the leader and through a follower.
 //!
-//! A follower adds headers when it forwards. The HTTP parser therefore accepts a little more than the limits, and the
-//! first replica that a request reaches enforces them here.
+//! A follower adds headers when it forwards. The HTTP parser therefore accepts a little more than the limits,
+//! and the first replica that a request reaches enforces them here.
 
 use axum::extract::Request;
 

@@ -55,7 +55,8 @@ pub(crate) fn parse_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Refusal
     Ok(value)
 }
 
-/// What a request with this body is read as, for `fuzz/`. A refusal must be one that tells the caller what is wrong.
+/// What a request with this body is read as, for `fuzz/`. A refusal must be one that tells the caller what is
+/// wrong.
 #[cfg(fuzzing)]
 pub fn read_body<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     let refusal = match parse_json(bytes) {

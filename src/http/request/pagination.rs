@@ -47,9 +47,9 @@ where
         (start, Bound::Unbounded)
     }
 
-    /// Makes the page of `entries`, which come in the order of their keys from [`Self::range`]. `show` gives the
-    /// item of an entry, or `None` if a filter leaves it out; with it comes what the item counts for beside itself, so
-    /// that a page of large items gets shorter.
+    /// Makes the page of `entries`, which come in the order of their keys from [`Self::range`]. `show` gives
+    /// the item of an entry, or `None` if a filter leaves it out; with it comes what the item counts for
+    /// beside itself, so that a page of large items gets shorter.
     pub(crate) fn fill<I: Display, V, T>(
         &self,
         entries: impl Iterator<Item = (I, V)>,

@@ -11,8 +11,8 @@ use crate::domain::{
 };
 use crate::replica::RecordedEvent;
 
-/// Declares each kind as `"kind", PATTERN, JOB => {MEMBERS};`. `JOB` is an `Option<&JobId>`; it becomes `job_id` and
-/// serves the `job` filter. A member that is `null` is left out.
+/// Declares each kind as `"kind", PATTERN, JOB => {MEMBERS};`. `JOB` is an `Option<&JobId>`; it becomes
+/// `job_id` and serves the `job` filter. A member that is `null` is left out.
 macro_rules! event_kinds {
     ($($kind:literal, $pattern:pat, $job:expr => $members:tt;)*) => {
         /// The names of all kinds.

@@ -3,7 +3,8 @@
 //! `slotkeeper-revision` is the revision that the body reflects, read under the same lock or taken from the
 //! write's outcome. A response is rendered once, for hyper and the fast path alike.
 //!
-//! `render` converts domain values, `events` events, `error` errors, and `slot_counts` counts slots for display.
+//! `render` converts domain values, `events` events, `error` errors, and `slot_counts` counts slots for
+//! display.
 
 pub(crate) mod error;
 pub(crate) mod events;
@@ -32,7 +33,8 @@ pub(crate) struct AnswerFacts {
     pub(crate) replayed: bool,
 }
 
-/// Marks an answer behind which nothing was decided because this node does not lead: it may be asked again elsewhere.
+/// Marks an answer behind which nothing was decided because this node does not lead: it may be asked again
+/// elsewhere.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Undecided;
 

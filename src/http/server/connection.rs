@@ -136,8 +136,8 @@ impl Activity {
         self.has_served.load(Ordering::Relaxed)
     }
 
-    /// For how long no request has been served, if none is and no answer waits to be taken. What a client sends that is no
-    /// request does not count: bytes that drip in, or pings.
+    /// For how long no request has been served, if none is and no answer waits to be taken. What a client
+    /// sends that is no request does not count: bytes that drip in, or pings.
     pub(crate) fn idle_for(&self) -> Option<Duration> {
         self.is_idle().then(|| self.last_served.age(self.now_ms()))
     }

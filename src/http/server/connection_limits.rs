@@ -14,8 +14,8 @@ use crate::http::options::HttpOptions;
 
 /// How often all connections are looked at.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
-/// How many overdue ones are closed at once, and how soon the next: a crowd that came at one moment is overdue at one moment, and closing ten
-/// thousand connections takes a processor most of a second.
+/// How many overdue ones are closed at once, and how soon the next: a crowd that came at one moment is
+/// overdue at one moment, and closing ten thousand connections takes a processor most of a second.
 const CLOSED_AT_ONCE: usize = 100;
 const CLOSE_INTERVAL: Duration = Duration::from_millis(50);
 /// A connection that was used more recently than this is in use.
@@ -118,7 +118,8 @@ impl Table {
         self.by_address.get(&address).is_some_and(|here| *here >= options.connections_per_address_max)
     }
 
-    /// Tells those to go on whose connections nothing was asked for longest; of the same address if that is full.
+    /// Tells those to go on whose connections nothing was asked for longest; of the same address if that is
+    /// full.
     fn make_room(&mut self, address: IpAddr, (now, options): (Instant, &HttpOptions)) -> usize {
         if self.look_again_at.is_some_and(|at| now < at) {
             return 0;

@@ -148,7 +148,8 @@ async fn serve_ordinarily(
         async move {
             let answered = router.oneshot(request.map(Body::new)).await;
             let answered = answered.map(|answer| answer.map(|body| Answer::new(body, activity)));
-            // The answer is on its way by now: a connection that is idle in between could be told to go without it.
+            // The answer is on its way by now: a connection that is idle in between could be told to go
+            // without it.
             drop(serving);
             answered
         }

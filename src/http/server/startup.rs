@@ -36,7 +36,8 @@ const PATIENCE: Duration = Duration::from_secs(1);
 /// Connections at once; each has one request. Beyond it: the oldest one is closed.
 const CONNECTIONS_MAX: usize = 256;
 
-/// Answers on `listener` until it is dropped; `reason` is a sentence for the operator, as it is at that moment.
+/// Answers on `listener` until it is dropped; `reason` is a sentence for the operator, as it is at that
+/// moment.
 pub async fn serve_startup(
     listener: &TcpListener,
     metrics: &Metrics,
@@ -46,7 +47,8 @@ pub async fn serve_startup(
     serve_startup_with(listener, metrics, reason, (options, &Security::default())).await
 }
 
-/// The same as [`serve_startup`], with TLS. No token can be checked yet, so a server that requires one shows no metrics.
+/// The same as [`serve_startup`], with TLS. No token can be checked yet, so a server that requires one shows
+/// no metrics.
 pub(crate) async fn serve_startup_with(
     listener: &TcpListener,
     metrics: &Metrics,

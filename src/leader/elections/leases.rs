@@ -143,7 +143,8 @@ impl ElectionLeases {
     }
 }
 
-/// Expires leases until the session ends. It wakes at the next deadline, so that a waiting candidate wins at once.
+/// Expires leases until the session ends. It wakes at the next deadline, so that a waiting candidate wins at
+/// once.
 pub(crate) async fn expire(shared: Arc<Shared>, session: Arc<Session>, internal_queue: InternalQueue) {
     let (clock, interval) = (&shared.deps.clock, shared.options.lease_check_interval);
     let mut attention = Attention::new(interval, clock.now());
@@ -176,7 +177,8 @@ async fn submit_verdict(
         Ok(outcome) if outcome.result.is_ok() => {
             tracing::info!(election = %name, %term, "the election's lease ran out");
         }
-        // The verdict may still be committed, so the lease must not be renewed. The session is over in this case.
+        // The verdict may still be committed, so the lease must not be renewed. The session is over in this
+        // case.
         Err(SubmitError::OutcomeUnknown) => {}
         _ => {
             session.elections.table().acquit(&name, term);

@@ -15,8 +15,8 @@ use crate::domain::election::{Candidacy, ElectionName};
 use crate::domain::{Command, ElectionAction, ElectionCommand, Rejection};
 
 impl Leader {
-    /// Makes `candidacy` the holder of the election or renews its lease. If another process has the lease, waits for its
-    /// end until `give_up` resolves.
+    /// Makes `candidacy` the holder of the election or renews its lease. If another process has the lease,
+    /// waits for its end until `give_up` resolves.
     ///
     /// # Errors
     /// The candidacy is refused, or this node can not tell.

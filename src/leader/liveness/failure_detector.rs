@@ -22,8 +22,8 @@ use crate::leader::session::{Session, Watchdog};
 /// Fewer silent TaskManagers than this are never taken for a mass loss.
 const MASS_LOSS_MIN: usize = 3;
 
-/// A look that comes later than this many intervals after the one before says that the process stood still. What was sent to it
-/// meanwhile is heard within as many looks.
+/// A look that comes later than this many intervals after the one before says that the process stood still.
+/// What was sent to it meanwhile is heard within as many looks.
 const LATE_LOOKS: u32 = 3;
 
 /// Who was judged, in which epoch.
@@ -86,8 +86,8 @@ impl FailureDetector {
     }
 }
 
-/// Those that fell silent together come due over one interval. So all count that must have missed a heartbeat, as soon
-/// as the first of them is due; one that reports in time has more than two intervals left.
+/// Those that fell silent together come due over one interval. So all count that must have missed a
+/// heartbeat, as soon as the first of them is due; one that reports in time has more than two intervals left.
 fn mass_loss(held: &Held, settings: &Settings, now: Instant) -> Option<Alarm> {
     if !held.task_managers.is_any_due(now) {
         return None;

@@ -40,7 +40,8 @@ pub(crate) enum Renewal {
 /// The leases of one kind of holder.
 #[derive(Debug)]
 pub(crate) struct Leases<Holder> {
-    /// Never gone through, so its order shows nowhere. A search by name would be a miss of the cache at each step.
+    /// Never gone through, so its order shows nowhere. A search by name would be a miss of the cache at each
+    /// step.
     leases: HashMap<Holder, Lease>,
     /// Leases that are not judged, by due time.
     by_due: BTreeSet<(Instant, Holder)>,
@@ -61,7 +62,8 @@ impl<Holder: Ord + Hash + Clone> Leases<Holder> {
         self.leases.get(holder)
     }
 
-    /// Starts the lease of `holder`, or replaces the one of another epoch. The lease of the same epoch stays as it is.
+    /// Starts the lease of `holder`, or replaces the one of another epoch. The lease of the same epoch stays
+    /// as it is.
     pub(crate) fn start(&mut self, holder: &Holder, epoch: Epoch, due: Instant) {
         if self.leases.get(holder).is_some_and(|lease| lease.epoch == epoch) {
             return;
@@ -71,8 +73,8 @@ impl<Holder: Ord + Hash + Clone> Leases<Holder> {
         self.leases.insert(holder.clone(), Lease { epoch, due, last_seen: None, is_judged: false });
     }
 
-    /// A message of `holder` under `epoch` arrived at `arrived` and is good for `timeout` from there. Starts the lease
-    /// if there is none of that epoch.
+    /// A message of `holder` under `epoch` arrived at `arrived` and is good for `timeout` from there. Starts
+    /// the lease if there is none of that epoch.
     pub(crate) fn renew(
         &mut self,
         holder: &Holder,
@@ -141,8 +143,8 @@ impl<Holder: Ord + Hash + Clone> Leases<Holder> {
         Some((holder, lease.epoch))
     }
 
-    /// As [`Leases::renew`], and takes back a verdict that has not reached the log: the caller sees to it that it never
-    /// does.
+    /// As [`Leases::renew`], and takes back a verdict that has not reached the log: the caller sees to it
+    /// that it never does.
     pub(crate) fn revive(&mut self, holder: &Holder, epoch: Epoch, arrived: Instant, timeout: Duration) {
         self.acquit(holder, epoch);
         self.renew(holder, epoch, arrived, timeout);

@@ -102,12 +102,14 @@ impl Held {
         Self { task_managers: Leases::new(), jobs: Leases::new(), reported: HashMap::new(), timeout }
     }
 
-    /// Takes in the timeout that was in force before `now`. The answer to a registration tells the timeout of its own
-    /// moment, so that one which has been raised since the registration may be told for a lease that is shorter.
+    /// Takes in the timeout that was in force before `now`. The answer to a registration tells the timeout of
+    /// its own moment, so that one which has been raised since the registration may be told for a lease that
+    /// is shorter.
     pub(crate) fn note_timeout(&mut self, timeout: Duration, now: Instant) {
         if timeout > self.timeout {
             self.task_managers.spare_all(now + timeout);
-            // Who raises it has TaskManagers that are not heard, and the job masters may be behind the same network.
+            // Who raises it has TaskManagers that are not heard, and the job masters may be behind the same
+            // network.
             self.jobs.spare_all(now + timeout);
         }
         self.timeout = timeout;
@@ -134,8 +136,8 @@ fn lease_of(job: &Job) -> Option<Duration> {
 }
 
 impl LeaseTracker {
-    /// Leases for everybody in `state`, with full time and grace from `now`; also for those who were told a longer time
-    /// than the one in force by a leader before.
+    /// Leases for everybody in `state`, with full time and grace from `now`; also for those who were told a
+    /// longer time than the one in force by a leader before.
     pub(crate) fn begin(replica: Replica, state: &State, now: Instant) -> Self {
         let grace = Duration::from_millis(state.settings().lease_grace_ms);
         let promised = Duration::from_millis(state.promised_timeout_ms());
@@ -211,8 +213,8 @@ impl LeaseTracker {
         }
     }
 
-    /// A registration is about to enter the log: it counts as a sign of life, and a verdict on the same epoch that has
-    /// not entered the log yet never will.
+    /// A registration is about to enter the log: it counts as a sign of life, and a verdict on the same epoch
+    /// that has not entered the log yet never will.
     pub(crate) fn registration_decided(
         &self,
         id: &TaskManagerId,
@@ -257,8 +259,8 @@ impl LeaseTracker {
         Some(now.saturating_duration_since(last_seen))
     }
 
-    /// Answers a heartbeat that arrived at `arrived` and that a read barrier followed. Waits while a verdict on its
-    /// sender is on its way.
+    /// Answers a heartbeat that arrived at `arrived` and that a read barrier followed. Waits while a verdict
+    /// on its sender is on its way.
     pub(crate) async fn heartbeat(
         &self,
         heartbeat: &Heartbeat,

@@ -52,7 +52,8 @@ async fn expire(shared: &Shared, session: &Session, internal_queue: &InternalQue
     }
 }
 
-/// How long until something is due or the time has to be recorded, if the state's clock runs at the rate of real time.
+/// How long until something is due or the time has to be recorded, if the state's clock runs at the rate of
+/// real time.
 fn until_due(shared: &Shared, session: &Session) -> Duration {
     let (due_at, recorded) = {
         let state = shared.deps.replica.read();

@@ -36,7 +36,8 @@ pub(crate) struct BatchBuilder {
     pub(crate) speculation: Speculation,
     pub(crate) scheduler: Scheduler,
     pub(crate) waiting: WaitQueue,
-    /// Requests that have begun to wait and were not yet checked against the limits, with their jobs and slots.
+    /// Requests that have begun to wait and were not yet checked against the limits, with their jobs and
+    /// slots.
     pub(crate) new_waits: Vec<(Ticket, JobId, u32)>,
     pub(crate) prune_at: Instant,
     /// The solver's work on the last question of the strategy `optimal`.
@@ -102,7 +103,8 @@ impl BatchBuilder {
         let options = &self.shared.options;
         let limits = RoundLimits { bytes: options.round_bytes_max, commands: options.round_commands_max };
         let mut draft = Draft::new(self.stamp(), limits);
-        // Releases may fill every round for as long as they come; who found no room in the last one has to find some in this.
+        // Releases may fill every round for as long as they come; who found no room in the last one has to
+        // find some in this.
         let leaves_room = self.scheduler.has_work();
         for _ in 0..limits.commands {
             if leaves_room && draft.has_its_share_of_commands() {
@@ -300,7 +302,8 @@ impl BatchBuilder {
         let outcome = self.decide(draft, measured, vec![reply_to]);
         let timeout = liveness::timeout(self.speculation.state().settings());
         if timeout > timeout_before {
-            // The failure detector samples the setting, and misses a raise that is taken back between two samples.
+            // The failure detector samples the setting, and misses a raise that is taken back between two
+            // samples.
             self.session.leases.timeout_raised(timeout, self.shared.deps.clock.now());
         }
         if let Some(id) = registers {
@@ -308,8 +311,8 @@ impl BatchBuilder {
         }
     }
 
-    /// The answer to a registration tells how long it is good for, also when it is given again: it is a sign of life while the registration
-    /// is the one in force.
+    /// The answer to a registration tells how long it is good for, also when it is given again: it is a sign
+    /// of life while the registration is the one in force.
     fn note_registration(&self, id: &TaskManagerId, outcome: &Outcome) {
         if let Err(Rejection::TaskManagerIdInUse(_)) = &*outcome.result {
             self.shared.alarms.note_duplicate_id(id, self.shared.deps.clock.now());

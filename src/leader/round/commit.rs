@@ -66,8 +66,8 @@ pub(crate) fn settle(
     Ok(())
 }
 
-/// Takes in the result of a round that became known when its session was over already. The copy that it was decided on
-/// rested on a round that is lost, so only the applied result counts.
+/// Takes in the result of a round that became known when its session was over already. The copy that it was
+/// decided on rested on a round that is lost, so only the applied result counts.
 pub(crate) fn settle_after_the_end(shared: &Shared, round: ProposedRound, result: RoundResult) {
     match result {
         Ok(applied) if is_stale(&applied) => {

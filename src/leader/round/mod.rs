@@ -161,8 +161,8 @@ impl SessionLoop {
         self.deciding.speculation.is_stale(self.shared.options.copy_changes_max)
     }
 
-    /// Takes the copy of the state anew where it is time to. Every round must be answered: then the applied state
-    /// is where the copy is.
+    /// Takes the copy of the state anew where it is time to. Every round must be answered: then the applied
+    /// state is where the copy is.
     async fn renew_copy(&mut self) {
         if !self.proposed.is_empty() || !self.is_copy_stale() {
             return;
@@ -207,8 +207,8 @@ impl SessionLoop {
         self.proposed.push_back((ProposedRound { decided: sealed.decided, started }, result));
     }
 
-    /// Lets those who wait for answers that are known already wait for the rounds in flight, which the answers may rest
-    /// on; without such rounds the answers are as good as applied.
+    /// Lets those who wait for answers that are known already wait for the rounds in flight, which the
+    /// answers may rest on; without such rounds the answers are as good as applied.
     fn carry(&mut self, riders: Vec<Awaiting>) {
         if let Some((last, _)) = self.proposed.back_mut() {
             last.decided.awaiting.extend(riders);

@@ -26,7 +26,8 @@ pub(crate) struct Pace {
 }
 
 impl Pace {
-    /// A round with so many commands has taken `deciding` until now, in which company has come as it does in a pause.
+    /// A round with so many commands has taken `deciding` until now, in which company has come as it does in
+    /// a pause.
     pub(crate) fn note(&mut self, commands: usize, deciding: Duration) {
         let earned = PAUSE_OF_A_COMMAND * u32::try_from(commands).unwrap_or(u32::MAX).min(16);
         self.next_at =

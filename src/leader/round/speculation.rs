@@ -34,7 +34,8 @@ pub(crate) struct Speculation {
 pub(crate) enum Source {
     /// The command of this position in the round.
     Command(usize),
-    /// An answer that was given before, or that is not the state's; it waits for the round that it may rest on.
+    /// An answer that was given before, or that is not the state's; it waits for the round that it may rest
+    /// on.
     Given(Outcome),
 }
 
@@ -106,8 +107,8 @@ impl Draft {
         Self { at, limits, progress: None, commands: Vec::new(), bytes: 0, awaiting: Vec::new() }
     }
 
-    /// Whether `measured` still goes into this round. One that takes more than half of what a round should may end it, so that it waits for no
-    /// round with few others, which may never come.
+    /// Whether `measured` still goes into this round. One that takes more than half of what a round should
+    /// may end it, so that it waits for no round with few others, which may never come.
     pub(crate) fn has_room(&self, measured: &Measured) -> bool {
         let is_within = self.bytes + measured.bytes <= self.limits.bytes;
         let is_last = measured.bytes > self.limits.bytes / 2 && self.bytes <= self.limits.bytes;
@@ -139,7 +140,8 @@ impl Draft {
         self.at.max(state.now())
     }
 
-    /// Whether what is not about new slots has its share of this round. Declarations go on up to half of its bytes.
+    /// Whether what is not about new slots has its share of this round. Declarations go on up to half of its
+    /// bytes.
     pub(crate) fn has_its_share_of_commands(&self) -> bool {
         self.commands.len() >= self.limits.commands.div_ceil(2) || self.bytes >= self.limits.bytes / 4
     }
@@ -164,17 +166,18 @@ impl Speculation {
         Self { state, session, changes: 0 }
     }
 
-    /// Whether so much was decided on the copy that it shares little with the applied state any more. Taking it anew costs
-    /// time in proportion to the state, so a large state waits for a sixteenth of its entries: the cost of a command
-    /// stays the same, and what is kept twice stays small beside what is kept.
+    /// Whether so much was decided on the copy that it shares little with the applied state any more. Taking
+    /// it anew costs time in proportion to the state, so a large state waits for a sixteenth of its entries:
+    /// the cost of a command stays the same, and what is kept twice stays small beside what is kept.
     pub(crate) fn is_stale(&self, changes_max: u64) -> bool {
         let entries = self.state.allocations().len() + self.state.idempotency().len();
         self.changes >= changes_max.max(u64::try_from(entries).unwrap_or(u64::MAX) / 16)
     }
 
-    /// Takes the copy anew: swaps it with `applied`, a successor of the applied state, and tells whether it did. It does not if
-    /// `applied` is not where the copy is: somebody else's round was applied then, the session is over, and whatever is
-    /// proposed next will show it. The one of the two that is not needed takes time to free.
+    /// Takes the copy anew: swaps it with `applied`, a successor of the applied state, and tells whether it
+    /// did. It does not if `applied` is not where the copy is: somebody else's round was applied then, the
+    /// session is over, and whatever is proposed next will show it. The one of the two that is not needed
+    /// takes time to free.
     pub(crate) fn renew(&mut self, applied: &mut State) -> bool {
         let is_where_the_copy_is = applied.take_place_of(&mut self.state);
         if is_where_the_copy_is {
@@ -188,9 +191,10 @@ impl Speculation {
         &self.state
     }
 
-    /// Applies the command to the copy and puts it into the round; `askers` wait for its outcome. Where there is no room for the answer to
-    /// another key, it is refused, or not remembered if it only ends things. `apply` would do the same with too many keys, but a refusal that
-    /// is not remembered needs no log, and there are as many of them as clients ask.
+    /// Applies the command to the copy and puts it into the round; `askers` wait for its outcome. Where there
+    /// is no room for the answer to another key, it is refused, or not remembered if it only ends things.
+    /// `apply` would do the same with too many keys, but a refusal that is not remembered needs no log, and
+    /// there are as many of them as clients ask.
     pub(crate) fn decide(
         &mut self,
         draft: &mut Draft,

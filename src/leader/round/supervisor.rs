@@ -28,11 +28,11 @@ use crate::leader::session::{Session, SessionEnd};
 use crate::leader::state_clock::{LastApplied, StateClock};
 use crate::{background, replica};
 
-/// How long to wait before a session is tried again, first and at most. A leader that was just elected is refused until a
-/// quorum has answered it for the first time, so the first pause is short.
+/// How long to wait before a session is tried again, first and at most. A leader that was just elected is
+/// refused until a quorum has answered it for the first time, so the first pause is short.
 const RETRY_AFTER: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(100));
-/// How long submissions may wait for a session to open before they are refused: longer than an election takes, shorter
-/// than a client would wait.
+/// How long submissions may wait for a session to open before they are refused: longer than an election
+/// takes, shorter than a client would wait.
 const OPENING_PATIENCE: Duration = Duration::from_millis(500);
 
 /// The loop, between sessions.

@@ -18,7 +18,8 @@ use crate::scheduler::Blocklist;
 const FIRST_REST: Duration = Duration::from_secs(1);
 /// How long a failure keeps one job away at most.
 const JOB_REST_MAX: Duration = Duration::from_secs(300);
-/// How long failures keep everybody away at most. Shorter, because jobs that are broken themselves can bring it about.
+/// How long failures keep everybody away at most. Shorter, because jobs that are broken themselves can bring
+/// it about.
 const COMMON_REST_MAX: Duration = Duration::from_secs(30);
 /// So many jobs must have failed since the last start that succeeded for everybody to stay away.
 const FAILING_JOBS_MIN: usize = 3;

@@ -1,4 +1,5 @@
-//! The scheduling pass of a round: puts the scheduler's decisions into the round, within its size and its time.
+//! The scheduling pass of a round: puts the scheduler's decisions into the round, within its size and its
+//! time.
 //!
 //! The leader keeps the reply channels, the deadlines and the clock. The order is the scheduler's alone.
 
@@ -94,8 +95,9 @@ impl BatchBuilder {
         true
     }
 
-    /// Puts all commands into this round or none; returns false for none. The first decision of a round may exceed its
-    /// usual size, or a large gang would wait for ever. A revocation is not proposed twice, so it may as well.
+    /// Puts all commands into this round or none; returns false for none. The first decision of a round may
+    /// exceed its usual size, or a large gang would wait for ever. A revocation is not proposed twice, so it
+    /// may as well.
     fn decide_together(
         &mut self,
         draft: &mut Draft,
@@ -155,7 +157,8 @@ impl BatchBuilder {
     }
 }
 
-/// The state refuses what was just planned on it, so the planner and the checks disagree. It is safe, and a bug.
+/// The state refuses what was just planned on it, so the planner and the checks disagree. It is safe, and a
+/// bug.
 fn note_refusal(outcome: &Outcome) {
     if let Err(Rejection::StaleDecision(check)) = &*outcome.result {
         tracing::warn!(%check, "a placement that was just planned was refused");

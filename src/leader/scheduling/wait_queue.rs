@@ -36,7 +36,8 @@ pub(crate) enum Attached {
 pub(crate) struct WaitQueue {
     /// In boxes, because the map moves its entries whenever the first one is taken.
     entries: BTreeMap<Ticket, Box<Waiting>>,
-    /// Without those that do not wait at all, as most: they are decided when they are tried for the first time.
+    /// Without those that do not wait at all, as most: they are decided when they are tried for the first
+    /// time.
     by_deadline: BTreeSet<(Instant, Ticket)>,
     by_key: HashMap<IdempotencyKey, Ticket>,
 }

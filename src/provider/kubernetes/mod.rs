@@ -1,4 +1,5 @@
-//! The provider `kubernetes`: one pod for each worker. Its name is the worker's id, and a label holds the mark.
+//! The provider `kubernetes`: one pod for each worker. Its name is the worker's id, and a label holds the
+//! mark.
 
 mod status;
 mod template;

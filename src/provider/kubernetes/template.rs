@@ -1,7 +1,7 @@
 //! Makes a worker's pod from the operator's template.
 //!
-//! Only the fields that the provider sets have types. All others pass as they are, also those of newer versions of
-//! Kubernetes, which the types of `k8s_openapi` would drop.
+//! Only the fields that the provider sets have types. All others pass as they are, also those of newer
+//! versions of Kubernetes, which the types of `k8s_openapi` would drop.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
 //! The file that says which process is a worker, and the lock on it.
 //!
-//! Its lines are the machine's boot id, the process's `/proc/self/stat`, and later how it ended. The new process
-//! writes the first two itself, between `fork` and `exec`, while it shares the server's lock. So wherever the server
-//! dies, the next holder of the lock finds a record exactly if there is a process.
+//! Its lines are the machine's boot id, the process's `/proc/self/stat`, and later how it ended. The new
+//! process writes the first two itself, between `fork` and `exec`, while it shares the server's lock. So
+//! wherever the server dies, the next holder of the lock finds a record exactly if there is a process.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, IoSlice, Write};
@@ -64,7 +64,8 @@ impl Lock {
             }
             Ok(())
         };
-        // SAFETY: between `fork` and `exec` the closure only makes system calls; it neither allocates nor locks.
+        // SAFETY: between `fork` and `exec` the closure only makes system calls; it neither allocates nor
+        // locks.
         unsafe { command.pre_exec(enter) };
         // Opened again, because a copy of `self.file` would keep the lock.
         let record = File::options().append(true).open(&self.path)?;

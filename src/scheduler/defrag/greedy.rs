@@ -1,4 +1,5 @@
-//! A first plan for `defrag`, without the solver: the solver starts from it, and it stands if the solver finds none better.
+//! A first plan for `defrag`, without the solver: the solver starts from it, and it stands if the solver
+//! finds none better.
 
 use std::cmp::Reverse;
 
@@ -97,7 +98,8 @@ impl<'a> Greedy<'_, 'a> {
         cleared.take(ALTERNATIVES_MAX).min_by_key(|values| values.iter().sum::<u32>())
     }
 
-    /// Moves slots away until one of `class` fits, which takes `each`. Those that hold the most of that go first.
+    /// Moves slots away until one of `class` fits, which takes `each`. Those that hold the most of that go
+    /// first.
     fn clear(
         &self,
         mut values: Vec<u32>,

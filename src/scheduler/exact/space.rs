@@ -1,7 +1,7 @@
 //! The TaskManagers that an exact search tries, and the bounds that cut it short.
 //!
-//! Demand of n slots uses at most n TaskManagers. So for each part, n of those that are alike in spread values and cost are
-//! enough: a slot on any other could move to one of them that is unused.
+//! Demand of n slots uses at most n TaskManagers. So for each part, n of those that are alike in spread
+//! values and cost are enough: a slot on any other could move to one of them that is unused.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,5 @@
-//! Rows for single devices. The capacity rows count a kind of device as one amount, but a share must lie on one device.
+//! Rows for single devices. The capacity rows count a kind of device as one amount, but a share must lie on
+//! one device.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +8,8 @@ use crate::domain::devices::WHOLE_DEVICE;
 use crate::domain::{DeviceDemand, Name};
 use crate::scheduler::programme::Programme;
 
-/// Beyond this many variables the solver finds nothing in time, so further TaskManagers keep the summed rows alone.
+/// Beyond this many variables the solver finds nothing in time, so further TaskManagers keep the summed rows
+/// alone.
 const VARIABLES_MAX: usize = 3_000;
 
 /// Adds a variable for the slots of each class on each device, where shares are held or wanted.

@@ -1,7 +1,7 @@
 //! All waiting demand, kept in step with the state, and its order.
 //!
-//! A job is listed in the tree while it has ready demand. Its key follows its current priority, queue and share, so
-//! requests and requirements are ordered by the same rules.
+//! A job is listed in the tree while it has ready demand. Its key follows its current priority, queue and
+//! share, so requests and requirements are ordered by the same rules.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -213,8 +213,8 @@ impl Backlog {
         }
     }
 
-    /// Makes the job's declared demand equal to its requirements. Demand that changed is ready again; with `is_edited`
-    /// all of it is. Returns the tickets that changed or went.
+    /// Makes the job's declared demand equal to its requirements. Demand that changed is ready again; with
+    /// `is_edited` all of it is. Returns the tickets that changed or went.
     pub(super) fn follow_requirements(&mut self, state: &State, id: &JobId, is_edited: bool) -> Vec<Ticket> {
         let job: Option<&Job> = state.jobs().get(id).map(|job| &**job);
         let wanted = job.map(|job| Demand::declared_by(id, job)).unwrap_or_default();
@@ -260,7 +260,8 @@ impl Backlog {
         }
     }
 
-    /// The fleet or the queues have changed: feasibility, and the shares of jobs in `fair` leaves, are outdated.
+    /// The fleet or the queues have changed: feasibility, and the shares of jobs in `fair` leaves, are
+    /// outdated.
     pub(super) fn wake_infeasible(&mut self, state: &State) {
         self.demands.values_mut().for_each(|demand| demand.progress.is_feasible = false);
         while let Some(ticket) = self.infeasible.first() {

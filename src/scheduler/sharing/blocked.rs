@@ -1,7 +1,7 @@
 //! Demand that did not fit: it is infeasible, or it waits and may reserve.
 //!
-//! A reservation without a known start lasts for `reservation_timeout`, and then pauses for as long. Each further one lasts
-//! twice as long as the last, so that large demand succeeds in the end.
+//! A reservation without a known start lasts for `reservation_timeout`, and then pauses for as long. Each
+//! further one lasts twice as long as the last, so that large demand succeeds in the end.
 
 use super::demand::{Demand, Kind, Status, Ticket};
 use super::pass::{Binding, Inputs};
@@ -51,7 +51,8 @@ impl Scheduler {
         quota
     }
 
-    /// For demand that a lending limit blocks: the ancestor whose ceiling may be too tight, or else the whole fleet.
+    /// For demand that a lending limit blocks: the ancestor whose ceiling may be too tight, or else the whole
+    /// fleet.
     fn lending_scope(&self, state: &State, job: &Job, parts: &[Part<'_>], resource: Resource) -> Scope {
         let is_tight = |(name, queue): &(&QueueName, &Queue)| {
             queue.ceilings().filter(|(_, limited, _)| *limited == resource).any(|(.., ceiling)| {
@@ -151,7 +152,8 @@ impl Scheduler {
             .map(|known| known.holder);
         match rival {
             _ if claim.is_some() => {}
-            // Only new demand restarts the pass for this. Ranks shift as demand is set aside, so it could recur without end.
+            // Only new demand restarts the pass for this. Ranks shift as demand is set aside, so it could
+            // recur without end.
             Some(rival) if is_new && self.backlog.precedes(state, &demand, rival) => {
                 return self.drop_reservation(rival);
             }

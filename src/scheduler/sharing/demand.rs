@@ -1,4 +1,5 @@
-//! One unit of waiting demand: a request, the minimums of a job, or one requirement's growth above its minimum.
+//! One unit of waiting demand: a request, the minimums of a job, or one requirement's growth above its
+//! minimum.
 
 use crate::domain::{Job, JobId, LogicalTime, RequirementName, ResourceProfile, Revision};
 use crate::scheduler::need::Part;
@@ -75,7 +76,8 @@ impl Demand {
         }
     }
 
-    /// The demand of a job's requirements, the gang first. A requirement with a minimum grows only when the gang is whole.
+    /// The demand of a job's requirements, the gang first. A requirement with a minimum grows only when the
+    /// gang is whole.
     pub(super) fn declared_by(id: &JobId, job: &Job) -> Vec<Self> {
         let mut gang: Option<Self> = None;
         let mut growth = Vec::new();
@@ -140,7 +142,8 @@ impl Demand {
         }
     }
 
-    /// What must fit into an empty fleet for the demand's next grant: its slots, and those that it holds already.
+    /// What must fit into an empty fleet for the demand's next grant: its slots, and those that it holds
+    /// already.
     pub(super) fn whole_parts<'a>(&'a self, job: &'a Job) -> Vec<Part<'a>> {
         let whole = |line, slots| Part { held: None, ..Part::of_requirement(&self.job, line, slots) };
         match &self.kind {

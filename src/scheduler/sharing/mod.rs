@@ -1,15 +1,15 @@
 //! The `Scheduler`: owns all waiting demand and decides what is granted or revoked next.
 //!
-//! It is synchronous and reads no clock, so the leader and the simulator run the same code. The caller applies each
-//! decision and passes the events to [`Scheduler::observe`] before it asks for the next.
+//! It is synchronous and reads no clock, so the leader and the simulator run the same code. The caller
+//! applies each decision and passes the events to [`Scheduler::observe`] before it asks for the next.
 //!
 //! - The order is chosen again after every grant (`tree`, `backlog`).
 //! - Demand that was tried in vain is tried again only after a change that can help it.
-//! - A change restarts the pass at the head. If passes have not reached the end for a second, the restart waits, so that
-//!   demand behind thousands of blocked ones gets its turn.
+//! - A change restarts the pass at the head. If passes have not reached the end for a second, the restart
+//!   waits, so that demand behind thousands of blocked ones gets its turn.
 //!
-//! `pass` tries demand, `blocked` reserves for it, `preemption` revokes for it, and `explain` says why it waits.
-//! `optimal` pauses the pass for the solver.
+//! `pass` tries demand, `blocked` reserves for it, `preemption` revokes for it, and `explain` says why it
+//! waits. `optimal` pauses the pass for the solver.
 
 mod backlog;
 mod blocked;
@@ -42,7 +42,8 @@ use crate::domain::{
     TaskManagerId,
 };
 
-/// How long a requirement waits after its process has exited. It doubles with each further exit, up to the maximum.
+/// How long a requirement waits after its process has exited. It doubles with each further exit, up to the
+/// maximum.
 const RESTART_DELAY_MS: u64 = 1_000;
 const RESTART_DELAY_MAX_MS: u64 = 60_000;
 
@@ -150,7 +151,8 @@ impl Scheduler {
         self.preemptions.note_withdrawal();
     }
 
-    /// Sets the job's declared demand aside until capacity is freed, because its decision could not be applied.
+    /// Sets the job's declared demand aside until capacity is freed, because its decision could not be
+    /// applied.
     pub fn skip(&mut self, state: &State, job: &JobId) {
         let declared = self.backlog.of_job(job).filter(|demand| !matches!(demand.kind, Kind::Request(_)));
         for ticket in declared.map(|demand| demand.arrival.1).collect::<Vec<_>>() {

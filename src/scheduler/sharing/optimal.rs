@@ -1,5 +1,5 @@
-//! The scheduler's side of the strategy `optimal`: the pass pauses, the caller has a [`Question`] answered elsewhere, and the
-//! pass goes on with the [`Advice`].
+//! The scheduler's side of the strategy `optimal`: the pass pauses, the caller has a [`Question`] answered
+//! elsewhere, and the pass goes on with the [`Advice`].
 //!
 //! - Advice says only where slots go. The order, the limits and the reservations stay in force.
 //! - The pause ends after [`PAUSE_MAX_MS`], and at once for a request that cannot wait.
@@ -88,7 +88,8 @@ impl Advising {
         }
     }
 
-    /// The parts of a demand with the places that the advice has for them; `None` unless it has some for each.
+    /// The parts of a demand with the places that the advice has for them; `None` unless it has some for
+    /// each.
     pub(super) fn advised<'a>(
         &'a self,
         demand: &Demand,

@@ -59,8 +59,8 @@ impl Waiting for super::backlog::Backlog {
 }
 
 impl Scheduler {
-    /// The next decision. `None` if there is none, or if `looks` has run out; [`Scheduler::has_work`] tells which. Each
-    /// demand that is tried costs at least one look.
+    /// The next decision. `None` if there is none, or if `looks` has run out; [`Scheduler::has_work`] tells
+    /// which. Each demand that is tried costs at least one look.
     pub fn next(
         &mut self,
         state: &State,
@@ -168,8 +168,8 @@ impl Scheduler {
         binding.fleet.iter().map(|index| &self.reservations[*index].reserved).collect()
     }
 
-    /// A reservation binds the demand behind its holder: lower priorities at once, others after the delay. Work that ends
-    /// before its start is exempt, and so is demand within what its queue does not lend.
+    /// A reservation binds the demand behind its holder: lower priorities at once, others after the delay.
+    /// Work that ends before its start is exempt, and so is demand within what its queue does not lend.
     pub(super) fn binding(
         &mut self,
         Inputs { state, now, .. }: Inputs<'_>,

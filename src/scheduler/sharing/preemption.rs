@@ -1,11 +1,12 @@
 //! When to revoke slots: the mode, the throttle, the asker's claim, and gangs that block each other.
 //!
-//! - Victims are searched in sweeps: passes over all blocked demand, at most four a second and only after a change.
-//! - A job that has revoked slots has a claim: it goes before all other demand until it has its slots. A new leader
-//!   restores the claims from the notices in the state.
+//! - Victims are searched in sweeps: passes over all blocked demand, at most four a second and only after a
+//!   change.
+//! - A job that has revoked slots has a claim: it goes before all other demand until it has its slots. A new
+//!   leader restores the claims from the notices in the state.
 //! - Notices are withdrawn when the asker no longer needs them.
-//! - Two gangs that each hold a part of their minimum can block each other for ever. The later one then gives up its
-//!   slots, also with preemption off.
+//! - Two gangs that each hold a part of their minimum can block each other for ever. The later one then gives
+//!   up its slots, also with preemption off.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +22,8 @@ use crate::domain::{
 const SWEEP_SPACING_MS: u64 = 250;
 /// The pause after a search that found nothing, and the window of the throttle.
 const SECOND_MS: u64 = 1_000;
-/// How long a job may have no demand before its notices are withdrawn. A client needs this to repeat a request.
+/// How long a job may have no demand before its notices are withdrawn. A client needs this to repeat a
+/// request.
 const ABSENCE_MAX_MS: u64 = 2_000;
 /// How long a gang may be below its minimum before it gives up its slots, and its longest grace period.
 const BROKEN_GANG_MS: u64 = 2_000;
@@ -114,7 +116,8 @@ impl Preemptions {
 }
 
 impl Scheduler {
-    /// Begins a sweep if one is due. First withdraws the notices that are no longer needed, one job for each call.
+    /// Begins a sweep if one is due. First withdraws the notices that are no longer needed, one job for each
+    /// call.
     pub(super) fn begin_sweep(&mut self, inputs: Inputs<'_>) -> Option<Decision> {
         let Inputs { state, now, .. } = inputs;
         let own = &mut self.preemptions;
@@ -244,7 +247,8 @@ impl Scheduler {
         found.filter(|(victims, _)| victims.len() <= limits::ALLOCATIONS_PER_REQUEST_MAX)
     }
 
-    /// For a gang below its minimum: the slots of other such gangs that complete it. Those are behind it, or can not be completed.
+    /// For a gang below its minimum: the slots of other such gangs that complete it. Those are behind it, or
+    /// can not be completed.
     fn gangs_to_dissolve(
         &mut self,
         inputs: Inputs<'_>,

@@ -1,10 +1,13 @@
 //! Reservations: what blocked demand keeps from the demand behind it, so that it does not starve.
 //!
-//! A reservation is computed from the state whenever capacity is freed, before anything else is granted. It is not replicated.
+//! A reservation is computed from the state whenever capacity is freed, before anything else is granted. It
+//! is not replicated.
 //!
-//! - If allocations with known ends will make room, it holds the TaskManagers of that plan, and the start is known. Work
-//!   that ends before the start may use them (EASY backfilling), and so may any work that fits beside the plan.
-//! - Otherwise it holds what is free for the demand now, and the least loaded TaskManagers for the remaining slots.
+//! - If allocations with known ends will make room, it holds the TaskManagers of that plan, and the start is
+//!   known. Work that ends before the start may use them (EASY backfilling), and so may any work that fits
+//!   beside the plan.
+//! - Otherwise it holds what is free for the demand now, and the least loaded TaskManagers for the remaining
+//!   slots.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -32,7 +35,8 @@ pub(super) struct Reservation {
     pub(super) reserved: Reserved,
 }
 
-/// What a reservation is for. Each scope has one holder, so that demand for GPUs does not delay a gang that needs none.
+/// What a reservation is for. Each scope has one holder, so that demand for GPUs does not delay a gang that
+/// needs none.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Scope {
     /// TaskManagers with these constraints and named resources.

@@ -1,10 +1,10 @@
 //! The order between queues: guarantees first, then hierarchical dominant resource fairness (DRF).
 //!
-//! - Among siblings, a queue below its guarantee goes first, the lowest used/guaranteed first. The others follow by
-//!   weighted dominant share, then by their oldest demand.
-//! - An inner queue's share is computed from its children. Those with ready demand are scaled down to the lowest among
-//!   them, and exhausted resources are ignored. Otherwise a child with a large share of one resource would starve a
-//!   sibling that needs another.
+//! - Among siblings, a queue below its guarantee goes first, the lowest used/guaranteed first. The others
+//!   follow by weighted dominant share, then by their oldest demand.
+//! - An inner queue's share is computed from its children. Those with ready demand are scaled down to the
+//!   lowest among them, and exhausted resources are ignored. Otherwise a child with a large share of one
+//!   resource would starve a sibling that needs another.
 //! - A rank is computed only when siblings compete, and is kept until the subtree's use changes.
 
 use std::cmp::{Ordering, Reverse};
@@ -157,7 +157,8 @@ impl Tree {
         self.nodes[ROOT].kept.iter().map(|(resource, _)| resource)
     }
 
-    /// What `leaf` can get of `room` in the subtree of `top` while no queue uses what it keeps. `None` is the root.
+    /// What `leaf` can get of `room` in the subtree of `top` while no queue uses what it keeps. `None` is the
+    /// root.
     pub(super) fn left_by_lenders(
         &self,
         leaf: &QueueName,

@@ -1,7 +1,7 @@
 //! Victim selection: the allocations to revoke so that blocked demand fits.
 //!
-//! - Between queues, the asker stays within its guarantee and each victim's queue stays at or above its own. The subtree
-//!   that is furthest above gives first. A victim's priority is not above the asker's.
+//! - Between queues, the asker stays within its guarantee and each victim's queue stays at or above its own.
+//!   The subtree that is furthest above gives first. A victim's priority is not above the asker's.
 //! - Inside the asker's queue, victims have strictly lower priority, the lowest first.
 //! - A victim that would leave its job below a minimum takes the whole gang with it.
 //! - No victim can be left out of the result.
@@ -126,8 +126,8 @@ impl<'a> Search<'a> {
             || state.queue_path(&job.queue).any(is_below)
     }
 
-    /// New victims for `parts`, and the number of slots that then fit. `is_elastic`: fewer slots of the one part will do,
-    /// and the search ends at `victims_max`.
+    /// New victims for `parts`, and the number of slots that then fit. `is_elastic`: fewer slots of the one
+    /// part will do, and the search ends at `victims_max`.
     pub(super) fn preempt(
         mut self,
         holders: &Holders,
@@ -293,7 +293,8 @@ impl<'a> Search<'a> {
                     dominant_share(state, used),
                 )
             };
-            // Ranked from the root down, so that a subtree above its guarantee gives before a sibling of the asker does.
+            // Ranked from the root down, so that a subtree above its guarantee gives before a sibling of the
+            // asker does.
             let mut excesses: Vec<_> = state.queue_path(leaf).map(excess).collect();
             let is_above = excesses[..self.victim_path(leaf).count()].iter().all(|(ratio, _)| *ratio > 1.0);
             excesses.reverse();
@@ -357,7 +358,8 @@ impl<'a> Search<'a> {
         keeps_guarantee.then_some(unit)
     }
 
-    /// The TaskManager on which one slot costs the least: the first queue, the lowest priority, the fewest victims.
+    /// The TaskManager on which one slot costs the least: the first queue, the lowest priority, the fewest
+    /// victims.
     fn best_task_manager(
         &self,
         holders: &Holders,
@@ -436,7 +438,8 @@ impl<'a> Search<'a> {
         Some(((worst.0, worst.1, units.iter().map(Vec::len).sum()), units))
     }
 
-    /// Leaves out every unit that `parts` do not need, the last first. `None` if they do not fit, or need no victim.
+    /// Leaves out every unit that `parts` do not need, the last first. `None` if they do not fit, or need no
+    /// victim.
     fn smallest(&mut self, parts: &[Part<'a>]) -> Option<Vec<AllocationId>> {
         let state = self.placer.state;
         let mut capacity = self.placer.capacity.clone();

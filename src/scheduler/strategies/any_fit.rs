@@ -2,7 +2,8 @@
 
 use super::super::strategy::{BatchHint, Candidate, Order, Strategy, View};
 
-/// Fills the TaskManager of the last slot as far as it goes, then goes on with the most loaded one, which an earlier request began.
+/// Fills the TaskManager of the last slot as far as it goes, then goes on with the most loaded one, which an
+/// earlier request began.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct AnyFit;
 

@@ -1,7 +1,7 @@
 //! Places each slot where the resources that later demand cannot use grow least.
 //!
-//! `workload` learns that demand from the arrivals. Scores are in millionths of a device, or of a core on a TaskManager
-//! without devices.
+//! `workload` learns that demand from the arrivals. Scores are in millionths of a device, or of a core on a
+//! TaskManager without devices.
 
 use super::super::strategy::{Candidate, Strategy, View};
 use super::super::trial::Score;

@@ -1,9 +1,11 @@
-//! The strategy `optimal`. `sharing/optimal.rs` plans its waiting demand together; this file places what has no such plan.
+//! The strategy `optimal`. `sharing/optimal.rs` plans its waiting demand together; this file places what has
+//! no such plan.
 
 use super::super::strategy::{Candidate, Strategy, View};
 use super::LeastFragmentation;
 
-/// Places as `least_fragmentation` does, and lets the solver place waiting demand if more of it fits that way.
+/// Places as `least_fragmentation` does, and lets the solver place waiting demand if more of it fits that
+/// way.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Optimal;
 

@@ -1,7 +1,7 @@
 //! Strategies that compare the slot with what is free as vectors: best fit and the dot product.
 //!
-//! The dimensions are CPU, all memory together, each extended resource and each kind of device, as shares of the
-//! TaskManager's total. A static offer has slots in place of the first three. Scores are in millionths.
+//! The dimensions are CPU, all memory together, each extended resource and each kind of device, as shares of
+//! the TaskManager's total. A static offer has slots in place of the first three. Scores are in millionths.
 
 #![allow(clippy::cast_precision_loss, reason = "scores only rank")]
 

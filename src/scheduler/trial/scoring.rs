@@ -1,7 +1,9 @@
 //! Finds the candidate with the lowest score, for the strategies that score.
 //!
-//! - A TaskManager with a scarce resource that the slot does not want comes after every one without, whatever their scores.
-//! - Among very many classes only a sample is scored, so that the cost of a slot is bounded. The sample moves with the revision.
+//! - A TaskManager with a scarce resource that the slot does not want comes after every one without, whatever
+//!   their scores.
+//! - Among very many classes only a sample is scored, so that the cost of a slot is bounded. The sample moves
+//!   with the revision.
 //! - A slot finds no place only if no candidate exists.
 
 use super::super::candidate::Candidate;

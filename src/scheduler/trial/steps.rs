@@ -43,9 +43,9 @@ impl PlacementContext<'_> {
         self.give(Place { member, shape, labels: seat.labels.clone() }, slots)
     }
 
-    /// Gives at least one slot and at most `slots`, the first to `place`: a candidate out of a walk over this trial as it is. The
-    /// others go where a strategy of this habit would put them. Says how many were given; with the last one that the request wants, the
-    /// trial is good for [`PlacementContext::placed`] only.
+    /// Gives at least one slot and at most `slots`, the first to `place`: a candidate out of a walk over this
+    /// trial as it is. The others go where a strategy of this habit would put them. Says how many were given;
+    /// with the last one that the request wants, the trial is good for [`PlacementContext::placed`] only.
     pub(in super::super) fn place(&mut self, place: Place, batch_hint: BatchHint, slots: u32) -> u32 {
         let given = match batch_hint {
             _ if slots == 1 => self.give_last(&place),
@@ -105,8 +105,8 @@ impl PlacementContext<'_> {
         true
     }
 
-    /// Gives one slot to each candidate of the shape of `first`, in order. With its slot each has the same new shape, so they stay
-    /// together: who got slots before moves there as a whole group.
+    /// Gives one slot to each candidate of the shape of `first`, in order. With its slot each has the same
+    /// new shape, so they stay together: who got slots before moves there as a whole group.
     fn go_round(&mut self, first: &Place, slots: u32) -> u32 {
         let shape = &first.shape;
         let profile = shape.takes(self.need.wanted).expect("a candidate takes the slot");
@@ -129,7 +129,8 @@ impl PlacementContext<'_> {
         given
     }
 
-    /// Takes the members of a row, which are in order, out of the groups of `shape` and puts them into those of `next`.
+    /// Takes the members of a row, which are in order, out of the groups of `shape` and puts them into those
+    /// of `next`.
     fn move_row(
         &mut self,
         row: &[InRow],

@@ -1,7 +1,8 @@
 //! Estimates how much of a TaskManager's free resources demand like the recent one cannot use.
 //!
-//! The idea is fragmentation gradient descent (Weng et al., USENIX ATC 2023). The sum over all shapes is replaced by tables, so
-//! that the cost of a score does not depend on the number of shapes. `docs/scheduling.md` describes the terms.
+//! The idea is fragmentation gradient descent (Weng et al., USENIX ATC 2023). The sum over all shapes is
+//! replaced by tables, so that the cost of a score does not depend on the number of shapes.
+//! `docs/scheduling.md` describes the terms.
 
 #![allow(clippy::cast_precision_loss, reason = "estimates only rank")]
 
@@ -16,13 +17,15 @@ use crate::domain::{Constraint, DeviceDemand, DeviceRoom, Labels, Name, Resource
 const PATIENCE: f64 = 0.01;
 /// The weight of devices that lack CPU or memory. Below 1, because lighter work may still use them.
 const HOST_WEIGHT: f64 = 0.5;
-/// The weight of whole devices that are too few for a slot with several. Below 1, because smaller slots can use them.
+/// The weight of whole devices that are too few for a slot with several. Below 1, because smaller slots can
+/// use them.
 const GROUP_WEIGHT: f64 = 0.25;
 /// The weight of what is free, so that the fuller of two otherwise equal TaskManagers wins.
 const PACKING_WEIGHT: f64 = 0.01;
 /// The highest price of a device that constrained demand competes for.
 const PRICE_MAX: f64 = 4.0;
-/// Demand for devices is summarized in this many bands of CPU per device. Narrow bands overrate extreme shapes, which mix with others.
+/// Demand for devices is summarized in this many bands of CPU per device. Narrow bands overrate extreme
+/// shapes, which mix with others.
 const BANDS: usize = 2;
 /// The most frequent shapes, kinds and sets of constraints that count.
 const FREQUENT_MAX: usize = 16;
@@ -44,8 +47,8 @@ impl Host {
         Self { cpu: self.cpu - taken.cpu, memory: self.memory - taken.memory }
     }
 
-    /// The number of units for which this suffices, given the units for each millicore and byte. NaN stands for no limit, and
-    /// `min` ignores it.
+    /// The number of units for which this suffices, given the units for each millicore and byte. NaN stands
+    /// for no limit, and `min` ignores it.
     fn suffices_for(self, rate: Self) -> f64 {
         (self.cpu * rate.cpu).min(self.memory * rate.memory)
     }
@@ -129,7 +132,8 @@ impl Estimate {
         self.kinds.iter().find(|(known, _)| known == name).map(|(_, kind)| kind)
     }
 
-    /// By how much the waste on a TaskManager grows with one slot, in thousandths of a device; without devices, of a core.
+    /// By how much the waste on a TaskManager grows with one slot, in thousandths of a device; without
+    /// devices, of a core.
     pub(in crate::scheduler) fn growth(
         &self,
         (host, room): (Host, &DeviceRoom),
@@ -263,7 +267,8 @@ fn admit(constraints: &[Constraint], labels: &Labels) -> bool {
     constraints.iter().all(|constraint| constraint.admits_labels(labels))
 }
 
-/// Fills a remainder with random arrivals that fit, until the patience ends, and returns what is expected to stay.
+/// Fills a remainder with random arrivals that fit, until the patience ends, and returns what is expected to
+/// stay.
 fn unusable(sizes: &BTreeMap<u32, f64>) -> Vec<f64> {
     let (whole, slots) = (usize::from(WHOLE_DEVICE), sizes.values().sum::<f64>());
     let shares: Vec<_> = sizes.iter().map(|(millis, count)| (*millis as usize, count / slots)).collect();

@@ -1,8 +1,8 @@
 //! The control channel of `slotkeeper dev kill` and `dev restart`.
 //!
-//! A development cluster listens on one Unix socket for each server, in the temporary folder and named after the
-//! server's API port. A second terminal thus finds the cluster by `--servers`. Each connection carries one JSON request
-//! and one JSON answer.
+//! A development cluster listens on one Unix socket for each server, in the temporary folder and named after
+//! the server's API port. A second terminal thus finds the cluster by `--servers`. Each connection carries
+//! one JSON request and one JSON answer.
 
 use std::io;
 use std::net::SocketAddr;

@@ -1,4 +1,5 @@
-//! The provider `local` of a development cluster: its workers are processes of this program, with the same launchers as its TaskManagers.
+//! The provider `local` of a development cluster: its workers are processes of this program, with the same
+//! launchers as its TaskManagers.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! The project's own format: each line is a JSON object, a job or a group of TaskManagers, in the units of the API.
+//! The project's own format: each line is a JSON object, a job or a group of TaskManagers, in the units of
+//! the API.
 
 use serde::Deserialize;
 use serde::de::DeserializeOwned;

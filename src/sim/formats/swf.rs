@@ -1,6 +1,7 @@
 //! The Standard Workload Format of the Parallel Workloads Archive: 18 numbers a job, and -1 for unknown.
 //!
-//! A processor is a slot of one core. The format has no topology, so the machine is as few TaskManagers as possible.
+//! A processor is a slot of one core. The format has no topology, so the machine is as few TaskManagers as
+//! possible.
 
 use super::{ReadError, at, lines, push, quoted};
 use crate::domain::{Labels, Offer, QueueName, limits};

@@ -1,6 +1,7 @@
 //! Learns by Q-learning, in replays of a trace, how many slots a pool should keep free at each load.
 //!
-//! It needs no model, so it also sees what the planner does not: fragmentation, and bursts that last many boot times.
+//! It needs no model, so it also sees what the planner does not: fragmentation, and bursts that last many
+//! boot times.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -56,7 +57,8 @@ struct Learner {
     chosen: BTreeMap<u32, ByAction<u64>>,
 }
 
-/// Trains on `trace`, and proposes for each class of load the headroom that it chose most in the last episode.
+/// Trains on `trace`, and proposes for each class of load the headroom that it chose most in the last
+/// episode.
 ///
 /// # Errors
 /// An input is out of range, the pool is too small, or a replay fails.

@@ -33,7 +33,8 @@ pub struct Demand {
     pub(super) rates: Rates,
     /// By number of slots: the probability that the period's arrivals hold so many at its end.
     pub(super) added: BTreeMap<usize, f64>,
-    /// By number of slots: the jobs that need so many, together with the period's earlier arrivals that still run.
+    /// By number of slots: the jobs that need so many, together with the period's earlier arrivals that still
+    /// run.
     pub(super) needed: BTreeMap<usize, f64>,
     /// The probability that a held slot is still held one period later.
     pub(super) survival: f64,
@@ -58,7 +59,8 @@ impl Demand {
         Self { problem, rates, added: added.collect(), needed: needed.collect(), survival }
     }
 
-    /// Cuts the arrivals into periods and counts, so that gangs and bursts keep their sizes. They must be sorted and not empty.
+    /// Cuts the arrivals into periods and counts, so that gangs and bursts keep their sizes. They must be
+    /// sorted and not empty.
     pub(super) fn of_arrivals(problem: Problem, arrivals: &[Arrival]) -> Self {
         let period_ms = problem.boot_ms;
         let period_of = |job: &Arrival| (job.at_ms - arrivals[0].at_ms) / period_ms;
@@ -97,7 +99,8 @@ fn release(ends: &mut BTreeMap<u64, usize>, now_ms: u64) -> usize {
     ends.extract_if(..=now_ms, |_, _| true).map(|(_, slots)| slots).sum()
 }
 
-/// The counts that are not negligible, with their probabilities. Logarithms keep a large mean from underflowing.
+/// The counts that are not negligible, with their probabilities. Logarithms keep a large mean from
+/// underflowing.
 fn poisson(mean: f64) -> impl Iterator<Item = (usize, f64)> {
     let next = move |(count, log): &(usize, f64)| Some((count + 1, log + (mean / (count + 1) as f64).ln()));
     std::iter::successors(Some((0, -mean)), next)

@@ -92,7 +92,8 @@ impl Problem {
         jobs
     }
 
-    /// The loads at which `policy`, which gives the next number of workers for a load and workers, starts and stops one.
+    /// The loads at which `policy`, which gives the next number of workers for a load and workers, starts and
+    /// stops one.
     fn thresholds(&self, policy: impl Fn(usize, usize) -> usize) -> Thresholds {
         let (mut steps, capacity) = (Vec::<ThresholdStep>::new(), self.capacity());
         for workers in 0..=self.max as usize {
@@ -135,7 +136,8 @@ impl Demand {
         Ok(Self::of_rates(*problem, rates))
     }
 
-    /// The arrivals of `trace`. Each slot counts as a default slot, and jobs larger than the full pool are left out.
+    /// The arrivals of `trace`. Each slot counts as a default slot, and jobs larger than the full pool are
+    /// left out.
     ///
     /// # Errors
     /// An input is out of range, or the pool is too small.

@@ -1,7 +1,8 @@
 //! The Markov decision process of one pool, and its solution by value iteration. `docs/model.md` derives it.
 //!
-//! A period is one boot time. A state is the load in slots and the number of workers. An action is the number of
-//! workers to have next. Costs are prices for an hour, because the length of a period scales all of them alike.
+//! A period is one boot time. A state is the load in slots and the number of workers. An action is the number
+//! of workers to have next. Costs are prices for an hour, because the length of a period scales all of them
+//! alike.
 
 use super::demand::{Demand, NEGLIGIBLE};
 
@@ -100,7 +101,8 @@ impl Model {
             let (mut policy, mut change) = (Vec::new(), 0.0_f64);
             for (load, (future, values)) in self.expected(&values).iter().zip(&mut values).enumerate() {
                 let (best, actions): (Vec<f64>, Vec<usize>) = self.best(load, future).into_iter().unzip();
-                // No action changes the load, so a part of the values that depends on the load alone changes no choice.
+                // No action changes the load, so a part of the values that depends on the load alone changes
+                // no choice.
                 let best: Vec<f64> = best.iter().map(|value| value - best[0]).collect();
                 let steps = || best.iter().zip(&*values).map(|(new, old)| new - old);
                 change = change.max(steps().fold(0.0, f64::max) - steps().fold(0.0, f64::min));
@@ -113,7 +115,8 @@ impl Model {
         }
     }
 
-    /// The mean of `values` one period later. Ends and arrivals are independent, so two short sums replace a long one.
+    /// The mean of `values` one period later. Ends and arrivals are independent, so two short sums replace a
+    /// long one.
     fn expected(&self, values: &Grid<f64>) -> Grid<f64> {
         let mean = |rows: &Grid<f64>, chances: &Chances, offset: usize| {
             let mut sums = vec![0.0; rows[0].len()];
@@ -128,12 +131,14 @@ impl Model {
         self.left.iter().map(|left| mean(&after_arrivals, left, 0)).collect()
     }
 
-    /// The lowest value and its action for each number of workers. Among equal values it takes the fewest workers.
+    /// The lowest value and its action for each number of workers. Among equal values it takes the fewest
+    /// workers.
     fn best(&self, load: usize, future: &[f64]) -> Vec<(f64, usize)> {
         let value = |workers, next: usize| (self.cost(load, workers, next) + DISCOUNT * future[next], next);
         let lower = |one: (f64, usize), other: (f64, usize)| if other < one { other } else { one };
         let (fewest, most) = (self.problem.workers_for(load), future.len() - 1);
-        // The order of the actions on one side of `workers` does not depend on `workers`, so each side keeps its best so far.
+        // The order of the actions on one side of `workers` does not depend on `workers`, so each side keeps
+        // its best so far.
         let (mut best, mut up, mut down) = (vec![(0.0, 0); future.len()], most, fewest);
         for workers in (0..=most).rev() {
             best[workers] = lower(value(workers, up), value(workers, workers.max(fewest)));

@@ -16,8 +16,8 @@ pub(crate) struct Lock {
 
 impl Drop for Lock {
     fn drop(&mut self) {
-        // Closing the file would do, were it not for a child process that has just been forked and holds a copy of it
-        // until it becomes another program.
+        // Closing the file would do, were it not for a child process that has just been forked and holds a
+        // copy of it until it becomes another program.
         if let Err(error) = self.file.unlock() {
             tracing::warn!(%error, path = %self.path.display(), "the lock of the data directory was not let go");
         }

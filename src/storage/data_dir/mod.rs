@@ -88,8 +88,8 @@ impl DataDir {
     /// Creates the directory if it is not there, locks it and checks whose it is.
     ///
     /// # Errors
-    /// [`StorageError::Locked`], [`StorageError::NoSpace`], [`StorageError::Quarantine`] for data without an identity,
-    /// a damaged identity or one that is not the tip record's, [`StorageError::Io`].
+    /// [`StorageError::Locked`], [`StorageError::NoSpace`], [`StorageError::Quarantine`] for data without an
+    /// identity, a damaged identity or one that is not the tip record's, [`StorageError::Io`].
     pub fn open(path: impl AsRef<Path>, options: DataDirOptions) -> Result<DataDir, StorageError> {
         let path = std::path::absolute(path.as_ref())
             .map_err(|error| StorageError::io("resolve", path.as_ref(), &error))?;
@@ -157,8 +157,8 @@ impl DataDir {
 
     /// Stores who the directory belongs to; durable when this returns.
     ///
-    /// The first identity also creates the empty journal and tip record, so that a directory with an identity and without
-    /// one of them is known to be damaged. Later calls may only change `details`.
+    /// The first identity also creates the empty journal and tip record, so that a directory with an identity
+    /// and without one of them is known to be damaged. Later calls may only change `details`.
     ///
     /// # Errors
     /// [`StorageError::Refused`] for another incarnation, cluster or node than before, [`StorageError::Io`].
@@ -263,8 +263,8 @@ fn refuse_without_space(options: &DataDirOptions, path: &Path) -> Result<(), Sto
     }
 }
 
-/// Refuses a directory whose identity or tip record came from another one; of the two it is the one that stands alone.
-/// Whose a damaged tip record is shows when the log is opened.
+/// Refuses a directory whose identity or tip record came from another one; of the two it is the one that
+/// stands alone. Whose a damaged tip record is shows when the log is opened.
 fn refuse_foreign(identity: &Identity, path: &Path) -> Result<(), StorageError> {
     let said = Owner::of(identity);
     let found = checkpoint::remaining(path).map_or(said, |(owner, _, _)| owner);
@@ -288,8 +288,8 @@ fn incarnation_without_identity(options: &DataDirOptions, path: &Path) -> Result
     Ok(incarnation)
 }
 
-/// A file that only a node with an identity writes. The tip of a node that has acknowledged nothing does not count:
-/// it is written just before the identity, and a crash may fall between the two.
+/// A file that only a node with an identity writes. The tip of a node that has acknowledged nothing does not
+/// count: it is written just before the identity, and a crash may fall between the two.
 fn first_data_file(directory: &Path) -> Result<Option<PathBuf>, StorageError> {
     let engine_file = directory.join("log").join("db");
     if engine_file.exists() {

@@ -8,7 +8,8 @@ use crate::storage::log::wal::Wal;
 use crate::storage::log::wal::checkpoint;
 use crate::storage::log::wal::end_marker::EndMarker;
 
-/// The identity of a damaged directory, as most of its files say; without its details where its own file is lost.
+/// The identity of a damaged directory, as most of its files say; without its details where its own file is
+/// lost.
 pub(crate) fn identity_said_by_most(directory: &Path) -> Option<Identity> {
     let stored = identity::read_identity(directory).ok().flatten().map(|stored| stored.identity);
     let said = [

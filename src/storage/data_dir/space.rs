@@ -64,7 +64,8 @@ impl Space {
     }
 }
 
-/// Sizes of all files below a directory. Files come and go while this runs, so what cannot be read counts as empty.
+/// Sizes of all files below a directory. Files come and go while this runs, so what cannot be read counts as
+/// empty.
 fn data_bytes(directory: &Path) -> u64 {
     let Ok(files) = fs::read_dir(directory) else { return 0 };
     files

@@ -17,7 +17,8 @@ const ENTRY_BYTES: usize = std::mem::size_of::<LogEntry>() + std::mem::size_of::
 pub(crate) struct LogCache {
     purged: Option<(u64, u64, Bytes)>,
     entries: VecDeque<LogEntry>,
-    /// For each entry the bytes up to its end, counted from the first entry that ever was here: so those of any range are known at once.
+    /// For each entry the bytes up to its end, counted from the first entry that ever was here: so those of
+    /// any range are known at once.
     ends: VecDeque<usize>,
     /// The end of the last entry that went at the front.
     purged_bytes: usize,
@@ -81,7 +82,8 @@ impl LogCache {
         self.committed = Some(committed);
     }
 
-    /// Entries of `from..until` that are there; at least one if any is, and no more once `limit_bytes` is reached.
+    /// Entries of `from..until` that are there; at least one if any is, and no more once `limit_bytes` is
+    /// reached.
     pub(crate) fn entries(
         &self,
         from: u64,

@@ -108,7 +108,8 @@ impl LogStore {
     /// Opens the log of a directory that has an identity, and checks that it holds what was acknowledged.
     ///
     /// # Errors
-    /// [`StorageError::Quarantine`] names what is missing or damaged, [`StorageError::Io`], [`StorageError::Engine`].
+    /// [`StorageError::Quarantine`] names what is missing or damaged, [`StorageError::Io`],
+    /// [`StorageError::Engine`].
     pub fn open(directory: &DataDir, options: LogOptions) -> Result<LogStore, StorageError> {
         let identity = directory
             .identity()
@@ -175,8 +176,8 @@ impl LogStore {
         self.shared.queue.read(LogCache::committed)
     }
 
-    /// The entries of `from..until` that are there, from memory. With a limit, the answer ends when its payloads
-    /// exceed the limit, but is never empty if there is an entry in the range.
+    /// The entries of `from..until` that are there, from memory. With a limit, the answer ends when its
+    /// payloads exceed the limit, but is never empty if there is an entry in the range.
     ///
     /// # Errors
     /// [`StorageError::Refused`] for a reversed range; the fatal error if there was one.
@@ -189,13 +190,14 @@ impl LogStore {
         self.shared.queue.read_checked(|cache| cache.entries(from, until, limit_bytes))
     }
 
-    /// What the entries after `after` up to `through` that are there take in memory. It costs next to nothing.
+    /// What the entries after `after` up to `through` that are there take in memory. It costs next to
+    /// nothing.
     pub fn bytes_between(&self, after: u64, through: u64) -> usize {
         self.shared.queue.read(|cache| cache.bytes_between(after, through))
     }
 
-    /// Appends entries that follow the last one. They are readable when this returns and durable when `done` is
-    /// called with `Ok`.
+    /// Appends entries that follow the last one. They are readable when this returns and durable when `done`
+    /// is called with `Ok`.
     pub fn append(&self, entries: Vec<LogEntry>, done: Done) {
         self.shared.queue.submit(done, |cache| {
             cache.append(&entries)?;
@@ -224,8 +226,8 @@ impl LogStore {
         });
     }
 
-    /// Drops the entries up to and with `index`, which has this term; the log may end before it. `opaque` is given
-    /// back by [`LogStore::bounds`].
+    /// Drops the entries up to and with `index`, which has this term; the log may end before it. `opaque` is
+    /// given back by [`LogStore::bounds`].
     pub fn purge_through(&self, index: u64, term: u64, opaque: Bytes, done: Done) {
         self.shared.queue.submit(done, |cache| {
             if cache.purge_through(index, term, &opaque)? {
@@ -252,7 +254,8 @@ impl LogStore {
     }
 
     /// Finishes what was submitted, closes the engine and ends the threads. Other handles answer
-    /// [`StorageError::Closed`] from now on; the directory stays locked until the last of them is dropped. Blocks.
+    /// [`StorageError::Closed`] from now on; the directory stays locked until the last of them is dropped.
+    /// Blocks.
     pub fn shutdown(self) {
         self.shared.close();
     }
@@ -263,8 +266,8 @@ impl Shared {
         self.queue.close();
         let threads = std::mem::take(&mut *self.threads.lock().unwrap_or_else(PoisonError::into_inner));
         for thread in threads {
-            // A callback may drop the last handle on the writer's own thread, which cannot wait for itself; a thread
-            // that panicked has latched its error.
+            // A callback may drop the last handle on the writer's own thread, which cannot wait for itself; a
+            // thread that panicked has latched its error.
             if thread.thread().id() != thread::current().id() {
                 let _ = thread.join();
             }
@@ -320,7 +323,8 @@ impl Parts {
     }
 }
 
-/// Checks what the engine's file holds against the tip record and whose log it is; gives it with what it lacks of the journal.
+/// Checks what the engine's file holds against the tip record and whose log it is; gives it with what it
+/// lacks of the journal.
 fn accept(
     values: Values,
     journaled: Additions,

@@ -34,7 +34,8 @@ pub struct SalvagedEntry {
     pub entry: LogEntry,
     /// The term of the entry before it, where that is known.
     pub term_before: Option<u64>,
-    /// The hash of it and of all before it, and that of all before it, where they are known. Logs that have begun alike have the same.
+    /// The hash of it and of all before it, and that of all before it, where they are known. Logs that have
+    /// begun alike have the same.
     pub chain: Option<([u8; 16], [u8; 16])>,
 }
 

@@ -138,8 +138,8 @@ fn was_cut_on_purpose(image: &Scan, acknowledged: &Checkpoint, last: Position) -
     })
 }
 
-/// What the engine lacks of what the journal adds to the tip state. It may have a part, because a crash can fall between
-/// any two of its writes.
+/// What the engine lacks of what the journal adds to the tip state. It may have a part, because a crash can
+/// fall between any two of its writes.
 ///
 /// # Errors
 /// [`StorageError::Quarantine`] if the two do not belong together.
@@ -152,7 +152,8 @@ pub(crate) fn lacking(
     if image.sequence > acknowledged.sequence {
         additions.committed = None;
     }
-    // The engine gets the last vote of a stretch first of all, so a vote after the tip is that one or a later one.
+    // The engine gets the last vote of a stretch first of all, so a vote after the tip is that one or a later
+    // one.
     if image.vote.as_ref().is_some_and(|record| record.stamp.sequence > acknowledged.sequence) {
         additions.vote = None;
     }

@@ -151,8 +151,8 @@ impl Queue {
         state.committed = Some(committed);
     }
 
-    /// Everything that is queued. Without work, waits for some, unless `idle_work` is there to be done meanwhile.
-    /// Gives nothing when the store is closing and all is done, or has failed.
+    /// Everything that is queued. Without work, waits for some, unless `idle_work` is there to be done
+    /// meanwhile. Gives nothing when the store is closing and all is done, or has failed.
     pub(crate) fn take(&self, idle_work: bool) -> Option<Work> {
         let mut state = self.lock();
         while state.queued.is_empty() && !state.closing && state.fatal.is_none() && !idle_work {
@@ -172,7 +172,8 @@ impl Queue {
         state.began = Some(Instant::now());
     }
 
-    /// Notes that the step under way is durable, and answers its callers unless the store has failed meanwhile.
+    /// Notes that the step under way is durable, and answers its callers unless the store has failed
+    /// meanwhile.
     pub(crate) fn complete(&self, written_bytes: u64) -> Result<(), StorageError> {
         let mut state = self.lock();
         if let Some(error) = &state.fatal {
@@ -205,8 +206,8 @@ impl Queue {
         self.lock().began = Some(Instant::now());
     }
 
-    /// Latches the first fatal error and answers everybody who waits, now and later, with it. `rest` are requests
-    /// that the writer has taken and not begun.
+    /// Latches the first fatal error and answers everybody who waits, now and later, with it. `rest` are
+    /// requests that the writer has taken and not begun.
     pub(crate) fn fail(&self, error: StorageError, rest: Vec<Done>) {
         let mut state = self.lock();
         let error = state.fatal.get_or_insert(error).clone();

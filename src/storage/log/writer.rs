@@ -25,9 +25,10 @@ use crate::codec;
 use crate::storage::data_dir::owner::Owner;
 use crate::storage::{Damage, Done, LogEntry, StorageError, format};
 
-/// With so much in a step, what else is queued is for the next one. Until a step is synced, the engine moves what it had written before to
-/// the end of its file and takes the old place for something else, and the kernel may write that place before it notes that the file has
-/// grown: after some sixteen MiB of such moves a power cut would take what was acknowledged long ago.
+/// With so much in a step, what else is queued is for the next one. Until a step is synced, the engine moves
+/// what it had written before to the end of its file and takes the old place for something else, and the
+/// kernel may write that place before it notes that the file has grown: after some sixteen MiB of such moves
+/// a power cut would take what was acknowledged long ago.
 const STEP_BYTES_MAX: usize = 1 << 20;
 
 /// What the writer owns.
@@ -46,8 +47,8 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// Removes what a crash has left in the engine, says whose log it is where nothing does, and gives the engine what only the
-    /// journal has.
+    /// Removes what a crash has left in the engine, says whose log it is where nothing does, and gives the
+    /// engine what only the journal has.
     pub(crate) fn begin(&mut self, strays: Vec<Key>, unclaimed: Option<Owner>) -> Result<(), StorageError> {
         self.remove(strays)?;
         if let Some(owner) = unclaimed {
@@ -242,7 +243,8 @@ impl Writer {
         Ok(Some((Key::Record(span.first), Some(value))))
     }
 
-    /// Removes what a purge left over, a little at a time, because a large removal would hold up the next step.
+    /// Removes what a purge left over, a little at a time, because a large removal would hold up the next
+    /// step.
     fn remove_some(&mut self) -> Result<(), StorageError> {
         self.has_written = false;
         let keys = self.log_index.take_removable(self.removals_per_step);

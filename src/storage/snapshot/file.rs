@@ -24,7 +24,8 @@ use crate::storage::{Damage, StorageError, format};
 const TRAILER_BYTES: usize = 12;
 /// What is read at a time.
 const PIECE_BYTES: usize = 64 << 10;
-/// What is handed to the disk at a time: the syncs of the log wait behind it, for some two milliseconds a megabyte.
+/// What is handed to the disk at a time: the syncs of the log wait behind it, for some two milliseconds a
+/// megabyte.
 const UNSYNCED_BYTES_MAX: usize = 512 << 10;
 
 /// Whose snapshot it is and what it covers.
@@ -192,7 +193,8 @@ fn scan_file(path: &Path, mut take: impl FnMut(usize, &[u8])) -> Result<Found, S
     })
 }
 
-/// Goes through the `found_bytes` of a file in pieces and gives those of the body to `take`, before they are checked.
+/// Goes through the `found_bytes` of a file in pieces and gives those of the body to `take`, before they are
+/// checked.
 fn scan(
     mut content: impl Read,
     found_bytes: u64,

@@ -119,11 +119,12 @@ impl SnapshotStore {
         Ok(SnapshotStore { shared: Arc::new(shared) })
     }
 
-    /// Stores a snapshot whose body `write_body` writes, in pieces of its choice; it is durable and has been read back when
-    /// this returns.
+    /// Stores a snapshot whose body `write_body` writes, in pieces of its choice; it is durable and has been
+    /// read back when this returns.
     ///
     /// # Errors
-    /// [`StorageError::Io`], also for an error of `write_body` and if what was read back differs; those before are as they were.
+    /// [`StorageError::Io`], also for an error of `write_body` and if what was read back differs; those
+    /// before are as they were.
     pub fn save(
         &self,
         id: SnapshotId,
@@ -181,7 +182,8 @@ impl SnapshotStore {
         Ok(self.listed()?.into_iter().rev().map(|file| (file.id, file.path)).collect())
     }
 
-    /// Where the snapshots end that were made or received here, whole or not: all but whole ones of another cluster.
+    /// Where the snapshots end that were made or received here, whole or not: all but whole ones of another
+    /// cluster.
     ///
     /// # Errors
     /// [`StorageError::Io`].
@@ -207,8 +209,9 @@ impl SnapshotStore {
         Ok(None)
     }
 
-    /// Reads and checks the newest snapshot. `log_purged_through` is the purge mark of the log: without it the log
-    /// goes back to its start and no snapshot is needed, with it the snapshot must reach at least that far.
+    /// Reads and checks the newest snapshot. `log_purged_through` is the purge mark of the log: without it
+    /// the log goes back to its start and no snapshot is needed, with it the snapshot must reach at least
+    /// that far.
     ///
     /// # Errors
     /// [`StorageError::Quarantine`] if no whole snapshot of this cluster reaches the log.

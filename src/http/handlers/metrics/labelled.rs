@@ -1,4 +1,5 @@
-//! Metrics by queue, pool, member and alarm, and under Flink's names. The limits of the state bound their labels.
+//! Metrics by queue, pool, member and alarm, and under Flink's names. The limits of the state bound their
+//! labels.
 
 use std::collections::BTreeMap;
 

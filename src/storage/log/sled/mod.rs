@@ -74,14 +74,14 @@ impl SledStore {
             .write(true)
             .open(&file_path)
             .map_err(|error| StorageError::io("open", &file_path, &error))?;
-        // What a killed predecessor left in the page cache must be durable before sled writes down, durably, that it
-        // has read it.
+        // What a killed predecessor left in the page cache must be durable before sled writes down, durably,
+        // that it has read it.
         options
             .disk
             .sync_data(&file, &file_path)
             .map_err(|error| StorageError::io("sync", &file_path, &error))?;
-        // After a failed sync the kernel may keep for written what it could not write, and show it until it forgets it. What is read
-        // now comes from the disk.
+        // After a failed sync the kernel may keep for written what it could not write, and show it until it
+        // forgets it. What is read now comes from the disk.
         let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
         let blobs_path = options.directory.join("blobs");
         // sled removes some of these files when it opens, and with them the sign that something is wrong.
@@ -131,8 +131,8 @@ impl SledStore {
         Ok(value.map(|value| Bytes::copy_from_slice(&value)))
     }
 
-    /// Makes every earlier change durable. After an error nothing may be acknowledged and nothing tried again: the
-    /// kernel may have dropped the pages that it could not write.
+    /// Makes every earlier change durable. After an error nothing may be acknowledged and nothing tried
+    /// again: the kernel may have dropped the pages that it could not write.
     pub(crate) fn sync(&self) -> Result<(), StorageError> {
         self.database.flush().map_err(failed)?;
         self.disk
@@ -186,8 +186,9 @@ fn remove_unfinished_snapshots(options: &SledOptions) -> Result<(), StorageError
     Ok(())
 }
 
-/// A process that is killed while sled opens for the first time leaves settings that sled then never reads again, with an end that
-/// is missing or, after a power cut, zeros. They say nothing but how every build opens it, and sled writes them again where there are none.
+/// A process that is killed while sled opens for the first time leaves settings that sled then never reads
+/// again, with an end that is missing or, after a power cut, zeros. They say nothing but how every build
+/// opens it, and sled writes them again where there are none.
 fn remove_unfinished_settings(options: &SledOptions) -> Result<(), StorageError> {
     let path = options.directory.join("conf");
     let settings = match fs::read(&path) {
@@ -239,8 +240,8 @@ fn open_and_read(config: &sled::Config, options: &SledOptions) -> Result<(sled::
     Ok((database, values))
 }
 
-/// A sled that was just closed in this process lets go of its file a moment later; no other process can hold it,
-/// because the directory is locked.
+/// A sled that was just closed in this process lets go of its file a moment later; no other process can hold
+/// it, because the directory is locked.
 fn open_patiently(config: &sled::Config, options: &SledOptions) -> Result<sled::Db, StorageError> {
     let deadline = Instant::now() + Duration::from_secs(5);
     loop {
@@ -282,10 +283,11 @@ pub(crate) fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
     text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_else(|| "no message".to_owned())
 }
 
-/// A panic of sled on damaged bytes becomes an error with its text; printed as a crash as well, it would mislead.
+/// A panic of sled on damaged bytes becomes an error with its text; printed as a crash as well, it would
+/// mislead.
 ///
-/// The hook looks at the thread, so panics elsewhere are reported as before. A hook that ends the process on panics
-/// must be installed before the first store is opened, so that this one runs first.
+/// The hook looks at the thread, so panics elsewhere are reported as before. A hook that ends the process on
+/// panics must be installed before the first store is opened, so that this one runs first.
 fn silence_engine_panics() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {

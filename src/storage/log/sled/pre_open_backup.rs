@@ -27,7 +27,8 @@ pub(crate) struct PreOpenBackup {
 }
 
 impl PreOpenBackup {
-    /// Copies the file of the engine; nothing if there is none. What a start has left behind that was killed is put back first.
+    /// Copies the file of the engine; nothing if there is none. What a start has left behind that was killed
+    /// is put back first.
     ///
     /// # Errors
     /// [`StorageError::Io`], also if there is no room for a second one.
@@ -41,7 +42,8 @@ impl PreOpenBackup {
             Ok(()) => Ok(Some(original)),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             Err(error) => {
-                // Half a copy takes room that others may need. Where it can not be removed, the next start writes over it.
+                // Half a copy takes room that others may need. Where it can not be removed, the next start
+                // writes over it.
                 let _ = fs::remove_file(&beside);
                 Err(StorageError::io("copy", &original.file, &error))
             }

@@ -47,7 +47,8 @@ pub(crate) struct Scan {
     pub(crate) spans: Vec<RecordSpan>,
     /// Keys that are not needed any more.
     pub(crate) leftovers: Vec<Key>,
-    /// Chunks of entries behind the last one, whose record a crash has left out. Entries that are to come have the same keys.
+    /// Chunks of entries behind the last one, whose record a crash has left out. Entries that are to come
+    /// have the same keys.
     pub(crate) strays: Vec<Key>,
 }
 

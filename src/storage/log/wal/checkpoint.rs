@@ -84,8 +84,8 @@ impl CheckpointFile {
         directory.join("tip")
     }
 
-    /// Creates the file with an empty state, durable when this returns. It gets its name when it is whole, so that a
-    /// crash leaves none or one that is unused, and never one that looks damaged.
+    /// Creates the file with an empty state, durable when this returns. It gets its name when it is whole, so
+    /// that a crash leaves none or one that is unused, and never one that looks damaged.
     pub(crate) fn create(directory: &Path, disk: Arc<dyn Disk>, owner: Owner) -> Result<(), StorageError> {
         let path = CheckpointFile::path_in(directory);
         let beside = path.with_extension("tmp");
@@ -192,7 +192,8 @@ fn decode_slot(bytes: &[u8]) -> Result<Slot, CodecError> {
     codec::decode(encoded, BODY_BYTES)
 }
 
-/// Whether these bytes are the content of a slot, for `fuzz/`. One that is must read the same after it was written again.
+/// Whether these bytes are the content of a slot, for `fuzz/`. One that is must read the same after it was
+/// written again.
 #[cfg(fuzzing)]
 pub fn is_tip(content: &[u8]) -> bool {
     let mut body = content.to_vec();

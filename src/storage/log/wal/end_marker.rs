@@ -78,7 +78,8 @@ impl EndMarker {
     /// What the file says.
     ///
     /// # Errors
-    /// [`StorageError::Quarantine`] if it is missing, another directory's, or can not be read: a lost end of the journal would not be seen.
+    /// [`StorageError::Quarantine`] if it is missing, another directory's, or can not be read: a lost end of
+    /// the journal would not be seen.
     pub(crate) fn read(directory: &Path, owner: Owner) -> Result<End, StorageError> {
         let path = EndMarker::path_in(directory);
         let refused = |found: String| {

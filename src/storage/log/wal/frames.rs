@@ -17,12 +17,15 @@ use crate::storage::{Damage, LogEntry, StorageError, format};
 
 /// A physical block: two frames never share one.
 pub(crate) const BLOCK_BYTES: usize = 4096;
-/// Written as a whole when the file is created, because a sync is cheapest where the file system has nothing to note.
+/// Written as a whole when the file is created, because a sync is cheapest where the file system has nothing
+/// to note.
 pub(crate) const FILE_BYTES: usize = 2 << 20;
-/// Both halves hold the same. So far apart are two copies: a lost end of the file would look like a torn frame if it took both.
+/// Both halves hold the same. So far apart are two copies: a lost end of the file would look like a torn
+/// frame if it took both.
 pub(crate) const HALF_BYTES: usize = FILE_BYTES / 2;
 
-/// What a step adds to the log; the parts have no order among themselves, because they become durable together.
+/// What a step adds to the log; the parts have no order among themselves, because they become durable
+/// together.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Additions {
     /// The caller's newest hint about what is committed.
@@ -104,7 +107,8 @@ pub(crate) fn check_head(content: &[u8], owner: Owner, path: &Path) -> Result<()
     }
 }
 
-/// Every frame of which a copy is whole, those of earlier stretches included that nothing has been written over.
+/// Every frame of which a copy is whole, those of earlier stretches included that nothing has been written
+/// over.
 pub(crate) fn whole_frames(content: &[u8], path: &Path) -> Result<Frames, StorageError> {
     let mut frames = Frames::new();
     let mut offset = 0;
@@ -159,7 +163,8 @@ pub(crate) fn additions_after(
     Ok(all)
 }
 
-/// Whether these bytes are the content of a frame, for `fuzz/`. One that is must read the same after it was written again.
+/// Whether these bytes are the content of a frame, for `fuzz/`. One that is must read the same after it was
+/// written again.
 #[cfg(fuzzing)]
 pub fn is_frame(content: &[u8]) -> bool {
     let Ok(frame) = codec::decode::<Frame<Additions>>(content, content.len()) else { return false };

@@ -32,11 +32,13 @@ use crate::storage::data_dir::owner::Owner;
 use crate::storage::disk::Disk;
 use crate::storage::{Damage, LogEntry, StorageError, format};
 
-/// Most bytes of entries and vote in one frame; more goes to the engine at once, which then costs little for each.
+/// Most bytes of entries and vote in one frame; more goes to the engine at once, which then costs little for
+/// each.
 pub(crate) const ADDITIONS_BYTES_MAX: usize = 64 << 10;
 /// Most bytes of one copy, with the envelope, the numbers of the frame and the hint.
 const COPY_BYTES_MAX: usize = ADDITIONS_BYTES_MAX + 2 * BLOCK_BYTES;
-/// A stretch is cut short where one of so many of its bytes belongs to an entry. Small entries fill a block each, and never come to that.
+/// A stretch is cut short where one of so many of its bytes belongs to an entry. Small entries fill a block
+/// each, and never come to that.
 const STRETCH_PER_ENTRY_BYTE: usize = 12;
 /// What an entry counts beside its payload.
 const ENTRY_BYTES: usize = 32;
@@ -87,7 +89,8 @@ impl Wal {
     /// Opens the file and gives what was added since the tip record with this counter.
     ///
     /// # Errors
-    /// [`StorageError::Quarantine`] if the file is missing, damaged, of another directory, or newer than the tip record.
+    /// [`StorageError::Quarantine`] if the file is missing, damaged, of another directory, or newer than the
+    /// tip record.
     pub(crate) fn open(
         directory: &Path,
         disk: Arc<dyn Disk>,
@@ -108,8 +111,9 @@ impl Wal {
             .write(true)
             .open(&path)
             .map_err(|error| StorageError::io("open", &path, &error))?;
-        // The kernel keeps what was written or read in one piece as one piece, and goes through all of it for each block that is
-        // written into it. Without that a step costs a fifth less. Where the advice is not taken, nothing is lost.
+        // The kernel keeps what was written or read in one piece as one piece, and goes through all of it for
+        // each block that is written into it. Without that a step costs a fifth less. Where the advice is not
+        // taken, nothing is lost.
         let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
         let (number, offset, stretch_end, entry_bytes) = Default::default();
         let mut journal =
@@ -129,7 +133,8 @@ impl Wal {
         self.offset + COPY_BYTES_MAX <= self.stretch_end
     }
 
-    /// Whether it is time that the engine gets the frames: there is no room, or more of them would keep the writer busy for milliseconds then.
+    /// Whether it is time that the engine gets the frames: there is no room, or more of them would keep the
+    /// writer busy for milliseconds then.
     pub(crate) fn is_due(&self) -> bool {
         !self.has_room() || self.entry_bytes > self.stretch_end / STRETCH_PER_ENTRY_BYTE
     }
@@ -157,8 +162,9 @@ impl Wal {
     }
 }
 
-/// Where the stretch after this tip record ends: somewhere in the second half of what there is. The writer stands still while the
-/// engine gets the frames, and all servers write the same: if they came to the end together, nobody would be left to acknowledge.
+/// Where the stretch after this tip record ends: somewhere in the second half of what there is. The writer
+/// stands still while the engine gets the frames, and all servers write the same: if they came to the end
+/// together, nobody would be left to acknowledge.
 fn stretch_end(owner: Owner, tip_counter: u64) -> usize {
     let mut hasher = DefaultHasher::new();
     (owner, tip_counter).hash(&mut hasher);
