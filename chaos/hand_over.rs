@@ -103,7 +103,7 @@ async fn work(client: Client, seen: Shared, stop: Arc<AtomicBool>) {
     let request = AllocationRequest { slots: 1, ..AllocationRequest::default() };
     while !stop.load(Ordering::Relaxed) {
         let begun = Instant::now();
-        let granted = client.allocate(JOB, &request).await;
+        let granted = client.request_slots(JOB, &request.clone().into()).await;
         count(&seen, begun, &granted);
         let Some(slot) = granted.ok().and_then(|granted| granted.allocations.into_iter().next()) else {
             continue;

@@ -3,13 +3,19 @@
 //! TaskManagers offer slots, jobs hold them, and three or five replicas agree on the assignments through a
 //! log. `docs/architecture.md` describes the modules, and `tests/architecture.rs` enforces their
 //! dependencies.
+//!
+//! The supported API is [`api`], [`client`] and [`agent`], and for a program with its own placement or
+//! providers [`scheduler::Strategy`], [`provider::Provider`], [`server::Extensions`] and [`cli::main_with`].
+//! The hidden modules are internal. Their released items keep compiling, but they get no new ones for outside
+//! use.
 
-// The rooms at the top are most of what there is to compile, and the targets of `chaos/fuzz` need none of them.
+// The targets of `chaos/fuzz` need none of the top modules, which are most of what there is to compile.
 #![cfg_attr(fuzzing, allow(dead_code))]
 
 #[cfg(not(fuzzing))]
 pub mod agent;
 pub mod api;
+#[doc(hidden)]
 pub mod autoscaler;
 mod background;
 #[cfg(not(fuzzing))]
@@ -17,21 +23,34 @@ pub mod cli;
 #[cfg(not(fuzzing))]
 pub mod client;
 pub mod clock;
+#[doc(hidden)]
 pub mod codec;
 mod collections;
+#[doc(hidden)]
 pub mod consensus;
+mod dns;
 pub mod domain;
+mod files;
+#[doc(hidden)]
 pub mod http;
+#[doc(hidden)]
 pub mod leader;
 #[cfg(not(fuzzing))]
 pub mod provider;
+#[doc(hidden)]
 pub mod replica;
 pub mod scheduler;
 #[cfg(not(fuzzing))]
 pub mod server;
 #[cfg(not(fuzzing))]
+#[doc(hidden)]
 pub mod sim;
+#[doc(hidden)]
 pub mod solver;
+#[doc(hidden)]
 pub mod storage;
+#[doc(hidden)]
 pub mod telemetry;
+#[doc(hidden)]
+pub mod testing;
 pub mod tls;

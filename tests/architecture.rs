@@ -7,7 +7,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// A module, and the modules that it may use besides itself.
-const MODULES: [(&str, &[&str]); 22] = [
+const MODULES: [(&str, &[&str]); 24] = [
+    ("dns", &[]),
+    ("files", &[]),
     ("tls", &[]),
     ("collections", &["codec"]),
     ("domain", &["codec", "collections"]),
@@ -21,15 +23,18 @@ const MODULES: [(&str, &[&str]); 22] = [
     ("api", &["domain"]),
     ("storage", &["codec"]),
     ("replica", &["domain", "codec"]),
-    ("consensus", &["domain", "codec", "clock", "background", "storage", "replica", "telemetry", "tls"]),
+    (
+        "consensus",
+        &["domain", "codec", "clock", "background", "storage", "replica", "telemetry", "tls", "dns"],
+    ),
     (
         "leader",
         &["domain", "scheduler", "solver", "clock", "background", "replica", "consensus", "telemetry"],
     ),
     ("http", &["domain", "api", "leader", "replica", "consensus", "clock", "telemetry", "tls"]),
-    ("client", &["api", "tls"]),
-    ("provider", &[]),
-    ("agent", &["api", "client", "clock"]),
+    ("client", &["api", "dns", "tls"]),
+    ("provider", &["files"]),
+    ("agent", &["api", "client", "clock", "files"]),
     ("sim", &["domain", "scheduler", "solver", "autoscaler", "api", "http"]),
     ("cli", &["api", "client", "agent", "server", "scheduler", "sim", "clock", "telemetry", "tls"]),
     (
@@ -58,8 +63,9 @@ const MODULES: [(&str, &[&str]); 22] = [
 ];
 
 /// A crate, and the only modules that may name it.
-const CRATE_HOMES: [(&str, &[&str]); 19] = [
+const CRATE_HOMES: [(&str, &[&str]); 20] = [
     ("bincode", &["codec"]),
+    ("file_rotate", &["agent", "http"]),
     ("lz4_flex", &["codec"]),
     ("microlp", &["solver"]),
     ("sled", &["storage"]),
@@ -85,6 +91,10 @@ const IMPURE: [&str; 6] = ["tokio", "tracing", "rand", "futures", "std::fs", "st
 
 const FILE_LINES_MAX: usize = 500;
 const TEST_FILE_LINES_MAX: usize = 800;
+const COMMENT_COLUMNS_MAX: usize = 110;
+/// Ceilings for older comments.
+const WIDE_COMMENTS_MAX: usize = 40;
+const VAGUE_COMMENTS_MAX: usize = 138;
 const BANNED_FILE_NAMES: [&str; 5] = ["utils", "helpers", "common", "misc", "manager"];
 
 /// Files that are longer than they should be, with the ceiling that they may not pass.
@@ -109,7 +119,7 @@ fn sources_below(folder: &str) -> Vec<Source> {
         .into_iter()
         .map(|path| {
             let text = fs::read_to_string(&path).unwrap();
-            let product = text.split("\n#[cfg(test)]\nmod ").next().unwrap_or_default().to_owned();
+            let product = text.split("\n#[cfg(test)]\nmod tests {").next().unwrap_or_default().to_owned();
             Source { path: path.strip_prefix(root()).unwrap().to_owned(), text, product }
         })
         .collect()
@@ -276,6 +286,29 @@ fn nothing_is_left_for_later_and_only_the_printer_prints() {
         }
     }
     assert_none("left-overs", &findings);
+}
+
+#[test]
+fn comments_are_wrapped_and_name_the_actor() {
+    let (mut wide, mut vague) = (Vec::new(), Vec::new());
+    for source in sources_below("src") {
+        // Comments in the command line's types are its help, which clap wraps.
+        let is_help = source.text.contains("clap::");
+        for (index, line) in source.text.lines().enumerate() {
+            let place = || format!("{}:{}", source.path.display(), index + 1);
+            let is_comment = line.trim_start().starts_with("//");
+            if is_comment && !is_help && line.chars().count() > COMMENT_COLUMNS_MAX {
+                wide.push(place());
+            }
+            if is_comment
+                && ["nobody", "somebody", "whoever"].iter().any(|word| line.to_lowercase().contains(word))
+            {
+                vague.push(place());
+            }
+        }
+    }
+    assert!(wide.len() <= WIDE_COMMENTS_MAX, "{} comments are too wide: {wide:#?}", wide.len());
+    assert!(vague.len() <= VAGUE_COMMENTS_MAX, "{} comments name no actor: {vague:#?}", vague.len());
 }
 
 #[test]

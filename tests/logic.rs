@@ -11,6 +11,9 @@ mod commit;
 #[path = "support/level_2.rs"]
 #[allow(dead_code)]
 mod level_2;
+#[path = "support/level_3.rs"]
+#[allow(dead_code)]
+mod level_3;
 #[path = "support/pools.rs"]
 #[allow(dead_code)]
 mod pools;

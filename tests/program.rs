@@ -32,6 +32,9 @@ mod launch_site;
 #[path = "support/level_2.rs"]
 #[allow(dead_code)]
 mod level_2;
+#[path = "support/level_3.rs"]
+#[allow(dead_code)]
+mod level_3;
 #[path = "../chaos/linear/mod.rs"]
 #[allow(dead_code)]
 mod linear;

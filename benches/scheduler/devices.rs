@@ -46,6 +46,7 @@ fn gpu_fleet(size: u32) -> (State, u32) {
             offer: Offer::Dynamic { total: host(cores * 1000, gib), slot_profile: host(1000, 1) },
             labels: Labels::from([(name("model"), model.to_owned())]),
             capabilities: Capabilities { devices, ..Capabilities::default() },
+            resumes: None,
         };
         assert!(apply(&mut state, command).result.is_ok());
         offered += gpus * 1000;

@@ -58,6 +58,7 @@ pub fn fleet(task_managers: u32, mix: Mix) -> State {
             offer: offer.clone(),
             labels,
             capabilities: Default::default(),
+            resumes: None,
         };
         assert!(apply(&mut state, command).result.is_ok());
     }

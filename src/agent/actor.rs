@@ -18,6 +18,7 @@ use super::capacity::Amounts;
 use super::config::{AgentConfig, Surroundings};
 use super::contact::disowns;
 use super::handle::AgentEnd;
+use super::launch::Adopted;
 use super::lease::Lease;
 use super::message::{Message, Position};
 use super::runner::Runner;
@@ -27,8 +28,8 @@ use super::work::Work;
 use crate::api::allocations::Allocation;
 use crate::api::task_managers::{HeartbeatAnswer, TaskManagerRegistered};
 
-/// The longest time between two looks at the lease. The clock may be stopped and moved by others (a suspended machine, a
-/// test), so the deadline is not left to one long timer.
+/// The longest time between two looks at the lease. The clock may be stopped and moved by others (a suspended
+/// machine, a test), so the deadline is not left to one long timer.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the news that this TaskManager leaves may take to reach the cluster.
 const DEREGISTER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -65,11 +66,14 @@ pub(super) struct ActorState {
 }
 
 impl ActorState {
-    pub(super) fn new(config: &AgentConfig, devices: &[crate::api::devices::Device]) -> Self {
-        Self {
-            slots: Slots::new(Amounts::total_of(&config.registration).with_devices(devices)),
-            ..Self::default()
-        }
+    pub(super) fn new(
+        config: &AgentConfig,
+        devices: &[crate::api::devices::Device],
+        adopted: Adopted,
+    ) -> Self {
+        let mut slots = Slots::new(Amounts::total_of(&config.registration).with_devices(devices));
+        slots.adopt(adopted);
+        Self { slots, ..Self::default() }
     }
 }
 
@@ -78,6 +82,8 @@ struct Leaving {
     until: Instant,
     step: LeavingStep,
     end: AgentEnd,
+    /// Whether the registration and the launched work stay for the next agent.
+    detaches: bool,
 }
 
 /// What a leaving agent waits for, in this order.
@@ -119,14 +125,13 @@ impl Actor {
     }
 
     fn handle(&mut self, message: Message) {
-        let now = self.surroundings.clock.now();
         match &message {
             Message::Registered { sent_at, answer } => {
                 self.state.timeout = Duration::from_millis(answer.heartbeat_timeout_ms);
-                self.state.lease.answered(*sent_at, self.state.timeout, now);
+                self.extend_lease(*sent_at, self.state.timeout);
             }
             Message::HeartbeatAnswered { sent_at, answer, .. } => {
-                self.state.lease.answered(*sent_at, Duration::from_millis(answer.deadline_ms), now);
+                self.extend_lease(*sent_at, Duration::from_millis(answer.deadline_ms));
             }
             _ => {}
         }
@@ -134,6 +139,18 @@ impl Actor {
         let effects = self.decide(message);
         self.runner.perform(effects);
         self.start_with_lease();
+        if let Some(launches) = &self.runner.launches {
+            launches.settle(|id| self.state.slots.may_be_wanted(id));
+        }
+    }
+
+    fn extend_lease(&mut self, sent_at: Instant, allowed: Duration) {
+        let (lease, clock) = (&mut self.state.lease, &self.surroundings.clock);
+        if lease.answered(sent_at, allowed, clock.now())
+            && let Some(launches) = &self.runner.launches
+        {
+            launches.renew_lease(|| lease.remaining(clock.now()));
+        }
     }
 
     fn decide(&mut self, message: Message) -> Vec<Effect> {
@@ -160,10 +177,16 @@ impl Actor {
                 slots.start_finished(id, result)
             }
             Message::Exited { id, exit } => slots.exited(id, exit),
+            Message::Expired { id } => slots.expired(id),
             Message::Displaced => self.displaced(),
             Message::StopFinished { id, result } => slots.stop_finished(id, result),
-            Message::RegistrationRefused(problem) => self.leave(AgentEnd::Refused(problem)),
-            Message::Leave => self.leave(AgentEnd::Left),
+            Message::RegistrationRefused(problem) => self.leave(AgentEnd::Refused(problem), false),
+            Message::Leave => self.leave(AgentEnd::Left, false),
+            Message::Detach => self.leave(AgentEnd::Left, true),
+            Message::Reconfigured => {
+                slots.registration().into_iter().for_each(|current| slots.disowned(current.epoch));
+                Vec::new()
+            }
             Message::Deregistered => {
                 if let Some(leaving) = &mut self.state.leaving {
                     leaving.step = LeavingStep::Gone;
@@ -182,6 +205,10 @@ impl Actor {
             "registered"
         );
         self.state.registrations += 1;
+        if let Some(launches) = self.runner.launches.clone().filter(|_| self.state.registrations == 1) {
+            // After a failure the file only has more sessions than it needs.
+            tokio::task::spawn_blocking(move || launches.forget_earlier_sessions());
+        }
         self.state.slots.registered(registration, works(&answer.allocations))
     }
 
@@ -189,14 +216,14 @@ impl Actor {
     fn displaced(&mut self) -> Vec<Effect> {
         self.state.lease = Lease::default();
         self.state.held = false;
-        self.runner.kill_launched();
+        self.runner.kill_launched(Duration::MAX);
         self.state.slots.displaced()
     }
 
     fn heartbeat_answered(&mut self, asked: Registration, answer: &HeartbeatAnswer) -> Vec<Effect> {
         if answer.generation.0 < asked.generation {
-            // The answer was given after the question came, by a proved leader: the state itself has gone back, as after
-            // a restore. Only a registration says what holds now.
+            // The answer was given after the question came, by a proved leader: the state itself has gone
+            // back, as after a restore. Only a registration says what holds now.
             warn!(
                 had = asked.generation,
                 told = answer.generation.0,
@@ -237,16 +264,19 @@ impl Actor {
         self.state.lease.holds(self.surroundings.clock.now())
     }
 
-    /// Stops everything when the lease is over.
+    /// Stops each piece of work when the lease and its `keep_for` are over.
     fn stop_without_lease(&mut self) {
-        if self.state.held && !self.lease_holds() {
-            let slots = self.state.slots.held().len();
-            warn!(slots, "no heartbeat was answered in time: the work of all slots is stopped");
-            self.state.held = false;
-            let effects = self.state.slots.fence();
-            self.runner.kill_launched();
-            self.runner.perform(effects);
+        let Some(overdue) = self.state.lease.overdue(self.surroundings.clock.now()) else { return };
+        let effects = self.state.slots.fence(overdue);
+        if std::mem::take(&mut self.state.held) || !effects.is_empty() {
+            let (stopped, kept) = (effects.len(), self.state.slots.held().len());
+            warn!(
+                stopped,
+                kept, "no heartbeat was answered in time: work is stopped, unless its keep_for lasts"
+            );
         }
+        self.runner.kill_launched(overdue);
+        self.runner.perform(effects);
     }
 
     /// Lets work start when the lease holds again.
@@ -258,13 +288,14 @@ impl Actor {
         }
     }
 
-    fn leave(&mut self, end: AgentEnd) -> Vec<Effect> {
+    fn leave(&mut self, end: AgentEnd, keeps_launched: bool) -> Vec<Effect> {
         if self.state.leaving.is_some() {
             return Vec::new();
         }
         let until = self.surroundings.clock.now() + self.config.leave_deadline;
-        info!(slots = self.state.slots.held().len(), "leaving");
-        self.state.leaving = Some(Leaving { until, step: LeavingStep::Stopping, end });
+        let detaches = keeps_launched && self.state.slots.prepare_to_detach();
+        info!(slots = self.state.slots.held().len(), keeps_launched_work = detaches, "leaving");
+        self.state.leaving = Some(Leaving { until, step: LeavingStep::Stopping, end, detaches });
         self.state.slots.leave()
     }
 
@@ -278,15 +309,15 @@ impl Actor {
             self.talking.abort_all();
         }
         let now = self.surroundings.clock.now();
-        if now + KILL_MARGIN >= leaving.until {
-            self.runner.kill_launched();
+        if now + KILL_MARGIN >= leaving.until && !leaving.detaches {
+            self.runner.kill_launched(Duration::MAX);
         }
         let is_over = now >= leaving.until;
-        if !self.state.slots.is_clean() && !is_over {
+        if self.state.slots.unfinished() > 0 && !is_over {
             return;
         }
         self.talking.abort_all();
-        match registration {
+        match registration.filter(|_| !leaving.detaches) {
             None => leaving.step = LeavingStep::Gone,
             Some(Registration { epoch, .. }) => {
                 leaving.step = LeavingStep::Deregistering;
@@ -317,7 +348,7 @@ impl Actor {
         if leaving.step != LeavingStep::Gone {
             return None;
         }
-        let occupied = self.state.slots.occupying().len();
+        let occupied = self.state.slots.unfinished();
         Some(if occupied == 0 { leaving.end.clone() } else { AgentEnd::WorkRemains { slots: occupied } })
     }
 
@@ -328,7 +359,12 @@ impl Actor {
             let position = Position {
                 registration: slots.registration(),
                 report: slots.report(),
-                emptied: current.emptied + u64::from(held.is_empty() && !current.held.is_empty()),
+                emptied: current.emptied
+                    + u64::from(
+                        (held.is_empty() && !current.held.is_empty())
+                            || current.awaited_stops != slots.awaited_stops(),
+                    ),
+                awaited_stops: slots.awaited_stops(),
                 held,
                 stuck: slots.stuck(),
                 registrations: self.state.registrations,

@@ -3,7 +3,6 @@
 //! A lease counts from a time read before its request was sent. Failed calls are retried with jitter for as
 //! long as the agent runs. `actor` interprets the answers.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
@@ -13,9 +12,9 @@ use super::beat::Beat;
 use super::config::Surroundings;
 use super::message::{Message, Position};
 use super::slots::Registration;
-use crate::api::ProblemCode;
-use crate::api::ids::{AllocationId, Epoch, Generation};
+use crate::api::ids::{AllocationId, Epoch, Generation, TaskManagerId};
 use crate::api::task_managers::{self, Heartbeat, StuckSlot, StuckSlots, TaskManagerRegistered};
+use crate::api::{Problem, ProblemCode};
 use crate::client::{Client, ClientError};
 
 /// How long one long poll waits for a change.
@@ -29,14 +28,16 @@ const DISPLACED_PAUSE: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 pub(super) struct Contact {
     pub(super) surroundings: Surroundings,
-    pub(super) registration: Arc<task_managers::Registration>,
+    pub(super) id: TaskManagerId,
+    /// A reload changes it.
+    pub(super) registration: watch::Receiver<task_managers::Registration>,
     pub(super) messages: mpsc::Sender<Message>,
     pub(super) position: watch::Receiver<Position>,
 }
 
 impl Contact {
     fn id(&self) -> &str {
-        self.registration.task_manager_id.as_str()
+        self.id.as_str()
     }
 
     /// Sends to the loop; false once it has ended.
@@ -57,8 +58,9 @@ impl Contact {
 
     /// Registers, sends heartbeats, and registers again whenever the cluster asks for it. Ends with the loop.
     pub(super) async fn stay_registered(mut self) {
+        let mut accepted = None;
         loop {
-            let Some(answer) = self.register().await else { return };
+            let Some(answer) = self.register(&mut accepted).await else { return };
             let epoch = answer.epoch.0;
             let interval = Duration::from_millis(answer.heartbeat_interval_ms);
             let timeout = Duration::from_millis(answer.heartbeat_timeout_ms);
@@ -71,21 +73,34 @@ impl Contact {
         }
     }
 
-    async fn register(&self) -> Option<TaskManagerRegistered> {
+    /// `accepted` is the last registration that the cluster took.
+    async fn register(
+        &self,
+        accepted: &mut Option<task_managers::Registration>,
+    ) -> Option<TaskManagerRegistered> {
         let client = self.surroundings.client.with_limits(Duration::from_secs(10), Duration::from_secs(2));
         let (mut outage, mut is_displaced) = (Outage::default(), false);
-        let mut registration = task_managers::Registration::clone(&self.registration);
+        let mut registration = self.registration.borrow().clone();
         loop {
             let sent_at = self.surroundings.clock.now();
             match client.register(&registration).await {
                 Ok(answer) => {
                     outage.over("registered again after an outage");
+                    *accepted = Some(registration);
                     let message = Message::Registered { sent_at, answer: answer.clone() };
                     return self.tell(message).await.then_some(answer);
                 }
                 Err(ClientError::Refused(problem)) if problem.code == ProblemCode::InvalidRequest => {
-                    self.tell(Message::RegistrationRefused(problem)).await;
-                    return None;
+                    if is_refused_as_new(&problem) && drop_new_members(&mut registration) {
+                        debug!("registering without the members that a server of release 0.2 does not know");
+                    } else if let Some(earlier) = accepted.take().filter(|earlier| *earlier != registration) {
+                        warn!(%problem, "the cluster refuses the reloaded configuration; registering as before");
+                        registration = earlier;
+                    } else {
+                        self.tell(Message::RegistrationRefused(problem)).await;
+                        return None;
+                    }
+                    continue;
                 }
                 Err(error)
                     if error.code() == Some(ProblemCode::UpgradeNotFinalized)
@@ -103,7 +118,7 @@ impl Contact {
                             id = self.id(),
                             %error,
                             "another agent has registered with this id: all work here is stopped until that agent \
-                             is gone; give each agent its own `--id`"
+                             and its work are gone; give each agent its own `--id`"
                         );
                         self.tell(Message::Displaced).await;
                     }
@@ -126,7 +141,8 @@ impl Contact {
         loop {
             let (longest, least_percent) = beat.pause();
             let pause = self.jittered(longest, least_percent);
-            // The first heartbeat goes at once, and so does the one that shows the machine idle.
+            // The first heartbeat goes at once, and so does one that shows a stop which the cluster waits
+            // for.
             let is_due =
                 |position: &Position| epoch_of(position) != Some(epoch) || emptied != Some(position.emptied);
             if let Ok(Err(_ended)) = tokio::time::timeout(pause, self.position.wait_for(is_due)).await {
@@ -176,8 +192,9 @@ impl Contact {
                 Ok(assigned) if assigned.generation.0 == registration.generation => continue,
                 Ok(assigned) => Message::Assigned(assigned),
                 Err(error) => {
-                    // Also when the registration seems to be unknown: a replica that lags behind may answer long polls,
-                    // so only heartbeats and reports, which the leader answers, decide about that.
+                    // Also when the registration seems to be unknown: a replica that lags behind may answer
+                    // long polls, so only heartbeats and reports, which the leader answers, decide about
+                    // that.
                     debug!(%error, "the long poll failed");
                     self.rest(PAUSE).await;
                     continue;
@@ -263,6 +280,16 @@ impl Contact {
             self.position.wait_for(|position| position.registration.is_some() && ready(position)).await?;
         Ok(position.registration.expect("it was waited for"))
     }
+}
+
+fn is_refused_as_new(problem: &Problem) -> bool {
+    let text = problem.to_string();
+    text.contains("unknown") && (text.contains("enforces_limits") || text.contains("resumes"))
+}
+
+/// Whether the registration had any.
+fn drop_new_members(registration: &mut task_managers::Registration) -> bool {
+    registration.enforces_limits.take().is_some() | registration.resumes.take().is_some()
 }
 
 fn epoch_of(position: &Position) -> Option<u64> {

@@ -1,8 +1,9 @@
 //! Public handle to start, inspect and stop an agent.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
@@ -10,14 +11,15 @@ use tokio::task::{JoinHandle, JoinSet};
 use super::actor::{Actor, ActorState};
 use super::config::{AgentConfig, Surroundings};
 use super::contact::Contact;
-use super::hooks::Hooks;
-use super::launch::{LaunchConfig, LaunchSetupError, Launches, Prepared};
+use super::hooks::{Hooks, NoHooks};
+use super::launch::{Adopted, LaunchConfig, LaunchSetupError, Launchers, Launches};
 use super::message::{Message, Position};
 use super::runner::Runner;
 use super::socket::ViewSocket;
 use super::view::AgentView;
 use crate::api::Problem;
 use crate::api::devices::Device;
+use crate::api::ids::Name;
 use crate::api::task_managers::Registration;
 
 /// Messages that may wait for the loop; a task that finds it full waits.
@@ -56,6 +58,11 @@ pub enum AgentStartError {
 pub struct Agent;
 
 impl Agent {
+    /// An agent without hooks, launchers or devices, to which the builder adds them.
+    pub fn builder(config: AgentConfig, surroundings: Surroundings) -> AgentBuilder {
+        AgentBuilder { config, surroundings, hooks: Arc::new(NoHooks), launch: None, devices: Vec::new() }
+    }
+
     /// Starts an agent; it registers by itself, now or as soon as a server answers.
     ///
     /// # Errors
@@ -65,27 +72,26 @@ impl Agent {
         surroundings: Surroundings,
         hooks: Arc<dyn Hooks>,
     ) -> Result<AgentHandle, AgentStartError> {
-        Self::start_prepared(config, surroundings, hooks, None, Vec::new()).await
+        Self::builder(config, surroundings).hooks(hooks).run(None, mpsc::channel(INBOX_LENGTH)).await
     }
 
-    /// Starts an agent that also runs the processes that allocations name in `launch`. All other allocations go
-    /// to `hooks`. Processes that an earlier agent left in the work directory are killed first.
+    /// [`Agent::builder`] with hooks and launchers.
     ///
     /// # Errors
-    /// If a launcher is not valid, or the work directory or the local socket cannot be used.
+    /// As [`AgentBuilder::start`].
     pub async fn start_with_launchers(
         config: AgentConfig,
         surroundings: Surroundings,
         hooks: Arc<dyn Hooks>,
         launch: LaunchConfig,
     ) -> Result<AgentHandle, LaunchSetupError> {
-        Self::start_with_devices(config, surroundings, hooks, Some(launch), Vec::new()).await
+        Self::builder(config, surroundings).hooks(hooks).launch(launch).start().await
     }
 
-    /// Starts an agent that also offers `devices`, with or without launchers.
+    /// [`Agent::builder`] with hooks and devices, with or without launchers.
     ///
     /// # Errors
-    /// As [`Agent::start_with_launchers`].
+    /// As [`AgentBuilder::start`].
     pub async fn start_with_devices(
         config: AgentConfig,
         surroundings: Surroundings,
@@ -93,24 +99,63 @@ impl Agent {
         launch: Option<LaunchConfig>,
         devices: Vec<Device>,
     ) -> Result<AgentHandle, LaunchSetupError> {
-        let mut prepared = None;
-        if let Some(launch) = launch {
-            let path = launch.work_dir.clone();
-            let done = tokio::task::spawn_blocking(|| Prepared::new(launch)).await;
-            prepared = Some(done.map_err(|error| LaunchSetupError::WorkDir { path, error: error.into() })??);
-        }
-        Ok(Self::start_prepared(config, surroundings, hooks, prepared, devices).await?)
+        AgentBuilder { config, surroundings, hooks, launch, devices }.start().await
+    }
+}
+
+/// The parts of an agent that has not started yet.
+#[must_use]
+pub struct AgentBuilder {
+    config: AgentConfig,
+    surroundings: Surroundings,
+    hooks: Arc<dyn Hooks>,
+    launch: Option<LaunchConfig>,
+    devices: Vec<Device>,
+}
+
+impl AgentBuilder {
+    /// The hooks for allocations without `launch`.
+    pub fn hooks(self, hooks: Arc<dyn Hooks>) -> Self {
+        Self { hooks, ..self }
     }
 
-    async fn start_prepared(
-        config: AgentConfig,
-        surroundings: Surroundings,
-        hooks: Arc<dyn Hooks>,
-        prepared: Option<Prepared>,
-        devices: Vec<Device>,
-    ) -> Result<AgentHandle, AgentStartError> {
-        let socket = bind(&config).await?;
+    /// The launchers for allocations with `launch`. Their processes end with this program.
+    pub fn launch(self, launch: LaunchConfig) -> Self {
+        Self { launch: Some(launch), ..self }
+    }
+
+    /// The devices that the agent offers.
+    pub fn devices(self, devices: Vec<Device>) -> Self {
+        Self { devices, ..self }
+    }
+
+    /// Starts the agent. It registers by itself, now or as soon as a server answers.
+    ///
+    /// # Errors
+    /// If a launcher is not valid, or the work directory or the local socket cannot be used.
+    pub async fn start(mut self) -> Result<AgentHandle, LaunchSetupError> {
         let (messages, inbox) = mpsc::channel(INBOX_LENGTH);
+        let mut opened = None;
+        if let Some(launch) = self.launch.take() {
+            let (path, registration) = (launch.work_dir.clone(), self.config.registration.clone());
+            let (hooks, messages) = (Arc::clone(&self.hooks), messages.clone());
+            let done =
+                tokio::task::spawn_blocking(move || Launches::open(launch, &registration, hooks, messages));
+            opened =
+                Some(done.await.map_err(|error| LaunchSetupError::WorkDir { path, error: error.into() })??);
+        }
+        Ok(self.run(opened, (messages, inbox)).await?)
+    }
+
+    async fn run(
+        self,
+        opened: Option<(Launches, Adopted)>,
+        (messages, inbox): (mpsc::Sender<Message>, mpsc::Receiver<Message>),
+    ) -> Result<AgentHandle, AgentStartError> {
+        let Self { config, surroundings, hooks, devices, .. } = self;
+        let socket = bind(&config).await?;
+        let (launches, adopted) = opened.map(|(launches, adopted)| (Arc::new(launches), adopted)).unzip();
+        let adopted = adopted.unwrap_or_default();
         let (position_sender, position) = watch::channel(Position::default());
         let (view_sender, view) = watch::channel(AgentView {
             task_manager_id: config.registration.task_manager_id.to_string(),
@@ -119,15 +164,14 @@ impl Agent {
             ..AgentView::default()
         });
         let mut registration = Registration::from(config.registration.clone());
-        registration.launchers = prepared.iter().flat_map(Prepared::names).cloned().collect();
-        registration.devices.clone_from(&devices);
-        let launches = prepared.map(|prepared| {
-            let id = registration.task_manager_id.to_string();
-            Arc::new(Launches::new(prepared, id, Arc::clone(&hooks), messages.clone()))
-        });
+        (registration.devices, registration.resumes) = (devices.clone(), adopted.resumes());
+        launches.iter().for_each(|launches| offer_launchers(&mut registration, launches));
+        let id = registration.task_manager_id.clone();
+        let registration = watch::Sender::new(registration);
         let contact = Contact {
             surroundings: surroundings.clone(),
-            registration: Arc::new(registration),
+            id,
+            registration: registration.subscribe(),
             messages: messages.clone(),
             position,
         };
@@ -135,16 +179,17 @@ impl Agent {
         talking.spawn(contact.clone().stay_registered());
         talking.spawn(contact.clone().follow_assignments());
         if let Some(launches) = &launches {
-            talking.spawn(contact.clone().send_usage(Arc::clone(&launches.meters)));
+            talking.spawn(contact.clone().send_usage(launches.meters()));
         }
         talking.spawn(contact.send_reports());
         let mut serving = JoinSet::new();
         if let Some(socket) = socket {
             serving.spawn(socket.serve(view.clone(), Arc::clone(&surroundings.clock)));
         }
+        let reloadable = launches.as_ref().map_or_else(Weak::new, Arc::downgrade);
         let actor = Actor {
             runner: Runner::new(hooks, launches, messages.clone(), config.stop_retry_pause),
-            state: ActorState::new(&config, &devices),
+            state: ActorState::new(&config, &devices, adopted),
             config: Arc::new(config),
             surroundings,
             inbox,
@@ -154,9 +199,19 @@ impl Agent {
             talking,
             serving,
         };
-        let running = tokio::spawn(actor.run());
-        Ok(AgentHandle { messages, view, running })
+        Ok(AgentHandle {
+            messages,
+            view,
+            running: tokio::spawn(actor.run()),
+            registration,
+            launches: reloadable,
+        })
     }
+}
+
+fn offer_launchers(registration: &mut Registration, launches: &Launches) {
+    registration.launchers = launches.names();
+    registration.enforces_limits = (!registration.launchers.is_empty()).then_some(launches.enforces_limits);
 }
 
 async fn bind(config: &AgentConfig) -> Result<Option<ViewSocket>, AgentStartError> {
@@ -165,13 +220,15 @@ async fn bind(config: &AgentConfig) -> Result<Option<ViewSocket>, AgentStartErro
     bound.map(Some).map_err(|error| AgentStartError::Socket { path: path.clone(), error })
 }
 
-/// The handle of a running agent. Dropping it ends the agent as if its process had died: nothing is deregistered and no
-/// stop hook runs. Launched processes are killed.
+/// The handle of a running agent. Dropping it ends the agent as if its process had died: nothing is
+/// deregistered and no stop hook runs. Launched processes are killed.
 #[derive(Debug)]
 pub struct AgentHandle {
     messages: mpsc::Sender<Message>,
     view: watch::Receiver<AgentView>,
     running: JoinHandle<AgentEnd>,
+    registration: watch::Sender<Registration>,
+    launches: Weak<Launches>,
 }
 
 impl AgentHandle {
@@ -192,7 +249,27 @@ impl AgentHandle {
         self.ended().await
     }
 
-    /// Waits until the agent has ended by itself, which it does only when the cluster refuses its registration.
+    /// Stops the work of hooks and ends. Launched work and the registration stay for the next agent. Without
+    /// launched work it is [`Self::leave`].
+    pub(crate) async fn detach(mut self) -> AgentEnd {
+        let _ = self.messages.send(Message::Detach).await;
+        self.ended().await
+    }
+
+    /// Registers again with these launchers and labels. All work goes on.
+    pub(crate) async fn reload(&self, launchers: Launchers, labels: BTreeMap<Name, String>) {
+        self.registration.send_modify(|registration| {
+            registration.labels = labels;
+            if let Some(launches) = self.launches.upgrade() {
+                launches.replace_launchers(launchers);
+                offer_launchers(registration, &launches);
+            }
+        });
+        let _ = self.messages.send(Message::Reconfigured).await;
+    }
+
+    /// Waits until the agent has ended by itself, which it does only when the cluster refuses its
+    /// registration.
     pub async fn ended(&mut self) -> AgentEnd {
         (&mut self.running).await.unwrap_or(AgentEnd::Abandoned)
     }

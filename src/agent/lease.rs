@@ -1,4 +1,4 @@
-//! The agent's side of its lease: the deadline at which it must stop all work.
+//! The agent's side of its lease: the deadline from which it may only keep work that has `keep_for`.
 //!
 //! The deadline counts from when the request was *sent*, so it always precedes the cluster's expiry of the
 //! lease. An answer that arrives after its own deadline grants no time. The caller passes in the time.
@@ -18,8 +18,9 @@ struct Granted {
 }
 
 impl Lease {
-    /// A message that was sent at `sent_at` was answered: the agent may go on for `allowed` from then. An answer to a
-    /// message older than the last answered one changes nothing. Returns whether the lease holds at `now`.
+    /// A message that was sent at `sent_at` was answered: the agent may go on for `allowed` from then. An
+    /// answer to a message older than the last answered one changes nothing. Returns whether the lease holds
+    /// at `now`.
     pub fn answered(&mut self, sent_at: Instant, allowed: Duration, now: Instant) -> bool {
         if self.current.is_none_or(|current| sent_at >= current.sent_at) {
             self.current = Some(Granted { sent_at, deadline: sent_at + allowed });
@@ -30,6 +31,11 @@ impl Lease {
     /// Whether work may run at `now`. Without any answer yet it may not.
     pub fn holds(&self, now: Instant) -> bool {
         self.current.is_some_and(|current| now < current.deadline)
+    }
+
+    /// How long the lease has been over at `now`; `None` while it holds, or if it never began.
+    pub fn overdue(&self, now: Instant) -> Option<Duration> {
+        now.checked_duration_since(self.current?.deadline)
     }
 
     /// What is left at `now`; zero when it is over or never began.

@@ -17,7 +17,7 @@ pub(super) enum Message {
     Registered { sent_at: Instant, answer: TaskManagerRegistered },
     /// The cluster will never take this registration.
     RegistrationRefused(Box<Problem>),
-    /// Another living process has registered with the same id.
+    /// The cluster refuses the id, because another process has it or may still run work under it.
     Displaced,
     /// A heartbeat that was sent at `sent_at` for this registration was answered.
     HeartbeatAnswered { registration: Registration, sent_at: Instant, answer: HeartbeatAnswer },
@@ -31,10 +31,16 @@ pub(super) enum Message {
     StartFinished { id: Uuid, result: Result<(), String> },
     /// A launched process has ended by itself.
     Exited { id: Uuid, exit: Exit },
+    /// A supervisor has killed a process at its deadline.
+    Expired { id: Uuid },
     /// A stop came to an end.
     StopFinished { id: Uuid, result: Result<(), String> },
     /// The agent is to end.
     Leave,
+    /// The agent is to end, and to leave its launched work to the next agent.
+    Detach,
+    /// The registration has changed.
+    Reconfigured,
     /// The cluster knows that the agent has left, or could not be told.
     Deregistered,
 }
@@ -48,8 +54,10 @@ pub(super) struct Position {
     pub(super) report: Report,
     /// What heartbeats name as held.
     pub(super) held: Vec<Uuid>,
-    /// How often `held` has become empty.
+    /// Grows whenever the cluster may be waiting for a shorter `held`.
     pub(super) emptied: u64,
+    /// See `Slots::awaited_stops`.
+    pub(super) awaited_stops: u64,
     /// The slots whose stop has failed.
     pub(super) stuck: Vec<StuckSlot>,
     /// How many registrations were answered. Two of them may have the same epoch.

@@ -1,6 +1,6 @@
 //! The TaskManager agent: registers, sends heartbeats, and runs granted work in its slots.
 //!
-//! - Work runs only while the lease holds; the agent fences itself at the deadline.
+//! - Work runs only while the lease and its `keep_for` last. The agent and the supervisor both enforce that.
 //! - Stale messages are rejected by epoch, generation and fencing token.
 //! - Work in a slot has stopped completely before other work starts there or on its resources.
 //!
@@ -31,8 +31,9 @@ mod work;
 
 pub use command_hooks::CommandHooks;
 pub use config::{AgentConfig, Surroundings, new_session_id};
-pub use handle::{Agent, AgentEnd, AgentHandle, AgentStartError};
+pub use handle::{Agent, AgentBuilder, AgentEnd, AgentHandle, AgentStartError};
 pub use hooks::{HookFailure, Hooks, NoHooks};
 pub use launch::{LaunchConfig, LaunchSetupError, Launcher};
+pub(crate) use launch::{Launchers, Supervision, Supervisor, prepare_cgroups, spawn_supervisor};
 pub use view::{AgentState, AgentView, SlotState, SlotView};
 pub use work::{StopReason, Work};

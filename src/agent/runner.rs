@@ -22,7 +22,7 @@ use super::work::{StopReason, Work};
 /// The hooks that run now.
 pub(super) struct Runner {
     hooks: Arc<dyn Hooks>,
-    launches: Option<Arc<Launches>>,
+    pub(super) launches: Option<Arc<Launches>>,
     messages: mpsc::Sender<Message>,
     stop_retry_pause: Duration,
     starts: BTreeMap<Uuid, JoinHandle<()>>,
@@ -53,9 +53,9 @@ impl Runner {
         while self.stops.try_join_next().is_some() {}
     }
 
-    /// Kills all launched processes without a grace.
-    pub(super) fn kill_launched(&self) {
-        self.launches.iter().for_each(|launches| launches.kill_all());
+    /// Kills the launched processes whose `keep_for` is at most `overdue`, without a grace.
+    pub(super) fn kill_launched(&self, overdue: Duration) {
+        self.launches.iter().for_each(|launches| launches.kill_overdue(overdue));
     }
 
     /// The start of `id` has ended.

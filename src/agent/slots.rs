@@ -4,22 +4,26 @@
 //!
 //! - Within a registration, an older generation is rejected.
 //! - A slot rejects any fencing token that is not above the highest it has seen.
-//! - A slot's stop completes before other work starts in it, or on resources that the stopping work still has.
-//! - Abandoned work (failed, exited, or stopped by lease expiry or shutdown) is never restarted. It is reported
-//!   until the cluster withdraws it.
+//! - A slot's stop completes before other work starts in it, or on resources that the stopping work still
+//!   has.
+//! - Abandoned work (failed, exited, or stopped by lease expiry or shutdown) is never restarted. It is
+//!   reported until the cluster withdraws it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use uuid::Uuid;
 
 use super::capacity::Amounts;
+use super::launch::Adopted;
 use super::report::{EXITS_MAX, GivenUp, Report};
 use super::work::{StopReason, Work};
 use crate::api::ids::AllocationId;
 use crate::api::launch::Exit;
 use crate::api::task_managers::{FailureCause, StuckSlot};
 
+mod reconcile;
 #[cfg(test)]
 mod tests;
 
@@ -105,6 +109,9 @@ pub struct Slots {
     /// Whether work may start: there is a lease, and the TaskManager does not leave.
     admits: bool,
     leaving: bool,
+    /// Whether it leaves its launched work to the next agent.
+    is_detaching: bool,
+    awaited_stops: u64,
 }
 
 impl Slots {
@@ -113,16 +120,26 @@ impl Slots {
         Self { total, ..Self::default() }
     }
 
-    /// A registration was answered with what this TaskManager should hold under it. The answer is the word of the
-    /// replicated state, so it is taken whatever its generation is.
+    /// Takes over the work of an earlier agent. The first registration says what of it is still wanted.
+    pub(super) fn adopt(&mut self, adopted: Adopted) {
+        for work in adopted.running {
+            let (index, highest_token) = (work.slot_index, Some(work.fencing_token));
+            self.slots.insert(index, Slot { phase: Phase::Running(Arc::new(work)), highest_token });
+        }
+        self.exited.extend(adopted.exited);
+        self.given_up.extend(adopted.expired.into_iter().map(|id| (id, lease_expired())));
+    }
+
+    /// A registration was answered with what this TaskManager should hold under it. The answer is the word of
+    /// the replicated state, so it is taken whatever its generation is.
     pub fn registered(&mut self, registration: Registration, allocations: Vec<Work>) -> Vec<Effect> {
         self.acknowledged = Report::default();
         self.registration = Some(registration);
         self.take(allocations)
     }
 
-    /// The cluster does not know the registration any more. What runs goes on until the next registration says otherwise; nothing
-    /// starts before.
+    /// The cluster does not know the registration any more. What runs goes on until the next registration
+    /// says otherwise; nothing starts before.
     pub fn disowned(&mut self, epoch: u64) {
         if self.registration.is_some_and(|current| current.epoch == epoch) {
             self.registration = None;
@@ -190,16 +207,26 @@ impl Slots {
 
     /// The launched process of a piece of work has ended by itself.
     pub fn exited(&mut self, id: Uuid, exit: Exit) -> Vec<Effect> {
-        let slot = self
-            .slots
-            .values_mut()
-            .find(|slot| slot.phase.work().is_some_and(|work| work.allocation_id == id));
-        // Work that is stopping already ends for the reason of that stop.
-        let effect = slot.and_then(|slot| stop(slot, StopReason::Withdrawn));
+        let effect = self.stop_ended(id, StopReason::Withdrawn);
         if effect.is_some() {
             self.exited.insert(id, exit);
         }
         effect.into_iter().collect()
+    }
+
+    /// A supervisor has killed a launched process at its deadline.
+    pub(super) fn expired(&mut self, id: Uuid) -> Vec<Effect> {
+        let effect = self.stop_ended(id, StopReason::LeaseExpired);
+        if effect.is_some() {
+            self.given_up.insert(id, lease_expired());
+        }
+        effect.into_iter().collect()
+    }
+
+    /// `None` if the work is stopping already. It then ends for the reason of that stop.
+    fn stop_ended(&mut self, id: Uuid, reason: StopReason) -> Option<Effect> {
+        let is_here = |slot: &&mut Slot| slot.phase.work().is_some_and(|work| work.allocation_id == id);
+        stop(self.slots.values_mut().find(is_here)?, reason)
     }
 
     /// The stop of a piece of work came to an end.
@@ -208,6 +235,8 @@ impl Slots {
         let Some(slot) = slot else { return Vec::new() };
         match (&mut slot.phase, result) {
             (phase, Ok(())) => {
+                let is_kept = phase.work().is_some_and(|work| !work.keep_for().is_zero());
+                self.awaited_stops += u64::from(is_kept && !self.desired.contains_key(&id));
                 *phase = Phase::Idle;
                 self.reconcile()
             }
@@ -221,31 +250,64 @@ impl Slots {
         }
     }
 
-    /// The deadline passed: everything stops, nothing of it starts again under these allocations, and nothing else
-    /// starts until the lease holds again.
-    pub fn fence(&mut self) -> Vec<Effect> {
+    /// The lease has been over for `overdue`: work without a longer `keep_for` stops and never starts again
+    /// under its allocation. Nothing starts until the lease holds again.
+    pub fn fence(&mut self, overdue: Duration) -> Vec<Effect> {
         self.admits = false;
-        for id in self.held() {
-            if self.desired.contains_key(&id) {
-                let reason = "stopped by the TaskManager: its lease ran out";
-                self.given_up.insert(id, GivenUp::new(FailureCause::LeaseExpired, reason));
+        let is_due = |slot: &&mut Slot| slot.phase.work().is_some_and(|work| work.keep_for() <= overdue);
+        let effects: Vec<Effect> = self
+            .slots
+            .values_mut()
+            .filter(is_due)
+            .filter_map(|slot| stop(slot, StopReason::LeaseExpired))
+            .collect();
+        for effect in &effects {
+            if let Effect::Stop(work, _) = effect
+                && self.desired.contains_key(&work.allocation_id)
+            {
+                self.given_up.insert(work.allocation_id, lease_expired());
             }
         }
-        self.stop_all(StopReason::LeaseExpired)
+        effects
     }
 
-    /// The TaskManager ends: everything stops and nothing starts any more. What is stopped, and what is still granted, is
-    /// given back piece by piece.
+    /// The TaskManager ends: everything stops and nothing starts any more. What is stopped, and what is still
+    /// granted, is given back piece by piece.
     pub fn leave(&mut self) -> Vec<Effect> {
         self.admits = false;
         self.leaving = true;
-        let mut effects = self.stop_all(StopReason::Leaving);
+        let is_detaching = self.is_detaching;
+        let stops =
+            |slot: &&mut Slot| !(is_detaching && slot.phase.work().is_some_and(|work| work.is_launched()));
+        let stopping = self.slots.values_mut().filter(stops);
+        let mut effects: Vec<Effect> = stopping.filter_map(|slot| stop(slot, StopReason::Leaving)).collect();
         effects.extend(self.reconcile());
         effects
     }
 
-    fn stop_all(&mut self, reason: StopReason) -> Vec<Effect> {
-        self.slots.values_mut().filter_map(|slot| stop(slot, reason)).collect()
+    /// Makes [`Self::leave`] keep launched work for the next agent. False if there is no such work.
+    pub(super) fn prepare_to_detach(&mut self) -> bool {
+        let in_slots = self.slots.values().filter_map(|slot| slot.phase.work());
+        self.is_detaching =
+            !self.exited.is_empty() || in_slots.chain(self.desired.values()).any(|work| work.is_launched());
+        self.is_detaching
+    }
+
+    /// The slots whose work must stop before the agent ends.
+    pub(super) fn unfinished(&self) -> usize {
+        let works = self.slots.values().filter_map(|slot| slot.phase.work());
+        works.filter(|work| !(self.is_detaching && work.is_launched())).count()
+    }
+
+    /// Whether the cluster may still have this allocation here.
+    pub(super) fn may_be_wanted(&self, id: Uuid) -> bool {
+        self.registration.is_none() || self.desired.contains_key(&id)
+    }
+
+    /// Counts the stops that the cluster may be waiting for, because it grants no replacement beside kept
+    /// work.
+    pub(super) fn awaited_stops(&self) -> u64 {
+        self.awaited_stops
     }
 
     /// What the cluster has yet to be told, under the current registration.
@@ -261,7 +323,8 @@ impl Slots {
             .filter_map(|work| self.desired.get(&work.allocation_id))
             .filter(|work| !work.confirmed && !self.acknowledged.started.contains(&work.allocation_id))
             .map(|work| work.allocation_id);
-        // What is told to have failed or stopped may run elsewhere at once; a start that took too long may go on behind its command.
+        // What is told to have failed or stopped may run elsewhere at once; a start that took too long may go
+        // on behind its command.
         let occupying = self.occupying();
         let is_new = |id: &Uuid| !self.acknowledged.failed.contains_key(id);
         let failed = self.given_up.iter().filter(|(id, _)| is_new(id) && !occupying.contains(id));
@@ -291,8 +354,8 @@ impl Slots {
         stuck.collect()
     }
 
-    /// What a heartbeat names as held: all that occupies a slot, and ended work until its report is taken. The
-    /// cluster would otherwise end that work as `not_held` and lose the real reason.
+    /// What a heartbeat names as held: all that occupies a slot, and ended work until its report is taken.
+    /// The cluster would otherwise end that work as `not_held` and lose the real reason.
     pub fn accounted_for(&self) -> Vec<Uuid> {
         let mut ids = self.occupying();
         let failed = self.given_up.keys().filter(|id| !self.acknowledged.failed.contains_key(id));
@@ -330,125 +393,10 @@ impl Slots {
         self.slots.values().filter_map(|slot| slot.phase.work()).map(|work| work.allocation_id).collect()
     }
 
-    /// Whether nothing runs, starts or stops.
-    pub fn is_clean(&self) -> bool {
-        self.slots.values().all(|slot| slot.phase == Phase::Idle)
-    }
-
     /// Every slot that was ever used, by its index, with its phase and the highest fencing token it has seen.
     pub fn iter(&self) -> impl Iterator<Item = (u32, &Phase, Option<u64>)> {
         self.slots.iter().map(|(index, slot)| (*index, &slot.phase, slot.highest_token))
     }
-
-    /// Brings every slot one step closer to what is desired.
-    fn reconcile(&mut self) -> Vec<Effect> {
-        let is_over = |id| self.given_up.contains_key(id) || self.exited.contains_key(id);
-        let wanted = self.desired.values().filter(|work| !is_over(&work.allocation_id));
-        let wanted: BTreeMap<u32, Arc<Work>> =
-            wanted.map(|work| (work.slot_index, Arc::clone(work))).collect();
-        // All stops come first, so that every start sees which resources they still have.
-        let mut effects = Vec::new();
-        for (index, slot) in &mut self.slots {
-            let id = |work: &Arc<Work>| work.allocation_id;
-            if slot.phase.work().map(id) != wanted.get(index).map(id) {
-                effects.extend(stop(slot, StopReason::Withdrawn));
-            }
-        }
-        let mut usage = self.usage();
-        for (index, work) in wanted {
-            let step = self.step(&work, &usage);
-            let slot = self.slots.entry(index).or_insert(Slot { phase: Phase::Idle, highest_token: None });
-            match step {
-                Step::Nothing => {}
-                Step::Start => {
-                    usage.running.add(&work);
-                    slot.highest_token = Some(work.fencing_token);
-                    slot.phase = Phase::Starting(Arc::clone(&work));
-                    effects.push(Effect::Start(work));
-                }
-                Step::GiveUp(cause, reason) => {
-                    if cause == FailureCause::StartFailed {
-                        tracing::warn!(allocation = %work.allocation_id, reason, "work is refused");
-                    }
-                    self.given_up.insert(work.allocation_id, GivenUp::new(cause, reason));
-                }
-            }
-        }
-        effects
-    }
-
-    fn usage(&self) -> Usage {
-        let mut usage = Usage::default();
-        // While nothing stops, the cluster's own accounting is exact.
-        if !self.slots.values().any(|slot| matches!(slot.phase, Phase::Stopping { .. })) {
-            return usage;
-        }
-        for slot in self.slots.values() {
-            match &slot.phase {
-                Phase::Idle => {}
-                Phase::Starting(work) | Phase::Running(work) => usage.running.add(work),
-                Phase::Stopping { work, failure, .. } => {
-                    usage.stopping.add(work);
-                    if failure.is_some() {
-                        usage.stuck.add(work);
-                    }
-                }
-            }
-        }
-        usage
-    }
-
-    /// What to do about work that the cluster wants.
-    fn step(&self, work: &Work, usage: &Usage) -> Step {
-        let refuse = |reason| Step::GiveUp(FailureCause::StartFailed, reason);
-        let (index, token) = (work.slot_index, work.fencing_token);
-        let slot = self.slots.get(&index);
-        match slot.map_or(&Phase::Idle, |slot| &slot.phase) {
-            Phase::Idle => {}
-            Phase::Stopping { failure: Some(_), work: stuck, .. }
-                if stuck.allocation_id != work.allocation_id =>
-            {
-                return refuse(format!(
-                    "slot {index} is not clean: `{}` could not be stopped",
-                    stuck.allocation_id
-                ));
-            }
-            _ => return Step::Nothing,
-        }
-        if self.leaving {
-            return Step::GiveUp(FailureCause::Leaving, "the TaskManager is leaving".to_owned());
-        }
-        if !self.admits || self.registration.is_none() {
-            return Step::Nothing;
-        }
-        if let Some(highest) = slot.and_then(|slot| slot.highest_token).filter(|highest| token <= *highest) {
-            return refuse(format!(
-                "fencing token {token} is not above {highest}, which slot {index} has seen: an old grant, or a cluster that was \
-                 founded anew, after which agents have to be restarted"
-            ));
-        }
-        if let Some(resource) = self.total.lacking(work, &usage.running, &usage.stuck) {
-            return refuse(format!("`{resource}` is still used by work that could not be stopped"));
-        }
-        match self.total.lacking(work, &usage.running, &usage.stopping) {
-            Some(_) => Step::Nothing,
-            None => Step::Start,
-        }
-    }
-}
-
-enum Step {
-    Nothing,
-    Start,
-    GiveUp(FailureCause, String),
-}
-
-/// The resources of the work in the slots. `stuck` is a part of `stopping`.
-#[derive(Default)]
-struct Usage {
-    running: Amounts,
-    stopping: Amounts,
-    stuck: Amounts,
 }
 
 /// Begins to stop what starts or runs in `slot`.
@@ -457,6 +405,10 @@ fn stop(slot: &mut Slot, reason: StopReason) -> Option<Effect> {
     let work = Arc::clone(work);
     slot.phase = Phase::Stopping { work: Arc::clone(&work), reason, failure: None };
     Some(Effect::Stop(work, reason))
+}
+
+fn lease_expired() -> GivenUp {
+    GivenUp::new(FailureCause::LeaseExpired, "stopped by the TaskManager: its lease ran out")
 }
 
 fn is_starting(phase: &Phase, id: Uuid) -> bool {

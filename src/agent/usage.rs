@@ -1,7 +1,7 @@
 //! The agent's task that samples the real use of slots and reports it.
 //!
-//! Reports have a route of their own, so a server that does not know it loses nothing else. A lost report is not repeated:
-//! the next one holds the totals again.
+//! Reports have a route of their own, so a server that does not know it loses nothing else. A lost report is
+//! not repeated: the next one holds the totals again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,8 +30,7 @@ impl Contact {
             let registration = self.position.borrow().registration;
             let Some(registration) = registration.filter(|_| !slots.is_empty()) else { continue };
             let report = UsageReport { epoch: Epoch(registration.epoch), slots };
-            if let Err(error) = client.report_usage(self.registration.task_manager_id.as_str(), &report).await
-            {
+            if let Err(error) = client.report_usage(self.id.as_str(), &report).await {
                 debug!(%error, "a report of use is not taken");
             }
         }

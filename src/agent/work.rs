@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde::Serialize;
 use uuid::Uuid;
@@ -10,6 +11,7 @@ use crate::api::allocations::{Allocation, AllocationState};
 use crate::api::devices::DeviceShare;
 use crate::api::launch::Launch;
 use crate::api::resources::Profile;
+use crate::api::units::DurationText;
 
 /// The kind of device that `CUDA_VISIBLE_DEVICES` names.
 pub(super) const GPU: &str = "gpu";
@@ -39,6 +41,18 @@ impl Work {
     /// The process that the job asks for, if any.
     pub(super) fn launch(&self) -> Option<Launch> {
         Launch::deserialize(self.document.get("launch")?).ok()
+    }
+
+    /// How long the work may go on beyond the lease.
+    pub(super) fn keep_for(&self) -> Duration {
+        let keep_for = self.document.pointer("/on_disconnect/keep_for").and_then(serde_json::Value::as_str);
+        Duration::from_millis(
+            keep_for.and_then(|text| DurationText::parse(text).ok()).map_or(0, |parsed| parsed.ms),
+        )
+    }
+
+    pub(super) fn is_launched(&self) -> bool {
+        self.document.get("launch").is_some()
     }
 
     /// The devices of the slot.

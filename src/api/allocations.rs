@@ -8,7 +8,7 @@ use utoipa::ToSchema;
 
 use super::constraints::Constraint;
 use super::devices::DeviceShare;
-use super::launch::{Exit, Launch};
+use super::launch::{Exit, Launch, OnDisconnect};
 use super::objects::{object_only, unique_map};
 use super::reasons::RefusalReasonCount;
 use super::resources::Profile;
@@ -97,7 +97,8 @@ pub struct SlotRequest {
     /// Whether the TaskManagers may hold slots of this job only.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub exclusive: bool,
-    /// The time after which each allocation is revoked. Work that ends before a reservation starts may use the reserved slots.
+    /// The time after which each allocation is revoked. Work that ends before a reservation starts may use
+    /// the reserved slots.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub max_duration: Option<DurationText>,
@@ -109,6 +110,10 @@ pub struct SlotRequest {
     )]
     #[schema(value_type = std::collections::BTreeMap<String, f64>, example = json!({"gpu": 0.46}))]
     pub devices: super::devices::DeviceRequest,
+    /// Whether the work outlives its TaskManager's lease; for launched work, missing is the setting
+    /// `keep_for`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub on_disconnect: Option<OnDisconnect>,
 }
 
 /// Whether the TaskManager has confirmed an allocation.
@@ -170,6 +175,15 @@ pub struct Allocation {
     /// Its devices.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub devices: Vec<DeviceShare>,
+    /// Whether the work outlives its TaskManager's lease.
+    #[serde(default, deserialize_with = "OnDisconnect::tolerant", skip_serializing_if = "Option::is_none")]
+    pub on_disconnect: Option<OnDisconnect>,
+    /// Whether its TaskManager is lost and may still run the work.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unreachable: bool,
+    /// Whether the cluster has told its TaskManager to stop the work, and waits for that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stopping: bool,
 }
 
 /// An allocation that ended, as long as it is remembered.
@@ -203,7 +217,8 @@ pub struct EndedAllocation {
     /// In which revision.
     #[schema(value_type = u64)]
     pub ended_in_revision: Revision,
-    /// The exact reason where `reason` is only the nearest: `exited`, `preempted`, `gang_incomplete`, `moved`, `max_duration` or `slot_stuck`.
+    /// The exact reason where `reason` is only the nearest: `exited`, `preempted`, `gang_incomplete`,
+    /// `moved`, `max_duration` or `slot_stuck`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
     /// How its process ended.
@@ -227,7 +242,8 @@ impl Fallback for Ended {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(untagged)]
 pub enum AllocationDetails {
-    // Tried first: `state` does not tell the two apart for a tolerant reader, and only this one has `ended_at`.
+    // Tried first: `state` does not tell the two apart for a tolerant reader, and only this one has
+    // `ended_at`.
     /// It is over.
     Ended(EndedAllocation),
     /// It is held.
@@ -290,6 +306,7 @@ impl SlotRequest {
             exclusive: false,
             max_duration: None,
             devices: super::devices::DeviceRequest::default(),
+            on_disconnect: None,
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Request types of the first release. Callers fill them in by literal, so they gain no field; each converts to its successor.
+//! Request types of the first release. Callers fill them in by literal, so they gain no field; each converts
+//! to its successor.
 
 #![allow(missing_docs, reason = "the successors document the fields")]
 
@@ -64,6 +65,7 @@ impl From<AllocationRequest> for SlotRequest {
             exclusive: false,
             max_duration: None,
             devices: BTreeMap::new(),
+            on_disconnect: None,
         }
     }
 }
@@ -156,6 +158,7 @@ impl From<Requirement> for RequirementSpec {
             exclusive: false,
             max_duration: None,
             devices: BTreeMap::new(),
+            on_disconnect: None,
         }
     }
 }
@@ -215,6 +218,8 @@ impl From<RegisterTaskManager> for Registration {
             labels: old.labels,
             launchers: Vec::new(),
             devices: Vec::new(),
+            enforces_limits: None,
+            resumes: None,
         }
     }
 }
@@ -317,6 +322,7 @@ impl From<PatchSettings> for SettingsChange {
             reservation_delay: None,
             reservation_timeout: None,
             strategy_parameters: None,
+            keep_for: None,
         }
     }
 }

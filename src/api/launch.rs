@@ -7,8 +7,10 @@ use utoipa::ToSchema;
 
 use super::ids::Name;
 use super::objects::{object_only, unique_map};
+use super::units::DurationText;
 
-/// A process to start in a slot. Arguments and environment have at most 1,024 items each, and 64 KiB together.
+/// A process to start in a slot. Arguments and environment have at most 1,024 items each, and 64 KiB
+/// together.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(remote = "Self", deny_unknown_fields)]
 #[schema(example = json!({"launcher": "sleep", "args": ["60"], "env": {}}))]
@@ -57,4 +59,41 @@ pub struct Exit {
     pub out_of_memory: bool,
     /// The last 2,048 bytes of its standard error.
     pub stderr_tail: String,
+}
+
+/// What happens to work while its TaskManager cannot reach the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(remote = "Self", deny_unknown_fields)]
+#[schema(example = json!({"keep_for": "10m", "replace": false}))]
+#[non_exhaustive]
+pub struct OnDisconnect {
+    /// How long the TaskManager keeps the work beyond its lease; at most 30 days.
+    #[schema(value_type = String)]
+    pub keep_for: DurationText,
+    /// Whether the allocation ends with the lease, so that a replacement may run beside the old work.
+    /// Otherwise it stays until the work has surely stopped.
+    #[serde(default)]
+    pub replace: bool,
+}
+
+object_only! { OnDisconnect }
+
+impl OnDisconnect {
+    /// See the fields.
+    pub fn new(keep_for: DurationText, replace: bool) -> Self {
+        Self { keep_for, replace }
+    }
+
+    /// Reads the terms in an answer, and ignores unknown members.
+    pub(super) fn tolerant<'de, D: serde::Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Option<Self>, D::Error> {
+        #[derive(Deserialize)]
+        struct Reader {
+            keep_for: DurationText,
+            #[serde(default)]
+            replace: bool,
+        }
+        Ok(Option::<Reader>::deserialize(deserializer)?.map(|read| Self::new(read.keep_for, read.replace)))
+    }
 }

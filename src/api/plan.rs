@@ -57,7 +57,8 @@ pub struct DryRun {
     /// Whether the TaskManagers may hold slots of this job only.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub exclusive: bool,
-    /// The time after which each allocation is revoked. Work that ends before a reservation starts may use the reserved slots.
+    /// The time after which each allocation is revoked. Work that ends before a reservation starts may use
+    /// the reserved slots.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub max_duration: Option<DurationText>,
@@ -88,6 +89,7 @@ impl DryRun {
             exclusive: self.exclusive,
             max_duration: self.max_duration,
             devices: self.devices,
+            on_disconnect: None,
         };
         (self.job_id, request)
     }
@@ -141,7 +143,8 @@ pub struct Plan {
     /// The amounts behind `reasons`, in words.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub detail: Option<String>,
-    /// The strategy's choice for the first slot, and the next nine by its score. One TaskManager stands for its equals.
+    /// The strategy's choice for the first slot, and the next nine by its score. One TaskManager stands for
+    /// its equals.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub scores: Vec<CandidateScore>,
 }

@@ -5,7 +5,7 @@ use utoipa::ToSchema;
 
 use super::allocations::Preference;
 use super::constraints::{Constraint, ConstraintMembers};
-use super::launch::Launch;
+use super::launch::{Launch, OnDisconnect};
 use super::objects::object_only;
 use super::reasons::RefusalReasonCount;
 use super::resources::Profile;
@@ -52,7 +52,8 @@ pub struct RequirementSpec {
     /// Whether the TaskManagers may hold slots of this job only.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub exclusive: bool,
-    /// The time after which each allocation is revoked. Work that ends before a reservation starts may use the reserved slots.
+    /// The time after which each allocation is revoked. Work that ends before a reservation starts may use
+    /// the reserved slots.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub max_duration: Option<DurationText>,
@@ -64,6 +65,10 @@ pub struct RequirementSpec {
     )]
     #[schema(value_type = std::collections::BTreeMap<String, f64>, example = json!({"gpu": 0.46}))]
     pub devices: super::devices::DeviceRequest,
+    /// Whether the work outlives its TaskManager's lease; for launched work, missing is the setting
+    /// `keep_for`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub on_disconnect: Option<OnDisconnect>,
 }
 
 object_only! { RequirementSpec }
@@ -103,8 +108,8 @@ pub struct RequirementStatus {
     pub granted: u32,
     /// Slots that it lacks.
     pub pending: u32,
-    /// Why it lacks them, as of now; empty if it lacks none, and in the answer to a declaration, which is given before
-    /// anything is placed for it.
+    /// Why it lacks them, as of now; empty if it lacks none, and in the answer to a declaration, which is
+    /// given before anything is placed for it.
     pub reasons: Vec<RefusalReasonCount>,
     /// All of these must hold.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -124,7 +129,8 @@ pub struct RequirementStatus {
     /// Whether the TaskManagers may hold slots of this job only.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub exclusive: bool,
-    /// The time after which each allocation is revoked. Work that ends before a reservation starts may use the reserved slots.
+    /// The time after which each allocation is revoked. Work that ends before a reservation starts may use
+    /// the reserved slots.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub max_duration: Option<DurationText>,
@@ -136,6 +142,9 @@ pub struct RequirementStatus {
     )]
     #[schema(value_type = std::collections::BTreeMap<String, f64>, example = json!({"gpu": 0.46}))]
     pub devices: super::devices::DeviceRequest,
+    /// Whether the work outlives its TaskManager's lease.
+    #[serde(default, deserialize_with = "OnDisconnect::tolerant", skip_serializing_if = "Option::is_none")]
+    pub on_disconnect: Option<OnDisconnect>,
 }
 
 /// What a job wants and what it has of it.

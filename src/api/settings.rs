@@ -61,6 +61,10 @@ pub struct SettingValues {
     #[serde(default)]
     #[schema(value_type = BTreeMap<String, String>)]
     pub strategy_parameters: BTreeMap<Name, String>,
+    /// How long launched work outlives its TaskManager's lease, unless it has `on_disconnect`.
+    #[serde(default)]
+    #[schema(value_type = String)]
+    pub keep_for: DurationText,
 }
 
 /// All settings, with their defaults and ranges.
@@ -72,8 +76,8 @@ pub struct Settings {
     /// The revision of the last change of any setting; 0 if nothing was ever changed.
     #[schema(value_type = u64)]
     pub changed_in_revision: Revision,
-    /// The revision of the last change of each setting, by setting; 0 if it was never changed. Empty in answers of servers
-    /// that do not tell.
+    /// The revision of the last change of each setting, by setting; 0 if it was never changed. Empty in
+    /// answers of servers that do not tell.
     #[serde(default)]
     #[schema(value_type = BTreeMap<String, u64>)]
     pub changed_in_revisions: BTreeMap<String, Revision>,
@@ -149,6 +153,10 @@ pub struct SettingsChange {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<BTreeMap<String, String>>)]
     pub strategy_parameters: Option<BTreeMap<Name, String>>,
+    /// See [`SettingValues::keep_for`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub keep_for: Option<DurationText>,
 }
 
 /// Tells a member that is null from one that is missing.

@@ -58,7 +58,31 @@ pub struct Registration {
     /// Its devices, at most 64 of 8 kinds.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub devices: Vec<Device>,
+    /// Whether it limits the CPU and memory of launched processes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub enforces_limits: Option<bool>,
+    /// The work that it takes over from its earlier processes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resumes: Option<Resumes>,
 }
+
+/// A new process takes over from earlier ones on the same machine. It keeps the named allocations, and
+/// launches that were never confirmed, as far as they fit its offer.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(remote = "Self", deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Resumes {
+    /// The earlier processes, at most 16. Unless the registered one is among them, nothing is taken over.
+    #[schema(value_type = Vec<String>)]
+    pub session_ids: Vec<TaskManagerSession>,
+    /// Their work that still runs or whose end it will report, at most 10,000. All their other work must have
+    /// stopped.
+    #[serde(default)]
+    #[schema(value_type = Vec<uuid::Uuid>)]
+    pub allocation_ids: Vec<AllocationId>,
+}
+
+object_only! { Resumes }
 
 /// The answer to a registration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -91,8 +115,8 @@ pub struct Heartbeat {
     /// The version of the allocations that it has seen last.
     #[schema(value_type = u64)]
     pub generation: Generation,
-    /// Everything that occupies its slots, if it says so; at most 10,000. What it has confirmed and leaves out of two
-    /// heartbeats in a row is released; one without this list says nothing.
+    /// Everything that occupies its slots, if it says so; at most 10,000. What it has confirmed and leaves
+    /// out of two heartbeats in a row is released; one without this list says nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<Vec<uuid::Uuid>>)]
     pub held: Option<Vec<AllocationId>>,
@@ -106,7 +130,8 @@ pub struct HeartbeatAnswer {
     pub generation: Generation,
     /// How long, counted from sending the heartbeat, the TaskManager may go on without another answer.
     pub deadline_ms: u64,
-    /// What it should hold; missing if the generation is the one that it named and it holds no more than it should.
+    /// What it should hold; missing if the generation is the one that it named and it holds no more than it
+    /// should.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allocations: Option<Vec<Allocation>>,
 }
@@ -207,7 +232,7 @@ pub enum TaskManagerState {
     Draining,
     /// Was draining and holds nothing any more.
     Drained,
-    /// Its lease ran out; it holds nothing and must register again.
+    /// Its lease ran out; it holds only unreachable allocations, and must register again.
     Lost,
 }
 
@@ -291,7 +316,8 @@ pub struct TaskManager {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, format = DateTime)]
     pub held_back_until: Option<Timestamp>,
-    /// Ended allocations whose work its last heartbeat still listed; 0 where the answering node does not lead.
+    /// Ended allocations whose work its last heartbeat still listed; 0 where the answering node does not
+    /// lead.
     #[serde(default)]
     pub slots_stopping: u64,
     /// Slots whose work could not be stopped. They are not granted.
@@ -308,6 +334,9 @@ pub struct TaskManager {
     /// Its devices.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub devices: Vec<DeviceStatus>,
+    /// Whether it limits the CPU and memory of launched processes; missing if it does not say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub enforces_limits: Option<bool>,
 }
 
 /// Takes a TaskManager out of service gently.

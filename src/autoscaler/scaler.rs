@@ -138,7 +138,10 @@ fn ending(
             is_late.then(|| PoolCommand::Report(id.clone(), WorkerReport::TimedOut))
         }
         None => failed("the worker's TaskManager has deregistered"),
-        Some(known) if known.is_lost() => failed("the worker's TaskManager was lost"),
+        // A lost worker stays while it may return with its work.
+        Some(known) if known.is_lost() && known.slots.is_empty() => {
+            failed("the worker's TaskManager was lost")
+        }
         Some(known) if known.condition == Condition::Drained => {
             Some(PoolCommand::StopIdle { id: id.clone(), generation: Some(known.generation) })
         }

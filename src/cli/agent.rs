@@ -1,11 +1,12 @@
 //! `slotkeeper agent`: runs a TaskManager until SIGTERM or Ctrl-C.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::agent_reload::Reload;
 use super::context::Context;
 use super::exit::Exit;
 use super::failure::Failure;
@@ -13,8 +14,8 @@ use super::line::Verb;
 use super::overcommit::Factor;
 use super::{agent_file, devices, init_process, values};
 use crate::agent::{
-    Agent, AgentConfig, AgentEnd, AgentHandle, CommandHooks, Hooks, LaunchConfig, LaunchSetupError, Launcher,
-    NoHooks, Surroundings, new_session_id,
+    Agent, AgentConfig, AgentEnd, CommandHooks, Hooks, LaunchConfig, LaunchSetupError, Launcher, Launchers,
+    NoHooks, Supervision, Surroundings, new_session_id,
 };
 use crate::api::ids::{Name, TaskManagerId, TaskManagerSession};
 use crate::api::resources::Profile;
@@ -26,12 +27,15 @@ use crate::server::signals::StopSignals;
 use crate::telemetry::log::{self, LogFormat};
 
 /// Runs a TaskManager: registers its slots and runs in them what the cluster grants
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Clone, clap::Args)]
 #[command(name = "agent")]
 pub(super) struct AgentVerb {
     /// TOML file with launchers and any of these options, named with `_` for `-`
     #[arg(long, env = "SLOTKEEPER_AGENT_CONFIG", value_name = "FILE")]
-    config: Option<PathBuf>,
+    pub(super) config: Option<PathBuf>,
+    /// Only check the options, the file and the launchers
+    #[arg(long)]
+    check: bool,
     /// The TaskManager's id [default: the name of this host]
     #[arg(long, env = "SLOTKEEPER_ID", value_name = "TASK_MANAGER")]
     id: Option<TaskManagerId>,
@@ -41,8 +45,8 @@ pub(super) struct AgentVerb {
     /// How many slots [default: 1, or as many as fit into the total profile]
     #[arg(long, env = "SLOTKEEPER_SLOTS", value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=1024))]
     slots: Option<u32>,
-    /// All there is, for example `cpu=4,heap=4GiB`; slots are cut from it as they are asked for
-    #[arg(long, env = "SLOTKEEPER_TOTAL_PROFILE", value_name = "PROFILE", value_parser = values::profile)]
+    /// The resources that slots are cut from, for example `cpu=4,heap=4GiB`; `auto` is all cores and four fifths of the memory
+    #[arg(long, env = "SLOTKEEPER_TOTAL_PROFILE", value_name = "PROFILE", value_parser = total_profile)]
     total_profile: Option<Profile>,
     /// What a default slot has [default: an equal share of the total profile]
     #[arg(long, env = "SLOTKEEPER_SLOT_PROFILE", value_name = "PROFILE", value_parser = values::profile)]
@@ -58,7 +62,7 @@ pub(super) struct AgentVerb {
         value_delimiter = ',',
         value_parser = values::label
     )]
-    labels: Vec<(String, String)>,
+    pub(super) labels: Vec<(String, String)>,
     /// The ids of its devices of one kind, for example `gpu=0,1`; may come several times
     #[arg(long = "device", env = "SLOTKEEPER_OFFERED_DEVICES", value_name = "KIND=ID,...", value_delimiter = ';', value_parser = devices::offered)]
     devices: Vec<devices::Offered>,
@@ -86,6 +90,12 @@ pub(super) struct AgentVerb {
         default_value = "30s"
     )]
     stop_deadline: DurationText,
+    /// What SIGTERM does to launched work
+    #[arg(long, env = "SLOTKEEPER_ON_EXIT", value_enum, value_name = "ACTION", default_value_t = OnExit::Stop)]
+    pub(super) on_exit: OnExit,
+    /// Socket of `slotkeeper supervisor --listen`, which then runs launched work outside this agent's service
+    #[arg(long, env = "SLOTKEEPER_SUPERVISOR_SOCKET", value_name = "PATH")]
+    supervisor_socket: Option<PathBuf>,
     /// Flink installation that this agent offers to `slotkeeper flink up`; without a profile, it offers the whole machine
     #[arg(long, env = "SLOTKEEPER_FLINK_HOME", value_name = "DIR")]
     flink_home: Option<PathBuf>,
@@ -104,6 +114,9 @@ pub(super) struct AgentVerb {
     /// How many directories of ended allocations to keep; at most 10000 [default: 20]
     #[arg(long, env = "SLOTKEEPER_ENDED_KEPT", value_name = "COUNT", value_parser = clap::value_parser!(u16).range(0..=10_000))]
     ended_kept: Option<u16>,
+    /// How much disk space the directories of ended allocations may take together [default: 10GiB]
+    #[arg(long, env = "SLOTKEEPER_ENDED_KEPT_SIZE", value_name = "SIZE", value_parser = MemorySize::parse)]
+    ended_kept_size: Option<MemorySize>,
     /// Whether the CPU and memory of launched processes are limited
     #[arg(long, env = "SLOTKEEPER_ISOLATION", value_enum, value_name = "MODE", default_value_t = Isolation::Auto)]
     isolation: Isolation,
@@ -124,6 +137,23 @@ enum Isolation {
     Auto,
     /// Never
     Off,
+    /// By cgroups; without them the agent does not start
+    Required,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum OnExit {
+    /// Stop it, and deregister
+    Stop,
+    /// Leave it to the next agent with the same work directory
+    Keep,
+}
+
+fn total_profile(text: &str) -> Result<Profile, String> {
+    if !text.trim().eq_ignore_ascii_case("auto") {
+        return values::profile(text);
+    }
+    crate::agent::flink::machine_profile().ok_or_else(|| "the size of this machine cannot be read".to_owned())
 }
 
 fn file_size(text: &str) -> Result<MemorySize, String> {
@@ -145,22 +175,27 @@ pub(super) async fn run(verb: &AgentVerb, context: &Context) -> Result<ExitCode,
     match &verb.config {
         None => serve(verb, BTreeMap::new(), context).await?,
         Some(path) => {
-            let (line, launchers) = agent_file::read(path)?;
-            let Verb::Agent(verb) = &line.verb else { unreachable!("the file only adds options") };
-            serve(verb, launchers, &Context::new(line.global)?).await?;
+            let (verb, launchers, context) = read_file(path)?;
+            serve(&verb, launchers, &context).await?;
         }
     }
     Ok(Exit::Done.into())
 }
 
-async fn serve(
+/// This process's options, completed by the file.
+pub(super) fn read_file(path: &Path) -> Result<(AgentVerb, BTreeMap<Name, Launcher>, Context), Failure> {
+    let (line, launchers) = agent_file::read(path)?;
+    let Verb::Agent(verb) = line.verb else { unreachable!("the file only adds options") };
+    Ok((*verb, launchers, Context::new(line.global)?))
+}
+
+/// What the agent registers, and how it launches processes. Blocks while the Flink plug-in is built.
+pub(super) fn offer(
     verb: &AgentVerb,
     launchers: BTreeMap<Name, Launcher>,
     context: &Context,
-) -> Result<(), Failure> {
-    log::init(verb.log_format, &verb.log).map_err(|error| Failure::usage(error.to_string()))?;
+) -> Result<(RegisterTaskManager, Option<LaunchConfig>), Failure> {
     let mut registration = registration(verb)?;
-    let hooks = hooks(verb, &registration).await?;
     let mut launch = launch_config(verb, launchers, &registration.task_manager_id)?;
     if let Some((home, launch)) = verb.flink_home.as_deref().zip(launch.as_mut()) {
         // The id need not be a name that other machines can resolve.
@@ -176,6 +211,27 @@ async fn serve(
         )?;
     }
     verb.cpu_overcommit.apply(&mut registration)?;
+    Ok((registration, launch))
+}
+
+async fn serve(
+    verb: &AgentVerb,
+    launchers: BTreeMap<Name, Launcher>,
+    context: &Context,
+) -> Result<(), Failure> {
+    log::init(verb.log_format, &verb.log).map_err(|error| Failure::usage(error.to_string()))?;
+    let hooks = hooks(verb, &registration(verb)?).await?;
+    let (registration, launch) = offer(verb, launchers, context)?;
+    let devices = devices::all(&verb.devices)?;
+    if verb.check {
+        launch
+            .iter()
+            .try_for_each(|launch| Launchers::check(&launch.launchers).map(drop))
+            .map_err(not_started)?;
+        context.printer.done(&serde_json::json!({"valid": true}), "the agent's configuration is valid");
+        return Ok(());
+    }
+    let reload = Reload::new(verb, context, launch.is_some());
     let mut config = AgentConfig::new(registration);
     config.socket = verb.socket.clone();
     config.leave_deadline = Duration::from_millis(verb.stop_deadline.ms);
@@ -188,15 +244,21 @@ async fn serve(
     let mut signals = StopSignals::listen()
         .map_err(|error| Failure::new(Exit::Unavailable, format!("signals can not be received: {error}")))?;
     let agent =
-        Agent::start_with_devices(config, surroundings, hooks, launch, devices::all(&verb.devices)?).await;
-    let agent = agent.map_err(|error| match error {
-        LaunchSetupError::Launcher { .. } => Failure::usage(error.to_string()),
-        LaunchSetupError::WorkDir { .. } => {
-            Failure::new(Exit::Unavailable, error.to_string()).with_hint("`--work-dir` names another one")
+        Agent::start_with_devices(config, surroundings, hooks, launch, devices).await.map_err(not_started)?;
+    // Without systemd this does nothing.
+    let _ = sd_notify::notify(false, &[sd_notify::NotifyState::Ready]);
+    ended(reload.until_end(agent, &mut signals).await)
+}
+
+pub(super) fn not_started(error: LaunchSetupError) -> Failure {
+    let unavailable = Failure::new(Exit::Unavailable, error.to_string());
+    match error {
+        LaunchSetupError::Launcher { .. } | LaunchSetupError::Isolation(_) => {
+            Failure::usage(error.to_string())
         }
-        LaunchSetupError::Agent(_) => Failure::new(Exit::Unavailable, error.to_string()),
-    })?;
-    ended(until_end(agent, &mut signals).await)
+        LaunchSetupError::WorkDir { .. } => unavailable.with_hint("`--work-dir` names another one"),
+        LaunchSetupError::Agent(_) | LaunchSetupError::Supervisor(_) => unavailable,
+    }
 }
 
 /// `None` if the agent has neither launchers nor a work directory to clean up.
@@ -216,7 +278,10 @@ fn launch_config(
     config.output_file_bytes = verb.output_file_size.map_or(config.output_file_bytes, |size| size.bytes);
     config.output_files_kept = verb.output_files_kept.map_or(config.output_files_kept, usize::from);
     config.ended_kept = verb.ended_kept.map_or(config.ended_kept, usize::from);
-    config.isolate = verb.isolation == Isolation::Auto;
+    config.ended_kept_bytes = verb.ended_kept_size.map_or(config.ended_kept_bytes, |size| size.bytes);
+    config.isolate = verb.isolation != Isolation::Off;
+    config.requires_isolation = verb.isolation == Isolation::Required;
+    config.supervision = verb.supervisor_socket.clone().map_or(Supervision::Child, Supervision::Service);
     Ok(Some(config))
 }
 
@@ -224,15 +289,6 @@ fn default_work_dir(id: &TaskManagerId) -> Option<PathBuf> {
     let state = std::env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|dir| dir.is_absolute());
     let state = state.or_else(|| Some(std::env::home_dir()?.join(".local/state")))?;
     Some(state.join("slotkeeper").join(format!("agent-{}", id.as_str().replace('/', "_"))))
-}
-
-async fn until_end(mut agent: AgentHandle, signals: &mut StopSignals) -> AgentEnd {
-    let signal = tokio::select! {
-        end = agent.ended() => return end,
-        signal = signals.next() => signal,
-    };
-    tracing::info!(signal, "the agent is asked to end");
-    agent.leave().await
 }
 
 fn ended(end: AgentEnd) -> Result<(), Failure> {

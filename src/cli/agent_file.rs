@@ -1,7 +1,7 @@
 //! The configuration file of `slotkeeper agent`.
 //!
-//! Each top-level key stands for the flag of the same name and goes through that flag's parser, so the two cannot
-//! differ. Flags override the environment, which overrides the file. `[launchers]` exists only here.
+//! Each top-level key stands for the flag of the same name and goes through that flag's parser, so the two
+//! cannot differ. Flags override the environment, which overrides the file. `[launchers]` exists only here.
 
 use std::collections::BTreeMap;
 use std::error::Error as _;
@@ -73,7 +73,8 @@ fn parse(text: &str) -> Result<File, String> {
     let command = Line::command();
     let global = command.get_arguments().filter(|option| GLOBAL_KEYS.contains(&option.get_id().as_str()));
     let own = command.find_subcommand("agent").into_iter().flat_map(Command::get_arguments);
-    let options: Vec<&Arg> = own.filter(|option| option.get_id() != "config").chain(global).collect();
+    let options: Vec<&Arg> =
+        own.filter(|option| !["config", "check"].contains(&option.get_id().as_str())).chain(global).collect();
     let keys: BTreeMap<Spanned<String>, Value> = text_file::from_toml(text)?;
     let mut flags = BTreeMap::new();
     for (key, value) in keys.iter().filter(|(key, _)| key.get_ref() != LAUNCHERS) {

@@ -18,6 +18,8 @@ pub(super) fn allocations_table(allocations: &[Allocation]) -> Table {
             allocation.address.to_string(),
             allocation.fencing_token.to_string(),
             match allocation.revoke_at {
+                _ if allocation.unreachable => "unreachable".to_owned(),
+                _ if allocation.stopping => "stopping".to_owned(),
                 Some(at) => format!("{} until {at}", state_text(allocation.state)),
                 None => state_text(allocation.state).to_owned(),
             },

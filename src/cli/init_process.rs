@@ -1,7 +1,7 @@
 //! The duties of process 1, for an agent that is the first process of a container.
 //!
-//! Process 1 inherits every orphan and must reap it. The agent runs as its child, so that reaping any process here
-//! cannot take the exit status of a hook or a launched process from the agent.
+//! Process 1 inherits every orphan and must reap it. The agent runs as its child, so that reaping any process
+//! here cannot take the exit status of a hook or a launched process from the agent.
 
 use std::io;
 use std::process::{Command, ExitCode};
@@ -12,7 +12,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::exit::status_of_process;
 use crate::server::signals::StopSignals;
 
-/// Runs this program again with the same arguments, passes stop signals on, and returns its exit status.
+/// Runs this program again with the same arguments, passes signals on, and returns its exit status.
 pub(super) async fn run() -> io::Result<ExitCode> {
     let (mut stops, mut children) = (StopSignals::listen()?, signal(SignalKind::child())?);
     let mut arguments = std::env::args_os();
@@ -30,7 +30,9 @@ pub(super) async fn run() -> io::Result<ExitCode> {
             }
         }
         tokio::select! {
-            _ = stops.next() => rustix::process::kill_process(agent, Signal::TERM)?,
+            name = stops.next() => {
+                rustix::process::kill_process(agent, if name == "SIGHUP" { Signal::HUP } else { Signal::TERM })?;
+            }
             _ = children.recv() => {}
         }
     }

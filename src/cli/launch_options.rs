@@ -6,7 +6,7 @@ use super::devices;
 use super::failure::Failure;
 use crate::api::devices::{DeviceAmount, DeviceRequest};
 use crate::api::ids::Name;
-use crate::api::launch::Launch;
+use crate::api::launch::{Launch, OnDisconnect};
 use crate::api::units::DurationText;
 
 /// What runs in the slots.
@@ -28,6 +28,12 @@ pub(super) struct LaunchOptions {
     /// Revoke each slot after this time; work with a limit may backfill reserved slots
     #[arg(long, value_name = "DURATION", value_parser = DurationText::parse)]
     pub(super) max_duration: Option<DurationText>,
+    /// Keep the work this long beyond the lease of an agent that cannot reach the servers [default: the setting keep_for]
+    #[arg(long, value_name = "DURATION", value_parser = DurationText::parse)]
+    keep_for: Option<DurationText>,
+    /// End the allocation of a lost agent at once, although its work may run for `--keep-for`
+    #[arg(long, requires = "keep_for")]
+    replace: bool,
     /// Arguments that are appended to the launcher's command
     #[arg(last = true, value_name = "ARGS", requires = "launcher")]
     args: Vec<String>,
@@ -36,6 +42,10 @@ pub(super) struct LaunchOptions {
 impl LaunchOptions {
     pub(super) fn devices(&self) -> Result<DeviceRequest, Failure> {
         devices::request(&self.devices)
+    }
+
+    pub(super) fn on_disconnect(&self) -> Option<OnDisconnect> {
+        self.keep_for.map(|keep_for| OnDisconnect::new(keep_for, self.replace))
     }
 
     pub(super) fn launch(&self) -> Result<Option<Launch>, Failure> {

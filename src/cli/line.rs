@@ -25,6 +25,7 @@ use super::server::{Config, DevVerb, ServerVerb};
 use super::settings::Settings;
 use super::sim::Sim;
 use super::status::Status;
+use super::supervisor::SupervisorVerb;
 use super::task_managers::TaskManagers;
 use super::tls::Tls;
 use super::tokens::Tokens;
@@ -58,6 +59,7 @@ pub(super) enum Verb {
     /// Run one server of a cluster until SIGTERM or Ctrl-C
     Server(Box<ServerVerb>),
     Agent(Box<AgentVerb>),
+    Supervisor(SupervisorVerb),
     Status(Status),
     Top(Top),
     /// Show TaskManagers and take them out of service

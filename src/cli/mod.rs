@@ -9,6 +9,7 @@
 
 mod agent;
 mod agent_file;
+mod agent_reload;
 mod alloc;
 mod allocation_queries;
 mod allocations;
@@ -45,6 +46,7 @@ mod server;
 mod settings;
 mod sim;
 mod status;
+mod supervisor;
 mod table;
 mod task_managers;
 mod tls;
@@ -107,6 +109,7 @@ fn run(line: Line, extensions: Extensions) -> Result<ExitCode, Failure> {
         Verb::Dev(dev) if dev.request.is_none() => return Ok(server::run_dev(*dev, extensions, &printer)),
         Verb::Sim(options) => return done(sim::run(&options, &extensions.strategies, printer)),
         Verb::Autoscale(verb) => return done(autoscale::run(&verb, &extensions.strategies, printer)),
+        Verb::Supervisor(verb) => return done(supervisor::run(&verb, printer)),
         Verb::Tls(verb) => return done(tls::run(&verb, printer)),
         Verb::Config(Config::Check(verb)) => return done(server::check_config(*verb, extensions, printer)),
         Verb::Restore(options) => return done(backup::restore(&options, printer)),
@@ -161,6 +164,7 @@ async fn dispatch(verb: &Verb, context: &Context) -> Result<ExitCode, Failure> {
         | Verb::Dev(_)
         | Verb::Sim(_)
         | Verb::Autoscale(_)
+        | Verb::Supervisor(_)
         | Verb::Tls(_)
         | Verb::Config(_)
         | Verb::Restore(_)

@@ -59,6 +59,7 @@ pub(super) async fn run(run: &Run, context: &Context) -> Result<ExitCode, Failur
         launch: run.process.launch()?,
         exclusive: run.process.exclusive,
         max_duration: run.process.max_duration,
+        on_disconnect: run.process.on_disconnect(),
         devices: run.process.devices()?,
         ..SlotRequest::default()
     };

@@ -3,6 +3,7 @@
 //! Each attempt ends in one `Verdict`, which says whether the request may have been executed. `call` decides
 //! about retries. No other file of the client uses the HTTP library.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -10,7 +11,9 @@ use reqwest::header::{HeaderMap, HeaderName};
 
 use super::credentials::Credentials;
 use super::error::Failure;
+use super::names::ServerNames;
 use super::request::{Method, Request};
+use crate::dns::SystemResolver;
 
 use crate::api::{Problem, headers};
 
@@ -68,9 +71,11 @@ pub(super) struct Transport {
 }
 
 impl Transport {
-    pub(super) fn new(connect_timeout: Duration, credentials: Credentials, uses_tls: bool) -> Self {
+    pub(super) fn new(connect_timeout: Duration, credentials: Credentials, servers: &[String]) -> Self {
+        let uses_tls = servers.iter().any(|address| address.starts_with("https://"));
         // Reading the system's CAs takes time, so only a client that needs them does it.
-        let builder = reqwest::Client::builder();
+        let builder = reqwest::Client::builder()
+            .dns_resolver(Arc::new(ServerNames::new(Arc::new(SystemResolver), servers)));
         let builder =
             if uses_tls { builder.use_preconfigured_tls(credentials.tls_config()) } else { builder };
         let http = builder
@@ -134,7 +139,8 @@ impl Transport {
         }
     }
 
-    /// Sends a read and waits at most `timeout` for the head of a stream of `wanted_type`. Judges any other answer.
+    /// Sends a read and waits at most `timeout` for the head of a stream of `wanted_type`. Judges any other
+    /// answer.
     pub(super) async fn open_stream(
         &self,
         server: &str,
@@ -256,15 +262,16 @@ fn judge(server: &str, status: u16, headers: &HeaderMap, body: Bytes) -> Verdict
 
 fn named_problem(server: &str, status: u16, headers: &HeaderMap, problem: Problem) -> Verdict {
     let problem = Box::new(problem);
-    // A retryable conflict (too few slots, a membership change under way) is the caller's to repeat: under the same key it
-    // may be the remembered answer for ever.
+    // A retryable conflict (too few slots, a membership change under way) is the caller's to repeat: under
+    // the same key it may be the remembered answer for ever.
     if !problem.retryable || !matches!(status, 408 | 429 | 500..) {
         return Verdict::Refused { problem, told: told_by(headers) };
     }
     let retry_after = problem.retry_after_ms.map(Duration::from_millis).or_else(|| retry_after_of(headers));
     Verdict::Again(Trouble {
         retry_after,
-        // These say that the request was not taken; everything else that is retryable may come too late to know.
+        // These say that the request was not taken; everything else that is retryable may come too late to
+        // know.
         may_be_done: !matches!(status, 408 | 429 | 503),
         server_failed: false,
         failure: Failure::Problem { server: server.to_owned(), problem },

@@ -24,8 +24,8 @@ use crate::api::ProblemCode;
 /// Redirections that one call follows; more would be a circle.
 const REDIRECTIONS_MAX: u32 = 3;
 
-/// A try that would have less time than this is not begun: it could hardly be answered, and would only make it unknown
-/// whether the request was carried out.
+/// A try that would have less time than this is not begun: it could hardly be answered, and would only make
+/// it unknown whether the request was carried out.
 const TRY_TIME_LEAST: Duration = Duration::from_millis(20);
 
 /// A client of one cluster. Cheap to clone; clones share connections and what was learned about the servers.
@@ -83,9 +83,8 @@ impl Client {
             .iter()
             .map(|text| normalized_address(&credentials.with_scheme(text)))
             .collect::<Result<_, _>>()?;
-        let uses_tls = addresses.iter().any(|address| address.starts_with("https://"));
         let shared = Shared {
-            transport: Transport::new(options.connect_timeout, credentials, uses_tls),
+            transport: Transport::new(options.connect_timeout, credentials, &addresses),
             configured: addresses.len(),
             servers: Mutex::new(Servers::new(addresses, (deps.random)())),
             deps,
@@ -115,8 +114,8 @@ impl Client {
         Self { options: Arc::new(options), ..self.clone() }
     }
 
-    /// The same client with this idempotency key for its writes, in place of a new random one for each. For repeating
-    /// one call whose outcome was not known; a second, different write under it is refused.
+    /// The same client with this idempotency key for its writes, in place of a new random one for each. For
+    /// repeating one call whose outcome was not known; a second, different write under it is refused.
     #[must_use]
     pub fn with_idempotency_key(&self, key: &str) -> Self {
         Self { key: Some(Arc::from(key)), ..self.clone() }
@@ -184,7 +183,8 @@ impl Client {
         }
     }
 
-    /// Makes one try at the server that calls start at, and gives its address and its answer, whatever that is.
+    /// Makes one try at the server that calls start at, and gives its address and its answer, whatever that
+    /// is.
     pub(super) async fn single_exchange(&self, request: &Request) -> (String, Result<Exchanged, Trouble>) {
         let address = {
             let servers = self.servers();
@@ -308,8 +308,8 @@ impl<'client> Tries<'client> {
         self.may_be_done |= trouble.may_be_done;
         self.failed_servers += usize::from(trouble.server_failed);
         if trouble.failure.code() == Some(ProblemCode::NoLeader) {
-            // Servers wait for a leader before they say this. Cut short, the next would say nothing, and the outcome of a
-            // write that nobody took would be unknown.
+            // Servers wait for a leader before they say this. Cut short, the next would say nothing, and the
+            // outcome of a write that nobody took would be unknown.
             let waited = self.client.now().saturating_duration_since(self.began_at);
             self.time_least = self.time_least.max(waited + TRY_TIME_LEAST);
         }

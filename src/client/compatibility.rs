@@ -14,6 +14,7 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClientError`].
+    #[deprecated(note = "use `request_slots`, which has all members of the request")]
     pub async fn allocate(
         &self,
         job_id: &str,
@@ -26,6 +27,7 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClientError`].
+    #[deprecated(note = "use `dry_run`, which has all members of the request")]
     pub async fn plan(&self, request: &PlanRequest) -> Result<Plan, ClientError> {
         self.dry_run(&request.clone().into()).await
     }
@@ -34,6 +36,7 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClientError`].
+    #[deprecated(note = "use `declare`, which has all members of the request")]
     pub async fn put_requirements(
         &self,
         job_id: &str,
@@ -46,6 +49,7 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClientError`].
+    #[deprecated(note = "use `register`, which has all members of the request")]
     pub async fn register_task_manager(
         &self,
         request: &RegisterTaskManager,
@@ -57,6 +61,7 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClientError`].
+    #[deprecated(note = "use `report_status`, which has all members of the request")]
     pub async fn confirm(&self, id: &str, request: &Confirm) -> Result<Confirmed, ClientError> {
         self.report_status(id, &request.clone().into()).await
     }
@@ -65,6 +70,7 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClientError`].
+    #[deprecated(note = "use `change_settings`, which has all members of the request")]
     pub async fn patch_settings(&self, request: &PatchSettings) -> Result<Settings, ClientError> {
         self.change_settings(&request.clone().into()).await
     }
@@ -73,6 +79,7 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClientError`].
+    #[deprecated(note = "use `replace_queue`, which has all members of the request")]
     pub async fn put_queue(&self, name: &str, request: &PutQueue) -> Result<Queue, ClientError> {
         self.replace_queue(name, &request.clone().into(), false).await
     }

@@ -3,7 +3,8 @@
 //! - A call returns the typed answer or one of three errors: refused, unavailable, or outcome unknown.
 //! - Until its deadline, a call that fails through a leader change or a dead server is retried on another
 //!   server with the same idempotency key. A planned leadership transfer thus fails no call.
-//! - [`Client::connect`] makes one. Tests inject the clock and randomness. The client does not log, and uses only `api` and `tls`.
+//! - [`Client::connect`] makes one. Tests inject the clock and randomness. The client logs only slow or
+//!   failing DNS.
 //!
 //! `call` is the retry loop, built on `attempt`, `backoff` and `servers`. Each API resource has its own file.
 
@@ -22,6 +23,7 @@ mod error;
 mod events;
 mod health;
 mod jobs;
+mod names;
 mod options;
 mod overview;
 mod pipelined;

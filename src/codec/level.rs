@@ -1,11 +1,12 @@
 //! Versioned fields: one Rust type with an encoding for each feature level.
 //!
-//! The encoding is positional, so a reader must know which fields are there. serde passes no context to a field;
-//! the level is therefore a thread-local value that [`at_level`] sets for the length of one synchronous call.
-//! Outside such a call the level is 1.
+//! The encoding is positional, so a reader must know which fields are there. serde passes no context to a
+//! field; the level is therefore a thread-local value that [`at_level`] sets for the length of one
+//! synchronous call. Outside such a call the level is 1.
 //!
-//! - A field marked `#[serde(with = "level_2")]` takes no bytes at level 1 and is read as its default.
-//! - A variant marked `#[serde(with = "level_2::variant")]` does not exist at level 1.
+//! - A field marked `#[serde(with = "level_2")]` takes no bytes below level 2 and is read as its default.
+//! - A variant marked `#[serde(with = "level_2::variant")]` does not exist below level 2.
+//! - `level_3` marks fields and variants in the same way.
 //! - Encoding refuses a value that its level can not hold. It never drops a field silently.
 
 use std::cell::Cell;
@@ -22,10 +23,12 @@ pub struct FeatureLevel(pub u16);
 impl FeatureLevel {
     /// The level of the first release.
     pub const ONE: Self = Self(1);
-    /// The level after it.
+    /// The level of release 0.2.
     pub const TWO: Self = Self(2);
+    /// The level of release 0.3.
+    pub const THREE: Self = Self(3);
     /// The highest level that this release supports.
-    pub const NEWEST: Self = Self::TWO;
+    pub const NEWEST: Self = Self::THREE;
 }
 
 impl Default for FeatureLevel {
@@ -81,94 +84,112 @@ pub(super) fn checked<T>(encode: impl FnOnce() -> T) -> Result<T, CodecError> {
     }
 }
 
-/// Marks a field that level 2 added: `#[serde(with = "level_2")]`. The default of its type must mean "as at level 1".
-pub mod level_2 {
-    use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-    use super::{FeatureLevel, LEVEL, NEEDED};
-
-    /// Whether the level in use holds values of level 2.
-    pub fn is_in_use() -> bool {
-        LEVEL.get() >= FeatureLevel::TWO
-    }
-
-    /// Notes that the value being serialized needs level 2.
-    pub fn note_needed() {
-        NEEDED.set(NEEDED.get().max(FeatureLevel::TWO));
-    }
-
-    /// Writes the field, unless the level is 1 and the field has its default.
-    ///
-    /// # Errors
-    /// Those of `serializer`.
-    pub fn serialize<T, S>(value: &T, serializer: S) -> Result<S::Ok, S::Error>
-    where
-        T: Serialize + Default + PartialEq,
-        S: Serializer,
-    {
-        if *value != T::default() {
-            note_needed();
-        } else if LEVEL.get() < FeatureLevel::TWO {
-            return serializer.serialize_unit();
-        }
-        value.serialize(serializer)
-    }
-
-    /// Reads the field, or gives its default at level 1.
-    ///
-    /// # Errors
-    /// Those of `deserializer`.
-    pub fn deserialize<'de, T, D>(deserializer: D) -> Result<T, D::Error>
-    where
-        T: Deserialize<'de> + Default,
-        D: Deserializer<'de>,
-    {
-        if LEVEL.get() < FeatureLevel::TWO {
-            <()>::deserialize(deserializer).map(|()| T::default())
-        } else {
-            T::deserialize(deserializer)
-        }
-    }
-
-    /// A borrowed level-2 field, for code that serializes a struct field by field.
-    #[derive(Debug)]
-    pub struct Field<'a, T>(pub &'a T);
-
-    impl<T: Serialize + Default + PartialEq> Serialize for Field<'_, T> {
-        fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-            serialize(self.0, serializer)
-        }
-    }
-
-    /// Marks a variant that level 2 added: `#[serde(with = "level_2::variant")]` on the variant's first field.
-    pub mod variant {
-        use serde::de::Error as _;
+/// The serde attributes that mark the fields and variants of one level.
+macro_rules! attributes {
+    ($level:expr) => {
         use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-        use super::{FeatureLevel, LEVEL, note_needed};
+        use super::{FeatureLevel, LEVEL, NEEDED};
 
-        /// Writes the field, and notes that the value needs level 2.
+        /// Whether the level in use holds values of this level.
+        pub fn is_in_use() -> bool {
+            LEVEL.get() >= $level
+        }
+
+        /// Notes that the value being serialized needs this level.
+        pub fn note_needed() {
+            NEEDED.set(NEEDED.get().max($level));
+        }
+
+        /// Writes the field, unless the level in use is lower and the field has its default.
         ///
         /// # Errors
         /// Those of `serializer`.
-        pub fn serialize<T: Serialize, S: Serializer>(value: &T, serializer: S) -> Result<S::Ok, S::Error> {
-            note_needed();
+        pub fn serialize<T, S>(value: &T, serializer: S) -> Result<S::Ok, S::Error>
+        where
+            T: Serialize + Default + PartialEq,
+            S: Serializer,
+        {
+            if *value != T::default() {
+                note_needed();
+            } else if LEVEL.get() < $level {
+                return serializer.serialize_unit();
+            }
             value.serialize(serializer)
         }
 
-        /// Reads the field.
+        /// Reads the field, or gives its default at a lower level.
         ///
         /// # Errors
-        /// Those of `deserializer`; also at level 1.
-        pub fn deserialize<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
-            deserializer: D,
-        ) -> Result<T, D::Error> {
-            if LEVEL.get() < FeatureLevel::TWO {
-                return Err(D::Error::custom("a variant of feature level 2 in data of level 1"));
+        /// Those of `deserializer`.
+        pub fn deserialize<'de, T, D>(deserializer: D) -> Result<T, D::Error>
+        where
+            T: Deserialize<'de> + Default,
+            D: Deserializer<'de>,
+        {
+            if LEVEL.get() < $level {
+                <()>::deserialize(deserializer).map(|()| T::default())
+            } else {
+                T::deserialize(deserializer)
             }
-            T::deserialize(deserializer)
         }
-    }
+
+        /// A borrowed field, for code that serializes a struct field by field.
+        #[derive(Debug)]
+        pub struct Field<'a, T>(pub &'a T);
+
+        impl<T: Serialize + Default + PartialEq> Serialize for Field<'_, T> {
+            fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                serialize(self.0, serializer)
+            }
+        }
+
+        /// Marks a variant that this level added. The attribute goes on the variant's first field.
+        pub mod variant {
+            use serde::de::Error as _;
+            use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+            use super::{FeatureLevel, LEVEL, note_needed};
+
+            /// Writes the field, and notes that the value needs this level.
+            ///
+            /// # Errors
+            /// Those of `serializer`.
+            pub fn serialize<T: Serialize, S: Serializer>(
+                value: &T,
+                serializer: S,
+            ) -> Result<S::Ok, S::Error> {
+                note_needed();
+                value.serialize(serializer)
+            }
+
+            /// Reads the field.
+            ///
+            /// # Errors
+            /// Those of `deserializer`; also at a lower level.
+            pub fn deserialize<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
+                deserializer: D,
+            ) -> Result<T, D::Error> {
+                if LEVEL.get() < $level {
+                    let (needed, found) = ($level, LEVEL.get());
+                    let problem = format!("a variant of feature level {needed} in data of level {found}");
+                    return Err(D::Error::custom(problem));
+                }
+                T::deserialize(deserializer)
+            }
+        }
+    };
+}
+
+/// Marks a field that level 2 added. The default of its type must mean "as at level 1".
+pub mod level_2 {
+    attributes!(FeatureLevel::TWO);
+}
+
+/// Marks a field that level 3 added. The default of its type must mean "as at level 2".
+#[allow(dead_code, reason = "every level has the same items")]
+pub(crate) mod level_3 {
+    attributes!(FeatureLevel::THREE);
 }
 
 #[cfg(test)]

@@ -29,6 +29,8 @@ mod stop;
 mod timing;
 mod types;
 
+pub use crate::dns::Resolver;
+pub(crate) use crate::dns::{NameCache, SystemResolver};
 pub use adapter::log_store::LogAdapter;
 pub use adapter::state_machine::StateMachine;
 pub use errors::{
@@ -49,8 +51,6 @@ pub use recovery::{Recovery, recover};
 pub use rpc::connection::is_peer_message;
 pub use rpc::counters::ReceivedCounts;
 pub use rpc::messages::{AppliedChain, PeerReport, Refusal, Release};
-pub use rpc::name_cache::Resolver;
-pub(crate) use rpc::name_cache::{NameCache, SystemResolver};
 pub use rpc::server::PEER_CONNECTIONS_MAX;
 pub use rpc::transport::{BoxedStream, ByteStream, PeerListener, TcpTransport, Transport};
 pub use status::{Member, MemberRole, Role, Status};

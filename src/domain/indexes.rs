@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::allocation::{AllocationPhase, EndedAllocation};
+use super::allocation::EndedAllocation;
 use super::capacity::Capacity;
 use super::ids::{AllocationId, JobId, LogicalTime, RequirementName, Revision, TaskManagerId};
 use super::job::{Job, JobPhase, RequirementState};
@@ -21,8 +21,8 @@ use crate::collections::cow_set::CowSet;
 #[doc(hidden)]
 pub use self::PendingRequirement as PendingLine;
 
-/// A requirement line with slots missing. Its order is the order in which lines are served: higher priority first,
-/// then the longer wait.
+/// A requirement line with slots missing. Its order is the order in which lines are served: higher priority
+/// first, then the longer wait.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PendingRequirement {
     /// The job's priority.
@@ -117,7 +117,7 @@ impl Indexes {
     }
 
     pub(super) fn add_deadline(&mut self, id: AllocationId, allocation: &Allocation) {
-        if let Some(deadline) = allocation.deadline() {
+        if let Some(deadline) = allocation.due_at() {
             self.deadlines.insert((deadline, id));
         }
         if let Some(revocation) = &allocation.revocation {
@@ -126,7 +126,7 @@ impl Indexes {
     }
 
     pub(super) fn remove_deadline(&mut self, id: AllocationId, allocation: &Allocation) {
-        if let Some(deadline) = allocation.deadline() {
+        if let Some(deadline) = allocation.due_at() {
             self.deadlines.remove(&(deadline, id));
         }
         if let Some(revocation) = &allocation.revocation {
@@ -156,7 +156,7 @@ impl Indexes {
             rest();
         }
         let allocations = state.allocations.iter().inspect(|_| rest());
-        let pending = allocations.filter(|(_, allocation)| allocation.phase == AllocationPhase::Pending);
+        let pending = allocations.filter(|(_, allocation)| allocation.awaits_confirmation());
         indexes.unconfirmed = pending.map(|(id, _)| (*id, ())).collect();
         indexes.ended_by_id = state.ended.iter().map(|ended| (ended.id, ended.clone())).collect();
         indexes
@@ -214,7 +214,8 @@ impl Indexes {
             Condition::Draining { deadline: Some(deadline) } if !task_manager.slots.is_empty() => {
                 self.drains.insert((deadline, id.clone()));
             }
-            Condition::Lost { since } => {
+            // The tombstone waits for unreachable allocations.
+            Condition::Lost { since } if task_manager.slots.is_empty() => {
                 self.lost.insert((since, id.clone()));
             }
             _ => {}

@@ -60,7 +60,7 @@ pub struct Invariant {
 }
 
 /// All invariants in the order of their numbers. Append only.
-pub const INVARIANTS: [Invariant; 26] = [
+pub const INVARIANTS: [Invariant; 27] = [
     Invariant {
         number: 1,
         name: "one allocation per slot",
@@ -100,7 +100,7 @@ pub const INVARIANTS: [Invariant; 26] = [
     Invariant {
         number: 7,
         name: "nothing on the lost",
-        description: "A lost TaskManager holds no allocation.",
+        description: "An allocation is unreachable exactly if its TaskManager is lost.",
         check: Check::State(membership::nothing_on_the_lost),
     },
     Invariant {
@@ -178,7 +178,7 @@ pub const INVARIANTS: [Invariant; 26] = [
     Invariant {
         number: 20,
         name: "terms of grants hold",
-        description: "An exclusive TaskManager holds one job, a launch has its launcher, and a revocation names a running job.",
+        description: "An exclusive TaskManager holds one job, a launch had its launcher, and a revocation names a running job.",
         check: Check::State(sharing::terms_of_grants_hold),
     },
     Invariant {
@@ -216,6 +216,12 @@ pub const INVARIANTS: [Invariant; 26] = [
         name: "tokens are consistent",
         description: "A token is found under its hash, any token closes the bootstrap, and the tokens of a pool's worker end with it.",
         check: Check::State(tokens::tokens_are_consistent),
+    },
+    Invariant {
+        number: 27,
+        name: "only sole copies linger",
+        description: "An allocation is unreachable or stopping only if it has `keep_for` without `replace`.",
+        check: Check::State(membership::only_sole_copies_linger),
     },
 ];
 

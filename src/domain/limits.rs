@@ -45,11 +45,11 @@ pub const REASON_BYTES_MAX: usize = 256;
 pub const COMMANDS_PER_BATCH_MAX: usize = 1024;
 /// Things that one `ExpireDue` command ends. Beyond it: the next command.
 pub const EXPIRED_PER_COMMAND_MAX: usize = 1024;
-/// How far logical time may step forward in one entry, in milliseconds: one bad stamp can not expire the world. Leaders
-/// keep within it by themselves (`leader/state_clock.rs`).
+/// How far logical time may step forward in one entry, in milliseconds: one bad stamp can not expire the
+/// world. Leaders keep within it by themselves (`leader/state_clock.rs`).
 pub const TIME_STEP_MAX_MS: u64 = 60_000;
-/// How long a leader may wait for the outcome of a proposal, in milliseconds, before its session ends. Beyond it the
-/// timing of consensus is refused.
+/// How long a leader may wait for the outcome of a proposal, in milliseconds, before its session ends. Beyond
+/// it the timing of consensus is refused.
 pub const PROPOSAL_TIMEOUT_MAX_MS: u64 = 60_000;
 /// Node ids that are remembered with their data directory. Beyond it: `limit_reached`.
 pub const MINTED_NODES_MAX: usize = 10_000;
@@ -62,7 +62,8 @@ pub const LAUNCHERS_MAX: usize = 64;
 pub const LAUNCH_ITEMS_MAX: usize = 1024;
 /// Bytes of the arguments and environment of one launch. Beyond it: `invalid_request`.
 pub const LAUNCH_BYTES_MAX: usize = 64 << 10;
-/// The same summed over the slots of one request or requirement; each slot stores a copy. Beyond it: `invalid_request`.
+/// The same summed over the slots of one request or requirement; each slot stores a copy. Beyond it:
+/// `invalid_request`.
 pub const LAUNCH_BYTES_TOTAL_MAX: usize = 16 << 20;
 /// Bytes of standard error that are kept with an exit. Beyond it the start is cut.
 pub const STDERR_TAIL_BYTES_MAX: usize = 2048;
@@ -83,3 +84,8 @@ pub const DEVICES_MAX: usize = 64;
 pub const DEVICE_KINDS_MAX: usize = 8;
 /// Bytes of a kind of device. Beyond it: `invalid_request`.
 pub const DEVICE_KIND_BYTES_MAX: usize = 64;
+
+/// How long work may outlive its lease, in milliseconds: 30 days. Beyond it: `invalid_request`.
+pub(crate) const KEEP_FOR_MAX_MS: u64 = 30 * 86_400_000;
+/// Earlier sessions that a registration names. Beyond it: `invalid_request`.
+pub(crate) const RESUMED_SESSIONS_MAX: usize = 16;

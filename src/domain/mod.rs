@@ -74,6 +74,7 @@ pub use log::election::{
 pub use log::pool::{PoolCommand, PoolEvent, WorkerReport};
 pub use log::token::{TokenCommand, TokenEvent, TokenRejection};
 pub use model::cordons::{KeptCordon, KeptCordons};
+pub(crate) use model::disconnect::{Lingering, OnDisconnect, Resumption, Stopping};
 pub use model::resource_kind::{Resource, ResourceSum};
 pub use model::scheduling_settings::{Preemption, SchedulingPatch, SchedulingSettings};
 pub use model::taken_slots::TakenSlots;
@@ -99,3 +100,7 @@ pub use self::{
     CowMap as SharedMap, CowQueue as SharedQueue, CowSet as SharedSet, LookupCache as Recurring,
     PendingRequirement as PendingLine,
 };
+
+pub(crate) mod testing {
+    pub use super::model::disconnect::{Lingering, OnDisconnect, Resumption, Stopping};
+}

@@ -85,7 +85,8 @@ pub struct State {
     pub(super) level_2: Level2,
     pub(super) idempotency: IdempotencyTable,
     pub(super) minted_nodes: Vec<MintedNode>,
-    /// Encoded beside the state (`replica/format.rs`), so that states of earlier logs keep their bytes and hashes.
+    /// Encoded beside the state (`replica/format.rs`), so that states of earlier logs keep their bytes and
+    /// hashes.
     #[serde(skip)]
     pub(super) setting_changes: SettingChanges,
     /// Encoded beside the state, too.
@@ -157,7 +158,8 @@ impl State {
         }
     }
 
-    /// Only what [`State::violations_since`] asks of an earlier state. The rest is soon shared with no other copy.
+    /// Only what [`State::violations_since`] asks of an earlier state. The rest is soon shared with no other
+    /// copy.
     #[must_use]
     pub fn into_earlier(self) -> Self {
         let (ended, idempotency, indexes) = Default::default();
@@ -170,9 +172,10 @@ impl State {
         Self { indexes: self.indexes.clone(), ..self.without_indexes() }
     }
 
-    /// Puts this [successor](State::successor) in the place of `copy`, and `copy` here, if both have come to the same revision from the same
-    /// state; tells whether it did. The index of keys stays where it is: new keys fall all over it, so that one which is shared is copied
-    /// as a whole within a second, by whoever applies.
+    /// Puts this [successor](State::successor) in the place of `copy`, and `copy` here, if both have come to
+    /// the same revision from the same state; tells whether it did. The index of keys stays where it is: new
+    /// keys fall all over it, so that one which is shared is copied as a whole within a second, by whoever
+    /// applies.
     pub fn take_place_of(&mut self, copy: &mut Self) -> bool {
         let is_equal = (self.revision, self.chain) == (copy.revision, copy.chain)
             && self.idempotency.take_index_of(&mut copy.idempotency);
@@ -182,10 +185,11 @@ impl State {
         is_equal
     }
 
-    /// What a state encodes, in its order: what comes before the remembered answers, these, and what comes after them. They are most of a
-    /// state, and encoded already.
+    /// What a state encodes, in its order: what comes before the remembered answers, these, and what comes
+    /// after them. They are most of a state, and encoded already.
     pub fn parts(&self) -> (impl Serialize, &IdempotencyTable, &[MintedNode]) {
-        // All fields are named, so that a new one can not be forgotten. Tuples and structs add nothing to what they hold.
+        // All fields are named, so that a new one can not be forgotten. Tuples and structs add nothing to
+        // what they hold.
         let Self {
             cluster,
             revision,
@@ -283,7 +287,8 @@ impl State {
         &self.setting_changes
     }
 
-    /// The heartbeat timeout before it was lowered the last time, if it was ever; also when nobody counts on it any more.
+    /// The heartbeat timeout before it was lowered the last time, if it was ever; also when nobody counts on
+    /// it any more.
     pub fn former_timeout(&self) -> Option<FormerTimeout> {
         self.former_timeout
     }
@@ -374,7 +379,7 @@ impl State {
         let Some(task_manager) = self.task_managers.get(id) else { return Vec::new() };
         let grant =
             |id: &AllocationId| Some(Grant::of(*id, self.allocations.get(id)?, &task_manager.address));
-        task_manager.slots.allocations().filter_map(grant).collect()
+        task_manager.slots.allocations().filter_map(grant).filter(|grant| !grant.is_stopping).collect()
     }
 
     /// An allocation that ended and is still remembered.
@@ -388,8 +393,8 @@ impl State {
         counter.is_some_and(|counter| (1..=self.counters.allocation).contains(&counter))
     }
 
-    /// The answer that is remembered for `key`, or the refusal because the key was used for another request. `None`
-    /// means that the key is new.
+    /// The answer that is remembered for `key`, or the refusal because the key was used for another request.
+    /// `None` means that the key is new.
     pub fn replay(&self, key: &RequestKey) -> Option<Outcome> {
         self.idempotency.replay(key)
     }

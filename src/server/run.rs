@@ -86,6 +86,8 @@ pub(super) fn listen() -> Result<StopSignals, ServerError> {
 async fn serve(config: ServerConfig, deps: NodeDeps, extensions: Extensions) -> Result<(), ServerError> {
     let mut signals = listen()?;
     let listeners = Listeners::bind(&config, deps.transport.as_ref()).await?;
+    // A server that waits for its peers has started, too. Without systemd this does nothing.
+    let _ = sd_notify::notify(false, &[sd_notify::NotifyState::Ready]);
     let node = tokio::select! {
         started = Node::start_with(config, listeners, deps, extensions) => started?,
         signal = signals.next() => {

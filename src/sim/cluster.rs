@@ -150,7 +150,7 @@ pub(super) fn registration(id: TaskManagerId, offer: Offer, labels: Labels, devi
     let session = TaskManagerSession::new("simulated").expect("the name is valid");
     let (address, capabilities) =
         ("simulated".into(), Capabilities { devices: devices.to_vec(), ..Capabilities::default() });
-    Command::RegisterTaskManager { id, session, address, offer, labels, capabilities }
+    Command::RegisterTaskManager { id, session, address, offer, labels, capabilities, resumes: None }
 }
 
 fn apply(state: &mut State, command: Command) -> Result<Vec<Event>, Rejection> {

@@ -1,11 +1,12 @@
 //! TLS for the API and between servers, by rustls.
 //!
-//! `ServerTls` holds a server's certificate and reloads it. `identity` checks the certificate of a peer, `pem` reads
-//! files, and `issue` makes a CA and certificates. This module depends on no other.
+//! `ServerTls` holds a server's certificate and reloads it. `identity` checks the certificate of a peer,
+//! `pem` reads files, and `issue` makes a CA and certificates. This module depends on no other.
 
 mod identity;
 pub mod issue;
 mod pem;
+mod reloading;
 
 use std::io;
 use std::path::PathBuf;
@@ -129,7 +130,8 @@ impl ServerTls {
         Ok(Self { files, mode, loaded: RwLock::new(Arc::new(loaded)) })
     }
 
-    /// Reads the files again, and says whether they have changed. After an error the former ones stay in use. Blocks.
+    /// Reads the files again, and says whether they have changed. After an error the former ones stay in use.
+    /// Blocks.
     pub(crate) fn reload(&self) -> Result<bool, TlsError> {
         let Some(loaded) = Loaded::read(&self.files, Some(self.loaded().hash))? else { return Ok(false) };
         if loaded.own.cluster != self.loaded().own.cluster {

@@ -2,13 +2,14 @@
 
 use std::fs::File;
 use std::io::Read as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
 
+use super::reloading::Reloading;
 use super::{TlsError, client_builder};
 
 /// Several times a system's whole bundle of CAs.
@@ -19,15 +20,19 @@ const FILE_BYTES_MAX: u64 = 4 << 20;
 pub struct Authorities {
     pub(super) roots: Arc<RootCertStore>,
     pem: Arc<str>,
+    /// The file that they came from, which clients read again for each new connection.
+    pub(super) file: Option<PathBuf>,
 }
 
 impl Authorities {
-    /// The CAs of a PEM file.
+    /// The CAs of a PEM file. A client follows later changes of the file.
     ///
     /// # Errors
     /// The file cannot be read or has no certificate.
     pub fn from_file(path: &Path) -> Result<Self, TlsError> {
-        Self::from_pem(&read(path)?).map_err(in_file(path))
+        let authorities = Self::from_pem(&read(path)?).map_err(in_file(path))?;
+        // A pipe can be read only once.
+        Ok(Self { file: std::path::absolute(path).ok().filter(|path| path.is_file()), ..authorities })
     }
 
     /// The CAs of a PEM text.
@@ -47,6 +52,7 @@ impl Authorities {
         Ok(Self {
             roots: Arc::new(roots),
             pem: blocks.flat_map(|block| [block, "\n"]).collect::<String>().into(),
+            file: None,
         })
     }
 
@@ -54,7 +60,7 @@ impl Authorities {
     pub(crate) fn of_system() -> Self {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        Self { roots: Arc::new(roots), pem: "".into() }
+        Self { roots: Arc::new(roots), pem: "".into(), file: None }
     }
 
     /// The certificates as PEM.
@@ -63,7 +69,13 @@ impl Authorities {
     }
 
     pub(crate) fn client_config(&self) -> ClientConfig {
-        client_builder().with_root_certificates(self.roots.clone()).with_no_client_auth()
+        match Reloading::new(self) {
+            Some(verifier) => {
+                client_builder().dangerous().with_custom_certificate_verifier(Arc::new(verifier))
+            }
+            None => client_builder().with_root_certificates(self.roots.clone()),
+        }
+        .with_no_client_auth()
     }
 }
 

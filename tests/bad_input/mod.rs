@@ -15,6 +15,8 @@ mod elections;
 mod generator;
 #[path = "../domain/generator_2.rs"]
 mod generator_2;
+#[path = "../domain/generator_3.rs"]
+mod generator_3;
 #[path = "../domain/model.rs"]
 mod model;
 

@@ -12,7 +12,7 @@ use slotkeeper::codec;
 use slotkeeper::domain::*;
 use uuid::Uuid;
 
-use super::{elections, examples_2};
+use super::{elections, examples_2, examples_3};
 use crate::support::*;
 use crate::{pools, tokens};
 
@@ -24,8 +24,8 @@ pub struct Example {
     pub bytes: Vec<u8>,
     /// The lowest feature level that holds the value; `bytes` are of that level.
     pub level: FeatureLevel,
-    /// The value at the newest level.
-    pub newest_bytes: Vec<u8>,
+    /// The value at each level that holds it.
+    pub bytes_at: BTreeMap<FeatureLevel, Vec<u8>>,
     /// Decodes such bytes and encodes the value again.
     pub again: fn(&[u8]) -> Result<Vec<u8>, String>,
 }
@@ -88,10 +88,14 @@ impl<'de> Deserializer<'de> for VariantNames {
 /// Every example, each type with every variant.
 pub fn all() -> Vec<Example> {
     let mut examples = Vec::new();
-    add(&mut examples, "Command", [commands(), examples_2::commands()].concat());
+    add(&mut examples, "Command", [commands(), examples_2::commands(), examples_3::commands()].concat());
     add(&mut examples, "Record", records());
     add(&mut examples, "Reply", [replies(), examples_2::replies()].concat());
-    add(&mut examples, "Rejection", [rejections(), examples_2::rejections()].concat());
+    add(
+        &mut examples,
+        "Rejection",
+        [rejections(), examples_2::rejections(), examples_3::rejections()].concat(),
+    );
     add(&mut examples, "Event", [events(), examples_2::events()].concat());
     add(&mut examples, "StaleDecision", stale_decisions());
     add(&mut examples, "RefusalReason", [refusal_reasons(), examples_2::refusal_reasons()].concat());
@@ -146,12 +150,13 @@ where
         let bytes = codec::at_level(level, || codec::encode(value)).unwrap();
         let decoded: T = codec::at_level(level, || codec::decode(&bytes, bytes.len())).unwrap();
         assert_eq!(decoded, *value, "decode(encode(x)) is x");
-        let newest_bytes = codec::at_level(FeatureLevel::NEWEST, || codec::encode(value)).unwrap();
+        let levels = (level.0..=FeatureLevel::NEWEST.0).map(FeatureLevel);
+        let bytes_at = levels.map(|at| (at, codec::at_level(at, || codec::encode(value)).unwrap())).collect();
         examples.push(Example {
             label: format!("{name}/{variant}/{count}"),
             bytes,
             level,
-            newest_bytes,
+            bytes_at,
             again: again::<T>,
         });
     }
@@ -248,6 +253,7 @@ fn patch() -> SettingsPatch {
         idempotency_retention_ms: Some(8),
         idempotency_keys_max: Some(9),
         scheduling: Default::default(),
+        keep_for_ms: None,
     }
 }
 
@@ -290,6 +296,7 @@ fn commands() -> Vec<Command> {
             offer: dynamic_offer(),
             labels: labels(),
             capabilities: Default::default(),
+            resumes: None,
         },
         Command::DeregisterTaskManager { id: id.clone() },
         expire("tm", Epoch(7)),
@@ -375,6 +382,8 @@ fn grant() -> Grant {
         deadline: None,
         devices: None,
         work: None,
+        is_stopping: false,
+        is_unreachable: false,
     }
 }
 

@@ -216,7 +216,9 @@ impl Player {
         } else if choice.level_2 >= 244 {
             tokens::random(state, choice.who, choice.what)
         } else {
-            generator_2::vary(state, choice, self.older_command(choice))
+            let command = generator_2::vary(state, choice, self.older_command(choice));
+            let is_level_3 = state.feature_level() >= FeatureLevel::THREE;
+            if is_level_3 { super::generator_3::vary(state, choice, command) } else { command }
         }
     }
 
@@ -246,7 +248,7 @@ impl Player {
             233..=234 => Command::PatchSettings(patch_choice(choice)),
             235..=236 => Command::ChangeSettings(patch_choice(choice)),
             218..=219 => Command::RaiseFeatureLevel {
-                level: FeatureLevel::TWO,
+                level: if choice.what < 128 { FeatureLevel::TWO } else { FeatureLevel::THREE },
                 confirmed_in: self.played.state.session(),
             },
             237..=247 => Command::ExpireDue,
@@ -438,6 +440,7 @@ fn register_choice(choice: &Choice) -> Command {
         offer,
         labels: zone,
         capabilities: Default::default(),
+        resumes: None,
     }
 }
 

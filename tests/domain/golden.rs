@@ -3,8 +3,8 @@
 //! - `tests/golden/values.txt` has one example of every variant of feature level 1: label, then hex. The encoding has no
 //!   names, so only these bytes show a swapped or added field.
 //! - `tests/golden/log-1.txt` has a log of level 1 with its chain hash and state hash.
-//! - `tests/golden/values-2.txt` has every example at level 2.
-//! - All three are frozen by their hash.
+//! - `tests/golden/values-2.txt` and `values-3.txt` have every example that their level holds.
+//! - The files of released levels are frozen by their hash. `tests/regenerate` writes the other one.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -22,7 +22,7 @@ const FROZEN: [(&str, &str); 3] = [
 ];
 
 const HOW_TO_CHANGE: &str =
-    "levels 1 and 2 are frozen: a new field or variant needs a new level (CONTRIBUTING.md)";
+    "released levels are frozen; run tests/regenerate for the open one (CONTRIBUTING.md)";
 
 fn path(name: &str) -> std::path::PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(name)
@@ -74,10 +74,20 @@ fn level_1_holds_exactly_the_released_values_with_their_bytes() {
 }
 
 #[test]
-fn the_bytes_of_level_2_are_the_recorded_ones() {
-    let examples = examples::all().into_iter();
-    let found: BTreeMap<_, _> = examples.map(|example| (example.label, hex(&example.newest_bytes))).collect();
-    assert_eq!(found, recorded(&read("values-2.txt")), "{HOW_TO_CHANGE}");
+fn the_bytes_of_each_later_level_are_the_recorded_ones() {
+    for level in (2..=FeatureLevel::NEWEST.0).map(FeatureLevel) {
+        let name = format!("values-{level}.txt");
+        let examples = examples::all().into_iter().filter(|example| example.level <= level);
+        let found: BTreeMap<_, _> =
+            examples.map(|example| (example.label, hex(&example.bytes_at[&level]))).collect();
+        if std::env::var_os("SLOTKEEPER_REGENERATE").is_some()
+            && FROZEN.iter().all(|(frozen, _)| *frozen != name)
+        {
+            let lines: String = found.iter().map(|(label, hex)| format!("{label} {hex}\n")).collect();
+            std::fs::write(path(&name), lines).unwrap();
+        }
+        assert_eq!(found, recorded(&read(&name)), "{name}: {HOW_TO_CHANGE}");
+    }
 }
 
 #[test]

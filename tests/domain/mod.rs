@@ -7,8 +7,10 @@
 mod elections;
 mod examples;
 mod examples_2;
+mod examples_3;
 mod generator;
 mod generator_2;
+mod generator_3;
 mod golden;
 mod model;
 mod processes;
@@ -16,6 +18,7 @@ mod properties;
 mod reach;
 mod rules_allocations;
 mod rules_devices;
+mod rules_disconnect;
 mod rules_edits;
 mod rules_elections;
 mod rules_expiry;

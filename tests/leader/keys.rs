@@ -128,6 +128,7 @@ async fn answers_that_are_few_and_large_fill_no_memory() {
             offer,
             labels,
             capabilities: Default::default(),
+            resumes: None,
         })
         .await;
     }

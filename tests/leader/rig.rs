@@ -163,6 +163,7 @@ pub fn register(id: &str, session: &str, slots: u32) -> Command {
         offer: Offer::Static { slots, slot_profile: ResourceProfile::default() },
         labels: Default::default(),
         capabilities: Default::default(),
+        resumes: None,
     }
 }
 

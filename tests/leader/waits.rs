@@ -131,7 +131,15 @@ fn in_zone(id: &str, slots: u32, zone: &str) -> Command {
         unreachable!("it registers")
     };
     let labels = [(Name::new("zone").unwrap(), zone.to_owned())].into();
-    Command::RegisterTaskManager { id, session, address, offer, labels, capabilities: Default::default() }
+    Command::RegisterTaskManager {
+        id,
+        session,
+        address,
+        offer,
+        labels,
+        capabilities: Default::default(),
+        resumes: None,
+    }
 }
 
 #[tokio::test]

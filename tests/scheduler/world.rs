@@ -101,6 +101,7 @@ impl World {
             offer: offer.clone(),
             labels,
             capabilities: Default::default(),
+            resumes: None,
         });
     }
 

@@ -62,23 +62,6 @@ fn an_interrupted_run_leaves_no_allocation_and_no_process() {
 }
 
 #[test]
-fn a_restarted_agent_kills_what_a_killed_one_left_running() {
-    let site = Site::new(KEYS);
-    let agent = site.agent(&[]);
-    let script =
-        "echo $$ >> $OUT; setsid sleep 300 & echo $! >> $OUT; env -i sleep 300 & echo $! >> $OUT; wait";
-    let mut run = Owned(site.run(&[], script).spawn().unwrap());
-    let pids = site.lines(3);
-    until("the start is confirmed", || site.ask(&["allocations", "list"])[0]["state"] == "active");
-    drop(agent);
-    until("the launched process has died with the agent", || !is_alive(&pids[0]));
-    assert!(is_alive(&pids[1]) && is_alive(&pids[2]));
-    let _agent = site.agent(&[]);
-    assert!(!is_alive(&pids[1]) && !is_alive(&pids[2]));
-    assert_eq!(run.status(), Some(1));
-}
-
-#[test]
 fn a_stuck_slot_and_the_message_of_a_failed_hook_can_be_seen() {
     let hooks = "on_start = 'test $SLOTKEEPER_JOB_ID = stuck || { echo no licence >&2; exit 1; }'\n\
                  on_stop = 'test $SLOTKEEPER_JOB_ID != stuck || { echo device busy >&2; exit 1; }'";

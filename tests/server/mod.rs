@@ -13,5 +13,6 @@ mod pools;
 mod process;
 mod sharing;
 mod stored_directories;
+mod survival;
 mod tutorial;
 mod waiting;

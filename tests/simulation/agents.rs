@@ -1,13 +1,16 @@
 //! Simulated TaskManagers: they register, report, hold their assigned slots and stop when their lease
-//! expires.
+//! and the work's `keep_for` are over. As with a real supervisor, a pause or a restart does not change that time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use std::sync::Arc;
+
 use slotkeeper::domain::{
-    AllocationId, Command, Epoch, FailedWork, FailureCause, FencingToken, Generation, Grant, IdempotencyKey,
-    Labels, Offer, Reply, RequestKey, TaskManagerId, TaskManagerSession,
+    AllocationId, Command, Epoch, FailedWork, FailureCause, FeatureLevel, FencingToken, Generation, Grant,
+    IdempotencyKey, Labels, Offer, Reply, RequestKey, State, TaskManagerId, TaskManagerSession,
 };
 use slotkeeper::leader::{Heartbeat, HeartbeatError, Intent, Submission, SubmitError};
+use slotkeeper::testing::Resumption;
 
 use crate::calls::{Answer, CallId, Calls, Request, place_of};
 use crate::draw::Draw;
@@ -51,12 +54,28 @@ pub struct Agent {
     beating: Option<(CallId, u64, slotkeeper::domain::Revision)>,
     next_at_ms: u64,
     stopped_until_ms: u64,
+    /// Until when no message gets through.
+    cut_until_ms: u64,
+    /// The first process that had this one's work directory.
+    first_process: u32,
+    /// What this process took over from the one before.
+    resumed: Vec<AllocationId>,
+    /// Work that processes with another work directory have left, and until when it runs.
+    abandoned: BTreeMap<AllocationId, u64>,
 }
 
 struct Registering {
     key: IdempotencyKey,
     first_sent_ms: u64,
     call: Option<(CallId, u64)>,
+}
+
+fn session(process: u32) -> TaskManagerSession {
+    TaskManagerSession::new(&format!("process-{process}")).unwrap()
+}
+
+fn keep_for_ms(grant: &Grant) -> u64 {
+    grant.work.as_ref().and_then(|work| work.on_disconnect).map_or(0, |terms| terms.keep_for_ms)
 }
 
 impl Agent {
@@ -83,6 +102,10 @@ impl Agent {
             beating: None,
             next_at_ms: draw.within(0..=INTERVAL_MS),
             stopped_until_ms: 0,
+            cut_until_ms: 0,
+            first_process: 1,
+            resumed: Vec::new(),
+            abandoned: BTreeMap::new(),
             draw,
         }
     }
@@ -96,22 +119,58 @@ impl Agent {
         self.stopped_until_ms = until_ms;
     }
 
-    /// The process dies and another one takes its place, which may offer something else.
+    /// Goes on, but cannot reach any server.
+    pub fn cut_off_until(&mut self, until_ms: u64) {
+        self.cut_until_ms = until_ms;
+    }
+
+    /// The process dies and another one takes its place: with its work, after a reboot, or on another machine.
     pub fn restart(&mut self) {
-        trace::note(&format!("{} is another process", self.id));
         self.process += 1;
+        self.let_go();
+        self.resumed.clear();
+        if !self.held.is_empty() && self.draw.percent(60) {
+            trace::note(&format!("{} is another process, with the work of the last", self.id));
+            self.resumed = self.held.values().map(|grant| grant.id).collect();
+            return;
+        }
+        trace::note(&format!("{} is another process", self.id));
+        if self.draw.percent(50) {
+            self.first_process = self.process;
+            self.abandoned
+                .extend(self.held.values().map(|grant| (grant.id, self.deadline_ms + keep_for_ms(grant))));
+        }
         self.devices = None;
         if self.draw.percent(50) {
             self.offer = market::offer(&mut self.draw);
         }
-        self.let_go();
+        self.held.clear();
         self.deadline_ms = 0;
     }
 
     fn let_go(&mut self) {
         (self.epoch, self.registering, self.beating) = (None, None, None);
         self.generation = Generation(0);
-        self.held.clear();
+        self.held.retain(|_, grant| keep_for_ms(grant) > 0);
+    }
+
+    /// C5: the cluster has ended `id` by its own decision, and may grant a replacement. The work must have stopped.
+    pub fn check_stopped(&self, now_ms: u64, id: AllocationId, fast_percent: u64) {
+        let held = self.held.values().find(|grant| grant.id == id && !self.failed.contains(&id));
+        let own = held.map(|grant| self.deadline_ms + keep_for_ms(grant));
+        let until_ms = own.max(self.abandoned.get(&id).copied()).unwrap_or(0);
+        assert!(
+            now_ms + self.granted_ms * fast_percent / 100 >= until_ms,
+            "C5: {id} may be replaced at {now_ms}, and runs on {} until {until_ms}",
+            self.id
+        );
+    }
+
+    /// What the registration says of earlier processes.
+    fn resumes(&self, state: &State) -> Option<Arc<Resumption>> {
+        let sessions = (self.first_process..self.process).map(session).collect();
+        let resumption = Resumption { sessions, allocations: self.resumed.clone() };
+        (state.feature_level() >= FeatureLevel::THREE).then(|| Arc::new(resumption))
     }
 
     /// The verdict fell that it is lost. It must have given up by then; nothing makes up for a leader whose clock is fast.
@@ -133,16 +192,19 @@ impl Agent {
         }
         // As an operator does after the upgrade is finalized.
         if self.devices.as_ref().is_some_and(Vec::is_empty)
-            && oracle.state().feature_level() >= slotkeeper::domain::FeatureLevel::TWO
+            && oracle.state().feature_level() >= FeatureLevel::TWO
         {
             self.restart();
         }
         self.devices.get_or_insert_with(|| market::devices(&mut self.draw, oracle.state()));
-        if now_ms >= self.deadline_ms && !self.held.is_empty() {
+        let is_over = |_: &u32, grant: &mut Grant| now_ms >= self.deadline_ms + keep_for_ms(grant);
+        if self.held.extract_if(.., is_over).count() > 0 {
             trace::note(&format!("{} stops by itself", self.id));
-            self.held.clear();
             // It asks for the whole picture when it is heard again.
             self.generation = Generation(0);
+        }
+        if now_ms < self.cut_until_ms {
+            return;
         }
         self.take_answers(now_ms, calls, oracle);
         if now_ms >= self.next_at_ms {
@@ -150,7 +212,7 @@ impl Agent {
             match self.epoch {
                 Some(epoch) if self.beating.is_none() => self.beat(now_ms, epoch, calls, oracle),
                 Some(_) => {}
-                None => self.register(now_ms, calls),
+                None => self.register(now_ms, calls, oracle.state()),
             }
         }
     }
@@ -186,7 +248,8 @@ impl Agent {
         held
     }
 
-    fn register(&mut self, now_ms: u64, calls: &mut Calls) {
+    fn register(&mut self, now_ms: u64, calls: &mut Calls, state: &State) {
+        let resumes = self.resumes(state);
         if self.registering.is_none() {
             self.keys += 1;
             let key = IdempotencyKey::new(&format!("{}-{}-{}", self.id, self.process, self.keys)).unwrap();
@@ -198,7 +261,7 @@ impl Agent {
         }
         let command = Command::RegisterTaskManager {
             id: self.id.clone(),
-            session: TaskManagerSession::new(&format!("process-{}", self.process)).unwrap(),
+            session: session(self.process),
             address: format!("{}:1", self.id).into(),
             offer: self.offer.clone(),
             labels: self.labels.clone(),
@@ -206,6 +269,7 @@ impl Agent {
                 devices: self.devices.clone().unwrap_or_default(),
                 ..Default::default()
             },
+            resumes,
         };
         let key = Some(RequestKey { key: registering.key.clone(), fingerprint: [0; 16] });
         let submission = Submission { key, intent: Intent::Command(command) };

@@ -229,6 +229,7 @@ impl Client {
         let (profile, mut rules, mut work) =
             (market::profile(&mut self.draw), market::rules(&mut self.draw), None);
         market::add_devices(&mut self.draw, state, &mut work, &mut rules);
+        market::add_keep_for(&mut self.draw, state, &mut work);
         self.submit(Intent::Allocate(AllocationRequest {
             job: self.job.clone(),
             job_master_id: self.master.clone(),

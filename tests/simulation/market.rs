@@ -8,6 +8,7 @@ use slotkeeper::domain::{
     Constraint, Device, DeviceDemand, FeatureLevel, LabelOperator, Labels, Name, Offer, PlacementRules,
     ResourceProfile, State, TaskManagerId, WorkSpec,
 };
+use slotkeeper::testing::OnDisconnect;
 
 use crate::draw::Draw;
 
@@ -85,5 +86,15 @@ pub fn add_devices(
         *work = Some(Arc::new(WorkSpec { devices, ..work.as_deref().cloned().unwrap_or_default() }));
         rules.strategy =
             Some(draw.one_of(&["least_fragmentation", "best_fit", "least_utilization"]).parse().unwrap());
+    }
+}
+
+/// At times lets the work outlive its lease, once the cluster can store that.
+pub fn add_keep_for(draw: &mut Draw, state: &State, work: &mut Option<Arc<WorkSpec>>) {
+    if state.feature_level() >= FeatureLevel::THREE && draw.percent(50) {
+        let terms = OnDisconnect { keep_for_ms: draw.within(500..=3_000), replace: draw.percent(20) };
+        let max_duration_ms = draw.percent(20).then(|| draw.within(500..=3_000));
+        let work_before = work.as_deref().cloned().unwrap_or_default();
+        *work = Some(Arc::new(WorkSpec { on_disconnect: Some(terms), max_duration_ms, ..work_before }));
     }
 }

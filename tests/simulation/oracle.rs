@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 use slotkeeper::domain::{
-    Applied, Batch, ChainHash, Condition, EndReason, Event, FencingToken, IdempotencyKey, LogicalTime,
-    Outcome, Record, Rejection, Revision, State, StateHash, TaskManagerId,
+    AllocationId, Applied, Batch, ChainHash, Condition, EndReason, Event, FencingToken, Grant,
+    IdempotencyKey, LogicalTime, Outcome, Record, Rejection, Revision, State, StateHash, TaskManagerId,
 };
 use slotkeeper::replica::{self, Replica};
 
@@ -21,6 +21,8 @@ pub enum Fate {
     Lost(Box<Loss>),
     /// Its lease began anew.
     Registered(TaskManagerId),
+    /// The cluster has ended an allocation of which no second copy may run.
+    Replaceable(TaskManagerId, AllocationId),
 }
 
 pub struct Oracle {
@@ -134,7 +136,38 @@ impl Oracle {
         }
     }
 
+    /// Follows the allocations that have `keep_for` without `replace`.
+    fn follow_sole_copies(&mut self, event: &Event, before: &State) {
+        match event {
+            Event::AllocationEnded { id, task_manager, reason, .. } => {
+                let Some(ended) = before.allocations().get(id) else { return };
+                let terms = ended.work.as_ref().and_then(|work| work.on_disconnect);
+                let is_the_jobs_decision = matches!(
+                    reason,
+                    EndReason::Released | EndReason::JobFinished | EndReason::RequirementLowered
+                );
+                if terms.is_some_and(|terms| terms.keep_for_ms > 0 && !terms.replace) && !is_the_jobs_decision
+                {
+                    self.fates.push(Fate::Replaceable(task_manager.clone(), *id));
+                    match ended.lingering.as_deref() {
+                        Some(lingering) if lingering.unreachable_until.is_some() => {
+                            tally::saw(Effect::UnreachableWorkEnded)
+                        }
+                        Some(_) => tally::saw(Effect::AwaitedStop),
+                        None => {}
+                    }
+                }
+            }
+            Event::TaskManagerRegistered { id, .. } => {
+                let was_held = |grant: &Grant| before.allocations().contains_key(&grant.id);
+                self.state.assigned(id).iter().any(was_held).then(|| tally::saw(Effect::AdoptedWork));
+            }
+            _ => {}
+        }
+    }
+
     fn happened(&mut self, event: &Event, before: &State) {
+        self.follow_sole_copies(event, before);
         match event {
             Event::SessionBegan { .. } if before.cluster().is_some() => tally::saw(Effect::LeaderChange),
             Event::AllocationGranted { id, task_manager, slot_index, fencing_token, .. } => {

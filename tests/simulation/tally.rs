@@ -50,6 +50,12 @@ pub enum Effect {
     MaxDuration,
     /// A share was granted on a device that held another.
     SharedDevice,
+    /// A new registration kept work of the one before.
+    AdoptedWork,
+    /// An allocation ended after the wait for its lost TaskManager.
+    UnreachableWorkEnded,
+    /// An evicted allocation ended after its TaskManager had stopped the work.
+    AwaitedStop,
     /// A round had a case of the rules of sharing.
     Sharing(#[allow(dead_code, reason = "the tally reads its name")] Case),
 }

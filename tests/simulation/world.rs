@@ -156,6 +156,13 @@ impl World {
         for fate in self.oracle.take_fates() {
             match fate {
                 Fate::Registered(id) => self.losses.registered(self.now_ms, id),
+                Fate::Replaceable(id, allocation) => {
+                    find(&id).expect("it once registered").check_stopped(
+                        self.now_ms,
+                        allocation,
+                        self.rate_off_percent,
+                    );
+                }
                 Fate::Lost(loss) => {
                     trace::note(&format!("{} is lost", loss.id));
                     let agent = find(&loss.id).expect("it once registered");
@@ -174,6 +181,11 @@ impl World {
             let (agent, stops_ms) = (self.draw.index(self.agents.len()), self.draw.within(100..=4_000));
             trace::note(&format!("{} stands still for {stops_ms} ms", self.agents[agent].id));
             self.agents[agent].stop_until(self.now_ms + stops_ms);
+        }
+        if self.draw.in_ten_thousand(2) {
+            let (agent, cut_ms) = (self.draw.index(self.agents.len()), self.draw.within(1_000..=9_000));
+            trace::note(&format!("{} is cut off for {cut_ms} ms", self.agents[agent].id));
+            self.agents[agent].cut_off_until(self.now_ms + cut_ms);
         }
         if self.draw.in_ten_thousand(2) {
             let (share_percent, stops_ms) = (self.draw.within(40..=100), self.draw.within(1_000..=8_000));
@@ -230,6 +242,7 @@ impl World {
         }
         for agent in &mut self.agents {
             agent.stop_until(0);
+            agent.cut_off_until(0);
         }
     }
 

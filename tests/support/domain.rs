@@ -310,6 +310,7 @@ pub fn register(id: &str, session: &str, offer: Offer) -> Command {
         offer,
         labels: BTreeMap::new(),
         capabilities: Default::default(),
+        resumes: None,
     }
 }
 

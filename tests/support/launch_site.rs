@@ -32,7 +32,7 @@ impl Drop for Owned {
 }
 
 pub struct Site {
-    _cluster: Owned,
+    pub cluster: Owned,
     server: String,
     dir: tempfile::TempDir,
 }
@@ -56,7 +56,7 @@ impl Site {
              [launchers.sh]\r\ncommand = ['sh', '-c']\r\nenv_allowed = ['OUT']\r\n"
         );
         fs::write(dir.path().join("agent.toml"), file).unwrap();
-        Self { _cluster: cluster, server, dir }
+        Self { cluster, server, dir }
     }
 
     pub fn path(&self, name: &str) -> PathBuf {

@@ -136,6 +136,7 @@ pub fn capable(mut registration: Command, launchers: &[&str], default_slots: Opt
             launchers: launchers.iter().map(|text| name(text)).collect(),
             default_slots,
             devices: Vec::new(),
+            enforces_limits: None,
         };
     }
     registration

@@ -1,7 +1,7 @@
 //! CPU and memory limits through Linux cgroups, v1 and v2.
 //!
-//! Each allocation gets a cgroup below that of its supervisor, so the limits of the service or container still
-//! apply. No ancestor is changed.
+//! Each allocation gets a cgroup below that of its supervisor, so the limits of the service or container
+//! still apply. No ancestor is changed.
 
 use std::fs::{self, File};
 use std::io;
@@ -10,7 +10,6 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tracing::{info, warn};
 use uuid::Uuid;
 
 use crate::api::resources::Profile;
@@ -26,20 +25,14 @@ const AGENT_LEAF: &str = "slotkeeper-agent";
 pub(super) struct Parent(Cgroup);
 
 impl Parent {
-    /// `None` if this process cannot create cgroups. The first call logs the result.
-    pub(super) fn of_this_process() -> Option<&'static Self> {
-        static PARENT: OnceLock<Option<Parent>> = OnceLock::new();
-        let parent = PARENT.get_or_init(|| match Self::find() {
-            Ok(parent) => {
-                info!(version = if parent.0.is_v2 { 2 } else { 1 }, "cgroups limit launched processes");
-                Some(parent)
-            }
-            Err(error) => {
-                warn!(%error, "cgroups are not available: launched processes run without CPU and memory limits");
-                None
-            }
-        });
-        parent.as_ref()
+    /// The parent, or why this process cannot create cgroups. In v2 the first call moves the process into a
+    /// leaf.
+    pub(super) fn of_this_process() -> Result<&'static Self, &'static str> {
+        static PARENT: OnceLock<Result<Parent, String>> = OnceLock::new();
+        PARENT
+            .get_or_init(|| Self::find().map_err(|error| error.to_string()))
+            .as_ref()
+            .map_err(String::as_str)
     }
 
     fn find() -> io::Result<Self> {
@@ -163,8 +156,8 @@ impl Cgroup {
         [&self.memory].into_iter().chain(cpu).chain(&self.accounting)
     }
 
-    /// Creates the cgroup with the limits of `profile`; an amount of zero sets no limit. A process enters it by
-    /// writing `0` to each of the returned files.
+    /// Creates the cgroup with the limits of `profile`; an amount of zero sets no limit. A process enters it
+    /// by writing `0` to each of the returned files.
     pub(super) fn create(&self, profile: &Profile) -> io::Result<Vec<File>> {
         self.directories().try_for_each(fs::create_dir_all)?;
         if profile.cpu_cores.millis > 0 {
@@ -180,7 +173,8 @@ impl Cgroup {
         self.directories().map(|dir| File::create(dir.join("cgroup.procs"))).collect()
     }
 
-    /// If CPU is overcommitted, busy slots share it by their weights. One core has the kernel's default weight.
+    /// If CPU is overcommitted, busy slots share it by their weights. One core has the kernel's default
+    /// weight.
     fn limit_cpu(&self, millis: u64) -> io::Result<()> {
         let set = |file: &str, value: String| fs::write(self.cpu.join(file), value);
         let quota = millis.saturating_mul(CPU_PERIOD_MICROS / 1000).max(CPU_QUOTA_MICROS_MIN);
@@ -191,7 +185,8 @@ impl Cgroup {
             set("cpu.shares", (millis.saturating_mul(1024) / 1000).clamp(2, 262_144).to_string())?;
             set("cpu.cfs_quota_us", quota.to_string())
         };
-        // The kernel refuses a quota beyond its range, and v1 one above that of an ancestor, which then is the limit.
+        // The kernel refuses a quota beyond its range, and v1 one above that of an ancestor, which then is
+        // the limit.
         quota_set
             .or_else(|error| if error.kind() == io::ErrorKind::InvalidInput { Ok(()) } else { Err(error) })
     }
@@ -215,8 +210,8 @@ impl Cgroup {
         Ok(())
     }
 
-    /// The processor time so far, and the bytes in use without the inactive file cache. `None` once the cgroup
-    /// is gone.
+    /// The processor time so far, and the bytes in use without the inactive file cache. `None` once the
+    /// cgroup is gone.
     pub(super) fn measure(&self) -> Option<(Duration, u64)> {
         let (time, used, cache) = if self.is_v2 {
             (
@@ -239,7 +234,8 @@ impl Cgroup {
         lists.flat_map(|list| list.lines().flat_map(str::parse).collect::<Vec<i32>>()).collect()
     }
 
-    /// Kills all processes in one step, which no fork can outrun. Only v2 of Linux 5.14 and later can do that.
+    /// Kills all processes in one step, which no fork can outrun. Only v2 of Linux 5.14 and later can do
+    /// that.
     pub(super) fn kill(&self) {
         if self.is_v2 {
             // The caller also signals each process.

@@ -6,6 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use super::link::Supervision;
 use crate::api::ids::Name;
 
 /// The `PATH` of launched processes if the agent has none.
@@ -95,8 +96,8 @@ fn is_executable(path: &Path) -> bool {
 pub struct LaunchConfig {
     /// The launchers by name.
     pub launchers: BTreeMap<Name, Launcher>,
-    /// Holds one directory per allocation. Only one agent may use it, and a restarted agent needs the same one
-    /// to find the processes that were left behind.
+    /// Holds one directory per allocation. Only one agent may use it, and a restarted agent needs the same
+    /// one to adopt the processes of the earlier one.
     pub work_dir: PathBuf,
     /// The size at which an output file is rotated.
     pub output_file_bytes: u64,
@@ -106,6 +107,11 @@ pub struct LaunchConfig {
     pub ended_kept: usize,
     /// Whether cgroups limit CPU and memory, where they are available.
     pub isolate: bool,
+    /// How much disk space the directories of ended allocations may take together.
+    pub ended_kept_bytes: u64,
+    /// Whether the agent refuses to start without cgroups.
+    pub(crate) requires_isolation: bool,
+    pub(crate) supervision: Supervision,
 }
 
 impl LaunchConfig {
@@ -118,6 +124,9 @@ impl LaunchConfig {
             output_files_kept: 3,
             ended_kept: 20,
             isolate: true,
+            ended_kept_bytes: 10 << 30,
+            requires_isolation: false,
+            supervision: Supervision::Embedded,
         }
     }
 
@@ -152,6 +161,12 @@ pub enum LaunchSetupError {
     /// The agent itself did not start.
     #[error(transparent)]
     Agent(#[from] crate::agent::AgentStartError),
+    /// No supervisor can be started.
+    #[error("the supervisor cannot be started: {0}")]
+    Supervisor(io::Error),
+    /// Limits are required, and cannot be enforced.
+    #[error("isolation is required, but cgroups are not available: {0}")]
+    Isolation(String),
 }
 
 #[cfg(test)]

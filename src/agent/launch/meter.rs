@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use uuid::Uuid;
 
 use super::cgroup::Cgroup;
+use super::protocol::boot_clock;
 use crate::api::ids::AllocationId;
 use crate::api::usage::SlotUsage;
 
@@ -16,13 +17,14 @@ pub(in crate::agent) struct Meters(Mutex<BTreeMap<Uuid, Meter>>);
 
 struct Meter {
     cgroup: Cgroup,
-    started: Instant,
+    /// On the boot clock.
+    started_at: Duration,
     memory_peak_bytes: u64,
 }
 
 impl Meters {
-    pub(super) fn start(&self, id: Uuid, cgroup: Cgroup) {
-        self.meters().insert(id, Meter { cgroup, started: Instant::now(), memory_peak_bytes: 0 });
+    pub(super) fn start(&self, id: Uuid, cgroup: Cgroup, started_at: Duration) {
+        self.meters().insert(id, Meter { cgroup, started_at, memory_peak_bytes: 0 });
     }
 
     pub(super) fn stop(&self, id: Uuid) {
@@ -40,7 +42,7 @@ impl Meters {
             meter.memory_peak_bytes = meter.memory_peak_bytes.max(memory_bytes);
             Some(SlotUsage {
                 allocation_id: AllocationId(id),
-                measured_ms: ms(meter.started.elapsed()),
+                measured_ms: ms(boot_clock().saturating_sub(meter.started_at)),
                 cpu_ms: ms(time),
                 memory_bytes,
                 memory_peak_bytes: meter.memory_peak_bytes,

@@ -1,73 +1,196 @@
-//! Launchers: the agent starts and supervises the process that an allocation names.
+//! Launchers: the agent has a supervisor run the process that an allocation names.
 //!
-//! `config` says what may run. `process` supervises one process, `tree` finds its descendants, `cgroup` limits
-//! them, and `output` stores what they print. `work_dir` keeps the files and cleans up after a killed agent.
-//! `meter` reads what the processes use.
+//! `config` says what may run. `link` connects to a `supervisor` by the `protocol`, and `table` follows its
+//! processes. `tree` finds their descendants, `cgroup` limits them, and `meter` reads what they use.
+//! `work_dir` has the files, `adoption` takes over from an earlier agent, and `retention` removes ended work.
 
+mod adoption;
 mod cgroup;
 mod config;
+mod link;
 mod meter;
-mod output;
-mod process;
+mod protocol;
+mod retention;
+mod supervisor;
+mod table;
 mod tree;
 mod work_dir;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io;
 use std::path::PathBuf;
-use std::process::Command;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use tokio::sync::mpsc;
+use tracing::{info, warn};
 use uuid::Uuid;
 
+pub(super) use self::adoption::Adopted;
 pub use self::config::{LaunchConfig, LaunchSetupError, Launcher};
+use self::link::Link;
+pub(crate) use self::link::{Supervision, prepare_cgroups, spawn_supervisor};
 pub(super) use self::meter::Meters;
-use self::process::{Plan, Process};
-use self::work_dir::WorkDir;
+use self::protocol::{Plan, Request, boot_clock};
+pub(crate) use self::supervisor::Supervisor;
+use self::table::{Progress, Table};
+use self::work_dir::{AllocationDir, Sessions, WorkDir};
 use super::hooks::{HookFailure, Hooks};
 use super::message::Message;
 use super::work::{StopReason, Work};
-use crate::api::ids::Name;
+use crate::api::ids::{Name, TaskManagerSession};
 use crate::api::launch::Launch;
+use crate::api::task_managers::RegisterTaskManager;
 
-/// Checked launchers with a clean work directory.
-pub(super) struct Prepared {
-    config: Arc<LaunchConfig>,
-    programs: BTreeMap<Name, PathBuf>,
-    work_dir: Arc<WorkDir>,
-    cgroups: Option<&'static cgroup::Parent>,
+/// The variable that names a directory which is removed when the process has ended.
+const SCRATCH: &str = "SLOTKEEPER_SCRATCH_DIR";
+
+/// Valid launchers, each with the absolute path of its program.
+pub(crate) struct Launchers(BTreeMap<Name, (Launcher, PathBuf)>);
+
+impl Launchers {
+    pub(crate) fn check(launchers: &BTreeMap<Name, Launcher>) -> Result<Self, LaunchSetupError> {
+        let checked = launchers.iter().map(|(name, launcher)| {
+            let invalid = |problem| LaunchSetupError::Launcher { name: name.clone(), problem };
+            Ok((name.clone(), (launcher.clone(), launcher.check().map_err(invalid)?)))
+        });
+        checked.collect::<Result<_, _>>().map(Self)
+    }
 }
 
-impl Prepared {
-    /// Checks the launchers and kills what an earlier agent left running. Blocks.
-    pub(super) fn new(config: LaunchConfig) -> Result<Self, LaunchSetupError> {
-        let mut programs = BTreeMap::new();
-        for (name, launcher) in &config.launchers {
-            let invalid = |problem| LaunchSetupError::Launcher { name: name.clone(), problem };
-            programs.insert(name.clone(), launcher.check().map_err(invalid)?);
-        }
-        let work_dir = WorkDir::open(&config.work_dir, config.ended_kept)
-            .map_err(|error| LaunchSetupError::WorkDir { path: config.work_dir.clone(), error })?;
-        let cgroups =
-            (config.isolate && !programs.is_empty()).then(cgroup::Parent::of_this_process).flatten();
-        Ok(Self { config: Arc::new(config), programs, work_dir: Arc::new(work_dir), cgroups })
-    }
+/// Runs work that names a launcher, and passes all other work to the operator's hooks.
+pub(super) struct Launches {
+    config: LaunchConfig,
+    launchers: Mutex<Launchers>,
+    task_manager_id: String,
+    session_id: TaskManagerSession,
+    hooks: Arc<dyn Hooks>,
+    work_dir: WorkDir,
+    table: Table,
+    /// Held while a new supervisor starts.
+    starting_supervisor: tokio::sync::Mutex<()>,
+    /// Work that has ended here, and whose files stay until the cluster has ended it too.
+    unsettled: Mutex<BTreeSet<Uuid>>,
+    retention: std::sync::mpsc::Sender<AllocationDir>,
+    pub(super) enforces_limits: bool,
+    _lock: File,
+}
 
-    pub(super) fn names(&self) -> impl Iterator<Item = &Name> {
-        self.programs.keys()
-    }
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
-    fn plan(&self, work: &Work, launch: &Launch, task_manager_id: &str) -> Result<Plan, String> {
-        let name = &launch.launcher;
-        let (Some(launcher), Some(program)) = (self.config.launchers.get(name), self.programs.get(name))
-        else {
-            return Err(format!("this TaskManager has no launcher `{name}`"));
+impl Launches {
+    /// Checks the launchers, starts a supervisor, and takes over from earlier agents. Blocks.
+    pub(super) fn open(
+        config: LaunchConfig,
+        registration: &RegisterTaskManager,
+        hooks: Arc<dyn Hooks>,
+        messages: mpsc::Sender<Message>,
+    ) -> Result<(Self, Adopted), LaunchSetupError> {
+        let launchers = Launchers::check(&config.launchers)?;
+        let unusable = |error| LaunchSetupError::WorkDir { path: config.work_dir.clone(), error };
+        let work_dir = WorkDir::create(&config.work_dir).map_err(unusable)?;
+        let lock = work_dir.lock().map_err(unusable)?;
+        let table = Table::new(work_dir.clone(), messages);
+        let mut launches = Self {
+            launchers: Mutex::new(launchers),
+            task_manager_id: registration.task_manager_id.to_string(),
+            session_id: registration.session_id.clone(),
+            hooks,
+            work_dir,
+            table,
+            starting_supervisor: tokio::sync::Mutex::default(),
+            unsettled: Mutex::default(),
+            retention: retention::start(&config).map_err(unusable)?,
+            enforces_limits: false,
+            _lock: lock,
+            config: config.clone(),
         };
+        let adopted = launches.adopt().map_err(unusable)?;
+        let own = Link::start(&config.supervision, &launches.work_dir, config.isolate);
+        let own = own.map_err(LaunchSetupError::Supervisor)?;
+        launches.enforces_limits = config.isolate && own.hello.no_limits.is_none();
+        match own.hello.no_limits.clone() {
+            Some(cause) if config.requires_isolation => return Err(LaunchSetupError::Isolation(cause)),
+            _ if config.launchers.is_empty() || !config.isolate => {}
+            Some(cause) => warn!(
+                cause,
+                "cgroups are not available: launched processes run without CPU and memory limits"
+            ),
+            None => info!("cgroups limit launched processes"),
+        }
+        launches.table.use_own(own).map_err(LaunchSetupError::Supervisor)?;
+        Ok((launches, adopted))
+    }
+
+    fn adopt(&self) -> io::Result<Adopted> {
+        let (mut adopted, ended) = Adopted::find(&self.work_dir, &self.table)?;
+        locked(&self.unsettled).extend(adopted.ended());
+        ended.into_iter().for_each(|dir| drop(self.retention.send(dir)));
+        // The agent must start on a full disk, because only it frees the space.
+        if let Err(error) = adopted.continue_sessions(&self.work_dir, &self.task_manager_id, &self.session_id)
+        {
+            warn!(%error, "the session cannot be stored, so the next agent will not adopt this one's work");
+        }
+        Ok(adopted)
+    }
+
+    pub(super) fn names(&self) -> Vec<Name> {
+        locked(&self.launchers).0.keys().cloned().collect()
+    }
+
+    /// Later starts use these launchers. Processes that run keep the settings of their start.
+    pub(super) fn replace_launchers(&self, launchers: Launchers) {
+        *locked(&self.launchers) = launchers;
+    }
+
+    pub(super) fn meters(&self) -> Arc<Meters> {
+        Arc::clone(&self.table.meters)
+    }
+
+    /// Tells the supervisors the end of the lease. `remaining` reads the agent's clock.
+    pub(super) fn renew_lease(&self, remaining: impl FnOnce() -> Duration) {
+        // In this order a pause between the two readings shortens the lease.
+        let now = boot_clock();
+        self.table.set_lease(now + remaining());
+    }
+
+    /// Kills the processes whose `keep_for` is at most `overdue`, also within their grace.
+    pub(super) fn kill_overdue(&self, overdue: Duration) {
+        self.table.kill_overdue(overdue);
+    }
+
+    /// The cluster has registered this session, so the next agent needs no earlier one. Blocks.
+    pub(super) fn forget_earlier_sessions(&self) -> io::Result<()> {
+        let (task_manager_id, session_ids) = (self.task_manager_id.clone(), vec![self.session_id.clone()]);
+        self.work_dir.store_sessions(&Sessions { task_manager_id, session_ids })
+    }
+
+    /// Passes the files of ended work to the retention, unless its allocation `is_held`.
+    pub(super) fn settle(&self, is_held: impl Fn(Uuid) -> bool) {
+        for id in locked(&self.unsettled).extract_if(.., |id| !is_held(*id)) {
+            // The thread ends only with this sender.
+            let _ = self.retention.send(self.work_dir.of(id));
+        }
+    }
+
+    fn plan(&self, work: &Work, launch: &Launch) -> Result<Plan, String> {
+        let (name, launchers) = (&launch.launcher, locked(&self.launchers));
+        let (launcher, program) =
+            launchers.0.get(name).ok_or_else(|| format!("this TaskManager has no launcher `{name}`"))?;
         let dir = self.work_dir.of(work.allocation_id);
-        let variables = work.variables(task_manager_id, "granted");
-        for variable in launch.env.keys().map(String::as_str) {
-            if variable == tree::MARKER || variables.iter().any(|(own, _)| *own == variable) {
+        let text = |path: PathBuf| {
+            path.into_os_string()
+                .into_string()
+                .map_err(|_| "the work directory's path is not UTF-8".to_owned())
+        };
+        let mut own = work.variables(&self.task_manager_id, "granted");
+        own.extend([(SCRATCH, text(dir.scratch())?), (tree::MARKER, text(dir.0)?)]);
+        for variable in launch.env.keys() {
+            if own.iter().any(|(own, _)| own == variable) {
                 return Err(format!("the variable `{variable}` is set by the agent"));
             }
             if !launcher.allows(variable) {
@@ -76,98 +199,82 @@ impl Prepared {
                 ));
             }
         }
-        let mut command = Command::new(program);
-        command.args(launcher.command.iter().skip(1)).args(&launch.args);
-        command.env_clear().env("PATH", launcher.path()).envs(&launcher.env).envs(&launch.env);
-        command.envs(variables).env(tree::MARKER, &dir);
+        let mut env = BTreeMap::from([("PATH".to_owned(), launcher.path())]);
+        env.extend(launcher.env.clone().into_iter().chain(launch.env.clone()));
+        env.extend(own.into_iter().map(|(name, value)| (name.to_owned(), value)));
         Ok(Plan {
-            command,
-            dir,
+            id: work.allocation_id,
+            allocation: serde_json::Value::clone(&work.document),
+            program: program.clone(),
+            args: launcher.command.iter().skip(1).chain(&launch.args).cloned().collect(),
+            env,
             profile: work.profile.clone(),
             stop_grace: launcher.stop_grace,
-            config: Arc::clone(&self.config),
-            work_dir: Arc::clone(&self.work_dir),
-            cgroup: self.cgroups.map(cgroup::Parent::child),
+            keep_for: work.keep_for(),
+            output_file_bytes: self.config.output_file_bytes,
+            output_files_kept: self.config.output_files_kept,
         })
     }
-}
 
-/// Runs work that names a launcher, and passes all other work to the operator's hooks.
-pub(super) struct Launches {
-    prepared: Prepared,
-    task_manager_id: String,
-    hooks: Arc<dyn Hooks>,
-    messages: mpsc::Sender<Message>,
-    processes: Mutex<BTreeMap<Uuid, Process>>,
-    pub(super) meters: Arc<Meters>,
-}
-
-impl Launches {
-    pub(super) fn new(
-        prepared: Prepared,
-        task_manager_id: String,
-        hooks: Arc<dyn Hooks>,
-        messages: mpsc::Sender<Message>,
-    ) -> Self {
-        Self {
-            prepared,
-            task_manager_id,
-            hooks,
-            messages,
-            processes: Mutex::default(),
-            meters: Arc::default(),
+    /// Replaces a supervisor that has died, or has ended with the work directory.
+    async fn ensure_supervisor(&self) -> io::Result<()> {
+        let _one_at_a_time = self.starting_supervisor.lock().await;
+        if self.table.has_own() {
+            return Ok(());
         }
-    }
-
-    /// Kills every process at once, also those that are within their grace.
-    pub(super) fn kill_all(&self) {
-        self.processes().values().for_each(Process::kill);
-    }
-
-    fn processes(&self) -> MutexGuard<'_, BTreeMap<Uuid, Process>> {
-        self.processes.lock().unwrap_or_else(PoisonError::into_inner)
+        let (config, path) = (self.config.clone(), self.work_dir.0.clone());
+        let start = move || Link::start(&config.supervision, &WorkDir::create(&path)?, config.isolate);
+        let own = tokio::task::spawn_blocking(start).await??;
+        if let Some(cause) = own.hello.no_limits.clone().filter(|_| self.enforces_limits) {
+            return Err(io::Error::other(LaunchSetupError::Isolation(cause)));
+        }
+        self.table.use_own(own)
     }
 }
 
 impl Drop for Launches {
     fn drop(&mut self) {
-        self.kill_all();
+        self.table.close();
     }
 }
+
+const AGENT_ENDED: &str = "the agent has ended";
 
 #[async_trait]
 impl Hooks for Launches {
     async fn start(&self, work: &Work) -> Result<(), HookFailure> {
         let Some(launch) = work.launch() else { return self.hooks.start(work).await };
-        let plan = self.prepared.plan(work, &launch, &self.task_manager_id).map_err(HookFailure)?;
-        let (id, messages) = (work.allocation_id, self.messages.clone());
-        let cgroup = plan.cgroup.clone();
-        let process = Process::start(plan, move |exit| {
-            // A closed channel means that the agent has ended.
-            let _ = messages.blocking_send(Message::Exited { id, exit });
-        });
-        let process = process.map_err(|error| HookFailure(format!("no thread for the process: {error}")))?;
-        self.processes().insert(id, process.clone());
-        if let Some(cgroup) = cgroup {
-            self.meters.start(id, cgroup);
+        let plan = self.plan(work, &launch).map_err(HookFailure)?;
+        self.ensure_supervisor()
+            .await
+            .map_err(|error| HookFailure(LaunchSetupError::Supervisor(error).to_string()))?;
+        let mut progress =
+            self.table.start(plan).ok_or_else(|| HookFailure("the supervisor has ended".to_owned()))?;
+        match progress.wait_for(|progress| !matches!(progress, Progress::Starting)).await.as_deref() {
+            Ok(Progress::NotStarted(problem)) => Err(HookFailure(problem.clone())),
+            Ok(_) => Ok(()),
+            Err(_) => Err(HookFailure(AGENT_ENDED.to_owned())),
         }
-        process.started().await.map_err(HookFailure)
     }
 
     async fn stop(&self, work: &Work, reason: StopReason) -> Result<(), HookFailure> {
-        if work.launch().is_none() {
+        if !work.is_launched() {
             return self.hooks.stop(work, reason).await;
         }
-        let Some(process) = self.processes().get(&work.allocation_id).cloned() else { return Ok(()) };
+        let id = work.allocation_id;
         // After the lease the cluster may start the same work elsewhere, so there is no time for a grace.
-        if reason == StopReason::LeaseExpired {
-            process.kill();
-        } else {
-            process.terminate();
+        let request =
+            if reason == StopReason::LeaseExpired { Request::Kill(id) } else { Request::Terminate(id) };
+        let Some(mut progress) = self.table.stop(id, request) else { return Ok(()) };
+        let is_over = |progress: &Progress| !matches!(progress, Progress::Starting | Progress::Running);
+        let last = progress.wait_for(is_over).await.map(|progress| progress.clone());
+        match last.map_err(|_| HookFailure(AGENT_ENDED.to_owned()))? {
+            Progress::Stuck(problem) => Err(HookFailure(problem)),
+            _ => {
+                self.table.remove(id);
+                locked(&self.unsettled).insert(id);
+                Ok(())
+            }
         }
-        process.ended().await.map_err(HookFailure)?;
-        self.processes().remove(&work.allocation_id);
-        self.meters.stop(work.allocation_id);
-        Ok(())
     }
 }

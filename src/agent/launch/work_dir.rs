@@ -1,138 +1,248 @@
-//! The work directory of an agent, with one directory per launched allocation.
+//! The files in an agent's work directory.
 //!
 //! ```text
 //! agent.lock
-//! ALLOCATION/running      how to find the processes; renamed to `ended` when they are gone
+//! agent.json              the sessions under which agents have used this directory
+//! supervisors/NAME        the socket of each supervisor
+//! ALLOCATION/open         the allocation; renamed to `ended` once the cluster has ended it
+//! ALLOCATION/running      how to find its processes, while there are any
+//! ALLOCATION/exit         how they ended
 //! ALLOCATION/stdout.log   and stderr.log, rotated to .1, .2, ...
 //! ALLOCATION/work/        the working directory
+//! ALLOCATION/scratch/     removed when the processes have ended
 //! ```
+//!
+//! Each record is JSON with a `version`.
 
 use std::fs::{self, DirBuilder, File, TryLockError};
-use std::io;
+use std::io::{self, Write as _};
+use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 use std::time::{Duration, Instant, SystemTime};
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tracing::warn;
 use uuid::Uuid;
 
 use super::cgroup::Cgroup;
+use super::protocol::{End, VERSION};
 use super::tree::{Identity, Pauses, Tree};
+use crate::api::ids::TaskManagerSession;
+use crate::files::remove_tree;
 
+const OPEN: &str = "open";
 const RUNNING: &str = "running";
+const EXIT: &str = "exit";
 const ENDED: &str = "ended";
+const SESSIONS: &str = "agent.json";
 /// How long an agent that was just killed may take to release the lock.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
+/// The longest path of a Unix socket on any system.
+const SOCKET_PATH_BYTES_MAX: usize = 100;
 
-/// What a restarted agent needs to find the processes of an allocation.
+#[derive(Serialize, Deserialize)]
+struct Versioned<T> {
+    /// Missing in the records of release 0.2.
+    #[serde(default)]
+    version: u32,
+    #[serde(flatten)]
+    record: T,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Opened {
+    allocation: serde_json::Value,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Exited {
+    end: End,
+}
+
+/// What it takes to find the processes of an allocation without their supervisor.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Record {
+pub(super) struct Processes {
     pub(super) cgroup: Option<Cgroup>,
     pub(super) leader: Option<Identity>,
+    pub(super) boot_id: Option<String>,
 }
 
-/// A work directory that this agent has locked.
-pub(super) struct WorkDir {
-    path: PathBuf,
-    ended_kept: usize,
-    removing: Mutex<()>,
-    _lock: File,
+/// The sessions that the cluster may have registered for this directory, oldest first.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Sessions {
+    pub(super) task_manager_id: String,
+    pub(super) session_ids: Vec<TaskManagerSession>,
 }
+
+/// Differs after each start of the machine.
+pub(super) fn boot_id() -> Option<String> {
+    fs::read_to_string("/proc/sys/kernel/random/boot_id").ok().map(|id| id.trim().to_owned())
+}
+
+fn write(path: &Path, record: &impl Serialize) -> io::Result<File> {
+    let draft = path.with_extension("new");
+    let mut file = File::create(&draft)?;
+    file.write_all(&serde_json::to_vec(&Versioned { version: VERSION, record })?)?;
+    fs::rename(draft, path).map(|()| file)
+}
+
+/// `None` if the record is missing, or was cut short by a power failure.
+///
+/// # Errors
+/// A later release has written it.
+fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
+    let bytes = fs::read(path).unwrap_or_default();
+    let Ok(Versioned::<serde_json::Value> { version, record }) = serde_json::from_slice(&bytes) else {
+        return Ok(None);
+    };
+    if version > VERSION {
+        let path = path.display();
+        return Err(io::Error::other(format!(
+            "`{path}` has version {version}, and this release reads {VERSION}"
+        )));
+    }
+    Ok(serde_json::from_value(record).ok())
+}
+
+/// A work directory, by its canonical path.
+#[derive(Debug, Clone)]
+pub(super) struct WorkDir(pub(super) PathBuf);
 
 impl WorkDir {
-    /// Locks the directory, and kills the processes that an earlier agent left in it.
-    pub(super) fn open(path: &Path, ended_kept: usize) -> io::Result<Self> {
+    pub(super) fn create(path: &Path) -> io::Result<Self> {
         DirBuilder::new().recursive(true).mode(0o750).create(path)?;
-        let path = path.canonicalize()?;
-        let lock = lock(&path.join("agent.lock"))?;
-        let work_dir = Self { path, ended_kept, removing: Mutex::new(()), _lock: lock };
-        for dir in work_dir.allocations() {
-            work_dir.clean_up(&dir)?;
-        }
-        work_dir.remove_old();
+        let work_dir = Self(path.canonicalize()?);
+        DirBuilder::new().recursive(true).mode(0o700).create(work_dir.sockets())?;
         Ok(work_dir)
     }
 
-    fn clean_up(&self, dir: &Path) -> io::Result<()> {
-        let Ok(text) = fs::read(dir.join(RUNNING)) else { return Ok(()) };
-        // Without a readable record the marker variable still finds the processes.
-        let record: Record = serde_json::from_slice(&text).unwrap_or_default();
-        let mut tree = Tree::left_behind(record.leader, dir, record.cgroup.clone());
-        let processes = tree.members().len();
-        if processes > 0 {
-            warn!(processes, dir = %dir.display(), "killing processes that an earlier agent left running");
-        }
-        tree.kill().map_err(|left| {
-            io::Error::other(format!("{left} processes of `{}` survive SIGKILL", dir.display()))
-        })?;
-        record.cgroup.iter().for_each(|cgroup| drop(cgroup.remove()));
-        self.mark_ended(dir);
-        Ok(())
-    }
-
-    /// The directory of an allocation.
-    pub(super) fn of(&self, allocation_id: Uuid) -> PathBuf {
-        self.path.join(allocation_id.to_string())
-    }
-
-    /// Creates the directory of an allocation, and returns the working directory in it.
-    pub(super) fn create(&self, dir: &Path, record: &Record) -> io::Result<PathBuf> {
-        if dir.join(ENDED).exists() {
-            fs::remove_dir_all(dir)?;
-        }
-        let cwd = dir.join("work");
-        fs::create_dir_all(&cwd)?;
-        self.mark_running(dir, record)?;
-        Ok(cwd)
-    }
-
-    pub(super) fn mark_running(&self, dir: &Path, record: &Record) -> io::Result<()> {
-        let draft = dir.join("running.new");
-        fs::write(&draft, serde_json::to_vec(record)?)?;
-        fs::rename(draft, dir.join(RUNNING))
-    }
-
-    pub(super) fn mark_ended(&self, dir: &Path) {
-        let ended = dir.join(ENDED);
-        // After a failure the next agent looks for the processes again, which does no harm.
-        let _ = fs::rename(dir.join(RUNNING), &ended)
-            .and_then(|()| File::options().write(true).open(&ended)?.set_modified(SystemTime::now()));
-    }
-
-    /// Removes the directories of ended allocations, except for the newest.
-    pub(super) fn remove_old(&self) {
-        let _one_at_a_time = self.removing.lock();
-        let ended_at = |dir: PathBuf| Some((dir.join(ENDED).metadata().ok()?.modified().ok()?, dir));
-        let mut ended: Vec<_> = self.allocations().filter_map(ended_at).collect();
-        ended.sort();
-        for (_, dir) in ended.iter().rev().skip(self.ended_kept) {
-            if let Err(error) = fs::remove_dir_all(dir) {
-                warn!(dir = %dir.display(), %error, "the directory of an ended allocation cannot be removed");
+    /// Keeps other agents out until the file is closed.
+    pub(super) fn lock(&self) -> io::Result<File> {
+        let file = File::create(self.0.join("agent.lock"))?;
+        let (began, mut pauses) = (Instant::now(), Pauses::default());
+        loop {
+            match file.try_lock() {
+                Ok(()) => return Ok(file),
+                Err(TryLockError::Error(error)) => return Err(error),
+                Err(TryLockError::WouldBlock) if began.elapsed() >= LOCK_TIMEOUT => {
+                    return Err(io::Error::other("another agent uses it"));
+                }
+                Err(TryLockError::WouldBlock) => std::thread::sleep(pauses.advance()),
             }
         }
     }
 
-    fn allocations(&self) -> impl Iterator<Item = PathBuf> + use<> {
-        let entries = fs::read_dir(&self.path).into_iter().flatten().flatten();
-        entries
-            .filter(|entry| entry.file_name().to_str().is_some_and(|name| Uuid::try_parse(name).is_ok()))
-            .map(|entry| entry.path())
+    pub(super) fn sessions(&self) -> io::Result<Sessions> {
+        Ok(read(&self.0.join(SESSIONS))?.unwrap_or_default())
+    }
+
+    /// Durable, because an agent without its sessions must wait for `keep_for` after a power failure.
+    pub(super) fn store_sessions(&self, sessions: &Sessions) -> io::Result<()> {
+        write(&self.0.join(SESSIONS), sessions)?.sync_all()?;
+        File::open(&self.0)?.sync_all()
+    }
+
+    pub(super) fn sockets(&self) -> PathBuf {
+        self.0.join("supervisors")
+    }
+
+    /// Calls `open` with a path of the socket `name` that is short enough for the system.
+    pub(super) fn with_socket<T>(
+        &self,
+        name: &Path,
+        open: impl FnOnce(PathBuf) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let path = self.sockets().join(name);
+        if path.as_os_str().len() <= SOCKET_PATH_BYTES_MAX {
+            return open(path);
+        }
+        let dir = File::open(self.sockets())?;
+        open(Path::new("/proc/self/fd").join(dir.as_raw_fd().to_string()).join(name))
+    }
+
+    pub(super) fn of(&self, id: Uuid) -> AllocationDir {
+        AllocationDir(self.0.join(id.to_string()))
+    }
+
+    pub(super) fn allocations(&self) -> impl Iterator<Item = Uuid> + use<> {
+        let entries = fs::read_dir(&self.0).into_iter().flatten().flatten();
+        entries.filter_map(|entry| Uuid::try_parse(entry.file_name().to_str()?).ok())
     }
 }
 
-fn lock(path: &Path) -> io::Result<File> {
-    let file = File::create(path)?;
-    let (began, mut pauses) = (Instant::now(), Pauses::default());
-    loop {
-        match file.try_lock() {
-            Ok(()) => return Ok(file),
-            Err(TryLockError::Error(error)) => return Err(error),
-            Err(TryLockError::WouldBlock) if began.elapsed() >= LOCK_TIMEOUT => {
-                return Err(io::Error::other("another agent uses it"));
-            }
-            Err(TryLockError::WouldBlock) => std::thread::sleep(pauses.advance()),
-        }
+/// The directory of one allocation.
+#[derive(Debug, Clone)]
+pub(super) struct AllocationDir(pub(super) PathBuf);
+
+impl AllocationDir {
+    pub(super) fn work(&self) -> PathBuf {
+        self.0.join("work")
     }
+
+    pub(super) fn scratch(&self) -> PathBuf {
+        self.0.join("scratch")
+    }
+
+    pub(super) fn create(&self, allocation: serde_json::Value) -> io::Result<()> {
+        // A restored cluster can grant an allocation that has ended here.
+        remove_tree(&self.0)?;
+        fs::create_dir_all(self.work())?;
+        fs::create_dir(self.scratch())?;
+        write(&self.0.join(OPEN), &Opened { allocation }).map(drop)
+    }
+
+    pub(super) fn mark_running(&self, processes: &Processes) -> io::Result<()> {
+        write(&self.0.join(RUNNING), processes).map(drop)
+    }
+
+    pub(super) fn mark_exited(&self, end: End) -> io::Result<()> {
+        write(&self.0.join(EXIT), &Exited { end })?;
+        remove_if_present(&self.0.join(RUNNING))
+    }
+
+    /// How the processes ended, if that was recorded.
+    pub(super) fn end(&self) -> io::Result<Option<End>> {
+        Ok(read::<Exited>(&self.0.join(EXIT))?.map(|exited| exited.end))
+    }
+
+    /// After a failure the next agent does it again.
+    pub(super) fn mark_ended(&self) {
+        let ended = self.0.join(ENDED);
+        let _ = fs::rename(self.0.join(OPEN), &ended);
+        let file = File::options().create(true).append(true).open(ended);
+        let _ = file.and_then(|file| file.set_modified(SystemTime::now()));
+    }
+
+    pub(super) fn ended_at(&self) -> Option<SystemTime> {
+        self.0.join(ENDED).metadata().ok()?.modified().ok()
+    }
+
+    /// Kills the processes that a dead supervisor has left, and returns how many there were.
+    ///
+    /// # Errors
+    /// Some survive, or a later release has written the record.
+    pub(super) fn kill_abandoned(&self) -> io::Result<usize> {
+        let path = self.0.join(RUNNING);
+        if !path.exists() {
+            return Ok(0);
+        }
+        // Without a usable record the marker variable still finds the processes.
+        let is_of_this_boot = |record: &Processes| record.boot_id.is_none() || record.boot_id == boot_id();
+        let record = read(&path)?.filter(is_of_this_boot).unwrap_or_default();
+        let mut tree = Tree::left_behind(record.leader, &self.0, record.cgroup.clone());
+        let count = tree.members().len();
+        tree.kill().map_err(|left| {
+            io::Error::other(format!("{left} processes of `{}` survive SIGKILL", self.0.display()))
+        })?;
+        // Neither an empty cgroup nor the record does harm if it stays.
+        let _ = record.cgroup.iter().try_for_each(Cgroup::remove);
+        let _ = fs::remove_file(path);
+        Ok(count)
+    }
+}
+
+fn remove_if_present(path: &Path) -> io::Result<()> {
+    fs::remove_file(path)
+        .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }

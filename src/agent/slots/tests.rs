@@ -1,6 +1,7 @@
 //! Unit tests of the slot state machine.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use uuid::Uuid;
 
@@ -103,7 +104,7 @@ fn a_start_under_way_is_broken_off_and_its_late_end_is_ignored() {
     assert_eq!(slots.start_finished(id(1), Ok(())), []);
     assert!(slots.report().is_empty());
     slots.stop_finished(id(1), Ok(()));
-    assert!(slots.is_clean());
+    assert!(slots.unfinished() == 0);
 }
 
 #[test]
@@ -151,8 +152,8 @@ fn running_work_is_confirmed_once_and_again_only_after_a_new_registration() {
 fn past_the_deadline_everything_stops_and_nothing_starts_until_the_lease_holds_again() {
     let mut slots = running(vec![work(1, 0), work(2, 1)]);
     let reason = StopReason::LeaseExpired;
-    assert_eq!(slots.fence(), [stop(1, 0, reason), stop(2, 1, reason)]);
-    assert_eq!(slots.fence(), [], "once is enough");
+    assert_eq!(slots.fence(Duration::ZERO), [stop(1, 0, reason), stop(2, 1, reason)]);
+    assert_eq!(slots.fence(Duration::ZERO), [], "once is enough");
     slots.stop_finished(id(1), Ok(()));
     slots.stop_finished(id(2), Ok(()));
     let told = slots.told(registration(1, 11), vec![work(1, 0), work(2, 1), work(3, 2)]);
@@ -166,7 +167,7 @@ fn past_the_deadline_everything_stops_and_nothing_starts_until_the_lease_holds_a
 fn a_confirmed_allocation_that_was_stopped_at_the_deadline_is_reported_as_failed() {
     let mut slots = running(vec![work(1, 0)]);
     slots.reported(1, slots.report());
-    slots.fence();
+    slots.fence(Duration::ZERO);
     assert!(slots.report().is_empty(), "it may still run");
     slots.stop_finished(id(1), Ok(()));
     assert!(slots.report().failed.contains_key(&id(1)));
@@ -180,7 +181,7 @@ fn a_slot_whose_stop_failed_takes_nothing_new_until_it_is_clean() {
     let effects = slots.stop_finished(id(1), Err("exit status 1".to_owned()));
     assert_eq!(effects, [Effect::StopAgain(Arc::new(work(1, 0)), StopReason::Withdrawn)]);
     assert!(slots.report().failed[&id(2)].reason.contains("slot 0 is not clean"));
-    assert!(!slots.is_clean());
+    assert!(slots.unfinished() > 0);
     slots.told(registration(1, 12), vec![work(3, 0)]);
     assert!(slots.report().failed.contains_key(&id(3)));
     assert_eq!(slots.stop_finished(id(1), Ok(())), []);
@@ -210,7 +211,7 @@ fn a_leaving_task_manager_stops_everything_and_starts_nothing() {
     slots.stop_finished(id(1), Err("exit status 1".to_owned()));
     assert!(!slots.report().failed.contains_key(&id(1)), "it may still run");
     slots.stop_finished(id(1), Ok(()));
-    assert!(slots.is_clean());
+    assert!(slots.unfinished() == 0);
     let causes = slots.report().failed.into_values().map(|given_up| given_up.cause);
     assert_eq!(causes.collect::<Vec<_>>(), [FailureCause::Leaving; 2]);
 }
@@ -289,7 +290,7 @@ fn an_exit_is_held_until_its_report_is_taken_and_never_restarted() {
 #[test]
 fn an_exit_that_the_agent_caused_keeps_the_reason_of_the_stop() {
     let mut slots = running(vec![work(1, 0)]);
-    slots.fence();
+    slots.fence(Duration::ZERO);
     assert_eq!(slots.exited(id(1), Exit::default()), []);
     slots.stop_finished(id(1), Ok(()));
     assert!(slots.report().exited.is_empty() && slots.report().failed.contains_key(&id(1)));

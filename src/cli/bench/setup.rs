@@ -11,7 +11,7 @@ use super::leader::LeaderView;
 use super::options::{BenchOptions, Workload};
 use super::workload::{job_id, jobs};
 use crate::api::ProblemCode;
-use crate::api::allocations::AllocationRequest;
+use crate::api::allocations::SlotRequest;
 use crate::api::jobs::PutJob;
 use crate::cli::context::client_of;
 use crate::cli::exit::Exit;
@@ -103,9 +103,8 @@ pub(super) async fn fill(
     stream::iter(0..fill_chunks(options))
         .map(|chunk| {
             let slots = fill_slots(chunk, options);
-            let (job, request) =
-                (fill_job(run, chunk, options), AllocationRequest { slots, ..AllocationRequest::default() });
-            async move { client.allocate(&job, &request).await.map(drop) }
+            let (job, request) = (fill_job(run, chunk, options), SlotRequest::new(slots));
+            async move { client.request_slots(&job, &request).await.map(drop) }
         })
         .buffer_unordered(FILL_AT_ONCE)
         .try_collect::<()>()
@@ -127,7 +126,8 @@ fn fill_slots(chunk: u32, options: &BenchOptions) -> u32 {
     fill_chunk(options).min(options.fill - chunk * fill_chunk(options))
 }
 
-/// The same, and the cluster remembers no answer: the client of this crate always sends keys, so this does not use it.
+/// The same, and the cluster remembers no answer: the client of this crate always sends keys, so this does
+/// not use it.
 async fn fill_without_keys(run: &str, leader: &LeaderView, options: &BenchOptions) -> Result<(), Failure> {
     stream::iter(0..FILL_AT_ONCE)
         .map(|lane| {

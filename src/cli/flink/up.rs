@@ -120,6 +120,7 @@ fn jobmanagers(up: &Up, version: &str, cluster_id: &str) -> RequirementSpec {
         exclusive: false,
         max_duration: None,
         devices: Default::default(),
+        on_disconnect: None,
     }
 }
 

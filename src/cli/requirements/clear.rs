@@ -2,7 +2,7 @@
 
 use super::show;
 use crate::api::ids::{JobMasterId, RequirementVersion};
-use crate::api::requirements::PutRequirements;
+use crate::api::requirements::Declaration;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 
@@ -20,12 +20,12 @@ pub(in crate::cli) struct Clear {
 pub(super) async fn run(clear: &Clear, context: &Context) -> Result<(), Failure> {
     context.confirm(&format!("Clear the declaration of job `{}` and release its slots?", clear.job))?;
     let stands = context.client.requirements(&clear.job).await?;
-    let request = PutRequirements {
+    let request = Declaration {
         version: RequirementVersion(stands.version.0 + 1),
         requirements: Vec::new(),
         job_master_id: clear.job_master_id.clone(),
     };
-    let declared = context.client.put_requirements(&clear.job, &request).await;
+    let declared = context.client.declare(&clear.job, &request).await;
     let declared = declared.map_err(Failure::of_what_stands)?;
     show(context, &declared);
     Ok(())

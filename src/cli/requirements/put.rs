@@ -20,7 +20,7 @@ use crate::cli::values::document::{self, Printed, PutBack};
 use crate::cli::values::source::Source;
 
 /// What says how the only line is; a file says it for each of its own.
-const ONE_LINE: [&str; 15] = [
+const ONE_LINE: [&str; 16] = [
     "devices",
     "desired",
     "min",
@@ -36,6 +36,7 @@ const ONE_LINE: [&str; 15] = [
     "args",
     "exclusive",
     "max_duration",
+    "keep_for",
 ];
 
 /// Declares all that a job wants; replaces what it declared before
@@ -139,7 +140,8 @@ pub(super) async fn run(put: &Put, context: &Context) -> Result<(), Failure> {
     let failed =
         |error| source.failure(error, if is_given { Failure::from } else { Failure::of_what_stands });
     let declared = context.client.declare(&put.job, &request).await.map_err(failed)?;
-    // That answer is of the moment of declaring; a person wants to see what has come of it. It is declared either way.
+    // That answer is of the moment of declaring; a person wants to see what has come of it. It is declared
+    // either way.
     let stands = context.client.requirements(&put.job).await.unwrap_or(declared);
     show(context, &stands);
     Ok(())
@@ -187,6 +189,7 @@ fn single_line(put: &Put) -> Result<RequirementSpec, Failure> {
         launch: put.process.launch()?,
         exclusive: put.process.exclusive,
         max_duration: put.process.max_duration,
+        on_disconnect: put.process.on_disconnect(),
         devices: put.process.devices()?,
     })
 }

@@ -68,6 +68,10 @@ fn details(item: &TaskManager) -> Details {
         .with("default slot", amounts(&item.slot_profile))
         .with_some("labels", (!labels.is_empty()).then(|| labels.join(",")))
         .with_some("launchers", (!item.launchers.is_empty()).then(|| launchers(item)))
+        .with_some(
+            "limits",
+            item.enforces_limits.map(|enforces| if enforces { "enforced" } else { "not enforced" }),
+        )
         .with("epoch", item.epoch)
         .with("generation", item.generation)
         .with("session", &item.session_id)

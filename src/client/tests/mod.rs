@@ -138,7 +138,7 @@ async fn what_may_be_done_twice_does_without_a_key_where_no_more_can_be_remember
 
     let server = ScriptedServer::start(in_turn(vec![full()])).await;
     let client = client(&[&server]).with_limits(Duration::from_millis(200), Duration::from_millis(200));
-    client.allocate("j", &AllocationRequest::default()).await.unwrap_err();
+    client.request_slots("j", &AllocationRequest::default().into()).await.unwrap_err();
     assert!(server.asked().iter().all(|asked| asked.key.is_some()), "an allocation must not be made twice");
 }
 

@@ -10,10 +10,10 @@ use std::time::Duration;
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::{Instant, timeout};
 
-use super::name_cache::NameCache;
 use super::tls::warn_rarely;
 use super::transport::{BoxedStream, Transport};
 use crate::consensus::types::Raft;
+use crate::dns::NameCache;
 use crate::tls::ServerTls;
 
 /// Between two background lookups of every member.
@@ -71,8 +71,8 @@ impl Dialer {
         timeout(RESOLVE_WITHIN, names.current(host)).await.map_err(|_| late())?.map(drop)
     }
 
-    /// Whether every address of the host refuses connections. Only a lookup that started at `since` or later counts, because the
-    /// peer may be running at a newer address than the cached one.
+    /// Whether every address of the host refuses connections. Only a lookup that started at `since` or later
+    /// counts, because the peer may be running at a newer address than the cached one.
     pub(crate) async fn is_refused(&self, address: &str, since: Instant) -> bool {
         let Some((names, host, port)) = self.named(address) else { return self.refuses(address).await };
         let Some(addresses) = names.confirmed_since(host, since).await else { return false };
@@ -84,7 +84,8 @@ impl Dialer {
         true
     }
 
-    /// Keeps the names of the other members resolved until Raft stops. A follower may not connect to them before an election.
+    /// Keeps the names of the other members resolved until Raft stops. A follower may not connect to them
+    /// before an election.
     pub(crate) async fn prefetch_members(self, raft: Raft) {
         if self.names.is_none() {
             return;
@@ -125,10 +126,10 @@ mod tests {
     use async_trait::async_trait;
     use tokio::time::sleep;
 
-    use super::super::name_cache::Resolver;
-    use super::super::name_cache::tests::{ScriptedResolver, loopback};
     use super::super::transport::PeerListener;
     use super::*;
+    use crate::dns::Resolver;
+    use crate::dns::tests::{ScriptedResolver, loopback};
 
     const PEER: &str = "peer.test:7401";
     const LISTENING: &str = "127.0.0.2:7401";

@@ -1,7 +1,7 @@
 //! The peer protocol: Raft RPCs over TCP.
 //!
 //! - `transport` is the byte stream and `connection` the framing. `messages` and `wire` are the wire types.
-//! - `dialer` opens connections, with host names from `name_cache`.
+//! - `dialer` opens connections, with host names from `crate::dns`.
 //! - `network` adapts openraft to the sending side, `client` and `append_stream`.
 //! - `server` accepts connections and dispatches to `append_receiver` and `heartbeat_receiver`.
 //! - `heartbeat_acks`, `match_index`, `log_retention` and `peer_streams` track the state of each peer.
@@ -18,7 +18,6 @@ pub(crate) mod heartbeat_receiver;
 pub(crate) mod log_retention;
 pub(crate) mod match_index;
 pub(crate) mod messages;
-pub(crate) mod name_cache;
 pub(crate) mod network;
 pub(crate) mod peer_streams;
 pub(crate) mod receiver_context;

@@ -12,7 +12,7 @@ use async_trait::async_trait;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::name_cache::{Resolver, SystemResolver};
+use crate::dns::{Resolver, SystemResolver};
 
 /// Both directions of a connection.
 pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -38,8 +38,8 @@ pub trait Transport: Send + Sync + fmt::Debug {
     /// Listens on `address`; port 0 takes a free one.
     async fn listen(&self, address: &str) -> io::Result<Box<dyn PeerListener>>;
 
-    /// The resolver for host names. With one, a node resolves and caches names in the background, and passes IP addresses to
-    /// [`Self::connect`]. Without one, it passes every address unchanged.
+    /// The resolver for host names. With one, a node resolves and caches names in the background, and passes
+    /// IP addresses to [`Self::connect`]. Without one, it passes every address unchanged.
     fn resolver(&self) -> Option<Arc<dyn Resolver>> {
         None
     }
@@ -55,8 +55,8 @@ pub trait PeerListener: Send {
     fn address(&self) -> io::Result<String>;
 }
 
-/// Nothing waits to be sent together, and a machine that is gone is noticed: it says no last word, and each connection that it had
-/// would be one fewer for the others.
+/// Nothing waits to be sent together, and a machine that is gone is noticed: it says no last word, and each
+/// connection that it had would be one fewer for the others.
 fn set_up(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     #[cfg(target_os = "linux")]
@@ -79,8 +79,8 @@ impl Transport for TcpTransport {
     async fn connect(&self, address: &str) -> io::Result<BoxedStream> {
         let stream = TcpStream::connect(address).await?;
         if stream.local_addr()? == stream.peer_addr()? {
-            // Where nobody listens at a port that the kernel also gives out, it may connect the asker to itself, and the peer that
-            // comes back finds its port taken.
+            // Where nobody listens at a port that the kernel also gives out, it may connect the asker to
+            // itself, and the peer that comes back finds its port taken.
             return Err(io::ErrorKind::ConnectionRefused.into());
         }
         set_up(&stream)?;
@@ -117,7 +117,8 @@ mod tests {
 
     #[tokio::test]
     async fn who_asks_again_and_again_for_a_peer_that_is_gone_is_not_connected_to_itself() {
-        // The kernel gives its even ports out to connections, one after the other, and the odd ones to who listens at any.
+        // The kernel gives its even ports out to connections, one after the other, and the odd ones to who
+        // listens at any.
         let any = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
         let address = SocketAddr::new(any.ip(), any.port() & !1).to_string();
         for _ in 0..15_000 {

@@ -8,6 +8,7 @@ use crate::domain::allocation::EndReason;
 use crate::domain::ids::{JobId, TaskManagerId};
 use crate::domain::limits;
 use crate::domain::outcome::{Rejection, Reply};
+use crate::domain::task_manager::Condition;
 
 impl Transaction<'_> {
     pub(super) fn expire_due(&mut self) -> Result<Reply, Rejection> {
@@ -33,15 +34,18 @@ impl Transaction<'_> {
             return false;
         };
         let record = self.state.task_managers.get(id).expect("a TaskManager that drains is known");
-        let allocation = record.slots.allocations().next().expect("a TaskManager that drains holds a slot");
-        self.end_allocation(*allocation, EndReason::DrainDeadline);
+        let running = record.slots.allocations().find(|held| self.allocation(**held).stopping().is_none());
+        match running.copied() {
+            Some(allocation) => self.evict(allocation, EndReason::DrainDeadline),
+            None => self.set_condition(&id.clone(), Condition::Draining { deadline: None }),
+        }
         true
     }
 
     fn expire_unconfirmed(&mut self) -> bool {
         let oldest = self.state.indexes.oldest_unconfirmed(self.state);
         let Some((id, _)) = oldest.filter(|(_, due)| *due <= self.state.now) else { return false };
-        self.end_allocation(id, EndReason::ConfirmTimeout);
+        self.evict(id, EndReason::ConfirmTimeout);
         true
     }
 

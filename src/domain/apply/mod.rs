@@ -10,9 +10,9 @@
 //! takes and frees slots.
 
 mod allocations;
+mod disconnect;
 mod elections;
 mod expiry;
-
 mod health;
 mod jobs;
 mod placing;
@@ -73,8 +73,8 @@ struct Transaction<'a> {
 }
 
 impl State {
-    /// Applies one record of the log: the revision grows by one, the chain hash takes in the record, its outcomes and
-    /// its events.
+    /// Applies one record of the log: the revision grows by one, the chain hash takes in the record, its
+    /// outcomes and its events.
     pub fn apply(&mut self, record: &Record) -> Applied {
         match record {
             Record::Begin(start) => self.begin_session(start, FeatureLevel::ONE),
@@ -208,9 +208,10 @@ const FORGOTTEN_PER_KEY_MAX: usize = 2;
 impl Transaction<'_> {
     fn execute(&mut self, command: &Command) -> Result<Reply, Rejection> {
         match command {
-            Command::RegisterTaskManager { id, session, address, offer, labels, capabilities } => {
+            Command::RegisterTaskManager { id, session, address, offer, labels, capabilities, resumes } => {
+                let resumes = resumes.as_deref();
                 let registration =
-                    task_managers::Registration { session, address, offer, labels, capabilities };
+                    task_managers::Registration { session, address, offer, labels, capabilities, resumes };
                 self.register_task_manager(id, registration)
             }
             Command::DeregisterTaskManager { id } => self.deregister_task_manager(id),

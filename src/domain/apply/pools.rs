@@ -11,8 +11,8 @@ use crate::domain::pool::{
     POOLS_MAX, Pool, PoolConfig, THRESHOLD_STEPS_MAX, WORKERS_MAX, Worker, WorkerPhase, is_vacated,
 };
 use crate::domain::{
-    Capabilities, Condition, Event, Generation, LogicalTime, PoolCommand, PoolEvent, PoolName, Rejection,
-    Reply, TaskManagerId, WorkerReport,
+    Capabilities, Condition, EndReason, Event, Generation, LogicalTime, PoolCommand, PoolEvent, PoolName,
+    Rejection, Reply, TaskManagerId, WorkerReport,
 };
 
 /// The pause after a pool's first failure. It doubles with each further one, up to the maximum.
@@ -163,7 +163,10 @@ impl Transaction<'_> {
                 self.set_phase(id, phase, Some(cut_cause(cause)));
             }
             WorkerReport::Stopped if phase == WorkerPhase::Stopping && self.is_vacated(id) => {
-                if self.state.task_managers.contains_key(id) {
+                if let Some(known) = self.state.task_managers.get(id) {
+                    // The provider has ended the machine, and with it the work that was unreachable.
+                    let unreachable: Vec<_> = known.slots.allocations().copied().collect();
+                    self.end_allocations(unreachable, &EndReason::TaskManagerLost);
                     self.forget_task_manager(id);
                 }
                 self.state.level_2.kept_cordons.remove(id);

@@ -23,11 +23,16 @@ impl Transaction<'_> {
         let revocation =
             Arc::new(Revocation { at: self.state.now.after(grace_ms), for_job: for_job.clone(), cause });
         for id in victims {
-            if self.state.allocations.get(id).is_none_or(|victim| victim.revocation.is_some()) {
+            if self
+                .state
+                .allocations
+                .get(id)
+                .is_none_or(|victim| victim.revocation.is_some() || victim.stopping().is_some())
+            {
                 continue;
             }
             if grace_ms == 0 {
-                self.end_allocation(*id, EndReason::Revoked(revocation.clone()));
+                self.evict(*id, EndReason::Revoked(revocation.clone()));
             } else {
                 self.set_revocation(*id, Some(revocation.clone()));
             }
@@ -59,7 +64,8 @@ impl Transaction<'_> {
         self.events.push(Event::AllocationRevoking { id, job, task_manager, at });
     }
 
-    /// Ends the allocations of the earliest deadline, if it has passed. They end together, because they may be one gang.
+    /// Ends the allocations of the earliest deadline, if it has passed. They end together, because they may
+    /// be one gang.
     pub(super) fn expire_deadline(&mut self) -> bool {
         let deadlines = &self.state.indexes.deadlines;
         let Some(&(first, _)) = deadlines.iter().next().filter(|(at, _)| *at <= self.state.now) else {
@@ -68,10 +74,13 @@ impl Transaction<'_> {
         let due =
             deadlines.iter().take_while(|(at, _)| *at == first).take(limits::ALLOCATIONS_PER_REQUEST_MAX);
         for id in due.map(|(_, id)| *id).collect::<Vec<_>>() {
-            let revocation =
-                self.state.allocations.get(&id).and_then(|allocation| allocation.revocation.clone());
-            let revocation = revocation.filter(|revocation| revocation.at == first);
-            self.end_allocation(id, revocation.map_or(EndReason::MaxDuration, EndReason::Revoked));
+            let allocation = self.allocation(id);
+            if allocation.unreachable_until().is_some() {
+                self.end_stopped(id, EndReason::TaskManagerLost);
+                continue;
+            }
+            let revocation = allocation.revocation.clone().filter(|revocation| revocation.at == first);
+            self.evict(id, revocation.map_or(EndReason::MaxDuration, EndReason::Revoked));
         }
         true
     }

@@ -138,6 +138,12 @@ pub(super) fn check_work(work: Option<&WorkSpec>, slots: u32) -> Result<(), Reje
     if let Some(demand) = WorkSpec::devices_of(work) {
         check_demand("devices", demand)?;
     }
+    if work
+        .and_then(|work| work.on_disconnect)
+        .is_some_and(|terms| terms.keep_for_ms > limits::KEEP_FOR_MAX_MS)
+    {
+        return Err(invalid("on_disconnect.keep_for", "at most 30 days"));
+    }
     let Some(launch) = work.and_then(|work| work.launch.as_ref()) else { return Ok(()) };
     check_length("launch.args", launch.args.len(), limits::LAUNCH_ITEMS_MAX)?;
     check_length("launch.env", launch.env.len(), limits::LAUNCH_ITEMS_MAX)?;

@@ -43,6 +43,7 @@ impl Transaction<'_> {
         let (known, _) = self.state.jobs.finder().find(job).expect("slots are planned for a known job");
         let job = known.clone();
         let PlannedSlots { slots, places, cost, work } = planned;
+        let work = work.map(|work| self.with_default_keep_for(work));
         let mut taken: MostlyOne<Taken> = MostlyOne::with_capacity(slots.len());
         let mut begun = MostlyOne::with_capacity(slots.len());
         let mut answers = Vec::with_capacity(slots.len());
@@ -108,10 +109,12 @@ impl Transaction<'_> {
             work: None,
             revocation: None,
             devices,
+            lingering: None,
         }
     }
 
-    /// Writes down on each TaskManager what was taken of it. Each gives a slot, and `taken` is in their order.
+    /// Writes down on each TaskManager what was taken of it. Each gives a slot, and `taken` is in their
+    /// order.
     fn fill(&mut self, places: &[PlannedPlace], taken: &[Taken], owner: Option<&JobId>) {
         let generation = self.generation();
         let mut reseating = self.state.indexes.capacity.reseating();
@@ -186,8 +189,8 @@ impl Transaction<'_> {
         });
     }
 
-    /// Frees the slot on its TaskManager; says whether that was the last one that a drain waited for. `is_last` if the command frees no more there,
-    /// so that the index can follow.
+    /// Frees the slot on its TaskManager; says whether that was the last one that a drain waited for.
+    /// `is_last` if the command frees no more there, so that the index can follow.
     fn vacate(&mut self, allocation: &Allocation, is_last: bool) -> bool {
         let generation = self.generation();
         let record = to_change(&mut self.state.task_managers, &allocation.task_manager, generation);
@@ -199,8 +202,15 @@ impl Transaction<'_> {
         record.free = free.expect("what was taken from the total fits into it");
         if record.slots.is_empty() {
             record.status.owner = None;
-            if let Condition::Draining { deadline: Some(deadline) } = record.condition {
-                self.state.indexes.drains.remove(&(deadline, allocation.task_manager.clone()));
+            let id = &allocation.task_manager;
+            match record.condition {
+                Condition::Draining { deadline: Some(at) } => {
+                    self.state.indexes.drains.remove(&(at, id.clone()));
+                }
+                Condition::Lost { since } => {
+                    self.state.indexes.lost.insert((since, id.clone()));
+                }
+                _ => {}
             }
         }
         if is_last {
@@ -243,9 +253,9 @@ impl Transaction<'_> {
         AllocationId::minted(self.state.cluster.expect("a session in force belongs to a cluster"), counter)
     }
 
-    /// Changes what a job holds and, if that serves a requirement line, what the line holds; first what the job and its queue
-    /// are charged with. Keeps the line's place among the pending ones. A line that lacks slots from now on waits from
-    /// now on.
+    /// Changes what a job holds and, if that serves a requirement line, what the line holds; first what the
+    /// job and its queue are charged with. Keeps the line's place among the pending ones. A line that lacks
+    /// slots from now on waits from now on.
     fn change_job(
         &mut self,
         (id, requirement): (&JobId, Option<&RequirementName>),

@@ -1,25 +1,25 @@
 //! Applies TaskManager commands: registration, loss, cordon, drain and confirmation.
 //!
 //! - Each registration is one epoch with a fixed offer.
-//! - A restarted process never inherits slots.
+//! - A restarted process inherits only the slots that it resumes (`disconnect`).
 //! - An operator's cordon or drain survives restart and loss.
 
 use std::sync::Arc;
 
 use super::Transaction;
+use super::disconnect::Adopted;
 use super::health::inherited_status;
 use super::shape::{check_devices, check_labels, check_length, check_offer, check_room, cut_reason, invalid};
 use crate::codec::FeatureLevel;
 use crate::domain::allocation::{AllocationPhase, EndReason, FailureCause};
 use crate::domain::constraint::Labels;
 use crate::domain::event::Event;
-use crate::domain::ids::{AllocationId, Epoch, TaskManagerId, TaskManagerSession};
+use crate::domain::ids::{AllocationId, Epoch, LogicalTime, TaskManagerId, TaskManagerSession};
 use crate::domain::limits;
 use crate::domain::model::cordons::KeptCordon;
-use crate::domain::model::taken_slots::TakenSlots;
 use crate::domain::outcome::{Rejection, Reply};
 use crate::domain::task_manager::{Condition, Offer, TaskManager};
-use crate::domain::{Capabilities, DeviceRoom, Exit, WorkerStatus};
+use crate::domain::{Capabilities, Exit, Resumption, WorkerStatus};
 
 /// What a TaskManager says of itself when it registers.
 pub(super) struct Registration<'a> {
@@ -28,6 +28,15 @@ pub(super) struct Registration<'a> {
     pub(super) offer: &'a Offer,
     pub(super) labels: &'a Labels,
     pub(super) capabilities: &'a Capabilities,
+    pub(super) resumes: Option<&'a Resumption>,
+}
+
+impl Registration<'_> {
+    /// The capabilities as the record keeps them.
+    fn stored_capabilities(&self) -> Option<Arc<Capabilities>> {
+        let capabilities = Capabilities { devices: Vec::new(), ..self.capabilities.clone() };
+        (capabilities != Capabilities::default()).then(|| Arc::new(capabilities))
+    }
 }
 
 impl Transaction<'_> {
@@ -41,6 +50,10 @@ impl Transaction<'_> {
         check_offer(registration.offer)?;
         check_length("launchers", registration.capabilities.launchers.len(), limits::LAUNCHERS_MAX)?;
         check_devices("devices", &registration.capabilities.devices)?;
+        if let Some(Resumption { sessions, allocations }) = registration.resumes {
+            check_length("resumes.session_ids", sessions.len(), limits::RESUMED_SESSIONS_MAX)?;
+            check_length("resumes.allocation_ids", allocations.len(), limits::ALLOCATIONS_PER_REQUEST_MAX)?;
+        }
         self.check_worker_may_register(id)?;
         let created = match self.state.task_managers.get(id) {
             Some(known) if known.session == *registration.session && !known.is_lost() => {
@@ -59,29 +72,32 @@ impl Transaction<'_> {
                 self.describe(id, &registration);
                 false
             }
-            // A restarted agent has a new session, so a displaced session that returns is a second living agent.
+            // A restarted agent has a new session, so a displaced session that returns is a second living
+            // agent.
             Some(known) if !known.is_lost() && known.status.displaced.contains(registration.session) => {
                 return Err(Rejection::TaskManagerIdInUse(id.clone()));
             }
             Some(known) => {
+                let adopted = self.adoptable(id, known, &registration)?;
                 let held: Vec<_> = known.slots.allocations().copied().collect();
-                let status = if self.state.feature_level() >= FeatureLevel::TWO {
-                    inherited_status(
+                let mut status = WorkerStatus::default();
+                if self.state.feature_level() >= FeatureLevel::TWO {
+                    let is_new_session = known.session != *registration.session;
+                    status = inherited_status(
                         known,
-                        known.session != *registration.session,
-                        !held.is_empty(),
+                        is_new_session,
+                        held.len() > adopted.slots.len(),
                         self.state.now,
-                    )
-                } else {
-                    WorkerStatus::default()
-                };
-                self.end_allocations(held, &EndReason::TaskManagerRestarted);
-                self.admit(id, &registration, status);
+                    );
+                    status.owner = known.status.owner.clone().filter(|_| !adopted.slots.is_empty());
+                }
+                self.hand_over(held, &adopted);
+                self.admit(id, &registration, status, adopted);
                 true
             }
             None => {
                 check_room("TaskManagers", self.state.task_managers.len(), limits::TASK_MANAGERS_MAX)?;
-                self.admit(id, &registration, WorkerStatus::default());
+                self.admit(id, &registration, WorkerStatus::default(), Adopted::nothing(&registration));
                 true
             }
         };
@@ -91,26 +107,40 @@ impl Transaction<'_> {
         Ok(Reply::TaskManagerRegistered { created, epoch, generation, allocations: self.state.assigned(id) })
     }
 
-    /// Takes over address and labels of the same registration.
+    /// Takes over address and labels of the same registration, and from level 3 on its launchers.
     fn describe(&mut self, id: &TaskManagerId, registration: &Registration<'_>) {
+        let capabilities = registration.stored_capabilities();
+        let takes_capabilities = self.state.feature_level() >= FeatureLevel::THREE;
         let record = self.state.task_managers.get_mut(id).expect("it is registered");
-        if record.address == *registration.address && record.labels == *registration.labels {
+        let has_new_capabilities = takes_capabilities && record.status.capabilities != capabilities;
+        if record.address == *registration.address
+            && record.labels == *registration.labels
+            && !has_new_capabilities
+        {
             return;
         }
         let record = Arc::make_mut(record);
         record.address = registration.address.clone();
         record.labels = registration.labels.clone();
+        if has_new_capabilities {
+            (record.status.capabilities, record.registered_in) = (capabilities, self.revision);
+        }
         self.state.indexes.capacity.update(id, record);
         self.events.push(Event::TaskManagerChanged { id: id.clone(), condition: record.condition });
     }
 
-    /// Begins a new registration of a TaskManager that holds nothing.
-    fn admit(&mut self, id: &TaskManagerId, registration: &Registration<'_>, mut status: WorkerStatus) {
-        let mut capabilities = registration.capabilities.clone();
-        let devices = std::mem::take(&mut capabilities.devices);
-        status.capabilities = (capabilities != Capabilities::default()).then(|| Arc::new(capabilities));
-        status.device_room = DeviceRoom::of(&devices);
-        status.devices = (!devices.is_empty()).then(|| devices.into());
+    /// Begins a new registration of a TaskManager that holds only what is `adopted`.
+    fn admit(
+        &mut self,
+        id: &TaskManagerId,
+        registration: &Registration<'_>,
+        mut status: WorkerStatus,
+        adopted: Adopted,
+    ) {
+        let devices = &registration.capabilities.devices;
+        status.capabilities = registration.stored_capabilities();
+        status.device_room = adopted.device_room;
+        status.devices = (!devices.is_empty()).then(|| devices.as_slice().into());
         let epoch = self.state.counters.epoch.next();
         self.state.counters.epoch = epoch;
         let known = self.state.task_managers.get(id).cloned();
@@ -118,7 +148,12 @@ impl Transaction<'_> {
             None => {
                 self.state.level_2.kept_cordons.remove(id).map_or(Condition::Active, |kept| kept.condition)
             }
-            Some(known) if known.is_lost() => known.returns_as.unwrap_or(Condition::Active),
+            Some(known) if known.is_lost() => match known.returns_as {
+                Some(Condition::Drained) if !adopted.slots.is_empty() => {
+                    Condition::Draining { deadline: known.status.drain_deadline }
+                }
+                condition => condition.unwrap_or(Condition::Active),
+            },
             Some(known) => known.condition,
         };
         let record = TaskManager {
@@ -130,8 +165,8 @@ impl Transaction<'_> {
             condition,
             returns_as: None,
             generation: self.generation(),
-            slots: TakenSlots::default(),
-            free: registration.offer.total().expect("the offer was checked"),
+            slots: adopted.slots,
+            free: adopted.free,
             registered_at: self.state.now,
             registered_in: self.revision,
             status,
@@ -203,9 +238,11 @@ impl Transaction<'_> {
         }
         let held: Vec<_> = record.slots.allocations().copied().collect();
         let returns_as = record.condition_on_return();
+        let deadline = if let Condition::Draining { deadline } = record.condition { deadline } else { None };
         self.set_condition(id, Condition::Lost { since: self.state.now });
         self.set_return(id, returns_as);
-        self.end_allocations(held, &EndReason::TaskManagerLost);
+        self.lose_allocations(held);
+        self.keep_drain_deadline(id, deadline);
         Ok(Reply::Done)
     }
 
@@ -241,11 +278,14 @@ impl Transaction<'_> {
         let Ok(record) = self.task_manager(id) else {
             return self.change_kept_cordon(id, Condition::Drained);
         };
+        let deadline = deadline_ms.map(|deadline_ms| self.state.now.after(deadline_ms));
         match record.condition {
             Condition::Drained => {}
-            Condition::Lost { .. } => self.set_return(id, Some(Condition::Drained)),
+            Condition::Lost { .. } => {
+                self.set_return(id, Some(Condition::Drained));
+                self.keep_drain_deadline(id, deadline);
+            }
             _ => {
-                let deadline = deadline_ms.map(|deadline_ms| self.state.now.after(deadline_ms));
                 self.set_condition(id, Condition::Draining { deadline });
                 self.finish_drain(id);
             }
@@ -274,7 +314,7 @@ impl Transaction<'_> {
             let count = if is_held { &mut ended } else { &mut unknown };
             *count = count.saturating_add(1);
             if is_held {
-                self.end_allocation(allocation, cause.end_reason(cut_reason(&detail)));
+                self.end_stopped(allocation, cause.end_reason(cut_reason(&detail)));
             }
         }
         for (allocation, exit) in exited {
@@ -310,11 +350,12 @@ impl Transaction<'_> {
         self.living(id, epoch)?;
         let (mut ended, mut unknown) = (0_u32, 0_u32);
         for allocation in allocations {
-            let is_confirmed = self.holds(id, *allocation) == Some(AllocationPhase::Active);
-            let count = if is_confirmed { &mut ended } else { &mut unknown };
+            let ends =
+                self.holds(id, *allocation).is_some() && !self.allocation(*allocation).awaits_confirmation();
+            let count = if ends { &mut ended } else { &mut unknown };
             *count = count.saturating_add(1);
-            if is_confirmed {
-                self.end_allocation(*allocation, EndReason::NotHeld);
+            if ends {
+                self.end_stopped(*allocation, EndReason::NotHeld);
             }
         }
         Ok(Reply::Confirmed { active: 0, failed: ended, unknown })
@@ -347,6 +388,14 @@ impl Transaction<'_> {
         Arc::make_mut(record).condition = condition;
         self.state.indexes.replace_task_manager(id, &before, record);
         self.events.push(Event::TaskManagerChanged { id: id.clone(), condition });
+    }
+
+    /// A lost TaskManager that returns with its work goes on draining until `deadline`.
+    fn keep_drain_deadline(&mut self, id: &TaskManagerId, deadline: Option<LogicalTime>) {
+        let record = self.state.task_managers.get_mut(id).expect("the TaskManager is known");
+        if !record.slots.is_empty() {
+            Arc::make_mut(record).status.drain_deadline = deadline;
+        }
     }
 
     fn set_return(&mut self, id: &TaskManagerId, returns_as: Option<Condition>) {

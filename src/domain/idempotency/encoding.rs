@@ -15,29 +15,28 @@ use super::{IdempotencyTable, Remembered};
 use crate::codec::{FeatureLevel, at_level};
 use crate::domain::outcome::{Rejection, Reply};
 
-/// A stored answer. It names its own level, because the answers of level 1 stay in the table, as bytes, after an
-/// upgrade. The first two variants are those of `Result`.
+/// A stored answer. It names its own level, because the answers of level 1 stay in the table, as bytes, after
+/// an upgrade. The first two variants are those of `Result`.
 #[derive(Serialize, Deserialize)]
 enum StoredResult<'a> {
     Ok(Cow<'a, Reply>),
     Err(Cow<'a, Rejection>),
-    Level2(#[serde(with = "at_level_2")] Cow<'a, Result<Reply, Rejection>>),
+    Level2(AtLevel<'a, 2>),
+    Level3(AtLevel<'a, 3>),
 }
 
-mod at_level_2 {
-    use super::{Deserialize, Deserializer, FeatureLevel, Serialize, Serializer, at_level};
+/// An answer that is encoded at `LEVEL`, whichever level is in use.
+struct AtLevel<'a, const LEVEL: u16>(Cow<'a, Result<Reply, Rejection>>);
 
-    pub(super) fn serialize<T: Serialize, S: Serializer>(
-        value: &T,
-        serializer: S,
-    ) -> Result<S::Ok, S::Error> {
-        at_level(FeatureLevel::TWO, || value.serialize(serializer))
+impl<const LEVEL: u16> Serialize for AtLevel<'_, LEVEL> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        at_level(FeatureLevel(LEVEL), || self.0.serialize(serializer))
     }
+}
 
-    pub(super) fn deserialize<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
-        deserializer: D,
-    ) -> Result<T, D::Error> {
-        at_level(FeatureLevel::TWO, || T::deserialize(deserializer))
+impl<'de, const LEVEL: u16> Deserialize<'de> for AtLevel<'_, LEVEL> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        at_level(FeatureLevel(LEVEL), || Cow::deserialize(deserializer)).map(Self)
     }
 }
 
@@ -46,7 +45,8 @@ impl Serialize for Remembered {
         let result = match (self.level, &*self.result) {
             (FeatureLevel::ONE, Ok(reply)) => StoredResult::Ok(Cow::Borrowed(reply)),
             (FeatureLevel::ONE, Err(rejection)) => StoredResult::Err(Cow::Borrowed(rejection)),
-            (_, result) => StoredResult::Level2(Cow::Borrowed(result)),
+            (FeatureLevel::TWO, result) => StoredResult::Level2(AtLevel(Cow::Borrowed(result))),
+            (_, result) => StoredResult::Level3(AtLevel(Cow::Borrowed(result))),
         };
         at_level(FeatureLevel::ONE, || (&self.request, self.at, self.revision, result).serialize(serializer))
     }
@@ -59,7 +59,8 @@ impl<'de> Deserialize<'de> for Remembered {
         let (level, result) = match result {
             StoredResult::Ok(reply) => (FeatureLevel::ONE, Ok(reply.into_owned())),
             StoredResult::Err(rejection) => (FeatureLevel::ONE, Err(rejection.into_owned())),
-            StoredResult::Level2(result) => (FeatureLevel::TWO, result.into_owned()),
+            StoredResult::Level2(result) => (FeatureLevel::TWO, result.0.into_owned()),
+            StoredResult::Level3(result) => (FeatureLevel::THREE, result.0.into_owned()),
         };
         Ok(Self { request, at, revision, result: Arc::new(result), level })
     }

@@ -43,8 +43,24 @@ pub(super) fn no_orphans(state: &Checked<'_>) -> Finding {
 
 pub(super) fn nothing_on_the_lost(state: &Checked<'_>) -> Finding {
     for (id, task_manager) in state.each(&state.task_managers) {
-        require(!task_manager.is_lost() || task_manager.slots.is_empty(), || {
-            format!("{id} is lost and holds slots")
+        for held in task_manager.slots.allocations() {
+            let is_unreachable =
+                state.allocations.get(held).is_some_and(|held| held.unreachable_until().is_some());
+            require(is_unreachable == task_manager.is_lost(), || {
+                format!(
+                    "{id} is {:?}, and allocation {held} is unreachable: {is_unreachable}",
+                    task_manager.condition
+                )
+            })?;
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn only_sole_copies_linger(state: &Checked<'_>) -> Finding {
+    for (id, allocation) in state.each(&state.allocations) {
+        require(allocation.lingering.is_none() || allocation.sole_copy_kept_for_ms().is_some(), || {
+            format!("allocation {id} waits for work that may be replaced at once")
         })?;
     }
     Ok(())

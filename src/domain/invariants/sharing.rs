@@ -1,4 +1,5 @@
-//! Invariants on how jobs share the fleet: the queue tree, its ceilings, exclusive TaskManagers and revocations.
+//! Invariants on how jobs share the fleet: the queue tree, its ceilings, exclusive TaskManagers and
+//! revocations.
 
 use super::{Checked, Finding, require};
 use crate::domain::{State, queue_tree};
@@ -34,9 +35,11 @@ pub(super) fn terms_of_grants_hold(state: &Checked<'_>) -> Finding {
         let launcher = work.and_then(|work| work.launch.as_ref()).map(|launch| &launch.launcher);
         let has_launcher =
             |name| status.capabilities.as_ref().is_some_and(|own| own.launchers.contains(name));
-        require(launcher.is_none_or(has_launcher), || {
-            format!("allocation {id} is on a TaskManager without its launcher")
-        })?;
+        // Work that runs stays when its launcher is removed.
+        require(
+            launcher.is_none_or(has_launcher) || allocation.granted_in <= task_manager.registered_in,
+            || format!("allocation {id} is on a TaskManager without its launcher"),
+        )?;
         let asker = allocation.revocation.as_ref().map(|revocation| state.jobs.get(&revocation.for_job));
         require(asker.is_none_or(|job| job.is_some_and(|job| job.is_running())), || {
             format!("allocation {id} is revoked for a job that does not run")

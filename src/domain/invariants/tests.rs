@@ -39,7 +39,8 @@ fn second() -> AllocationId {
     AllocationId::minted(CLUSTER, 2)
 }
 
-/// One TaskManager of three slots; one job with an imperative allocation in slot 0 and a line with one in slot 1.
+/// One TaskManager of three slots; one job with an imperative allocation in slot 0 and a line with one in
+/// slot 1.
 fn sound() -> State {
     let mut state = State::new();
     state.apply(&Record::Begin(SessionStart { cluster: CLUSTER, node_id: 1, at: LogicalTime(1_000) }));
@@ -62,6 +63,7 @@ fn sound() -> State {
             offer: Offer::Static { slots: 3, slot_profile },
             labels: BTreeMap::new(),
             capabilities: Default::default(),
+            resumes: None,
         },
         Command::PutJob {
             id: job_id(),
@@ -467,5 +469,12 @@ fn i25_notices_a_device_that_is_oversold_miscounted_or_not_asked_for() {
 fn i26_notices_tokens_that_outlive_their_worker() {
     notices(26, |state| {
         state.level_2.tokens.of_workers.insert("gone".parse().unwrap(), Vec::new());
+    });
+}
+
+#[test]
+fn i27_notices_an_allocation_that_waits_for_work_without_keep_for() {
+    notices(27, |state| {
+        Arc::make_mut(state.allocations.get_mut(&first()).unwrap()).lingering = Some(Arc::default());
     });
 }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::election::ElectionCommand;
 use super::outcome::RefusalCount;
-use crate::codec::{FeatureLevel, level_2};
+use crate::codec::{FeatureLevel, level_2, level_3};
 use crate::domain::allocation::FailedWork;
 use crate::domain::constraint::Labels;
 use crate::domain::ids::{
@@ -21,7 +21,7 @@ use crate::domain::resources::{ResourceLimit, ResourceProfile};
 use crate::domain::settings::SettingsPatch;
 use crate::domain::task_manager::Offer;
 use crate::domain::{
-    Capabilities, Exit, Generation, QueueChange, QueuePatch, RevocationCause, StuckSlot, WorkSpec,
+    Capabilities, Exit, Generation, QueueChange, QueuePatch, Resumption, RevocationCause, StuckSlot, WorkSpec,
 };
 
 /// One entry of the log.
@@ -29,11 +29,13 @@ use crate::domain::{
 pub enum Record {
     /// A node begins a leadership session; rounds of every older session are refused from here on.
     Begin(SessionStart),
-    /// What one round of the leader decided, whatever was applied before it. Read from older logs; no longer written.
+    /// What one round of the leader decided, whatever was applied before it. Read from older logs; no longer
+    /// written.
     Round(Batch),
     /// What one round of the leader decided on the state of exactly one revision.
     RoundAfter(RoundAfter),
-    /// The first session of a new cluster, whose members all support `level`. In any later session it is a `Begin`.
+    /// The first session of a new cluster, whose members all support `level`. In any later session it is a
+    /// `Begin`.
     Found {
         /// The feature level at which the cluster starts.
         #[serde(with = "level_2::variant")]
@@ -43,11 +45,13 @@ pub enum Record {
     },
 }
 
-/// A round that counts only on the state that it was decided on. Many rounds are proposed before the first is answered, and
-/// one of them may not be taken into the log; those that were decided on top of it must then do nothing either.
+/// A round that counts only on the state that it was decided on. Many rounds are proposed before the first is
+/// answered, and one of them may not be taken into the log; those that were decided on top of it must then do
+/// nothing either.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct RoundAfter {
-    /// The revision of that state. If the state has another one, all commands are refused with `StaleSession`.
+    /// The revision of that state. If the state has another one, all commands are refused with
+    /// `StaleSession`.
     pub after: Revision,
     /// What was decided.
     pub batch: Batch,
@@ -191,6 +195,9 @@ pub enum Command {
         /// What it can do beside its offer.
         #[serde(with = "level_2")]
         capabilities: Capabilities,
+        /// The work that it takes over from its earlier processes.
+        #[serde(with = "level_3")]
+        resumes: Option<Arc<Resumption>>,
     },
     /// A TaskManager leaves.
     DeregisterTaskManager {
@@ -302,8 +309,8 @@ pub enum Command {
         /// Which registration of it.
         epoch: Epoch,
     },
-    /// A TaskManager says what it has started, what it does not run and why. Takes the place of `Confirm`, which old logs
-    /// hold.
+    /// A TaskManager says what it has started, what it does not run and why. Takes the place of `Confirm`,
+    /// which old logs hold.
     Report {
         /// Which.
         id: TaskManagerId,
@@ -317,7 +324,8 @@ pub enum Command {
         #[serde(with = "level_2")]
         exited: Vec<(AllocationId, Exit)>,
     },
-    /// The verdict that a TaskManager does not hold what it had confirmed. What has ended meanwhile is left alone.
+    /// The verdict that a TaskManager does not hold what it had confirmed, or has stopped what was taken off
+    /// its list. What has ended meanwhile is left alone.
     EndNotHeld {
         /// Which.
         id: TaskManagerId,
@@ -364,7 +372,8 @@ pub enum Command {
         id: TaskManagerId,
         /// Its registration.
         epoch: Epoch,
-        /// If the list was empty: the generation that the TaskManager had seen. At the current one a drain ends.
+        /// If the list was empty: the generation that the TaskManager had seen. At the current one a drain
+        /// ends.
         idle_at: Option<Generation>,
     },
     /// Replaces the list of a TaskManager's stuck slots.
@@ -416,8 +425,8 @@ pub enum Command {
 }
 
 impl Command {
-    /// Whether it only ends things: it makes room, its entry in the log is small, and done twice it is done once. Served also
-    /// where a disk or the table of keys is full.
+    /// Whether it only ends things: it makes room, its entry in the log is small, and done twice it is done
+    /// once. Served also where a disk or the table of keys is full.
     pub fn is_release(&self) -> bool {
         if let Self::Election(command) = self {
             return command.is_release();

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::election::{ElectionRejection, ElectionReply};
 use super::event::Event;
-use crate::codec::{FeatureLevel, level_2};
+use crate::codec::{FeatureLevel, level_2, level_3};
 use crate::domain::allocation::{Allocation, AllocationPhase};
 use crate::domain::ids::{
     AllocationId, Epoch, FencingToken, Generation, JobId, QueueName, RequirementName, RequirementVersion,
@@ -79,6 +79,12 @@ pub struct Grant {
     /// Its devices.
     #[serde(with = "level_2")]
     pub devices: Option<Arc<Vec<crate::domain::DeviceShare>>>,
+    /// Whether its TaskManager is lost and may still run the work.
+    #[serde(with = "level_3")]
+    pub is_unreachable: bool,
+    /// Whether it only waits for its work to stop.
+    #[serde(with = "level_3")]
+    pub is_stopping: bool,
 }
 
 impl Grant {
@@ -102,6 +108,8 @@ impl Grant {
             work: allocation.work.clone(),
             deadline: allocation.deadline(),
             devices: allocation.devices.clone(),
+            is_unreachable: allocation.unreachable_until().is_some(),
+            is_stopping: allocation.stopping().is_some(),
         }
     }
 }
@@ -271,7 +279,8 @@ impl RefusalReason {
     }
 }
 
-/// How many TaskManagers refuse for one reason. Over one request the counts add up to the TaskManagers looked at.
+/// How many TaskManagers refuse for one reason. Over one request the counts add up to the TaskManagers looked
+/// at.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RefusalCount {
     /// Why.
@@ -409,6 +418,12 @@ pub enum Rejection {
     /// The tokens refuse.
     #[error(transparent)]
     Token(#[serde(with = "level_2::variant")] super::token::TokenRejection),
+    /// A new process registers, and knows nothing of the work that the earlier one keeps.
+    #[error(
+        "an earlier agent with the id `{0}` may still run work that has `keep_for`; start this agent with that \
+         one's work directory, wait until `keep_for` is over, or remove the TaskManager if its machine is gone"
+    )]
+    WorkMayStillRun(#[serde(with = "level_3::variant")] TaskManagerId),
 }
 
 /// Which check of a placement failed.

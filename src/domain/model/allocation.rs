@@ -9,10 +9,11 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::devices::DeviceShare;
+use super::disconnect::{Lingering, Stopping};
 use super::ids::{AllocationId, FencingToken, JobId, LogicalTime, RequirementName, Revision, TaskManagerId};
 use super::resources::ResourceProfile;
 use super::work::{Exit, WorkSpec};
-use crate::codec::level_2;
+use crate::codec::{level_2, level_3};
 
 /// Whether the TaskManager has confirmed an allocation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,6 +54,9 @@ pub struct Allocation {
     /// The devices that `work` asks for.
     #[serde(with = "level_2")]
     pub devices: Option<Arc<Vec<DeviceShare>>>,
+    /// Set while the allocation waits for its work to stop.
+    #[serde(with = "level_3")]
+    pub lingering: Option<Arc<Lingering>>,
 }
 
 /// `charged` without the amounts of the devices of `work`.
@@ -83,6 +87,30 @@ impl Allocation {
     /// When the cluster ends it: by its revocation or its `max_duration`, whichever is first.
     pub fn deadline(&self) -> Option<LogicalTime> {
         self.revocation.as_ref().map(|revocation| revocation.at).into_iter().chain(self.expires_at()).min()
+    }
+
+    /// For how long its work outlives the lease, if no replacement may run meanwhile.
+    pub(crate) fn sole_copy_kept_for_ms(&self) -> Option<u64> {
+        let terms = self.work.as_ref()?.on_disconnect?;
+        (terms.keep_for_ms > 0 && !terms.replace).then_some(terms.keep_for_ms)
+    }
+
+    pub(crate) fn unreachable_until(&self) -> Option<LogicalTime> {
+        self.lingering.as_ref()?.unreachable_until
+    }
+
+    pub(crate) fn stopping(&self) -> Option<&Stopping> {
+        self.lingering.as_ref()?.stopping.as_ref()
+    }
+
+    /// When `Command::ExpireDue` has work with it.
+    pub(in crate::domain) fn due_at(&self) -> Option<LogicalTime> {
+        self.unreachable_until().or_else(|| self.deadline().filter(|_| self.stopping().is_none()))
+    }
+
+    /// Whether the `confirm_timeout` applies to it.
+    pub(in crate::domain) fn awaits_confirmation(&self) -> bool {
+        self.phase == AllocationPhase::Pending && self.stopping().is_none()
     }
 }
 

@@ -34,7 +34,8 @@ impl<T: Ord + Clone> Pool<T> {
     }
 }
 
-/// Reads the allocations of a state. Each gives up its own copies before the next is read, which then finds their memory free.
+/// Reads the allocations of a state. Each gives up its own copies before the next is read, which then finds
+/// their memory free.
 pub(in crate::domain) fn allocations<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<CowMap<AllocationId, Arc<Allocation>>, D::Error> {
@@ -70,6 +71,7 @@ mod tests {
             revocation: None,
             devices: None,
             work: None,
+            lingering: None,
         };
         let mut state = State::new();
         let ids = (1..).map(|number| AllocationId(Uuid::from_u128(number)));

@@ -4,6 +4,7 @@ pub mod allocation;
 pub mod constraint;
 pub(crate) mod cordons;
 pub mod devices;
+pub mod disconnect;
 pub mod election;
 pub mod ids;
 pub(crate) mod interning;

@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use super::ids::{LogicalTime, Revision, StrategyName};
 use super::scheduling_settings::{SchedulingPatch, SchedulingSettings};
-use crate::codec::level_2;
+use crate::codec::{level_2, level_3};
+use crate::domain::limits;
 
 /// The settings in force.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,24 +25,27 @@ pub struct Settings {
     pub lease_grace_ms: u64,
     /// Lost TaskManagers declared in one second at most. Default 10; at least 1.
     pub expiries_per_second_max: u32,
-    /// If more than this share of all TaskManagers is due at once, none is declared lost and an alarm is raised.
-    /// Percent, default 30; 1 to 100 (100 switches the guard off).
+    /// If more than this share of all TaskManagers is due at once, none is declared lost and an alarm is
+    /// raised. Percent, default 30; 1 to 100 (100 switches the guard off).
     pub mass_loss_share_percent: u32,
-    /// How long a grant may stay unconfirmed. Default `None`: for ever; at least 1 s, because what ends as soon as it
-    /// is granted is granted again at once.
+    /// How long a grant may stay unconfirmed. Default `None`: for ever; at least 1 s, because what ends as
+    /// soon as it is granted is granted again at once.
     pub confirm_timeout_ms: Option<u64>,
     /// How long lost TaskManagers and finished jobs stay listed. Default 1 h.
     pub tombstone_retention_ms: u64,
     /// How long the answer to an idempotency key is kept. Default and least: 15 min.
     pub idempotency_retention_ms: u64,
-    /// Answers kept at once. When as many are younger than the retention, writes with a new key are refused with
-    /// `idempotency_table_full`. Default 1,000,000.
+    /// Answers kept at once. When as many are younger than the retention, writes with a new key are refused
+    /// with `idempotency_table_full`. Default 1,000,000.
     pub idempotency_keys_max: u64,
     /// The revision of the last change.
     pub changed_in: Revision,
     /// Preemption, reservations and the parameters of strategies.
     #[serde(with = "level_2")]
     pub scheduling: SchedulingSettings,
+    /// How long launched work outlives its lease if it names no time. Default 0; at most 30 days.
+    #[serde(with = "level_3")]
+    pub keep_for_ms: u64,
 }
 
 impl Default for Settings {
@@ -59,6 +63,7 @@ impl Default for Settings {
             idempotency_keys_max: 1_000_000,
             changed_in: Revision(0),
             scheduling: SchedulingSettings::default(),
+            keep_for_ms: 0,
         }
     }
 }
@@ -118,6 +123,9 @@ pub struct SettingsPatch {
     /// See [`Settings::scheduling`].
     #[serde(with = "level_2")]
     pub scheduling: SchedulingPatch,
+    /// See [`Settings::keep_for_ms`].
+    #[serde(with = "level_3")]
+    pub keep_for_ms: Option<u64>,
 }
 
 /// A setting out of its range.
@@ -148,6 +156,7 @@ impl Settings {
         take(&mut next.tombstone_retention_ms, patch.tombstone_retention_ms);
         take(&mut next.idempotency_retention_ms, patch.idempotency_retention_ms);
         take(&mut next.idempotency_keys_max, patch.idempotency_keys_max);
+        take(&mut next.keep_for_ms, patch.keep_for_ms);
         next.scheduling = next.scheduling.patched(patch.scheduling);
         next.check()?;
         Ok(next)
@@ -155,7 +164,7 @@ impl Settings {
 
     /// The names of the settings in which `other` differs, as the API names them.
     pub fn differing(&self, other: &Self) -> impl Iterator<Item = &'static str> + use<> {
-        let settings: [(bool, &'static str); 10] = [
+        let settings: [(bool, &'static str); 11] = [
             (self.strategy != other.strategy, "strategy"),
             (self.heartbeat_interval_ms != other.heartbeat_interval_ms, "heartbeat_interval"),
             (self.heartbeat_timeout_ms != other.heartbeat_timeout_ms, "heartbeat_timeout"),
@@ -166,6 +175,7 @@ impl Settings {
             (self.tombstone_retention_ms != other.tombstone_retention_ms, "tombstone_retention"),
             (self.idempotency_retention_ms != other.idempotency_retention_ms, "idempotency_retention"),
             (self.idempotency_keys_max != other.idempotency_keys_max, "idempotency_keys_max"),
+            (self.keep_for_ms != other.keep_for_ms, "keep_for"),
         ];
         settings
             .into_iter()
@@ -176,13 +186,14 @@ impl Settings {
 
     fn check(&self) -> Result<(), SettingError> {
         let least_timeout_ms = self.heartbeat_interval_ms.saturating_mul(3);
-        let rules: [(bool, &str, &str); 8] = [
+        let rules: [(bool, &str, &str); 9] = [
             ((50..=60_000).contains(&self.heartbeat_interval_ms), "heartbeat_interval", "50ms to 1m"),
             (
                 (least_timeout_ms..=3_600_000).contains(&self.heartbeat_timeout_ms),
                 "heartbeat_timeout",
                 "at least three heartbeat intervals and at most 1h",
             ),
+            (self.keep_for_ms <= limits::KEEP_FOR_MAX_MS, "keep_for", "at most 30 days"),
             (self.lease_grace_ms <= 600_000, "lease_grace", "at most 10m"),
             (self.expiries_per_second_max >= 1, "expiries_per_second_max", "at least 1"),
             ((1..=100).contains(&self.mass_loss_share_percent), "mass_loss_share_percent", "1 to 100"),
@@ -236,8 +247,9 @@ mod tests {
             idempotency_keys_max: 1,
             changed_in: Revision(1),
             scheduling: Default::default(),
+            keep_for_ms: 1,
         };
-        assert_eq!(Settings::default().differing(&other).count(), 10);
+        assert_eq!(Settings::default().differing(&other).count(), 11);
         assert_eq!(other.differing(&other).count(), 0);
     }
 

@@ -1,11 +1,14 @@
-//! What a job asks of a slot beside its size: a process to launch, a TaskManager of its own, a time limit, devices.
+//! What a job asks of a slot beside its size: a process to launch, a TaskManager of its own, a time limit,
+//! devices.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use super::devices::DeviceDemand;
+use super::disconnect::OnDisconnect;
 use super::ids::Name;
+use crate::codec::level_3;
 
 /// Optional terms of a request or requirement. Every allocation keeps the terms of its grant.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,6 +21,9 @@ pub struct WorkSpec {
     pub max_duration_ms: Option<u64>,
     /// The devices of each slot.
     pub devices: DeviceDemand,
+    /// Whether the work outlives its TaskManager's lease.
+    #[serde(with = "level_3")]
+    pub on_disconnect: Option<OnDisconnect>,
 }
 
 impl WorkSpec {

@@ -8,16 +8,21 @@ use serde::{Deserialize, Serialize};
 use super::devices::{Device, DeviceRoom, DeviceShare};
 use super::ids::{AllocationId, JobId, LogicalTime, Name, TaskManagerSession};
 use super::resources::ResourceProfile;
+use crate::codec::level_3;
 
-/// What a TaskManager registers beside its offer. Fixed within an epoch.
+/// What a TaskManager registers beside its offer.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Capabilities {
     /// The launchers that it can run.
     pub launchers: BTreeSet<Name>,
     /// The default slots of a dynamic offer, if more than these would fit into its total.
     pub default_slots: Option<u32>,
-    /// Its devices. The record keeps them in [`WorkerStatus::devices`], so that their ids do not set it apart from its equals.
+    /// Its devices. The record keeps them in [`WorkerStatus::devices`], so that their ids do not set it apart
+    /// from its equals.
     pub devices: Vec<Device>,
+    /// Whether it limits the CPU and memory of launched processes, if it says so.
+    #[serde(with = "level_3")]
+    pub enforces_limits: Option<bool>,
 }
 
 /// Whether a TaskManager is trusted with new slots. It keeps the slots that it has in every case.
@@ -71,6 +76,9 @@ pub struct WorkerStatus {
     pub devices: Option<Arc<[Device]>>,
     /// What its allocations and stuck slots leave of them.
     pub device_room: DeviceRoom,
+    /// While it is lost with unreachable allocations: the deadline of its drain.
+    #[serde(with = "level_3")]
+    pub drain_deadline: Option<LogicalTime>,
 }
 
 impl WorkerStatus {

@@ -25,9 +25,10 @@ routes! {
 
 /// Declares what a job wants: all lines at once, under a version that only grows.
 ///
-/// The counts in the answer are those of the moment at which the declaration was taken, before anything is placed for it,
-/// so the same key gives the same answer for ever, and `reasons` are empty; a `GET` tells what has come of it. What is
-/// pending is worked on for as long as the declaration stands. A lower version: 409 `stale_version`.
+/// The counts in the answer are those of the moment at which the declaration was taken, before anything is
+/// placed for it, so the same key gives the same answer for ever, and `reasons` are empty; a `GET` tells what
+/// has come of it. What is pending is worked on for as long as the declaration stands. A lower version: 409
+/// `stale_version`.
 #[utoipa::path(put, path = "/v1/jobs/{job_id}/requirements", tag = "Requirements", request_body = Declaration,
     params(("job_id" = String, Path, description = "The job")), responses((status = 200, body = Requirements)))]
 pub(crate) async fn put_requirements(
@@ -65,8 +66,8 @@ pub(crate) async fn get_requirements(
     Ok(Answer::read(revision, body))
 }
 
-/// The lines of a request with the counts of the reply to it, which is remembered under the request's key; nothing here
-/// may come from the state, which goes on.
+/// The lines of a request with the counts of the reply to it, which is remembered under the request's key;
+/// nothing here may come from the state, which goes on.
 fn taken_lines(lines: &[Requirement], counts: &[domain::RequirementStatus]) -> Vec<RequirementStatus> {
     let by_name: BTreeMap<_, _> = lines.iter().map(|line| (&line.name, line)).collect();
     let taken = counts.iter().filter_map(|counts| {
@@ -108,6 +109,7 @@ fn shown_line(
         launch: render::launch(requirement.work.as_deref()),
         devices: render::device_request(requirement.work.as_deref()),
         exclusive: requirement.work.as_ref().is_some_and(|work| work.exclusive),
+        on_disconnect: render::on_disconnect(requirement.work.as_deref()),
         max_duration: requirement
             .work
             .as_ref()

@@ -36,8 +36,9 @@ routes! {
 
 /// Registers a TaskManager.
 ///
-/// 201 for a new registration, 200 for the same session again. The same id with another session is a restart: what it
-/// held is released and the epoch grows.
+/// 201 for a new registration, 200 for the same session again. The same id with another session is a restart:
+/// the epoch grows, and what it held is released unless it `resumes` that. While work with `keep_for` and
+/// without `replace` may still run, only a process that resumes the registered session is accepted.
 #[utoipa::path(post, path = "/v1/task-managers", tag = "TaskManagers", request_body = Registration,
     responses((status = 201, body = TaskManagerRegistered), (status = 200, body = TaskManagerRegistered)))]
 pub(crate) async fn register_task_manager(
@@ -66,8 +67,9 @@ pub(crate) async fn register_task_manager(
     Ok(Answer::written(written.revision, written.replayed, body).created(created))
 }
 
-/// The version before. The list of a registration is made in the middle of a round, and what is granted later in the same
-/// round has the same version, so the one before is named: the first heartbeat or look brings the whole list.
+/// The version before. The list of a registration is made in the middle of a round, and what is granted later
+/// in the same round has the same version, so the one before is named: the first heartbeat or look brings the
+/// whole list.
 fn before(generation: Generation) -> Generation {
     Generation(generation.0.saturating_sub(1))
 }
@@ -166,8 +168,8 @@ pub(crate) async fn get_task_manager(
     Ok(Answer::read(revision, body))
 }
 
-/// Says how long ago the last heartbeat came. The leases are locked for it, which must never be asked for while the state is: the leader locks
-/// them first and then the state.
+/// Says how long ago the last heartbeat came. The leases are locked for it, which must never be asked for
+/// while the state is: the leader locks them first and then the state.
 fn tell_heartbeat(app: &App, shown: &mut TaskManager) {
     shown.last_heartbeat_ago_ms = app.services.leader.last_heartbeat_ago_ms(&shown.task_manager_id);
     let mut stopping: std::collections::BTreeSet<_> =
@@ -209,6 +211,7 @@ fn shown(state: &domain::State, id: &TaskManagerId, task_manager: &domain::TaskM
             .iter()
             .flat_map(|capabilities| capabilities.launchers.iter().cloned())
             .collect(),
+        enforces_limits: status.capabilities.as_ref().and_then(|capabilities| capabilities.enforces_limits),
         exclusive_to: status.owner.clone(),
         devices: render::devices(status),
         task_manager_id: id.clone(),
@@ -233,8 +236,9 @@ fn shown(state: &domain::State, id: &TaskManagerId, task_manager: &domain::TaskM
 
 /// Deregisters a TaskManager. What it held is released with reason `task_manager_left`.
 ///
-/// A TaskManager that leaves names its `epoch`, so that it never deregisters a successor of the same id: another one than
-/// the current is 409 `stale_epoch`. Without it, as an operator does, whatever is registered goes.
+/// A TaskManager that leaves names its `epoch`, so that it never deregisters a successor of the same id:
+/// another one than the current is 409 `stale_epoch`. Without it, as an operator does, whatever is registered
+/// goes.
 #[utoipa::path(delete, path = "/v1/task-managers/{id}", tag = "TaskManagers",
     params(("id" = String, Path, description = "The TaskManager"),
         ("epoch" = Option<u64>, Query, description = "Only this registration")),

@@ -1,7 +1,7 @@
 //! Adds the patterns, bounds and enums that the server enforces to the OpenAPI document.
 //!
-//! A member's name means the same everywhere in the API, so one table covers all schemas and parameters. The numbers
-//! are the constants that the handlers check. A schema's own pattern or enum is kept.
+//! A member's name means the same everywhere in the API, so one table covers all schemas and parameters. The
+//! numbers are the constants that the handlers check. A schema's own pattern or enum is kept.
 
 use utoipa::openapi::RefOr;
 use utoipa::openapi::schema::{
@@ -79,8 +79,8 @@ fn rule(owner: &str, member: &str) -> Option<Rule> {
         "label" | "spread_by" if owner == "Constraint" => Rule::Key,
         "labels" | "values" => Rule::LabelValue,
         "address" | "api_addr" | "peer_addr" => Rule::Address,
-        "time_limit" | "wait" | "lease" | "deadline" | "heartbeat_interval" | "max_duration" | "wait_max"
-        | "ttl" => Rule::Duration,
+        "time_limit" | "wait" | "lease" | "deadline" | "heartbeat_interval" | "max_duration" | "keep_for"
+        | "wait_max" | "ttl" => Rule::Duration,
         _ if ["_timeout", "_grace", "_retention", "_delay"].iter().any(|end| member.ends_with(end)) => {
             Rule::Duration
         }

@@ -8,19 +8,18 @@ use std::fmt::Display;
 use std::sync::Arc;
 
 use super::devices;
+use super::terms::Terms;
 use crate::api::allocations::{ALLOCATION_WAIT_MS_MAX, AllocationMode, Preference, SlotRequest};
 use crate::api::constraints::{Constraint, LabelOperator};
-use crate::api::launch::Launch;
 use crate::api::requirements::{Declaration, RequirementSpec};
 use crate::api::resources::{Ceiling, Profile};
 use crate::api::settings::PreemptionMode;
 use crate::api::settings::SettingsChange;
-use crate::api::task_managers::Registration;
-use crate::api::units::DurationText;
+use crate::api::task_managers::{Registration, Resumes};
 use crate::api::units::INTEGER_MAX;
 use crate::domain;
 use crate::domain::limits;
-use crate::domain::{Capabilities, FeatureLevel, Preemption, SchedulingPatch, WorkSpec};
+use crate::domain::{Capabilities, FeatureLevel, Preemption, SchedulingPatch};
 use crate::domain::{
     Command, JobId, Name, Offer, PlacementRules, ResourceLimit, ResourceProfile, SettingsPatch, StrategyName,
 };
@@ -103,8 +102,12 @@ pub(crate) fn registration(request: Registration, level: FeatureLevel) -> Result
             && matches!(&offer, Offer::Dynamic { total, slot_profile } if total.times(slot_profile) > *slots)
     });
     let devices = devices::offered("devices", request.devices)?;
-    let capabilities =
-        Capabilities { launchers: request.launchers.into_iter().collect(), default_slots, devices };
+    // An agent names these by itself, so a lower level must still take the registration.
+    let is_level_3 = level >= FeatureLevel::THREE;
+    let enforces_limits = request.enforces_limits.filter(|_| is_level_3);
+    let resumes = request.resumes.filter(|_| is_level_3).map(resumption).transpose()?;
+    let launchers = request.launchers.into_iter().collect();
+    let capabilities = Capabilities { launchers, default_slots, devices, enforces_limits };
     Ok(Command::RegisterTaskManager {
         id: request.task_manager_id,
         session: request.session_id,
@@ -112,7 +115,15 @@ pub(crate) fn registration(request: Registration, level: FeatureLevel) -> Result
         offer,
         labels: request.labels,
         capabilities,
+        resumes,
     })
+}
+
+fn resumption(resumes: Resumes) -> Result<Arc<domain::Resumption>, Refusal> {
+    let Resumes { session_ids: sessions, allocation_ids: allocations } = resumes;
+    check_count("resumes.session_ids", sessions.len(), limits::RESUMED_SESSIONS_MAX)?;
+    check_count("resumes.allocation_ids", allocations.len(), limits::ALLOCATIONS_PER_REQUEST_MAX)?;
+    Ok(Arc::new(domain::Resumption { sessions, allocations }))
 }
 
 /// With a total, slots are cut from it; with a count alone, they are equal.
@@ -152,8 +163,9 @@ fn check_share(total: &ResourceProfile, slot_profile: &ResourceProfile, slots: u
     }
 }
 
-/// What each slot must have. A profile of nothing asks for no more than a default slot has, and is taken for none: cut to its size, slots
-/// of a dynamic TaskManager would cost nothing, and one job could have all of them.
+/// What each slot must have. A profile of nothing asks for no more than a default slot has, and is taken for
+/// none: cut to its size, slots of a dynamic TaskManager would cost nothing, and one job could have all of
+/// them.
 fn wanted(field: &str, given: Option<&Profile>) -> Result<Option<ResourceProfile>, Refusal> {
     let wanted = given.map(|given| profile(field, given)).transpose()?;
     Ok(wanted.filter(|wanted| !wanted.is_zero()))
@@ -177,7 +189,14 @@ pub(crate) fn allocation(job: JobId, request: SlotRequest) -> Result<leader::All
         },
         rules: rules("", request.constraints, request.prefer, request.strategy)?,
         wait_ms: request.wait.ms,
-        work: work("", request.launch, request.exclusive, request.max_duration, request.devices)?,
+        work: Terms {
+            launch: request.launch,
+            exclusive: request.exclusive,
+            max_duration: request.max_duration,
+            devices: request.devices,
+            on_disconnect: request.on_disconnect,
+        }
+        .checked("")?,
     })
 }
 
@@ -224,48 +243,9 @@ fn requirement(index: usize, line: RequirementSpec) -> Result<domain::Requiremen
     }
     let profile = wanted(&format!("{within}profile"), line.profile.as_ref())?;
     let rules = rules(&within, line.constraints, line.prefer, line.strategy)?;
-    let work = work(&within, line.launch, line.exclusive, line.max_duration, line.devices)?;
+    let RequirementSpec { launch, exclusive, max_duration, devices, on_disconnect, .. } = line;
+    let work = Terms { launch, exclusive, max_duration, devices, on_disconnect }.checked(&within)?;
     Ok(domain::Requirement { name: line.name, profile, min: line.min, desired: line.desired, rules, work })
-}
-
-/// The terms of a request or requirement; `within` is the path of its object.
-fn work(
-    within: &str,
-    launch: Option<Launch>,
-    exclusive: bool,
-    max_duration: Option<DurationText>,
-    wanted_devices: crate::api::devices::DeviceRequest,
-) -> Result<Option<Arc<WorkSpec>>, Refusal> {
-    let launch = launch.map(|Launch { launcher, args, env }| domain::Launch { launcher, args, env });
-    if let Some(launch) = &launch {
-        check_count(format_args!("{within}launch.args"), launch.args.len(), limits::LAUNCH_ITEMS_MAX)?;
-        check_count(format_args!("{within}launch.env"), launch.env.len(), limits::LAUNCH_ITEMS_MAX)?;
-        let refuse =
-            |field: &str, problem: String| Err(Refusal::invalid(format!("{within}launch{field}"), problem));
-        if launch.bytes() > limits::LAUNCH_BYTES_MAX {
-            return refuse(
-                "",
-                format!("it has {} bytes; at most {} are allowed", launch.bytes(), limits::LAUNCH_BYTES_MAX),
-            );
-        }
-        if launch.args.iter().chain(launch.env.values()).any(|text| text.contains('\0')) {
-            return refuse("", "a process can not be given a NUL character".to_owned());
-        }
-        if let Some(name) = launch.env.keys().find(|name| name.is_empty() || name.contains(['=', '\0'])) {
-            return refuse(
-                ".env",
-                format!("{:?} is not the name of a variable", name.chars().take(100).collect::<String>()),
-            );
-        }
-    }
-    // A requirement is granted again when its allocation ends, so a shorter time would fill the log.
-    if max_duration.is_some_and(|duration| duration.ms < 100) {
-        return Err(Refusal::invalid(format!("{within}max_duration"), "at least 100ms"));
-    }
-    let devices = devices::demand(within, wanted_devices)?;
-    let work =
-        WorkSpec { launch, exclusive, devices, max_duration_ms: max_duration.map(|duration| duration.ms) };
-    Ok((work != WorkSpec::default()).then(|| Arc::new(work)))
 }
 
 /// Where to place; `within` is the path of the object that says so.
@@ -327,6 +307,7 @@ pub(crate) fn settings_patch(patch: SettingsChange) -> SettingsPatch {
         tombstone_retention_ms: patch.tombstone_retention.map(|duration| duration.ms),
         idempotency_retention_ms: patch.idempotency_retention.map(|duration| duration.ms),
         idempotency_keys_max: patch.idempotency_keys_max,
+        keep_for_ms: patch.keep_for.map(|duration| duration.ms),
         scheduling: SchedulingPatch {
             preemption: patch.preemption.map(|mode| match mode {
                 PreemptionMode::Off => Preemption::Off,

@@ -6,4 +6,5 @@ pub(crate) mod devices;
 pub(crate) mod extract;
 pub(crate) mod idempotency;
 pub(crate) mod pagination;
+mod terms;
 pub(crate) mod trace;

@@ -18,8 +18,9 @@ use crate::leader::{HeartbeatError, LeaderAddress, SubmitError};
 
 /// When a client should try again, where nobody knows better.
 const RETRY_AFTER_MS: u64 = 200;
-/// The same for a write whose outcome is open. After a change of the leader that is one of each that was under way, and the next leader
-/// knows by its key whether it is done; where nobody leads yet, a server waits with the client.
+/// The same for a write whose outcome is open. After a change of the leader that is one of each that was
+/// under way, and the next leader knows by its key whether it is done; where nobody leads yet, a server waits
+/// with the client.
 const UNKNOWN_RETRY_AFTER_MS: u64 = 10;
 
 /// A refused request.
@@ -196,7 +197,8 @@ impl From<MembershipFailure> for Refusal {
     }
 }
 
-/// What [`SubmitError::Overloaded`] becomes. There may be a hundred thousand of them in a second, which differ in one number only.
+/// What [`SubmitError::Overloaded`] becomes. There may be a hundred thousand of them in a second, which
+/// differ in one number only.
 pub(crate) fn overloaded(retry_after_ms: u64) -> Rendered {
     static AROUND_IT: LazyLock<[Vec<u8>; 2]> = LazyLock::new(|| {
         let any = Rendered::from(Refusal::from(SubmitError::Overloaded { retry_after_ms: u64::MAX }));
@@ -259,7 +261,7 @@ fn code(rejection: &Rejection) -> ProblemCode {
         Rejection::JobHoldsSlots(_) => ProblemCode::JobHoldsSlots,
         Rejection::UnknownPool(_) => ProblemCode::UnknownPool,
         Rejection::UnknownQueue(_) => ProblemCode::UnknownQueue,
-        Rejection::TaskManagerIdInUse(_) => ProblemCode::TaskManagerIdInUse,
+        Rejection::TaskManagerIdInUse(_) | Rejection::WorkMayStillRun(_) => ProblemCode::TaskManagerIdInUse,
         Rejection::QueueInUse(_) | Rejection::QueueHasChildren(_) => ProblemCode::QueueInUse,
         Rejection::QueueAboveMaximum(_) => ProblemCode::QueueAboveMaximum,
         Rejection::QueueProtected(_) => ProblemCode::QueueProtected,

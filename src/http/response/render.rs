@@ -4,7 +4,7 @@ use crate::api::allocations::{Allocation, AllocationState, Ended, EndedAllocatio
 use crate::api::constraints::{Constraint, LabelOperator};
 use crate::api::devices::{DeviceAmount, DeviceRequest, DeviceShare, DeviceStatus};
 use crate::api::jobs::{Job, JobEndReason, JobState};
-use crate::api::launch::{Exit, Launch};
+use crate::api::launch::{Exit, Launch, OnDisconnect};
 use crate::api::queues::{Queue, QueueState};
 use crate::api::queues::{QueueOrdering, ResourceSeconds};
 use crate::api::resources::{Ceiling, Profile, Used};
@@ -39,6 +39,9 @@ pub(crate) fn allocation(grant: &Grant) -> Allocation {
         requirement: grant.requirement.clone(),
         launch: launch(grant.work.as_deref()),
         revoke_at: grant.deadline.map(timestamp),
+        on_disconnect: on_disconnect(grant.work.as_deref()),
+        unreachable: grant.is_unreachable,
+        stopping: grant.is_stopping,
     }
 }
 
@@ -73,6 +76,11 @@ pub(crate) fn devices(status: &domain::WorkerStatus) -> Vec<DeviceStatus> {
 pub(crate) fn launch(work: Option<&WorkSpec>) -> Option<Launch> {
     let domain::Launch { launcher, args, env } = work?.launch.clone()?;
     Some(Launch { launcher, args, env })
+}
+
+pub(crate) fn on_disconnect(work: Option<&WorkSpec>) -> Option<OnDisconnect> {
+    let terms = work?.on_disconnect?;
+    Some(OnDisconnect::new(DurationText { ms: terms.keep_for_ms }, terms.replace))
 }
 
 /// Living allocations.
@@ -275,12 +283,14 @@ fn setting_values(settings: &domain::Settings) -> SettingValues {
         preemption_grace: duration(settings.scheduling.preemption_grace_ms),
         reservation_delay: duration(settings.scheduling.reservation_delay_ms),
         reservation_timeout: duration(settings.scheduling.reservation_timeout_ms),
+        keep_for: duration(settings.keep_for_ms),
     }
 }
 
-/// The ranges of the settings, in the words of `domain::Settings::patched`, which checks them. That of the strategy is
-/// what is registered.
-const SETTING_RANGES: [(&str, &str); 9] = [
+/// The ranges of the settings, in the words of `domain::Settings::patched`, which checks them. That of the
+/// strategy is what is registered.
+const SETTING_RANGES: [(&str, &str); 10] = [
+    ("keep_for", "at most 30 days"),
     ("heartbeat_interval", "50ms to 1m"),
     ("heartbeat_timeout", "at least three heartbeat intervals and at most 1h"),
     ("lease_grace", "at most 10m"),
@@ -292,7 +302,8 @@ const SETTING_RANGES: [(&str, &str); 9] = [
     ("idempotency_keys_max", "1000 to 4000000"),
 ];
 
-/// The settings with defaults, ranges and the revisions of their last `changes`; `strategies` are the names that are registered.
+/// The settings with defaults, ranges and the revisions of their last `changes`; `strategies` are the names
+/// that are registered.
 pub(crate) fn settings<'a>(
     settings: &domain::Settings,
     changes: &domain::SettingChanges,
@@ -328,6 +339,7 @@ mod tests {
         for patch in [
             SettingsPatch { heartbeat_interval_ms: Some(1), ..nothing() },
             SettingsPatch { heartbeat_timeout_ms: Some(1), ..nothing() },
+            SettingsPatch { keep_for_ms: Some(u64::MAX), ..nothing() },
             SettingsPatch { lease_grace_ms: Some(u64::MAX), ..nothing() },
             SettingsPatch { expiries_per_second_max: Some(0), ..nothing() },
             SettingsPatch { mass_loss_share_percent: Some(0), ..nothing() },

@@ -1,12 +1,13 @@
-//! Turns heartbeats, and their absence, into the commands that keep a TaskManager's replicated health current.
+//! Turns heartbeats, and their absence, into the commands that keep a TaskManager's replicated health
+//! current.
 //!
-//! A TaskManager is suspect after three fifths of the heartbeat timeout. Unlike a loss, that takes nothing from it, so
-//! neither the rate limit nor the mass-loss guard applies. Level 1 has none of these commands.
+//! A TaskManager is suspect after three fifths of the heartbeat timeout. Unlike a loss, that takes nothing
+//! from it, so neither the rate limit nor the mass-loss guard applies. Level 1 has none of these commands.
 
 use std::time::Instant;
 
 use super::{Heartbeat, LeaseTracker, timeout};
-use crate::domain::{Command, Condition, FeatureLevel, Health, State};
+use crate::domain::{AllocationId, Command, Condition, FeatureLevel, Health, State};
 
 /// TaskManagers that one check marks; the next check takes more.
 const SUSPECTS_PER_CHECK_MAX: usize = 256;
@@ -19,6 +20,15 @@ pub(crate) fn after_heartbeat(state: &State, heartbeat: &Heartbeat) -> Vec<Comma
     let mut commands = Vec::new();
     if task_manager.status.health == Health::Suspect {
         commands.push(Command::SetSuspect { id: id.clone(), epoch: *epoch, is_suspect: false });
+    }
+    let has_stopped = |allocation: &&AllocationId| {
+        let stopping = state.allocations().get(allocation).and_then(|found| found.stopping());
+        stopping.is_some_and(|stopping| stopping.since <= *generation)
+            && held.as_ref().is_none_or(|held| !held.contains(allocation))
+    };
+    let stopped: Vec<_> = task_manager.slots.allocations().filter(has_stopped).copied().collect();
+    if !stopped.is_empty() {
+        commands.push(Command::EndNotHeld { id: id.clone(), epoch: *epoch, allocations: stopped });
     }
     if let Some(held) = held {
         let idle_at = Some(*generation).filter(|seen| held.is_empty() && *seen == task_manager.generation);

@@ -15,7 +15,8 @@ use std::time::Instant;
 use super::Heartbeat;
 use crate::domain::{AllocationId, AllocationPhase, Epoch, State, TaskManagerId};
 
-/// What the TaskManager has confirmed, should hold, knew of when it sent the heartbeat, and does not name in it.
+/// What the TaskManager has confirmed, should hold, knew of when it sent the heartbeat, and does not name in
+/// it.
 pub(crate) fn left_out(state: &State, heartbeat: &Heartbeat) -> BTreeSet<AllocationId> {
     let Some(held) = &heartbeat.held else { return BTreeSet::new() };
     let task_manager = state.task_managers().get(&heartbeat.id);
@@ -23,7 +24,9 @@ pub(crate) fn left_out(state: &State, heartbeat: &Heartbeat) -> BTreeSet<Allocat
     let should_hold = task_manager.into_iter().flat_map(|found| found.slots.allocations());
     let is_known = |id: &AllocationId| {
         state.allocations().get(id).is_some_and(|allocation| {
-            allocation.phase == AllocationPhase::Active && allocation.granted_in.0 <= heartbeat.generation.0
+            allocation.phase == AllocationPhase::Active
+                && allocation.granted_in.0 <= heartbeat.generation.0
+                && allocation.stopping().is_none()
         })
     };
     should_hold.filter(|id| !held.contains(*id) && is_known(id)).copied().collect()
@@ -50,8 +53,8 @@ struct Mismatch {
 pub(crate) struct Reconciler(BTreeMap<TaskManagerId, Mismatch>);
 
 impl Reconciler {
-    /// Takes in a heartbeat that arrived at `arrived` and is answered at `now`. Gives what was left out for the second
-    /// time.
+    /// Takes in a heartbeat that arrived at `arrived` and is answered at `now`. Gives what was left out for
+    /// the second time.
     pub(crate) fn note(
         &mut self,
         heartbeat: &Heartbeat,

@@ -1,18 +1,19 @@
 //! The provider `process`: one process on the server's machine for each worker.
 //!
-//! Below `WORK_DIR/CLUSTER`, a worker has its record `ID.process` and the folder `ID` with `stdout`, `stderr` and
-//! `work`. All servers of the machine share these files.
+//! Below `WORK_DIR/CLUSTER`, a worker has its record `ID.process` and the folder `ID` with `stdout`, `stderr`
+//! and `work`. All servers of the machine share these files.
 
 mod identity;
 mod record;
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use serde::Deserialize;
@@ -20,8 +21,10 @@ use serde::Deserialize;
 use self::record::{Lock, Record};
 use super::message::{Context, QUOTE_BYTES_MAX, with_output};
 use super::{InstanceState, Provider, ProviderError, WorkerSpec, input};
+use crate::files::remove_tree;
 
 const RECORD_EXTENSION: &str = "process";
+const SUPERVISORS_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -103,8 +106,25 @@ fn launch(lock: Lock, folder: &Path, mut command: Command) -> io::Result<()> {
 
 /// The record goes last, so that an interrupted removal is listed and repeated.
 fn remove(lock: Lock, folder: &Path) -> io::Result<()> {
-    if_found(fs::remove_dir_all(folder))?;
+    let work = if_found(File::open(folder.join("work")))?;
+    let removed = remove_tree(folder);
+    work.iter().try_for_each(wait_for_supervisors)?;
+    // The work may have written files until it was killed.
+    removed.or_else(|_| remove_tree(folder))?;
     fs::remove_file(lock.path())
+}
+
+/// The supervisors of an agent outlive it. They kill its work once their directory is removed, and lock that
+/// directory until then.
+fn wait_for_supervisors(work: &File) -> io::Result<()> {
+    let began = Instant::now();
+    while let Err(TryLockError::WouldBlock) = work.try_lock() {
+        if began.elapsed() >= SUPERVISORS_TIMEOUT {
+            return Err(io::Error::other("its launched work still runs"));
+        }
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    Ok(())
 }
 
 fn states(cluster_folder: &Path) -> io::Result<BTreeMap<String, InstanceState>> {

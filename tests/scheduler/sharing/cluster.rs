@@ -217,6 +217,7 @@ impl Cluster {
             offer: Offer::Dynamic { total, slot_profile: size(1, 0) },
             labels: Labels::new(),
             capabilities: Capabilities::default(),
+            resumes: None,
         })
         .unwrap();
     }

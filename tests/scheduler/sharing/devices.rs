@@ -34,6 +34,7 @@ pub fn fleet(nodes: &[(u64, u32, &str)], queues: &[&str]) -> Cluster {
                 offer: Offer::Dynamic { total: size(*cores, 0), slot_profile: size(1, 0) },
                 labels: Labels::from([(name("model"), (*model).to_owned())]),
                 capabilities: Capabilities { devices, ..Capabilities::default() },
+                resumes: None,
             })
             .unwrap();
     }

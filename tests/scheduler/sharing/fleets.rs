@@ -43,6 +43,7 @@ pub fn register(cluster: &mut Cluster, id: &str, offer: Offer, pairs: &[(&str, &
         offer,
         labels: labels(pairs),
         capabilities: Capabilities::default(),
+        resumes: None,
     };
     cluster.apply(command).unwrap();
 }

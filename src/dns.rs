@@ -1,8 +1,8 @@
 //! A DNS cache that resolves host names in the background, outside the deadlines of its callers.
 //!
 //! - A lookup goes on when its caller gives up. At most one lookup per host runs at a time.
-//! - Every use starts a new lookup if the answer is older than a second. A caller that retries after a failed connection
-//!   therefore finds a host that has moved.
+//! - Every use starts a new lookup if the answer is older than a second. A caller that retries after a failed
+//!   connection therefore finds a host that has moved.
 //! - The last good answer stays in use while lookups fail. Failed lookups back off exponentially.
 //! - A slow host is logged once, and a failing one once per outage.
 
@@ -92,7 +92,8 @@ impl NameCache {
         first_answer(host, self.subscribe(host, Host::is_due)).await
     }
 
-    /// Like [`Self::cached`], but first waits a short time for a refresh. For callers that do not retry quickly.
+    /// Like [`Self::cached`], but first waits a short time for a refresh. For callers that do not retry
+    /// quickly.
     pub(crate) async fn current(&self, host: &str) -> io::Result<Vec<SocketAddr>> {
         let mut state = self.subscribe(host, Host::is_due);
         let running_since = state.borrow().running_since;

@@ -10,9 +10,8 @@ use std::time::Duration;
 use file_rotate::compression::Compression;
 use file_rotate::suffix::AppendCount;
 use file_rotate::{ContentLimit, FileRotate};
-use tracing::warn;
 
-use super::config::LaunchConfig;
+use crate::agent::launch::protocol::Plan;
 use crate::agent::tail::Tail;
 
 /// As much of stderr as the cluster keeps.
@@ -28,14 +27,19 @@ pub(super) struct Output {
 }
 
 impl Output {
-    pub(super) fn capture(child: &mut Child, dir: &Path, config: &LaunchConfig) -> io::Result<Self> {
+    pub(super) fn capture(
+        child: &mut Child,
+        dir: &Path,
+        plan: &Plan,
+        warn: impl Fn(String) + Clone + Send + 'static,
+    ) -> io::Result<Self> {
         let (alive, copying) = mpsc::channel();
         let stderr = Tail::new(STDERR_TAIL_BYTES_MAX);
         if let Some(pipe) = child.stdout.take() {
-            copy(pipe, dir.join("stdout.log"), config, None, alive.clone())?;
+            copy(pipe, dir.join("stdout.log"), plan, None, alive.clone(), warn.clone())?;
         }
         if let Some(pipe) = child.stderr.take() {
-            copy(pipe, dir.join("stderr.log"), config, Some(stderr.clone()), alive)?;
+            copy(pipe, dir.join("stderr.log"), plan, Some(stderr.clone()), alive, warn)?;
         }
         Ok(Self { stderr, copying })
     }
@@ -50,12 +54,13 @@ impl Output {
 fn copy(
     mut pipe: impl Read + Send + 'static,
     path: PathBuf,
-    config: &LaunchConfig,
+    plan: &Plan,
     tail: Option<Tail>,
     alive: Sender<()>,
+    warn: impl Fn(String) + Send + 'static,
 ) -> io::Result<()> {
-    let limit = ContentLimit::Bytes(usize::try_from(config.output_file_bytes).unwrap_or(usize::MAX).max(1));
-    let kept = config.output_files_kept;
+    let limit = ContentLimit::Bytes(usize::try_from(plan.output_file_bytes).unwrap_or(usize::MAX).max(1));
+    let kept = plan.output_files_kept;
     let run = move || {
         let _alive = alive;
         let open = || FileRotate::new(&path, AppendCount::new(kept), limit.clone(), Compression::None, None);
@@ -76,7 +81,7 @@ fn copy(
             if let Err(error) = file.write_all(chunk)
                 && !std::mem::replace(&mut has_warned, true)
             {
-                warn!(path = %path.display(), %error, "output of a process is lost");
+                warn(format!("output for `{}` is lost: {error}", path.display()));
             }
         }
     };

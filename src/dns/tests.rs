@@ -135,7 +135,8 @@ async fn unused_hosts_are_evicted() {
 async fn slowness_and_an_outage_are_each_logged_once() {
     let log = tempfile::NamedTempFile::new().unwrap();
     let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(log.reopen().unwrap()).finish();
-    // With a single dispatcher, tracing lets a parallel test that has none disable a call site for all threads.
+    // With a single dispatcher, tracing lets a parallel test that has none disable a call site for all
+    // threads.
     let _second = tracing::Dispatch::new(tracing_subscriber::registry());
     let _logging = tracing::subscriber::set_default(subscriber);
     let (names, resolver) = cache(DELAY);

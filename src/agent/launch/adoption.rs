@@ -1,0 +1,96 @@
+//! What a starting agent finds in its work directory.
+//!
+//! Only a living supervisor hands over a process, so neither a reboot nor a reused process id adopts
+//! anything.
+
+use std::collections::BTreeSet;
+use std::io;
+
+use tracing::{info, warn};
+use uuid::Uuid;
+
+use super::link::Link;
+use super::protocol::End;
+use super::table::Table;
+use super::work_dir::{AllocationDir, Sessions, WorkDir};
+use crate::agent::work::Work;
+use crate::api::ids::{AllocationId, TaskManagerSession};
+use crate::api::launch::Exit;
+use crate::api::task_managers::Resumes;
+
+/// Earlier sessions that a registration may name.
+const SESSIONS_MAX: usize = 16;
+
+/// The work of earlier agents that the cluster may still count on.
+#[derive(Debug, Default)]
+pub(in crate::agent) struct Adopted {
+    pub(in crate::agent) running: Vec<Work>,
+    pub(in crate::agent) exited: Vec<(Uuid, Exit)>,
+    /// Killed because the lease was over.
+    pub(in crate::agent) expired: Vec<Uuid>,
+    pub(super) sessions: Vec<TaskManagerSession>,
+}
+
+impl Adopted {
+    /// Takes over running processes, and kills those without a supervisor. Also returns the directories that
+    /// need no report, oldest first.
+    pub(super) fn find(work_dir: &WorkDir, table: &Table) -> io::Result<(Self, Vec<AllocationDir>)> {
+        let mut adopted = Self::default();
+        let in_supervisor = |error| io::Error::other(format!("the supervisor of an earlier agent: {error}"));
+        for connected in Link::to_earlier(work_dir).map_err(in_supervisor)? {
+            adopted.running.extend(table.adopt(connected).map_err(in_supervisor)?);
+        }
+        let running: BTreeSet<Uuid> = adopted.running.iter().map(|work| work.allocation_id).collect();
+        let mut ended = Vec::new();
+        for id in work_dir.allocations().filter(|id| !running.contains(id)) {
+            let dir = work_dir.of(id);
+            let processes = dir.kill_abandoned()?;
+            if processes > 0 {
+                warn!(processes, dir = %dir.0.display(), "killed processes that an earlier agent left running");
+            }
+            match dir.end()?.filter(|_| dir.ended_at().is_none()) {
+                Some(End::Exited(exit)) => adopted.exited.push((id, exit)),
+                Some(End::Expired) => adopted.expired.push(id),
+                Some(End::NotStarted(_) | End::Stopped(_)) | None => ended.push(dir),
+            }
+        }
+        ended.sort_by_cached_key(|dir| (dir.ended_at().is_none(), dir.ended_at()));
+        if adopted.ids().next().is_some() {
+            let ended = adopted.exited.len() + adopted.expired.len();
+            info!(running = running.len(), ended, "adopted the work of an earlier agent");
+        }
+        Ok((adopted, ended))
+    }
+
+    /// Reads the earlier sessions of this TaskManager, and adds `own` to the stored ones.
+    pub(super) fn continue_sessions(
+        &mut self,
+        work_dir: &WorkDir,
+        task_manager_id: &str,
+        own: &TaskManagerSession,
+    ) -> io::Result<()> {
+        let earlier = Some(work_dir.sessions()?).filter(|earlier| earlier.task_manager_id == task_manager_id);
+        self.sessions = earlier.unwrap_or_default().session_ids;
+        let mut session_ids: Vec<_> = self.sessions.iter().chain([own]).cloned().collect();
+        if session_ids.len() > SESSIONS_MAX {
+            // The first one is the last that the cluster is known to have registered.
+            session_ids.remove(1);
+        }
+        work_dir.store_sessions(&Sessions { task_manager_id: task_manager_id.to_owned(), session_ids })
+    }
+
+    /// The allocations whose processes have ended.
+    pub(super) fn ended(&self) -> impl Iterator<Item = Uuid> {
+        self.exited.iter().map(|(id, _)| *id).chain(self.expired.iter().copied())
+    }
+
+    fn ids(&self) -> impl Iterator<Item = Uuid> {
+        self.running.iter().map(|work| work.allocation_id).chain(self.ended())
+    }
+
+    /// What the registration says of this work.
+    pub(in crate::agent) fn resumes(&self) -> Option<Resumes> {
+        let allocation_ids = self.ids().map(AllocationId).collect();
+        (!self.sessions.is_empty()).then(|| Resumes { session_ids: self.sessions.clone(), allocation_ids })
+    }
+}

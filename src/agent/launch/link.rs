@@ -1,0 +1,154 @@
+//! An agent's connection to one supervisor, and the ways to get a new supervisor.
+
+use std::io;
+use std::net::Shutdown;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::mpsc::Sender;
+use std::time::Duration;
+
+use super::cgroup;
+use super::protocol::{self, Hello, Open, Reader, Request, VERSION};
+use super::supervisor::Supervisor;
+use super::work_dir::WorkDir;
+
+/// How long a supervisor may take to answer a new connection.
+const HELLO_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Where an agent's supervisor runs.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) enum Supervision {
+    /// In a thread of the agent, so the work ends with the agent.
+    #[default]
+    Embedded,
+    /// In a child process. This program must have the command `supervisor`.
+    Child,
+    /// In a process that `slotkeeper supervisor --listen` starts for each connection to this socket.
+    Service(PathBuf),
+}
+
+/// Dropping it closes the connection.
+pub(super) struct Link {
+    stream: UnixStream,
+    requests: Sender<Request>,
+    /// Whether the supervisor is a process, and so enforces the lease itself.
+    pub(super) is_process: bool,
+}
+
+/// A link whose notices are not read yet.
+pub(super) struct Connected {
+    pub(super) link: Link,
+    pub(super) hello: Hello,
+    pub(super) notices: Reader,
+}
+
+impl Link {
+    /// Starts a new supervisor. Blocks.
+    pub(super) fn start(
+        supervision: &Supervision,
+        work_dir: &WorkDir,
+        isolate: bool,
+    ) -> io::Result<Connected> {
+        let stream = match supervision {
+            Supervision::Embedded => {
+                let (ours, theirs) = UnixStream::pair()?;
+                let serve = move || Supervisor::default().run_embedded(&theirs);
+                std::thread::Builder::new().name("supervisor".to_owned()).spawn(serve)?;
+                ours
+            }
+            Supervision::Child => {
+                let (ours, theirs) = UnixStream::pair()?;
+                if isolate {
+                    prepare_cgroups();
+                }
+                // The link in `/proc` names this very program, also after an upgrade has replaced its file.
+                let program = Some(PathBuf::from("/proc/self/exe")).filter(|link| link.exists());
+                spawn_supervisor(&program.map_or_else(std::env::current_exe, Ok)?, theirs)?;
+                ours
+            }
+            Supervision::Service(socket) => UnixStream::connect(socket)
+                .map_err(|error| io::Error::new(error.kind(), format!("`{}`: {error}", socket.display())))?,
+        };
+        protocol::write(&stream, &Open { version: VERSION, work_dir: work_dir.0.clone(), isolate })?;
+        let connected = Self::greeted(stream, *supervision != Supervision::Embedded)?;
+        connected.ok_or_else(|| io::Error::other("it has ended without an answer"))
+    }
+
+    /// Connects to the supervisors that earlier agents have left, and removes the sockets of dead ones.
+    /// Blocks.
+    pub(super) fn to_earlier(work_dir: &WorkDir) -> io::Result<Vec<Connected>> {
+        let mut found = Vec::new();
+        for entry in std::fs::read_dir(work_dir.sockets())? {
+            let entry = entry?;
+            match work_dir.with_socket(Path::new(&entry.file_name()), UnixStream::connect) {
+                Ok(stream) => found.extend(Self::greeted(stream, true)?),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
+                    drop(std::fs::remove_file(entry.path()))
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(found)
+    }
+
+    /// `None` if the supervisor has ended.
+    fn greeted(stream: UnixStream, is_process: bool) -> io::Result<Option<Connected>> {
+        let mut notices = Reader::new(&stream)?;
+        stream.set_read_timeout(Some(HELLO_TIMEOUT))?;
+        let hello = notices.expect::<Hello>().map_err(|error| match error.kind() {
+            io::ErrorKind::WouldBlock => {
+                io::Error::other(format!("it does not answer within {HELLO_TIMEOUT:?}"))
+            }
+            _ => error,
+        })?;
+        let Some(hello) = hello else { return Ok(None) };
+        if let Some(failure) = hello.failure {
+            return Err(io::Error::other(failure));
+        }
+        if hello.version != VERSION {
+            return Err(io::Error::other(format!(
+                "it has version {}, and this release {VERSION}",
+                hello.version
+            )));
+        }
+        stream.set_read_timeout(None)?;
+        let link = Self { requests: protocol::writer(stream.try_clone()?)?, stream, is_process };
+        Ok(Some(Connected { link, hello, notices }))
+    }
+
+    pub(super) fn send(&self, request: Request) {
+        // The reader of the notices deals with a supervisor that has gone.
+        let _ = self.requests.send(request);
+    }
+}
+
+impl Drop for Link {
+    fn drop(&mut self) {
+        let _already_closed = self.stream.shutdown(Shutdown::Both);
+    }
+}
+
+/// In cgroups v2 a process can prepare its cgroup only while it is alone there, so this comes before any
+/// supervisor. Each supervisor reports the result.
+pub(crate) fn prepare_cgroups() {
+    let _ = cgroup::Parent::of_this_process();
+}
+
+/// Runs `program supervisor` in a session of its own, with `agent` as its standard input.
+pub(crate) fn spawn_supervisor(program: &Path, agent: UnixStream) -> io::Result<()> {
+    let mut command = Command::new(program);
+    command.arg0("slotkeeper").arg("supervisor").current_dir("/");
+    command.stdin(OwnedFd::from(agent)).stdout(Stdio::null()).stderr(Stdio::null());
+    let names = std::env::vars_os().map(|(name, _)| name);
+    for name in names.filter(|name| name.as_encoded_bytes().starts_with(b"SLOTKEEPER_")) {
+        command.env_remove(name);
+    }
+    // SAFETY: between fork and exec the closure only makes one system call.
+    unsafe { command.pre_exec(|| Ok(rustix::process::setsid().map(drop)?)) };
+    let mut child = command.spawn()?;
+    std::thread::Builder::new().name("supervisor-wait".to_owned()).spawn(move || child.wait()).map(drop)
+}

@@ -1,0 +1,207 @@
+//! The messages between an agent and a supervisor: one JSON value a line, on a Unix socket.
+//!
+//! A supervisor can be older than its agent. So a later release may only add members with defaults and new
+//! messages, which readers skip. Any other change needs a new [`VERSION`], beside the support for the earlier
+//! ones.
+
+use std::collections::BTreeMap;
+use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
+use std::sync::mpsc;
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use super::cgroup::Cgroup;
+use crate::api::launch::Exit;
+use crate::api::resources::Profile;
+
+/// The version of these messages and of the files in the work directory.
+pub(super) const VERSION: u32 = 1;
+
+/// The first message to a new supervisor.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Open {
+    pub(super) version: u32,
+    pub(super) work_dir: PathBuf,
+    pub(super) isolate: bool,
+}
+
+/// The first message of a supervisor on each connection.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Hello {
+    pub(super) version: u32,
+    /// Why it cannot serve.
+    #[serde(default)]
+    pub(super) failure: Option<String>,
+    /// Why it limits no process, although it was asked to.
+    #[serde(default)]
+    pub(super) no_limits: Option<String>,
+    #[serde(default)]
+    pub(super) running: Vec<Running>,
+}
+
+/// A process of a supervisor.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Running {
+    /// The allocation as the API shows it.
+    pub(super) allocation: serde_json::Value,
+    pub(super) cgroup: Option<Cgroup>,
+    /// On the [`boot_clock`].
+    pub(super) started_at: Duration,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Request {
+    /// The agent's lease ends at this time of the [`boot_clock`]. A delayed message therefore extends
+    /// nothing.
+    Lease(Duration),
+    Start(Box<Plan>),
+    /// SIGTERM, and SIGKILL after the grace.
+    Terminate(Uuid),
+    Kill(Uuid),
+}
+
+/// Everything needed to run one process.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Plan {
+    pub(super) id: Uuid,
+    pub(super) allocation: serde_json::Value,
+    pub(super) program: PathBuf,
+    pub(super) args: Vec<String>,
+    pub(super) env: BTreeMap<String, String>,
+    pub(super) profile: Profile,
+    pub(super) stop_grace: Duration,
+    pub(super) keep_for: Duration,
+    pub(super) output_file_bytes: u64,
+    pub(super) output_files_kept: usize,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Notice {
+    Started {
+        id: Uuid,
+        cgroup: Option<Cgroup>,
+    },
+    /// Processes have survived SIGKILL so far.
+    Stuck {
+        id: Uuid,
+        problem: String,
+    },
+    /// No process of the allocation is left.
+    Ended {
+        id: Uuid,
+        end: End,
+    },
+    /// For the agent's log.
+    Warning {
+        id: Uuid,
+        text: String,
+    },
+}
+
+/// How the process of an allocation came to its end.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum End {
+    NotStarted(String),
+    /// By itself.
+    Exited(Exit),
+    /// On request, or because the supervisor had to end.
+    Stopped(Exit),
+    /// The lease and `keep_for` were over.
+    Expired,
+}
+
+/// The time since the machine started, which all its processes share. It includes suspension.
+pub(super) fn boot_clock() -> Duration {
+    #[cfg(target_os = "linux")]
+    let clock = rustix::time::ClockId::Boottime;
+    #[cfg(not(target_os = "linux"))]
+    let clock = rustix::time::ClockId::Monotonic;
+    Duration::try_from(rustix::time::clock_gettime(clock)).unwrap_or_default()
+}
+
+pub(super) fn write(mut stream: &UnixStream, message: &impl Serialize) -> io::Result<()> {
+    let mut line = serde_json::to_vec(message)?;
+    line.push(b'\n');
+    stream.write_all(&line)
+}
+
+/// Writes from a thread of its own, so that a paused reader blocks no sender.
+pub(super) fn writer<T: Serialize + Send + 'static>(stream: UnixStream) -> io::Result<mpsc::Sender<T>> {
+    let (sender, messages) = mpsc::channel();
+    let send_all = move || messages.iter().try_for_each(|message| write(&stream, &message));
+    std::thread::Builder::new().name("launch-write".to_owned()).spawn(send_all)?;
+    Ok(sender)
+}
+
+pub(super) struct Reader(BufReader<UnixStream>);
+
+impl Reader {
+    pub(super) fn new(stream: &UnixStream) -> io::Result<Self> {
+        Ok(Self(BufReader::new(stream.try_clone()?)))
+    }
+
+    /// The next message, which must be a `T`; `None` if the other side has closed the connection.
+    pub(super) fn expect<T: DeserializeOwned>(&mut self) -> io::Result<Option<T>> {
+        let mut line = Vec::new();
+        match self.0.read_until(b'\n', &mut line) {
+            Err(error) if error.kind() == io::ErrorKind::ConnectionReset => Ok(None),
+            Ok(0) => Ok(None),
+            read => {
+                read?;
+                let message = serde_json::from_slice(&line);
+                message.map(Some).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+            }
+        }
+    }
+
+    /// The next message that this release knows; `None` at the end of the connection.
+    pub(super) fn next<T: DeserializeOwned>(&mut self) -> Option<T> {
+        loop {
+            match self.expect() {
+                Err(error) if error.kind() == io::ErrorKind::InvalidData => {}
+                message => return message.ok().flatten(),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Supervisors that send and expect exactly these lines are in use.
+    #[test]
+    fn version_1_keeps_its_form_and_skips_what_a_later_release_adds() {
+        let id = Uuid::nil();
+        let requests = [Request::Lease(Duration::from_secs(7)), Request::Terminate(id), Request::Kill(id)];
+        assert_eq!(
+            serde_json::to_value(requests).unwrap(),
+            serde_json::json!([{"lease": {"secs": 7, "nanos": 0}}, {"terminate": id}, {"kill": id}])
+        );
+        let (mut supervisor, agent) = UnixStream::pair().unwrap();
+        let lines = [
+            r#"{"version":1,"later":true}"#.to_owned(),
+            r#"{"later":{}}"#.to_owned(),
+            format!(r#"{{"ended":{{"id":"{id}","end":{{"exited":{{"code":3}}}},"later":1}}}}"#),
+            format!(r#"{{"ended":{{"id":"{id}","end":"expired"}}}}"#),
+        ];
+        writeln!(supervisor, "{}", lines.join("\n")).unwrap();
+        drop(supervisor);
+        let mut reader = Reader::new(&agent).unwrap();
+        assert_eq!(reader.expect::<Hello>().unwrap().unwrap().version, VERSION);
+        assert!(matches!(
+            reader.next(),
+            Some(Notice::Ended { end: End::Exited(Exit { code: Some(3), .. }), .. })
+        ));
+        assert!(matches!(reader.next(), Some(Notice::Ended { end: End::Expired, .. })));
+        assert!(reader.next::<Notice>().is_none());
+    }
+}

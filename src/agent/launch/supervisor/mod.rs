@@ -1,0 +1,285 @@
+//! The supervisor: the parent of launched processes, which outlives the agent.
+//!
+//! - It stores their output and their exit status, whether or not an agent is connected.
+//! - It kills each process when the last lease that it was told of, and the process's `keep_for`, are over.
+//! - It serves one agent at a time, and ends when it has neither an agent nor a process.
+//! - It kills all processes when its socket is removed, because no agent could adopt them.
+//!
+//! Each agent gets a new supervisor for new work, so an upgrade replaces supervisors as their work ends.
+
+mod output;
+mod process;
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::{self, Sender};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::Duration;
+
+use rustix::event::{PollFd, PollFlags, Timespec};
+use uuid::Uuid;
+
+use self::process::{Event, Job};
+use super::cgroup;
+use super::protocol::{self, End, Hello, Notice, Open, Plan, Reader, Request, Running, VERSION, boot_clock};
+use super::work_dir::WorkDir;
+
+/// The longest time between two checks of the deadlines, of the socket, and of whether the supervisor may
+/// end.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A handle of a supervisor.
+#[derive(Clone, Default)]
+pub(crate) struct Supervisor(Arc<Mutex<State>>);
+
+#[derive(Default)]
+struct State {
+    processes: BTreeMap<Uuid, Process>,
+    agent: Option<Sender<Notice>>,
+    lease_ends_at: Option<Duration>,
+    is_ending: bool,
+}
+
+struct Process {
+    events: Sender<Event>,
+    keep_for: Duration,
+    shown: Running,
+    has_expired: bool,
+}
+
+/// What all processes of a supervisor share.
+#[derive(Clone)]
+struct Site {
+    work_dir: WorkDir,
+    cgroups: Option<&'static cgroup::Parent>,
+}
+
+/// The socket through which later agents connect.
+struct Socket {
+    listener: UnixListener,
+    path: PathBuf,
+    inode: u64,
+    /// A shared lock of the work directory, by which others can wait for the end of all work in it.
+    _lock: File,
+}
+
+impl Supervisor {
+    /// Serves the agent on `stream` and then its successors, until there is nothing left to supervise.
+    /// Blocks.
+    pub(crate) fn run(&self, stream: &UnixStream) -> io::Result<()> {
+        let mut reader = Reader::new(stream)?;
+        let Some(open) = reader.expect::<Open>()? else { return Ok(()) };
+        let (site, no_limits) = Site::new(&open);
+        let socket = match Socket::open(&open, &site.work_dir) {
+            Ok(socket) => socket,
+            Err(error) => {
+                let failure = Some(error.to_string());
+                return protocol::write(
+                    stream,
+                    &Hello { version: VERSION, failure, no_limits, running: Vec::new() },
+                );
+            }
+        };
+        let this = self.clone();
+        thread::Builder::new().name("deadlines".to_owned()).spawn(move || this.enforce_deadlines())?;
+        let mut agent = Some(self.connect(stream, reader, &site, no_limits)?);
+        while !socket.is_removed() {
+            let has_agent = agent.as_ref().is_some_and(|serving| !serving.is_finished());
+            if self.may_end(has_agent) {
+                return std::fs::remove_file(&socket.path);
+            } else if has_agent {
+                thread::sleep(CHECK_INTERVAL);
+            } else if let Some(stream) = socket.accept() {
+                // An agent that has gone again needs no answer.
+                agent =
+                    Reader::new(&stream).and_then(|reader| self.connect(&stream, reader, &site, None)).ok();
+            }
+        }
+        self.end_all(Event::Kill);
+        while !self.state().processes.is_empty() {
+            thread::sleep(CHECK_INTERVAL / 10);
+        }
+        Ok(())
+    }
+
+    /// Serves one agent of the same process, and kills all processes when it has gone. The agent enforces the
+    /// lease.
+    pub(super) fn run_embedded(&self, stream: &UnixStream) -> io::Result<()> {
+        let mut reader = Reader::new(stream)?;
+        let Some(open) = reader.expect::<Open>()? else { return Ok(()) };
+        let (site, no_limits) = Site::new(&open);
+        let _panicked = self.connect(stream, reader, &site, no_limits)?.join();
+        self.end_all(Event::Kill);
+        Ok(())
+    }
+
+    /// Stops all processes with their grace. [`Self::run`] returns when they have ended.
+    pub(crate) fn shut_down(&self) {
+        self.end_all(Event::Terminate);
+    }
+
+    fn end_all(&self, event: Event) {
+        let mut state = self.state();
+        state.is_ending = true;
+        state.processes.values().for_each(|process| process.tell(event));
+    }
+
+    fn may_end(&self, has_agent: bool) -> bool {
+        let state = self.state();
+        state.processes.is_empty() && (state.is_ending || !has_agent)
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Greets an agent, and starts the thread that serves it.
+    fn connect(
+        &self,
+        stream: &UnixStream,
+        mut reader: Reader,
+        site: &Site,
+        no_limits: Option<String>,
+    ) -> io::Result<thread::JoinHandle<()>> {
+        let (notices, queued) = mpsc::channel();
+        // In one step, so that the agent learns of each process here, or finds its exit on disk.
+        let running = {
+            let mut state = self.state();
+            state.agent = Some(notices);
+            state.processes.values().map(|process| process.shown.clone()).collect()
+        };
+        let (hello, stream) =
+            (Hello { version: VERSION, failure: None, no_limits, running }, stream.try_clone()?);
+        thread::Builder::new().name("notices".to_owned()).spawn(move || {
+            protocol::write(&stream, &hello)?;
+            queued.iter().try_for_each(|notice: Notice| protocol::write(&stream, &notice))
+        })?;
+        let (this, site) = (self.clone(), site.clone());
+        thread::Builder::new().name("requests".to_owned()).spawn(move || {
+            while let Some(request) = reader.next() {
+                this.serve(request, &site);
+            }
+            this.state().agent = None;
+        })
+    }
+
+    fn serve(&self, request: Request, site: &Site) {
+        let tell =
+            |id, event| self.state().processes.get(&id).into_iter().for_each(|found| found.tell(event));
+        match request {
+            Request::Lease(ends_at) => self.state().lease_ends_at = Some(ends_at),
+            Request::Terminate(id) => tell(id, Event::Terminate),
+            Request::Kill(id) => tell(id, Event::Kill),
+            Request::Start(plan) => {
+                let id = plan.id;
+                if let Err(end) = self.start(*plan, site) {
+                    self.ended(id, end);
+                }
+            }
+        }
+    }
+
+    fn start(&self, plan: Plan, site: &Site) -> Result<(), End> {
+        let mut state = self.state();
+        if state.is_ending {
+            return Err(End::NotStarted("the supervisor is shutting down".to_owned()));
+        }
+        if state.lease_ends_at.is_some_and(|end| end + plan.keep_for <= boot_clock()) {
+            return Err(End::Expired);
+        }
+        let (events, inbox) = mpsc::channel();
+        let cgroup = site.cgroups.map(cgroup::Parent::child);
+        let shown =
+            Running { allocation: plan.allocation.clone(), cgroup: cgroup.clone(), started_at: boot_clock() };
+        let (id, keep_for, dir) = (plan.id, plan.keep_for, site.work_dir.of(plan.id));
+        let job = Job { plan, dir, cgroup, supervisor: self.clone(), events: events.clone(), inbox };
+        let spawned = thread::Builder::new().name("launch".to_owned()).spawn(|| job.run());
+        spawned.map_err(|error| End::NotStarted(format!("no thread for the process: {error}")))?;
+        state.processes.insert(id, Process { events, keep_for, shown, has_expired: false });
+        Ok(())
+    }
+
+    fn notify(&self, notice: Notice) {
+        // The next agent finds what matters in `Hello` and on disk.
+        let _ = self.state().agent.as_ref().map(|agent| agent.send(notice));
+    }
+
+    fn ended(&self, id: Uuid, end: End) {
+        let mut state = self.state();
+        state.processes.remove(&id);
+        let _ = state.agent.as_ref().map(|agent| agent.send(Notice::Ended { id, end }));
+    }
+
+    /// Touches no file, so that a hanging disk cannot delay it.
+    fn enforce_deadlines(&self) {
+        loop {
+            let (mut pause, mut state) = (CHECK_INTERVAL, self.state());
+            let (now, lease_ends_at) = (boot_clock(), state.lease_ends_at);
+            for process in state.processes.values_mut().filter(|process| !process.has_expired) {
+                let Some(deadline) = lease_ends_at.map(|end| end + process.keep_for) else { continue };
+                process.has_expired = deadline <= now;
+                if process.has_expired {
+                    process.tell(Event::Expire);
+                } else {
+                    pause = pause.min(deadline - now);
+                }
+            }
+            drop(state);
+            thread::sleep(pause);
+        }
+    }
+}
+
+impl Process {
+    fn tell(&self, event: Event) {
+        // A closed channel means that the tree is gone.
+        let _ = self.events.send(event);
+    }
+}
+
+impl Site {
+    /// Also returns why there are no cgroups, if the agent wants them.
+    fn new(open: &Open) -> (Self, Option<String>) {
+        let found = open.isolate.then(cgroup::Parent::of_this_process);
+        let no_limits = found.and_then(Result::err).map(str::to_owned);
+        (Self { work_dir: WorkDir(open.work_dir.clone()), cgroups: found.and_then(Result::ok) }, no_limits)
+    }
+}
+
+impl Socket {
+    fn open(open: &Open, work_dir: &WorkDir) -> io::Result<Self> {
+        if open.version != VERSION {
+            return Err(io::Error::other(format!(
+                "it has version {VERSION}, and the agent {}",
+                open.version
+            )));
+        }
+        let lock = File::open(&work_dir.0)?;
+        // A file system without such locks only costs that waiting.
+        let _ = lock.try_lock_shared();
+        let name = format!("{:08x}", Uuid::new_v4().as_fields().0);
+        let listener = work_dir.with_socket(Path::new(&name), UnixListener::bind)?;
+        let path = work_dir.sockets().join(name);
+        Ok(Self { listener, inode: path.metadata()?.ino(), path, _lock: lock })
+    }
+
+    fn is_removed(&self) -> bool {
+        match self.path.metadata() {
+            Ok(found) => found.ino() != self.inode,
+            Err(error) => error.kind() == io::ErrorKind::NotFound,
+        }
+    }
+
+    /// Waits for a connection, for one check interval.
+    fn accept(&self) -> Option<UnixStream> {
+        let timeout = Timespec::try_from(CHECK_INTERVAL).ok()?;
+        let ready = rustix::event::poll(&mut [PollFd::new(&self.listener, PollFlags::IN)], Some(&timeout));
+        ready.ok().filter(|count| *count > 0)?;
+        self.listener.accept().ok().map(|(stream, _)| stream)
+    }
+}

@@ -1,0 +1,189 @@
+//! Supervises one launched process on a thread of its own, from its start until its whole tree is gone.
+//!
+//! The process is reaped last. Until then its id, which is also the id of its session, cannot be reused.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use rustix::fs::{Mode, OFlags};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions};
+
+use super::Supervisor;
+use super::output::Output;
+use crate::agent::launch::cgroup::Cgroup;
+use crate::agent::launch::protocol::{End, Notice, Plan};
+use crate::agent::launch::tree::{KILL_TIMEOUT, Pauses, Tree};
+use crate::agent::launch::work_dir::{AllocationDir, Processes, boot_id};
+use crate::api::launch::Exit;
+use crate::files::remove_tree;
+
+/// In cgroups v1 the kernel kills only one process for lack of memory, and the supervisor kills the others.
+const MEMORY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Event {
+    Exited,
+    Terminate,
+    Kill,
+    Expire,
+}
+
+pub(super) struct Job {
+    pub(super) plan: Plan,
+    pub(super) dir: AllocationDir,
+    /// It does not exist yet.
+    pub(super) cgroup: Option<Cgroup>,
+    pub(super) supervisor: Supervisor,
+    pub(super) events: Sender<Event>,
+    pub(super) inbox: Receiver<Event>,
+}
+
+impl Job {
+    pub(super) fn run(self) {
+        let end = self.supervise().unwrap_or_else(End::NotStarted);
+        if let Some(Err(error)) = self.cgroup.as_ref().map(Cgroup::remove) {
+            self.warn(format!("its cgroup cannot be removed: {error}"));
+        }
+        // On a full disk the scratch files may be what stands in the way. The agent removes them too.
+        let record = || self.dir.mark_exited(end.clone());
+        if let Err(error) = record().or_else(|_| remove_tree(&self.dir.scratch()).and_then(|()| record())) {
+            self.warn(format!("its end cannot be recorded: {error}"));
+        }
+        self.supervisor.ended(self.plan.id, end);
+    }
+
+    fn warn(&self, text: String) {
+        self.supervisor.notify(Notice::Warning { id: self.plan.id, text });
+    }
+
+    /// Runs the process to its end.
+    fn supervise(&self) -> Result<End, String> {
+        let mut record = Processes { cgroup: self.cgroup.clone(), leader: None, boot_id: boot_id() };
+        let mut child = self.spawn(&record)?;
+        let pid = Pid::from_child(&child);
+        let mut tree = Tree::of_child(pid, &self.dir.0, self.cgroup.clone());
+        record.leader = tree.leader();
+        let watched = self.dir.mark_running(&record).and_then(|()| {
+            notify_on_exit(pid, self.events.clone())?;
+            let (supervisor, id) = (self.supervisor.clone(), self.plan.id);
+            let warn = move |text| supervisor.notify(Notice::Warning { id, text });
+            Output::capture(&mut child, &self.dir.0, &self.plan, warn)
+        });
+        let mut cause = Event::Kill;
+        if watched.is_ok() {
+            self.supervisor.notify(Notice::Started { id: self.plan.id, cgroup: self.cgroup.clone() });
+            cause = self.next_event();
+        }
+        if cause == Event::Terminate {
+            terminate(&mut tree, self.plan.stop_grace, &self.inbox);
+        }
+        while let Err(left) = tree.kill() {
+            let problem = format!("{left} processes still run {KILL_TIMEOUT:?} after SIGKILL");
+            self.supervisor.notify(Notice::Stuck { id: self.plan.id, problem });
+        }
+        let status = child.wait().ok();
+        let output = watched.map_err(|error| format!("the process cannot be supervised: {error}"))?;
+        let exit = self.exit(status, output.finish());
+        Ok(match cause {
+            Event::Exited => End::Exited(exit),
+            Event::Terminate | Event::Kill => End::Stopped(exit),
+            Event::Expire => End::Expired,
+        })
+    }
+
+    fn next_event(&self) -> Event {
+        loop {
+            match self.inbox.recv_timeout(MEMORY_CHECK_INTERVAL) {
+                Err(RecvTimeoutError::Timeout) if self.was_out_of_memory() => return Event::Exited,
+                Err(RecvTimeoutError::Timeout) => {}
+                event => return event.unwrap_or(Event::Kill),
+            }
+        }
+    }
+
+    fn was_out_of_memory(&self) -> bool {
+        self.cgroup.as_ref().is_some_and(Cgroup::was_out_of_memory)
+    }
+
+    fn exit(&self, status: Option<ExitStatus>, stderr_tail: String) -> Exit {
+        let out_of_memory = self.was_out_of_memory();
+        // Work that has lost a process has not succeeded, whatever its first process says.
+        let (code, signal) = match status {
+            Some(status) if out_of_memory && status.success() => (None, Some(Signal::KILL.as_raw())),
+            Some(status) => (status.code(), status.signal()),
+            None => (None, None),
+        };
+        Exit { code, signal, out_of_memory, stderr_tail }
+    }
+
+    fn spawn(&self, record: &Processes) -> Result<Child, String> {
+        let (plan, dir) = (&self.plan, &self.dir);
+        // The record comes first, so that an agent finds whatever follows it.
+        let created = dir.create(plan.allocation.clone()).and_then(|()| dir.mark_running(record));
+        created.map_err(|error| format!("`{}` cannot be created: {error}", dir.0.display()))?;
+        let entries = self.cgroup.as_ref().map(|cgroup| cgroup.create(&plan.profile)).transpose();
+        let entries = entries.map_err(|error| format!("the cgroup cannot be created: {error}"))?;
+        let mut command = Command::new(&plan.program);
+        command.args(&plan.args).env_clear().envs(&plan.env);
+        command.current_dir(dir.work()).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        confine(&mut command, entries.unwrap_or_default());
+        command.spawn().map_err(|error| format!("`{}` did not start: {error}", plan.program.display()))
+    }
+}
+
+/// Puts the process into its own session and its cgroups before it runs, so that no child of it can miss
+/// them.
+fn confine(command: &mut Command, cgroup_entries: Vec<File>) {
+    let is_protected = std::fs::read("/proc/self/oom_score_adj").is_ok_and(|score| score.starts_with(b"-"));
+    let enter = move || -> io::Result<()> {
+        rustix::process::setsid()?;
+        // A killed supervisor cannot stop the work at its deadline. The kernel sends this signal when the
+        // spawning thread ends, and that thread outlives the process otherwise.
+        #[cfg(target_os = "linux")]
+        rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
+        for entry in &cgroup_entries {
+            rustix::io::write(entry, b"0")?;
+        }
+        // The work must not inherit the supervisor's protection from the out-of-memory killer.
+        if is_protected {
+            let flags = OFlags::WRONLY | OFlags::CLOEXEC;
+            rustix::io::write(rustix::fs::open(c"/proc/self/oom_score_adj", flags, Mode::empty())?, b"0")?;
+        }
+        Ok(())
+    };
+    // SAFETY: between fork and exec the closure only makes system calls. It takes no lock and does not
+    // allocate.
+    unsafe { command.pre_exec(enter) };
+}
+
+/// Sends `Exited` when the process ends, without reaping it.
+fn notify_on_exit(pid: Pid, exits: Sender<Event>) -> io::Result<()> {
+    let wait = move || {
+        let options = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+        // Any other error means that the supervisor has reaped the process already.
+        let _ = rustix::io::retry_on_intr(|| rustix::process::waitid(WaitId::Pid(pid), options));
+        let _ = exits.send(Event::Exited);
+    };
+    thread::Builder::new().name("launch-wait".to_owned()).spawn(wait).map(drop)
+}
+
+/// Sends SIGTERM and waits until the tree is gone, the grace is over, or a kill is due.
+fn terminate(tree: &mut Tree, grace: Duration, inbox: &Receiver<Event>) {
+    tree.signal(Signal::TERM);
+    let (began, mut pauses, mut has_exited) = (Instant::now(), Pauses::default(), false);
+    while let Some(left) = grace.checked_sub(began.elapsed()) {
+        match inbox.recv_timeout(pauses.advance().min(left)) {
+            Ok(Event::Kill | Event::Expire) => return,
+            Ok(Event::Exited) => has_exited = true,
+            Ok(Event::Terminate) | Err(_) => {}
+        }
+        if has_exited && tree.members().is_empty() {
+            return;
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! The signals of a running agent: SIGHUP reloads its file, and the others end it.
+
+use std::fs::File;
+use std::path::Path;
+
+use tracing::{error, info, warn};
+
+use super::agent::{self, AgentVerb, OnExit};
+use super::context::Context;
+use super::failure::Failure;
+use crate::agent::{AgentEnd, AgentHandle, Launchers};
+use crate::server::signals::StopSignals;
+
+pub(super) struct Reload {
+    /// The options that the agent runs with.
+    verb: AgentVerb,
+    servers: Vec<String>,
+    has_work_dir: bool,
+    had_terminal: bool,
+}
+
+fn has_terminal() -> bool {
+    File::open("/dev/tty").is_ok()
+}
+
+impl Reload {
+    pub(super) fn new(verb: &AgentVerb, context: &Context, has_work_dir: bool) -> Self {
+        Self {
+            verb: verb.clone(),
+            servers: context.servers.clone(),
+            has_work_dir,
+            had_terminal: has_terminal(),
+        }
+    }
+
+    pub(super) async fn until_end(mut self, mut agent: AgentHandle, signals: &mut StopSignals) -> AgentEnd {
+        loop {
+            let signal = tokio::select! {
+                end = agent.ended() => return end,
+                signal = signals.next() => signal,
+            };
+            // SIGHUP also means that the terminal was closed.
+            let is_reload = signal == "SIGHUP" && (!self.had_terminal || has_terminal());
+            let Some(path) = self.verb.config.clone().filter(|_| is_reload) else {
+                info!(signal, "the agent is asked to end");
+                return match self.verb.on_exit {
+                    OnExit::Stop => agent.leave().await,
+                    OnExit::Keep => agent.detach().await,
+                };
+            };
+            match self.reload(&path, &agent).await {
+                Ok(()) => info!("reloaded the launchers, the labels and on_exit"),
+                Err(failure) => error!(problem = failure.message, "the configuration is not reloaded"),
+            }
+        }
+    }
+
+    async fn reload(&mut self, path: &Path, agent: &AgentHandle) -> Result<(), Failure> {
+        let (verb, launchers, context) = agent::read_file(path)?;
+        let (registration, launch) =
+            tokio::task::block_in_place(|| agent::offer(&verb, launchers, &context))?;
+        let launchers = launch.map(|launch| launch.launchers).unwrap_or_default();
+        if !self.has_work_dir && !launchers.is_empty() {
+            return Err(Failure::usage("the first launcher needs a restart of the agent"));
+        }
+        agent.reload(Launchers::check(&launchers).map_err(agent::not_started)?, registration.labels).await;
+        (self.verb.labels, self.verb.on_exit) = (verb.labels.clone(), verb.on_exit);
+        if format!("{verb:?}") != format!("{:?}", self.verb) || context.servers != self.servers {
+            warn!("other options have changed too; they take effect when the agent restarts");
+        }
+        Ok(())
+    }
+}

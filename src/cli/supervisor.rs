@@ -1,0 +1,76 @@
+//! `slotkeeper supervisor`: the process that holds an agent's launched work, and the service that starts one.
+
+use std::io;
+use std::os::fd::AsFd as _;
+use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::{Path, PathBuf};
+
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::exit::Exit;
+use super::failure::Failure;
+use super::printer::Printer;
+use crate::agent::{Supervisor, prepare_cgroups, spawn_supervisor};
+
+/// Hold the processes that an agent launches; an agent starts its own, except under systemd
+#[derive(Debug, clap::Args)]
+pub(super) struct SupervisorVerb {
+    /// Start a supervisor for each agent that names this Unix socket in `--supervisor-socket`
+    #[arg(long, value_name = "PATH")]
+    listen: Option<PathBuf>,
+}
+
+pub(super) fn run(verb: &SupervisorVerb, printer: Printer) -> Result<(), Failure> {
+    let failed = |error| Failure::new(Exit::Unavailable, format!("the supervisor has failed: {error}"));
+    if let Some(path) = &verb.listen {
+        return listen(path, printer).map_err(failed);
+    }
+    let agent = UnixStream::from(io::stdin().as_fd().try_clone_to_owned().map_err(failed)?);
+    if agent.peer_addr().is_err() {
+        return Err(Failure::usage("only an agent starts a supervisor without `--listen`"));
+    }
+    supervise(agent).map_err(failed)
+}
+
+fn supervise(agent: UnixStream) -> io::Result<()> {
+    // The process would otherwise be listed as `exe`, after the link that started it.
+    #[cfg(target_os = "linux")]
+    rustix::thread::set_name(c"slotkeeper-sup")?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(async {
+        let mut terminate = signal(SignalKind::terminate())?;
+        // A reload of all `slotkeeper` processes must not end the work.
+        let _ignored = signal(SignalKind::hangup())?;
+        let supervisor = Supervisor::default();
+        let running = supervisor.clone();
+        let mut running = tokio::task::spawn_blocking(move || running.run(&agent));
+        loop {
+            tokio::select! {
+                ended = &mut running => return ended?,
+                _ = terminate.recv() => supervisor.shut_down(),
+            }
+        }
+    })
+}
+
+/// Runs until a signal ends it.
+fn listen(path: &Path, printer: Printer) -> io::Result<()> {
+    // Read before an upgrade replaces the file, so that later supervisors run the new one.
+    let program = std::env::current_exe()?;
+    prepare_cgroups();
+    if UnixStream::connect(path).is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused) {
+        std::fs::remove_file(path)?;
+    }
+    let at_path = |error: io::Error| io::Error::new(error.kind(), format!("`{}`: {error}", path.display()));
+    let listener = UnixListener::bind(path).map_err(at_path)?;
+    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600))?;
+    sd_notify::notify(false, &[sd_notify::NotifyState::Ready])?;
+    for agent in listener.incoming() {
+        // A failure must not end the service, because its manager would then end all work.
+        if let Err(error) = agent.and_then(|agent| spawn_supervisor(&program, agent)) {
+            printer.talk(&format!("no supervisor can be started: {error}"));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,164 @@
+//! Applies the rules for work that outlives its TaskManager's lease or process.
+//!
+//! With `keep_for` and without `replace`, the cluster ends an allocation only after its work has stopped. It
+//! learns that from the TaskManager, or waits until the TaskManager must have stopped the work by itself.
+
+use std::sync::Arc;
+
+use super::Transaction;
+use super::task_managers::Registration;
+use crate::domain::devices::position_of;
+use crate::domain::{
+    Allocation, AllocationId, AllocationPhase, DeviceRoom, EndReason, Event, Lingering, Offer, OnDisconnect,
+    Rejection, ResourceProfile, Stopping, TakenSlots, TaskManager, TaskManagerId, WorkSpec,
+};
+
+/// The time for a TaskManager to notice its deadline and kill the work.
+const KILL_MARGIN_MS: u64 = 1_000;
+
+/// The allocations that a new registration starts with, and what they leave free.
+pub(super) struct Adopted {
+    pub(super) slots: TakenSlots,
+    pub(super) free: ResourceProfile,
+    pub(super) device_room: DeviceRoom,
+}
+
+impl Adopted {
+    pub(super) fn nothing(registration: &Registration<'_>) -> Self {
+        Self {
+            slots: TakenSlots::default(),
+            free: registration.offer.total().expect("the offer was checked"),
+            device_room: DeviceRoom::of(&registration.capabilities.devices),
+        }
+    }
+
+    /// Adds an allocation if it fits the new offer and devices.
+    fn add(
+        &mut self,
+        id: AllocationId,
+        allocation: &Allocation,
+        registration: &Registration<'_>,
+    ) -> Option<()> {
+        let profile = allocation.profile_without_devices();
+        let has_slot = allocation.slot_index < registration.offer.slots_max()
+            && !matches!(registration.offer, Offer::Static { slot_profile, .. } if *slot_profile != *profile);
+        let has_devices = allocation.devices().iter().all(|share| {
+            position_of(&registration.capabilities.devices, &share.device) == Some(share.position)
+        });
+        let free = self.free.checked_sub(&profile).filter(|_| has_slot && has_devices)?;
+        self.device_room = self.device_room.with(allocation.devices())?;
+        self.free = free;
+        self.slots.insert(allocation.slot_index, id);
+        Some(())
+    }
+}
+
+impl Transaction<'_> {
+    /// The terms of a new grant. They stay when the setting changes, because the TaskManager relies on them.
+    pub(super) fn with_default_keep_for(&self, work: Arc<WorkSpec>) -> Arc<WorkSpec> {
+        let keep_for_ms = self.state.settings.keep_for_ms;
+        if keep_for_ms == 0 || work.launch.is_none() || work.on_disconnect.is_some() {
+            return work;
+        }
+        let on_disconnect = Some(OnDisconnect { keep_for_ms, replace: false });
+        Arc::new(WorkSpec { on_disconnect, ..WorkSpec::clone(&work) })
+    }
+
+    /// Ends an allocation by the cluster's own decision: at once, or when its work has stopped.
+    pub(super) fn evict(&mut self, id: AllocationId, reason: EndReason) {
+        let allocation = self.allocation(id);
+        if allocation.sole_copy_kept_for_ms().is_none() {
+            return self.end_allocation(id, reason);
+        }
+        if allocation.stopping().is_some() {
+            return;
+        }
+        let (job, task_manager) = (allocation.job.clone(), allocation.task_manager.clone());
+        let since = self.generation();
+        self.change_lingering(id, |lingering| lingering.stopping = Some(Stopping { reason, since }));
+        self.state.indexes.unconfirmed.remove(&id);
+        let record = self.state.task_managers.get_mut(&task_manager).expect("its TaskManager is known");
+        Arc::make_mut(record).generation = since;
+        self.events.push(Event::AllocationRevoking { id, job, task_manager, at: Some(self.state.now) });
+    }
+
+    /// Ends an allocation whose work has stopped, for the reason of its eviction if there was one.
+    pub(super) fn end_stopped(&mut self, id: AllocationId, otherwise: EndReason) {
+        let evicted_for = self.allocation(id).stopping().map(|stopping| stopping.reason.clone());
+        self.end_allocation(id, evicted_for.unwrap_or(otherwise));
+    }
+
+    /// Ends the allocations of a TaskManager that has just been lost, or marks them as unreachable.
+    pub(super) fn lose_allocations(&mut self, held: Vec<AllocationId>) {
+        let mut ended = Vec::new();
+        for id in held {
+            let Some(keep_for_ms) = self.allocation(id).sole_copy_kept_for_ms() else {
+                ended.push(id);
+                continue;
+            };
+            let until = self.state.now.after_at_least(keep_for_ms.saturating_add(KILL_MARGIN_MS));
+            self.change_lingering(id, |lingering| lingering.unreachable_until = Some(until));
+        }
+        self.end_allocations(ended, &EndReason::TaskManagerLost);
+    }
+
+    /// What a new registration takes over from `known`.
+    ///
+    /// # Errors
+    /// The process knows nothing of work of `known` that may still run.
+    pub(super) fn adoptable(
+        &self,
+        id: &TaskManagerId,
+        known: &TaskManager,
+        registration: &Registration<'_>,
+    ) -> Result<Adopted, Rejection> {
+        let is_same_process = known.session == *registration.session;
+        let resumed = registration.resumes.filter(|resumed| resumed.sessions.contains(&known.session));
+        let mut adopted = Adopted::nothing(registration);
+        for &held in known.slots.allocations() {
+            let allocation = self.allocation(held);
+            let is_adopted = match resumed {
+                _ if is_same_process => true,
+                // The process starts what was granted while no agent ran.
+                Some(resumed) => {
+                    resumed.allocations.contains(&held)
+                        || (allocation.phase == AllocationPhase::Pending
+                            && allocation.work.as_ref().is_some_and(|work| work.launch.is_some()))
+                }
+                None if allocation.sole_copy_kept_for_ms().is_some() => {
+                    return Err(Rejection::WorkMayStillRun(id.clone()));
+                }
+                None => false,
+            };
+            if is_adopted {
+                adopted.add(held, allocation, registration);
+            }
+        }
+        Ok(adopted)
+    }
+
+    /// Ends the allocations in `held` that the new registration does not take over.
+    pub(super) fn hand_over(&mut self, held: Vec<AllocationId>, adopted: &Adopted) {
+        let kept: std::collections::BTreeSet<_> = adopted.slots.allocations().copied().collect();
+        self.end_allocations(
+            held.into_iter().filter(|id| !kept.contains(id)),
+            &EndReason::TaskManagerRestarted,
+        );
+        for id in kept {
+            self.change_lingering(id, |lingering| lingering.unreachable_until = None);
+        }
+    }
+
+    fn change_lingering(&mut self, id: AllocationId, change: impl FnOnce(&mut Lingering)) {
+        let allocation = Arc::make_mut(self.state.allocations.get_mut(&id).expect("the allocation lives"));
+        self.state.indexes.remove_deadline(id, allocation);
+        let mut lingering = allocation.lingering.as_deref().cloned().unwrap_or_default();
+        change(&mut lingering);
+        allocation.lingering = (lingering != Lingering::default()).then(|| Arc::new(lingering));
+        self.state.indexes.add_deadline(id, allocation);
+    }
+
+    pub(super) fn allocation(&self, id: AllocationId) -> &Allocation {
+        self.state.allocations.get(&id).expect("the allocation lives")
+    }
+}

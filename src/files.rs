@@ -1,0 +1,70 @@
+//! Measures and removes directory trees that other programs have written. Neither follows a symbolic link.
+
+use std::fs::{self, Metadata, Permissions};
+use std::io;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::path::Path;
+
+/// The unit of `st_blocks`.
+const BLOCK_BYTES: u64 = 512;
+
+/// Removes a tree, also one with read-only directories. A missing tree is no error.
+pub(crate) fn remove_tree(top: &Path) -> io::Result<()> {
+    let remove = || match fs::remove_dir_all(top) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result,
+    };
+    remove().or_else(|_| {
+        walk(top, |path, found| {
+            if found.is_dir() && found.mode() & 0o700 != 0o700 {
+                // The second removal reports a directory that stays closed.
+                let _ = fs::set_permissions(path, Permissions::from_mode(found.mode() | 0o700));
+            }
+        });
+        remove()
+    })
+}
+
+/// The disk space of everything in a tree that this process can see.
+pub(crate) fn tree_bytes(top: &Path) -> u64 {
+    let mut bytes = 0_u64;
+    walk(top, |_, found| bytes = bytes.saturating_add(found.blocks().saturating_mul(BLOCK_BYTES)));
+    bytes
+}
+
+/// Visits each directory before its entries.
+fn walk(top: &Path, mut visit: impl FnMut(&Path, &Metadata)) {
+    let mut open = vec![top.to_owned()];
+    while let Some(path) = open.pop() {
+        let Ok(found) = path.symlink_metadata() else { continue };
+        visit(&path, &found);
+        if found.is_dir() {
+            open.extend(fs::read_dir(&path).into_iter().flatten().flatten().map(|entry| entry.path()));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_tree_with_closed_directories_is_removed_and_the_target_of_a_link_stays() {
+        let base = tempfile::tempdir().unwrap();
+        let (top, outside) = (base.path().join("top"), base.path().join("outside"));
+        for dir in [top.join("a/b"), outside.clone()] {
+            fs::create_dir_all(&dir).unwrap();
+            fs::write(dir.join("file"), vec![1; 1 << 20]).unwrap();
+        }
+        std::os::unix::fs::symlink(&outside, top.join("a/link")).unwrap();
+        assert!((1 << 20..2 << 20).contains(&tree_bytes(&top)));
+        for (dir, mode) in [(top.join("a/b"), 0), (top.join("a"), 0o555), (outside.clone(), 0o555)] {
+            fs::set_permissions(dir, Permissions::from_mode(mode)).unwrap();
+        }
+        remove_tree(&top).unwrap();
+        assert!(!top.exists() && outside.join("file").exists());
+        assert_eq!(outside.metadata().unwrap().mode() & 0o777, 0o555);
+        remove_tree(&top).unwrap();
+        remove_tree(&outside).unwrap();
+    }
+}

@@ -1,0 +1,64 @@
+//! Validation of what a request or requirement asks of a slot beside its size.
+
+use std::sync::Arc;
+
+use super::convert::check_count;
+use super::devices;
+use crate::api::devices::DeviceRequest;
+use crate::api::launch::{Launch, OnDisconnect};
+use crate::api::units::DurationText;
+use crate::domain::{self, WorkSpec, limits};
+use crate::http::response::error::Refusal;
+
+/// The members that requests and requirements share.
+pub(super) struct Terms {
+    pub(super) launch: Option<Launch>,
+    pub(super) exclusive: bool,
+    pub(super) max_duration: Option<DurationText>,
+    pub(super) devices: DeviceRequest,
+    pub(super) on_disconnect: Option<OnDisconnect>,
+}
+
+impl Terms {
+    /// `within` is the path of their object.
+    pub(super) fn checked(self, within: &str) -> Result<Option<Arc<WorkSpec>>, Refusal> {
+        let launch = self.launch.map(|launch| checked_launch(within, launch)).transpose()?;
+        // A requirement is granted again when its allocation ends, so a shorter time would fill the log.
+        if self.max_duration.is_some_and(|duration| duration.ms < 100) {
+            return Err(Refusal::invalid(format!("{within}max_duration"), "at least 100ms"));
+        }
+        if self.on_disconnect.is_some_and(|terms| terms.keep_for.ms > limits::KEEP_FOR_MAX_MS) {
+            return Err(Refusal::invalid(format!("{within}on_disconnect.keep_for"), "at most 30 days"));
+        }
+        let work = WorkSpec {
+            launch,
+            exclusive: self.exclusive,
+            devices: devices::demand(within, self.devices)?,
+            max_duration_ms: self.max_duration.map(|duration| duration.ms),
+            on_disconnect: self
+                .on_disconnect
+                .map(|terms| domain::OnDisconnect { keep_for_ms: terms.keep_for.ms, replace: terms.replace }),
+        };
+        Ok((work != WorkSpec::default()).then(|| Arc::new(work)))
+    }
+}
+
+fn checked_launch(within: &str, Launch { launcher, args, env }: Launch) -> Result<domain::Launch, Refusal> {
+    let launch = domain::Launch { launcher, args, env };
+    check_count(format_args!("{within}launch.args"), launch.args.len(), limits::LAUNCH_ITEMS_MAX)?;
+    check_count(format_args!("{within}launch.env"), launch.env.len(), limits::LAUNCH_ITEMS_MAX)?;
+    let refuse =
+        |field: &str, problem: String| Err(Refusal::invalid(format!("{within}launch{field}"), problem));
+    if launch.bytes() > limits::LAUNCH_BYTES_MAX {
+        let (bytes, max) = (launch.bytes(), limits::LAUNCH_BYTES_MAX);
+        return refuse("", format!("it has {bytes} bytes; at most {max} are allowed"));
+    }
+    if launch.args.iter().chain(launch.env.values()).any(|text| text.contains('\0')) {
+        return refuse("", "a process can not be given a NUL character".to_owned());
+    }
+    if let Some(name) = launch.env.keys().find(|name| name.is_empty() || name.contains(['=', '\0'])) {
+        let name: String = name.chars().take(100).collect();
+        return refuse(".env", format!("{name:?} is not the name of a variable"));
+    }
+    Ok(launch)
+}

@@ -1,0 +1,30 @@
+//! Examples of the variants and fields of feature level 3.
+
+use std::sync::Arc;
+
+use slotkeeper::domain::*;
+use slotkeeper::testing::*;
+
+use crate::support::*;
+
+pub fn commands() -> Vec<Command> {
+    let session = TaskManagerSession::new("session").unwrap();
+    let resumes =
+        Resumption { sessions: vec![session.clone()], allocations: vec![AllocationId::minted(cluster(), 1)] };
+    vec![
+        Command::RegisterTaskManager {
+            id: task_manager("tm"),
+            session,
+            address: "tm:1".into(),
+            offer: Offer::Static { slots: 1, slot_profile: ResourceProfile::default() },
+            labels: Labels::new(),
+            capabilities: Capabilities { enforces_limits: Some(true), ..Default::default() },
+            resumes: Some(Arc::new(resumes)),
+        },
+        Command::ChangeSettings(SettingsPatch { keep_for_ms: Some(600_000), ..Default::default() }),
+    ]
+}
+
+pub fn rejections() -> Vec<Rejection> {
+    vec![Rejection::WorkMayStillRun(task_manager("tm"))]
+}

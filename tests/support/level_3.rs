@@ -1,0 +1,32 @@
+//! Shorthand for the commands of feature level 3, beside `level_2.rs`.
+
+use std::sync::Arc;
+
+use slotkeeper::domain::*;
+use slotkeeper::testing::*;
+
+use crate::support::*;
+
+impl Ledger {
+    /// Node 1 leads an empty cluster at level 3.
+    pub fn at_level_3() -> Self {
+        let mut ledger = Self::new();
+        let confirmed_in = ledger.state.session();
+        ledger.reply(Command::RaiseFeatureLevel { level: FeatureLevel::THREE, confirmed_in });
+        ledger
+    }
+}
+
+/// `work`, changed to outlive its lease.
+pub fn kept(work: WorkSpec, keep_for_ms: u64, replace: bool) -> WorkSpec {
+    WorkSpec { on_disconnect: Some(OnDisconnect { keep_for_ms, replace }), ..work }
+}
+
+/// A registration, changed to take over `allocations` from the process `session`.
+pub fn resuming(mut registration: Command, session: &str, allocations: &[AllocationId]) -> Command {
+    if let Command::RegisterTaskManager { resumes, .. } = &mut registration {
+        let sessions = vec![TaskManagerSession::new(session).unwrap()];
+        *resumes = Some(Arc::new(Resumption { sessions, allocations: allocations.to_vec() }));
+    }
+    registration
+}
