@@ -155,6 +155,8 @@ step_deploy() {
   tests/deploy/lint chart
 }
 
+step_host() { tests/host/run; }
+
 step_dashboard() { tests/ui/run; }
 
 step_python() { tests/python/run; }

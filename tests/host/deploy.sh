@@ -1,0 +1,38 @@
+# shellcheck shell=bash
+#
+# Sourced on the test host: the systemd steps of docs/deploying.md, for one server on loopback.
+
+[[ $(</etc/hostname) == test-host ]] || { echo "run this through tests/host/run"; exit 100; }
+
+# await SECONDS COMMAND...
+await() {
+  local end=$((SECONDS + $1))
+  until "${@:2}" >/dev/null 2>&1; do
+    ((SECONDS < end)) || return 1
+    sleep 0.5
+  done
+}
+
+# agent_has JQ_CONDITION
+agent_has() { slotkeeper task-managers get worker-1 --output json | jq --exit-status "$1"; }
+
+export SLOTKEEPER_SERVERS=https://127.0.0.1:7400 SLOTKEEPER_TIMEOUT=60s
+set -e
+sed -i -E 's/, "[^"]*10\.0\.0\.[23]:740."//g; s/10\.0\.0\.1:/127.0.0.1:/g' deploy/systemd/*.toml
+install slotkeeper /usr/local/bin/
+slotkeeper tls ca --dir secrets
+slotkeeper tls cert server --dir secrets --host 127.0.0.1
+(umask 077; openssl rand -hex 24 >secrets/admin.token)
+install -m 644 deploy/systemd/*.service /etc/systemd/system/
+install -D -m 644 deploy/systemd/sysusers.conf /etc/sysusers.d/slotkeeper.conf && systemd-sysusers
+install -D -m 640 -g slotkeeper -t /etc/slotkeeper/server deploy/systemd/server.toml secrets/{ca.pem,server.pem,server-key.pem,admin.token}
+systemctl enable --now slotkeeper-server
+export SLOTKEEPER_TLS_CA=$PWD/secrets/ca.pem SLOTKEEPER_TOKEN_FILE=$PWD/secrets/admin.token
+await 120 slotkeeper status
+# The emulated host is too slow for the default timeout.
+slotkeeper settings set keep_for=10m heartbeat_timeout=30s >/dev/null
+slotkeeper tokens create worker-1 --role worker --task-manager worker-1 >worker.token
+install -D -m 640 -g slotkeeper-agent -t /etc/slotkeeper/agent deploy/systemd/agent.toml secrets/ca.pem worker.token
+systemctl enable --now slotkeeper-agent
+await 120 agent_has '.state == "active"'
+set +e

@@ -1,0 +1,115 @@
+# shellcheck shell=bash
+# The scripts in single quotes run in slots, and `check` calls the functions.
+# shellcheck disable=SC2016,SC2317
+#
+# Runs on the test host, and judges the shipped units. The exit status is the number of wrong results.
+
+# shellcheck source=tests/host/deploy.sh
+. ./deploy.sh
+
+CONFIG=/etc/slotkeeper/agent/agent.toml
+EAT='dd if=/dev/zero of=/dev/null bs=100M count=1'
+wrong=0
+
+# check FUNCTION: its name says what must hold.
+check() {
+  if "$1" >last.log 2>&1; then
+    echo "right: $1"
+  else
+    echo "WRONG: $1"
+    tail -n 5 last.log
+    journalctl --output cat --lines 5 --unit slotkeeper-agent
+    wrong=$((wrong + 1))
+  fi
+}
+
+run() { slotkeeper run test --launcher sh --profile cpu=0.5,heap=32MiB -- "$1" 2>&1; }
+
+epoch() { slotkeeper task-managers get worker-1 --output json | jq .epoch; }
+
+long_work() { slotkeeper allocations list --job long --output json | jq --compact-output '.[0] | [.allocation_id, .state]'; }
+
+# long_work_outlives COMMAND...: the command makes the agent register anew.
+long_work_outlives() {
+  local before
+  before=$(epoch)
+  "$@" && await 120 agent_has ".epoch > $before" && kill -0 "$long_pid" && [ "$(long_work)" = "$long_before" ]
+}
+
+the_shipped_file_offers_the_machine_and_enforces_limits() {
+  slotkeeper run demo --launcher sleep --profile cpu=1,heap=64MiB -- 0 && agent_has .enforces_limits
+}
+
+a_reload_adds_a_launcher_and_keeps_the_work() {
+  slotkeeper alloc long --create-job --launcher sleep --profile cpu=0.1,heap=16MiB -- 7777
+  await 60 pgrep -fx '/bin/sleep 7777' || return
+  long_pid=$(pgrep -fx '/bin/sleep 7777')
+  printf '\n[launchers.sh]\ncommand = ["/bin/bash", "-c"]\n' >>"$CONFIG"
+  systemctl reload slotkeeper-agent && await 60 agent_has '.launchers == ["sh", "sleep"]' && kill -0 "$long_pid" || return
+  long_before=$(long_work)
+  [[ $long_before == *active* ]]
+}
+
+the_memory_limit_holds_and_is_reported() { run "exec $EAT" | grep "out of memory"; }
+
+a_child_that_runs_out_of_memory_fails_the_work() { run "$EAT & wait" | grep "out of memory"; }
+
+a_process_in_a_child_cgroup_ends_with_its_slot() {
+  run 'c=/sys/fs/cgroup$(cut -d: -f3 /proc/self/cgroup)/a; mkdir $c; setsid sleep 777 & echo $! >$c/cgroup.procs'
+  ! pgrep -afx 'sleep 777' && ! compgen -G '/sys/fs/cgroup/system.slice/slotkeeper-supervisor.service/*/a'
+}
+
+work_is_not_protected_from_the_out_of_memory_killer() { run 'test $(</proc/self/oom_score_adj) = 0'; }
+
+a_quarter_core_gets_no_more_and_its_use_is_reported() {
+  local stat before after began
+  slotkeeper alloc busy --create-job --launcher sh --profile cpu=0.25,heap=64MiB -- 'exec dd if=/dev/zero of=/dev/null bs=30M'
+  await 60 pgrep -x dd || return
+  stat=/sys/fs/cgroup$(cut -d: -f3 "/proc/$(pgrep -x dd)/cgroup")/cpu.stat
+  read -r _ before <"$stat"
+  began=${EPOCHREALTIME/./}
+  # The time over which the use is measured.
+  sleep 8
+  read -r _ after <"$stat"
+  (((after - before) * 1000 / (${EPOCHREALTIME/./} - began) < 300)) && await 30 use_is_shown && slotkeeper jobs delete busy --yes
+}
+
+use_is_shown() { slotkeeper jobs get busy | grep "MEAN USE"; }
+
+work_outlives_a_restart() { long_work_outlives systemctl restart slotkeeper-agent; }
+
+work_outlives_a_crash() { long_work_outlives systemctl kill --signal KILL slotkeeper-agent; }
+
+upgrade() { install slotkeeper /usr/local/bin/ && systemctl restart slotkeeper-agent; }
+
+work_outlives_an_upgrade_and_new_work_gets_the_new_program() {
+  long_work_outlives upgrade && run '[[ $(readlink /proc/$PPID/exe) == /usr/local/bin/slotkeeper ]]'
+}
+
+a_mistyped_key_fails_the_reload_and_the_restart() {
+  sed -i '1i slot = 4' "$CONFIG"
+  ! systemctl reload slotkeeper-agent && systemctl is-active slotkeeper-agent && ! systemctl restart slotkeeper-agent || return
+  sed -i 1d "$CONFIG"
+  systemctl start slotkeeper-agent && run true && kill -0 "$long_pid"
+}
+
+required_isolation_stops_an_agent_that_shares_its_cgroup() {
+  timeout 60 slotkeeper agent --config "$CONFIG" --id other --work-dir other 2>&1 | grep "isolation is required"
+}
+
+stopping_the_supervisors_stops_the_work() { systemctl stop slotkeeper-supervisor && ! kill -0 "$long_pid"; }
+
+check the_shipped_file_offers_the_machine_and_enforces_limits
+check a_reload_adds_a_launcher_and_keeps_the_work
+check the_memory_limit_holds_and_is_reported
+check a_child_that_runs_out_of_memory_fails_the_work
+check a_process_in_a_child_cgroup_ends_with_its_slot
+check work_is_not_protected_from_the_out_of_memory_killer
+check a_quarter_core_gets_no_more_and_its_use_is_reported
+check work_outlives_a_restart
+check work_outlives_a_crash
+check work_outlives_an_upgrade_and_new_work_gets_the_new_program
+check a_mistyped_key_fails_the_reload_and_the_restart
+check required_isolation_stops_an_agent_that_shares_its_cgroup
+check stopping_the_supervisors_stops_the_work
+exit "$wrong"
