@@ -75,7 +75,7 @@ fn rule(owner: &str, member: &str) -> Option<Rule> {
         "value" if owner.contains("Record") => Rule::Text(election::VALUE_BYTES_MAX),
         "id" if in_path("/v1/task-managers") || in_path("/taskmanagers") => Rule::Name(":"),
         "to" | "worker_id" | "task_manager_id" | "task_manager" | "task_managers" | "session_id"
-        | "job_master_id" => Rule::Name(":"),
+        | "session_ids" | "job_master_id" => Rule::Name(":"),
         "label" | "spread_by" if owner == "Constraint" => Rule::Key,
         "labels" | "values" => Rule::LabelValue,
         "address" | "api_addr" | "peer_addr" => Rule::Address,
@@ -117,6 +117,7 @@ fn items_max(owner: &str, member: &str) -> Option<usize> {
         "labels" => limits::LABELS_MAX,
         "extended_resources" if matches!(owner, "Profile" | "Ceiling") => limits::EXTENDED_RESOURCES_MAX,
         "constraints" => limits::CONSTRAINTS_MAX,
+        "session_ids" => limits::RESUMED_SESSIONS_MAX,
         "values" | "task_managers" if matches!(owner, "Constraint" | "Preference") => {
             limits::CONSTRAINT_VALUES_MAX
         }
