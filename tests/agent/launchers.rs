@@ -139,6 +139,8 @@ async fn only_the_newest_directories_of_ended_allocations_are_kept() {
         machine.stage.assign(vec![script(number, "true")]);
         machine.exit(number).await;
     }
+    assert!(machine.path(1, "").exists(), "the cluster has ended only two allocations");
+    machine.stage.assign(vec![]);
     until("the oldest is removed", || !machine.path(1, "").exists()).await;
     assert!(machine.path(2, "").exists() && machine.path(3, "").exists() && foreign.exists());
 }

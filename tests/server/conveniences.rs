@@ -45,10 +45,8 @@ fn formats_aliases_and_short_ids_work() {
 
     let text = |path: &str| get(servers.split(',').next().unwrap(), path).unwrap();
     let json = |path: &str| {
-        text(path)
-            .find("\r\n\r\n")
-            .map(|at| serde_json::from_str::<Value>(&text(path)[at..]).unwrap())
-            .unwrap()
+        let answer = text(path);
+        serde_json::from_str::<Value>(answer.split_once("\r\n\r\n").unwrap().1).unwrap()
     };
     assert_eq!(
         (&json("/overview")["slots-total"], &json("/overview")["slots-available"]),

@@ -205,7 +205,7 @@ fn a_reload_adds_a_launcher_and_a_mistake_in_the_file_changes_nothing() {
     let site = Site::new(KEYS);
     let agent = site.agent(&[]);
     let work = start(&site, &KEPT);
-    let file = site.read("agent.toml");
+    let file = site.read("agent.toml").replace('\u{feff}', "");
     let reload = |text: String, said: &str| {
         fs::write(site.path("agent.toml"), text).unwrap();
         agent.signal(Signal::HUP);
