@@ -14,5 +14,6 @@ mod process;
 mod sharing;
 mod stored_directories;
 mod survival;
+mod survival_of_restarts;
 mod tutorial;
 mod waiting;

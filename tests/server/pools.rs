@@ -79,10 +79,10 @@ fn an_error_in_a_providers_table_names_the_line() {
 }
 
 /// The lines `ID PID` that workers wrote when they started. It kills those that remain.
-struct Starts(std::path::PathBuf);
+pub struct Starts(pub std::path::PathBuf);
 
 impl Starts {
-    fn read(&self) -> Vec<(String, String)> {
+    pub fn read(&self) -> Vec<(String, String)> {
         let text = std::fs::read_to_string(&self.0).unwrap_or_default();
         text.lines()
             .filter_map(|line| line.split_once(' '))
