@@ -161,7 +161,7 @@ impl Player {
             let outcome = self.played.state.apply_command(&mut round, &keyed);
             self.check(&before)?;
             if let (Ok(reply), false) = (&*outcome.result, outcome.replayed) {
-                self.model.follow(&keyed.command, reply, &round.events()[told..])?;
+                self.model.follow(&before, &keyed.command, reply, &round.events()[told..])?;
             } else {
                 prop_assert_eq!(
                     difference(&before, &self.played.state),

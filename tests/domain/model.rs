@@ -2,14 +2,16 @@
 //!
 //! From the accepted commands alone it predicts the live allocations and each new one's slot, id and token.
 //! It does not predict refusals, or which allocations a lowered requirement or a deadline ends; it only
-//! checks that nothing else ends with them. The `rules_*` tests cover those.
+//! checks that nothing else ends with them. The `rules_*` tests cover those. From the state it takes only
+//! the terms of each grant, which never change.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 use slotkeeper::domain::{
-    AllocationId, AllocationPhase, Command, EndReason, Epoch, Event, FencingToken, JobId, JobWrite,
-    Placement, Reply, RequirementName, State, TaskManagerId,
+    AllocationId, AllocationPhase, Capabilities, Command, EndReason, Epoch, Event, FencingToken, JobId,
+    JobWrite, Offer, Placement, PoolCommand, Reply, RequirementName, State, TaskManagerId,
+    TaskManagerSession, WorkerReport,
 };
 
 use crate::support::cluster;
@@ -25,6 +27,27 @@ pub struct Held {
     is_confirmed: bool,
     /// The job in whose favour it has notice.
     revoked_for: Option<JobId>,
+    is_unreachable: bool,
+    is_stopping: bool,
+}
+
+/// The newest registration of a TaskManager.
+#[derive(Debug)]
+struct Registered {
+    epoch: Epoch,
+    session: TaskManagerSession,
+    offer: Offer,
+    capabilities: Capabilities,
+}
+
+/// Whether the allocation must stay until its work has stopped.
+fn is_sole_copy(state: &State, id: &AllocationId) -> bool {
+    let terms = state.allocations().get(id).and_then(|held| held.work.as_ref()?.on_disconnect);
+    terms.is_some_and(|terms| terms.keep_for_ms > 0 && !terms.replace)
+}
+
+fn is_launched(state: &State, id: &AllocationId) -> bool {
+    state.allocations().get(id).and_then(|held| held.work.as_ref()).is_some_and(|work| work.launch.is_some())
 }
 
 /// The maps.
@@ -33,27 +56,26 @@ pub struct Model {
     held: BTreeMap<AllocationId, Held>,
     /// Who held what has ended.
     ended: BTreeMap<AllocationId, JobId>,
-    registrations: BTreeMap<TaskManagerId, Epoch>,
+    registrations: BTreeMap<TaskManagerId, Registered>,
     stuck: BTreeMap<TaskManagerId, BTreeSet<u32>>,
 }
 
 impl Model {
     /// Takes in a command that was done for the first time, what was answered and what was told of it.
-    pub fn follow(&mut self, command: &Command, reply: &Reply, told: &[Event]) -> Result<(), TestCaseError> {
+    pub fn follow(
+        &mut self,
+        before: &State,
+        command: &Command,
+        reply: &Reply,
+        told: &[Event],
+    ) -> Result<(), TestCaseError> {
         match (command, reply) {
-            (
-                Command::RegisterTaskManager { id, .. },
-                Reply::TaskManagerRegistered { created: true, epoch, .. },
-            ) => {
-                self.end(|_, held| held.task_manager == *id);
-                self.registrations.insert(id.clone(), *epoch);
-                self.stuck.remove(id);
+            (_, Reply::TaskManagerRegistered { created: true, epoch, .. }) => {
+                self.register(before, command, *epoch, told)?;
             }
-            (Command::DeregisterTaskManager { id } | Command::ExpireTaskManager { id, .. }, _) => {
-                self.end(|_, held| held.task_manager == *id);
-            }
+            (Command::DeregisterTaskManager { id }, _) => self.end(|_, held| held.task_manager == *id),
             (Command::LeaveTaskManager { id, epoch }, _) => {
-                prop_assert_eq!(self.registrations.get(id), Some(epoch));
+                prop_assert_eq!(self.registrations.get(id).map(|known| known.epoch), Some(*epoch));
                 self.end(|_, held| held.task_manager == *id);
             }
             (Command::Confirm { id, started, failed, .. }, _) => {
@@ -64,7 +86,9 @@ impl Model {
                 self.report(id, started, &failed.chain(exited.iter().map(|(id, _)| *id)).collect::<Vec<_>>());
             }
             (Command::EndNotHeld { id, allocations, .. }, _) => self.end(|allocation, held| {
-                held.task_manager == *id && held.is_confirmed && allocations.contains(allocation)
+                held.task_manager == *id
+                    && (held.is_confirmed || held.is_stopping)
+                    && allocations.contains(allocation)
             }),
             (
                 Command::DeleteJob { id }
@@ -102,14 +126,26 @@ impl Model {
                 let granted = self.grant(&request.job, Some(&request.requirement), &request.placements);
                 prop_assert_eq!(allocations, &granted);
             }
-            _ => self.follow_other(command, told)?,
+            _ => self.follow_other(before, command, told)?,
         }
         Ok(())
     }
 
     /// As [`Self::follow`], for the commands whose answer does not matter here.
-    fn follow_other(&mut self, command: &Command, told: &[Event]) -> Result<(), TestCaseError> {
+    fn follow_other(
+        &mut self,
+        before: &State,
+        command: &Command,
+        told: &[Event],
+    ) -> Result<(), TestCaseError> {
         match command {
+            Command::ExpireTaskManager { id, .. } => {
+                self.end(|allocation, held| held.task_manager == *id && !is_sole_copy(before, allocation));
+                self.set_unreachable(id, true);
+            }
+            Command::Pool(PoolCommand::Report(id, WorkerReport::Stopped) | PoolCommand::Forget(id)) => {
+                self.end_as_told(told, |held, _| held.task_manager == *id && held.is_unreachable)?;
+            }
             Command::ReportStuck { id, slots, .. } => {
                 let stuck: BTreeSet<u32> = slots.iter().map(|(index, _)| *index).collect();
                 let is_stuck = |held: &Held| held.task_manager == *id && stuck.contains(&held.slot_index);
@@ -121,10 +157,15 @@ impl Model {
                 self.stuck.insert(id.clone(), stuck);
             }
             Command::Revoke { allocations, grace_ms: 0, .. } => {
-                self.end(|id, held| allocations.contains(id) && held.revoked_for.is_none());
+                let is_victim =
+                    |id: &AllocationId, held: &Held| allocations.contains(id) && held.revoked_for.is_none();
+                self.end(|id, held| is_victim(id, held) && !is_sole_copy(before, id));
+                self.held.iter_mut().for_each(|(id, held)| held.is_stopping |= is_victim(id, held));
             }
             Command::Revoke { allocations, for_job, .. } => {
-                for (_, held) in self.held.iter_mut().filter(|(id, _)| allocations.contains(id)) {
+                for (_, held) in
+                    self.held.iter_mut().filter(|(id, held)| allocations.contains(id) && !held.is_stopping)
+                {
                     held.revoked_for.get_or_insert_with(|| for_job.clone());
                 }
             }
@@ -136,19 +177,79 @@ impl Model {
                         && held.job == declared.job
                 })?;
             }
-            Command::ExpireDue => self.end_as_told(told, |held, reason| match reason {
-                EndReason::ConfirmTimeout => !held.is_confirmed,
-                EndReason::Revoked(notice) => held.revoked_for.as_ref() == Some(&notice.for_job),
-                reason => matches!(reason, EndReason::DrainDeadline | EndReason::MaxDuration),
-            })?,
+            Command::ExpireDue => self.expire(before, told)?,
             _ => {}
         }
         Ok(())
     }
 
+    /// A new registration keeps the allocations that its process knows of, and the launches that still wait.
+    fn register(
+        &mut self,
+        before: &State,
+        command: &Command,
+        epoch: Epoch,
+        told: &[Event],
+    ) -> Result<(), TestCaseError> {
+        let Command::RegisterTaskManager { id, session, offer, capabilities, resumes, .. } = command.clone()
+        else {
+            return Err(TestCaseError::fail("another command has registered a TaskManager"));
+        };
+        if let Some(known) = self.registrations.remove(&id) {
+            let resumed = resumes.filter(|resumed| resumed.sessions.contains(&known.session));
+            if known.session != session && resumed.is_none() {
+                let mut own = self.held.iter().filter(|(_, held)| held.task_manager == id);
+                prop_assert!(!own.any(|(held, _)| is_sole_copy(before, held)), "its work may still run");
+            }
+            // What does not fit the new offer ends too.
+            if known.offer != offer || known.capabilities.devices != capabilities.devices {
+                self.end_as_told(told, |held, _| held.task_manager == id)?;
+            }
+            self.end(|allocation, held| {
+                let waits = !held.is_confirmed && is_launched(before, allocation);
+                let is_resumed =
+                    resumed.as_ref().is_some_and(|resumed| waits || resumed.allocations.contains(allocation));
+                held.task_manager == id && known.session != session && !is_resumed
+            });
+        }
+        self.set_unreachable(&id, false);
+        self.stuck.remove(&id);
+        self.registrations.insert(id, Registered { epoch, session, offer, capabilities });
+        Ok(())
+    }
+
+    /// A deadline ends a sole copy only if it is unreachable. Otherwise its work must stop first.
+    fn expire(&mut self, before: &State, told: &[Event]) -> Result<(), TestCaseError> {
+        for event in told {
+            match event {
+                Event::AllocationRevoking { id, at: Some(_), .. } => {
+                    prop_assert!(is_sole_copy(before, id));
+                    self.held.get_mut(id).unwrap().is_stopping = true;
+                }
+                Event::AllocationEnded { id, .. } => {
+                    prop_assert_eq!(is_sole_copy(before, id), self.held[id].is_unreachable);
+                }
+                _ => {}
+            }
+        }
+        self.end_as_told(told, |held, reason| match reason {
+            _ if held.is_unreachable => held.is_stopping != (*reason == EndReason::TaskManagerLost),
+            EndReason::ConfirmTimeout => !held.is_confirmed,
+            EndReason::Revoked(notice) => held.revoked_for.as_ref() == Some(&notice.for_job),
+            reason => matches!(reason, EndReason::DrainDeadline | EndReason::MaxDuration),
+        })
+    }
+
+    fn set_unreachable(&mut self, id: &TaskManagerId, is_unreachable: bool) {
+        for held in self.held.values_mut().filter(|held| held.task_manager == *id) {
+            held.is_unreachable = is_unreachable;
+        }
+    }
+
     /// Whether the state says the same.
     pub fn compare(&self, state: &State) -> Result<(), TestCaseError> {
         let found = state.allocations().iter().map(|(id, allocation)| {
+            let lingering = allocation.lingering.as_deref();
             let held = Held {
                 job: allocation.job.clone(),
                 line: allocation.requirement.clone(),
@@ -157,6 +258,8 @@ impl Model {
                 token: allocation.fencing_token,
                 is_confirmed: allocation.phase == AllocationPhase::Active,
                 revoked_for: allocation.revocation.as_ref().map(|notice| notice.for_job.clone()),
+                is_unreachable: lingering.is_some_and(|lingering| lingering.unreachable_until.is_some()),
+                is_stopping: lingering.is_some_and(|lingering| lingering.stopping.is_some()),
             };
             (*id, held)
         });
@@ -188,6 +291,8 @@ impl Model {
                 token: FencingToken(number),
                 is_confirmed: false,
                 revoked_for: None,
+                is_unreachable: false,
+                is_stopping: false,
             };
             self.held.insert(id, held);
             id
