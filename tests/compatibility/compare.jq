@@ -7,6 +7,9 @@ def varies: IN(
   "created_at", "finished_at", "registered_at", "drain_deadline", "last_heartbeat_ago_ms",
   "bench");
 
+# Members that a later release may raise.
+def grows: IN("feature_level", "feature_level_max");
+
 # Whether $now keeps the input. A range that lists its choices may gain some.
 def is_kept_by($now):
   def choices: strings | select(startswith("one of ")) | ltrimstr("one of ") | split(", ");
@@ -16,5 +19,7 @@ def is_kept_by($now):
 | $old | paths(type | IN("object", "array") | not) as $path
 | ($old | getpath($path)) as $was
 | (try ($new | getpath($path[:-1]) | if has($path[-1]) then [.[$path[-1]]] else [] end) catch []) as $found
-| select($found == [] or if any($path[]; varies) then ($was | type) != ($found[0] | type) else $was | is_kept_by($found[0]) | not end)
+| select($found == [] or if any($path[]; varies) then ($was | type) != ($found[0] | type)
+    elif $path[-1] | grows then ($was | type) != ($found[0] | type) or $found[0] < $was
+    else $was | is_kept_by($found[0]) | not end)
 | "\($path | map(tostring) | join(" / ")): \($was | tojson) is now \(if $found == [] then "missing" else $found[0] | tojson end)"
