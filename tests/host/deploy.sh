@@ -7,7 +7,7 @@
 # await SECONDS COMMAND...
 await() {
   local end=$((SECONDS + $1))
-  until "${@:2}" >/dev/null 2>&1; do
+  until "${@:2}" >await.log 2>&1; do
     ((SECONDS < end)) || return 1
     sleep 0.5
   done
@@ -18,7 +18,10 @@ agent_has() { slotkeeper task-managers get worker-1 --output json | jq --exit-st
 
 export SLOTKEEPER_SERVERS=https://127.0.0.1:7400 SLOTKEEPER_TIMEOUT=60s
 set -e
+trap 'echo "failed: $BASH_COMMAND"; cat await.log; journalctl --output cat --lines 20 --unit "slotkeeper-*"' EXIT
 sed -i -E 's/, "[^"]*10\.0\.0\.[23]:740."//g; s/10\.0\.0\.1:/127.0.0.1:/g' deploy/systemd/*.toml
+# The emulated host is too slow for the default timing of consensus.
+echo 'profile = "slow"' >>deploy/systemd/server.toml
 install slotkeeper /usr/local/bin/
 slotkeeper tls ca --dir secrets
 slotkeeper tls cert server --dir secrets --host 127.0.0.1
@@ -36,3 +39,4 @@ install -D -m 640 -g slotkeeper-agent -t /etc/slotkeeper/agent deploy/systemd/ag
 systemctl enable --now slotkeeper-agent
 await 120 agent_has '.state == "active"'
 set +e
+trap - EXIT
