@@ -9,19 +9,16 @@ mod scheduler;
 #[allow(dead_code)]
 mod commit;
 #[path = "support/level_2.rs"]
-#[allow(dead_code)]
 mod level_2;
 #[path = "support/level_3.rs"]
 #[allow(dead_code)]
 mod level_3;
 #[path = "support/pools.rs"]
-#[allow(dead_code)]
 mod pools;
 #[path = "support/repeat.rs"]
 #[allow(dead_code)]
 mod repeat;
 #[path = "support/domain.rs"]
-#[allow(dead_code)]
 mod support;
 #[path = "support/tokens.rs"]
 #[allow(dead_code)]

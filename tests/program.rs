@@ -30,7 +30,6 @@ mod http;
 #[allow(dead_code)]
 mod launch_site;
 #[path = "support/level_2.rs"]
-#[allow(dead_code)]
 mod level_2;
 #[path = "support/level_3.rs"]
 #[allow(dead_code)]
@@ -39,7 +38,6 @@ mod level_3;
 #[allow(dead_code)]
 mod linear;
 #[path = "support/pools.rs"]
-#[allow(dead_code)]
 mod pools;
 #[path = "../chaos/processes.rs"]
 #[allow(dead_code)]
@@ -48,10 +46,8 @@ mod processes;
 #[allow(dead_code)]
 mod repeat;
 #[path = "../src/client/tests/scripted_server.rs"]
-#[allow(dead_code)]
 mod scripted_server;
 #[path = "support/domain.rs"]
-#[allow(dead_code)]
 mod support;
 #[path = "../chaos/task_managers.rs"]
 #[allow(dead_code)]

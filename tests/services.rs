@@ -17,5 +17,4 @@ mod directories;
 #[allow(dead_code)]
 mod repeat;
 #[path = "../src/client/tests/scripted_server.rs"]
-#[allow(dead_code)]
 mod scripted_server;
