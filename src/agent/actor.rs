@@ -183,10 +183,6 @@ impl Actor {
             Message::RegistrationRefused(problem) => self.leave(AgentEnd::Refused(problem), false),
             Message::Leave => self.leave(AgentEnd::Left, false),
             Message::Detach => self.leave(AgentEnd::Left, true),
-            Message::Reconfigured => {
-                slots.registration().into_iter().for_each(|current| slots.disowned(current.epoch));
-                Vec::new()
-            }
             Message::Deregistered => {
                 if let Some(leaving) = &mut self.state.leaving {
                     leaving.step = LeavingStep::Gone;

@@ -75,12 +75,12 @@ impl Contact {
 
     /// `accepted` is the last registration that the cluster took.
     async fn register(
-        &self,
+        &mut self,
         accepted: &mut Option<task_managers::Registration>,
     ) -> Option<TaskManagerRegistered> {
         let client = self.surroundings.client.with_limits(Duration::from_secs(10), Duration::from_secs(2));
         let (mut outage, mut is_displaced) = (Outage::default(), false);
-        let mut registration = self.registration.borrow().clone();
+        let mut registration = self.registration.borrow_and_update().clone();
         loop {
             let sent_at = self.surroundings.clock.now();
             match client.register(&registration).await {
@@ -145,8 +145,16 @@ impl Contact {
             // for.
             let is_due =
                 |position: &Position| epoch_of(position) != Some(epoch) || emptied != Some(position.emptied);
-            if let Ok(Err(_ended)) = tokio::time::timeout(pause, self.position.wait_for(is_due)).await {
-                return false;
+            let is_reloaded = tokio::select! {
+                due = tokio::time::timeout(pause, self.position.wait_for(is_due)) => match due {
+                    Ok(Err(_ended)) => return false,
+                    _ => false,
+                },
+                // This includes a reload that came while the registration was on its way.
+                Ok(()) = self.registration.changed() => true,
+            };
+            if is_reloaded {
+                return self.tell(Message::Disowned { epoch }).await;
             }
             let position = self.position.borrow().clone();
             emptied = Some(position.emptied);

@@ -257,7 +257,7 @@ impl AgentHandle {
     }
 
     /// Registers again with these launchers and labels. All work goes on.
-    pub(crate) async fn reload(&self, launchers: Launchers, labels: BTreeMap<Name, String>) {
+    pub(crate) fn reload(&self, launchers: Launchers, labels: BTreeMap<Name, String>) {
         self.registration.send_modify(|registration| {
             registration.labels = labels;
             if let Some(launches) = self.launches.upgrade() {
@@ -265,7 +265,6 @@ impl AgentHandle {
                 offer_launchers(registration, &launches);
             }
         });
-        let _ = self.messages.send(Message::Reconfigured).await;
     }
 
     /// Waits until the agent has ended by itself, which it does only when the cluster refuses its

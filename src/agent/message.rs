@@ -39,8 +39,6 @@ pub(super) enum Message {
     Leave,
     /// The agent is to end, and to leave its launched work to the next agent.
     Detach,
-    /// The registration has changed.
-    Reconfigured,
     /// The cluster knows that the agent has left, or could not be told.
     Deregistered,
 }

@@ -48,14 +48,14 @@ impl Reload {
                     OnExit::Keep => agent.detach().await,
                 };
             };
-            match self.reload(&path, &agent).await {
+            match self.reload(&path, &agent) {
                 Ok(()) => info!("reloaded the launchers, the labels and on_exit"),
                 Err(failure) => error!(problem = failure.message, "the configuration is not reloaded"),
             }
         }
     }
 
-    async fn reload(&mut self, path: &Path, agent: &AgentHandle) -> Result<(), Failure> {
+    fn reload(&mut self, path: &Path, agent: &AgentHandle) -> Result<(), Failure> {
         let (verb, launchers, context) = agent::read_file(path)?;
         let (registration, launch) =
             tokio::task::block_in_place(|| agent::offer(&verb, launchers, &context))?;
@@ -63,7 +63,7 @@ impl Reload {
         if !self.has_work_dir && !launchers.is_empty() {
             return Err(Failure::usage("the first launcher needs a restart of the agent"));
         }
-        agent.reload(Launchers::check(&launchers).map_err(agent::not_started)?, registration.labels).await;
+        agent.reload(Launchers::check(&launchers).map_err(agent::not_started)?, registration.labels);
         (self.verb.labels, self.verb.on_exit) = (verb.labels.clone(), verb.on_exit);
         if format!("{verb:?}") != format!("{:?}", self.verb) || context.servers != self.servers {
             warn!("other options have changed too; they take effect when the agent restarts");
