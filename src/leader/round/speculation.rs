@@ -204,6 +204,11 @@ impl Speculation {
         // A member that supports only the current level could not read the record.
         let (needed, current) = (measured.level, self.state.feature_level());
         if needed > current && !matches!(measured.keyed.command, Command::RaiseFeatureLevel { .. }) {
+            // A later leader may have raised the level and done this very command. So the refusal waits
+            // for a round, even an empty one, which a deposed leader cannot commit.
+            if !askers.is_empty() {
+                draft.progress.get_or_insert_with(|| self.state.begin_round(self.session, draft.at));
+            }
             return self.refuse(draft, askers, Rejection::UpgradeNotFinalized { needed, current });
         }
         if measured.keyed.key.is_some() && !self.may_take_a_key(draft) {
