@@ -27,13 +27,20 @@ fn a_process_gets_the_limits_of_its_slot_and_its_cgroup_goes_with_it() {
     let site = Site::new(KEYS);
     let agent = site.agent(&[]);
     // Only a cgroup finds this child: it has no parent, no environment and a session of its own.
-    let script = "(env -i setsid sleep 300 & echo $! >> $OUT); exec sleep 300";
-    let _run = Owned(site.run(&["--profile", "cpu=0.25,heap=32MiB,managed=16MiB"], script).spawn().unwrap());
-    let pid = site.lines(1).remove(0);
+    let script = "(env -i setsid sleep 300 & echo $! >> $OUT); echo $PPID >> $OUT; exec sleep 300";
+    let options = ["--profile", "cpu=0.25,heap=32MiB,managed=16MiB", "--keep-for", "10m"];
+    let _run = Owned(site.run(&options, script).spawn().unwrap());
+    let [pid, supervisor] = site.lines(2).try_into().unwrap();
     let (cpu, memory) = (cgroup_of(&pid, "cpu"), cgroup_of(&pid, "memory"));
     assert_eq!(first_of(&cpu, ["cpu.cfs_quota_us", "cpu.max"]), "25000", "{}", site.read("agent.log"));
     assert_eq!(first_of(&memory, ["memory.limit_in_bytes", "memory.max"]), (48 << 20).to_string());
+    until("the start is confirmed", || site.ask(&["allocations", "list"])[0]["state"] == "active");
     drop(agent);
+    let agent = site.agent(&[]);
+    assert_eq!(cgroup_of(&pid, "memory"), memory, "adopted work keeps its limits");
+    drop(agent);
+    rustix::process::kill_process(Pid::from_raw(supervisor.parse().unwrap()).unwrap(), Signal::KILL).unwrap();
+    until("the supervisor is gone", || !is_alive(&supervisor));
     let _agent = site.agent(&[]);
     assert!(!is_alive(&pid));
     assert!(!fs::exists(cpu).unwrap() && !fs::exists(memory).unwrap());
