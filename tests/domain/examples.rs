@@ -272,7 +272,7 @@ fn failed_work() -> FailedWork {
 }
 
 fn commands() -> Vec<Command> {
-    let id = task_manager("tm");
+    let (id, requirement) = (task_manager("tm"), requirement_name("line"));
     let allocate = Allocate {
         job: job("job"),
         job_master_id: Some(job_master("leader")),
@@ -286,7 +286,6 @@ fn commands() -> Vec<Command> {
     };
     let version = RequirementVersion(5);
     let put = PutRequirements { job: job("job"), job_master_id: None, version, requirements: vec![line()] };
-    let requirement = requirement_name("line");
     let fulfil = Fulfil { job: job("job"), version, requirement, placements: placements() };
     vec![
         Command::RegisterTaskManager {
