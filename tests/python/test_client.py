@@ -2,6 +2,7 @@
 
 import http.client
 import http.server
+import os
 import socket
 import subprocess
 import sys
@@ -10,8 +11,8 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
-from dev_cluster import PATIENCE_SECONDS, dev_cluster, secure_cluster, wait_for
-from slotkeeper import Client, Refused, Unavailable
+from dev_cluster import PATIENCE_SECONDS, DevCluster, dev_cluster, secure_cluster, wait_for
+from slotkeeper import Client, OnDisconnect, Refused, Unavailable
 
 EXAMPLE = Path(__file__).parents[2] / "clients/python/example.py"
 
@@ -76,6 +77,17 @@ def test_a_refusal_is_raised_with_its_code_and_lists_are_paged(cluster):
     assert len(list(cluster.items("/v1/allocations", limit="1"))) == 3
 
 
+def test_work_with_on_disconnect_stays_until_it_has_stopped(cluster: DevCluster) -> None:
+    terms: OnDisconnect = {"keep_for": "1h", "replace": False}
+    cluster.put_job("job")
+    cluster.allocate("job", on_disconnect=terms)
+    cluster.declare("job", 1, [{"name": "work", "desired": 1, "on_disconnect": terms}])
+    wait_for("the slots", lambda: len(cluster.allocations("job")) == 2)
+    cluster.request("POST", "/v1/task-managers/tm-1/drain", {"deadline": "1ms"})
+    wait_for("the deadline", lambda: all(slot.get("stopping") for slot in cluster.allocations("job")))
+    assert [slot["on_disconnect"] for slot in cluster.allocations("job")] == [terms, terms]
+
+
 def test_without_a_server_the_error_has_the_key_for_a_later_try():
     with socket.socket() as unused:
         unused.bind(("127.0.0.1", 0))
@@ -119,6 +131,33 @@ def test_a_tenant_uses_tls_and_a_token_from_the_arguments_or_the_environment(tmp
             client.job("job")
         file.write_text(f"\ufeff{token}\r\n", encoding="utf-8")
         assert client.job("job")["queue"] == "team"
+
+
+def test_a_client_follows_its_ca_file_and_ignores_a_damaged_one(tmp_path: Path) -> None:
+    subprocess.run([os.environ["SLOTKEEPER_BIN"], "tls", "ca", "--dir", tmp_path / "other"], check=True, timeout=PATIENCE_SECONDS)
+    file = tmp_path / "other/ca.pem"
+    other = file.read_text()
+    with secure_cluster(tmp_path) as admin:
+        client = Client(admin.server, 0.5, token_file=tmp_path / "admin.token", tls_ca=file)
+
+        def outcome() -> str:
+            try:
+                client.request("GET", "/v1/overview")
+            except Unavailable as failure:
+                return "distrusted" if "CERTIFICATE_VERIFY_FAILED" in str(failure) else ""
+            return "trusted"
+
+        for text, expected in [
+            (other + admin.ca.read_text(), "trusted"),
+            (other[:99], "trusted"),
+            (None, "trusted"),
+            (other, "distrusted"),
+        ]:
+            if text is None:
+                file.unlink()
+            else:
+                file.write_text(text)
+            assert wait_for("a handshake within the timeout", outcome) == expected
 
 
 @pytest.mark.parametrize("text", ["", "canary canary", "canary\ncanary", "canary\u00e9", "canary" * 1000], ids=range(5))

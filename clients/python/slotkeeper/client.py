@@ -19,7 +19,23 @@ class Job(TypedDict):
     slots_pending: int
 
 
-class Allocation(TypedDict):
+class KeepFor(TypedDict):
+    keep_for: str
+
+
+class OnDisconnect(KeepFor, total=False):
+    """How long work outlives its TaskManager's lease, such as "10m", and whether a replacement may run meanwhile."""
+
+    replace: bool
+
+
+class OptionalAllocationMembers(TypedDict, total=False):
+    on_disconnect: OnDisconnect
+    unreachable: bool
+    stopping: bool
+
+
+class Allocation(OptionalAllocationMembers):
     allocation_id: str
     job_id: str
     task_manager_id: str
@@ -38,6 +54,8 @@ class Requirement(RequiredMembers, total=False):
     min: int
     profile: Mapping[str, object]
     constraints: Sequence[str]
+    launch: Mapping[str, object]
+    on_disconnect: OnDisconnect
 
 
 def job_path(job_id: str) -> str:
@@ -71,7 +89,10 @@ class Client(Transport):
     def allocate(
         self, job_id: str, slots: int = 1, *, wait: float = 0, idempotency_key: str | None = None, **members: object
     ) -> list[Allocation]:
-        """Gets slots, waiting up to `wait` seconds for them. `members` are those of the request, such as `profile`."""
+        """Gets slots, waiting up to `wait` seconds for them.
+
+        `members` are those of the request, such as `profile`, `launch` and `on_disconnect`.
+        """
         body = {"slots": slots, "wait": f"{wait * 1000:.0f}ms", **members}
         answer = self.request("POST", f"{job_path(job_id)}/allocations", body, idempotency_key=idempotency_key, wait=wait)
         return cast("list[Allocation]", answer["allocations"])

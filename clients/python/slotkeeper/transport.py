@@ -11,7 +11,7 @@ import ssl
 import time
 import uuid
 from collections.abc import Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -64,8 +64,7 @@ def parse_server(server: str, default_scheme: str) -> tuple[str, str, int]:
 
 
 def trust(ca_file: str | Path | None) -> ssl.SSLContext | None:
-    """A context that trusts only the given CA, or that of the environment. None if there is neither."""
-    ca_file = ca_file or os.environ.get("SLOTKEEPER_TLS_CA") or None
+    """A context that trusts only the CAs of the file, or else of SLOTKEEPER_TLS_CA_PEM. None if there are neither."""
     text = None if ca_file else os.environ.get("SLOTKEEPER_TLS_CA_PEM")
     if not ca_file and not text:
         return None
@@ -76,6 +75,28 @@ def trust(ca_file: str | Path | None) -> ssl.SSLContext | None:
     except OSError as error:
         raise ValueError(f"cannot read a PEM certificate from {ca_file or 'SLOTKEEPER_TLS_CA_PEM'}: {error}") from error
     return context
+
+
+class Authorities:
+    """The CAs to trust. They follow their file, and the last usable ones stay while it is missing or damaged."""
+
+    def __init__(self, file: str | Path | None) -> None:
+        self._file = Path(file).absolute() if file else None
+        self._loaded = (self._read(), trust(self._file))
+
+    def _read(self) -> bytes | None:
+        try:
+            # A pipe can be read only once.
+            return self._file.read_bytes() if self._file and self._file.is_file() else None
+        except OSError:
+            return None
+
+    def context(self) -> ssl.SSLContext | None:
+        content = self._read()
+        if content and content != self._loaded[0]:
+            with suppress(ValueError):
+                self._loaded = (content, trust(self._file))
+        return self._loaded[1]
 
 
 def read_token(file: str | Path) -> str:
@@ -108,12 +129,13 @@ class Transport:
     ) -> None:
         """`servers` is a list, or one text with commas. A call gives up after `timeout` seconds, plus its `wait`.
 
-        `token_file` is read for each call. With `tls_ca`, the path of a PEM file, a server without a scheme means https.
+        Both files are read for each call. With `tls_ca`, the path of a PEM file, a server without a scheme means https.
         The defaults are SLOTKEEPER_TOKEN_FILE or else SLOTKEEPER_TOKEN, and SLOTKEEPER_TLS_CA or else SLOTKEEPER_TLS_CA_PEM.
         """
         names = servers.split(",") if isinstance(servers, str) else servers
-        self._tls = trust(tls_ca)
-        self._servers = [parse_server(name.strip(), "https" if self._tls else "http") for name in names]
+        self._authorities = Authorities(tls_ca or os.environ.get("SLOTKEEPER_TLS_CA"))
+        scheme = "https" if self._authorities.context() else "http"
+        self._servers = [parse_server(name.strip(), scheme) for name in names]
         if not self._servers:
             raise ValueError("there are no servers")
         if not 0 < timeout <= TIMEOUT_MAX:
@@ -156,7 +178,7 @@ class Transport:
 
     def _connection(self, scheme: str, host: str, port: int, timeout: float) -> http.client.HTTPConnection:
         if scheme == "https":
-            return http.client.HTTPSConnection(host, port, timeout=timeout, context=self._tls)
+            return http.client.HTTPSConnection(host, port, timeout=timeout, context=self._authorities.context())
         return http.client.HTTPConnection(host, port, timeout=timeout)
 
 
