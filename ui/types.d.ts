@@ -91,6 +91,8 @@ declare namespace Api {
     requirement?: string;
     launch?: { launcher: string; args?: string[] };
     revoke_at?: string;
+    unreachable?: boolean;
+    stopping?: boolean;
   }
   interface EndedAllocation {
     allocation_id: string;
@@ -119,6 +121,7 @@ declare namespace Api {
     lost_since?: string;
     stuck_slots?: { slot_index: number; detail: string }[];
     launchers?: string[];
+    enforces_limits?: boolean;
     exclusive_to?: string;
   }
   interface Job {

@@ -10,7 +10,7 @@ const ROWS_MAX = 5000;
 /** @type {[string, string[]][]} */
 const TONES = [
   ["good", ["active", "running", "leader", "healthy"]],
-  ["warn", ["cordoned", "draining", "pending", "suspect", "flapping", "candidate", "stopped", "requested", "starting"]],
+  ["warn", ["cordoned", "draining", "pending", "suspect", "flapping", "candidate", "stopped", "requested", "starting", "stopping"]],
   ["bad", ["lost", "unreachable", "start_failed", "task_manager_lost", "slot_stuck"]],
 ];
 

@@ -23,11 +23,11 @@ def wait_for(what, condition):
 
 
 class DevCluster(Client):
-    def __init__(self, servers):
+    def __init__(self, servers, heartbeat_timeout):
         super().__init__(servers, timeout=PATIENCE_SECONDS)
         self.servers = servers
         # The TaskManagers of `register` send no heartbeats.
-        self.request("PATCH", "/v1/settings", {"heartbeat_timeout": "1h"})
+        self.request("PATCH", "/v1/settings", {"heartbeat_timeout": heartbeat_timeout})
 
     def dev(self, *words):
         command = [os.environ["SLOTKEEPER_BIN"], "--servers", ",".join(self.servers), "--output", "json", "dev", *map(str, words)]
@@ -45,7 +45,7 @@ class DevCluster(Client):
 
 
 @contextmanager
-def dev_cluster():
+def dev_cluster(heartbeat_timeout="1h"):
     command = [os.environ["SLOTKEEPER_BIN"], "--output", "json", "dev", "--port", "0", "--task-managers", "0", "--log", "error"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         try:
@@ -54,7 +54,7 @@ def dev_cluster():
                 announcement += line
                 if line.rstrip() == "}":
                     break
-            yield DevCluster(json.loads(announcement)["servers"])
+            yield DevCluster(json.loads(announcement)["servers"], heartbeat_timeout)
         finally:
             process.terminate()
             try:

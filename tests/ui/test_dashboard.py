@@ -6,8 +6,8 @@ from concurrent.futures import ThreadPoolExecutor
 from urllib.parse import quote
 
 import pytest
-from dev_cluster import secure_cluster
-from playwright.sync_api import Error, expect
+from dev_cluster import DevCluster, dev_cluster, secure_cluster
+from playwright.sync_api import Error, Page, expect
 
 # Without blanks, so that it is also a valid address.
 MARKUP = "\"'><img/src=x/onerror=alert(1)><script>alert(1)</script>&amp;"
@@ -67,6 +67,24 @@ def test_an_empty_cluster_fills_without_a_reload(page, cluster):
     expect(row(page, "allocation granted")).to_have_count(3)
     expect(visit(page, cluster.servers[0], "jobs/absent")).to_contain_text("Not found")
     expect(visit(page, cluster.servers[0], "nothing/%")).to_contain_text("There is no such page")
+
+
+def test_kept_work_and_missing_limits_are_shown(page: Page, cluster: DevCluster) -> None:
+    cluster.register("tm-1", enforces_limits=False)
+    cluster.put_job("training")
+    cluster.allocate("training", on_disconnect={"keep_for": "1h"})
+    expect(visit(page, cluster.servers[0], "fleet/tm-1")).to_contain_text("not enforced")
+    cluster.request("POST", "/v1/task-managers/tm-1/drain", {"deadline": "1ms"})
+    expect(row(page, "training").locator(".badge")).to_have_text("stopping")
+
+
+def test_the_kept_work_of_a_lost_task_manager_is_unreachable(page: Page) -> None:
+    with dev_cluster(heartbeat_timeout="5s") as cluster:
+        cluster.put_job("training")
+        cluster.declare("training", 1, [{"name": "work", "desired": 1, "on_disconnect": {"keep_for": "1h"}}])
+        cluster.register("tm-1")
+        visit(page, cluster.servers[0], "jobs/training")
+        expect(row(page, "tm-1").locator(".badge")).to_have_text("unreachable")
 
 
 def test_writes_need_a_confirmation(page, cluster):

@@ -35,10 +35,16 @@ export const taskManager = {
 /** @param {number} share */
 const percent = (share) => `${Math.round(share * 1000) / 10}\u00a0%`;
 
+/** @param {Api.Allocation} allocation */
+function allocationState({ state, unreachable, stopping, revoke_at: end }) {
+  if (unreachable || stopping) return badge(unreachable ? "unreachable" : "stopping");
+  return [badge(state), end && h("small", {}, ` until ${date(end)}`)];
+}
+
 /** @type {Column<Api.Allocation>[]} */
 export const allocationColumns = [
   ["Slot", (allocation) => allocation.slot_index, "number"],
-  ["State", ({ state, revoke_at: end }) => [badge(state), end && h("small", {}, ` until ${date(end)}`)]],
+  ["State", allocationState],
   ["Requirement", (allocation) => allocation.requirement ?? "–"],
   ["Resources", ({ profile, devices = [] }) => [profileText(profile),
     ...devices.map(({ kind, id, share }) => ` · ${share < 1 ? `${percent(share)} of ` : ""}${kind} ${id}`)]],
@@ -64,11 +70,12 @@ function deviceUse({ devices = [] }) {
 
 /** @param {Api.TaskManager} machine */
 function details(machine) {
-  const heard = machine.last_heartbeat_ago_ms;
+  const { last_heartbeat_ago_ms: heard, enforces_limits: limits } = machine;
   return facts([
     ["Address", h("code", {}, machine.address)],
     ["Labels", Object.keys(machine.labels).length > 0 && chips(machine.labels)],
     ["Launchers", machine.launchers?.join(", ")],
+    ["CPU and memory limits", limits !== undefined && (limits ? "enforced" : badge("not enforced", "warn"))],
     ["Registered", `${date(machine.registered_at)}, epoch ${machine.epoch}`],
     ["Last heartbeat", typeof heard === "number" && `${duration(heard)} ago`],
     ["Drain deadline", machine.drain_deadline && date(machine.drain_deadline)],
