@@ -60,6 +60,8 @@ x-agent-environment: &agent-environment
   # The health check asks these as well: an agent that can reach no server is not healthy.
   SLOTKEEPER_SERVERS: "http://server-1:7400,http://server-2:7400,http://server-3:7400"
   SLOTKEEPER_SLOTS: "${SLOTKEEPER_AGENT_SLOTS:-8}"
+  # On a volume: without its earlier directory, a new container must wait for the `keep_for` of the old one's work.
+  SLOTKEEPER_WORK_DIR: /var/lib/slotkeeper/work
 
 services:
   server-1:
@@ -98,6 +100,7 @@ services:
     environment:
       <<: *agent-environment
       SLOTKEEPER_ID: agent-1
+    volumes: ["agent-1-work:/var/lib/slotkeeper"]
 
   agent-2:
     <<: *agent
@@ -105,6 +108,7 @@ services:
     environment:
       <<: *agent-environment
       SLOTKEEPER_ID: agent-2
+    volumes: ["agent-2-work:/var/lib/slotkeeper"]
 
   agent-3:
     <<: *agent
@@ -112,6 +116,7 @@ services:
     environment:
       <<: *agent-environment
       SLOTKEEPER_ID: agent-3
+    volumes: ["agent-3-work:/var/lib/slotkeeper"]
 
 networks:
   cluster:
@@ -121,3 +126,6 @@ volumes:
   server-1-data: {}
   server-2-data: {}
   server-3-data: {}
+  agent-1-work: {}
+  agent-2-work: {}
+  agent-3-work: {}

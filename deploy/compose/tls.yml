@@ -14,6 +14,7 @@ x-agent: &agent
   SLOTKEEPER_SERVERS: https://server-1:7400,https://server-2:7400,https://server-3:7400
   SLOTKEEPER_TLS_CA: /etc/slotkeeper/ca.pem
   SLOTKEEPER_TOKEN_FILE: /etc/slotkeeper/worker.token
+  SLOTKEEPER_AGENT_CONFIG: /etc/slotkeeper/agent.toml
 
 services:
   server-1:
