@@ -75,7 +75,8 @@ def test_kept_work_and_missing_limits_are_shown(page: Page, cluster: DevCluster)
     cluster.allocate("training", on_disconnect={"keep_for": "1h"})
     expect(visit(page, cluster.servers[0], "fleet/tm-1")).to_contain_text("not enforced")
     cluster.request("POST", "/v1/task-managers/tm-1/drain", {"deadline": "1ms"})
-    expect(row(page, "training").locator(".badge")).to_have_text("stopping")
+    visit(page, cluster.servers[0], "jobs/training")
+    expect(row(page, "tm-1").locator(".badge")).to_have_text("stopping")
 
 
 def test_the_kept_work_of_a_lost_task_manager_is_unreachable(page: Page) -> None:
