@@ -21,7 +21,7 @@ pub struct Authorities {
     pub(super) roots: Arc<RootCertStore>,
     pem: Arc<str>,
     /// The file that they came from, which clients read again for each new connection.
-    pub(super) file: Option<PathBuf>,
+    pub(crate) file: Option<PathBuf>,
 }
 
 impl Authorities {

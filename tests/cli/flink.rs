@@ -61,6 +61,8 @@ async fn up_refuses_bad_names_and_options_before_it_asks_a_server() {
         (&["a", "-D", "no-value"], "an option is KEY=VALUE"),
         (&["a", "-Djobmanager.memory.process.size=2g"], "use `--jobmanager-memory`"),
         (&["a", "--jobmanagers", "3"], "1..=2"),
+        (&["a", "--keep-for", "31d"], "at most 30 days"),
+        (&["a", "-Dslotkeeper.keep-for=1s"], "use `--keep-for`"),
         (&["a", "--class", "Main"], "--jar"),
     ] {
         let run = run_alone(&[&["flink", "up"], arguments].concat()).await;

@@ -22,11 +22,12 @@ macro_rules! sources {
 }
 
 const SOURCES: &[(&str, &str)] = sources! {
-    "main": "Api" "ApiException" "Campaign" "CheckpointCounter" "ClusterStore" "Election" "HandleStore" "JvmOptions"
-        "Launch" "LeaderWatch" "Main" "Options" "SlotkeeperHaServicesFactory" "Threads" "WorkerDriver"
+    "main": "Api" "ApiException" "Campaign" "CheckpointCounter" "CheckpointStore" "ClusterStore" "Election"
+        "HandleStore" "JobReport" "JvmOptions" "Launch" "LeaderWatch" "Leadership" "Main" "Options" "Repair"
+        "RestorePoint" "SlotkeeperHaServicesFactory" "StatusReporter" "Threads" "WorkerDriver"
         "WorkerDriverFactory" "WorkerJob";
-    "2.3": "HaServices" "JobManagerMemory";
-    "1.20": "HaServices" "JobManagerMemory";
+    "2.3": "Dispatcher" "HaServices" "JobManagerMemory";
+    "1.20": "Dispatcher" "HaServices" "JobManagerMemory";
 };
 
 /// Returns the jar in `cache` for these sources and this Flink version, and builds it if it is missing.

@@ -10,6 +10,7 @@ use uuid::Uuid;
 use crate::api::ProblemCode;
 use crate::api::elections::Record;
 use crate::api::jobs::{Job, JobState};
+use crate::cli::table::printable;
 use crate::client::{Client, ClientError};
 
 /// The value of Flink's `high-availability.type`.
@@ -74,12 +75,42 @@ struct Description {
     id: String,
     mode: String,
     version: String,
+    /// The plug-in of 0.2.0 writes no record `status`.
+    #[serde(default)]
+    reports_status: bool,
 }
 
 /// The record `result`.
 #[derive(Debug, Deserialize)]
 struct FinalResult {
     status: String,
+    #[serde(default)]
+    diagnostics: String,
+}
+
+/// The record `restore`: an application's newest checkpoint, or the savepoint with which it stopped.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct RestorePoint {
+    pub(super) path: String,
+    /// Whether the job that resumes from it deletes it, once it has a newer checkpoint.
+    pub(super) claim: bool,
+}
+
+/// The record `status`.
+#[derive(Debug, Deserialize)]
+struct Status {
+    term: u64,
+    jobs: Vec<FlinkJob>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct FlinkJob {
+    id: String,
+    name: String,
+    /// `starting`, `waiting`, `running`, `restarting`, `finished`, `canceled` or `failed`.
+    pub(super) state: String,
+    /// The innermost exception of a job that is restarting or has failed.
+    pub(super) error: Option<String>,
 }
 
 /// What `up` and `list` print.
@@ -98,11 +129,18 @@ pub(super) struct Cluster {
     pub(super) jobmanagers: u64,
     pub(super) taskmanagers: u64,
     pub(super) web_ui: Option<String>,
+    pub(super) jobs: Vec<FlinkJob>,
+    /// The exception that has ended the application, or lately a JobManager.
+    pub(super) error: Option<String>,
+    pub(super) restore: Option<RestorePoint>,
     /// The options with which a Flink client finds the leader, also after a failover.
     pub(super) client_configuration: BTreeMap<&'static str, String>,
     /// Whether the JobManagers' job is running.
     #[serde(skip)]
     pub(super) is_declared: bool,
+    /// False once the leader is known to have a plug-in that leaves `jobs` empty.
+    #[serde(skip)]
+    pub(super) may_report_jobs: bool,
 }
 
 impl Cluster {
@@ -130,6 +168,15 @@ impl Cluster {
             (None, None) => State::Stopped,
         };
         let standalone = jobmanagers.is_none().then(|| "standalone".to_owned());
+        let status: Option<Status> = json_record(client, name, "status").await?;
+        let status = status.filter(|status| status.term == election.term || result.is_some());
+        let error = match &result {
+            Some(result) => Some(result.diagnostics.clone()).filter(|text| !text.is_empty()),
+            None => record(client, name, "failure").await?,
+        };
+        // The leader writes its description before it publishes this address.
+        let may_report_jobs = address("resourcemanager").is_none()
+            || description.as_ref().is_some_and(|known| known.reports_status);
         Ok(Some(Self {
             name: name.clone(),
             state,
@@ -141,13 +188,39 @@ impl Cluster {
             jobmanagers: jobmanagers.as_ref().map_or(0, |job| job.slots_allocated),
             taskmanagers: taskmanagers.map_or(0, |job| job.slots_allocated),
             web_ui,
+            jobs: status.map(|status| status.jobs).unwrap_or_default(),
+            error,
+            restore: json_record(client, name, "restore").await?,
             client_configuration: BTreeMap::from([
                 ("high-availability.type", HA_FACTORY.to_owned()),
                 ("slotkeeper.cluster", name.to_string()),
                 ("slotkeeper.servers", servers.join(",")),
             ]),
             is_declared: jobmanagers.is_some(),
+            may_report_jobs,
         }))
+    }
+
+    pub(super) fn is_application(&self) -> bool {
+        self.mode.as_deref() == Some("application")
+    }
+
+    /// Such as `1 restarting, 2 running`.
+    pub(super) fn jobs_text(&self) -> Option<String> {
+        let mut counts = BTreeMap::<&str, usize>::new();
+        for job in &self.jobs {
+            *counts.entry(&job.state).or_default() += 1;
+        }
+        let parts: Vec<String> = counts.iter().map(|(state, count)| format!("{count} {state}")).collect();
+        (!parts.is_empty()).then(|| parts.join(", "))
+    }
+
+    /// One line for each exception of the cluster and its jobs.
+    pub(super) fn errors(&self) -> Vec<String> {
+        let own = self.error.clone().filter(|_| self.jobs.iter().all(|job| job.error != self.error));
+        let line =
+            |job: &FlinkJob| Some(format!("job `{}` {}: {}", job.name, job.state, job.error.as_ref()?));
+        own.into_iter().chain(self.jobs.iter().filter_map(line)).map(|text| printable(&text)).collect()
     }
 
     pub(super) fn state_text(&self) -> String {
@@ -177,8 +250,12 @@ async fn json_record<T: DeserializeOwned>(
     name: &ClusterName,
     key: &str,
 ) -> Result<Option<T>, ClientError> {
+    Ok(record(client, name, key).await?.and_then(|value| serde_json::from_str(&value).ok()))
+}
+
+async fn record(client: &Client, name: &ClusterName, key: &str) -> Result<Option<String>, ClientError> {
     let read = unless(ProblemCode::UnknownRecord, client.record(&name.election(), key).await)?;
-    Ok(read.and_then(|read| serde_json::from_str(&read.record.value).ok()))
+    Ok(read.map(|read| read.record.value))
 }
 
 fn unless<T>(absent: ProblemCode, answer: Result<T, ClientError>) -> Result<Option<T>, ClientError> {

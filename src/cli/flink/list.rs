@@ -10,7 +10,7 @@ use crate::cli::table::Table;
 use crate::cli::watch::{self, WatchOption};
 use crate::client::JobFilter;
 
-/// List the Flink clusters, with the address of each one's web UI
+/// List the Flink clusters, with each one's web UI, jobs and exceptions
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct List {
     #[command(flatten)]
@@ -29,15 +29,32 @@ pub(super) async fn run(list: &List, context: &Context) -> Result<(), Failure> {
         for name in declared.chain(elected).collect::<BTreeSet<_>>() {
             clusters.extend(Cluster::read(client, &context.servers, &name).await?);
         }
-        context.printer.data(&clusters, |clusters| table(clusters).render());
+        context.printer.data(&clusters, |clusters| table(clusters).render() + &errors(clusters));
         Ok(())
     })
     .await
 }
 
+fn errors(clusters: &[Cluster]) -> String {
+    let lines = clusters
+        .iter()
+        .flat_map(|cluster| cluster.errors().into_iter().map(|error| format!("{}: {error}\n", cluster.name)));
+    let text: String = lines.collect();
+    if text.is_empty() { text } else { format!("\n{text}") }
+}
+
 fn table(clusters: &[Cluster]) -> Table {
-    let mut table =
-        Table::new(&["CLUSTER", "STATE", "MODE", "FLINK", "QUEUE", "JOBMANAGERS", "TASKMANAGERS", "WEB UI"]);
+    let mut table = Table::new(&[
+        "CLUSTER",
+        "STATE",
+        "MODE",
+        "FLINK",
+        "QUEUE",
+        "JOBMANAGERS",
+        "TASKMANAGERS",
+        "WEB UI",
+        "JOBS",
+    ]);
     for cluster in clusters {
         table.row([
             cluster.name.to_string(),
@@ -48,6 +65,7 @@ fn table(clusters: &[Cluster]) -> Table {
             cluster.jobmanagers.to_string(),
             cluster.taskmanagers.to_string(),
             cluster.web_ui.clone().unwrap_or_default(),
+            cluster.jobs_text().unwrap_or_default(),
         ]);
     }
     table

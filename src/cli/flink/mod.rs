@@ -9,6 +9,7 @@ mod install;
 mod list;
 mod offer;
 mod options;
+mod resume;
 mod up;
 
 pub(super) use self::offer::offer;

@@ -1,20 +1,24 @@
 //! The options of `slotkeeper flink up`, and the JobManager's arguments that they give.
 
-use super::cluster::ClusterName;
+use super::cluster::{ClusterName, RestorePoint};
 use crate::api::ids::QueueName;
 use crate::api::units::{CpuCores, DurationText, MemorySize};
 
 /// Flink options that `flink up` sets itself, each with what to use instead.
-const RESERVED: [(&str, &str); 8] = [
+const RESERVED: [(&str, &str); 9] = [
     ("jobmanager.memory.process.size", "`--jobmanager-memory`"),
     ("high-availability.type", "nothing: it is always Slotkeeper"),
     ("high-availability.cluster-id", "the cluster's name"),
     ("slotkeeper.cluster", "the cluster's name"),
     ("slotkeeper.queue", "`--queue`"),
+    ("slotkeeper.keep-for", "`--keep-for`"),
     ("slotkeeper.priority", "`--priority`"),
     ("slotkeeper.flink-version", "`--flink-version`"),
     ("taskmanager.resource-id", "nothing: it is the allocation id"),
 ];
+
+/// Flink's option for the savepoint or checkpoint that a job starts from, and its older name.
+const RECOVERY_PATH: [&str; 2] = ["execution.state-recovery.path", "execution.savepoint.path"];
 
 /// Start a Flink session cluster, or with --jar an application cluster
 #[derive(Debug, clap::Args)]
@@ -63,7 +67,13 @@ pub(in crate::cli) struct Up {
     /// Main class of the application [default: the one in the jar's manifest]
     #[arg(long, value_name = "CLASS", requires = "jar")]
     class: Option<String>,
-    /// How long to wait for a leading JobManager; 0s returns at once
+    /// Do not resume the jobs and the state that an earlier cluster of this name has kept
+    #[arg(long)]
+    pub(super) fresh: bool,
+    /// How long the processes and their tasks keep running while they cannot reach the servers
+    #[arg(long, value_name = "DURATION", value_parser = keep_for, default_value = "10m")]
+    pub(super) keep_for: DurationText,
+    /// How long to wait for a leading JobManager, and for an application's job; 0s returns at once
     #[arg(long, value_name = "DURATION", value_parser = DurationText::parse, default_value = "3m")]
     pub(super) wait: DurationText,
     /// Arguments of the application
@@ -72,13 +82,31 @@ pub(in crate::cli) struct Up {
 }
 
 impl Up {
+    pub(super) fn is_application(&self) -> bool {
+        self.jar.is_some()
+    }
+
+    /// The savepoint or checkpoint that `-D` names for an application.
+    pub(super) fn recovery_path(&self) -> Option<&str> {
+        let mut options = self.options.iter().filter_map(|option| option.split_once('='));
+        let (_, path) = options.rfind(|(key, _)| RECOVERY_PATH.contains(key))?;
+        self.is_application().then_some(path)
+    }
+
     /// The arguments of the `flink` launcher, which the plug-in's `Launch.java` reads. Later options win.
-    pub(super) fn launch_arguments(&self, version: &str, cluster_id: &str) -> Vec<String> {
+    pub(super) fn launch_arguments(
+        &self,
+        version: &str,
+        cluster_id: &str,
+        restore: Option<&RestorePoint>,
+    ) -> Vec<String> {
         let bytes = |size: MemorySize| format!("{}b", size.bytes);
+        let claim_mode = restore.filter(|point| point.claim).map(|_| "CLAIM".to_owned());
         let own = [
             ("slotkeeper.cluster", Some(self.name.to_string())),
             ("slotkeeper.queue", Some(self.queue.to_string())),
             ("slotkeeper.priority", Some(self.priority.to_string())),
+            ("slotkeeper.keep-for", Some(format!("{}ms", self.keep_for.ms))),
             ("slotkeeper.flink-version", Some(version.to_owned())),
             ("slotkeeper.application.jar", self.jar.clone()),
             ("slotkeeper.application.class", self.class.clone()),
@@ -87,14 +115,22 @@ impl Up {
             ("jobmanager.memory.process.size", Some(bytes(self.jobmanager_memory))),
             ("taskmanager.memory.process.size", self.taskmanager_memory.map(bytes)),
             ("taskmanager.numberOfTaskSlots", self.slots.map(|slots| slots.to_string())),
+            (RECOVERY_PATH[0], restore.map(|point| point.path.clone())),
+            ("execution.state-recovery.claim-mode", claim_mode),
         ];
-        let mut arguments = vec![if self.jar.is_some() { "application" } else { "session" }.to_owned()];
+        let mut arguments = vec![if self.is_application() { "application" } else { "session" }.to_owned()];
         arguments.extend(own.into_iter().filter_map(|(key, value)| Some(format!("{key}={}", value?))));
         arguments.extend(self.options.iter().cloned());
         arguments.push("--".to_owned());
         arguments.extend(self.arguments.iter().cloned());
         arguments
     }
+}
+
+/// Checks the servers' limit here, because `up` changes records before it declares anything.
+fn keep_for(text: &str) -> Result<DurationText, String> {
+    let duration = DurationText::parse(text)?;
+    if duration.ms > 30 * 86_400_000 { Err("at most 30 days".to_owned()) } else { Ok(duration) }
 }
 
 fn flink_option(text: &str) -> Result<String, String> {

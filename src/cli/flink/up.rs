@@ -1,23 +1,25 @@
-//! `slotkeeper flink up`: declares a cluster's JobManagers and waits until one of them leads.
+//! `slotkeeper flink up`: declares a cluster's JobManagers, and waits for a leader and an application's job.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::cluster::{self, Cluster, ClusterName, State};
 use super::options::Up;
+use super::resume::{self, Start};
 use crate::agent::flink::{self, AGENT_LABEL, LAUNCHER, VERSION_LABEL};
+use crate::api::ProblemCode;
 use crate::api::allocations::{AllocationDetails, EndedAllocation, Preference};
 use crate::api::constraints::{Constraint, LabelOperator};
 use crate::api::ids::{AllocationId, RequirementName};
 use crate::api::jobs::PutJob;
-use crate::api::launch::Launch;
+use crate::api::launch::{Launch, OnDisconnect};
 use crate::api::requirements::{Declaration, RequirementSpec};
 use crate::api::task_managers::TaskManagerState;
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
 use crate::cli::table::Details;
-use crate::client::{Client, TaskManagerFilter};
+use crate::client::{Client, ClientError, TaskManagerFilter};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -26,41 +28,47 @@ pub(super) async fn run(up: &Up, context: &Context) -> Result<(), Failure> {
     if context.idempotency_key.is_some() {
         return Err(Failure::usage("`flink up` takes no `--idempotency-key`; it is safe to run it again"));
     }
-    let (client, name) = (&context.client, &up.name);
-    let earlier = Cluster::read(client, &context.servers, name).await?;
-    if earlier.as_ref().is_some_and(|known| known.is_declared || known.state == State::Running) {
-        let failure = Failure::new(Exit::Refused, format!("the Flink cluster `{name}` is up already"));
-        return Err(failure.with_hint(format!("`slotkeeper flink down {name} --keep-jobs` stops it")));
-    }
+    let earlier = resume::read_earlier(up, context).await?;
     let version = match &up.flink_version {
         Some(version) => version.clone(),
-        None => offered_version(client).await?,
+        None => offered_version(&context.client).await?,
     };
-    let kept_id = match earlier {
-        Some(ended) if ended.state == State::Ended => {
-            client.delete_election(&name.election()).await?;
-            None
-        }
-        earlier => earlier.and_then(|stopped| stopped.cluster_id),
-    };
-    // A new id gives the cluster a new folder, so that it does not meet the files of an earlier one.
-    let id = kept_id.unwrap_or_else(|| format!("{name}-{:08x}", rand::random::<u32>()));
-    declare(up, client, &version, &id).await?;
-
-    let cluster = wait_for_leader(up, context).await?;
-    context.printer.data(&cluster, summary);
-    if cluster.result.as_deref() == Some("FAILED") {
-        let failure = Failure::new(Exit::Refused, format!("the application `{name}` has failed"));
-        return Err(failure.with_hint("the JobManager's log is in its agent's work directory"));
+    let declare_with = async |start| declare(up, context, &version, start).await;
+    match earlier {
+        Some(earlier) => resume::take_over(up, context, earlier, &version, declare_with).await?,
+        None => declare_with(Start::default()).await?,
     }
-    Ok(())
+    let cluster = wait_for_start(up, context).await?;
+    context.printer.data(&cluster, summary);
+    application_failure(&cluster).map_or(Ok(()), Err)
+}
+
+fn application_failure(cluster: &Cluster) -> Option<Failure> {
+    let has_job = |state| {
+        cluster.is_application()
+            && cluster.result.is_none()
+            && cluster.jobs.iter().any(|job| job.state == state)
+    };
+    let (what, hint) = if cluster.result.as_deref() == Some("FAILED") || has_job("failed") {
+        let hint = match cluster.restore {
+            Some(_) => "the next `flink up` resumes from the kept state, and with `--fresh` it starts empty",
+            None => "the JobManager's log is in its agent's work directory",
+        };
+        ("has failed", hint)
+    } else if has_job("restarting") {
+        ("is restarting", "it keeps trying; `slotkeeper flink down --keep-jobs` stops it and keeps its state")
+    } else {
+        return None;
+    };
+    let failure = Failure::new(Exit::Refused, format!("the application `{}` {what}", cluster.name));
+    Some(Failure { causes: cluster.errors(), ..failure.with_hint(hint) })
 }
 
 /// The one Flink version that the agents offer.
 async fn offered_version(client: &Client) -> Result<String, Failure> {
     let agents =
         client.all_task_managers(TaskManagerFilter::default()).await.map_err(|error| match error.code() {
-            Some(crate::api::ProblemCode::Forbidden) => {
+            Some(ProblemCode::Forbidden) => {
                 Failure::from(error).with_hint("a tenant cannot see the agents; give `--flink-version`")
             }
             _ => error.into(),
@@ -83,17 +91,26 @@ async fn offered_version(client: &Client) -> Result<String, Failure> {
     }
 }
 
-async fn declare(up: &Up, client: &Client, version: &str, cluster_id: &str) -> Result<(), Failure> {
-    let job_id = up.name.jobmanagers_job();
+async fn declare(up: &Up, context: &Context, version: &str, start: Start) -> Result<(), Failure> {
+    let (client, job_id) = (&context.client, up.name.jobmanagers_job());
     // Preemption must take a cluster's TaskManagers before its JobManagers.
     let job = PutJob { queue: Some(up.queue.clone()), priority: up.priority + 1, ..PutJob::default() };
     let job = client.put_job(&job_id, &job).await?;
-    let declaration = Declaration {
+    let mut declaration = Declaration {
         version: job.requirements_version.next(),
-        requirements: vec![jobmanagers(up, version, cluster_id)],
+        requirements: vec![jobmanagers(up, version, start)],
         job_master_id: None,
     };
-    if let Err(error) = client.declare(&job_id, &declaration).await {
+    let mut declared = client.declare(&job_id, &declaration).await;
+    // Servers below feature level 3 refuse `on_disconnect`. Any other fault comes back from the second try.
+    let refusal = declared.as_ref().err().and_then(ClientError::code);
+    if matches!(refusal, Some(ProblemCode::UpgradeNotFinalized | ProblemCode::InvalidRequest)) {
+        declaration.requirements[0].on_disconnect = None;
+        declared = client.declare(&job_id, &declaration).await.inspect(|_| {
+            context.printer.talk("the servers are below feature level 3, so their outage stops this cluster");
+        });
+    }
+    if let Err(error) = declared {
         // Best effort: an empty job would make the next `flink up` refuse.
         let _ = client.delete_job(&job_id).await;
         return Err(error.into());
@@ -101,8 +118,10 @@ async fn declare(up: &Up, client: &Client, version: &str, cluster_id: &str) -> R
     Ok(())
 }
 
-fn jobmanagers(up: &Up, version: &str, cluster_id: &str) -> RequirementSpec {
-    let args = up.launch_arguments(version, cluster_id);
+fn jobmanagers(up: &Up, version: &str, start: Start) -> RequirementSpec {
+    // A new id gives the cluster a new folder, so that it does not meet the files of an earlier one.
+    let id = start.kept_id.unwrap_or_else(|| format!("{}-{:08x}", up.name, rand::random::<u32>()));
+    let args = up.launch_arguments(version, &id, start.restore.as_ref());
     let values = vec![version.to_owned()];
     RequirementSpec {
         name: RequirementName::new("jobmanagers").expect("the name is valid"),
@@ -120,12 +139,23 @@ fn jobmanagers(up: &Up, version: &str, cluster_id: &str) -> RequirementSpec {
         exclusive: false,
         max_duration: None,
         devices: Default::default(),
-        on_disconnect: None,
+        // The election fences a JobManager, so its replacement need not wait for its end.
+        on_disconnect: Some(OnDisconnect::new(up.keep_for, true)),
     }
 }
 
-/// Returns the cluster once it runs or has ended, or at once with `--wait 0s`.
-async fn wait_for_leader(up: &Up, context: &Context) -> Result<Cluster, Failure> {
+/// Whether the cluster has ended or has a leader, and an application's job has got past its start.
+fn has_started(up: &Up, cluster: &Cluster) -> bool {
+    match cluster.state {
+        State::Running if up.is_application() && cluster.may_report_jobs => {
+            cluster.jobs.iter().any(|job| job.state != "starting")
+        }
+        state => state != State::Starting,
+    }
+}
+
+/// Returns the cluster once it has started, or at once with `--wait 0s`.
+async fn wait_for_start(up: &Up, context: &Context) -> Result<Cluster, Failure> {
     let (client, name) = (&context.client, &up.name);
     let deadline = tokio::time::Instant::now() + Duration::from_millis(up.wait.ms);
     let (mut seen, mut reported) = (BTreeSet::new(), String::new());
@@ -139,7 +169,7 @@ async fn wait_for_leader(up: &Up, context: &Context) -> Result<Cluster, Failure>
                 format!("the Flink cluster `{name}` was stopped meanwhile"),
             ));
         };
-        if cluster.state != State::Starting || up.wait.ms == 0 {
+        if has_started(up, &cluster) || up.wait.ms == 0 {
             return Ok(cluster);
         }
         if let Some(ended) = failed {
@@ -147,12 +177,19 @@ async fn wait_for_leader(up: &Up, context: &Context) -> Result<Cluster, Failure>
             return Err(start_failure(&ended));
         }
         if tokio::time::Instant::now() >= deadline {
+            if cluster.state == State::Running {
+                context.printer.talk(&format!("no job runs after {}; see `slotkeeper flink list`", up.wait));
+                return Ok(cluster);
+            }
             let message = format!("the Flink cluster `{name}` has no leader after {}", up.wait);
             let hint =
                 format!("it keeps trying; see `slotkeeper flink list`, or stop it with `flink down {name}`");
             return Err(Failure::new(Exit::Unavailable, message).with_hint(hint));
         }
-        let progress = progress(client, name).await?;
+        let progress = match cluster.state {
+            State::Running => "waiting for the application's job".to_owned(),
+            _ => progress(client, name).await?,
+        };
         if progress != reported {
             context.printer.talk(&progress);
             reported = progress;
@@ -204,9 +241,9 @@ fn summary(cluster: &Cluster) -> String {
         .with("cluster", &cluster.name)
         .with("state", cluster.state_text())
         .with_some("Flink", cluster.flink_version.as_ref())
-        .with_some("web UI", cluster.web_ui.as_ref());
-    let Some(web_ui) = cluster.web_ui.as_ref().filter(|_| cluster.mode.as_deref() != Some("application"))
-    else {
+        .with_some("web UI", cluster.web_ui.as_ref())
+        .with_some("jobs", cluster.jobs_text());
+    let Some(web_ui) = cluster.web_ui.as_ref().filter(|_| !cluster.is_application()) else {
         return details.render();
     };
     let address = web_ui.split_once("://").map_or(web_ui.as_str(), |(_, address)| address);

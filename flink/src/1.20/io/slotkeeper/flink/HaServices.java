@@ -11,6 +11,7 @@ import org.apache.flink.runtime.checkpoint.CheckpointRecoveryFactory;
 import org.apache.flink.runtime.checkpoint.CompletedCheckpointStore;
 import org.apache.flink.runtime.highavailability.AbstractHaServices;
 import org.apache.flink.runtime.highavailability.FileSystemJobResultStore;
+import org.apache.flink.runtime.jobgraph.JobGraph;
 import org.apache.flink.runtime.jobmanager.DefaultJobGraphStore;
 import org.apache.flink.runtime.jobmanager.JobGraphStore;
 import org.apache.flink.runtime.jobmanager.JobGraphStoreUtil;
@@ -41,18 +42,18 @@ final class HaServices extends AbstractHaServices {
             public CompletedCheckpointStore createRecoveredCompletedCheckpointStore(
                     JobID job, int retained, SharedStateRegistryFactory registries, Executor io, RestoreMode mode)
                     throws Exception {
-                return store.checkpoints(job, retained, io, recovered -> registries.create(io, recovered, mode));
+                return store.current().checkpoints(job, retained, io, recovered -> registries.create(io, recovered, mode));
             }
 
             @Override
             public CheckpointIDCounter createCheckpointIDCounter(JobID job) {
-                return store.checkpointCounter(job);
+                return store.current().checkpointCounter(job);
             }
         };
     }
 
     @Override
-    protected JobGraphStore createJobGraphStore() throws IOException {
+    protected JobGraphStore createJobGraphStore() throws Exception {
         JobGraphStoreUtil names = new JobGraphStoreUtil() {
             @Override
             public String jobIDToName(JobID job) {
@@ -64,7 +65,8 @@ final class HaServices extends AbstractHaServices {
                 return JobID.fromHexString(name);
             }
         };
-        return new DefaultJobGraphStore<>(store.handles("plan"), NoOpJobGraphStoreWatcher.INSTANCE, names);
+        return new DefaultJobGraphStore<>(
+                store.current().plans(JobGraph::getJobID), NoOpJobGraphStoreWatcher.INSTANCE, names);
     }
 
     @Override
@@ -84,7 +86,7 @@ final class HaServices extends AbstractHaServices {
 
     @Override
     protected void internalCleanupJobData(JobID job) throws IOException {
-        store.deleteJob(job);
+        store.current().deleteJob(job);
     }
 
     @Override

@@ -22,6 +22,7 @@ import org.apache.flink.runtime.jobmanager.ExecutionPlanStoreUtil;
 import org.apache.flink.runtime.jobmanager.NoOpExecutionPlanStoreWatcher;
 import org.apache.flink.runtime.leaderretrieval.LeaderRetrievalService;
 import org.apache.flink.runtime.state.SharedStateRegistryFactory;
+import org.apache.flink.streaming.api.graph.ExecutionPlan;
 
 /** The HA services for Flink 2.3. */
 // The `try` warning is about `close`, which Flink's base class declares with `throws Exception`.
@@ -47,18 +48,18 @@ final class HaServices extends AbstractHaServices {
             public CompletedCheckpointStore createRecoveredCompletedCheckpointStore(
                     JobID job, int retained, SharedStateRegistryFactory registries, Executor io, RecoveryClaimMode mode)
                     throws Exception {
-                return store.checkpoints(job, retained, io, recovered -> registries.create(io, recovered, mode));
+                return store.current().checkpoints(job, retained, io, recovered -> registries.create(io, recovered, mode));
             }
 
             @Override
             public CheckpointIDCounter createCheckpointIDCounter(JobID job) {
-                return store.checkpointCounter(job);
+                return store.current().checkpointCounter(job);
             }
         };
     }
 
     @Override
-    protected ExecutionPlanStore createExecutionPlanStore() throws IOException {
+    protected ExecutionPlanStore createExecutionPlanStore() throws Exception {
         ExecutionPlanStoreUtil names = new ExecutionPlanStoreUtil() {
             @Override
             public String jobIDToName(JobID job) {
@@ -70,7 +71,8 @@ final class HaServices extends AbstractHaServices {
                 return JobID.fromHexString(name);
             }
         };
-        return new DefaultExecutionPlanStore<>(store.handles("plan"), NoOpExecutionPlanStoreWatcher.INSTANCE, names);
+        return new DefaultExecutionPlanStore<>(
+                store.current().plans(ExecutionPlan::getJobID), NoOpExecutionPlanStoreWatcher.INSTANCE, names);
     }
 
     @Override
@@ -86,7 +88,7 @@ final class HaServices extends AbstractHaServices {
                 return ApplicationID.fromHexString(name);
             }
         };
-        return new DefaultApplicationStore<>(store.handles("application"), names);
+        return new DefaultApplicationStore<>(store.current().handles(ClusterStore.APPLICATION), names);
     }
 
     @Override
@@ -106,7 +108,7 @@ final class HaServices extends AbstractHaServices {
 
     @Override
     protected void internalCleanupJobData(JobID job) throws IOException {
-        store.deleteJob(job);
+        store.current().deleteJob(job);
     }
 
     @Override

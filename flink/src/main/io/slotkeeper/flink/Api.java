@@ -22,12 +22,14 @@ import java.security.cert.Certificate;
 import java.security.cert.CertificateFactory;
 import java.time.Duration;
 import java.util.ArrayList;
+import java.util.Arrays;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.UUID;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.function.BooleanSupplier;
 import java.util.function.Consumer;
 import javax.net.ssl.HttpsURLConnection;
 import javax.net.ssl.SSLContext;
@@ -37,6 +39,7 @@ import org.apache.flink.configuration.Configuration;
 import org.apache.flink.configuration.IllegalConfigurationException;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.ObjectMapper;
+import org.slf4j.LoggerFactory;
 
 /**
  * A blocking client of Slotkeeper's HTTP API.
@@ -50,14 +53,26 @@ final class Api {
     static final Duration TIME_LIMIT = Duration.ofSeconds(30);
 
     private static final int FIRST_TRY_MILLIS = 1000;
+    private static final int TRY_MILLIS_MAX = 10_000;
 
     private final List<String> servers = new ArrayList<>();
-    private final AtomicInteger current = new AtomicInteger();
+    private final AtomicInteger current;
     private final Credentials credentials;
+    /** Takes the place of the calls' time limits, unless it is null. */
+    private final BooleanSupplier keepsTrying;
+
+    Api(Api other, BooleanSupplier keepsTrying) {
+        servers.addAll(other.servers);
+        current = other.current;
+        credentials = other.credentials;
+        this.keepsTrying = keepsTrying;
+    }
 
     Api(Configuration configuration) {
+        current = new AtomicInteger();
+        keepsTrying = null;
         credentials = new Credentials(configuration);
-        String scheme = credentials.sockets == null ? "http://" : "https://";
+        String scheme = credentials.sockets() == null ? "http://" : "https://";
         for (String server : configuration.getOptional(Options.SERVERS).orElse("").split(",")) {
             String address = server.trim().replaceFirst("/$", "");
             if (!address.matches("(https?://)?([\\w.-]+|\\[[0-9a-fA-F:.]+]):\\d{1,5}")) {
@@ -74,7 +89,9 @@ final class Api {
         private static final int TOKEN_CHARS_MAX = 4096;
 
         /** Null without a CA. An https address is then checked against Java's own trust store. */
-        private final SSLSocketFactory sockets;
+        private SSLSocketFactory sockets;
+        private byte[] trusted;
+        private final Optional<String> caFile;
         private final Optional<String> tokenFile;
 
         private Credentials(Configuration configuration) {
@@ -84,15 +101,38 @@ final class Api {
             } catch (IOException error) {
                 throw new IllegalConfigurationException("Cannot read Slotkeeper's token: " + error);
             }
-            Optional<String> caFile = configuration.getOptional(Options.TLS_CA).or(() -> variable("SLOTKEEPER_TLS_CA"));
-            try (InputStream pem = caFile.isPresent()
-                    ? Files.newInputStream(Path.of(caFile.get()))
-                    : variable("SLOTKEEPER_TLS_CA_PEM").map(text -> new ByteArrayInputStream(text.getBytes(UTF_8)))
-                            .orElse(null)) {
-                sockets = pem == null ? null : trusting(pem);
+            caFile = configuration.getOptional(Options.TLS_CA).or(() -> variable("SLOTKEEPER_TLS_CA"));
+            try {
+                readCa();
             } catch (IOException | GeneralSecurityException error) {
                 throw new IllegalConfigurationException(
                         "Cannot read Slotkeeper's CA from %s: %s", caFile.orElse("SLOTKEEPER_TLS_CA_PEM"), error);
+            }
+        }
+
+        /** Follows the CA's file. The last CAs stay in use while it is being replaced, or is damaged. */
+        private synchronized SSLSocketFactory sockets() {
+            try {
+                if (caFile.isPresent() && Files.isRegularFile(Path.of(caFile.get()))) {
+                    readCa();
+                }
+            } catch (IOException | GeneralSecurityException error) {
+                LoggerFactory.getLogger(Api.class).debug("Could not read Slotkeeper's CA again.", error);
+            }
+            return sockets;
+        }
+
+        private void readCa() throws IOException, GeneralSecurityException {
+            byte[] pem = caFile.isPresent()
+                    ? Files.readAllBytes(Path.of(caFile.get()))
+                    : variable("SLOTKEEPER_TLS_CA_PEM").map(text -> text.getBytes(UTF_8)).orElse(null);
+            // A new factory cannot reuse the open connections.
+            if (!Arrays.equals(pem, trusted)) {
+                // The agent's file may also hold a key, which Java's parser refuses.
+                String certificates = new String(pem, UTF_8)
+                        .replaceAll("(?s)-----BEGIN [A-Z ]*KEY-----.*?-----END [A-Z ]*KEY-----", "");
+                sockets = trusting(new ByteArrayInputStream(certificates.strip().getBytes(UTF_8)));
+                trusted = pem;
             }
         }
 
@@ -243,11 +283,12 @@ final class Api {
         long end = System.nanoTime() + request.timeLimit.plus(request.wait).toNanos();
         boolean mayHaveApplied = false;
         String failure = "no time was left";
-        for (int tries = 0; millisUntil(end) > 0; tries++) {
+        for (int tries = 0; millisLeft(end) > 0; tries++) {
             int index = current.get();
             // A silent server is left quickly at first. If all are slow, each round gives them more time.
             int round = tries / servers.size();
-            long timeout = Math.min(millisUntil(end), request.wait.toMillis() + FIRST_TRY_MILLIS * (round + 1L));
+            long patience = Math.min(FIRST_TRY_MILLIS * (round + 1L), TRY_MILLIS_MAX);
+            long timeout = Math.min(millisLeft(end), request.wait.toMillis() + patience);
             try {
                 Answer answer = exchange(servers.get(index), request, timeout);
                 if (answer.status / 100 == 2) {
@@ -267,7 +308,7 @@ final class Api {
             }
             mayHaveApplied = true;
             current.compareAndSet(index, (index + 1) % servers.size());
-            long backoff = Math.min(20L << Math.min(round, 4), millisUntil(end));
+            long backoff = Math.min(20L << Math.min(round, 4), millisLeft(end));
             if (!Threads.pause(Duration.ofMillis(ThreadLocalRandom.current().nextLong(Math.max(1, backoff))))) {
                 break;
             }
@@ -316,8 +357,9 @@ final class Api {
 
     private HttpURLConnection open(String url, long timeoutMillis) throws IOException {
         HttpURLConnection connection = (HttpURLConnection) URI.create(url).toURL().openConnection(Proxy.NO_PROXY);
-        if (credentials.sockets != null && connection instanceof HttpsURLConnection) {
-            ((HttpsURLConnection) connection).setSSLSocketFactory(credentials.sockets);
+        SSLSocketFactory sockets = credentials.sockets();
+        if (sockets != null && connection instanceof HttpsURLConnection) {
+            ((HttpsURLConnection) connection).setSSLSocketFactory(sockets);
         }
         credentials.token().ifPresent(token -> connection.setRequestProperty("Authorization", "Bearer " + token));
         // Zero would mean no timeout.
@@ -327,7 +369,10 @@ final class Api {
         return connection;
     }
 
-    private static long millisUntil(long nanoTime) {
+    private long millisLeft(long nanoTime) {
+        if (keepsTrying != null) {
+            return keepsTrying.getAsBoolean() ? Long.MAX_VALUE : 0;
+        }
         return Duration.ofNanos(nanoTime - System.nanoTime()).toMillis();
     }
 }

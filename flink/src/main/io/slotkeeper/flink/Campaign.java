@@ -1,8 +1,10 @@
 package io.slotkeeper.flink;
 
 import java.time.Duration;
+import java.util.Collections;
+import java.util.List;
 import java.util.UUID;
-import java.util.function.LongConsumer;
+import java.util.function.Consumer;
 import org.apache.flink.runtime.leaderelection.LeaderElectionDriver;
 import org.apache.flink.runtime.leaderelection.LeaderInformation;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
@@ -16,6 +18,7 @@ import org.slf4j.LoggerFactory;
  *   <li>The lease is counted from before the request was sent, so it ends here no later than on the server.
  *   <li>Each leadership has its own candidate name and therefore its own term. The components of an earlier leadership
  *       of this process are fenced like those of another process.
+ *   <li>{@link Leadership} says what a leader may do while no server answers.
  * </ul>
  */
 final class Campaign implements LeaderElectionDriver {
@@ -26,28 +29,30 @@ final class Campaign implements LeaderElectionDriver {
 
     private final Election election;
     private final Duration lease;
+    private final Duration keepFor;
     private final Listener listener;
-    private final LongConsumer onTermWon;
+    private final Consumer<Leadership> onWon;
     private final Thread thread = Threads.create("campaign", this::run);
 
-    /** The term that this process holds, or 0. */
+    /** The term that the servers have granted to this process, or 0. */
     private volatile long term;
-    private volatile long leaseEndNanos;
-    /** Set when Flink's addresses could not be published, which makes this leadership useless. */
-    private volatile boolean mustResign;
+    /** The latest leadership, or null before the first. */
+    private volatile Leadership leadership;
     private volatile boolean closed;
     /** Until then a refused token is a fault of the set-up. Later it may be a token that is about to be replaced. */
     private boolean wasAccepted;
 
-    private Campaign(Election election, Duration lease, Listener listener, LongConsumer onTermWon) {
+    private Campaign(Election election, Duration lease, Duration keepFor, Listener listener, Consumer<Leadership> onWon) {
         this.election = election;
         this.lease = lease;
+        this.keepFor = keepFor;
         this.listener = listener;
-        this.onTermWon = onTermWon;
+        this.onWon = onWon;
     }
 
-    static Campaign start(Election election, Duration lease, Listener listener, LongConsumer onTermWon) {
-        Campaign campaign = new Campaign(election, lease, listener, onTermWon);
+    static Campaign start(
+            Election election, Duration lease, Duration keepFor, Listener listener, Consumer<Leadership> onWon) {
+        Campaign campaign = new Campaign(election, lease, keepFor, listener, onWon);
         campaign.thread.start();
         return campaign;
     }
@@ -66,17 +71,21 @@ final class Campaign implements LeaderElectionDriver {
             }
             if (!closed) {
                 LOG.info("Won the election with term {}.", term);
-                onTermWon.accept(term);
+                onWon.accept(leadership);
                 listener.onGrantLeadership(new UUID(term, random.getLeastSignificantBits()));
                 renewWhilePossible(candidate);
             }
+            leadership.end();
             long lost = term;
             term = 0;
             if (!closed) {
                 LOG.warn("Lost the lease of term {}.", lost);
                 listener.onRevokeLeadership();
             }
-            resign(lost);
+            // Servers that return give the lease its full length again, which the next leader would wait for.
+            while (!resign(lost) && !closed) {
+                LOG.info("Still resigning term {}.", lost);
+            }
         }
     }
 
@@ -96,9 +105,8 @@ final class Campaign implements LeaderElectionDriver {
                 JsonNode answer = election.campaign(candidate, lease, wait, third);
                 wasAccepted = true;
                 if (candidate.equals(answer.path("leader").textValue())) {
-                    leaseEndNanos = sent + lease.toNanos();
-                    mustResign = false;
                     term = answer.path("term").asLong();
+                    leadership = new Leadership(term, sent + lease.toNanos(), keepFor);
                     return true;
                 }
             } catch (ApiException error) {
@@ -117,40 +125,47 @@ final class Campaign implements LeaderElectionDriver {
     }
 
     private void renewWhilePossible(String candidate) {
-        while (!closed && !mustResign && hasLeadership()) {
+        while (!closed && leadership.lasts()) {
             long sent = System.nanoTime();
             try {
-                Duration left = Duration.ofNanos(leaseEndNanos - sent);
+                Duration left = Collections.min(List.of(leadership.timeLeft(), lease));
                 JsonNode answer = election.campaign(candidate, lease, Duration.ZERO, left);
                 if (!candidate.equals(answer.path("leader").textValue())) {
                     return;
                 }
                 if (answer.path("term").asLong() != term) {
                     // The lease had ended and this request won it again. The caller resigns the new term.
-                    leaseEndNanos = sent;
                     term = answer.path("term").asLong();
                     return;
                 }
-                leaseEndNanos = sent + lease.toNanos();
+                leadership.renewUntil(sent + lease.toNanos());
             } catch (ApiException error) {
                 LOG.warn("Could not renew the lease: {}", error.getMessage());
-                return;
+                if (!error.is(ApiException.UNAVAILABLE)) {
+                    return;
+                }
             }
-            Threads.pause(lease.dividedBy(RENEWALS_PER_LEASE));
+            // A late answer has used up most of its lease, so the next renewal follows at once.
+            Duration pause = lease.dividedBy(RENEWALS_PER_LEASE).minusNanos(System.nanoTime() - sent);
+            Threads.pause(pause.isNegative() ? Duration.ZERO : pause);
         }
     }
 
-    private void resign(long resigned) {
+    /** Returns whether a server has answered. */
+    private boolean resign(long resigned) {
         try {
             election.resign(resigned, WAIT_MAX);
+            return true;
         } catch (ApiException error) {
-            LOG.debug("Could not resign term {}; its lease ends by itself.", resigned, error);
+            LOG.debug("Could not resign term {}.", resigned, error);
+            return !error.is(ApiException.UNAVAILABLE);
         }
     }
 
+    /** Flink asks only before a step that needs the leadership, such as recording a job's end. */
     @Override
     public boolean hasLeadership() {
-        return term != 0 && System.nanoTime() - leaseEndNanos < 0;
+        return leadership != null && leadership.mayAct();
     }
 
     @Override
@@ -164,7 +179,8 @@ final class Campaign implements LeaderElectionDriver {
             election.put(sessionTerm, LeaderWatch.PREFIX + component, LeaderWatch.encode(information), lease);
         } catch (ApiException error) {
             LOG.warn("Could not publish the address of {}: {}", component, error.getMessage());
-            mustResign = true;
+            // A leader that cannot be found is useless.
+            leadership.end();
         }
     }
 

@@ -4,16 +4,18 @@ import java.io.IOException;
 import java.io.Serializable;
 import java.time.Duration;
 import java.util.Collection;
-import java.util.Locale;
+import java.util.Comparator;
+import java.util.Optional;
+import java.util.Set;
 import java.util.concurrent.Executor;
 import java.util.function.Function;
+import java.util.stream.Collectors;
 import org.apache.flink.api.common.JobID;
+import org.apache.flink.api.common.JobStatus;
 import org.apache.flink.configuration.Configuration;
-import org.apache.flink.runtime.checkpoint.CheckpointIDCounter;
-import org.apache.flink.runtime.checkpoint.CheckpointStoreUtil;
+import org.apache.flink.core.fs.Path;
 import org.apache.flink.runtime.checkpoint.CompletedCheckpoint;
 import org.apache.flink.runtime.checkpoint.CompletedCheckpointStore;
-import org.apache.flink.runtime.checkpoint.DefaultCompletedCheckpointStore;
 import org.apache.flink.runtime.checkpoint.DefaultCompletedCheckpointStoreUtils;
 import org.apache.flink.runtime.highavailability.HighAvailabilityServicesUtils;
 import org.apache.flink.runtime.leaderelection.LeaderElectionDriver;
@@ -30,73 +32,127 @@ final class ClusterStore implements AutoCloseable {
     static final String RESOURCE_MANAGER = "resourcemanager";
     static final String DISPATCHER = "dispatcher";
     static final String REST = "rest";
+    static final String PLAN = "plan";
+    static final String APPLICATION = "application";
 
     private final Configuration configuration;
     private final Duration lease;
-    private final Election election;
+    private final Duration keepFor;
+    private final Election cluster;
     private final LeaderWatch watch;
-    private volatile long lastTermWon;
+    private volatile Term current;
 
     ClusterStore(Configuration configuration) {
         this.configuration = configuration;
         lease = Options.lease(configuration, Options.LEADER_LEASE);
-        election = new Election(configuration);
-        watch = new LeaderWatch(election);
+        keepFor = Options.keepFor(configuration);
+        cluster = new Election(configuration);
+        watch = new LeaderWatch(cluster);
     }
 
     static String jobComponent(JobID job) {
         return "job." + job;
     }
 
+    static String checkpointsOf(JobID job) {
+        return jobComponent(job) + ".checkpoint";
+    }
+
     LeaderElectionDriver campaign(LeaderElectionDriver.Listener listener) {
-        return Campaign.start(election, lease, listener, term -> lastTermWon = term);
+        return Campaign.start(cluster, lease, keepFor, listener, won -> current = new Term(won));
     }
 
     LeaderRetrievalService retrievalService(String component) {
         return watch.retrievalService(component);
     }
 
-    /** Returns a store whose record keys start with the name and a dot. */
-    <T extends Serializable> HandleStore<T> handles(String name) throws IOException {
-        FileSystemStateStorageHelper<T> files = new FileSystemStateStorageHelper<>(
-                HighAvailabilityServicesUtils.getClusterHighAvailableStoragePath(configuration), name + ".");
-        return new HandleStore<>(election, lastTermWon, name + ".", files);
+    /** The stores of the term that this process won last. */
+    Term current() {
+        return current;
     }
 
-    CompletedCheckpointStore checkpoints(
-            JobID job, int retained, Executor io, Function<Collection<CompletedCheckpoint>, SharedStateRegistry> registry)
-            throws Exception {
-        HandleStore<CompletedCheckpoint> handles = handles(jobComponent(job) + ".checkpoint");
-        CheckpointStoreUtil names = new CheckpointStoreUtil() {
-            @Override
-            public String checkpointIDToName(long id) {
-                return String.format(Locale.ROOT, "%019d", id);
+    /** Creates the stores of one term. Their calls wait for the servers as long as the leadership lasts. */
+    final class Term {
+        final long term;
+        final Election election;
+        final boolean isApplication = Options.isApplication(configuration);
+
+        private final Leadership leadership;
+        private final RestorePoint restorePoint;
+        private final Path folder = HighAvailabilityServicesUtils.getClusterHighAvailableStoragePath(configuration);
+
+        private Term(Leadership leadership) {
+            this.leadership = leadership;
+            term = leadership.term;
+            election = cluster.during(leadership);
+            restorePoint = new RestorePoint(election, term);
+        }
+
+        /** Returns a store whose record keys and file names start with the name and a dot. */
+        <T extends Serializable> HandleStore<T> handles(String name) throws IOException {
+            return new HandleStore<>(election, term, name + ".", new FileSystemStateStorageHelper<>(folder, name + "."));
+        }
+
+        /** Flink asks for this store before it recovers any job. */
+        <P extends Serializable> HandleStore<P> plans(Function<P, JobID> jobOf) throws Exception {
+            new Repair(this, folder).runIfRestored(jobOf);
+            // The plug-in of 0.2.0 wrote no restore point.
+            if (isApplication && !restorePoint.exists()) {
+                pointAtNewestCheckpoint();
             }
+            return handles(PLAN);
+        }
 
-            @Override
-            public long nameToCheckpointID(String name) {
-                return Long.parseLong(name);
+        /** The jobs that have a plan or a checkpoint counter. */
+        Set<JobID> jobs() throws ApiException {
+            return election.list("").stream()
+                    .map(record -> record.path("key").asText())
+                    .filter(key -> key.matches("(plan|job)\\.\\p{XDigit}{32}(\\..*)?"))
+                    .map(key -> JobID.fromHexString(key.split("\\.")[1]))
+                    .collect(Collectors.toSet());
+        }
+
+        /** Flink allows a highly available application only one job with checkpoints. */
+        void pointAtNewestCheckpoint() throws Exception {
+            for (JobID job : isApplication ? jobs() : Set.<JobID>of()) {
+                HandleStore<CompletedCheckpoint> handles = handles(checkpointsOf(job));
+                Optional<String> newest = handles.getAllHandles().stream().max(Comparator.naturalOrder());
+                if (newest.isPresent()) {
+                    restorePoint.set(handles.getAndLock(newest.get()).retrieveState());
+                }
             }
-        };
-        Collection<CompletedCheckpoint> recovered =
-                DefaultCompletedCheckpointStoreUtils.retrieveCompletedCheckpoints(handles, names);
-        return new DefaultCompletedCheckpointStore<>(retained, handles, names, recovered, registry.apply(recovered), io);
-    }
+        }
 
-    CheckpointIDCounter checkpointCounter(JobID job) {
-        return new CheckpointCounter(election, lastTermWon, jobComponent(job) + ".counter");
-    }
+        CompletedCheckpointStore checkpoints(
+                JobID job, int retained, Executor io, Function<Collection<CompletedCheckpoint>, SharedStateRegistry> shared)
+                throws Exception {
+            HandleStore<CompletedCheckpoint> handles = handles(checkpointsOf(job));
+            Set<JobStatus> keptAfter = configuration.get(Options.LAUNCHED) ? Set.of(JobStatus.FAILED) : Set.of();
+            if (isApplication) {
+                // The restore point must move before Flink deletes the previous checkpoint.
+                handles.afterAdd(restorePoint::set);
+                // Flink cancels the job when `main()` throws after submitting it.
+                keptAfter = Set.of(JobStatus.FAILED, JobStatus.CANCELED);
+            }
+            Collection<CompletedCheckpoint> recovered =
+                    DefaultCompletedCheckpointStoreUtils.retrieveCompletedCheckpoints(handles, CheckpointStore.NAMES);
+            return new CheckpointStore(retained, handles, recovered, shared.apply(recovered), io, leadership, keptAfter);
+        }
 
-    void deleteJob(JobID job) throws ApiException {
-        long term = lastTermWon;
-        election.deleteAll(term, jobComponent(job) + ".");
-        election.delete(term, LeaderWatch.PREFIX + jobComponent(job), Api.TIME_LIMIT);
+        CheckpointCounter checkpointCounter(JobID job) {
+            return new CheckpointCounter(election, term, jobComponent(job) + ".counter");
+        }
+
+        void deleteJob(JobID job) throws ApiException {
+            election.deleteAll(term, jobComponent(job) + ".");
+            election.delete(term, LeaderWatch.PREFIX + jobComponent(job), Api.TIME_LIMIT);
+        }
     }
 
     /** Called when the cluster ends for good. A launched cluster keeps its result until {@code slotkeeper flink down}. */
     void deleteCluster() throws ApiException {
         if (!configuration.get(Options.LAUNCHED)) {
-            election.destroy();
+            cluster.destroy();
         }
     }
 

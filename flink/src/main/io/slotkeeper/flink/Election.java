@@ -21,8 +21,17 @@ final class Election {
     private final String path;
 
     Election(Configuration configuration) {
-        api = new Api(configuration);
-        path = "/v1/elections/" + Options.qualifiedName(configuration);
+        this(new Api(configuration), "/v1/elections/" + Options.qualifiedName(configuration));
+    }
+
+    private Election(Api api, String path) {
+        this.api = api;
+        this.path = path;
+    }
+
+    /** Returns a view whose calls keep trying exactly as long as the leadership lasts. */
+    Election during(Leadership leadership) {
+        return new Election(new Api(api, leadership::lasts), path);
     }
 
     /** Acquires or renews the lease. The answer names the leader, which may be another candidate. */
@@ -62,6 +71,10 @@ final class Election {
 
     void put(long term, String key, String value, Duration timeLimit) throws ApiException {
         api.request("PUT", recordPath(key)).body(Map.of("term", term, "value", value)).within(timeLimit).send();
+    }
+
+    void putJson(long term, String key, Object value) throws ApiException {
+        put(term, key, Api.JSON.valueToTree(value).toString(), Api.TIME_LIMIT);
     }
 
     /** Writes a record if it still has the given version, and otherwise fails with {@code version_mismatch}. */

@@ -16,6 +16,7 @@ import org.apache.flink.runtime.persistence.StringResourceVersion;
 import org.apache.flink.runtime.state.RetrievableStateHandle;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
 import org.apache.flink.util.InstantiationUtil;
+import org.apache.flink.util.function.ThrowingConsumer;
 
 /**
  * Stores job plans or checkpoints for one term: each as a file on the shared file system, and a record that points to it.
@@ -30,6 +31,7 @@ final class HandleStore<T extends Serializable> implements StateHandleStore<T, S
     private final long term;
     private final String prefix;
     private final RetrievableStateStorageHelper<T> files;
+    private ThrowingConsumer<T, ApiException> afterAdd = state -> {};
 
     HandleStore(Election election, long term, String prefix, RetrievableStateStorageHelper<T> files) {
         this.election = election;
@@ -38,16 +40,38 @@ final class HandleStore<T extends Serializable> implements StateHandleStore<T, S
         this.files = files;
     }
 
+    void afterAdd(ThrowingConsumer<T, ApiException> step) {
+        afterAdd = step;
+    }
+
+    /** Points a record at an existing file. */
+    void adopt(String name, RetrievableStateHandle<T> handle) throws IOException {
+        election.put(term, prefix + name, encode(handle), Api.TIME_LIMIT);
+    }
+
+    /** Deletes a record, and no file. */
+    void forget(String name) throws ApiException {
+        election.delete(term, prefix + name, Api.TIME_LIMIT);
+    }
+
     @Override
     public RetrievableStateHandle<T> addAndLock(String name, T state) throws Exception {
+        RetrievableStateHandle<T> handle;
         try {
-            return write(name, Election.ABSENT, state);
+            handle = write(name, Election.ABSENT, state);
         } catch (ApiException error) {
             if (error.is("version_mismatch")) {
                 throw new AlreadyExistException("The record " + prefix + name + " exists.", error);
             }
             throw error;
         }
+        try {
+            afterAdd.accept(state);
+        } catch (ApiException error) {
+            // The record exists, and only this exception keeps Flink from deleting its data.
+            throw new PossibleInconsistentStateException(error);
+        }
+        return handle;
     }
 
     @Override
@@ -60,8 +84,7 @@ final class HandleStore<T extends Serializable> implements StateHandleStore<T, S
     private RetrievableStateHandle<T> write(String name, long version, T state) throws Exception {
         RetrievableStateHandle<T> handle = files.store(state);
         try {
-            String value = Base64.getEncoder().encodeToString(InstantiationUtil.serializeObject(handle));
-            election.replace(term, prefix + name, version, value);
+            election.replace(term, prefix + name, version, encode(handle));
             return handle;
         } catch (ApiException error) {
             if (error.mayHaveApplied()) {
@@ -103,7 +126,7 @@ final class HandleStore<T extends Serializable> implements StateHandleStore<T, S
     public boolean releaseAndTryRemove(String name) throws Exception {
         Optional<JsonNode> record = election.get(prefix + name);
         // Also without a record: on success Flink deletes the checkpoint's data, which only the leader may do.
-        election.delete(term, prefix + name, Api.TIME_LIMIT);
+        forget(name);
         if (record.isPresent()) {
             decode(record.get()).discardState();
         }
@@ -123,6 +146,10 @@ final class HandleStore<T extends Serializable> implements StateHandleStore<T, S
 
     private String nameOf(JsonNode record) {
         return record.path("key").asText().substring(prefix.length());
+    }
+
+    private String encode(RetrievableStateHandle<T> handle) throws IOException {
+        return Base64.getEncoder().encodeToString(InstantiationUtil.serializeObject(handle));
     }
 
     private RetrievableStateHandle<T> decode(JsonNode record) throws IOException, ClassNotFoundException {

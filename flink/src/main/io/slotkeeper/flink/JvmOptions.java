@@ -27,8 +27,8 @@ public final class JvmOptions {
     private static List<String> lines(Launch launch) throws Exception {
         Configuration configuration = launch.configuration;
         List<String> lines = new ArrayList<>(List.of("-XX:+IgnoreUnrecognizedVMOptions"));
-        // The agent removes old working directories, and with them the temporary files of a killed process.
-        lines.add(property("java.io.tmpdir", Files.createDirectories(Launch.workingDirectory().resolve("tmp"))));
+        // Flink keeps its local state here, such as RocksDB's files, and a killed process cannot remove it.
+        lines.add(property("java.io.tmpdir", Files.createDirectories(Launch.scratchDirectory())));
         // This configuration logs to standard output, which the agent keeps, and to the file that the web UI shows.
         lines.add(property("log.file", Launch.workingDirectory().resolve("flink.log")));
         lines.add(property("log4j.configurationFile", Path.of(System.getenv("FLINK_CONF_DIR"), "log4j-console.properties")));

@@ -70,6 +70,11 @@ final class Launch {
         return Path.of("").toAbsolutePath();
     }
 
+    /** The directory that the agent removes when this process has ended. The agents of 0.2.0 have none. */
+    static Path scratchDirectory() {
+        return workingDirectory().resolve(System.getenv().getOrDefault("SLOTKEEPER_SCRATCH_DIR", "tmp"));
+    }
+
     private static Map<String, String> machineOptions() {
         String host = environment("SLOTKEEPER_FLINK_HOST");
         // A host name may resolve to a loopback address on its own machine, so it is not used for binding.

@@ -47,12 +47,16 @@ public final class Main {
         }
     }
 
-    /** Prints the causes to standard error, whose end the agent reports and {@code slotkeeper flink up} shows. */
     static void exitWith(Throwable error) {
+        printCauses(error);
+        System.exit(1);
+    }
+
+    /** Prints to standard error, whose end the agent reports and {@code slotkeeper flink up} shows. */
+    private static void printCauses(Throwable error) {
         for (Throwable cause = error; cause != null; cause = cause.getCause()) {
             System.err.println(cause);
         }
-        System.exit(1);
     }
 
     // The `try` warning is about `close`, which Flink's base class declares with `throws Exception`.
@@ -72,6 +76,16 @@ public final class Main {
         }
 
         @Override
+        public void onFatalError(Throwable error) {
+            try {
+                printCauses(error);
+                resourceManagers.reportFatal(error);
+            } finally {
+                super.onFatalError(error);
+            }
+        }
+
+        @Override
         public void startCluster() {
             try {
                 super.startCluster();
@@ -84,8 +98,11 @@ public final class Main {
 
     @SuppressWarnings("try")
     private static final class Application extends ApplicationClusterEntryPoint {
-        private Application(Launch launch, PackagedProgram program) {
-            super(launch.configuration, program, new WorkerDriverFactory(launch));
+        private final WorkerDriverFactory resourceManagers;
+
+        private Application(Configuration configuration, PackagedProgram program, WorkerDriverFactory resourceManagers) {
+            super(configuration, program, resourceManagers);
+            this.resourceManagers = resourceManagers;
         }
 
         private static Application load(Launch launch) throws Exception {
@@ -95,7 +112,7 @@ public final class Main {
             // The jar may be on a file system that one of Flink's plug-ins provides.
             FileSystem.initialize(configuration, PluginUtils.createPluginManagerFromRootFolder(configuration));
             PackagedProgram program = installSecurityContext(configuration).runSecured(() -> {
-                String folder = Launch.workingDirectory().resolve("application").toString();
+                String folder = Launch.scratchDirectory().resolve("application").toString();
                 File jar = new ArtifactFetchManager(configuration, folder)
                         .fetchArtifacts(configuration.get(Options.APPLICATION_JAR), List.of())
                         .getJobJar();
@@ -103,7 +120,17 @@ public final class Main {
                         .getPackagedProgram();
             });
             configureExecution(configuration, program);
-            return new Application(launch, program);
+            return new Application(configuration, program, new WorkerDriverFactory(launch));
+        }
+
+        @Override
+        public void onFatalError(Throwable error) {
+            try {
+                printCauses(error);
+                resourceManagers.reportFatal(error);
+            } finally {
+                super.onFatalError(error);
+            }
         }
 
         @Override

@@ -30,6 +30,8 @@ final class Options {
     // `slotkeeper flink up` sets the remaining keys from its own options.
     static final ConfigOption<String> QUEUE =
             ConfigOptions.key("slotkeeper.queue").stringType().defaultValue("default");
+    static final ConfigOption<Duration> KEEP_FOR =
+            ConfigOptions.key("slotkeeper.keep-for").durationType().defaultValue(Duration.ZERO);
     static final ConfigOption<Integer> PRIORITY = ConfigOptions.key("slotkeeper.priority").intType().defaultValue(0);
     static final ConfigOption<String> FLINK_VERSION =
             ConfigOptions.key("slotkeeper.flink-version").stringType().noDefaultValue();
@@ -53,6 +55,18 @@ final class Options {
                     "The cluster name `%s` must be 1 to 64 of A-Z a-z 0-9 _ -. Set %s.", name, CLUSTER.key());
         }
         return "flink." + name;
+    }
+
+    static boolean isApplication(Configuration configuration) {
+        return configuration.contains(APPLICATION_JAR);
+    }
+
+    static Duration keepFor(Configuration configuration) {
+        Duration keepFor = configuration.get(KEEP_FOR);
+        if (keepFor.compareTo(Duration.ofDays(30)) > 0) {
+            throw new IllegalConfigurationException("%s must be at most 30 days.", KEEP_FOR.key());
+        }
+        return keepFor;
     }
 
     /** Returns the value of a lease option, which must be between a second and an hour. */

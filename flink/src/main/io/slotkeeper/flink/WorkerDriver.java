@@ -38,6 +38,8 @@ final class WorkerDriver extends AbstractResourceManagerDriver<ResourceID> {
     private static final int WAITING_REQUESTS_MAX = 64;
 
     private final WorkerJob job;
+    private final StatusReporter reporter;
+    private final Thread reports = Threads.create("status", this::reportStatus);
     private final Thread watcher = Threads.create("worker-watch", this::watch);
     private final Thread heartbeats = Threads.create("worker-heartbeat", this::sendHeartbeats);
     private final ExecutorService requests =
@@ -49,6 +51,7 @@ final class WorkerDriver extends AbstractResourceManagerDriver<ResourceID> {
     private final Map<String, ResourceID> workers = new ConcurrentHashMap<>();
     private final Map<TaskExecutorProcessSpec, Demand> demands = new HashMap<>();
     private boolean recovered;
+    private volatile boolean wantsTaskManager;
     private volatile boolean claimed;
     private volatile boolean closed;
 
@@ -61,9 +64,10 @@ final class WorkerDriver extends AbstractResourceManagerDriver<ResourceID> {
         private int requestsRunning;
     }
 
-    WorkerDriver(Configuration configuration, WorkerJob job) {
+    WorkerDriver(Configuration configuration, WorkerJob job, StatusReporter reporter) {
         super(configuration, new Configuration());
         this.job = job;
+        this.reporter = reporter;
     }
 
     @Override
@@ -75,6 +79,11 @@ final class WorkerDriver extends AbstractResourceManagerDriver<ResourceID> {
             log.warn("Could not take over the TaskManagers yet: {}", error.getMessage());
         }
         watcher.start();
+        reports.start();
+    }
+
+    private void reportStatus() {
+        reporter.run(() -> wantsTaskManager);
     }
 
     @Override
@@ -88,6 +97,7 @@ final class WorkerDriver extends AbstractResourceManagerDriver<ResourceID> {
     private void startRequests(TaskExecutorProcessSpec spec) {
         Demand demand = demands.get(spec);
         demand.futures.removeIf(CompletableFuture::isDone);
+        wantsTaskManager = demands.values().stream().anyMatch(any -> !any.futures.isEmpty());
         while (recovered && !closed && demand.requestsRunning < Math.min(demand.futures.size(), WAITING_REQUESTS_MAX)) {
             demand.requestsRunning++;
             requests.execute(() -> request(spec));
@@ -207,7 +217,7 @@ final class WorkerDriver extends AbstractResourceManagerDriver<ResourceID> {
     @Override
     public void deregisterApplication(ApplicationStatus status, String diagnostics) throws ApiException {
         terminate();
-        job.endCluster(status.name(), diagnostics);
+        job.endCluster(status.name(), reporter.finish().orElse(diagnostics));
     }
 
     /** Ends this leadership's work. The TaskManagers keep running for the next leader. */
@@ -215,6 +225,7 @@ final class WorkerDriver extends AbstractResourceManagerDriver<ResourceID> {
     public void terminate() {
         closed = true;
         watcher.interrupt();
+        reports.interrupt();
         heartbeats.interrupt();
         requests.shutdownNow();
         releases.shutdownNow();

@@ -18,22 +18,31 @@ final class WorkerDriverFactory extends ActiveResourceManagerFactory<ResourceID>
     private final Launch launch;
     /** The term of the ResourceManager that is being created. Flink creates them one at a time. */
     private long term;
+    private volatile StatusReporter status;
 
     WorkerDriverFactory(Launch launch) {
         this.launch = launch;
+    }
+
+    /** Records why this process exits, if it leads. */
+    void reportFatal(Throwable error) {
+        if (status != null) {
+            status.reportFatal(error);
+        }
     }
 
     @Override
     public ResourceManager<ResourceID> createResourceManager(ResourceManagerProcessContext context, UUID sessionId)
             throws Exception {
         term = Campaign.termOf(sessionId);
+        status = new StatusReporter(launch.configuration, context.getRpcService(), sessionId);
         return super.createResourceManager(context, sessionId);
     }
 
     @Override
     protected ResourceManagerDriver<ResourceID> createResourceManagerDriver(
             Configuration configuration, String webInterfaceUrl, String rpcAddress) {
-        return new WorkerDriver(configuration, new WorkerJob(launch, term));
+        return new WorkerDriver(configuration, new WorkerJob(launch, term), status);
     }
 
     @Override

@@ -53,9 +53,10 @@ final class WorkerJob {
     /** Creates the job or takes it over, with its allocations. */
     void claim() throws ApiException {
         // Putting a job is not fenced. This write fails first if the term is over.
-        putRecord("cluster", Map.of(
+        election.putJson(term, "cluster", Map.of(
                 "id", configuration.get(HighAvailabilityOptions.HA_CLUSTER_ID),
                 "mode", launch.role.word(),
+                "reports_status", true,
                 "version", configuration.get(Options.FLINK_VERSION)));
         api.request("PUT", path)
                 .body(Map.of(
@@ -93,6 +94,20 @@ final class WorkerJob {
                 "launch", Map.of("launcher", "flink", "args", arguments),
                 "wait", Api.text(WAIT),
                 "job_master_id", master);
+        Map<String, Object> kept = new HashMap<>(body);
+        kept.put("on_disconnect", Map.of("keep_for", Api.text(Options.keepFor(configuration)), "replace", true));
+        try {
+            return allocate(kept);
+        } catch (ApiException error) {
+            // Servers below feature level 3 refuse the member. Any other fault recurs in the second try.
+            if (!error.is("upgrade_not_finalized", "invalid_request")) {
+                throw error;
+            }
+            return allocate(body);
+        }
+    }
+
+    private JsonNode allocate(Map<String, Object> body) throws ApiException {
         return api.request("POST", path + "/allocations").body(body).waiting(WAIT).send().path("allocations").path(0);
     }
 
@@ -150,7 +165,7 @@ final class WorkerJob {
     /** Records the cluster's result, and ends both of its jobs. Slotkeeper then stops this process too. */
     void endCluster(String status, String diagnostics) throws ApiException {
         String text = diagnostics == null ? "" : diagnostics;
-        putRecord("result", Map.of(
+        election.putJson(term, "result", Map.of(
                 "status", status, "diagnostics", text.substring(0, Math.min(text.length(), DIAGNOSTICS_CHARS_MAX))));
         try {
             api.request("DELETE", path + "?job_master_id=" + master).send();
@@ -161,9 +176,5 @@ final class WorkerJob {
             }
         }
         api.request("DELETE", "/v1/jobs/" + Options.qualifiedName(configuration) + ".jobmanagers").send();
-    }
-
-    private void putRecord(String key, Map<String, String> value) throws ApiException {
-        election.put(term, key, Api.JSON.valueToTree(value).toString(), Api.TIME_LIMIT);
     }
 }
