@@ -206,6 +206,9 @@ step_flink() {
   return "$status"
 }
 
+# Flink and plain processes through an outage of all servers, and restarts of all agents.
+step_survival() { chaos/survival; }
+
 # The providers' contract against the example receiver and a real Docker engine.
 step_providers() {
   tests/providers/run webhook

@@ -6,7 +6,7 @@ import os
 import subprocess
 import time
 
-from fleet import PATIENCE_SECONDS, PROGRAM, TOP, free_ports, http, wait_for
+from fleet import PATIENCE_SECONDS, PROGRAM, TOP, Fleet, free_ports, http, wait_for
 
 HA_FACTORY = "io.slotkeeper.flink.SlotkeeperHaServicesFactory"
 # These options save about a third of a short-lived JVM's processor time.
@@ -21,6 +21,28 @@ FLINK_OPTIONS = {
     "restart-strategy.fixed-delay.attempts": "1000",
     "restart-strategy.fixed-delay.delay": "1s",
 }
+# The tests check results, not times. These limits keep a busy machine from causing faults of its own.
+LEASE = {"slotkeeper.leader.lease": "15s"}
+# The adaptive scheduler, without its long waits before a change of parallelism. Flink 2 renamed the keys.
+ADAPTIVE = {
+    "jobmanager.scheduler": "adaptive",
+    "jobmanager.adaptive-scheduler.scaling-interval.min": "1s",
+    "jobmanager.adaptive-scheduler.resource-stabilization-timeout": "2s",
+    "jobmanager.adaptive-scheduler.executing.cooldown-after-rescaling": "1s",
+    "jobmanager.adaptive-scheduler.submission.resource-stabilization-timeout": "2s",
+}
+
+
+def patient_fleet(sandbox, flink, agents, is_secure=False):
+    fleet = Fleet(sandbox, flink.home, server_options=["--profile", "wan"], is_secure=is_secure)
+    fleet.api("/v1/settings", "PATCH", {"heartbeat_timeout": "30s"})
+    for index in range(agents):
+        fleet.start_agent(f"agent-{index}")
+    return fleet
+
+
+def step(text):
+    print(f"  {time.strftime('%H:%M:%S')} {text}", flush=True)
 
 
 @functools.cache
@@ -103,11 +125,11 @@ class Launched:
 
         wait_for("a standby JobManager", ready)
 
-    def rest(self, path):
+    def rest(self, path, method="GET", body=None):
         record = self.records("leader.rest").get("leader.rest")
         if record is None:
             raise ConnectionError("no leader has published its address")
-        return http(record["value"].split()[1] + path, timeout=3)
+        return http(record["value"].split()[1] + path, method, body, timeout=3 if method == "GET" else 30)
 
 
 class Standalone:
@@ -201,6 +223,10 @@ class RunningSums:
     @functools.cached_property
     def id(self):
         return wait_for("the job", lambda: self.cluster.rest("/jobs")["jobs"])[0]["id"]
+
+    def forget_id(self) -> None:
+        """An application that starts from a path gets a new job id."""
+        vars(self).pop("id", None)
 
     def details(self):
         return wait_for("the job's details", lambda: self.cluster.rest(f"/jobs/{self.id}"))

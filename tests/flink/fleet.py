@@ -1,9 +1,10 @@
-"""Real Slotkeeper servers and agents on loopback, for the Flink tests, `chaos/flink` and `benches/flink-failover`.
+"""Real Slotkeeper servers and agents on loopback, for the Flink tests, scenarios and benchmarks.
 
-Every wait is bounded. Signals go only to processes that this module started, and to their children.
+Every wait is bounded. Signals go only to processes that this module started, and to the work that they launched.
 """
 
 import contextlib
+import fcntl
 import json
 import os
 import secrets
@@ -58,21 +59,11 @@ def free_ports(count):
         return [listener.getsockname()[1] for listener in sockets]
 
 
-def children(pid):
-    """The ids of a process's children."""
-    found = []
-    for stat in Path("/proc").glob("[0-9]*/stat"):
-        with contextlib.suppress(OSError):
-            if int(stat.read_text().rpartition(") ")[2].split()[1]) == pid:
-                found.append(int(stat.parent.name))
-    return found
-
-
 class Sandbox:
     """A temporary folder and the processes that write to it. The folder is kept, and named, after a failure."""
 
     def __init__(self):
-        self.folder = Path(tempfile.mkdtemp(prefix="slotkeeper-flink."))
+        self.folder = Path(tempfile.mkdtemp(prefix="slotkeeper-flink.")).resolve()
         self.processes = {}
 
     def __enter__(self):
@@ -81,10 +72,32 @@ class Sandbox:
     def __exit__(self, error_type, *_):
         for name in reversed(list(self.processes)):
             self.stop(name)
+        self.end_launched()
         if error_type is None:
             shutil.rmtree(self.folder)
         else:
             print(f"logs and data are in {self.folder}", flush=True)
+
+    def launched(self) -> dict[str, int]:
+        """The process id of each allocation whose working directory is in this folder."""
+        found = {}
+        for process in Path("/proc").glob("[0-9]*"):
+            with contextlib.suppress(OSError):
+                folder = (process / "cwd").readlink()
+                if folder.name == "work" and folder.is_relative_to(self.folder):
+                    parent = (process / "stat").read_text().rpartition(") ")[2].split()[1]
+                    if Path(f"/proc/{parent}/cwd").readlink() != folder:
+                        found[folder.parent.name] = int(process.name)
+        return found
+
+    def end_launched(self) -> None:
+        """A supervisor kills its work when its socket is gone, and locks the work directory until then."""
+        for folder in [Path(parent) for parent, names, _ in os.walk(self.folder) if "supervisors" in names]:
+            shutil.rmtree(folder / "supervisors", ignore_errors=True)
+            with contextlib.suppress(FileNotFoundError):
+                lock = os.open(folder, os.O_RDONLY)
+                wait_for("the work to end", lambda lock=lock: fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB) is None)
+                os.close(lock)
 
     def start(self, name, command, **options):
         with open(self.folder / f"{name}.log", "ab") as log:
@@ -96,18 +109,15 @@ class Sandbox:
         process = self.processes[name]
         if process.poll() is not None:
             return
-        # A test may have left a process or one of its children paused.
-        for pid in [process.pid, *children(process.pid)]:
+        # A test may have left a process or launched work paused.
+        for pid in [process.pid, *self.launched().values()]:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGCONT)
         process.terminate()
         try:
             process.wait(40)
         except subprocess.TimeoutExpired:
-            for pid in [*children(process.pid), process.pid]:
-                with contextlib.suppress(ProcessLookupError):
-                    os.kill(pid, signal.SIGKILL)
-            process.wait()
+            self.kill(name)
 
     def kill(self, name):
         self.processes[name].kill()
@@ -182,13 +192,27 @@ class Fleet(Slotkeeper):
     def secure(self):
         """Makes the servers demand TLS and tokens, and this client an administrator."""
         folder = self.secrets = self.sandbox.folder / "secrets"
-        for words in (["ca"], ["cert", "server", "--host", "127.0.0.1"]):
-            subprocess.run([PROGRAM, "tls", *words, "--dir", folder], check=True, stdout=subprocess.DEVNULL)
+        self.create_certificates()
         self.ca, admin = folder / "ca.pem", folder / "admin.token"
         admin.write_text(secrets.token_hex(32))
         self.server_options += ["--tls-cert", folder / "server.pem", "--tls-key", folder / "server-key.pem", "--tls-ca", self.ca]
         self.server_options += ["--auth", "required", "--admin-token-file", admin]
         self.use_credentials(self.ca, admin)
+
+    def create_certificates(self) -> None:
+        for words in (["ca"], ["cert", "server", "--host", "127.0.0.1"]):
+            subprocess.run([PROGRAM, "tls", *words, "--dir", self.secrets], check=True, stdout=subprocess.DEVNULL)
+
+    def renew_ca(self) -> None:
+        """Restarts all servers with a certificate of another CA, which replaces the old one in its file."""
+        for index in range(3):
+            self.sandbox.kill(f"server-{index}")
+        for file in self.secrets.glob("*.pem"):
+            file.unlink()
+        self.create_certificates()
+        self.use_credentials(self.ca, self.secrets / "admin.token")
+        for index in range(3):
+            self.start_server(index)
 
     def create_token(self, name, *options):
         """Returns the file of a new token."""
@@ -211,6 +235,18 @@ class Fleet(Slotkeeper):
         self.sandbox.start(name, [PROGRAM, "agent", "--servers", ",".join(self.servers), *identity, *offer])
         wait_for(name, lambda: name in [agent["task_manager_id"] for agent in self.api("/v1/task-managers")["items"]])
 
+    def restart_server(self, index: int) -> None:
+        self.sandbox.stop(f"server-{index}")
+        self.start_server(index)
+        wait_for("the server", lambda: http(f"{self.scheme}://{self.servers[index]}/v1/overview", opener=self.opener))
+
+    def restart_agent(self, name: str) -> None:
+        """Stops an agent if it runs, and waits until the next one has registered."""
+        epoch = self.api(f"/v1/task-managers/{name}")["epoch"]
+        self.sandbox.stop(name)
+        self.sandbox.start(name, self.sandbox.processes[name].args)
+        wait_for(name, lambda: self.api(f"/v1/task-managers/{name}")["epoch"] != epoch)
+
     def leader(self):
         """The index of the leading server."""
         cluster = self.api("/v1/cluster")
@@ -219,13 +255,8 @@ class Fleet(Slotkeeper):
 
     def pid_of(self, allocation):
         """The process that one of this fleet's agents runs for an allocation."""
-        agent = self.sandbox.processes[allocation["task_manager_id"]]
-        variable = f"SLOTKEEPER_ALLOCATION_ID={allocation['allocation_id']}".encode()
-
-        def find():
-            return next((pid for pid in children(agent.pid) if variable in Path(f"/proc/{pid}/environ").read_bytes()), None)
-
-        return wait_for(f"the process of {allocation['allocation_id']}", find)
+        key = allocation["allocation_id"]
+        return wait_for(f"the process of {key}", lambda: self.sandbox.launched().get(key))
 
     def log_file(self, allocation):
         return self.sandbox.folder / allocation["task_manager_id"] / allocation["allocation_id"] / "work/flink.log"

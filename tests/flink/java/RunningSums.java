@@ -12,8 +12,9 @@ import org.apache.flink.streaming.api.functions.sink.filesystem.rollingpolicies.
  * A stateful job whose output shows any lost or repeated record: for each number below COUNT, one line with its key and
  * the sum of that key's numbers so far.
  *
- * <p>Arguments: FOLDER COUNT. The output goes to {@code FOLDER/output}. The job handles 100 numbers a second until the
- * file {@code FOLDER/hurry} exists, so a test decides when it ends.
+ * <p>Arguments: FOLDER COUNT [NAME]. The output goes to {@code FOLDER/output}. The job handles 100 numbers
+ * a second until the file {@code FOLDER/hurry} exists, so a test decides when it ends. The files
+ * {@code break-main} and {@code break-task} cause exceptions.
  */
 public final class RunningSums {
     private static final int KEYS = 16;
@@ -23,7 +24,9 @@ public final class RunningSums {
     /** Runs the job. */
     public static void main(String[] arguments) throws Exception {
         String folder = arguments[0];
+        failIfExists(folder, "break-main");
         MapFunction<Long, Tuple2<Long, Long>> keyAndNumber = number -> {
+            failIfExists(folder, "break-task");
             if (!Files.exists(Path.of(folder, "hurry"))) {
                 Thread.sleep(10);
             }
@@ -44,6 +47,12 @@ public final class RunningSums {
                 .sum(1)
                 .map(pair -> pair.f0 + " " + pair.f1)
                 .sinkTo(output);
-        env.execute("running sums");
+        env.execute(arguments.length > 2 ? arguments[2] : "running sums");
+    }
+
+    private static void failIfExists(String folder, String name) {
+        if (Files.exists(Path.of(folder, name))) {
+            throw new IllegalStateException(name + " exists");
+        }
     }
 }
