@@ -92,7 +92,8 @@ def test_new_arguments_and_savepoints_take_effect_or_are_refused(sandbox: Sandbo
     step("options that contradict the kept state are refused, and new arguments run with it")
     app.up("-D", "execution.state-recovery.path=/nowhere", error="add `--fresh`")
     assert "give `--jar`" in app.fleet.run("flink", "up", "app").stderr
-    app.up(name="second")
+    # Flink would otherwise wait five minutes for a client to read the result of the stop below.
+    app.up("-D", "rest.async.store-duration=1s", name="second")
     assert app.restored()
     assert app.cluster.listed()["jobs"] == [{"id": job_id, "name": "second", "state": "running", "error": None}]
 

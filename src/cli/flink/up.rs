@@ -148,7 +148,9 @@ fn jobmanagers(up: &Up, version: &str, start: Start) -> RequirementSpec {
 fn has_started(up: &Up, cluster: &Cluster) -> bool {
     match cluster.state {
         State::Running if up.is_application() && cluster.may_report_jobs => {
-            cluster.jobs.iter().any(|job| job.state != "starting")
+            // The cluster ends soon after such a job, and only then can it be started again.
+            let is_ending = |state| matches!(state, "failed" | "canceled");
+            cluster.jobs.iter().any(|job| job.state != "starting" && !is_ending(job.state.as_str()))
         }
         state => state != State::Starting,
     }
