@@ -1,6 +1,7 @@
 """The tests of `run` on a job's state: failed applications, new versions, savepoints, outages and backups."""
 
 import os
+import re
 import shutil
 import signal
 from pathlib import Path
@@ -151,7 +152,9 @@ def test_a_leader_without_a_lease_restores_no_task(sandbox: Sandbox, flink: Flin
 
     step("a task fails while no server answers")
     (app.job.folder / "break-task").touch()
-    wait_for("the leadership to end", lambda: "Lost the lease" in app.fleet.log_of(leader))
+    # If the outage has met a checkpoint's write, the job's master waits for it and answers no request.
+    held_back = re.compile("(?s)break-task exists.*(Lost the lease|TimeoutException)")
+    wait_for("the restart to be held back", lambda: held_back.search(app.fleet.log_of(leader)))
     assert "Restoring job" not in app.fleet.log_of(leader)
     (app.job.folder / "break-task").unlink()
     for index in range(3):
