@@ -154,6 +154,8 @@ problem_codes! {
     BodyTooLarge = "body_too_large", 413, false, "The request is too large";
     /// One key, two requests.
     IdempotencyKeyReused = "idempotency_key_reused", 422, false, "The idempotency key was used for another request";
+    /// The key's sequence has reached a higher number.
+    IdempotencyKeySuperseded = "idempotency_key_superseded", 422, false, "A later key of the sequence has been used";
     /// The queue of requests is full.
     Overloaded = "overloaded", 429, true, "The server has too much to do";
     /// The token's rate limit.

@@ -3,15 +3,18 @@
 //! - The settings bound its size.
 //! - Entries expire in log order on the logical clock, so all replicas expire the same ones.
 //! - A key younger than the retention period, in real time, is never evicted. A full table refuses new keys.
+//! - A client can give up its own answers early by numbering its keys (`sequences`).
 //!
 //! Answers number in the millions and are rarely read, so they are stored encoded (ADR 12). `apply` decides
 //! which answers to store.
 
 mod encoding;
+mod sequences;
 
 use std::hash::{DefaultHasher, Hasher as _};
 use std::sync::Arc;
 
+use self::sequences::Sequences;
 use super::command::RequestKey;
 use super::ids::{IdempotencyKey, LogicalTime, Revision};
 use super::outcome::{Outcome, Rejection, Reply};
@@ -64,7 +67,22 @@ const ITEMS_PER_WEIGHT: u64 = 8;
 /// lengths.
 const BYTES_PER_KEY: usize = 2_048;
 
+/// The share of `idempotency_keys_max` from which the table is nearly full.
+const NEARLY_FULL_PERCENT: u64 = 80;
+
 impl Remembered {
+    /// This answer for a retry, or a refusal for another request under its key.
+    fn replay(self, request: &RequestKey) -> Outcome {
+        if self.request.fingerprint != request.fingerprint {
+            return self.refusal(Rejection::IdempotencyKeyReused);
+        }
+        Outcome { result: self.result, revision: self.revision, replayed: true }
+    }
+
+    fn refusal(&self, rejection: Rejection) -> Outcome {
+        Outcome { result: Arc::new(Err(rejection)), revision: self.revision, replayed: false }
+    }
+
     /// How many keys it counts for: one, and one more for every eight items that the answer lists. How large
     /// these are does not count, and can not in logs that earlier releases apply: see
     /// [`IdempotencyTable::has_memory`].
@@ -116,37 +134,45 @@ impl Forgettable {
     }
 }
 
-/// All remembered answers, oldest first.
+/// All remembered answers.
 #[derive(Debug, Clone, Default)]
 pub struct IdempotencyTable {
+    /// The answers to plain keys, oldest first.
     answers: PackedQueue<Remembered, Forgettable>,
     /// Where the answer to a key is among `answers`.
     by_key: DigestIndex,
+    /// The weight of `answers`.
     weight: u64,
+    pub(super) sequences: Sequences,
 }
 
 impl IdempotencyTable {
-    /// How many keys are remembered.
+    /// How many keys are remembered; a sequence counts as one.
     pub fn len(&self) -> usize {
-        self.answers.len()
+        self.plain_len().saturating_add(self.sequences.len())
     }
 
     /// Whether none is.
     pub fn is_empty(&self) -> bool {
-        self.answers.is_empty()
+        self.len() == 0
+    }
+
+    /// How many plain keys are remembered.
+    pub(crate) fn plain_len(&self) -> usize {
+        self.answers.len()
     }
 
     /// What counts against `Settings::idempotency_keys_max`: one per key, more for long answers.
     pub fn weight(&self) -> u64 {
-        self.weight
+        self.weight.saturating_add(self.sequences.weight())
     }
 
-    /// The remembered answers, oldest first.
+    /// The answers to plain keys, oldest first.
     pub fn iter(&self) -> impl Iterator<Item = Remembered> {
         self.answers.iter().map(|(_, remembered)| remembered)
     }
 
-    /// All answers as `codec` encodes them, oldest first and many at a time.
+    /// The answers to plain keys as `codec` encodes them, oldest first and many at a time.
     pub fn encoded(&self) -> impl Iterator<Item = Encoded<'_>> {
         self.answers.encoded_pages()
     }
@@ -154,7 +180,12 @@ impl IdempotencyTable {
     /// A clone in which no key is found. New keys fall all over the index, so that a clone with it has one of
     /// its own within a second.
     pub(super) fn without_index(&self) -> Self {
-        Self { answers: self.answers.clone(), by_key: DigestIndex::default(), weight: self.weight }
+        Self {
+            answers: self.answers.clone(),
+            by_key: DigestIndex::default(),
+            weight: self.weight,
+            sequences: self.sequences.clone(),
+        }
     }
 
     /// Takes the index of a table with the same answers, if it has them under the same numbers; tells whether
@@ -167,34 +198,43 @@ impl IdempotencyTable {
         is_numbered_alike
     }
 
-    /// The remembered answer to `request`, or the refusal because the key was used for another request.
+    /// The remembered answer to `request`, or the refusal of a key that is reused or superseded.
     pub fn replay(&self, request: &RequestKey) -> Option<Outcome> {
         self.replay_under(KeyDigest::from(&request.key), request)
     }
 
     /// The same for who has the digest of its key.
     pub(super) fn replay_under(&self, digest: KeyDigest, request: &RequestKey) -> Option<Outcome> {
-        let remembered = self.find(digest, &request.key)?;
-        if remembered.request.fingerprint != request.fingerprint {
-            let result = Arc::new(Err(Rejection::IdempotencyKeyReused));
-            return Some(Outcome { result, revision: remembered.revision, replayed: false });
+        // A key of a sequence is among the plain ones if it was answered below feature level 3.
+        match self.find(digest, &request.key) {
+            Some(remembered) => Some(remembered.replay(request)),
+            None => self.sequences.replay(request),
         }
-        Some(Outcome { result: remembered.result, revision: remembered.revision, replayed: true })
     }
 
     /// What is shown beside `Settings::idempotency_keys_max`: the weight or, if the answers take more than
     /// that, how many keys their memory is for.
     pub fn counted(&self) -> u64 {
-        self.weight.max(self.memory_weight())
+        self.weight().max(self.memory_weight())
     }
 
     /// Whether a round at `now` may find room for a new key: there is memory, and the table is not full or
     /// has a key that is old enough to be forgotten. Only a leader may go by it, as by
     /// [`IdempotencyTable::has_memory`].
     pub fn may_take_a_key(&self, now: LogicalTime, settings: &Settings) -> bool {
-        let is_due = |oldest: Forgettable| Keeping::RetentionAtAnyRate.end(oldest.at, settings) < now;
-        self.has_memory(settings)
-            && (!self.is_full(settings) || self.answers.front_mark().is_some_and(is_due))
+        self.has_memory(settings) && (!self.is_full(settings) || self.has_expired_key(now, settings))
+    }
+
+    /// Whether new keys are refused or soon may be. An idle cluster drops expired keys slowly, but they make
+    /// room for each new key.
+    pub(crate) fn is_nearly_full(&self, now: LogicalTime, settings: &Settings) -> bool {
+        let threshold = settings.idempotency_keys_max.saturating_mul(NEARLY_FULL_PERCENT) / 100;
+        !self.has_memory(settings) || (self.counted() >= threshold && !self.has_expired_key(now, settings))
+    }
+
+    fn has_expired_key(&self, now: LogicalTime, settings: &Settings) -> bool {
+        let oldest = [self.answers.front_mark().map(|oldest| oldest.at), self.sequences.oldest_at()];
+        oldest.into_iter().flatten().any(|at| Keeping::RetentionAtAnyRate.end(at, settings) < now)
     }
 
     /// Whether there is memory for the answer to a new key. Only a leader may go by it: `apply` has to do the
@@ -204,7 +244,8 @@ impl IdempotencyTable {
     }
 
     fn memory_weight(&self) -> u64 {
-        u64::try_from(self.answers.bytes() / BYTES_PER_KEY).expect("a length in memory fits 64 bits")
+        let bytes = self.answers.bytes().saturating_add(self.sequences.bytes());
+        u64::try_from(bytes / BYTES_PER_KEY).expect("a length in memory fits 64 bits")
     }
 
     fn find(&self, digest: KeyDigest, key: &IdempotencyKey) -> Option<Remembered> {
@@ -222,14 +263,16 @@ impl IdempotencyTable {
 
     /// Whether there is no room for a new key.
     pub(super) fn is_full(&self, settings: &Settings) -> bool {
-        self.weight >= settings.idempotency_keys_max
+        self.weight() >= settings.idempotency_keys_max
     }
 
-    /// Forgets at most `count` answers that are older than the retention, oldest first.
+    /// Forgets at most `count` plain keys and `count` sequences that are older than the retention, oldest first.
     pub(super) fn forget(&mut self, now: LogicalTime, settings: &Settings, keeping: Keeping, count: usize) {
+        let is_due = |at| keeping.end(at, settings) < now;
+        self.sequences.forget(is_due, count);
         for _ in 0..count {
             let Some(oldest) = self.answers.front_mark() else { return };
-            if keeping.end(oldest.at, settings) >= now {
+            if !is_due(oldest.at) {
                 return;
             }
             let place = self.answers.drop_front().expect("the oldest answer is there");
@@ -245,6 +288,9 @@ impl IdempotencyTable {
 
     /// The same for who has the digest of that key.
     pub(super) fn remember_under(&mut self, digest: KeyDigest, remembered: Remembered) {
+        if let Some(place) = remembered.sequence() {
+            return self.sequences.remember(place, &remembered);
+        }
         let newest = Forgettable::of(&remembered, digest);
         let place = at_level(remembered.level, || self.answers.push_back(&remembered, newest));
         self.by_key.insert(newest.digest.0, place);
@@ -257,7 +303,7 @@ impl IdempotencyTable {
     /// answers only some are looked at, by `round` others each time, with `rest` after each.
     pub(super) fn check(&self, round: u64, rest: &dyn Fn()) -> Result<(), String> {
         let (mut weight, mut places) = (0_u64, 0);
-        let looked_at_one_in = if self.len() <= ANSWERS_LOOKED_AT { 1 } else { LOOKED_AT_ONE_IN };
+        let looked_at_one_in = if self.plain_len() <= ANSWERS_LOOKED_AT { 1 } else { LOOKED_AT_ONE_IN };
         for (place, mark, remembered) in self.answers.sampled(looked_at_one_in, round) {
             self.check_answer(place, mark, &remembered)?;
             rest();
@@ -273,7 +319,7 @@ impl IdempotencyTable {
         if self.by_key.len() != places {
             return Err("a key leads to an answer that is not remembered".to_owned());
         }
-        Ok(())
+        self.sequences.check(rest)
     }
 
     fn check_answer(&self, place: u64, mark: Forgettable, remembered: &Remembered) -> Result<(), String> {
@@ -295,7 +341,7 @@ impl IdempotencyTable {
 /// Only the answers and their order count, not how they are numbered.
 impl PartialEq for IdempotencyTable {
     fn eq(&self, other: &Self) -> bool {
-        self.answers == other.answers
+        self.answers == other.answers && self.sequences == other.sequences
     }
 }
 

@@ -26,7 +26,7 @@ use super::queue::Queue;
 use super::settings::{FormerTimeout, SettingChanges, Settings};
 use super::task_manager::TaskManager;
 use super::token::Tokens;
-use crate::codec::{FeatureLevel, level_2};
+use crate::codec::{FeatureLevel, level_2, level_3};
 use crate::collections::cow_map::CowMap;
 use crate::collections::cow_queue::CowQueue;
 
@@ -214,7 +214,7 @@ impl State {
         } = self;
         let small = (cluster, revision, session, session_node, now, chain, counters, settings);
         let before = (small, (task_managers, jobs, queues, allocations, ended), level_2::Field(added));
-        (before, idempotency, minted_nodes.as_slice())
+        ((before, level_3::Field(&idempotency.sequences)), idempotency, minted_nodes.as_slice())
     }
 
     /// The cluster, once the first session has begun.
@@ -393,7 +393,7 @@ impl State {
         counter.is_some_and(|counter| (1..=self.counters.allocation).contains(&counter))
     }
 
-    /// The answer that is remembered for `key`, or the refusal because the key was used for another request.
+    /// The answer that is remembered for `key`, or the refusal of a key that is reused or superseded.
     /// `None` means that the key is new.
     pub fn replay(&self, key: &RequestKey) -> Option<Outcome> {
         self.idempotency.replay(key)

@@ -97,8 +97,8 @@ fn complete(operation: &mut Operation, route: &Route) {
 
 const CONSISTENCY: &str = "`linearizable` (default) or `stale`: this replica's applied state, at once";
 const MIN_REVISION: &str = "Waits until the replica has applied this revision; 504 after 10 s";
-const IDEMPOTENCY_KEY: &str =
-    "1 to 128 visible ASCII characters, bare or in quotes, the same for every try of one write";
+const IDEMPOTENCY_KEY: &str = "1 to 128 visible ASCII characters, bare or in quotes, the same for every try \
+    of one write. `slotkeeper-seq:NAME:NUMBER` supersedes the lower numbers of that name";
 const FORWARD: &str = "`never`: 307 with `Location` instead of being sent on to the leader";
 
 fn parameter(name: &str, location: ParameterIn, schema: ObjectBuilder, description: &str) -> Parameter {

@@ -84,7 +84,7 @@ pub(super) fn seal_state(state: &State, writer: &mut dyn io::Write, yield_now: &
     let hash = state.hash_yielding(yield_now).0;
     let (before, answers, after) = state.parts();
     let write_body = |body: &mut Pieces<'_>| {
-        body.encode(&(hash, &before, answers.len()))?;
+        body.encode(&(hash, &before, answers.plain_len()))?;
         answers.encoded().try_for_each(|page| body.copy(page.bytes()))?;
         body.encode(&(after, state.setting_changes(), state.former_timeout()))
     };

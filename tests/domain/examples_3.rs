@@ -26,5 +26,5 @@ pub fn commands() -> Vec<Command> {
 }
 
 pub fn rejections() -> Vec<Rejection> {
-    vec![Rejection::WorkMayStillRun(task_manager("tm"))]
+    vec![Rejection::WorkMayStillRun(task_manager("tm")), Rejection::IdempotencyKeySuperseded(2)]
 }

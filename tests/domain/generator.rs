@@ -201,7 +201,8 @@ impl Player {
         if choice.kind >= 250 && !self.history.is_empty() {
             return self.history[usize::from(choice.who) % self.history.len()].clone();
         }
-        let key = choice.key.map(|key| RequestKey { ..request_key(&format!("key-{key}"), choice.what % 2) });
+        let text = |number| super::generator_3::key(&self.played.state, number);
+        let key = choice.key.map(|number| RequestKey { ..request_key(&text(number), choice.what % 2) });
         KeyedCommand { key, command: self.command(choice) }
     }
 

@@ -30,3 +30,12 @@ pub fn vary(state: &State, &Choice { who, what, amount, .. }: &Choice, mut comma
     }
     command
 }
+
+/// The text of an idempotency key. At level 3, half of the keys belong to two sequences.
+pub fn key(state: &State, number: u8) -> String {
+    if state.feature_level() >= FeatureLevel::THREE && number >= 6 {
+        format!("slotkeeper-seq:{}:{number}", number % 2)
+    } else {
+        format!("key-{number}")
+    }
+}

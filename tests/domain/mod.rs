@@ -26,6 +26,7 @@ mod rules_feature_level;
 mod rules_health;
 mod rules_idempotency;
 mod rules_jobs;
+mod rules_key_sequences;
 mod rules_queue_tree;
 mod rules_queues;
 mod rules_requirements;

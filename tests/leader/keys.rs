@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use slotkeeper::domain::{Command, Rejection, SettingsPatch};
+use slotkeeper::domain::{Command, FeatureLevel, Rejection, SettingsPatch};
 use slotkeeper::leader::{Intent, LeaderOptions};
 
 use super::rig::{Rig, granted, job_id, keyed, put_job, register, request};
@@ -54,6 +54,20 @@ async fn a_key_that_waits_waits_once() {
     let (first, again) = (first.await.unwrap().unwrap(), again.await.unwrap().unwrap());
     assert_eq!(granted(&first), granted(&again));
     assert_eq!(rig.replica.read().allocations().len(), 1);
+}
+
+#[tokio::test]
+async fn a_waiting_request_takes_no_slot_once_its_key_is_superseded() {
+    let rig = Rig::new().await;
+    let confirmed_in = rig.replica.read().session();
+    rig.submit(Command::RaiseFeatureLevel { level: FeatureLevel::THREE, confirmed_in }).await;
+    rig.job("job", 0).await;
+    let late = rig.leader.hand_in(ask("slotkeeper-seq:a:1", 1, 30_000)).unwrap();
+    let next = rig.leader.hand_in(ask("other", 1, 30_000)).unwrap();
+    let later_write = keyed("slotkeeper-seq:a:2", 1, Intent::Command(register("tm", "session", 1)));
+    rig.leader.submit(later_write).await.unwrap();
+    assert_eq!(*late.await.unwrap().result, Err(Rejection::IdempotencyKeySuperseded(2)));
+    assert_eq!(granted(&next.await.unwrap()).len(), 1);
 }
 
 #[tokio::test]

@@ -40,12 +40,15 @@ pub struct Client {
     lease_ms: Option<u64>,
     version: u64,
     keys: u64,
+    key_prefix: &'static str,
     held: BTreeSet<AllocationId>,
     patience_ms: u64,
     place: usize,
     pending: Option<Pending>,
     /// A write that is known, sent once more on purpose.
     echo: Option<(CallId, IdempotencyKey, u64)>,
+    /// The last known write, for a duplicate that arrives after the next one.
+    previous: Option<Pending>,
     reading: Option<(CallId, Revision, u64)>,
     beating: Option<(CallId, u64)>,
     next_at_ms: u64,
@@ -56,6 +59,7 @@ pub struct Client {
     pub acknowledged: u64,
 }
 
+#[derive(Clone)]
 struct Pending {
     key: IdempotencyKey,
     submission: Submission,
@@ -77,11 +81,13 @@ impl Client {
             lease_ms: has_master.then(|| draw.within(1_500..=4_000)),
             version: 0,
             keys: 0,
+            key_prefix: if number.is_multiple_of(2) { "slotkeeper-seq:" } else { "" },
             held: BTreeSet::new(),
             patience_ms: draw.within(300..=PATIENCE_MAX_MS),
             place: 0,
             pending: None,
             echo: None,
+            previous: None,
             reading: None,
             beating: None,
             next_at_ms: draw.within(0..=500),
@@ -216,7 +222,7 @@ impl Client {
 
     fn submit(&mut self, intent: Intent) {
         self.keys += 1;
-        let key = IdempotencyKey::new(&format!("{}-{}", self.name, self.keys)).unwrap();
+        let key = IdempotencyKey::new(&format!("{}{}:{}", self.key_prefix, self.name, self.keys)).unwrap();
         let request = RequestKey { key: key.clone(), fingerprint: [0; 16] };
         let submission = Submission { key: Some(request), intent };
         self.pending = Some(Pending { key, submission, call: None, tries: 0, next_try_ms: 0 });
@@ -330,7 +336,9 @@ impl Client {
                 self.acknowledged += 1;
                 let pending = self.pending.take().expect("it was just there");
                 self.learn(&pending.submission.intent, &outcome);
+                let previous = self.previous.replace(pending.clone());
                 if self.draw.percent(20) {
+                    let pending = previous.filter(|_| self.keys.is_multiple_of(2)).unwrap_or(pending);
                     let place = *self.draw.one_of(&calls.addresses);
                     let call = calls.send(now_ms, place, Request::Submit(Box::new(pending.submission)));
                     self.echo = Some((call, pending.key, now_ms));

@@ -127,6 +127,9 @@ impl Oracle {
         if let Err(Rejection::StaleSession | Rejection::StaleDecision(_)) = &*outcome.result {
             return;
         }
+        if self.is_superseded(key, outcome) {
+            return;
+        }
         match self.answers.get(key) {
             None => {
                 assert!(!outcome.replayed, "the first answer to {key:?} is a replay");
@@ -134,6 +137,18 @@ impl Oracle {
             }
             Some(first) => assert_eq!(first.result, outcome.result, "a second effect of {key:?}"),
         }
+    }
+
+    /// Whether `outcome` refuses `key` as superseded. The log must then hold the later key that it names.
+    fn is_superseded(&self, key: &IdempotencyKey, outcome: &Outcome) -> bool {
+        let Err(Rejection::IdempotencyKeySuperseded(last)) = *outcome.result else { return false };
+        let (name, number) = key.as_str().rsplit_once(':').unwrap();
+        let later = IdempotencyKey::new(&format!("{name}:{last}")).unwrap();
+        assert!(name.starts_with("slotkeeper-seq:"), "the plain key {key:?} is superseded");
+        let is_passed = number.parse::<u64>().unwrap() < last && self.answers.contains_key(&later);
+        assert!(is_passed, "{key:?} is superseded without a later write");
+        tally::saw(Effect::SupersededKey);
+        true
     }
 
     /// Follows the allocations that have `keep_for` without `replace`.
@@ -219,6 +234,9 @@ impl Oracle {
 
     /// Somebody outside was given `outcome`, under `key` if there was one.
     pub fn acknowledged(&mut self, key: &IdempotencyKey, outcome: &Outcome) {
+        if self.is_superseded(key, outcome) {
+            return;
+        }
         let Some(first) = self.answers.get(key) else {
             assert!(outcome.result.is_err(), "{key:?} was granted and is not in the log: {outcome:?}");
             return;

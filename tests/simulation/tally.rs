@@ -46,6 +46,8 @@ pub enum Effect {
     ElectionChangedHands,
     /// A record was refused because its writer had lost the election.
     FencedWrite,
+    /// A duplicate arrived after a later write of its key sequence.
+    SupersededKey,
     /// An allocation ended at its time limit.
     MaxDuration,
     /// A share was granted on a device that held another.

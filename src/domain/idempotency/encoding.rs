@@ -1,7 +1,8 @@
 //! Serialization of the idempotency table, for snapshots and state hashes.
 //!
 //! Answers are written oldest first, independent of their numbers and the index, and are packed one by one as
-//! they are read. The bytes must stay identical to what earlier releases wrote and hashed.
+//! they are read. The bytes must stay identical to what earlier releases wrote and hashed. From feature level
+//! 3 on, the sequences precede the answers to plain keys.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -11,8 +12,9 @@ use serde::de::{SeqAccess, Visitor};
 use serde::ser::SerializeSeq;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use super::sequences::Sequences;
 use super::{IdempotencyTable, Remembered};
-use crate::codec::{FeatureLevel, at_level};
+use crate::codec::{FeatureLevel, at_level, level_3};
 use crate::domain::outcome::{Rejection, Reply};
 
 /// A stored answer. It names its own level, because the answers of level 1 stay in the table, as bytes, after
@@ -67,12 +69,12 @@ impl<'de> Deserialize<'de> for Remembered {
 }
 
 impl IdempotencyTable {
-    /// All answers as the bytes that they are kept as.
+    /// The answers to plain keys as the bytes that they are kept as.
     pub(in crate::domain) fn bytes(&self) -> EncodedAnswers<'_> {
         EncodedAnswers(self)
     }
 
-    /// All answers, each decoded for the serializer.
+    /// The answers to plain keys, each decoded for the serializer.
     pub(in crate::domain) fn values(&self) -> Values<'_> {
         Values(self)
     }
@@ -81,7 +83,7 @@ impl IdempotencyTable {
 /// Decodes each answer; who writes a whole state takes them as they are [encoded](IdempotencyTable::encoded).
 impl Serialize for IdempotencyTable {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        self.values().serialize(serializer)
+        (level_3::Field(&self.sequences), self.values()).serialize(serializer)
     }
 }
 
@@ -91,7 +93,7 @@ pub(in crate::domain) struct EncodedAnswers<'a>(&'a IdempotencyTable);
 
 impl Serialize for EncodedAnswers<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut sequence = serializer.serialize_seq(Some(self.0.len()))?;
+        let mut sequence = serializer.serialize_seq(Some(self.0.plain_len()))?;
         let mut answers = self.0.answers.encoded();
         answers.try_for_each(|encoded| sequence.serialize_element(&encoded.as_byte_string()))?;
         sequence.end()
@@ -104,7 +106,7 @@ pub(in crate::domain) struct Values<'a>(&'a IdempotencyTable);
 
 impl Serialize for Values<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut sequence = serializer.serialize_seq(Some(self.0.len()))?;
+        let mut sequence = serializer.serialize_seq(Some(self.0.plain_len()))?;
         self.0.iter().try_for_each(|remembered| sequence.serialize_element(&remembered))?;
         sequence.end()
     }
@@ -112,8 +114,19 @@ impl Serialize for Values<'_> {
 
 impl<'de> Deserialize<'de> for IdempotencyTable {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_seq(Packing)
+        let StoredTable(sequences, plain) = StoredTable::deserialize(deserializer)?;
+        Ok(Self { sequences, ..plain })
     }
+}
+
+#[derive(Deserialize)]
+struct StoredTable(
+    #[serde(with = "level_3")] Sequences,
+    #[serde(deserialize_with = "plain_answers")] IdempotencyTable,
+);
+
+fn plain_answers<'de, D: Deserializer<'de>>(deserializer: D) -> Result<IdempotencyTable, D::Error> {
+    deserializer.deserialize_seq(Packing)
 }
 
 /// Packs answers one by one as they are read; all of them as values take several times the memory.

@@ -424,6 +424,9 @@ pub enum Rejection {
          one's work directory, wait until `keep_for` is over, or remove the TaskManager if its machine is gone"
     )]
     WorkMayStillRun(#[serde(with = "level_3::variant")] TaskManagerId),
+    /// The key's sequence has reached this higher number.
+    #[error("the sequence of this idempotency key has reached number {0}, and keeps no earlier answer")]
+    IdempotencyKeySuperseded(#[serde(with = "level_3::variant")] u64),
 }
 
 /// Which check of a placement failed.

@@ -253,6 +253,7 @@ fn code(rejection: &Rejection) -> ProblemCode {
     match rejection {
         Rejection::StaleSession | Rejection::StaleDecision(_) => ProblemCode::LeadershipLost,
         Rejection::IdempotencyKeyReused => ProblemCode::IdempotencyKeyReused,
+        Rejection::IdempotencyKeySuperseded(_) => ProblemCode::IdempotencyKeySuperseded,
         Rejection::IdempotencyTableFull => ProblemCode::IdempotencyTableFull,
         Rejection::UnknownTaskManager(_) => ProblemCode::UnknownTaskManager,
         Rejection::StaleEpoch { .. } => ProblemCode::StaleEpoch,
