@@ -16,6 +16,7 @@ use super::attempt::{Exchanged, Told, Transport, Trouble, Verdict};
 use super::backoff::Backoff;
 use super::credentials::Credentials;
 use super::error::{ClientError, Failure};
+use super::keys::{KeySequences, TakenKey};
 use super::options::{ClientDeps, ClientOptions, ServerAddressError, normalized_address};
 use super::request::{Method, Request};
 use super::servers::{ServerIndex, Servers};
@@ -44,6 +45,7 @@ struct Shared {
     configured: usize,
     deps: ClientDeps,
     revision: AtomicU64,
+    keys: KeySequences,
 }
 
 /// A successful answer before its body is read.
@@ -89,6 +91,7 @@ impl Client {
             servers: Mutex::new(Servers::new(addresses, (deps.random)())),
             deps,
             revision: AtomicU64::new(0),
+            keys: KeySequences::default(),
         };
         Ok(Self { shared: Arc::new(shared), options: Arc::new(options), key: None, stale_reads: false })
     }
@@ -114,7 +117,7 @@ impl Client {
         Self { options: Arc::new(options), ..self.clone() }
     }
 
-    /// The same client with this idempotency key for its writes, in place of a new random one for each. For
+    /// The same client with this idempotency key for its writes, in place of a new one for each. For
     /// repeating one call whose outcome was not known; a second, different write under it is refused.
     #[must_use]
     pub fn with_idempotency_key(&self, key: &str) -> Self {
@@ -152,13 +155,24 @@ impl Client {
             request.target.push(if request.target.contains('?') { '&' } else { '?' });
             request.target.push_str("consistency=stale");
         }
-        let key = request.keyed.then(|| self.key_for_write());
-        let mut tries = Tries::new(self, &request, key);
+        let mut taken =
+            (request.keyed && self.key.is_none()).then(|| self.shared.keys.take(|| self.random()));
+        let given = self.key.as_deref().filter(|_| request.keyed).map(str::to_owned);
+        let answer = self.retry(&request, taken.as_ref().map(TakenKey::text).or(given)).await;
+        if let (Some(taken), Err(error)) = (&mut taken, &answer) {
+            taken.note_failure(error);
+        }
+        answer
+    }
+
+    /// Sends `request` until it has a final answer or its deadline has passed.
+    async fn retry(&self, request: &Request, key: Option<String>) -> Result<RawAnswer, ClientError> {
+        let mut tries = Tries::new(self, request, key);
         let mut server = self.servers().preferred();
         loop {
             let address = self.servers().address(server).to_owned();
             let limit = tries.next_limit();
-            let verdict = self.shared.transport.attempt(&address, &request, tries.key_to_send(), limit).await;
+            let verdict = self.shared.transport.attempt(&address, request, tries.key_to_send(), limit).await;
             match verdict {
                 Verdict::Answered { status, body, told } => {
                     self.learn(server, told);
@@ -193,13 +207,6 @@ impl Client {
         let limit = self.options.try_timeout.min(self.options.deadline);
         let exchanged = self.shared.transport.exchange(&address, request, None, limit).await;
         (address, exchanged)
-    }
-
-    fn key_for_write(&self) -> String {
-        match &self.key {
-            Some(key) => key.to_string(),
-            None => format!("{:016x}{:016x}", (self.shared.deps.random)(), (self.shared.deps.random)()),
-        }
     }
 
     fn follow(&self, tries: &mut Tries, from: &str, to: String) -> Result<ServerIndex, ClientError> {

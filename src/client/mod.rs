@@ -23,6 +23,7 @@ mod error;
 mod events;
 mod health;
 mod jobs;
+mod keys;
 mod names;
 mod options;
 mod overview;

@@ -38,7 +38,8 @@ pub struct PipelinedRequest<'a> {
     pub method: &'a str,
     /// Path and query.
     pub target: &'a str,
-    /// The idempotency key, if the answer is to be remembered.
+    /// The idempotency key, if the answer is to be remembered. For a high rate, give each caller a random
+    /// name and count its keys from 1 as `slotkeeper-seq:NAME:NUMBER`; the cluster keeps one answer per name.
     pub key: Option<&'a str>,
     /// The body, JSON or empty.
     pub body: &'a [u8],

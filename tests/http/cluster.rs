@@ -289,11 +289,15 @@ impl Cluster {
 
     /// Raises the cluster, which the first node leads, to feature level 2.
     pub async fn finalize_upgrade(&self) {
-        use slotkeeper::domain::{Command, FeatureLevel};
+        self.raise_level(slotkeeper::domain::FeatureLevel::TWO).await;
+    }
+
+    pub async fn raise_level(&self, level: slotkeeper::domain::FeatureLevel) {
+        use slotkeeper::domain::Command;
         use slotkeeper::leader::{Intent, Submission};
 
         let confirmed_in = self.replica(0).read().session();
-        let command = Command::RaiseFeatureLevel { level: FeatureLevel::TWO, confirmed_in };
+        let command = Command::RaiseFeatureLevel { level, confirmed_in };
         let outcome = self.leaders[0].submit(Submission::unkeyed(Intent::Command(command))).await.unwrap();
         assert!(outcome.result.is_ok(), "{outcome:?}");
     }

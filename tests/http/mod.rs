@@ -12,6 +12,7 @@ mod express;
 mod forwarding;
 mod health;
 mod hostile_names;
+mod key_sequences;
 mod limits;
 mod looking;
 mod metrics;

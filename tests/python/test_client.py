@@ -2,6 +2,7 @@
 
 import http.client
 import http.server
+import multiprocessing
 import socket
 import subprocess
 import sys
@@ -62,6 +63,26 @@ def test_a_write_whose_answer_is_lost_takes_effect_once(cluster):
         wait_for("the first try to end", lambda: statuses)
     assert statuses[0] == 200
     assert cluster.allocations("job") == [slot]
+
+
+def key_of_a_failed_write():
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        with pytest.raises(Unavailable) as failure:
+            Client(f"127.0.0.1:{unused.getsockname()[1]}", timeout=0.01).put_job("job")
+    return failure.value.idempotency_key.split(":")
+
+
+def test_a_key_sequence_goes_on_until_a_write_has_no_answer_and_a_forked_process_has_its_own(cluster):
+    cluster.put_job("job")
+    with multiprocessing.get_context("fork").Pool(1) as child:
+        assert child.apply(key_of_a_failed_write)[2] == "1"
+    prefix, name, number = key_of_a_failed_write()
+    assert int(number) > 1
+    assert key_of_a_failed_write()[1] != name
+    cluster.allocate("job", idempotency_key=f"{prefix}:{name}:{number}")
+    with pytest.raises(Refused, match="idempotency_key_superseded"):
+        cluster.allocate("job", idempotency_key=f"{prefix}:{name}:1")
 
 
 def test_a_refusal_is_raised_with_its_code_and_lists_are_paged(cluster):

@@ -254,6 +254,8 @@ impl Overload {
     fn arguments<'a>(&'a self, more: &[&'a str]) -> Vec<&'a str> {
         let mut arguments = vec!["allocate", "--releases", "50", "--timeout", TIMEOUT, "--jobs", "64"];
         arguments.extend(FLEET);
+        // The bars on memory are about a table of keys that fills.
+        arguments.push("--plain-keys");
         if let Some(parted) = processors::parted() {
             arguments.extend(["--threads", &parted.threads]);
         }

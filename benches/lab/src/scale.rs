@@ -68,7 +68,7 @@ pub struct Scale {
     /// How often all is measured, each time on new clusters; the bars go by the medians
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// Fill under idempotency keys: the cluster then remembers an answer for each thousand slots
+    /// Fill under idempotency keys: the cluster then remembers the last answer of each concurrent request
     #[arg(long)]
     with_keys: bool,
     /// Where to write what was measured, as JSON

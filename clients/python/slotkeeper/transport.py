@@ -9,13 +9,14 @@ import random
 import re
 import ssl
 import time
-import uuid
 from collections.abc import Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
+
+from .keys import KeySequence
 
 DEFAULT_PORT = 7400
 # Below the default `idempotency_retention`, so that the cluster still knows the key at the last try.
@@ -133,7 +134,20 @@ class Transport:
         """Calls any JSON endpoint. `wait` is how many seconds the request asks the server to wait."""
         if not 0 <= wait <= WAIT_MAX:
             raise ValueError(f"the wait is 0 to {WAIT_MAX:g} seconds, not {wait}")
-        key = None if method == "GET" else idempotency_key or str(uuid.uuid4())
+        if method == "GET" or idempotency_key:
+            return self._retry(method, path, body, None if method == "GET" else idempotency_key, wait)
+        # Without a final answer the sequence ends, so that the caller can still retry under its last key.
+        sequence = KeySequence.take()
+        try:
+            answer = self._retry(method, path, body, sequence.next_key(), wait)
+        except Refused as refusal:
+            if refusal.code not in ("idempotency_key_reused", "idempotency_key_superseded"):
+                sequence.give_back()
+            raise
+        sequence.give_back()
+        return answer
+
+    def _retry(self, method: str, path: str, body: object, key: str | None, wait: float) -> Any:
         headers = {"content-type": "application/json", "idempotency-key": key} if key else {}
         if token := self._token if self._token_file is None else read_token(self._token_file):
             headers["authorization"] = f"Bearer {token}"

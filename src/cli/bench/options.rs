@@ -44,6 +44,9 @@ pub(in crate::cli) struct BenchOptions {
     /// Send no idempotency keys, even for `--fill`
     #[arg(long)]
     pub(super) without_keys: bool,
+    /// Send plain idempotency keys, which fill the cluster's table, instead of key sequences
+    #[arg(long, conflicts_with = "without_keys")]
+    pub(super) plain_keys: bool,
     /// TaskManagers to register
     #[arg(long, value_name = "COUNT", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub(super) task_managers: u32,

@@ -11,6 +11,7 @@ use serde::Deserialize;
 use super::fleet::Registered;
 use super::options::{BenchOptions, Workload};
 use super::tally::Operation;
+use crate::api::ids::IdempotencyKey;
 use crate::client::PipelinedRequest;
 
 /// What is read of a grant, where it is given back later.
@@ -31,6 +32,7 @@ pub(super) struct Script {
     /// A text that no other client has, for keys.
     name: String,
     with_keys: bool,
+    plain_keys: bool,
     made: u64,
     key: String,
     body: String,
@@ -79,6 +81,7 @@ impl Script {
             kind,
             name: format!("bench-{run}-{number}"),
             with_keys: !options.without_keys && options.workload != Workload::Heartbeats,
+            plain_keys: options.plain_keys,
             made: 0,
             key: String::new(),
             body: String::new(),
@@ -92,8 +95,10 @@ impl Script {
         self.key.clear();
         self.body.clear();
         let infallible = "writing to memory does not fail";
-        if self.with_keys {
+        if self.plain_keys {
             write!(self.key, "{}-{}", self.name, self.made).expect(infallible);
+        } else if self.with_keys {
+            self.key = IdempotencyKey::text_in_sequence(&self.name, self.made);
         }
         self.operation = match &mut self.kind {
             Kind::Allocate(allocating) => allocating.prepare(&mut self.body),
