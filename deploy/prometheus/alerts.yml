@@ -146,8 +146,15 @@ groups:
           summary: "Many TaskManagers of {{ $labels.job }} are silent, and their work is not placed again."
           runbook_url: docs/monitoring.md#slotkeepermassloss
 
+      - alert: SlotkeeperKeyTableFilling
+        expr: max by (job) (slotkeeper_alarm{code="idempotency_table_filling"}) == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "The table of idempotency keys of {{ $labels.job }} is at least 80 % full."
+          runbook_url: docs/monitoring.md#slotkeeperkeytablefilling
+
       - alert: SlotkeeperAlarm
-        expr: max by (job, code) (slotkeeper_alarm{code!~"certificate_expires|disk_full|mass_loss|member_unreachable"}) == 1
+        expr: max by (job, code) (slotkeeper_alarm{code!~"certificate_expires|disk_full|idempotency_table_filling|mass_loss|member_unreachable"}) == 1
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -242,6 +242,19 @@ tests:
         eval_time: 9m
         exp_samples: [{labels: '{alertname="SlotkeeperMassLoss", severity="critical", job="slotkeeper"}', value: 1}]
 
+  - name: a table of idempotency keys that fills
+    interval: 1m
+    input_series:
+      - {series: 'slotkeeper_alarm{job="slotkeeper", instance="a", code="idempotency_table_filling"}', values: '0 0 1x8'}
+      - {series: 'slotkeeper_alarm{job="slotkeeper-2", instance="c", code="idempotency_table_filling"}', values: '0x10'}
+      - *up
+    promql_expr_test:
+      - {expr: *firing, eval_time: 1m, exp_samples: []}
+      - expr: *firing
+        eval_time: 2m
+        exp_samples: &filling [{labels: '{alertname="SlotkeeperKeyTableFilling", severity="warning", job="slotkeeper"}', value: 1}]
+      - {expr: *firing, eval_time: 9m, exp_samples: *filling}
+
   - name: an alarm without an alert of its own
     interval: 1m
     input_series:

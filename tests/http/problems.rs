@@ -61,6 +61,7 @@ async fn every_code_is_met_where_the_contract_says() {
     jobs(&api, &seen).await;
     queues(&api, &seen).await;
     level_2(&cluster, &seen).await;
+    cluster.raise_level(slotkeeper::domain::FeatureLevel::THREE).await;
     idempotency(&api, &seen).await;
     full_disk(&cluster, &seen).await;
     cluster.replica(0).install(&cluster.replica(0).snapshot().encode().unwrap()).unwrap();
@@ -212,8 +213,14 @@ async fn queues(api: &Api, seen: &Seen) {
 
 async fn idempotency(api: &Api, seen: &Seen) {
     api.patch("/v1/settings", json!({"idempotency_keys_max": 1000})).await.expect(200);
+    let put = async |key| api.call(Method::PUT, "/v1/jobs/job-s", &[("idempotency-key", key)], "{}").await;
+    put("slotkeeper-seq:a:2").await.expect(201);
+    seen.expect(put("slotkeeper-seq:a:1").await, 422, "idempotency_key_superseded");
     let mut full = None;
     for index in 0..1_100 {
+        if index == 780 || index == 800 {
+            expect_key_alarm(api, index == 800).await;
+        }
         let key = format!("key-{index}");
         let answer = api.call(Method::PUT, "/v1/jobs/job-k", &[("idempotency-key", &key)], "{}").await;
         if answer.status == 429 {
@@ -228,6 +235,15 @@ async fn idempotency(api: &Api, seen: &Seen) {
     let known = [("idempotency-key", "key-0")];
     let known = api.call(Method::PUT, "/v1/jobs/job-k", &known, "{}").await.expect(201);
     assert_eq!(known.header("slotkeeper-replayed"), "true");
+    expect_key_alarm(api, true).await;
+    api.patch("/v1/settings", json!({"idempotency_keys_max": 2000})).await.expect(200);
+    expect_key_alarm(api, false).await;
+}
+
+async fn expect_key_alarm(api: &Api, is_raised: bool) {
+    assert_eq!(api.get("/v1/overview").await.text.contains("idempotency_table_filling"), is_raised);
+    let series = format!("slotkeeper_alarm{{code=\"idempotency_table_filling\"}} {}", u8::from(is_raised));
+    assert!(api.get("/metrics").await.text.contains(&series), "{series}");
 }
 
 #[tokio::test]

@@ -41,7 +41,23 @@ pub(super) fn alarms(app: &App) -> Vec<Alarm> {
         .alarms(app.services.clock.wall_ms())
         .into_iter()
         .map(|(code, detail)| Alarm { code: code.to_owned(), detail });
-    alarms.chain(duplicates).chain(member_alarms(app)).chain(security).collect()
+    alarms.chain(duplicates).chain(member_alarms(app)).chain(security).chain(key_alarm(app)).collect()
+}
+
+pub(super) const KEY_ALARM: &str = "idempotency_table_filling";
+
+fn key_alarm(app: &App) -> Option<Alarm> {
+    let state = app.leads().then(|| app.state())?;
+    let (table, settings) = (state.idempotency(), state.settings());
+    table.is_nearly_full(state.now(), settings).then(|| Alarm {
+        code: KEY_ALARM.to_owned(),
+        detail: format!(
+            "{} of {} idempotency keys are in use, and a full table refuses writes with new keys; raise the \
+             setting idempotency_keys_max, or have busy clients use key sequences",
+            table.counted(),
+            settings.idempotency_keys_max
+        ),
+    })
 }
 
 fn member_alarms(app: &App) -> Vec<Alarm> {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use crate::domain::pool::WorkerPhase;
 use crate::domain::{Queue, QueueName, Resource, ResourceLimit, State};
 use crate::http::App;
-use crate::http::handlers::overview::{alarms, overview};
+use crate::http::handlers::overview::{KEY_ALARM, alarms, overview};
 use crate::http::response::events::worker_state;
 use crate::telemetry::scrape::{Labels, Scrape};
 
@@ -17,7 +17,7 @@ pub(super) fn of(app: &App) -> Scrape {
     let mut scrape = Scrape::default();
     scrape.add_process();
     // Some alarms always have a series, so that a graph tells a quiet server from a missing one.
-    let quiet = ["member_unreachable", "no_authentication", "no_tls", "certificate_expires"]
+    let quiet = ["member_unreachable", "no_authentication", "no_tls", "certificate_expires", KEY_ALARM]
         .map(|code| (code.to_owned(), 0.0));
     let raised: BTreeMap<_, _> =
         quiet.into_iter().chain(alarms(app).into_iter().map(|alarm| (alarm.code, 1.0))).collect();
