@@ -1,4 +1,4 @@
-"""Three servers on loopback, and the loads and turns that `http`, `backup` and `dashboard` share.
+"""Three servers on loopback, and the loads and turns that `http`, `backup`, `dashboard` and `sustained-rate` share.
 
 The servers inherit the environment, and keep their data below TMPDIR.
 """
@@ -63,15 +63,15 @@ class Cluster:
         with (self.folder / "servers.log").open("a") as log:
             self.processes.append(subprocess.Popen(command, env=ENVIRONMENT, stdout=log, stderr=log))
 
-    def start(self, is_secure: bool) -> None:
+    def start(self, is_secure: bool, has_heartbeats: bool) -> None:
         addresses = free_addresses(6)
         apis, peers = addresses[:3], addresses[3:]
         options = ["--initial-cluster", ",".join(peers), *(self.secure() if is_secure else [])]
         for number in range(3):
             self.start_server(f"data-{number}", apis[number], peers[number], options)
         self.leader = ",".join(apis)
-        # The TaskManagers send no heartbeats.
-        self.ask("settings set heartbeat_interval=1m heartbeat_timeout=30m")
+        # Either command waits for a leader.
+        self.ask("queues list" if has_heartbeats else "settings set heartbeat_interval=1m heartbeat_timeout=30m")
         self.find_leader()
 
     def secure(self) -> list[str]:
@@ -128,13 +128,13 @@ class Cluster:
 
 
 @contextmanager
-def cluster(is_secure: bool = False) -> Iterator[Cluster]:
+def cluster(is_secure: bool = False, has_heartbeats: bool = False) -> Iterator[Cluster]:
     """Starts three servers. Ends the program with status 1 afterwards if a request of a load has failed."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("ended early"))
     with tempfile.TemporaryDirectory(prefix="slotkeeper-bench-") as folder:
         started = Cluster(Path(folder))
         try:
-            started.start(is_secure)
+            started.start(is_secure, has_heartbeats)
             yield started
         except SystemExit:
             for log in started.folder.glob("servers.log"):
