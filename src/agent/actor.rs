@@ -180,7 +180,10 @@ impl Actor {
             Message::Expired { id } => slots.expired(id),
             Message::Displaced => self.displaced(),
             Message::StopFinished { id, result } => slots.stop_finished(id, result),
-            Message::RegistrationRefused(problem) => self.leave(AgentEnd::Refused(problem), false),
+            // Adopted work waits for an agent with a corrected configuration.
+            Message::RegistrationRefused(problem) => {
+                self.leave(AgentEnd::Refused(problem), self.state.registrations == 0)
+            }
             Message::Leave => self.leave(AgentEnd::Left, false),
             Message::Detach => self.leave(AgentEnd::Left, true),
             Message::Deregistered => {

@@ -124,7 +124,9 @@ impl Slots {
     pub(super) fn adopt(&mut self, adopted: Adopted) {
         for work in adopted.running {
             let (index, highest_token) = (work.slot_index, Some(work.fencing_token));
-            self.slots.insert(index, Slot { phase: Phase::Running(Arc::new(work)), highest_token });
+            let work = Arc::new(work);
+            self.desired.insert(work.allocation_id, Arc::clone(&work));
+            self.slots.insert(index, Slot { phase: Phase::Running(work), highest_token });
         }
         self.exited.extend(adopted.exited);
         self.given_up.extend(adopted.expired.into_iter().map(|id| (id, lease_expired())));

@@ -100,6 +100,15 @@ fn a_smaller_offer_keeps_what_fits_and_restarts_that_lose_nothing_are_no_flappin
 }
 
 #[test]
+fn a_smaller_offer_is_refused_if_a_sole_copy_does_not_fit() {
+    let (mut ledger, ids) = running([sleep(), kept(sleep(), KEEP_FOR_MS, false)]);
+    let refusal = ledger.refusal(resuming(agent("second", 1), "first", &ids));
+    assert!(refusal.to_string().contains("drain it before you reduce them"), "{refusal}");
+    ledger.reply(resuming(agent("third", 2), "first", &ids));
+    assert_eq!(assigned(&ledger), ids);
+}
+
+#[test]
 fn a_process_that_knows_nothing_of_kept_work_is_refused_while_that_may_run() {
     let (mut ledger, [id]) = running([kept(sleep(), KEEP_FOR_MS, false)]);
     let refused = Rejection::WorkMayStillRun(task_manager("tm"));

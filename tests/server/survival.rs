@@ -77,6 +77,21 @@ fn the_next_agent_adopts_the_work_of_one_that_crashed_or_kept_it() {
 }
 
 #[test]
+fn an_agent_that_the_cluster_refuses_leaves_adopted_work_to_the_next() {
+    let site = Site::new(KEYS);
+    let agent = site.agent(&[]);
+    let work = start(&site, &KEPT);
+    drop(agent);
+    let (file, label) = (site.path("agent.toml"), format!("a={}", "x".repeat(2_000)));
+    let mut refused = site.cli(&["agent", "--config", file.to_str().unwrap(), "--label", &label]);
+    refused.current_dir(site.path(""));
+    let (status, said) = outcome(refused);
+    assert!(status != Some(0) && said.contains("adopted the work"), "{said}");
+    let _agent = site.agent(&[]);
+    work.finishes(&site);
+}
+
+#[test]
 fn work_that_ends_without_an_agent_keeps_its_output_and_its_status() {
     let site = Site::new(KEYS);
     let agent = site.agent(&[]);

@@ -315,3 +315,13 @@ fn work_waits_for_its_device_while_stopping_work_has_too_much_of_it() {
     assert_eq!(slots.stuck()[0].devices, on_gpu(1, "0", 0.6).devices());
     assert!(slots.report().failed.contains_key(&id(2)));
 }
+
+#[test]
+fn the_exit_of_adopted_work_before_the_first_registration_stops_no_other_work() {
+    let (mut slots, mut adopted) = (Slots::default(), super::Adopted::default());
+    adopted.running.extend([work(1, 0), work(2, 1)]);
+    slots.adopt(adopted);
+    assert_eq!(slots.expired(id(1)), [stop(1, 0, StopReason::LeaseExpired)]);
+    assert_eq!(slots.stop_finished(id(1), Ok(())), []);
+    assert_eq!(slots.held(), [id(2)]);
+}

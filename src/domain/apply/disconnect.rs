@@ -105,7 +105,7 @@ impl Transaction<'_> {
     /// What a new registration takes over from `known`.
     ///
     /// # Errors
-    /// The process knows nothing of work of `known` that may still run.
+    /// The process knows nothing of work of `known` that may still run, or has no room for it.
     pub(super) fn adoptable(
         &self,
         id: &TaskManagerId,
@@ -130,8 +130,13 @@ impl Transaction<'_> {
                 }
                 None => false,
             };
-            if is_adopted {
-                adopted.add(held, allocation, registration);
+            let is_left_out = is_adopted && adopted.add(held, allocation, registration).is_none();
+            if is_left_out && allocation.sole_copy_kept_for_ms().is_some() {
+                let problem = format!(
+                    "the allocation `{held}` has `keep_for` and does not fit the new resources; start the agent with the \
+                     earlier ones, and drain it before you reduce them"
+                );
+                return Err(Rejection::InvalidCommand { field: "total_profile".to_owned(), problem });
             }
         }
         Ok(adopted)
