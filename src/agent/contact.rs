@@ -292,12 +292,15 @@ impl Contact {
 
 fn is_refused_as_new(problem: &Problem) -> bool {
     let text = problem.to_string();
-    text.contains("unknown") && (text.contains("enforces_limits") || text.contains("resumes"))
+    text.contains("unknown")
+        && ["enforces_limits", "resumes", "stop_graces"].iter().any(|member| text.contains(member))
 }
 
 /// Whether the registration had any.
 fn drop_new_members(registration: &mut task_managers::Registration) -> bool {
-    registration.enforces_limits.take().is_some() | registration.resumes.take().is_some()
+    registration.enforces_limits.take().is_some()
+        | registration.resumes.take().is_some()
+        | !std::mem::take(&mut registration.stop_graces).is_empty()
 }
 
 fn epoch_of(position: &Position) -> Option<u64> {

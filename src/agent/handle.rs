@@ -210,7 +210,8 @@ impl AgentBuilder {
 }
 
 fn offer_launchers(registration: &mut Registration, launches: &Launches) {
-    registration.launchers = launches.names();
+    registration.stop_graces = launches.stop_graces();
+    registration.launchers = registration.stop_graces.keys().cloned().collect();
     registration.enforces_limits = (!registration.launchers.is_empty()).then_some(launches.enforces_limits);
 }
 

@@ -114,6 +114,10 @@ pub struct SlotRequest {
     /// `keep_for`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_disconnect: Option<OnDisconnect>,
+    /// For a wait that goes on over several requests: the revision of its first refusal. The request takes
+    /// that place in line, and keeps its reservation for 2 s after its own refusal.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub waiting_since_revision: Option<u64>,
 }
 
 /// Whether the TaskManager has confirmed an allocation.
@@ -307,6 +311,7 @@ impl SlotRequest {
             max_duration: None,
             devices: super::devices::DeviceRequest::default(),
             on_disconnect: None,
+            waiting_since_revision: None,
         }
     }
 }

@@ -66,6 +66,7 @@ impl From<AllocationRequest> for SlotRequest {
             max_duration: None,
             devices: BTreeMap::new(),
             on_disconnect: None,
+            waiting_since_revision: None,
         }
     }
 }
@@ -159,6 +160,7 @@ impl From<Requirement> for RequirementSpec {
             max_duration: None,
             devices: BTreeMap::new(),
             on_disconnect: None,
+            migrate: None,
         }
     }
 }
@@ -219,6 +221,7 @@ impl From<RegisterTaskManager> for Registration {
             launchers: Vec::new(),
             devices: Vec::new(),
             enforces_limits: None,
+            stop_graces: BTreeMap::new(),
             resumes: None,
         }
     }
@@ -265,6 +268,7 @@ impl From<PutQueue> for QueueSpec {
             ordering: None,
             running_jobs_max: None,
             pending_max: None,
+            priority_max: None,
             strategy: None,
         }
     }
@@ -319,6 +323,7 @@ impl From<PatchSettings> for SettingsChange {
             preemption: None,
             preemption_grace: None,
             preemption_slots_max: None,
+            reclaim: None,
             reservation_delay: None,
             reservation_timeout: None,
             strategy_parameters: None,

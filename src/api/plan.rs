@@ -90,6 +90,7 @@ impl DryRun {
             max_duration: self.max_duration,
             devices: self.devices,
             on_disconnect: None,
+            waiting_since_revision: None,
         };
         (self.job_id, request)
     }

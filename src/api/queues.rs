@@ -64,6 +64,9 @@ pub struct QueueSpec {
     /// Slots that the jobs in its subtree may wait for.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pending_max: Option<u64>,
+    /// The highest priority that a job in its subtree may be given.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub priority_max: Option<i32>,
     /// The strategy for jobs in its subtree that name none; missing is the parent's, or that of the settings.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
@@ -116,6 +119,9 @@ pub struct Queue {
     /// Slots that the jobs in its subtree may wait for.
     #[serde(default)]
     pub pending_max: Option<u64>,
+    /// The highest priority that a job in its subtree may be given.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub priority_max: Option<i32>,
     /// Its subtree's use over time, since the queue was created.
     #[serde(default)]
     pub resource_seconds: ResourceSeconds,
@@ -217,6 +223,10 @@ pub struct PatchQueue {
     #[serde(deserialize_with = "super::settings::given", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<u64>)]
     pub pending_max: Option<Option<u64>>,
+    /// See [`QueueSpec::priority_max`].
+    #[serde(deserialize_with = "super::settings::given", skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<i32>)]
+    pub priority_max: Option<Option<i32>>,
     /// See [`QueueSpec::strategy`].
     #[serde(deserialize_with = "super::settings::given", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]

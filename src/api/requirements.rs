@@ -69,6 +69,9 @@ pub struct RequirementSpec {
     /// `keep_for`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_disconnect: Option<OnDisconnect>,
+    /// How its slots move on a drain, a notice, a `defrag` or an edit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub migrate: Option<Migrate>,
 }
 
 object_only! { RequirementSpec }
@@ -145,6 +148,18 @@ pub struct RequirementStatus {
     /// Whether the work outlives its TaskManager's lease.
     #[serde(default, deserialize_with = "OnDisconnect::tolerant", skip_serializing_if = "Option::is_none")]
     pub on_disconnect: Option<OnDisconnect>,
+    /// How its slots move.
+    #[serde(default, deserialize_with = "Migrate::tolerant", skip_serializing_if = "Option::is_none")]
+    pub migrate: Option<Migrate>,
+    /// The moves under way. Each adds a slot to `granted` or `pending` until its old slot has ended.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub moves: Vec<MoveStatus>,
+    /// Why slots are missing, as the job's explanation names it. Only the leader gives it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<String>,
+    /// The cause in words.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub detail: Option<String>,
 }
 
 /// What a job wants and what it has of it.
@@ -161,3 +176,50 @@ pub struct Requirements {
 }
 
 pub use super::compatibility::{PutRequirements, Requirement};
+
+/// How the slots of a requirement move: each replacement starts before its old slot ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(remote = "Self", default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Migrate {
+    /// Moves at a time, from 1 to 1,000.
+    pub max_parallel: u32,
+    /// How long a replacement must run before the old slot ends; at most 24 h.
+    #[schema(value_type = String)]
+    pub ready_after: DurationText,
+}
+
+object_only! { Migrate }
+
+impl Default for Migrate {
+    fn default() -> Self {
+        Self { max_parallel: 1, ready_after: DurationText { ms: 10_000 } }
+    }
+}
+
+impl Migrate {
+    /// Reads the terms in an answer, and ignores unknown members.
+    fn tolerant<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<Self>, D::Error> {
+        #[derive(Deserialize)]
+        struct Reader {
+            max_parallel: u32,
+            ready_after: DurationText,
+        }
+        let read = Option::<Reader>::deserialize(deserializer)?;
+        Ok(read.map(|Reader { max_parallel, ready_after }| Self { max_parallel, ready_after }))
+    }
+}
+
+/// One move under way.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct MoveStatus {
+    /// The old slot.
+    #[schema(value_type = uuid::Uuid)]
+    pub allocation_id: super::ids::AllocationId,
+    /// Its replacement, once that is granted.
+    #[schema(value_type = Option<uuid::Uuid>)]
+    pub replacement_id: Option<super::ids::AllocationId>,
+    /// Whether a replacement has failed. No further move begins until another has run for `ready_after`.
+    pub halted: bool,
+}

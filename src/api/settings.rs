@@ -49,6 +49,9 @@ pub struct SettingValues {
     /// Victims at a time, and in one second.
     #[serde(default)]
     pub preemption_slots_max: u32,
+    /// The borrowers from which a queue takes its guarantee back.
+    #[serde(default, deserialize_with = "super::tolerant::value")]
+    pub reclaim: ReclaimMode,
     /// How long blocked demand waits before it reserves against its own priority.
     #[serde(default)]
     #[schema(value_type = String)]
@@ -141,6 +144,9 @@ pub struct SettingsChange {
     /// See [`SettingValues::preemption_slots_max`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub preemption_slots_max: Option<u32>,
+    /// See [`SettingValues::reclaim`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reclaim: Option<ReclaimMode>,
     /// See [`SettingValues::reservation_delay`].
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
@@ -184,6 +190,22 @@ pub enum PreemptionMode {
 
 impl super::tolerant::Fallback for PreemptionMode {
     const FALLBACK: Self = Self::On;
+}
+
+/// The borrowers from which a queue takes its guarantee back.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum ReclaimMode {
+    /// Jobs whose priority is not above the asker's.
+    #[default]
+    LowerPriority,
+    /// All jobs.
+    Any,
+}
+
+impl super::tolerant::Fallback for ReclaimMode {
+    const FALLBACK: Self = Self::Any;
 }
 
 pub use super::compatibility::PatchSettings;

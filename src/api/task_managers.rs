@@ -64,6 +64,10 @@ pub struct Registration {
     /// The work that it takes over from its earlier processes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resumes: Option<Resumes>,
+    /// The time between SIGTERM and SIGKILL, by launcher. Work is stopped this long before an announced loss.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schema(value_type = BTreeMap<String, String>)]
+    pub stop_graces: BTreeMap<Name, DurationText>,
 }
 
 /// A new process takes over from earlier ones on the same machine. It keeps the named allocations, and

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use super::supply::{Bin, Supply};
-use crate::scheduler::UnmetPart;
+use crate::domain::capacity::EquivalenceClass;
+use crate::scheduler::{Part, Supply};
 
 /// Kinds of slots. With more, the first-fit result stands.
 const GROUPS_MAX: usize = 32;
@@ -22,7 +22,7 @@ const BUDGET: usize = 32_000;
 #[derive(Debug)]
 pub(super) struct Group<'a> {
     /// The first part with slots of this size.
-    pub(super) part: &'a UnmetPart,
+    pub(super) part: Part<'a>,
     /// By supply.
     pub(super) eligible: Vec<bool>,
     pub(super) slots: u32,
@@ -30,9 +30,10 @@ pub(super) struct Group<'a> {
 
 impl Group<'_> {
     pub(super) fn add(groups: &mut Vec<Self>, new: Self) {
-        let is_as_large =
-            |part: &UnmetPart| (&part.profile, &part.devices) == (&new.part.profile, &new.part.devices);
-        match groups.iter_mut().find(|group| is_as_large(group.part) && group.eligible == new.eligible) {
+        match groups
+            .iter_mut()
+            .find(|group| group.part.has_size_of(&new.part) && group.eligible == new.eligible)
+        {
             Some(group) => group.slots += new.slots,
             None => groups.push(new),
         }
@@ -69,8 +70,7 @@ pub(super) fn below<'a>(
     let slot_cost = |group: &Group<'_>| {
         let paid =
             supplies.iter().zip(&group.eligible).filter(|(supply, eligible)| **eligible && supply.cost > 0);
-        paid.filter_map(|(supply, _)| supply.cost.checked_div(supply.empty_bin().fits(group.part).into()))
-            .min()
+        paid.filter_map(|(supply, _)| supply.cost.checked_div(supply.fits(&group.part).into())).min()
     };
     let mut groups: Vec<_> =
         groups.into_iter().map(|group| (slot_cost(&group).unwrap_or(1), group)).collect();
@@ -145,7 +145,7 @@ impl Search<'_> {
         let mut all = Vec::new();
         for (index, supply) in self.supplies.iter().enumerate().filter(|(index, _)| self.left[*index] > 0) {
             let mut found = Vec::new();
-            self.fill(index, &supply.empty_bin(), &mut vec![0; first], &mut found);
+            self.fill(index, &supply.shape, &mut vec![0; first], &mut found);
             all.extend(
                 found.into_iter().filter(|slots: &Vec<u32>| slots[first] > 0).map(|slots| (index, slots)),
             );
@@ -161,20 +161,19 @@ impl Search<'_> {
     }
 
     /// Extends `slots` by the later groups, larger counts first.
-    fn fill(&self, supply: usize, bin: &Bin<'_>, slots: &mut Vec<u32>, found: &mut Vec<Vec<u32>>) {
+    fn fill(&self, supply: usize, bin: &EquivalenceClass, slots: &mut Vec<u32>, found: &mut Vec<Vec<u32>>) {
         let Some((_, group)) = self.groups.get(slots.len()) else {
             found.push(slots.clone());
             return;
         };
         let most =
-            if group.eligible[supply] { bin.fits(group.part).min(self.missing[slots.len()]) } else { 0 };
+            if group.eligible[supply] { group.part.fits(bin).min(self.missing[slots.len()]) } else { 0 };
         let is_last = self.missing[slots.len() + 1..].iter().all(|missing| *missing == 0);
         for count in (if is_last { most } else { 0 }..=most).rev() {
             if found.len() >= FILLINGS_MAX {
                 break;
             }
-            let mut bin = bin.clone();
-            bin.take(group.part, count);
+            let bin = group.part.placed_on(bin, count).unwrap_or_else(|| bin.clone());
             slots.push(count);
             self.fill(supply, &bin, slots, found);
             slots.pop();

@@ -3,17 +3,16 @@
 //! It is pure, so the server and the simulator run the same code. What must outlive a leader is in the
 //! replicated state.
 //!
-//! `scaler` decides. It asks `packing` where the waiting demand would go, and `cheapest` improves that
-//! answer. `reconciler` turns committed decisions into provider calls, and their results into commands.
+//! `scaler` decides. `needs` has the scheduler's answer on the waiting demand, and `cheapest` lowers its
+//! price. `reconciler` turns committed decisions into provider calls, and their results into commands.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types, clippy::iter_over_hash_type, missing_docs)]
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]
 
 mod cheapest;
-mod packing;
+mod needs;
 mod reconciler;
 mod scaler;
-mod supply;
 
 pub use reconciler::{Action, Call, CallResult, Observed, Reconciler};
 pub use scaler::Scaler;

@@ -2,12 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use super::packing::{Packing, Share, pack};
+use super::needs::{Needs, Share};
 use crate::domain::pool::{Pool, Worker, WorkerPhase};
 use crate::domain::{
-    Condition, Generation, LogicalTime, PoolCommand, TaskManager, TaskManagerId, WorkerReport,
+    AllocationPhase, Condition, Generation, Job, JobId, LogicalTime, PoolCommand, State, TaskManager,
+    TaskManagerId, WorkerReport,
 };
 use crate::scheduler::Outlook;
+
+/// The pause between workers for a job whose work fails to start. It doubles with each further try.
+const RETRY_MS: u64 = 300_000;
+const DOUBLINGS_MAX: u32 = 8;
 
 /// Since when each worker has been unused, with the generation of its slots at that time.
 type IdleSince = BTreeMap<TaskManagerId, (Option<Generation>, LogicalTime)>;
@@ -16,6 +21,8 @@ type IdleSince = BTreeMap<TaskManagerId, (Option<Generation>, LogicalTime)>;
 #[derive(Debug, Default)]
 pub struct Scaler {
     idle: IdleSince,
+    /// Jobs that got workers after failed starts, and have started nothing since: how often, and when last.
+    retried: BTreeMap<JobId, (u32, LogicalTime)>,
 }
 
 /// The workers of one pool that are not stopping.
@@ -32,13 +39,23 @@ struct Census<'a> {
 impl Scaler {
     /// The commands to submit, in this order.
     pub fn decide(&mut self, outlook: &Outlook) -> Vec<PoolCommand> {
-        let (pools, packing) = (outlook.state.pools(), pack(outlook));
+        let (state, pools, now) = (&outlook.state, outlook.state.pools(), outlook.now);
+        self.retried.retain(|job, (_, at)| {
+            state.jobs().get(job).is_some_and(|job| job.is_running() && !has_started(state, job, *at))
+        });
+        let backs_off = |job: &JobId| {
+            self.retried
+                .get(job)
+                .is_some_and(|(tries, at)| now < at.after(RETRY_MS << (tries - 1).min(DOUBLINGS_MAX)))
+        };
+        let needs =
+            outlook.provision(backs_off).map(|provision| Needs::of(state, &provision)).unwrap_or_default();
         let mut commands = Vec::new();
-        let mut censuses = self.count(outlook, &packing, &mut commands);
+        let mut censuses = self.count(outlook, &needs, &mut commands);
         let mut after = pools.last_worker();
         for (name, pool) in pools.all() {
             let census = censuses.remove(name).unwrap_or_default();
-            let share = packing.by_pool.get(name).copied().unwrap_or_default();
+            let share = needs.by_pool.get(name).copied().unwrap_or_default();
             let wanted = workers_wanted(pool, &census, share, outlook.now);
             // After a failure one worker at a time finds out whether the cause has gone.
             let allowed = match pool.failures {
@@ -53,6 +70,12 @@ impl Scaler {
             }
             commands.extend(self.stops(pool, census, share, outlook.now));
         }
+        if after > pools.last_worker() {
+            for job in needs.ordering.into_iter().filter(|job| outlook.blocklist.by(job).is_some()) {
+                let (tries, at) = self.retried.entry(job).or_default();
+                (*tries, *at) = (tries.saturating_add(1), now);
+            }
+        }
         commands
     }
 
@@ -60,7 +83,7 @@ impl Scaler {
     fn count<'a>(
         &mut self,
         outlook: &'a Outlook,
-        packing: &Packing,
+        needs: &Needs,
         commands: &mut Vec<PoolCommand>,
     ) -> BTreeMap<&'a crate::domain::PoolName, Census<'a>> {
         let (state, now) = (&outlook.state, outlook.now);
@@ -82,7 +105,7 @@ impl Scaler {
             ) {
                 commands.push(command);
             } else if task_manager.is_none_or(|known| known.is_accepting() && known.slots.is_empty())
-                && !packing.claimed.contains(id)
+                && !needs.claimed.contains(id)
             {
                 let generation = task_manager.map(|known| known.generation);
                 let known = self.idle.get(id).filter(|(known, _)| *known == generation);
@@ -123,6 +146,12 @@ impl Scaler {
         }
         stops
     }
+}
+
+/// Whether work runs that was granted to the job after `since`.
+fn has_started(state: &State, job: &Job, since: LogicalTime) -> bool {
+    let newest_first = job.allocations.iter().rev().filter_map(|id| state.allocations().get(id));
+    newest_first.take_while(|slot| slot.granted_at > since).any(|slot| slot.phase == AllocationPhase::Active)
 }
 
 /// The command for a worker that is of no more use.

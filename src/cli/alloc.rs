@@ -136,6 +136,7 @@ pub(super) async fn run(alloc: &Alloc, context: &Context) -> Result<(), Failure>
         launch: alloc.process.launch()?,
         exclusive: alloc.process.exclusive,
         max_duration: alloc.process.max_duration,
+        waiting_since_revision: None,
         on_disconnect: alloc.process.on_disconnect(),
         devices: alloc.process.devices()?,
     };

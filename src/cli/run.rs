@@ -106,6 +106,13 @@ async fn allocate(
                 return Ok(granted.allocations);
             }
             Err(ClientError::Refused(problem)) if problem.reasons.is_some() => problem,
+            // A server of release 0.2 does not know the member.
+            Err(ClientError::Refused(problem))
+                if problem.to_string().contains("waiting_since_revision")
+                    && request.waiting_since_revision.take().is_some() =>
+            {
+                continue;
+            }
             Err(error) => return Err(error.into()),
         };
         let reasons = problem.reasons.as_deref().unwrap_or_default();
@@ -117,6 +124,7 @@ async fn allocate(
             return Err(Failure::from(ClientError::Refused(problem)).with_hint("`--wait 10min` waits longer"));
         }
         if request.wait.ms == 0 {
+            request.waiting_since_revision = Some(context.client.observed_revision());
             context.printer.talk(&format!("waiting for slots: {problem} {}", reasons_text(reasons)));
         }
         // A refusal that comes early must not make this a busy loop.

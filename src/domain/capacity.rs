@@ -172,7 +172,7 @@ impl Capacity {
             self.offered.add(shape.offer().slots_max().into(), &shape.offer().total().unwrap_or_default(), 1);
             self.offered.add(0, &shape.devices().total(), 1);
         }
-        if standing == Availability::Active {
+        if standing == Availability::Active && !shape.is_charged_whole() {
             self.free.add(shape.slots_free().into(), &shape.free(), 1);
             self.free.add(0, &shape.devices().free(), 1);
         }
@@ -230,7 +230,7 @@ impl Capacity {
             );
             self.offered.remove(0, &shape.devices().total(), 1);
         }
-        if seat.standing == Availability::Active {
+        if seat.standing == Availability::Active && !shape.is_charged_whole() {
             self.free.remove(shape.slots_free().into(), &shape.free(), 1);
             self.free.remove(0, &shape.devices().free(), 1);
         }
@@ -253,7 +253,8 @@ impl Capacity {
         &self.offered
     }
 
-    /// What is free on the TaskManagers that take new slots. Slots count as default slots.
+    /// What is free on the TaskManagers that take new slots, and are not charged whole. Slots count as default
+    /// slots.
     pub fn free(&self) -> &ResourceSum {
         &self.free
     }

@@ -164,6 +164,14 @@ pub fn queue_admits(queue: &Queue, used: &Usage, profile: &ResourceProfile) -> R
     if queue.maximum.admits(&charged) { Ok(charged) } else { Err(RefusalReason::QueueMaximum) }
 }
 
+/// Like [`queue_admits`], for any `cost`.
+pub(crate) fn queue_admits_cost(queue: &Queue, used: &Usage, cost: &Usage) -> Result<Usage, RefusalReason> {
+    if queue.phase == QueuePhase::Stopped {
+        return Err(RefusalReason::QueueStopped);
+    }
+    used.checked_add(cost).filter(|charged| queue.maximum.admits(charged)).ok_or(RefusalReason::QueueMaximum)
+}
+
 /// Whether [`queue_admits`] would admit `profile` and `devices` together. It builds no sum, so that it can be
 /// asked for many classes.
 pub fn queue_has_room(

@@ -266,7 +266,7 @@ impl IdempotencyTable {
         self.weight() >= settings.idempotency_keys_max
     }
 
-    /// Forgets at most `count` plain keys and `count` sequences that are older than the retention, oldest first.
+    /// Forgets at most `count` plain keys and `count` sequences older than the retention, oldest first.
     pub(super) fn forget(&mut self, now: LogicalTime, settings: &Settings, keeping: Keeping, count: usize) {
         let is_due = |at| keeping.end(at, settings) < now;
         self.sequences.forget(is_due, count);

@@ -60,7 +60,7 @@ pub struct Invariant {
 }
 
 /// All invariants in the order of their numbers. Append only.
-pub const INVARIANTS: [Invariant; 27] = [
+pub const INVARIANTS: [Invariant; 28] = [
     Invariant {
         number: 1,
         name: "one allocation per slot",
@@ -222,6 +222,12 @@ pub const INVARIANTS: [Invariant; 27] = [
         name: "only sole copies linger",
         description: "An allocation is unreachable or stopping only if it has `keep_for` without `replace`.",
         check: Check::State(membership::only_sole_copies_linger),
+    },
+    Invariant {
+        number: 28,
+        name: "moves name own slots",
+        description: "A move names only slots of its requirement, and no slot is part of two moves.",
+        check: Check::State(membership::moves_name_own_slots),
     },
 ];
 

@@ -89,3 +89,5 @@ pub const DEVICE_KIND_BYTES_MAX: usize = 64;
 pub(crate) const KEEP_FOR_MAX_MS: u64 = 30 * 86_400_000;
 /// Earlier sessions that a registration names. Beyond it: `invalid_request`.
 pub(crate) const RESUMED_SESSIONS_MAX: usize = 16;
+/// Slots of one requirement that move at a time. Beyond it: `invalid_request`.
+pub(crate) const MOVES_PARALLEL_MAX: u32 = 1_000;

@@ -21,7 +21,9 @@
 
 pub mod apply;
 pub mod capacity;
+mod charge;
 pub mod check;
+mod forecast;
 pub mod idempotency;
 pub mod indexes;
 pub mod invariants;
@@ -49,6 +51,7 @@ pub use crate::collections::lookup_cache::LookupCache;
 pub use allocation::{Allocation, AllocationPhase, EndReason, EndedAllocation, FailedWork, FailureCause};
 pub use allocation::{Revocation, RevocationCause};
 pub use apply::RoundInProgress;
+pub(crate) use charge::Charging;
 pub use command::JobWrite;
 pub use command::{
     Allocate, AllocationMode, Batch, Command, Fulfil, KeyedCommand, Placement, PutRequirements, Record,
@@ -57,6 +60,7 @@ pub use command::{
 pub use constraint::{Constraint, LabelOperator, Labels, PlacementRules, Preference};
 pub use devices::{Device, DeviceDemand, DeviceRoom, DeviceShare};
 pub use event::Event;
+pub(crate) use forecast::Forecast;
 pub use ids::{
     AllocationId, ClusterId, Epoch, FencingToken, Generation, IdempotencyKey, JobId, JobMasterId,
     LogicalTime, Name, NameError, PoolName, QueueName, RequirementName, RequirementVersion, Revision,
@@ -75,7 +79,9 @@ pub use log::pool::{PoolCommand, PoolEvent, WorkerReport};
 pub use log::token::{TokenCommand, TokenEvent, TokenRejection};
 pub use model::cordons::{KeptCordon, KeptCordons};
 pub(crate) use model::disconnect::{Lingering, OnDisconnect, Resumption, Stopping};
+pub(crate) use model::moves::{Migrate, MoveCommand, MoveStep, Moves, SlotMove};
 pub use model::resource_kind::{Resource, ResourceSum};
+pub(crate) use model::scheduling_settings::Reclaim;
 pub use model::scheduling_settings::{Preemption, SchedulingPatch, SchedulingSettings};
 pub use model::taken_slots::TakenSlots;
 pub use model::work::{Exit, Launch, WorkSpec};
@@ -103,4 +109,6 @@ pub use self::{
 
 pub(crate) mod testing {
     pub use super::model::disconnect::{Lingering, OnDisconnect, Resumption, Stopping};
+    pub use super::model::moves::{Migrate, MoveCommand, MoveStep};
+    pub use super::model::scheduling_settings::Reclaim;
 }

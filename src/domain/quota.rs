@@ -138,21 +138,18 @@ impl State {
         found
     }
 
+    /// Whether some queue has a lending limit.
+    pub(crate) fn has_lenders(&self) -> bool {
+        !self.indexes.lenders.is_empty()
+    }
+
     /// What lending limits would leave to `job`, by resource, if these allocations had ended.
     pub fn lent_without(&self, job: &Job, ended: impl Iterator<Item = AllocationId>) -> Vec<(Resource, u64)> {
         if self.indexes.lenders.is_empty() {
             return Vec::new();
         }
-        let mut after = self.successor();
-        for allocation in ended.filter_map(|id| self.allocations.get(&id)) {
-            after.indexes.capacity.assume(&allocation.task_manager, |shape| shape.without(allocation));
-            let path =
-                self.jobs.get(&allocation.job).into_iter().flat_map(|holder| self.queue_path(&holder.queue));
-            for (name, _) in path {
-                let used = &mut after.queues.get_mut(name).expect("the copy has the same queues").used;
-                *used = used.checked_without(&allocation.profile).unwrap_or_default();
-            }
-        }
+        let mut after = super::Forecast::of(self);
+        ended.filter_map(|id| self.allocations.get(&id)).for_each(|allocation| after.assume_end(allocation));
         let lent = after.headrooms(job).into_iter().filter(|limit| limit.kind == LimitKind::Lending);
         lent.map(|limit| (limit.resource, limit.left)).collect()
     }

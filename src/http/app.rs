@@ -165,7 +165,7 @@ impl App {
 
     /// Hands a write to the leader's rounds and waits for what comes of it.
     pub(crate) async fn submit(&self, key: Option<RequestKey>, intent: Intent) -> Result<Written, Refusal> {
-        let Outcome { result, revision, replayed } = self.outcome_of(key, intent).await?;
+        let Outcome { result, revision, replayed } = self.outcome_of(key, intent, None).await?;
         match Arc::unwrap_or_clone(result) {
             Ok(reply) => Ok(Written { reply, revision, replayed }),
             Err(rejection) => Err(Refusal::by_state(&rejection, revision, replayed)),
@@ -177,10 +177,11 @@ impl App {
         &self,
         key: Option<RequestKey>,
         intent: Intent,
+        waiting_since: Option<Revision>,
     ) -> Result<Outcome, Refusal> {
         let in_progress = self.admit(&intent)?;
         let waits = matches!(&intent, Intent::Allocate(request) if request.wait_ms > 0);
-        let submitted = self.services.leader.hand_in(Submission { key, intent })?;
+        let submitted = self.services.leader.hand_in_since(Submission { key, intent }, waiting_since)?;
         let outcome = if waits {
             // In a box, so that the many that do not wait take no memory for it.
             Box::pin(self.admission.count(in_progress, submitted)).await

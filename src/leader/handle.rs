@@ -119,6 +119,15 @@ impl Leader {
         &self,
         submission: Submission,
     ) -> Result<impl Future<Output = Result<Outcome, SubmitError>> + use<>, SubmitError> {
+        self.hand_in_since(submission, None)
+    }
+
+    /// Like [`Self::hand_in`], for a request that goes on with a wait which began in an earlier revision.
+    pub(crate) fn hand_in_since(
+        &self,
+        submission: Submission,
+        waiting_since: Option<crate::domain::Revision>,
+    ) -> Result<impl Future<Output = Result<Outcome, SubmitError>> + use<>, SubmitError> {
         self.check_takes(submission.intent.is_release())?;
         let wait_ms = match &submission.intent {
             Intent::Allocate(request) => request.wait_ms.min(WAIT_MAX_MS),
@@ -129,7 +138,7 @@ impl Leader {
         let arrived = self.shared.deps.clock.now();
         match self.refusal_of_key(&submission) {
             Some(refusal) => reply_to.answer(Ok(refusal)),
-            None => self.enqueue(Work::Submit(Queued { submission, reply_to, arrived }))?,
+            None => self.enqueue(Work::Submit(Queued { submission, reply_to, arrived, waiting_since }))?,
         }
         Ok(pending.wait(patience))
     }
@@ -178,6 +187,11 @@ impl Leader {
         job: JobId,
     ) -> Result<Result<crate::scheduler::Explanation, Rejection>, SubmitError> {
         self.ask(|answer| Work::Explain(job, answer)).await
+    }
+
+    /// Like [`Self::explain_job`], for a caller that has passed a read barrier or needs none.
+    pub(crate) async fn explain_job_at_once(&self, job: JobId) -> Option<crate::scheduler::Explanation> {
+        self.ask_at_once(|answer| Work::Explain(job, answer)).await.ok()?.ok()
     }
 
     /// Puts a question to the round loop, behind a read barrier.

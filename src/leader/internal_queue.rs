@@ -37,7 +37,7 @@ impl InternalQueue {
     pub(crate) async fn submit(&self, command: Command) -> Answer {
         let (reply_to, pending) = reply_to();
         let submission = Submission::unkeyed(Intent::Command(command));
-        let queued = Queued { submission, reply_to, arrived: self.clock.now() };
+        let queued = Queued { submission, reply_to, arrived: self.clock.now(), waiting_since: None };
         match self.lane.try_send(Work::Submit(queued)) {
             Ok(()) => pending.answered().await,
             Err(mpsc::error::TrySendError::Full(_)) => {

@@ -20,12 +20,20 @@ pub struct Blocklist {
 /// in that class. `None` reserves the TaskManager whole.
 pub(super) type Reserved = BTreeMap<TaskManagerId, Option<EquivalenceClass>>;
 
+/// What the reservations leave of a TaskManager. Each builds on the earlier ones, so the last one counts.
+pub(super) fn spare_of<'a>(
+    reserved: &[&'a Reserved],
+    id: &TaskManagerId,
+) -> Option<&'a Option<EquivalenceClass>> {
+    reserved.iter().rev().find_map(|reserved| reserved.get(id))
+}
+
 /// What one job avoids.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Avoided<'a> {
     for_job: Option<&'a BTreeSet<TaskManagerId>>,
     for_all: &'a BTreeSet<TaskManagerId>,
-    /// The reservations that bind the job. They have no TaskManager in common.
+    /// The reservations that bind the job, oldest first.
     pub(super) reserved: &'a [&'a Reserved],
 }
 
@@ -81,7 +89,7 @@ impl<'a> Avoided<'a> {
 
     /// How many slots of `part` the TaskManager may still give.
     pub(super) fn allowance(&self, id: &TaskManagerId, part: &super::need::Part<'_>) -> u32 {
-        match self.reserved.iter().find_map(|reserved| reserved.get(id)) {
+        match spare_of(self.reserved, id) {
             _ if self.is_blocked(id) => 0,
             Some(spare) => spare.as_ref().map_or(0, |spare| part.fits(spare)),
             None => u32::MAX,
@@ -95,11 +103,11 @@ impl<'a> Avoided<'a> {
 
     /// Each once.
     pub(super) fn iter(&self) -> impl Iterator<Item = &'a TaskManagerId> + use<'a> {
-        let for_all = self.for_all;
-        let of_job = self.for_job.into_iter().flatten().filter(|id| !for_all.contains(*id));
-        let own = *self;
-        let reserved =
-            self.reserved.iter().flat_map(|reserved| reserved.keys()).filter(move |id| !own.is_blocked(id));
-        for_all.iter().chain(of_job).chain(reserved)
+        self.with_repeats().collect::<BTreeSet<_>>().into_iter()
+    }
+
+    pub(super) fn with_repeats(&self) -> impl Iterator<Item = &'a TaskManagerId> + use<'a> {
+        let reserved = self.reserved.iter().flat_map(|reserved| reserved.keys());
+        self.for_all.iter().chain(self.for_job.into_iter().flatten()).chain(reserved)
     }
 }

@@ -115,8 +115,9 @@ fn short_requirements<'a>(
         .filter(|job| job.is_running())
         .ok_or_else(|| Rejection::UnknownJob(id.clone()))?;
     let short = job.requirements.iter().filter(|(_, line)| line.below_minimum() > 0);
-    let short: Vec<_> =
-        short.map(|(name, line)| (name, Part::of_requirement(id, line, line.below_minimum()))).collect();
+    let short: Vec<_> = short
+        .map(|(name, line)| (name, Part::of_requirement(state, id, line, line.below_minimum())))
+        .collect();
     if short.is_empty() {
         return Err(invalid_job(format!("job `{id}` lacks no slot of a declared minimum")));
     }
@@ -155,7 +156,11 @@ fn movable<'a>(state: &'a State, allocation: &Allocation) -> Option<&'a Requirem
     let line = job.requirements.get(allocation.requirement.as_ref()?)?;
     let quota = state.quota_of(job)?;
     let is_admitted = quota.phase == QueuePhase::Running && quota.maximum.admits(&quota.used);
-    (is_admitted && allocation.revocation.is_none() && line.below_minimum() == 0).then_some(line)
+    (is_admitted
+        && allocation.revocation.is_none()
+        && line.below_minimum() == 0
+        && line.moves.under_way.is_empty())
+    .then_some(line)
 }
 
 /// Lets every movable allocation leave, at a cost of 1. Returns the number of the others.
@@ -172,7 +177,9 @@ fn add_departures<'a>(state: &'a State, packing: &mut Packing<'a>) -> usize {
             let class = movable(state, allocation).and_then(|line| {
                 let slots = u32::try_from(line.granted.len()).unwrap_or(u32::MAX);
                 let class = classes.entry((&allocation.job, &line.requirement.name));
-                *class.or_insert_with(|| packing.class_of(Part::of_requirement(&allocation.job, line, slots)))
+                *class.or_insert_with(|| {
+                    packing.class_of(Part::of_requirement(state, &allocation.job, line, slots))
+                })
             });
             let devices: Vec<_> = allocation.devices().iter().map(|share| share.position).collect();
             match class {

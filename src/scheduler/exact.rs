@@ -126,11 +126,10 @@ impl Search<'_, '_> {
         let most = spread.fold(most.min(cell.room).min(self.left[index]), u32::min);
         let most =
             after.spare.iter().chain([&after.shape]).map(|shape| part.fits(shape)).fold(most, u32::min);
-        let mut slots = 0;
+        let (mut slots, before) = (0, after.used.clone());
         while slots < most
-            && let Ok(profile) = trial.need.takes(&after.shape)
-            && let Some(charge) = part.charge(profile)
-            && let Ok(used) = check::queue_admits(trial.queue, &after.used, &charge)
+            && let Some(cost) = part.cost_on(&after.shape, slots + 1)
+            && let Ok(used) = check::queue_admits_cost(trial.queue, &before, &cost)
         {
             (slots, after.used) = (slots + 1, used);
         }

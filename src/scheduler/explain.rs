@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::domain::capacity::{Availability, EquivalenceClass, Groups, IndexEntry, Shared};
+use crate::domain::capacity::{Availability, EquivalenceClass, Groups, IndexEntry};
 use crate::domain::{Labels, RefusalCount, RefusalReason, TaskManagerId};
 
 use super::trial::PlacementContext;
@@ -24,8 +24,12 @@ pub(super) fn reasons(trial: &PlacementContext<'_>, is_given_up: bool) -> Vec<Re
     for standing in not_accepting {
         tally.add(RefusalReason::NotAccepting, trial.capacity.totals(standing).task_managers);
     }
-    count_groups(trial, trial.capacity.open(), &mut tally);
-    count_groups(trial, trial.capacity.full(), &mut tally);
+    if let Some(summary) = trial.need.part.summary {
+        summary.iter().for_each(|each| tally.add(of_group(trial, each.shape, each.labels), each.count));
+    } else {
+        count_groups(trial, trial.capacity.open(), &mut tally);
+        count_groups(trial, trial.capacity.full(), &mut tally);
+    }
     // The groups show everyone as the state has them; those that differ by name or by what they got are put
     // right.
     let taken = trial.taken();
@@ -63,11 +67,7 @@ fn count_groups(trial: &PlacementContext<'_>, groups: &Groups, tally: &mut Tally
 }
 
 /// The reason of TaskManagers that got nothing and that no constraint names.
-fn of_group(
-    trial: &PlacementContext<'_>,
-    shape: &EquivalenceClass,
-    labels: &Shared<Labels>,
-) -> RefusalReason {
+fn of_group(trial: &PlacementContext<'_>, shape: &EquivalenceClass, labels: &Labels) -> RefusalReason {
     if trial.need.only().is_some() || !trial.need.labels_hold(labels) {
         return RefusalReason::Constraint;
     }

@@ -19,7 +19,7 @@ use super::strategy::{Order, View};
 use super::trial::PlacementContext;
 use crate::domain::capacity::Capacity;
 use crate::domain::devices::WHOLE_DEVICE;
-use crate::domain::{AllocationMode, Constraint, Placement, Queue, State, TaskManagerId, check};
+use crate::domain::{AllocationMode, Constraint, Placement, Queue, State, TaskManagerId};
 
 /// Orders of the parts that are tried with their own strategies, and again with packing.
 const ORDERS_MAX: usize = 3;
@@ -39,6 +39,8 @@ pub(super) struct Placer<'a> {
     pub(super) reserved: &'a [&'a Reserved],
     /// The budget of an exact search. Callers that try many capacities set it to 0.
     pub(super) search_steps: u32,
+    /// Whether it fills the fullest TaskManagers first, whatever the strategy is.
+    pub(super) packs: bool,
 }
 
 impl<'a> Placer<'a> {
@@ -55,7 +57,12 @@ impl<'a> Placer<'a> {
     pub(super) fn plan(&self, part: Part<'a>, mode: AllocationMode, explains: Explains) -> Plan {
         let strategy =
             self.registry.of_queue(part.rules.strategy.as_ref(), self.quota, self.state.settings());
-        plan(self.trial(part), strategy, (part.slots, mode), explains)
+        plan(
+            self.trial(part),
+            if self.packs { &MostUtilization } else { strategy },
+            (part.slots, mode),
+            explains,
+        )
     }
 
     /// The best candidates for the first slot of `part` with their scores, the strategy's choice first.
@@ -114,6 +121,15 @@ impl<'a> Placer<'a> {
             placed.sort_by_key(|(index, _)| *index);
         }
         Some(placed)
+    }
+
+    /// Like [`Self::place_all`]. With `is_elastic`, any number of slots of the one part will do.
+    pub(super) fn place(&self, parts: &[Part<'a>], is_elastic: bool) -> Option<Placed> {
+        if !is_elastic {
+            return self.place_all(parts);
+        }
+        let placements = self.plan(*parts.first()?, AllocationMode::BestEffort, Explains::Nothing).placements;
+        (!placements.is_empty()).then(|| vec![(0, placements)])
     }
 
     fn attempt(&self, parts: &[Part<'a>]) -> Found {
@@ -181,26 +197,17 @@ impl<'a> Placer<'a> {
             let part = parts[*index];
             let binding: Vec<&Reserved> = reserved.iter().collect();
             let placer = Placer { capacity: &capacity, quota: &quota, reserved: &binding, ..*self };
-            let plan = if packs {
-                plan(
-                    placer.trial(part),
-                    &MostUtilization,
-                    (part.slots, AllocationMode::AllOrNothing),
-                    Explains::Nothing,
-                )
-            } else {
-                placer.plan(part, AllocationMode::AllOrNothing, Explains::Nothing)
-            };
+            let plan = Placer { packs: packs || self.packs, ..placer }.plan(
+                part,
+                AllocationMode::AllOrNothing,
+                Explains::Nothing,
+            );
             if plan.missing > 0 {
                 return Err(position);
             }
             for (id, slots) in by_task_manager(&plan.placements) {
-                let offer = self.capacity.seat(id).ok_or(position)?.shape.offer();
-                let profile = check::effective_profile(offer, part.profile).map_err(|_| position)?;
-                let charge = part.charge(profile).ok_or(position)?;
-                for _ in 0..slots {
-                    quota.used = quota.used.checked_with(&charge).ok_or(position)?;
-                }
+                let cost = capacity.seat(id).and_then(|seat| part.cost_on(&seat.shape, slots));
+                quota.used = cost.and_then(|cost| quota.used.checked_add(&cost)).ok_or(position)?;
                 for spare in reserved.iter_mut().filter_map(|reserved| reserved.get_mut(id)) {
                     *spare = spare.as_ref().and_then(|spare| part.placed_on(spare, slots));
                 }
@@ -210,6 +217,15 @@ impl<'a> Placer<'a> {
         }
         Ok(placed)
     }
+}
+
+/// The TaskManager of each slot.
+pub(super) fn hosts(placed: &Placed) -> impl Iterator<Item = &TaskManagerId> {
+    placed.iter().flat_map(|(_, placements)| placements).map(|placement| &placement.task_manager)
+}
+
+pub(super) fn slot_count(placed: &Placed) -> u32 {
+    u32::try_from(hosts(placed).count()).unwrap_or(u32::MAX)
 }
 
 /// The number of slots on each TaskManager.

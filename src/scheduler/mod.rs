@@ -8,7 +8,7 @@
 //! `sharing` has the [`Scheduler`]: the order, reservations and preemption. `gang` and `planner` place its
 //! demand: they compile the constraints (`need`) and place slots tentatively (`trial`). A `Strategy` from the
 //! `registry` picks each TaskManager. `explain` counts the reasons for a refusal, and `shortfall` puts them
-//! in words. `requirements` has the first release's order. `exact` searches when the greedy pass fails.
+//! in words. `forecast` places on assumed changes. `exact` searches when the greedy pass fails.
 //! `sharing/optimal` and `defrag` state an integer `programme` through `packing`.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types, clippy::iter_over_hash_type, missing_docs)]
@@ -20,6 +20,8 @@ mod compatibility;
 mod defrag;
 mod exact;
 mod explain;
+mod forecast;
+mod free_index;
 mod gang;
 mod need;
 mod packing;
@@ -27,24 +29,27 @@ mod planner;
 mod programme;
 mod registry;
 mod request;
-mod requirements;
 mod sharing;
 mod shortfall;
 mod strategies;
 mod strategy;
+mod supply;
 mod trial;
 mod workload;
 
 pub use avoidance::Blocklist;
 #[allow(deprecated)]
 pub use compatibility::Habit;
+pub use compatibility::planner::{Planner, plan_allocation};
+pub use compatibility::requirements::{RequirementCursor, WalkBudget, explain_requirement};
 pub use defrag::{DefragGoal, Defragmentation, MOVES_MAX, Move, Rearrangement, defragment};
+pub(crate) use need::Part;
 pub use need::PendingDemand;
-pub use planner::{Explains, Planner, plan_allocation};
+pub use planner::Explains;
 pub use programme::{Programme, Row, Solution, Solver, Variable};
 pub use registry::Registry;
 pub use request::{AllocationRequest, Plan, SlotRequest};
-pub use requirements::{RequirementCursor, WalkBudget, explain_requirement};
+pub(crate) use sharing::Provision;
 pub use sharing::{
     Advice, Cause, Decision, Explanation, MissingSlots, Outlook, Question, Scheduler, Ticket, UnmetDemand,
     UnmetPart,
@@ -53,6 +58,7 @@ pub use strategies::{
     AnyFit, BestFit, DotProduct, LeastFragmentation, LeastUtilization, MostUtilization, Optimal,
 };
 pub use strategy::{BatchHint, Candidate, Order, Strategy, View};
+pub(crate) use supply::Supply;
 
 // Names of the first release.
 #[doc(hidden)]

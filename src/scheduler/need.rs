@@ -6,18 +6,19 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use crate::domain::capacity::Capacity;
 use crate::domain::capacity::EquivalenceClass;
+use crate::domain::capacity::{Availability, Capacity};
 use crate::domain::{
     AllocationId, Constraint, Labels, Name, PlacementRules, ResourceProfile, State, TaskManagerId,
 };
 use crate::domain::{
-    CowSet, DeviceDemand, JobId, RefusalReason, RequirementState, Resource, WorkSpec, check,
+    Charging, CowSet, DeviceDemand, Job, JobId, Placement, RefusalReason, RequirementState, Resource, Usage,
+    WorkSpec, check,
 };
 
 /// Equal slots that one job wants: a request, or one of its requirements.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Part<'a> {
+pub(crate) struct Part<'a> {
     pub(super) job: &'a JobId,
     /// `None` is the default slot.
     pub(super) profile: Option<&'a ResourceProfile>,
@@ -27,21 +28,98 @@ pub(super) struct Part<'a> {
     pub(super) held: Option<&'a CowSet<AllocationId>>,
     /// If not empty, the slots go here and nowhere else, one to each entry.
     pub(super) advice: &'a [TaskManagerId],
+    /// These TaskManagers are filled first.
+    pub(super) near: &'a [TaskManagerId],
+    /// Assumed slots that `SpreadBy` counts beside `held`.
+    pub(super) assumed: &'a [Placement],
+    /// Whether the slots replace others, so that `SpreadBy` leaves out those on draining TaskManagers.
+    pub(super) replaces: bool,
+    pub(super) charging: Charging,
+    /// Stands for the fleet, which is known to have no room for all slots.
+    pub(super) summary: Option<&'a [super::free_index::Representative<'a>]>,
     pub(super) slots: u32,
 }
 
+pub(super) fn has_exclusive_requirement(job: &Job) -> bool {
+    job.requirements.values().any(|line| line.requirement.work.as_ref().is_some_and(|work| work.exclusive))
+}
+
 impl<'a> Part<'a> {
-    pub(super) fn of_requirement(job: &'a JobId, line: &'a RequirementState, slots: u32) -> Self {
-        let wanted = &line.requirement;
+    pub(super) fn new(
+        state: &State,
+        job: (&'a JobId, &'a Job),
+        profile: Option<&'a ResourceProfile>,
+        rules: &'a PlacementRules,
+        work: Option<&'a WorkSpec>,
+        slots: u32,
+    ) -> Self {
+        let (charging, held) = (Charging::of(state, job.1, profile, work), Some(&job.1.allocations));
         Self {
-            job,
-            profile: wanted.profile.as_ref(),
-            rules: &wanted.rules,
-            work: wanted.work.as_deref(),
-            held: Some(&line.granted),
+            job: job.0,
+            profile,
+            rules,
+            work,
+            held,
             advice: &[],
+            near: &[],
+            assumed: &[],
+            replaces: false,
+            charging,
+            summary: None,
             slots,
         }
+    }
+
+    pub(super) fn of_requirement(
+        state: &'a State,
+        id: &'a JobId,
+        line: &'a RequirementState,
+        slots: u32,
+    ) -> Self {
+        let (wanted, job) = (&line.requirement, state.jobs().get(id).expect("a requirement's job is known"));
+        let part = Self::new(
+            state,
+            (id, job),
+            wanted.profile.as_ref(),
+            &wanted.rules,
+            wanted.work.as_deref(),
+            slots,
+        );
+        Self { held: Some(&line.granted), replaces: line.surge() > 0, ..part }
+    }
+
+    pub(super) fn launcher(&self) -> Option<&'a Name> {
+        Some(&self.work?.launch.as_ref()?.launcher)
+    }
+
+    /// Whether the job's other slots decide where these may go.
+    pub(crate) fn depends_on_its_job(&self) -> bool {
+        self.is_exclusive()
+            || self.rules.constraints.iter().any(|rule| matches!(rule, Constraint::SpreadBy { .. }))
+    }
+
+    pub(crate) fn has_size_of(&self, other: &Part<'_>) -> bool {
+        (self.profile, self.devices(), self.charging) == (other.profile, other.devices(), other.charging)
+    }
+
+    /// The profile that a slot gets on `shape`, or why there is no room for it.
+    #[inline]
+    pub(super) fn profile_on<'s>(
+        &'s self,
+        shape: &'s EquivalenceClass,
+    ) -> Result<Cow<'s, ResourceProfile>, RefusalReason> {
+        match self.charging.completed(shape.offer(), self.profile) {
+            Some(Cow::Owned(wanted)) => shape.takes(Some(&wanted)).cloned().map(Cow::Owned),
+            _ => shape.takes(self.profile).map(Cow::Borrowed),
+        }
+    }
+
+    /// What queues are charged for `slots` slots on `shape`; `None` if it has no room, or beyond 64 bits.
+    pub(crate) fn cost_on(&self, shape: &EquivalenceClass, slots: u32) -> Option<Usage> {
+        self.charging.of_worker(shape).or_else(|| {
+            let profile = self.charge(&*self.profile_on(shape).ok()?)?.checked_mul(slots.into())?;
+            Some(Usage { slots: slots.into(), profile })
+        })
     }
 
     pub(super) fn is_exclusive(&self) -> bool {
@@ -76,8 +154,8 @@ impl<'a> Part<'a> {
     }
 
     /// `shape` after `slots` slots of this part; `None` if they do not fit.
-    pub(super) fn placed_on(&self, shape: &EquivalenceClass, slots: u32) -> Option<EquivalenceClass> {
-        let profile = shape.takes(self.profile).ok()?;
+    pub(crate) fn placed_on(&self, shape: &EquivalenceClass, slots: u32) -> Option<EquivalenceClass> {
+        let profile = &*self.profile_on(shape).ok()?;
         let after = match self.devices() {
             None => shape.with_slots(profile, slots),
             Some(devices) => shape.with_device_slots(profile, devices, slots),
@@ -90,11 +168,14 @@ impl<'a> Part<'a> {
     }
 
     /// How many slots of this part fit on a TaskManager of this class.
-    pub(super) fn fits(&self, shape: &EquivalenceClass) -> u32 {
+    pub(crate) fn fits(&self, shape: &EquivalenceClass) -> u32 {
         match self.devices().map_or(u32::MAX, |devices| shape.devices().slots_possible(devices)) {
             0 => 0,
             most => {
-                shape.allows(self.job, self.work).map_or(0, |()| shape.slots_possible(self.profile).min(most))
+                let wanted = self.charging.completed(shape.offer(), self.profile);
+                shape
+                    .allows(self.job, self.work)
+                    .map_or(0, |()| shape.slots_possible(wanted.as_deref()).min(most))
             }
         }
     }
@@ -160,10 +241,11 @@ impl<'a> Filter<'a> {
             spreads,
         };
         if !need.spreads.is_empty() {
-            for allocation in
-                held.into_iter().flat_map(CowSet::iter).filter_map(|id| state.allocations().get(id))
-            {
-                if let Some(seat) = state.indexes().capacity().seat(&allocation.task_manager) {
+            let held = held.into_iter().flat_map(CowSet::iter).filter_map(|id| state.allocations().get(id));
+            let hosts =
+                held.map(|slot| &slot.task_manager).chain(part.assumed.iter().map(|slot| &slot.task_manager));
+            for seat in hosts.filter_map(|id| state.indexes().capacity().seat(id)) {
+                if !(part.replaces && seat.standing == Availability::Draining) {
                     need.count(&seat.labels);
                 }
             }
@@ -175,12 +257,12 @@ impl<'a> Filter<'a> {
     pub(super) fn takes<'s>(
         &'s self,
         shape: &'s EquivalenceClass,
-    ) -> Result<&'s ResourceProfile, RefusalReason> {
+    ) -> Result<Cow<'s, ResourceProfile>, RefusalReason> {
         shape.allows(self.part.job, self.part.work)?;
         if let Some(devices) = self.part.devices() {
             check::devices_take(shape.devices(), devices)?;
         }
-        shape.takes(self.wanted)
+        self.part.profile_on(shape)
     }
 
     /// The TaskManager that the constraints name, if they name one. If they name several, no TaskManager

@@ -92,7 +92,8 @@ impl<'a> Bin<'a> {
 
 /// All that a slot of `part` takes on a TaskManager of this class.
 pub(super) fn charge(part: &Part<'_>, shape: &EquivalenceClass) -> Option<ResourceProfile> {
-    Some(part.charge(check::effective_profile(shape.offer(), part.profile).ok()?)?.into_owned())
+    let wanted = part.charging.completed(shape.offer(), part.profile);
+    Some(part.charge(check::effective_profile(shape.offer(), wanted.as_deref()).ok()?)?.into_owned())
 }
 
 impl<'a> Packing<'a> {

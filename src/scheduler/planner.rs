@@ -5,26 +5,12 @@
 //! - A request is refused without a placement attempt if counting shows that it cannot fit.
 //! - Where early choices can cost later slots, an exact search follows a greedy pass that falls short.
 
-use std::collections::VecDeque;
-
 use super::exact::{self, Found};
-use crate::domain::{
-    AllocationMode, Constraint, Job, PlacementRules, Queue, QueueName, QueuePhase, Rejection, ResourceLimit,
-    ResourceProfile, SessionNumber, State,
-};
-
-use super::avoidance::Blocklist;
 use super::explain;
-use super::need::{Filter, Part};
-use super::registry::Registry;
-use super::request::{AllocationRequest, Plan};
+use super::request::Plan;
 use super::strategy::{Strategy, View};
 use super::trial::PlacementContext;
-
-use std::borrow::Cow;
-
-/// Refusals that are kept at most.
-const REFUSALS_MAX: usize = 16;
+use crate::domain::AllocationMode;
 
 /// Whether a plan says why slots are missing, which costs a look at every kind of TaskManager.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,166 +21,6 @@ pub enum Explains {
     Refusals,
 }
 
-/// Plans requests one after the other and remembers, as long as nothing changes, which could not be met: many
-/// like requests in a row that are refused cost one.
-#[derive(Debug, Clone, Default)]
-pub struct Planner {
-    registry: Registry,
-    refusals: VecDeque<Refusal>,
-    /// Of which session and which change of the index and of the avoidance the refusals are.
-    as_of: (SessionNumber, u64, u64),
-}
-
-/// A request that could not be met, apart from the job, which only matters to spreading and to what it
-/// avoids.
-#[derive(Debug, Clone)]
-struct Refusal {
-    queue: (QueueName, ResourceLimit, QueuePhase),
-    strategy: &'static str,
-    slots: u32,
-    mode: AllocationMode,
-    profile: Option<ResourceProfile>,
-    rules: PlacementRules,
-    explains: Explains,
-    plan: Plan,
-}
-
-impl Planner {
-    /// A planner that knows the strategies of `registry`.
-    pub fn new(registry: Registry) -> Self {
-        Self { registry, ..Self::default() }
-    }
-
-    /// The strategies.
-    pub fn registry(&self) -> &Registry {
-        &self.registry
-    }
-
-    /// As [`plan_allocation`]. `state` is the same as at the last call, changed or not, or of a later
-    /// session.
-    ///
-    /// # Errors
-    /// As [`plan_allocation`].
-    pub fn plan(
-        &mut self,
-        state: &State,
-        request: &AllocationRequest,
-        avoidance: &Blocklist,
-        explains: Explains,
-    ) -> Result<Plan, Rejection> {
-        let subject = Subject::of(state, request, &self.registry)?;
-        if avoidance.by(&request.job).is_some() {
-            return Ok(subject.plan(state, request, avoidance, explains));
-        }
-        let as_of = (state.session(), state.indexes().capacity().changes(), avoidance.changes());
-        if self.as_of != as_of {
-            self.refusals.clear();
-            self.as_of = as_of;
-        }
-        if let Some(refusal) =
-            self.refusals.iter().find(|refusal| refusal.covers(&subject, request, explains))
-        {
-            return Ok(refusal.plan.clone());
-        }
-        let plan = subject.plan(state, request, avoidance, explains);
-        let is_spread =
-            request.rules.constraints.iter().any(|rule| matches!(rule, Constraint::SpreadBy { .. }));
-        if plan.placements.is_empty() && !is_spread {
-            self.refusals.truncate(REFUSALS_MAX - 1);
-            self.refusals.push_front(Refusal::of(&subject, request, (plan.clone(), explains)));
-        }
-        Ok(plan)
-    }
-}
-
-impl Refusal {
-    fn of(subject: &Subject<'_>, request: &AllocationRequest, (plan, explains): (Plan, Explains)) -> Self {
-        let Subject { job, queue, strategy, .. } = subject;
-        Self {
-            queue: (job.queue.clone(), queue.maximum.clone(), queue.phase),
-            strategy: strategy.name(),
-            slots: request.slots,
-            mode: request.mode,
-            profile: request.profile.clone(),
-            rules: request.rules.clone(),
-            explains,
-            plan,
-        }
-    }
-
-    fn covers(&self, subject: &Subject<'_>, request: &AllocationRequest, explains: Explains) -> bool {
-        let (name, maximum, phase) = &self.queue;
-        self.explains >= explains
-            && self.slots == request.slots
-            && self.mode == request.mode
-            && self.strategy == subject.strategy.name()
-            && self.profile == request.profile
-            && self.rules == request.rules
-            && *name == subject.job.queue
-            && *phase == subject.queue.phase
-            && *maximum == subject.queue.maximum
-    }
-}
-
-/// Plans `request` against `state` as it is, away from what `avoidance` names.
-///
-/// # Errors
-/// `UnknownJob`, `UnknownQueue`, or `InvalidCommand` for a strategy that is not known. That there are not
-/// enough slots is no error but a plan with something missing.
-pub fn plan_allocation(
-    state: &State,
-    request: &AllocationRequest,
-    registry: &Registry,
-    avoidance: &Blocklist,
-) -> Result<Plan, Rejection> {
-    Ok(Subject::of(state, request, registry)?.plan(state, request, avoidance, Explains::Refusals))
-}
-
-/// Whom a request is about, and who decides it.
-struct Subject<'a> {
-    job: &'a Job,
-    queue: Cow<'a, Queue>,
-    strategy: &'a dyn Strategy,
-}
-
-impl<'a> Subject<'a> {
-    fn of(state: &'a State, request: &AllocationRequest, registry: &'a Registry) -> Result<Self, Rejection> {
-        let job = state.jobs().get(&request.job).filter(|job| job.is_running());
-        let job = job.ok_or_else(|| Rejection::UnknownJob(request.job.clone()))?;
-        let queue = state.quota_of(job);
-        let queue = queue.ok_or_else(|| Rejection::UnknownQueue(job.queue.clone()))?;
-        registry.requested(request.rules.strategy.as_ref(), state.settings())?;
-        let strategy = registry.of_queue(request.rules.strategy.as_ref(), &queue, state.settings());
-        Ok(Self { job, queue, strategy })
-    }
-
-    fn plan(
-        &self,
-        state: &State,
-        request: &AllocationRequest,
-        avoidance: &Blocklist,
-        explains: Explains,
-    ) -> Plan {
-        let AllocationRequest { job, profile, rules, slots, .. } = request;
-        let part = Part {
-            job,
-            profile: profile.as_ref(),
-            rules,
-            work: None,
-            held: Some(&self.job.allocations),
-            advice: &[],
-            slots: *slots,
-        };
-        let trial = PlacementContext::new(
-            state.indexes().capacity(),
-            Filter::new(part, state),
-            &self.queue,
-            avoidance.of(job),
-        );
-        plan(trial, self.strategy, (request.slots, request.mode), explains)
-    }
-}
-
 /// Runs a trial to its end.
 pub(super) fn plan(
     mut trial: PlacementContext<'_>,
@@ -203,7 +29,11 @@ pub(super) fn plan(
     explains: Explains,
 ) -> Plan {
     let is_gang = mode == AllocationMode::AllOrNothing;
-    let is_hopeless = is_gang && (!trial.queue_admits_all(slots) || trial.slots_possible(slots) < slots);
+    let is_hopeless = if is_gang {
+        !trial.queue_admits_all(slots) || trial.slots_possible(slots) < slots
+    } else {
+        trial.need.part.summary.is_some() && trial.slots_possible(1) == 0
+    };
     let may_search = !is_hopeless && run(&mut trial, strategy, slots);
     let placed = u32::try_from(trial.placed().len()).unwrap_or(u32::MAX);
     let missing = slots.saturating_sub(placed);
@@ -258,7 +88,7 @@ fn run(trial: &mut PlacementContext<'_>, strategy: &dyn Strategy, slots: u32) ->
         trial.fill(only, left);
         return true;
     }
-    for preferred in trial.need.preferred() {
+    for preferred in trial.need.part.near.iter().chain(trial.need.preferred()) {
         left -= trial.fill(preferred, left);
     }
     for rank in trial.need.ranks(trial.capacity) {

@@ -30,16 +30,15 @@ pub struct SlotRequest {
 }
 
 impl SlotRequest {
-    pub(super) fn part<'a>(&'a self, job: &'a Job) -> Part<'a> {
-        Part {
-            job: &self.job,
-            profile: self.profile.as_ref(),
-            rules: &self.rules,
-            work: self.work.as_deref(),
-            held: Some(&job.allocations),
-            advice: &[],
-            slots: self.slots,
-        }
+    pub(super) fn part<'a>(&'a self, state: &State, job: &'a Job) -> Part<'a> {
+        Part::new(
+            state,
+            (&self.job, job),
+            self.profile.as_ref(),
+            &self.rules,
+            self.work.as_deref(),
+            self.slots,
+        )
     }
 
     /// Whether its job runs, and it comes from the job's master.

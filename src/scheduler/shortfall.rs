@@ -5,9 +5,9 @@ use std::fmt::Write as _;
 
 use super::gang::Placer;
 use super::need::Part;
-use crate::domain::capacity::Capacity;
+use crate::domain::capacity::{Capacity, EquivalenceClass};
 use crate::domain::check::effective_profile;
-use crate::domain::devices::{DeviceDemand, DeviceRoom, WHOLE_DEVICE};
+use crate::domain::devices::{DeviceDemand, DeviceRoom};
 use crate::domain::quota::Headroom;
 use crate::domain::{
     Constraint, Job, LabelOperator, RefusalCount, RefusalReason, ResourceProfile, State, limits,
@@ -23,7 +23,7 @@ pub(super) fn describe(placer: &Placer<'_>, job: &Job, part: &Part<'_>, reasons:
     let is_full = part.slots == 1 && !reasons.is_empty() && reasons.iter().all(has_no_room);
     let free = if is_full { 0 } else { placer.trial(*part).slots_possible(u32::MAX) };
     let mut text = format!("wants {}, {free} {} free", part.slots, if free == 1 { "is" } else { "are" });
-    if reasons.is_empty() {
+    if placer.capacity.task_managers() == 0 {
         text.push_str("; no TaskManager is registered");
     }
     for RefusalCount { reason, task_managers } in reasons {
@@ -55,9 +55,18 @@ pub(super) fn describe(placer: &Placer<'_>, job: &Job, part: &Part<'_>, reasons:
             }
             RefusalReason::QueueMaximum => match tightest_limit(placer.state, job, &[*part]) {
                 Some(limit) => limit.to_string(),
-                None => {
-                    placer.state.headrooms(job).iter().map(Headroom::to_string).collect::<Vec<_>>().join(", ")
-                }
+                None => placer
+                    .state
+                    .headrooms(job)
+                    .iter()
+                    .map(Headroom::to_string)
+                    .chain(
+                        part.charging
+                            .takes_workers()
+                            .then(|| "an exclusive TaskManager is charged whole".to_owned()),
+                    )
+                    .collect::<Vec<_>>()
+                    .join(", "),
             },
             RefusalReason::QueueStopped => format!("queue `{}` or a parent of it is stopped", job.queue),
             RefusalReason::NoLauncher => {
@@ -91,7 +100,10 @@ pub(super) fn least_cost(parts: &[Part<'_>], resource: &crate::domain::Resource)
 
 /// A limit of the job's queues that `parts` exceed.
 pub(super) fn tightest_limit<'a>(state: &'a State, job: &'a Job, parts: &[Part<'_>]) -> Option<Headroom<'a>> {
-    state.headrooms(job).into_iter().find(|limit| limit.left < least_cost(parts, &limit.resource))
+    let limit =
+        state.headrooms(job).into_iter().find(|limit| limit.left < least_cost(parts, &limit.resource));
+    // On a TaskManager that is charged whole, the number of slots is not what counts.
+    limit.filter(|limit| limit.left == 0 || !parts.iter().any(|part| part.charging.takes_workers()))
 }
 
 /// What is free on the TaskManagers that are large enough for a slot of `part`.
@@ -100,8 +112,20 @@ fn free_profiles(part: &Part<'_>, capacity: &Capacity) -> Vec<ResourceProfile> {
         return Vec::new();
     }
     let large =
-        capacity.open().iter().filter(|(shape, _)| effective_profile(shape.offer(), part.profile).is_ok());
-    large.map(|(shape, _)| shape.free()).collect()
+        open_shapes(part, capacity).filter(|shape| effective_profile(shape.offer(), part.profile).is_ok());
+    large.map(EquivalenceClass::free).collect()
+}
+
+fn open_shapes<'a>(
+    part: &Part<'a>,
+    capacity: &'a Capacity,
+) -> Box<dyn Iterator<Item = &'a EquivalenceClass> + 'a> {
+    match part.summary {
+        Some(summary) => {
+            Box::new(summary.iter().map(|each| each.shape).filter(|shape| shape.has_free_slot()))
+        }
+        None => Box::new(capacity.open().iter().map(|(shape, _)| &**shape)),
+    }
 }
 
 fn slot_sizes(capacity: &Capacity) -> Vec<ResourceProfile> {
@@ -143,15 +167,13 @@ fn short_device(part: &Part<'_>, capacity: &Capacity, is_unused: bool) -> String
             {
                 return None;
             }
-            let free = all.iter().copied();
-            let whole: u32 = free.clone().filter(|free| *free == WHOLE_DEVICE).map(u32::from).sum();
-            Some(whole.max(free.max().unwrap_or(0).into()))
+            Some(super::free_index::usable_devices(room, kind))
         };
         let is_short = |usable: &u32| usable < wanted;
         let most = if is_unused {
             capacity.device_sets().filter_map(|room| usable(room)).filter(is_short).max()
         } else {
-            capacity.open().iter().filter_map(|(shape, _)| usable(shape.devices())).filter(is_short).max()
+            open_shapes(part, capacity).filter_map(|shape| usable(shape.devices())).filter(is_short).max()
         }?;
         let what = if is_unused { "offered" } else { "free" };
         Some(format!(

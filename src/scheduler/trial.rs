@@ -113,9 +113,24 @@ impl<'a> PlacementContext<'a> {
         self.queue_refusal = match self.queue.phase {
             QueuePhase::Stopped => Some(RefusalReason::QueueStopped),
             QueuePhase::Running if charged.is_some_and(|charged| self.queue.maximum.admits(&charged)) => None,
+            QueuePhase::Running if self.may_use_whole_workers() => None,
             QueuePhase::Running => Some(RefusalReason::QueueMaximum),
         };
         self.queue_refusal.is_none()
+    }
+
+    /// Whether slots may go to TaskManagers that are charged whole, where their size says nothing of the cost.
+    pub(super) fn may_use_whole_workers(&self) -> bool {
+        let part = &self.need.part;
+        let may_own = || {
+            self.need
+                .state
+                .jobs()
+                .get(part.job)
+                .is_some_and(|job| job.usage.slots > 0 || super::need::has_exclusive_requirement(job))
+        };
+        part.charging.takes_workers()
+            || (may_own() && self.capacity.open().iter().any(|(shape, _)| shape.owner() == Some(part.job)))
     }
 
     /// How many slots there is room for at most, counted up to `enough`. More than there is if spreading or
@@ -125,7 +140,9 @@ impl<'a> PlacementContext<'a> {
         if let Some(only) = self.need.only() {
             return self.slots_possible_on(only).min(allowed(only));
         }
-        let avoided = self.avoided.iter().map(|id| self.slots_possible_on(id).saturating_sub(allowed(id)));
+        let suitable = self.avoided.with_repeats().map(|id| (id, self.slots_possible_on(id)));
+        let suitable: BTreeMap<_, _> = suitable.filter(|(_, slots)| *slots > 0).collect();
+        let avoided = suitable.into_iter().map(|(id, slots)| slots.saturating_sub(allowed(id)));
         let avoided = avoided.fold(0, u32::saturating_add);
         self.slots_possible_anywhere(enough.saturating_add(avoided)).saturating_sub(avoided)
     }
@@ -138,6 +155,10 @@ impl<'a> PlacementContext<'a> {
     }
 
     fn slots_possible_anywhere(&self, enough: u32) -> u32 {
+        if let Some(summary) = self.need.part.summary {
+            let admitted = summary.iter().filter(|each| self.need.admits_labels(each.labels));
+            return admitted.map(|each| self.need.part.fits(each.shape) * each.count).sum();
+        }
         let is_by_labels = self.need.asks_for_labels();
         let mut possible = 0_u32;
         for (shape, group) in self.capacity.open().iter() {
@@ -179,11 +200,18 @@ impl<'a> PlacementContext<'a> {
         if !self.need.spread_allows(labels) {
             return Some(RefusalReason::Spread);
         }
-        self.queue_refusal.or_else(|| self.charged_with(profile).err())
+        self.queue_refusal.or_else(|| self.charged_with(shape, &profile).err())
     }
 
     /// What the queue is charged with after one more slot that gets `profile` of an offer.
-    fn charged_with(&self, profile: &ResourceProfile) -> Result<Usage, RefusalReason> {
+    fn charged_with(
+        &self,
+        shape: &EquivalenceClass,
+        profile: &ResourceProfile,
+    ) -> Result<Usage, RefusalReason> {
+        if let Some(cost) = self.need.part.charging.of_worker(shape) {
+            return check::queue_admits_cost(self.queue, &self.charged, &cost);
+        }
         if self.need.device_charge.extended().is_empty() {
             return check::queue_admits(self.queue, &self.charged, profile);
         }
@@ -193,8 +221,9 @@ impl<'a> PlacementContext<'a> {
 
     /// Whether TaskManagers of this shape have room, and the queue admits what a slot costs there.
     fn is_candidate_group(&self, shape: &EquivalenceClass) -> bool {
-        self.need.takes(shape).is_ok_and(|profile| {
-            check::queue_has_room(self.queue, &self.charged, profile, &self.need.device_charge)
+        self.need.takes(shape).is_ok_and(|profile| match self.need.part.charging.of_worker(shape) {
+            Some(cost) => check::queue_admits_cost(self.queue, &self.charged, &cost).is_ok(),
+            None => check::queue_has_room(self.queue, &self.charged, &profile, &self.need.device_charge),
         })
     }
 

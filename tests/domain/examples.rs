@@ -96,7 +96,7 @@ pub fn all() -> Vec<Example> {
         "Rejection",
         [rejections(), examples_2::rejections(), examples_3::rejections()].concat(),
     );
-    add(&mut examples, "Event", [events(), examples_2::events()].concat());
+    add(&mut examples, "Event", [events(), examples_2::events(), examples_3::events()].concat());
     add(&mut examples, "StaleDecision", stale_decisions());
     add(&mut examples, "RefusalReason", [refusal_reasons(), examples_2::refusal_reasons()].concat());
     add(&mut examples, "Condition", conditions());

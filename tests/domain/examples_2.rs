@@ -32,6 +32,7 @@ fn team() -> Spec {
 
 fn scheduling() -> SchedulingPatch {
     SchedulingPatch {
+        reclaim: None,
         preemption: Some(Preemption::Observe),
         preemption_grace_ms: Some(1),
         preemption_slots_max: Some(2),
@@ -66,6 +67,7 @@ pub fn commands() -> Vec<Command> {
     };
     let request = Ledger::new().allocation("job", &["tm"]);
     let patch = QueuePatch {
+        priority_max: None,
         maximum: Some(slots(9)),
         phase: Some(QueuePhase::Stopped),
         parent: Some(Some(queue("org"))),

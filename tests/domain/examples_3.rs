@@ -22,7 +22,24 @@ pub fn commands() -> Vec<Command> {
             resumes: Some(Arc::new(resumes)),
         },
         Command::ChangeSettings(SettingsPatch { keep_for_ms: Some(600_000), ..Default::default() }),
+        Command::Move(moving(MoveStep::Plan(task_manager("tm")))),
+        Command::WithdrawNotices(vec![AllocationId::minted(cluster(), 1)]),
     ]
+}
+
+fn moving(step: MoveStep) -> MoveCommand {
+    MoveCommand {
+        job: job("job"),
+        requirement: RequirementName::new("line").unwrap(),
+        old: AllocationId::minted(cluster(), 1),
+        step,
+    }
+}
+
+pub fn events() -> Vec<Event> {
+    [MoveStep::Begin, MoveStep::StopOld, MoveStep::End]
+        .map(|step| Event::AllocationMoving(Arc::new(moving(step))))
+        .into()
 }
 
 pub fn rejections() -> Vec<Rejection> {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use slotkeeper::domain::*;
+use slotkeeper::testing::*;
 
 use super::generator::Choice;
 use crate::level_3::*;
@@ -19,6 +20,18 @@ pub fn vary(state: &State, &Choice { who, what, amount, .. }: &Choice, mut comma
         Command::PutRequirements(put) if pick < 64 => {
             put.requirements.iter_mut().for_each(|line| keep(&mut line.work))
         }
+        Command::PutRequirements(put) if pick < 128 => {
+            let migrate = Some(Migrate { max_parallel: u32::from(pick % 3), ready_after_ms: 0 });
+            for line in &mut put.requirements {
+                line.work =
+                    Some(Arc::new(WorkSpec { migrate, ..line.work.as_deref().cloned().unwrap_or_default() }));
+            }
+        }
+        Command::CancelRevocations { .. } if pick < 128 => {
+            return Command::WithdrawNotices(
+                state.indexes().revoked().iter().map(|(_, id)| *id).step_by(2).collect(),
+            );
+        }
         Command::ChangeSettings(patch) => patch.keep_for_ms = Some(u64::from(pick) * 20),
         Command::RegisterTaskManager { id, .. } if pick < 128 => {
             if let Some(known) = state.task_managers().get(id) {
@@ -26,9 +39,28 @@ pub fn vary(state: &State, &Choice { who, what, amount, .. }: &Choice, mut comma
                 return resuming(command, known.session.as_str(), &held);
             }
         }
+        _ if pick >= 192 => return move_step(state, pick).unwrap_or(command),
         _ => {}
     }
     command
+}
+
+/// Any step for one of the two oldest slots of requirements, whether it applies or not.
+fn move_step(state: &State, pick: u8) -> Option<Command> {
+    let declared = state.allocations().iter().filter(|(_, slot)| slot.requirement.is_some());
+    let (old, slot) = declared.take(usize::from(pick % 2) + 1).last()?;
+    let step = match pick % 7 {
+        0 => MoveStep::Plan(slot.task_manager.clone()),
+        1..=3 => MoveStep::Begin,
+        4 | 5 => MoveStep::StopOld,
+        _ => MoveStep::End,
+    };
+    Some(Command::Move(MoveCommand {
+        job: slot.job.clone(),
+        requirement: slot.requirement.clone()?,
+        old: *old,
+        step,
+    }))
 }
 
 /// The text of an idempotency key. At level 3, half of the keys belong to two sequences.

@@ -156,11 +156,15 @@ impl Model {
                 prop_assert!(!self.held.values().any(is_stuck));
                 self.stuck.insert(id.clone(), stuck);
             }
-            Command::Revoke { allocations, grace_ms: 0, .. } => {
+            Command::Revoke { allocations, grace_ms: 0, for_job, .. } => {
                 let is_victim =
                     |id: &AllocationId, held: &Held| allocations.contains(id) && held.revoked_for.is_none();
                 self.end(|id, held| is_victim(id, held) && !is_sole_copy(before, id));
-                self.held.iter_mut().for_each(|(id, held)| held.is_stopping |= is_victim(id, held));
+                for (_, held) in
+                    self.held.iter_mut().filter(|(id, held)| is_victim(id, held) && !held.is_stopping)
+                {
+                    (held.is_stopping, held.revoked_for) = (true, Some(for_job.clone()));
+                }
             }
             Command::Revoke { allocations, for_job, .. } => {
                 for (_, held) in
@@ -176,6 +180,17 @@ impl Model {
                         && held.line.is_some()
                         && held.job == declared.job
                 })?;
+            }
+            Command::WithdrawNotices(spared) => self
+                .held
+                .iter_mut()
+                .filter(|(id, _)| spared.contains(id))
+                .for_each(|(_, held)| held.revoked_for = None),
+            Command::Move(moving)
+                if moving.step == slotkeeper::testing::MoveStep::StopOld && !told.is_empty() =>
+            {
+                self.held.get_mut(&moving.old).unwrap().is_stopping = true;
+                self.end(|id, _| *id == moving.old && !is_sole_copy(before, id));
             }
             Command::ExpireDue => self.expire(before, told)?,
             _ => {}

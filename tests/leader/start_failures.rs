@@ -118,3 +118,18 @@ async fn a_task_manager_on_which_several_jobs_fail_is_left_alone_by_others() {
     rig.submit(register("bad", "second", 100)).await;
     assert_eq!(rig.place_of_one("new").await, tm_id("bad"), "a new process is a new try");
 }
+
+#[tokio::test]
+async fn jobs_that_fail_everywhere_keep_no_task_manager_from_others() {
+    let rig = Rig::manual().await;
+    rig.task_manager("tm-a", 1).await;
+    rig.task_manager("tm-b", 1).await;
+    for job in ["first", "second", "third", "fourth"] {
+        rig.job(job, 0).await;
+        for slot in granted(&rig.leader.submit(allocate(job, 2, 0)).await.unwrap()) {
+            rig.fail(slot.task_manager.as_str(), slot.id).await;
+        }
+    }
+    rig.job("sound", 0).await;
+    assert_eq!(granted(&rig.leader.submit(allocate("sound", 2, 0)).await.unwrap()).len(), 2);
+}

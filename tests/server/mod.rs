@@ -17,3 +17,4 @@ mod survival;
 mod survival_of_restarts;
 mod tutorial;
 mod waiting;
+mod waiting_runs;

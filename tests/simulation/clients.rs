@@ -196,7 +196,7 @@ impl Client {
                 self.allocate(oracle.state());
             }
             40..=64 if !self.held.is_empty() => self.release(),
-            65..=74 => self.declare(),
+            65..=74 => self.declare(oracle.state()),
             75..=77 => self.submit(Intent::Command(Command::DeleteJob { id: self.job.clone() })),
             78 if is_tenant => {
                 let change = if self.draw.percent(25) {
@@ -254,12 +254,19 @@ impl Client {
         self.submit(Intent::Command(Command::Release { job: self.job.clone(), allocations }));
     }
 
-    fn declare(&mut self) {
+    fn declare(&mut self, state: &slotkeeper::domain::State) {
         let desired = u32::from(self.draw.byte() % 4);
         let min = u32::from(self.draw.byte()) % (desired + 1);
         let name = RequirementName::new("line").unwrap();
         let (profile, rules) = (market::profile(&mut self.draw), market::rules(&mut self.draw));
-        self.put_requirements(vec![Requirement { name, profile, min, desired, rules, work: None }]);
+        self.put_requirements(vec![Requirement {
+            name,
+            profile,
+            min,
+            desired,
+            rules,
+            work: market::migrating(state, self.version),
+        }]);
     }
 
     fn put_requirements(&mut self, requirements: Vec<Requirement>) {

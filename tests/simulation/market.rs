@@ -98,3 +98,10 @@ pub fn add_keep_for(draw: &mut Draw, state: &State, work: &mut Option<Arc<WorkSp
         *work = Some(Arc::new(WorkSpec { on_disconnect: Some(terms), max_duration_ms, ..work_before }));
     }
 }
+
+/// Lets the slots of every other declaration move, once the cluster can store that.
+pub fn migrating(state: &State, version: u64) -> Option<Arc<WorkSpec>> {
+    let migrate = Some(slotkeeper::testing::Migrate { max_parallel: 1, ready_after_ms: 100 });
+    (state.feature_level() >= FeatureLevel::THREE && version % 2 == 1)
+        .then(|| Arc::new(WorkSpec { migrate, ..WorkSpec::default() }))
+}

@@ -133,6 +133,7 @@ pub fn exclusive() -> WorkSpec {
 pub fn capable(mut registration: Command, launchers: &[&str], default_slots: Option<u32>) -> Command {
     if let Command::RegisterTaskManager { capabilities, .. } = &mut registration {
         *capabilities = Capabilities {
+            stop_graces_ms: Default::default(),
             launchers: launchers.iter().map(|text| name(text)).collect(),
             default_slots,
             devices: Vec::new(),

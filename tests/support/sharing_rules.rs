@@ -265,12 +265,28 @@ impl Rules {
                 self.saw(Case::PriorityPreemption);
                 continue;
             }
-            assert!(job.priority <= asker.priority, "a victim has a higher priority");
+            let takes_any = state.settings().scheduling.reclaim == slotkeeper::testing::Reclaim::Any;
+            assert!(takes_any || job.priority <= asker.priority, "a victim has a higher priority");
             for (name, queue) in apart(&job.queue, &asker.queue) {
-                for (resource, guaranteed) in queue.policy.guaranteed.iter() {
-                    let left = used_after_notices(state, name, &resource, victims);
-                    assert!(left >= guaranteed, "B3: {name} is left with {left} of {guaranteed} {resource}");
-                }
+                // The last victim, or gang, may be only partly borrowed.
+                let borrows_before = |last: &AllocationId| {
+                    let owner = job_of(state, &slot_of(state, *last).job);
+                    let is_gang = gang(owner).all(|member| {
+                        victims.contains(member) || slot_of(state, *member).revocation.is_some()
+                    });
+                    let earlier: Vec<_> = victims
+                        .iter()
+                        .copied()
+                        .filter(|id| id != last && !(is_gang && gang(owner).any(|member| member == id)))
+                        .collect();
+                    queue.policy.guaranteed.iter().any(|(resource, guaranteed)| {
+                        used_after_notices(state, name, &resource, &earlier) > guaranteed
+                    })
+                };
+                assert!(
+                    queue.policy.guaranteed.is_empty() || victims.iter().any(borrows_before),
+                    "B3: {name} loses slots within its guarantee"
+                );
             }
             let is_guaranteed = |(name, _): &(&QueueName, &Queue)| {
                 let within = state.queues().iter().filter(|(other, _)| state.is_within_queue(other, name));

@@ -138,8 +138,9 @@ impl Launches {
         Ok(adopted)
     }
 
-    pub(super) fn names(&self) -> Vec<Name> {
-        locked(&self.launchers).0.keys().cloned().collect()
+    pub(super) fn stop_graces(&self) -> BTreeMap<Name, crate::api::units::DurationText> {
+        let launchers = locked(&self.launchers);
+        launchers.0.iter().map(|(name, (launcher, _))| (name.clone(), launcher.stop_grace.into())).collect()
     }
 
     /// Later starts use these launchers. Processes that run keep the settings of their start.
@@ -189,6 +190,7 @@ impl Launches {
         };
         let mut own = work.variables(&self.task_manager_id, "granted");
         own.extend([(SCRATCH, text(dir.scratch())?), (tree::MARKER, text(dir.0)?)]);
+        // The leader tells a fault of the job by the first words of these messages.
         for variable in launch.env.keys() {
             if own.iter().any(|(own, _)| own == variable) {
                 return Err(format!("the variable `{variable}` is set by the agent"));

@@ -137,6 +137,7 @@ fn jobmanagers(up: &Up, version: &str, start: Start) -> RequirementSpec {
         strategy: None,
         launch: Some(Launch { launcher: flink::name(LAUNCHER), args, env: BTreeMap::new() }),
         exclusive: false,
+        migrate: None,
         max_duration: None,
         devices: Default::default(),
         // The election fences a JobManager, so its replacement need not wait for its end.

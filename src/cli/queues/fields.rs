@@ -10,6 +10,14 @@ use crate::cli::values;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct CountLimit(pub(super) Option<u64>);
 
+#[derive(Debug, Clone, Copy)]
+pub(super) struct PriorityLimit(pub(super) Option<i32>);
+
+fn priority_limit(text: &str) -> Result<PriorityLimit, &'static str> {
+    let number = Some(text.trim()).filter(|text| !text.eq_ignore_ascii_case("none"));
+    number.map(str::parse).transpose().map(PriorityLimit).map_err(|_| "expected a whole number or `none`")
+}
+
 /// The options that `put` and `set` share.
 #[derive(Debug, clap::Args)]
 #[group(id = "fields", multiple = true)]
@@ -44,6 +52,9 @@ pub(super) struct Fields {
     /// Slots that its jobs may wait for; `none` is no limit
     #[arg(long, value_name = "COUNT", value_parser = count_limit)]
     pub(super) pending_max: Option<CountLimit>,
+    /// The highest priority that its jobs may be given; `none` is no limit
+    #[arg(long, value_name = "PRIORITY", allow_negative_numbers = true, value_parser = priority_limit)]
+    pub(super) priority_max: Option<PriorityLimit>,
     /// The strategy for its jobs; `none` is the parent's, or that of the settings
     #[arg(long, value_name = "NAME")]
     strategy: Option<StrategyName>,
@@ -68,6 +79,7 @@ impl Fields {
             ordering: self.ordering,
             running_jobs_max: self.running_jobs_max.and_then(|limit| limit.0),
             pending_max: self.pending_max.and_then(|limit| limit.0),
+            priority_max: self.priority_max.and_then(|limit| limit.0),
             strategy: self.strategy().flatten(),
         }
     }
@@ -85,6 +97,7 @@ pub(super) fn spec_of(queue: &Queue) -> QueueSpec {
         ordering: Some(queue.ordering),
         running_jobs_max: queue.running_jobs_max,
         pending_max: queue.pending_max,
+        priority_max: queue.priority_max,
         strategy: queue.strategy.clone(),
     }
 }
@@ -113,7 +126,7 @@ pub(super) fn sharing_policy(queue: &Queue) -> impl Iterator<Item = (&'static st
         .map(|difference| (difference.field, difference.after))
 }
 
-fn texts(spec: &QueueSpec) -> [(&'static str, String); 11] {
+fn texts(spec: &QueueSpec) -> [(&'static str, String); 12] {
     let amount = |given: &Option<Ceiling>| limits(&given.clone().unwrap_or_default());
     let count = |given: Option<u64>| given.map_or("-".to_owned(), |count| count.to_string());
     [
@@ -127,6 +140,7 @@ fn texts(spec: &QueueSpec) -> [(&'static str, String); 11] {
         ("ordering", ordering_text(spec.ordering.unwrap_or_default()).to_owned()),
         ("running_jobs_max", count(spec.running_jobs_max)),
         ("pending_max", count(spec.pending_max)),
+        ("priority_max", spec.priority_max.map_or_else(|| count(None), |max| max.to_string())),
         ("strategy", spec.strategy.as_ref().map_or("-".to_owned(), StrategyName::to_string)),
     ]
 }

@@ -37,6 +37,7 @@ pub(super) async fn run(set: &Set, context: &Context) -> Result<(), Failure> {
         ordering: fields.ordering.map(Some),
         running_jobs_max: fields.running_jobs_max.map(|limit| limit.0),
         pending_max: fields.pending_max.map(|limit| limit.0),
+        priority_max: fields.priority_max.map(|limit| limit.0),
         strategy: fields.strategy(),
     };
     if patch == PatchQueue::default() {

@@ -30,6 +30,11 @@ pub(super) async fn run(verb: &Requirements, context: &Context) -> Result<(), Fa
 fn show(context: &Context, declared: &Declared) {
     context.printer.data(declared, |declared| table(declared).render());
     context.printer.talk(&format!("version {}", declared.version));
+    for line in declared.requirements.iter().filter(|line| !line.moves.is_empty()) {
+        let is_halted = line.moves.iter().any(|moving| moving.halted);
+        let halted = if is_halted { "; halted, because a replacement has failed" } else { "" };
+        context.printer.talk(&format!("`{}`: {} moving{halted}", line.name, line.moves.len()));
+    }
 }
 
 fn table(declared: &Declared) -> Table {
@@ -46,7 +51,10 @@ fn table(declared: &Declared) -> Table {
                 line.profile.as_ref().map_or("default slot".to_owned(), amounts),
                 &line.devices,
             ),
-            reasons_text(&line.reasons),
+            line.cause
+                .clone()
+                .filter(|_| line.reasons.is_empty())
+                .unwrap_or_else(|| reasons_text(&line.reasons)),
         ]);
     }
     table

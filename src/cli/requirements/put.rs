@@ -9,8 +9,9 @@ use serde::{Deserialize, Deserializer};
 
 use super::show;
 use crate::api::ids::{JobId, JobMasterId, RequirementName, RequirementVersion};
-use crate::api::requirements::{self, RequirementSpec, Requirements};
+use crate::api::requirements::{self, Migrate, RequirementSpec, Requirements};
 use crate::api::resources::Profile;
+use crate::api::units::DurationText;
 use crate::cli::alloc::Rules;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
@@ -20,7 +21,9 @@ use crate::cli::values::document::{self, Printed, PutBack};
 use crate::cli::values::source::Source;
 
 /// What says how the only line is; a file says it for each of its own.
-const ONE_LINE: [&str; 16] = [
+const ONE_LINE: [&str; 18] = [
+    "max_parallel",
+    "ready_after",
     "devices",
     "desired",
     "min",
@@ -67,6 +70,12 @@ pub(in crate::cli) struct Put {
     /// Speak as this job master
     #[arg(long, value_name = "ID")]
     job_master_id: Option<JobMasterId>,
+    /// On a drain, a notice, a defrag or an edit, replace this many slots at a time [default with --ready-after: 1]
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=1000))]
+    max_parallel: Option<u32>,
+    /// End a moved slot when its replacement has run this long [default with --max-parallel: 10s]
+    #[arg(long, value_name = "DURATION", value_parser = DurationText::parse)]
+    ready_after: Option<DurationText>,
     #[command(flatten)]
     process: LaunchOptions,
     #[command(flatten)]
@@ -74,7 +83,7 @@ pub(in crate::cli) struct Put {
 }
 
 impl PutBack for RequirementSpec {
-    const REPORTED: &[&str] = &["granted", "pending", "reasons"];
+    const REPORTED: &[&str] = &["granted", "pending", "reasons", "cause", "detail", "moves"];
 }
 
 /// The content of a file.
@@ -189,6 +198,10 @@ fn single_line(put: &Put) -> Result<RequirementSpec, Failure> {
         launch: put.process.launch()?,
         exclusive: put.process.exclusive,
         max_duration: put.process.max_duration,
+        migrate: (put.max_parallel.is_some() || put.ready_after.is_some()).then(|| Migrate {
+            max_parallel: put.max_parallel.unwrap_or(Migrate::default().max_parallel),
+            ready_after: put.ready_after.unwrap_or(Migrate::default().ready_after),
+        }),
         on_disconnect: put.process.on_disconnect(),
         devices: put.process.devices()?,
     })

@@ -41,6 +41,20 @@ impl Transaction<'_> {
             ));
         }
         let known = self.state.jobs.get(id).cloned();
+        // A job keeps the priority that it had before the limit was lowered.
+        let is_unchanged = |known: &Arc<Job>| {
+            known.is_running() && known.queue == *put.queue && known.priority >= put.priority
+        };
+        for (name, queue) in
+            self.state.queue_path(put.queue).filter(|_| !known.as_ref().is_some_and(is_unchanged))
+        {
+            if let Some(max) = queue.policy.priority_max.filter(|max| put.priority > *max) {
+                return Err(invalid(
+                    "priority",
+                    &format!("at most {max}, the priority_max of queue `{name}`"),
+                ));
+            }
+        }
         let created = !known.as_ref().is_some_and(|known| known.is_running());
         match &known {
             None => check_room("jobs", self.state.jobs.len(), limits::JOBS_MAX)?,

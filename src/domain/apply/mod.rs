@@ -15,6 +15,7 @@ mod elections;
 mod expiry;
 mod health;
 mod jobs;
+mod moves;
 mod placing;
 mod pools;
 mod queues;
@@ -253,6 +254,8 @@ impl Transaction<'_> {
             Command::Election(command) => self.election(command),
             Command::Pool(command) => self.pool_command(command),
             Command::Token(command) => self.token_command(command),
+            Command::Move(command) => self.move_slot(command),
+            Command::WithdrawNotices(allocations) => self.withdraw_notices(allocations),
             Command::RaiseFeatureLevel { level, .. } => self.raise_feature_level(*level),
             Command::WriteJob { id, job_master_id, write } => {
                 self.write_job(id, job_master_id.as_ref(), write)

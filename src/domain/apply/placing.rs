@@ -3,6 +3,7 @@
 //! Validation changes nothing, and a validated slot can always be taken. A TaskManager is looked up once,
 //! however often the command names it.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use smallvec::SmallVec;
@@ -17,7 +18,7 @@ use crate::domain::outcome::StaleDecision;
 use crate::domain::resources::{ResourceProfile, Usage};
 use crate::domain::state::State;
 use crate::domain::task_manager::TaskManager;
-use crate::domain::{DeviceDemand, DeviceRoom, DeviceShare, JobId, WorkSpec};
+use crate::domain::{Charging, DeviceDemand, DeviceRoom, DeviceShare, JobId, WorkSpec};
 
 /// A list that lasts for one command. Most commands are for one slot, and need no memory of their own for it
 /// then.
@@ -29,7 +30,9 @@ pub(super) struct PlannedSlots {
     pub(super) slots: MostlyOne<PlannedSlot>,
     /// The TaskManagers that give them, each once.
     pub(super) places: MostlyOne<PlannedPlace>,
-    /// What all of them cost.
+    /// What all of them have together.
+    pub(super) usage: Usage,
+    /// What the queues are charged for them.
     pub(super) cost: Usage,
     /// The terms of each.
     pub(super) work: Option<Arc<WorkSpec>>,
@@ -54,6 +57,8 @@ pub(super) struct PlannedPlace {
     pub(super) free: ResourceProfile,
     /// The same for its devices.
     pub(super) device_room: DeviceRoom,
+    /// What it costs, if it is charged whole. That is nothing if the job has it already.
+    pub(super) whole_charge: Option<Usage>,
 }
 
 impl Transaction<'_> {
@@ -66,7 +71,8 @@ impl Transaction<'_> {
         placements: &[Placement],
     ) -> Result<PlannedSlots, StaleDecision> {
         let queue = &*self.state.quota_of(job).expect("a running job's queue exists");
-        let mut queue_used = queue.used.clone();
+        let (mut queue_used, mut usage) = (queue.used.clone(), Usage::default());
+        let charging = Charging::of(self.state, job, wanted, work.map(Arc::as_ref));
         let demand = WorkSpec::devices_of(work.map(Arc::as_ref)).map(|demand| (demand, demand.charge()));
         let mut places = LookupCache::default();
         let mut slots: MostlyOne<PlannedSlot> = MostlyOne::with_capacity(placements.len());
@@ -74,7 +80,7 @@ impl Transaction<'_> {
         for Placement { task_manager: id, epoch } in placements {
             let found = places.find(id, || {
                 let (id, task_manager) = task_managers.find(id)?;
-                Some((id, Place::of(task_manager, wanted)))
+                Some((id, Place::of(task_manager, charging.completed(&task_manager.offer, wanted))))
             });
             let found = found.filter(|(_, place)| place.task_manager.epoch == *epoch);
             let (number, place) = found.ok_or(StaleDecision::TaskManager)?;
@@ -83,17 +89,29 @@ impl Transaction<'_> {
                 Room::of(place.task_manager)
                     .allows(owner, job_id, work.map(Arc::as_ref))
                     .map_err(check::stale_decision)?;
+                if owner.is_some() || charging.takes_workers() {
+                    place.whole_charge =
+                        self.state.indexes.capacity.seat(id).and_then(|seat| charging.of_worker(&seat.shape));
+                }
+                if let Some(whole) = &place.whole_charge {
+                    queue_used =
+                        check::queue_admits_cost(queue, &queue_used, whole).map_err(check::stale_decision)?;
+                }
             }
-            let (slot_index, profile) = place.plan_slot()?;
+            let slot_index = place.plan_slot()?;
             let charged;
             let (profile, devices) = match &demand {
-                None => (profile, None),
+                None => (place.profile()?, None),
                 Some((demand, charge)) => {
-                    charged = profile.checked_add(charge).ok_or(StaleDecision::QueueMaximum)?;
+                    charged = place.profile()?.checked_add(charge).ok_or(StaleDecision::QueueMaximum)?;
                     (&charged, Some(place.plan_devices(demand)?))
                 }
             };
-            queue_used = check::queue_admits(queue, &queue_used, profile).map_err(check::stale_decision)?;
+            if place.whole_charge.is_none() {
+                queue_used =
+                    check::queue_admits(queue, &queue_used, profile).map_err(check::stale_decision)?;
+            }
+            usage = usage.checked_with(profile).ok_or(StaleDecision::QueueMaximum)?;
             let before = slots.last().map(|slot| &slot.profile);
             let profile = shared_profile(self.state, place.task_manager, before, profile);
             slots.push(PlannedSlot { place: number, slot_index, profile, devices });
@@ -109,7 +127,8 @@ impl Transaction<'_> {
         {
             return Err(StaleDecision::QueueMaximum);
         }
-        Ok(PlannedSlots { slots, places, cost, work: work.cloned() })
+        job.usage.checked_add(&usage).ok_or(StaleDecision::QueueMaximum)?;
+        Ok(PlannedSlots { slots, places, cost, usage, work: work.cloned() })
     }
 }
 
@@ -135,24 +154,29 @@ fn shared_profile(
 /// A TaskManager, and what earlier placements of the same decision take of it.
 struct Place<'a> {
     task_manager: &'a TaskManager,
-    wanted: Option<&'a ResourceProfile>,
+    wanted: Option<Cow<'a, ResourceProfile>>,
     /// How many slots it takes from this decision at most.
     slots_max: u32,
     slots: u32,
     next_index: u32,
+    whole_charge: Option<Usage>,
     device_room: DeviceRoom,
 }
 
 impl<'a> Place<'a> {
-    fn of(task_manager: &'a TaskManager, wanted: Option<&'a ResourceProfile>) -> Self {
-        let slots_max =
-            if task_manager.is_accepting() { Room::of(task_manager).slots_possible(wanted) } else { 0 };
+    fn of(task_manager: &'a TaskManager, wanted: Option<Cow<'a, ResourceProfile>>) -> Self {
+        let slots_max = if task_manager.is_accepting() {
+            Room::of(task_manager).slots_possible(wanted.as_deref())
+        } else {
+            0
+        };
         Self {
             task_manager,
             wanted,
             slots_max,
             slots: 0,
             next_index: 0,
+            whole_charge: None,
             device_room: task_manager.status.device_room.clone(),
         }
     }
@@ -163,20 +187,21 @@ impl<'a> Place<'a> {
         shares.map(Arc::new).ok_or(StaleDecision::Resources)
     }
 
-    /// Takes one more slot on paper: its index and its profile.
-    fn plan_slot(&mut self) -> Result<(u32, &'a ResourceProfile), StaleDecision> {
+    /// Takes one more slot on paper, and returns its index.
+    fn plan_slot(&mut self) -> Result<u32, StaleDecision> {
         if self.slots == self.slots_max {
             return Err(self.refusal());
         }
         let index = self.task_manager.lowest_free_index(self.next_index).ok_or(StaleDecision::Slot)?;
         self.next_index = index.saturating_add(1);
         self.slots += 1;
-        Ok((index, self.profile()?))
+        Ok(index)
     }
 
     /// What each slot gets here.
-    fn profile(&self) -> Result<&'a ResourceProfile, StaleDecision> {
-        check::effective_profile(&self.task_manager.offer, self.wanted).map_err(check::stale_decision)
+    fn profile(&self) -> Result<&ResourceProfile, StaleDecision> {
+        check::effective_profile(&self.task_manager.offer, self.wanted.as_deref())
+            .map_err(check::stale_decision)
     }
 
     /// What is free once the planned slots are taken.
@@ -194,12 +219,19 @@ impl<'a> Place<'a> {
         let slots_used = self.task_manager.slots_used().saturating_add(self.slots);
         // Where even one slot is too much there is no profile to subtract, and none was taken.
         let free = self.free().unwrap_or_else(|_| self.task_manager.free.clone());
-        let refused = Room { slots_used, free: &free, ..Room::of(self.task_manager) }.takes(self.wanted);
+        let refused =
+            Room { slots_used, free: &free, ..Room::of(self.task_manager) }.takes(self.wanted.as_deref());
         refused.map_or_else(check::stale_decision, |_| StaleDecision::Slot)
     }
 
     fn planned(self, id: &TaskManagerId) -> Result<PlannedPlace, StaleDecision> {
         let (id, address) = (id.clone(), self.task_manager.address.clone());
-        Ok(PlannedPlace { id, address, free: self.free()?, device_room: self.device_room })
+        Ok(PlannedPlace {
+            id,
+            address,
+            free: self.free()?,
+            device_room: self.device_room,
+            whole_charge: self.whole_charge,
+        })
     }
 }

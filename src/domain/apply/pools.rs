@@ -19,6 +19,8 @@ use crate::domain::{
 const BACKOFF_MS: u64 = 2_000;
 const BACKOFF_MAX_MS: u64 = 300_000;
 
+/// Before an announced loss: the time for an agent to learn that it must stop its work.
+const STOP_MARGIN_MS: u64 = 1_000;
 /// A quota error of Kubernetes has about 300 bytes.
 const CAUSE_BYTES_MAX: usize = 1_024;
 
@@ -193,8 +195,14 @@ impl Transaction<'_> {
     }
 
     fn notice(&mut self, id: &TaskManagerId, deadline_ms: u64) -> Result<(), Rejection> {
-        self.task_manager(id)?;
-        self.drain(id, Some(deadline_ms))?;
+        let known = self.task_manager(id)?;
+        let grace_ms = |held: &_| {
+            let launch = self.allocation(*held).work.as_ref()?.launch.as_ref()?;
+            let grace_ms = known.status.capabilities.as_ref()?.stop_graces_ms.get(&launch.launcher)?;
+            Some(grace_ms.saturating_add(STOP_MARGIN_MS))
+        };
+        let stopping_ms = known.slots.allocations().filter_map(grace_ms).max().unwrap_or(0);
+        self.drain(id, Some(deadline_ms.saturating_sub(stopping_ms)))?;
         if self.phase_of(id) != Some(WorkerPhase::Running) {
             return Ok(());
         }

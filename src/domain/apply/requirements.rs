@@ -3,6 +3,7 @@
 //! - A declaration replaces the previous one and is versioned; a lower version never takes effect.
 //! - Slots that satisfy the new requirement of the same name are kept; at level 1 only those of an unchanged
 //!   one.
+//! - With `migrate`, the other slots stay until they are replaced.
 //! - Surplus slots are released at once, newest first.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,7 +20,7 @@ use crate::domain::ids::{AllocationId, LogicalTime, RequirementName, Revision};
 use crate::domain::job::{Job, Requirement, RequirementState};
 use crate::domain::limits;
 use crate::domain::outcome::{Rejection, Reply, RequirementStatus, StaleDecision};
-use crate::domain::{Constraint, FeatureLevel, State, WorkSpec};
+use crate::domain::{Constraint, FeatureLevel, Moves, State, WorkSpec};
 
 impl Transaction<'_> {
     pub(super) fn put_requirements(&mut self, put: &PutRequirements) -> Result<Reply, Rejection> {
@@ -35,7 +36,7 @@ impl Transaction<'_> {
             }
             return Ok(status(job));
         }
-        let unwanted = self.unwanted(job, &put.requirements);
+        let (unwanted, mut moves) = self.unwanted(job, &put.requirements);
         self.check_backlog(job, &put.requirements, unwanted.len())?;
         self.end_allocations(unwanted.into_iter().rev(), &EndReason::RequirementLowered);
         let keeps_edited = self.state.feature_level() >= FeatureLevel::TWO;
@@ -51,7 +52,7 @@ impl Transaction<'_> {
                 let present = before
                     .remove(&line.name)
                     .filter(|present| keeps_edited || is_same_slot(&present.requirement, line));
-                declared(line, present, now, revision)
+                declared(line, present, moves.remove(&line.name).unwrap_or_default(), now, revision)
             })
             .collect();
         job.requirements_version = put.version;
@@ -60,30 +61,65 @@ impl Transaction<'_> {
         Ok(status(job))
     }
 
-    /// The slots that the new requirements do not keep, oldest first.
-    fn unwanted(&self, job: &Job, lines: &[Requirement]) -> Vec<AllocationId> {
+    /// The slots that the new requirements do not keep, oldest first, and the moves that each goes on with.
+    fn unwanted(
+        &self,
+        job: &Job,
+        lines: &[Requirement],
+    ) -> (Vec<AllocationId>, BTreeMap<RequirementName, Moves>) {
         let wanted: BTreeMap<_, _> = lines.iter().map(|line| (&line.name, line)).collect();
-        let mut unwanted: Vec<AllocationId> = Vec::new();
+        let (mut unwanted, mut moves) = (Vec::new(), BTreeMap::new());
+        let keeps_edited = self.state.feature_level() >= FeatureLevel::TWO;
         for (name, present) in &job.requirements {
-            let desired = |line: &Requirement| usize::try_from(line.desired).unwrap_or(usize::MAX);
-            match wanted.get(name) {
-                Some(line) if is_same_slot(&present.requirement, line) => {
-                    unwanted.extend(present.granted.iter().skip(desired(line)))
+            match wanted.get(name).filter(|line| keeps_edited || is_same_slot(&present.requirement, line)) {
+                Some(line) => {
+                    moves.insert(name.clone(), self.edit(present, line, &mut unwanted));
                 }
-                Some(line) if self.state.feature_level() >= FeatureLevel::TWO => {
-                    let mut spread = BTreeMap::new();
-                    let (kept, unfit): (Vec<_>, Vec<_>) = present
-                        .granted
-                        .iter()
-                        .copied()
-                        .partition(|id| satisfies(self.state, *id, line, &mut spread));
-                    unwanted.extend(unfit.into_iter().chain(kept.into_iter().skip(desired(line))));
-                }
-                _ => unwanted.extend(present.granted.iter()),
+                None => unwanted.extend(present.granted.iter()),
             }
         }
         unwanted.sort_unstable();
-        unwanted
+        (unwanted, moves)
+    }
+
+    /// Adds the slots of `present` that `line` does not keep to `unwanted`, and returns its moves.
+    fn edit(
+        &self,
+        present: &RequirementState,
+        line: &Requirement,
+        unwanted: &mut Vec<AllocationId>,
+    ) -> Moves {
+        let (is_same, mut moves) = (is_same_slot(&present.requirement, line), present.moves.clone());
+        if is_same && line.desired >= present.requirement.desired {
+            return moves;
+        }
+        let mut kept: Vec<_> = present.granted.iter().copied().collect();
+        if !is_same {
+            let mut spread = BTreeMap::new();
+            let migrates = line.work.as_ref().is_some_and(|work| work.migrate.is_some());
+            moves.planned = Default::default();
+            kept.retain(|id| {
+                if satisfies(self.state, *id, line, &mut spread) {
+                    return true;
+                }
+                // Work of which only one copy may run must stop before its replacement starts.
+                let stays = migrates || self.allocation(*id).sole_copy_kept_for_ms().is_some();
+                if stays {
+                    moves.planned.insert(*id, None);
+                } else {
+                    unwanted.push(*id);
+                }
+                stays
+            });
+        }
+        // A move whose old slot still serves starts again. Its replacement is among the newest, which go.
+        moves.under_way.retain(|moving| moving.is_stopping);
+        kept.retain(|id| moves.under_way.iter().all(|moving| moving.old != *id));
+        for id in kept.into_iter().skip(usize::try_from(line.desired).expect("32 bits fit")) {
+            moves.planned.remove(&id);
+            unwanted.push(id);
+        }
+        moves
     }
 
     /// Checks the `pending_max` of the job's queues. If nothing waits in its leaf, what is free now does not
@@ -131,7 +167,7 @@ impl Transaction<'_> {
         if placed > line.pending() {
             return Err(stale(StaleDecision::TooMany));
         }
-        let granted = line.requirement.desired - line.pending() + placed;
+        let granted = line.held() + placed;
         if granted < line.requirement.min {
             return Err(stale(StaleDecision::TooFew));
         }
@@ -210,6 +246,7 @@ fn satisfies<'a>(
 fn declared(
     line: &Requirement,
     present: Option<RequirementState>,
+    moves: Moves,
     now: LogicalTime,
     revision: Revision,
 ) -> (RequirementName, RequirementState) {
@@ -219,12 +256,14 @@ fn declared(
         granted: CowSet::default(),
         pending_since: now,
         pending_in: revision,
+        moves,
     };
     if let Some(present) = present {
         state.granted = present.granted;
         state.pending_since = present.pending_since;
         state.pending_in = present.pending_in;
     }
+    state.update_moves();
     if !waited {
         wait_from(&mut state, now, revision);
     }

@@ -31,10 +31,12 @@ impl Transaction<'_> {
             {
                 continue;
             }
+            // The notice keeps the asker's claim while kept work stops.
+            if grace_ms > 0 || self.allocation(*id).sole_copy_kept_for_ms().is_some() {
+                self.set_revocation(*id, Some(revocation.clone()));
+            }
             if grace_ms == 0 {
                 self.evict(*id, EndReason::Revoked(revocation.clone()));
-            } else {
-                self.set_revocation(*id, Some(revocation.clone()));
             }
         }
         Ok(Reply::Done)
@@ -47,6 +49,16 @@ impl Transaction<'_> {
             self.set_revocation(id, None);
         }
         Reply::Done
+    }
+
+    pub(super) fn withdraw_notices(&mut self, spared: &[AllocationId]) -> Result<Reply, Rejection> {
+        check_length("allocations", spared.len(), limits::ALLOCATIONS_PER_REQUEST_MAX)?;
+        for id in spared {
+            if self.state.allocations.get(id).is_some_and(|victim| victim.revocation.is_some()) {
+                self.set_revocation(*id, None);
+            }
+        }
+        Ok(Reply::Done)
     }
 
     fn set_revocation(&mut self, id: AllocationId, revocation: Option<Arc<Revocation>>) {

@@ -83,6 +83,17 @@ pub(super) fn check_requirement(line: &Requirement) -> Result<(), Rejection> {
         check_profile("requirements.profile", profile)?;
     }
     check_work(line.work.as_deref(), line.desired)?;
+    if let Some(terms) = line.work.as_ref().and_then(|work| work.migrate) {
+        if !(1..=limits::MOVES_PARALLEL_MAX).contains(&terms.max_parallel) {
+            return Err(invalid(
+                "requirements.migrate.max_parallel",
+                &format!("1 to {}", limits::MOVES_PARALLEL_MAX),
+            ));
+        }
+        if terms.ready_after_ms > 86_400_000 {
+            return Err(invalid("requirements.migrate.ready_after", "at most 24h"));
+        }
+    }
     check_rules(&line.rules)
 }
 

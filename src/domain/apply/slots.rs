@@ -12,14 +12,13 @@ use std::sync::Arc;
 use super::Transaction;
 use super::placing::{MostlyOne, PlannedPlace, PlannedSlot, PlannedSlots};
 use crate::collections::cow_map::CowMap;
-use crate::collections::cow_set::CowSet;
 use crate::domain::allocation::{Allocation, AllocationPhase, EndReason, EndedAllocation};
 use crate::domain::event::Event;
 use crate::domain::ids::{
     AllocationId, Generation, JobId, LogicalTime, RequirementName, Revision, TaskManagerId,
 };
 use crate::domain::indexes::PendingRequirement;
-use crate::domain::job::RequirementState;
+use crate::domain::job::{Job, RequirementState};
 use crate::domain::limits;
 use crate::domain::resources::Usage;
 use crate::domain::task_manager::{Condition, TaskManager};
@@ -42,7 +41,7 @@ impl Transaction<'_> {
     ) -> Vec<T> {
         let (known, _) = self.state.jobs.finder().find(job).expect("slots are planned for a known job");
         let job = known.clone();
-        let PlannedSlots { slots, places, cost, work } = planned;
+        let PlannedSlots { slots, places, usage, cost, work } = planned;
         let work = work.map(|work| self.with_default_keep_for(work));
         let mut taken: MostlyOne<Taken> = MostlyOne::with_capacity(slots.len());
         let mut begun = MostlyOne::with_capacity(slots.len());
@@ -63,7 +62,7 @@ impl Transaction<'_> {
         self.state.indexes.unconfirmed.extend(begun.iter().map(|(id, _)| (*id, ())));
         self.state.allocations.extend(begun);
         if !taken.is_empty() {
-            self.enter((&job, requirement), &taken, &cost);
+            self.enter(&job, requirement, &taken, &usage, &cost);
             let owner = work.is_some_and(|work| work.exclusive).then_some(&job);
             // Stable, so the slots of each stay in order.
             taken.sort_by_key(|(place, ..)| *place);
@@ -73,9 +72,26 @@ impl Transaction<'_> {
     }
 
     /// Charges new allocations to their job, requirement and queues.
-    fn enter(&mut self, line: (&JobId, Option<&RequirementName>), taken: &[Taken], cost: &Usage) {
-        let charge = |used: &mut Usage| *used = used.checked_add(cost).expect("the sums were checked");
-        self.change_job(line, charge, |held| held.extend(taken.iter().map(|(_, _, id)| *id)));
+    fn enter(
+        &mut self,
+        id: &JobId,
+        requirement: Option<&RequirementName>,
+        taken: &[Taken],
+        usage: &Usage,
+        cost: &Usage,
+    ) {
+        let ids = || taken.iter().map(|(_, _, id)| *id);
+        let queue = self.change_job(id, |job| {
+            job.usage = job.usage.checked_add(usage).expect("the sums were checked");
+            job.allocations.extend(ids());
+        });
+        self.charge_queues(queue, |used| used.checked_add(cost));
+        if let Some(name) = requirement {
+            self.change_requirement(id, name, |line| {
+                line.granted.extend(ids());
+                line.note_replacements(ids());
+            });
+        }
     }
 
     /// The record of a planned slot, with the next token, and the event that tells of it.
@@ -126,8 +142,9 @@ impl Transaction<'_> {
             }
             record.free.clone_from(&place.free);
             record.status.device_room.clone_from(&place.device_room);
-            if owner.is_some() {
+            if owner.is_some() && record.status.owner.is_none() {
                 record.status.owner = owner.cloned();
+                record.status.whole_charge = place.whole_charge.clone().map(Arc::new);
             }
             reseating.update(&place.id, record);
         }
@@ -177,16 +194,31 @@ impl Transaction<'_> {
     /// Gives back what slots of one job and one requirement line cost.
     fn credit(&mut self, ended: &[Ended]) {
         let Some((_, first)) = ended.first() else { return };
-        let credit = |used: &mut Usage| {
-            for (_, allocation) in ended {
-                *used = used.checked_without(&allocation.profile).expect("what was charged can be credited");
-            }
+        let is_charged = |allocation: &&Arc<Allocation>| {
+            self.state
+                .task_managers
+                .get(&allocation.task_manager)
+                .is_some_and(|known| known.status.whole_charge.is_none())
         };
-        self.change_job((&first.job, first.requirement.as_ref()), credit, |held| {
-            for (id, _) in ended {
-                held.remove(id);
+        let mut charged = ended.iter().map(|(_, allocation)| allocation).filter(is_charged);
+        let refund =
+            charged.try_fold(Usage::default(), |sum, allocation| sum.checked_with(&allocation.profile));
+        let queue = self.change_job(&first.job, |job| {
+            for (id, allocation) in ended {
+                job.usage =
+                    job.usage.checked_without(&allocation.profile).expect("what was charged can be credited");
+                job.allocations.remove(id);
             }
         });
+        self.charge_queues(queue, |used| used.checked_sub(refund.as_ref()?));
+        if let Some(name) = &first.requirement {
+            self.change_requirement(&first.job, name, |line| {
+                for (id, _) in ended {
+                    line.granted.remove(id);
+                    line.moves.planned.remove(id);
+                }
+            });
+        }
     }
 
     /// Frees the slot on its TaskManager; says whether that was the last one that a drain waited for.
@@ -200,6 +232,7 @@ impl Transaction<'_> {
         }
         let free = record.free.checked_add(&allocation.profile_without_devices());
         record.free = free.expect("what was taken from the total fits into it");
+        let refund = record.status.whole_charge.take_if(|_| record.slots.is_empty());
         if record.slots.is_empty() {
             record.status.owner = None;
             let id = &allocation.task_manager;
@@ -216,7 +249,13 @@ impl Transaction<'_> {
         if is_last {
             self.state.indexes.capacity.update_slots(&allocation.task_manager, record);
         }
-        is_drained(record)
+        let is_drained = is_drained(record);
+        if let Some(whole) = refund {
+            let queue =
+                self.state.jobs.get(&allocation.job).expect("an allocation's job is known").queue.clone();
+            self.charge_queues(queue, |used| used.checked_sub(&whole));
+        }
+        is_drained
     }
 
     fn tell_end(&mut self, id: AllocationId, allocation: &Allocation, reason: &EndReason) {
@@ -253,19 +292,10 @@ impl Transaction<'_> {
         AllocationId::minted(self.state.cluster.expect("a session in force belongs to a cluster"), counter)
     }
 
-    /// Changes what a job holds and, if that serves a requirement line, what the line holds; first what the
-    /// job and its queue are charged with. Keeps the line's place among the pending ones. A line that lacks
-    /// slots from now on waits from now on.
-    fn change_job(
-        &mut self,
-        (id, requirement): (&JobId, Option<&RequirementName>),
-        charge: impl Fn(&mut Usage),
-        change: impl Fn(&mut CowSet<AllocationId>),
-    ) {
-        let (now, revision) = (self.state.now, self.revision);
-        let job = Arc::make_mut(self.state.jobs.get_mut(id).expect("an allocation's job is known"));
+    /// Changes the use of `leaf` and its ancestors.
+    fn charge_queues(&mut self, leaf: QueueName, change: impl Fn(&Usage) -> Option<Usage>) {
         let is_metered = self.state.level_2.feature_level >= FeatureLevel::TWO;
-        let mut next: Option<QueueName> = Some(job.queue.clone());
+        let mut next = Some(leaf);
         while let Some(name) = next {
             let queue = self
                 .state
@@ -273,23 +303,41 @@ impl Transaction<'_> {
                 .get_mut(&name)
                 .expect("a job with slots has a queue, and its ancestors exist");
             if is_metered {
-                queue.meter.advance(&queue.used, now);
+                queue.meter.advance(&queue.used, self.state.now);
             }
-            charge(&mut queue.used);
+            queue.used = change(&queue.used).expect("a charge was checked, and a credit was charged");
             next = queue.policy.parent.clone();
         }
+    }
+
+    /// Changes what a job holds, and returns its queue.
+    fn change_job(&mut self, id: &JobId, change: impl FnOnce(&mut Job)) -> QueueName {
+        let job = Arc::make_mut(self.state.jobs.get_mut(id).expect("an allocation's job is known"));
         let was_running = job.usage.slots > 0;
-        charge(&mut job.usage);
-        change(&mut job.allocations);
+        change(job);
         let is_running = job.usage.slots > 0;
         if is_running != was_running {
             self.state.indexes.change_load(&job.queue, |load| {
                 load.running_jobs = load.running_jobs + u64::from(is_running) - u64::from(was_running)
             });
         }
-        let Some(line) = requirement.and_then(|name| job.requirements.get_mut(name)) else { return };
+        job.queue.clone()
+    }
+
+    /// Changes the slots or moves of a requirement, if the job still has it. A requirement that waited before
+    /// keeps its place in line.
+    pub(super) fn change_requirement(
+        &mut self,
+        id: &JobId,
+        name: &RequirementName,
+        change: impl FnOnce(&mut RequirementState),
+    ) {
+        let (now, revision) = (self.state.now, self.revision);
+        let job = Arc::make_mut(self.state.jobs.get_mut(id).expect("an allocation's job is known"));
+        let Some(line) = job.requirements.get_mut(name) else { return };
         let before = u64::from(line.pending());
-        change(&mut line.granted);
+        change(line);
+        line.update_moves();
         let after = u64::from(line.pending());
         self.state
             .indexes
@@ -301,7 +349,7 @@ impl Transaction<'_> {
         if waits == has_waited {
             return;
         }
-        let line = requirement.and_then(|name| job.requirements.get(name)).expect("it was just changed");
+        let line = job.requirements.get(name).expect("it was just changed");
         let entry = PendingRequirement::of(id, job, line);
         let pending = &mut self.state.indexes.pending;
         if waits {

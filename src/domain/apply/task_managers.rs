@@ -49,6 +49,7 @@ impl Transaction<'_> {
         check_labels("labels", registration.labels)?;
         check_offer(registration.offer)?;
         check_length("launchers", registration.capabilities.launchers.len(), limits::LAUNCHERS_MAX)?;
+        check_length("stop_graces", registration.capabilities.stop_graces_ms.len(), limits::LAUNCHERS_MAX)?;
         check_devices("devices", &registration.capabilities.devices)?;
         if let Some(Resumption { sessions, allocations }) = registration.resumes {
             check_length("resumes.session_ids", sessions.len(), limits::RESUMED_SESSIONS_MAX)?;
@@ -90,6 +91,8 @@ impl Transaction<'_> {
                         self.state.now,
                     );
                     status.owner = known.status.owner.clone().filter(|_| !adopted.slots.is_empty());
+                    status.whole_charge =
+                        known.status.whole_charge.clone().filter(|_| status.owner.is_some());
                 }
                 self.hand_over(held, &adopted);
                 self.admit(id, &registration, status, adopted);

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
+use std::sync::Arc;
 
 use super::super::command::Placement;
 use super::super::constraint::Labels;
@@ -20,7 +21,8 @@ pub struct Groups(BTreeMap<Shared<EquivalenceClass>, Group>);
 /// TaskManagers of one shape.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Group {
-    members: BTreeMap<Shared<Labels>, Members>,
+    /// Shared, so that a forecast copies only the groups that it changes.
+    members: Arc<BTreeMap<Shared<Labels>, Members>>,
     len: u32,
 }
 
@@ -54,7 +56,7 @@ impl Groups {
         let entry = self.0.entry(shape);
         let shape = entry.key().clone();
         let group = entry.or_default();
-        if group.members.entry(labels.clone()).or_default().insert(member, ()).is_none() {
+        if Arc::make_mut(&mut group.members).entry(labels.clone()).or_default().insert(member, ()).is_none() {
             group.len += 1;
         }
         shape
@@ -68,7 +70,7 @@ impl Groups {
         labels: &Shared<Labels>,
     ) {
         let group = self.0.entry(shape.clone()).or_default();
-        let members = group.members.entry(labels.clone()).or_default();
+        let members = Arc::make_mut(&mut group.members).entry(labels.clone()).or_default();
         let before = members.len();
         members.extend(added.into_iter().map(|member| (member, ())));
         group.len += u32::try_from(members.len() - before).unwrap_or(u32::MAX);
@@ -87,12 +89,12 @@ impl Groups {
         labels: &Shared<Labels>,
     ) {
         let Some(group) = self.0.get_mut(shape) else { return };
-        let Some(members) = group.members.get_mut(labels) else { return };
+        let Some(members) = Arc::make_mut(&mut group.members).get_mut(labels) else { return };
         for member in removed {
             group.len -= u32::from(members.remove(member).is_some());
         }
         if members.is_empty() {
-            group.members.remove(labels);
+            Arc::make_mut(&mut group.members).remove(labels);
         }
         if group.members.is_empty() {
             self.0.remove(shape);
@@ -108,8 +110,8 @@ impl Groups {
             group.members = moved.members;
             return;
         }
-        for (labels, members) in moved.members {
-            group.members.entry(labels).or_default().append(members);
+        for (labels, members) in Arc::unwrap_or_clone(moved.members) {
+            Arc::make_mut(&mut group.members).entry(labels).or_default().append(members);
         }
     }
 

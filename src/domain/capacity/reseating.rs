@@ -88,11 +88,13 @@ impl Capacity {
         totals.remove(&before, count);
         totals.add(&after, count);
         if standing == Availability::Active {
-            self.free.remove(before.slots_free().into(), &before.free(), count);
-            self.free.add(after.slots_free().into(), &after.free(), count);
-            if before.devices() != after.devices() {
-                self.free.remove(0, &before.devices().free(), count);
-                self.free.add(0, &after.devices().free(), count);
+            let (was_shared, is_shared) =
+                (u64::from(!before.is_charged_whole()), u64::from(!after.is_charged_whole()));
+            self.free.remove(before.slots_free().into(), &before.free(), count * was_shared);
+            self.free.add(after.slots_free().into(), &after.free(), count * is_shared);
+            if before.devices() != after.devices() || was_shared != is_shared {
+                self.free.remove(0, &before.devices().free(), count * was_shared);
+                self.free.add(0, &after.devices().free(), count * is_shared);
             }
             self.groups_of(&before).remove_all(&members, &before, &labels);
             self.groups_of(&after).add_all(members, &after, &labels);

@@ -11,7 +11,9 @@ use super::super::outcome::RefusalReason;
 use super::super::resources::ResourceProfile;
 use super::super::task_manager::{Offer, TaskManager};
 use super::shared::Shared;
-use crate::domain::{Allocation, Capabilities, DeviceDemand, DeviceRoom, JobId, WorkSpec};
+use crate::domain::{
+    Allocation, Capabilities, DeviceDemand, DeviceRoom, JobId, Usage, WorkSpec, WorkerStatus,
+};
 
 /// How much of a TaskManager is taken, in parts per million of its dominant dimension, rounded down: the
 /// share of the slots of a static offer, the largest share over CPU, memory and extended resources of a
@@ -32,16 +34,44 @@ pub struct EquivalenceClass {
     free: ResourceProfile,
     capabilities: Option<Arc<Capabilities>>,
     owner: Option<JobId>,
+    /// Whether its owner took it before feature level 3, and so is charged slot by slot.
+    is_charged_by_slot: bool,
     devices: DeviceRoom,
 }
 
 impl EquivalenceClass {
     /// The shape of `task_manager`, whose offer is `offer`.
     pub(super) fn of(task_manager: &TaskManager, offer: Shared<Offer>) -> Self {
-        let (capabilities, owner) =
-            (task_manager.status.capabilities.clone(), task_manager.status.owner.clone());
-        Self { capabilities, owner, ..Self::new(offer, task_manager.slots_used(), task_manager.free.clone()) }
+        let capabilities = task_manager.status.capabilities.clone();
+        Self { capabilities, ..Self::new(offer, task_manager.slots_used(), task_manager.free.clone()) }
+            .with_owner_of(&task_manager.status)
             .with_devices(task_manager.status.device_room.clone())
+    }
+
+    /// The class of a TaskManager that is in no index.
+    pub(crate) fn alone(task_manager: &TaskManager) -> Self {
+        Self::of(task_manager, Shared::new(task_manager.offer.clone()))
+    }
+
+    pub(in crate::domain) fn with_owner_of(self, status: &WorkerStatus) -> Self {
+        let is_charged_by_slot = status.owner.is_some() && status.whole_charge.is_none();
+        Self { owner: status.owner.clone(), is_charged_by_slot, ..self }
+    }
+
+    /// The job that has it to itself.
+    pub(crate) fn owner(&self) -> Option<&JobId> {
+        self.owner.as_ref()
+    }
+
+    pub(in crate::domain) fn is_charged_whole(&self) -> bool {
+        self.owner.is_some() && !self.is_charged_by_slot
+    }
+
+    /// Its default slots, resources and devices.
+    pub(crate) fn whole_charge(&self) -> Usage {
+        let total = self.offer.total().unwrap_or_default();
+        let profile = total.checked_add(&self.devices.total()).unwrap_or(total);
+        Usage { slots: self.emptied().slots_free().max(1).into(), profile }
     }
 
     /// This class, which has no devices, with these.
@@ -60,6 +90,7 @@ impl EquivalenceClass {
         let owner = self.owner.clone().filter(|_| slots_used > 0);
         Self {
             capabilities: self.capabilities.clone(),
+            is_charged_by_slot: self.is_charged_by_slot && owner.is_some(),
             owner,
             ..Self::new(self.offer.clone(), slots_used, free)
         }
@@ -118,6 +149,7 @@ impl EquivalenceClass {
             free,
             capabilities: None,
             owner: None,
+            is_charged_by_slot: false,
             devices: DeviceRoom::default(),
         }
     }

@@ -62,11 +62,11 @@ impl<T: Ord> Ord for Shared<T> {
 
 /// Values in use, each with the number of its users.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Interned<T: Ord>(BTreeMap<Shared<T>, u32>);
+pub(super) struct Interned<T: Ord>(Arc<BTreeMap<Shared<T>, u32>>);
 
 impl<T: Ord> Default for Interned<T> {
     fn default() -> Self {
-        Self(BTreeMap::new())
+        Self(Arc::default())
     }
 }
 
@@ -77,16 +77,16 @@ impl<T: Ord + Clone> Interned<T> {
             Some((shared, _)) => shared.clone(),
             None => Shared::new(value.clone()),
         };
-        *self.0.entry(shared.clone()).or_insert(0) += 1;
+        *Arc::make_mut(&mut self.0).entry(shared.clone()).or_insert(0) += 1;
         shared
     }
 
     /// One user less; the last one takes the value along.
     pub(super) fn release(&mut self, value: &Shared<T>) {
-        let Some(users) = self.0.get_mut(value) else { return };
+        let Some(users) = Arc::make_mut(&mut self.0).get_mut(value) else { return };
         *users -= 1;
         if *users == 0 {
-            self.0.remove(value);
+            Arc::make_mut(&mut self.0).remove(value);
         }
     }
 

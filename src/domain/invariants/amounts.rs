@@ -1,6 +1,6 @@
 //! Invariants on amounts and bounds. Sums are recomputed from the allocations, not taken from running totals.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Checked, Finding, require};
 use crate::domain::limits;
@@ -36,13 +36,27 @@ pub(super) fn usage_is_the_sum(state: &Checked<'_>) -> Finding {
         *sum = sum.checked_with(profile).ok_or("a sum exceeds 64 bits")?;
         Ok::<_, String>(())
     };
+    let path = |job| {
+        let leaf = state.jobs.get(job).map(|job| &job.queue).into_iter();
+        leaf.flat_map(|leaf| {
+            [leaf].into_iter().chain(state.state.queue_path(leaf).skip(1).map(|(name, _)| name))
+        })
+    };
+    let mut charged_whole = BTreeSet::new();
+    for (id, task_manager) in state.each(&state.task_managers) {
+        let Some(whole) = &task_manager.status.whole_charge else { continue };
+        charged_whole.insert(id);
+        for name in
+            path(task_manager.status.owner.as_ref().ok_or_else(|| format!("{id} is charged to no job"))?)
+        {
+            let sum = by_queue.entry(name).or_default();
+            *sum = sum.checked_add(whole).ok_or("a sum exceeds 64 bits")?;
+        }
+    }
     for allocation in state.each(state.allocations.values()) {
         add(by_job.entry(&allocation.job).or_default(), &allocation.profile)?;
-        if let Some(job) = state.jobs.get(&allocation.job) {
-            let ancestors = state.state.queue_path(&job.queue).skip(1).map(|(name, _)| name);
-            for name in [&job.queue].into_iter().chain(ancestors) {
-                add(by_queue.entry(name).or_default(), &allocation.profile)?;
-            }
+        for name in path(&allocation.job).filter(|_| !charged_whole.contains(&allocation.task_manager)) {
+            add(by_queue.entry(name).or_default(), &allocation.profile)?;
         }
     }
     let mut running = BTreeMap::<_, u64>::new();

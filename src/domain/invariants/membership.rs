@@ -108,8 +108,11 @@ pub(super) fn lines_hold_what_names_them(state: &Checked<'_>) -> Finding {
         for (name, line) in &job.requirements {
             let held = named.remove(&(id, name)).unwrap_or_default();
             require(held == line.granted, || format!("line {name} of {id} does not hold what names it"))?;
-            let granted = u32::try_from(held.len()).unwrap_or(u32::MAX);
-            require(granted <= line.requirement.desired, || format!("line {name} of {id} holds {granted}"))?;
+            let (granted, most) = (
+                held.len(),
+                usize::try_from(line.requirement.desired).expect("32 bits fit") + line.moves.under_way.len(),
+            );
+            require(granted <= most, || format!("line {name} of {id} holds {granted}"))?;
         }
     }
     let left = named.first_key_value();
@@ -145,4 +148,21 @@ pub(super) fn kept_cordons_are_of_absent_task_managers(state: &Checked<'_>) -> F
         require(is_cordon, || format!("{id} is to return as {:?}", kept.condition))?;
     }
     require(state.kept_cordons().is_consistent(), || "the two orders of the kept cordons differ".to_owned())
+}
+
+pub(super) fn moves_name_own_slots(state: &Checked<'_>) -> Finding {
+    for (id, job) in state.each(&state.jobs) {
+        for (name, line) in &job.requirements {
+            let moves = &line.moves.under_way;
+            let replacements = || moves.iter().filter_map(|moving| moving.replacement);
+            let mut named = std::collections::BTreeSet::new();
+            let holds = replacements()
+                .chain(line.moves.planned.keys().copied())
+                .all(|slot| line.granted.contains(&slot))
+                && moves.iter().all(|moving| moving.is_stopping || line.granted.contains(&moving.old))
+                && moves.iter().map(|moving| moving.old).chain(replacements()).all(|slot| named.insert(slot));
+            require(holds, || format!("requirement {name} of {id} has the moves {:?}", line.moves))?;
+        }
+    }
+    Ok(())
 }

@@ -478,3 +478,11 @@ fn i27_notices_an_allocation_that_waits_for_work_without_keep_for() {
         Arc::make_mut(state.allocations.get_mut(&first()).unwrap()).lingering = Some(Arc::default());
     });
 }
+
+#[test]
+fn i28_notices_a_planned_move_of_an_unknown_slot() {
+    notices(28, |state| {
+        let line = job(state).requirements.get_mut(&line_name()).unwrap();
+        line.moves.planned.insert(AllocationId(uuid::Uuid::nil()), None);
+    });
+}

@@ -422,6 +422,10 @@ pub enum Command {
     Pool(#[serde(with = "level_2::variant")] super::pool::PoolCommand),
     /// A command for the tokens.
     Token(#[serde(with = "level_2::variant")] super::token::TokenCommand),
+    /// A step of a planned move.
+    Move(#[serde(with = "level_3::variant")] crate::domain::MoveCommand),
+    /// Withdraws the notices of these allocations.
+    WithdrawNotices(#[serde(with = "level_3::variant")] Vec<AllocationId>),
 }
 
 impl Command {

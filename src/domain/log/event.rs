@@ -155,4 +155,8 @@ pub enum Event {
     Pool(#[serde(with = "level_2::variant")] super::pool::PoolEvent),
     /// A token was created or removed.
     Token(#[serde(with = "level_2::variant")] super::token::TokenEvent),
+    /// A planned move has made a step.
+    AllocationMoving(
+        #[serde(with = "crate::codec::level_3::variant")] std::sync::Arc<crate::domain::MoveCommand>,
+    ),
 }

@@ -218,6 +218,11 @@ impl EndReason {
         matches!(self, Self::StartFailed(_) | Self::ConfirmTimeout | Self::NotHeld | Self::TaskManagerLeft)
     }
 
+    /// Whether the agent has refused what the job asked for. Released agents say so only in words.
+    pub(crate) fn is_fault_of_job(&self) -> bool {
+        matches!(self, Self::StartFailed(detail) if detail.contains("the variable `"))
+    }
+
     /// The exact name of a reason that level 2 added. [`Self::code`] gives the nearest older name for it.
     pub fn cause(&self) -> Option<&'static str> {
         match self {

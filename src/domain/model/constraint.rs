@@ -13,7 +13,7 @@ use super::ids::{Name, StrategyName, TaskManagerId};
 pub type Labels = BTreeMap<Name, String>;
 
 /// How a label is compared.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum LabelOperator {
     /// Present, with exactly the one value.
     Equal,
@@ -30,7 +30,7 @@ pub enum LabelOperator {
 }
 
 /// One condition; all conditions of a request must hold.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Constraint {
     /// About a label of the TaskManager.
     Label {

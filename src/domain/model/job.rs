@@ -70,18 +70,24 @@ pub struct RequirementState {
     pub pending_since: LogicalTime,
     /// The revision that goes with `pending_since`; breaks ties.
     pub pending_in: Revision,
+    /// Its planned moves.
+    #[serde(with = "crate::codec::level_3")]
+    pub moves: super::moves::Moves,
 }
 
 impl RequirementState {
     /// Slots that are still missing.
     pub fn pending(&self) -> u32 {
-        let granted = u32::try_from(self.granted.len()).unwrap_or(u32::MAX);
-        self.requirement.desired.saturating_sub(granted)
+        (self.requirement.desired + self.surge()).saturating_sub(self.held())
+    }
+
+    pub(crate) fn held(&self) -> u32 {
+        u32::try_from(self.granted.len()).unwrap_or(u32::MAX)
     }
 
     /// Slots that are missing to the minimum.
     pub fn below_minimum(&self) -> u32 {
-        self.requirement.min.saturating_sub(u32::try_from(self.granted.len()).unwrap_or(u32::MAX))
+        self.requirement.min.saturating_sub(self.held())
     }
 }
 

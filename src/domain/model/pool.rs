@@ -15,6 +15,7 @@ use super::resources::ResourceProfile;
 use super::task_manager::{Condition, Offer, TaskManager};
 use crate::collections::cow_map::CowMap;
 use crate::domain::check::effective_profile;
+use crate::domain::{Capabilities, Epoch, Generation, Revision, TaskManagerSession, WorkerStatus};
 
 /// Pools of a cluster.
 pub const POOLS_MAX: usize = 256;
@@ -42,6 +43,31 @@ impl Template {
     /// Whether a worker has enough devices for one slot of `demand`.
     pub fn has_devices(&self, demand: &DeviceDemand) -> bool {
         demand.is_empty() || DeviceRoom::of(&self.devices).is_large_enough(demand)
+    }
+
+    /// The TaskManager that the worker `id` is expected to register as.
+    pub(crate) fn expected(&self, id: &TaskManagerId, launchers: BTreeSet<Name>) -> TaskManager {
+        let capabilities =
+            Capabilities { launchers, default_slots: Some(self.slots), ..Capabilities::default() };
+        TaskManager {
+            session: TaskManagerSession::new("expected").expect("the name is valid"),
+            epoch: Epoch(0),
+            address: Arc::default(),
+            offer: self.offer.clone(),
+            labels: self.labels_of(id).map(|(key, value)| (key.clone(), value.to_owned())).collect(),
+            condition: Condition::Active,
+            returns_as: None,
+            generation: Generation(0),
+            slots: Default::default(),
+            free: self.offer.total().unwrap_or_default(),
+            registered_at: LogicalTime(0),
+            registered_in: Revision(0),
+            status: WorkerStatus {
+                capabilities: Some(Arc::new(capabilities)),
+                device_room: DeviceRoom::of(&self.devices),
+                ..WorkerStatus::default()
+            },
+        }
     }
 
     /// The labels of the worker `id`.

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::ids::{LogicalTime, QueueName, Revision, StrategyName};
 use super::resource_kind::ResourceSum;
 use super::resources::{ResourceLimit, Usage};
-use crate::codec::level_2;
+use crate::codec::{level_2, level_3};
 
 /// Whether a queue takes new grants.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,6 +82,9 @@ pub struct QueuePolicy {
     pub pending_max: Option<u64>,
     /// The strategy for jobs in its subtree that name none; `None` is the parent's, or that of the settings.
     pub strategy: Option<StrategyName>,
+    /// The highest priority that a job in its subtree may be given.
+    #[serde(with = "level_3")]
+    pub priority_max: Option<i32>,
 }
 
 impl Default for QueuePolicy {
@@ -96,6 +99,7 @@ impl Default for QueuePolicy {
             running_jobs_max: None,
             pending_max: None,
             strategy: None,
+            priority_max: None,
         }
     }
 }
@@ -126,6 +130,8 @@ pub struct QueuePatch {
     pub running_jobs_max: Option<Option<u64>>,
     pub pending_max: Option<Option<u64>>,
     pub strategy: Option<Option<StrategyName>>,
+    #[serde(with = "level_3")]
+    pub priority_max: Option<Option<i32>>,
 }
 
 impl QueuePatch {
@@ -144,6 +150,7 @@ impl QueuePatch {
                 running_jobs_max: self.running_jobs_max.unwrap_or(policy.running_jobs_max),
                 pending_max: self.pending_max.unwrap_or(policy.pending_max),
                 strategy: self.strategy.unwrap_or(policy.strategy),
+                priority_max: self.priority_max.unwrap_or(policy.priority_max),
             },
         }
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::ids::Name;
+use crate::codec::level_3;
 
 /// Whether the scheduler takes slots back.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,6 +17,16 @@ pub enum Preemption {
     Observe,
     /// It does.
     On,
+}
+
+/// The borrowers from which a queue takes its guarantee back.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Reclaim {
+    /// Jobs whose priority is not above the asker's.
+    #[default]
+    LowerPriority,
+    /// All jobs.
+    Any,
 }
 
 /// The settings in force.
@@ -34,6 +45,9 @@ pub struct SchedulingSettings {
     pub reservation_timeout_ms: u64,
     /// Texts for strategies to read. At most 64, of 256 bytes each.
     pub strategy_parameters: BTreeMap<Name, String>,
+    /// Whether its priority protects a borrower; by default it does.
+    #[serde(with = "level_3")]
+    pub reclaim: Reclaim,
 }
 
 impl Default for SchedulingSettings {
@@ -45,6 +59,7 @@ impl Default for SchedulingSettings {
             reservation_delay_ms: 5_000,
             reservation_timeout_ms: 60_000,
             strategy_parameters: BTreeMap::new(),
+            reclaim: Reclaim::LowerPriority,
         }
     }
 }
@@ -59,6 +74,8 @@ pub struct SchedulingPatch {
     pub reservation_delay_ms: Option<u64>,
     pub reservation_timeout_ms: Option<u64>,
     pub strategy_parameters: Option<BTreeMap<Name, String>>,
+    #[serde(with = "level_3")]
+    pub reclaim: Option<Reclaim>,
 }
 
 const DAY_MS: u64 = 86_400_000;
@@ -72,12 +89,14 @@ impl SchedulingSettings {
             reservation_delay_ms: patch.reservation_delay_ms.unwrap_or(self.reservation_delay_ms),
             reservation_timeout_ms: patch.reservation_timeout_ms.unwrap_or(self.reservation_timeout_ms),
             strategy_parameters: patch.strategy_parameters.unwrap_or(self.strategy_parameters),
+            reclaim: patch.reclaim.unwrap_or(self.reclaim),
         }
     }
 
     /// For each setting: whether `other` differs in it, and its name in the API.
-    pub(super) fn differences(&self, other: &Self) -> [(bool, &'static str); 6] {
+    pub(super) fn differences(&self, other: &Self) -> [(bool, &'static str); 7] {
         [
+            (self.reclaim != other.reclaim, "reclaim"),
             (self.preemption != other.preemption, "preemption"),
             (self.preemption_grace_ms != other.preemption_grace_ms, "preemption_grace"),
             (self.preemption_slots_max != other.preemption_slots_max, "preemption_slots_max"),

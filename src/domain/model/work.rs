@@ -24,6 +24,9 @@ pub struct WorkSpec {
     /// Whether the work outlives its TaskManager's lease.
     #[serde(with = "level_3")]
     pub on_disconnect: Option<OnDisconnect>,
+    /// How the slots of a requirement move.
+    #[serde(with = "level_3")]
+    pub migrate: Option<super::moves::Migrate>,
 }
 
 impl WorkSpec {

@@ -23,6 +23,9 @@ pub struct Capabilities {
     /// Whether it limits the CPU and memory of launched processes, if it says so.
     #[serde(with = "level_3")]
     pub enforces_limits: Option<bool>,
+    /// The time between SIGTERM and SIGKILL, by launcher.
+    #[serde(with = "level_3")]
+    pub stop_graces_ms: BTreeMap<Name, u64>,
 }
 
 /// Whether a TaskManager is trusted with new slots. It keeps the slots that it has in every case.
@@ -79,6 +82,9 @@ pub struct WorkerStatus {
     /// While it is lost with unreachable allocations: the deadline of its drain.
     #[serde(with = "level_3")]
     pub drain_deadline: Option<LogicalTime>,
+    /// What the queues of its `owner` are charged in place of its allocations.
+    #[serde(with = "level_3")]
+    pub whole_charge: Option<Arc<super::resources::Usage>>,
 }
 
 impl WorkerStatus {

@@ -41,9 +41,13 @@ pub(crate) async fn allocate(
 ) -> Result<Rendered, Refusal> {
     let job: JobId = path.get("job_id")?;
     app.check_strategy("strategy", request.strategy.as_ref())?;
+    let waiting_since = request.waiting_since_revision.map(crate::domain::Revision);
     let request = convert::allocation(job.clone(), request)?;
     let waits = request.wait_ms > 0;
-    let answered = app.outcome_of(key, Intent::Allocate(request)).await.and_then(|outcome| answer(&outcome));
+    let answered = app
+        .outcome_of(key, Intent::Allocate(request), waiting_since)
+        .await
+        .and_then(|outcome| answer(&outcome));
     let refusal = match answered {
         Ok(answer) => return Ok(answer),
         Err(refusal) => refusal,

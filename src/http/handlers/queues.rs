@@ -118,6 +118,7 @@ pub(crate) async fn patch_queue(
         ordering: request.ordering.map(ordering),
         running_jobs_max: request.running_jobs_max,
         pending_max: request.pending_max,
+        priority_max: request.priority_max,
         strategy: request.strategy,
     };
     let command = Command::PatchQueue { name: name.clone(), patch: Box::new(patch), force: force(query)? };
@@ -213,6 +214,7 @@ fn config(within: &str, spec: QueueSpec) -> Result<QueueConfig, Refusal> {
         ordering: ordering(spec.ordering),
         running_jobs_max: spec.running_jobs_max,
         pending_max: spec.pending_max,
+        priority_max: spec.priority_max,
         strategy: spec.strategy,
     };
     Ok(QueueConfig { maximum: limit(within, "maximum", spec.maximum)?, phase: phase(spec.state), policy })

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use axum::extract::State;
 
 use crate::api::allocations::Preference;
-use crate::api::requirements::{Declaration, RequirementStatus, Requirements};
+use crate::api::requirements::{Declaration, Migrate, MoveStatus, RequirementStatus, Requirements};
 use crate::api::resources::Profile;
 use crate::api::units::DurationText;
 use crate::domain::{self, JobId, RefusalCount, Rejection, Reply, Requirement, Revision};
@@ -62,7 +62,7 @@ pub(crate) async fn get_requirements(
 ) -> Result<Answer<Requirements>, Refusal> {
     query.finish()?;
     let job_id: JobId = path.get("job_id")?;
-    let (revision, body) = shown(&app, &job_id)?;
+    let (revision, body) = shown(&app, &job_id).await?;
     Ok(Answer::read(revision, body))
 }
 
@@ -77,22 +77,37 @@ fn taken_lines(lines: &[Requirement], counts: &[domain::RequirementStatus]) -> V
     taken.collect()
 }
 
-fn shown(app: &App, job_id: &JobId) -> Result<(Revision, Requirements), Refusal> {
+async fn shown(app: &App, job_id: &JobId) -> Result<(Revision, Requirements), Refusal> {
     let (revision, job) = {
         let state = app.state();
         let unknown = || Refusal::from(&Rejection::UnknownJob(job_id.clone()));
         (state.revision(), state.jobs().get(job_id).cloned().ok_or_else(unknown)?)
     };
-    let avoidance = app.services.leader.avoidance();
-    let lines = job.requirements.iter();
-    let requirements = lines.map(|(name, line)| {
-        let granted = u32::try_from(line.granted.len()).unwrap_or(u32::MAX);
-        // The state is locked for each line by itself: to find the reasons of hundreds can take a second.
-        let reasons = match line.pending() {
-            0 => Vec::new(),
-            _ => app.services.leader.explain(&app.state(), &avoidance, (job_id, name)),
+    let leader = &app.services.leader;
+    let is_explained = job.pending() > 0 && leader.is_serving();
+    let explanation = if is_explained { leader.explain_job_at_once(job_id.clone()).await } else { None };
+    let requirements = job.requirements.iter().map(|(name, line)| {
+        let mut missing = explanation.iter().flat_map(|found| &found.missing).filter(|_| line.pending() > 0);
+        let missing = missing.find(|missing| missing.requirement.as_ref() == Some(name));
+        let reasons = match missing {
+            Some(missing) => missing.reasons.clone(),
+            // A stale read on a follower, which has no scheduler.
+            None if line.pending() > 0 && explanation.is_none() => {
+                leader.explain(&app.state(), &Default::default(), (job_id, name))
+            }
+            None => Vec::new(),
         };
-        shown_line(&line.requirement, (granted, line.pending()), &reasons)
+        let moves = line.moves.under_way.iter().map(|moving| MoveStatus {
+            allocation_id: moving.old,
+            replacement_id: moving.replacement,
+            halted: moving.has_failed,
+        });
+        RequirementStatus {
+            moves: moves.collect(),
+            cause: missing.map(|missing| missing.cause.code().to_owned()),
+            detail: missing.map(|missing| missing.detail.clone()),
+            ..shown_line(&line.requirement, (line.held(), line.pending()), &reasons)
+        }
     });
     let requirements = requirements.collect();
     let body = Requirements { job_id: job_id.clone(), version: job.requirements_version, requirements };
@@ -115,6 +130,13 @@ fn shown_line(
             .as_ref()
             .and_then(|work| work.max_duration_ms)
             .map(|ms| DurationText { ms }),
+        migrate: requirement.work.as_ref().and_then(|work| work.migrate).map(|terms| Migrate {
+            max_parallel: terms.max_parallel,
+            ready_after: DurationText { ms: terms.ready_after_ms },
+        }),
+        moves: Vec::new(),
+        cause: None,
+        detail: None,
         name: requirement.name.clone(),
         profile: requirement.profile.as_ref().map(Profile::from),
         min: requirement.min,

@@ -80,7 +80,7 @@ fn rule(owner: &str, member: &str) -> Option<Rule> {
         "labels" | "values" => Rule::LabelValue,
         "address" | "api_addr" | "peer_addr" => Rule::Address,
         "time_limit" | "wait" | "lease" | "deadline" | "heartbeat_interval" | "max_duration" | "keep_for"
-        | "wait_max" | "ttl" => Rule::Duration,
+        | "wait_max" | "ttl" | "ready_after" | "stop_graces" => Rule::Duration,
         _ if ["_timeout", "_grace", "_retention", "_delay"].iter().any(|end| member.ends_with(end)) => {
             Rule::Duration
         }
@@ -93,6 +93,7 @@ fn rule(owner: &str, member: &str) -> Option<Rule> {
         "Idempotency-Key" => Rule::Pattern(patterns::IDEMPOTENCY_KEY.to_owned()),
         "limit" => Rule::Between(1, PAGE_LIMIT_MAX.into()),
         "max_per" | "expiries_per_second_max" | "preemption_slots_max" => Rule::Between(1, u32::MAX.into()),
+        "max_parallel" => Rule::Between(1, limits::MOVES_PARALLEL_MAX.into()),
         "mass_loss_share_percent" => Rule::Between(1, 100),
         "idempotency_keys_max" => Rule::Between(1_000, 4_000_000),
         "extended_resources" if matches!(owner, "Profile" | "Ceiling") => Rule::Between(0, INTEGER_MAX),
@@ -103,7 +104,7 @@ fn rule(owner: &str, member: &str) -> Option<Rule> {
 /// The rule of a map's keys.
 fn key_rule(member: &str) -> Option<Rule> {
     Some(match member {
-        "labels" | "extended_resources" | "strategy_parameters" => Rule::Key,
+        "labels" | "extended_resources" | "strategy_parameters" | "stop_graces" => Rule::Key,
         "devices" => Rule::Bounded(patterns::key(), limits::DEVICE_KIND_BYTES_MAX),
         "put" => Rule::Name(""),
         "env" => Rule::Pattern(r"^[^=\x00]+$".to_owned()),
@@ -121,6 +122,7 @@ fn items_max(owner: &str, member: &str) -> Option<usize> {
         "values" | "task_managers" if matches!(owner, "Constraint" | "Preference") => {
             limits::CONSTRAINT_VALUES_MAX
         }
+        "stop_graces" => limits::LAUNCHERS_MAX,
         "requirements" => limits::REQUIREMENTS_PER_JOB_MAX,
         "allocation_ids" | "held" | "failed" | "exited" => limits::ALLOCATIONS_PER_REQUEST_MAX,
         "queues" if owner == "CreateToken" => token::TOKEN_QUEUES_MAX,

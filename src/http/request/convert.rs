@@ -13,8 +13,8 @@ use crate::api::allocations::{ALLOCATION_WAIT_MS_MAX, AllocationMode, Preference
 use crate::api::constraints::{Constraint, LabelOperator};
 use crate::api::requirements::{Declaration, RequirementSpec};
 use crate::api::resources::{Ceiling, Profile};
-use crate::api::settings::PreemptionMode;
 use crate::api::settings::SettingsChange;
+use crate::api::settings::{PreemptionMode, ReclaimMode};
 use crate::api::task_managers::{Registration, Resumes};
 use crate::api::units::INTEGER_MAX;
 use crate::domain;
@@ -107,7 +107,9 @@ pub(crate) fn registration(request: Registration, level: FeatureLevel) -> Result
     let enforces_limits = request.enforces_limits.filter(|_| is_level_3);
     let resumes = request.resumes.filter(|_| is_level_3).map(resumption).transpose()?;
     let launchers = request.launchers.into_iter().collect();
-    let capabilities = Capabilities { launchers, default_slots, devices, enforces_limits };
+    let graces = request.stop_graces.into_iter().filter(|_| is_level_3);
+    let stop_graces_ms = graces.map(|(launcher, grace)| (launcher, grace.ms)).collect();
+    let capabilities = Capabilities { launchers, default_slots, devices, enforces_limits, stop_graces_ms };
     Ok(Command::RegisterTaskManager {
         id: request.task_manager_id,
         session: request.session_id,
@@ -195,6 +197,7 @@ pub(crate) fn allocation(job: JobId, request: SlotRequest) -> Result<leader::All
             max_duration: request.max_duration,
             devices: request.devices,
             on_disconnect: request.on_disconnect,
+            migrate: None,
         }
         .checked("")?,
     })
@@ -243,8 +246,8 @@ fn requirement(index: usize, line: RequirementSpec) -> Result<domain::Requiremen
     }
     let profile = wanted(&format!("{within}profile"), line.profile.as_ref())?;
     let rules = rules(&within, line.constraints, line.prefer, line.strategy)?;
-    let RequirementSpec { launch, exclusive, max_duration, devices, on_disconnect, .. } = line;
-    let work = Terms { launch, exclusive, max_duration, devices, on_disconnect }.checked(&within)?;
+    let RequirementSpec { launch, exclusive, max_duration, devices, on_disconnect, migrate, .. } = line;
+    let work = Terms { launch, exclusive, max_duration, devices, on_disconnect, migrate }.checked(&within)?;
     Ok(domain::Requirement { name: line.name, profile, min: line.min, desired: line.desired, rules, work })
 }
 
@@ -313,6 +316,10 @@ pub(crate) fn settings_patch(patch: SettingsChange) -> SettingsPatch {
                 PreemptionMode::Off => Preemption::Off,
                 PreemptionMode::Observe => Preemption::Observe,
                 PreemptionMode::On => Preemption::On,
+            }),
+            reclaim: patch.reclaim.map(|mode| match mode {
+                ReclaimMode::LowerPriority => domain::Reclaim::LowerPriority,
+                ReclaimMode::Any => domain::Reclaim::Any,
             }),
             preemption_slots_max: patch.preemption_slots_max,
             strategy_parameters: patch.strategy_parameters,

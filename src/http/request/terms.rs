@@ -6,6 +6,7 @@ use super::convert::check_count;
 use super::devices;
 use crate::api::devices::DeviceRequest;
 use crate::api::launch::{Launch, OnDisconnect};
+use crate::api::requirements::Migrate;
 use crate::api::units::DurationText;
 use crate::domain::{self, WorkSpec, limits};
 use crate::http::response::error::Refusal;
@@ -17,6 +18,7 @@ pub(super) struct Terms {
     pub(super) max_duration: Option<DurationText>,
     pub(super) devices: DeviceRequest,
     pub(super) on_disconnect: Option<OnDisconnect>,
+    pub(super) migrate: Option<Migrate>,
 }
 
 impl Terms {
@@ -33,6 +35,10 @@ impl Terms {
         let work = WorkSpec {
             launch,
             exclusive: self.exclusive,
+            migrate: self.migrate.map(|terms| domain::Migrate {
+                max_parallel: terms.max_parallel,
+                ready_after_ms: terms.ready_after.ms,
+            }),
             devices: devices::demand(within, self.devices)?,
             max_duration_ms: self.max_duration.map(|duration| duration.ms),
             on_disconnect: self

@@ -54,6 +54,8 @@ event_kinds! {
     };
     "allocation_revoking", Event::AllocationRevoking { id, job, task_manager, at }, Some(job) =>
         {"allocation_id": id, "task_manager_id": task_manager, "revoke_at": at.map(render::timestamp)};
+    "allocation_moving", Event::AllocationMoving(moving), Some(&moving.job) =>
+        {"allocation_id": moving.old, "requirement": moving.requirement, "step": moving.step.name()};
     "task_manager_health_changed", Event::TaskManagerHealthChanged { id, health, stuck_slots }, None =>
         {"task_manager_id": id, "health": health_name(*health), "stuck_slots": stuck_slots};
     "queue_put", Event::QueuePut { name }, None => {"queue": name};

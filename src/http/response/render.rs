@@ -9,6 +9,7 @@ use crate::api::queues::{Queue, QueueState};
 use crate::api::queues::{QueueOrdering, ResourceSeconds};
 use crate::api::resources::{Ceiling, Profile, Used};
 use crate::api::settings::PreemptionMode;
+use crate::api::settings::ReclaimMode;
 use crate::api::settings::{SettingValues, Settings};
 use crate::api::task_managers::TaskManagerState;
 use crate::api::units::{DurationText, Timestamp};
@@ -219,6 +220,7 @@ pub(crate) fn queue(name: &QueueName, queue: &domain::Queue, pending: u64, now: 
         },
         running_jobs_max: policy.running_jobs_max,
         pending_max: policy.pending_max,
+        priority_max: policy.priority_max,
         strategy: policy.strategy.clone(),
         resource_seconds: ResourceSeconds {
             slots: seconds(metered.get(&Resource::Slots), 1),
@@ -278,6 +280,10 @@ fn setting_values(settings: &domain::Settings) -> SettingValues {
             Preemption::Observe => PreemptionMode::Observe,
             Preemption::On => PreemptionMode::On,
         },
+        reclaim: match settings.scheduling.reclaim {
+            domain::Reclaim::LowerPriority => ReclaimMode::LowerPriority,
+            domain::Reclaim::Any => ReclaimMode::Any,
+        },
         preemption_slots_max: settings.scheduling.preemption_slots_max,
         strategy_parameters: settings.scheduling.strategy_parameters.clone(),
         preemption_grace: duration(settings.scheduling.preemption_grace_ms),
@@ -310,7 +316,10 @@ pub(crate) fn settings<'a>(
     strategies: impl Iterator<Item = &'a str>,
 ) -> Settings {
     let scheduling = settings.scheduling.ranges().map(|(_, name, range)| (name, range));
-    let all = SETTING_RANGES.into_iter().chain(scheduling).chain([("preemption", "off, observe or on")]);
+    let all = SETTING_RANGES
+        .into_iter()
+        .chain(scheduling)
+        .chain([("preemption", "off, observe or on"), ("reclaim", "lower_priority or any")]);
     let ranges = all.clone().map(|(name, range)| (name.to_owned(), range.to_owned()));
     let strategies = strategies.collect::<Vec<_>>().join(", ");
     let strategy = ("strategy".to_owned(), format!("one of {strategies}"));

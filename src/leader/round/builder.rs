@@ -205,7 +205,7 @@ impl BatchBuilder {
     }
 
     fn accept_submission(&mut self, draft: &mut Draft, queued: Queued) -> Result<(), Box<Queued>> {
-        let Queued { submission: Submission { key, intent }, reply_to, arrived } = queued;
+        let Queued { submission: Submission { key, intent }, reply_to, arrived, waiting_since } = queued;
         let Some(reply_to) = self.answer_known_key(draft, (key.as_ref(), &intent), reply_to) else {
             return Ok(());
         };
@@ -213,7 +213,7 @@ impl BatchBuilder {
             Intent::Command(command) => command,
             Intent::PutRequirements(declaration) => Command::PutRequirements(declaration),
             Intent::Allocate(request) => {
-                self.let_wait(draft, (key, request), reply_to, arrived);
+                self.let_wait(draft, (key, request), reply_to, arrived, waiting_since);
                 return Ok(());
             }
         };
@@ -228,7 +228,7 @@ impl BatchBuilder {
         }
         let KeyedCommand { key, command } = measured.keyed;
         let submission = Submission { key, intent: Intent::Command(command) };
-        Err(Box::new(Queued { submission, reply_to, arrived }))
+        Err(Box::new(Queued { submission, reply_to, arrived, waiting_since }))
     }
 
     /// Serves a key that was answered before or that waits already; gives back the asker of any other.
@@ -262,6 +262,7 @@ impl BatchBuilder {
         (key, request): (Option<RequestKey>, AllocationRequest),
         reply_to: ReplyChannel,
         arrived: Instant,
+        waiting_since: Option<crate::domain::Revision>,
     ) {
         let options = &self.shared.options;
         // The pass refuses waits beyond the limit; this bound is for a pass that does not reach its end.
@@ -278,7 +279,7 @@ impl BatchBuilder {
         let deadline =
             (request.wait_ms > 0).then(|| arrived + Duration::from_millis(request.wait_ms.min(WAIT_MAX_MS)));
         let waits = deadline.map(|_| (request.job.clone(), request.slots));
-        let ticket = self.scheduler.submit(state, request, draft.time(state));
+        let ticket = self.scheduler.submit_since(state, request, waiting_since, draft.time(state));
         self.new_waits.extend(waits.map(|(job, slots)| (ticket, job, slots)));
         self.waiting.insert(ticket, Waiting { key, askers: vec![reply_to], deadline });
     }

@@ -112,6 +112,8 @@ pub(crate) struct Queued {
     pub(crate) submission: Submission,
     pub(crate) reply_to: ReplyChannel,
     pub(crate) arrived: Instant,
+    /// The place in line of a request that goes on with an earlier wait.
+    pub(crate) waiting_since: Option<crate::domain::Revision>,
 }
 
 /// A question for the planner, in the queue.

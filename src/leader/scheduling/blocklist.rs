@@ -2,6 +2,7 @@
 //!
 //! - After a failure the job avoids that TaskManager for 1 s, doubling with each failure up to 5 min.
 //! - If several jobs have failed there since the last successful start, all jobs avoid it for at most 30 s.
+//!   A job's own fault does not count for that.
 //! - Every block expires, so nothing waits forever.
 //! - A new registration, or a period without failures, clears the record. The number of records is bounded.
 //!
@@ -11,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use crate::domain::{Event, JobId, State, TaskManagerId};
+use crate::domain::{AllocationPhase, Event, JobId, State, TaskManagerId};
 use crate::scheduler::Blocklist;
 
 /// How long the first failure keeps the job away.
@@ -46,6 +47,8 @@ pub(crate) struct StartFailures {
     by_date: BTreeSet<(Instant, Subject)>,
     /// Jobs that failed on a TaskManager since anything last started there; never more than it takes.
     failing_jobs: BTreeMap<TaskManagerId, BTreeSet<JobId>>,
+    /// Where each job has failed first since its last successful start, and whether also elsewhere.
+    first_failures: BTreeMap<JobId, (TaskManagerId, bool)>,
     avoidance: Blocklist,
     has_allowed: bool,
 }
@@ -84,11 +87,22 @@ impl StartFailures {
                 Event::AllocationEnded { job, task_manager, reason, .. }
                     if reason.speaks_against_the_place() =>
                 {
-                    self.failed(job, task_manager, now);
+                    let (first, has_spread) = self
+                        .first_failures
+                        .entry(job.clone())
+                        .or_insert_with(|| (task_manager.clone(), false));
+                    *has_spread |= first != task_manager;
+                    // A job that has failed elsewhere too, and runs nowhere, is the likelier cause.
+                    if reason.is_fault_of_job() || (*has_spread && !runs(state, job)) {
+                        self.failed_by_itself(job, task_manager, now);
+                    } else {
+                        self.failed(job, task_manager, now);
+                    }
                 }
                 Event::AllocationActive { id } => {
                     if let Some(allocation) = state.allocations().get(id) {
                         self.started(&allocation.task_manager);
+                        self.first_failures.remove(&allocation.job);
                     }
                 }
                 Event::TaskManagerRegistered { id, .. } | Event::TaskManagerRemoved { id } => {
@@ -113,6 +127,16 @@ impl StartFailures {
         }
         if failing.len() >= FAILING_JOBS_MIN {
             self.rest((task_manager.clone(), None), COMMON_REST_MAX, now);
+        }
+    }
+
+    /// Only the job backs off, and its first failure no longer counts against that TaskManager.
+    fn failed_by_itself(&mut self, job: &JobId, task_manager: &TaskManagerId, now: Instant) {
+        self.rest((task_manager.clone(), Some(job.clone())), JOB_REST_MAX, now);
+        if let Some((first, _)) = self.first_failures.get(job).cloned()
+            && self.failing_jobs.get_mut(&first).is_some_and(|failing| failing.remove(job))
+        {
+            self.forget(&(first, None));
         }
     }
 
@@ -165,9 +189,15 @@ impl StartFailures {
 
     /// What the job does not avoid any more is forgotten by time.
     fn forget_job(&mut self, job: &JobId) {
+        self.first_failures.remove(job);
         let avoided: Vec<_> = self.avoidance.by(job).into_iter().flatten().cloned().collect();
         avoided.into_iter().for_each(|task_manager| self.forget(&(task_manager, Some(job.clone()))));
     }
+}
+
+fn runs(state: &State, job: &JobId) -> bool {
+    let held = state.jobs().get(job).into_iter().flat_map(|job| job.allocations.iter());
+    held.filter_map(|id| state.allocations().get(id)).any(|slot| slot.phase == AllocationPhase::Active)
 }
 
 #[cfg(test)]

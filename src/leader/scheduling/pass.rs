@@ -17,6 +17,8 @@ use crate::scheduler::{Decision, Ticket};
 const LOOKS_PER_STEP: u32 = 8;
 /// How long and how often a round goes on trying; the next round continues.
 const PASS_MAX: Duration = Duration::from_millis(10);
+/// How long tries without a result may delay a round, if no request waits for them.
+const FRUITLESS_MAX: Duration = Duration::from_micros(100);
 const STEPS_MAX: usize = 2048;
 /// How often requests whose callers have gone are removed, so that they reserve nothing.
 pub(crate) const PRUNE_INTERVAL: Duration = Duration::from_millis(500);
@@ -26,9 +28,10 @@ impl BatchBuilder {
     pub(crate) async fn place(&mut self, draft: &mut Draft, watchdog: &Watchdog) -> Result<(), Duration> {
         let began = self.shared.deps.clock.now();
         self.end_waits(began);
-        let mut has_decided = false;
+        let (mut has_decided, mut fruitless_since) = (false, None);
         for step in 0..STEPS_MAX {
-            if !draft.takes_a_command() || (step >= 2 && self.shared.deps.clock.now() >= began + PASS_MAX) {
+            let step_began = self.shared.deps.clock.now();
+            if !draft.takes_a_command() || (step >= 2 && step_began >= began + PASS_MAX) {
                 break;
             }
             let decision = {
@@ -45,6 +48,12 @@ impl BatchBuilder {
                     true
                 }
                 None if self.scheduler.has_work() => {
+                    let now = self.shared.deps.clock.now();
+                    if !self.scheduler.has_final_requests()
+                        && now >= *fruitless_since.get_or_insert(step_began) + FRUITLESS_MAX
+                    {
+                        break;
+                    }
                     tokio::task::yield_now().await;
                     watchdog.look()?;
                     continue;
@@ -58,7 +67,7 @@ impl BatchBuilder {
             if !had_room {
                 break;
             }
-            has_decided = true;
+            (has_decided, fruitless_since) = (true, None);
             self.step(watchdog).await?;
         }
         Ok(())

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use crate::domain::{
-    AllocationId, Command, FeatureLevel, Fulfil, JobId, KeyedCommand, Rejection, RequirementName,
-    RevocationCause, State, TaskManagerId,
+    AllocationId, Command, FeatureLevel, Fulfil, JobId, KeyedCommand, MoveCommand, MoveStep, Rejection,
+    RequirementName, RevocationCause, State, TaskManagerId,
 };
 use crate::scheduler::avoidance::Blocklist;
 use crate::scheduler::need::{Filter, Part};
@@ -68,7 +68,11 @@ impl Rearrangement {
                 Err(invalid("moves", format!("the plan does not fit: {rejection}")))
             })
         };
-        commands.iter().try_for_each(|command| apply(&mut copy, command))?;
+        // Kept work would outlast its revocation, so the check releases the slots.
+        for Move { allocation: id, .. } in &self.moves {
+            let job = state.allocations().get(id).expect("it was just read").job.clone();
+            apply(&mut copy, &Command::Release { job, allocations: vec![*id] })?;
+        }
         for (line, places) in targets {
             let command = Command::Fulfil(fulfil(&copy, blocklist, line, &places)?);
             apply(&mut copy, &command)?;
@@ -83,8 +87,26 @@ impl Rearrangement {
             Some(job) => {
                 Err(invalid("grants", format!("job `{job}` would still lack slots of its minimums")))
             }
-            None => Ok(commands),
+            None => Ok(self.planned(state).unwrap_or(commands)),
         }
+    }
+
+    /// If a slot cannot end at once: the commands that leave all moves to the scheduler.
+    fn planned(&self, state: &State) -> Option<Vec<Command>> {
+        let (mut takes_time, mut commands) = (false, Vec::new());
+        for Move { allocation: old, to } in &self.moves {
+            let slot = state.allocations().get(old)?;
+            let (job, requirement) = (slot.job.clone(), slot.requirement.clone()?);
+            takes_time |= slot.sole_copy_kept_for_ms().is_some()
+                || state.jobs().get(&job)?.requirements.get(&requirement)?.migrate().is_some();
+            commands.push(Command::Move(MoveCommand {
+                job,
+                requirement,
+                old: *old,
+                step: MoveStep::Plan(to.clone()),
+            }));
+        }
+        takes_time.then_some(commands)
     }
 
     /// The commands that end the moved allocations, and all new slots.
@@ -140,7 +162,7 @@ fn fulfil(
         .get(name)
         .ok_or_else(|| invalid("grants", format!("job `{id}` has no requirement `{name}`")))?;
     let quota = state.quota_of(job).ok_or_else(|| Rejection::UnknownQueue(job.queue.clone()))?;
-    let need = Filter::new(Part::of_requirement(id, line, line.pending()), state);
+    let need = Filter::new(Part::of_requirement(state, id, line, line.pending()), state);
     let mut trial = PlacementContext::new(state.indexes().capacity(), need, &quota, blocklist.of(id));
     if let Some(full) = places.iter().find(|place| trial.fill(place, 1) == 0) {
         return Err(invalid(

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::domain::capacity::EquivalenceClass;
 use crate::domain::{Labels, Placement, Resource, ResourceProfile, check};
+use crate::scheduler::avoidance::spare_of;
 use crate::scheduler::trial::PlacementContext;
 
 /// A TaskManager that can take a slot of some part.
@@ -46,10 +47,13 @@ pub(super) struct Space<'t> {
     pub(super) last_part_fills: bool,
     counter_of: BTreeMap<((usize, usize), &'t str), usize>,
     /// How many TaskManagers are kept for each part, spread counters and cost.
-    kept: BTreeMap<(usize, Vec<usize>, Option<&'t ResourceProfile>), u32>,
+    kept: BTreeMap<(usize, Vec<usize>, Option<Cost>), u32>,
     /// Sums that the slots left must not exceed.
     bounds: Vec<Bound>,
 }
+
+/// Slots and resources.
+type Cost = (u64, ResourceProfile);
 
 struct Bound {
     /// What a slot of each part takes at least.
@@ -114,7 +118,8 @@ impl<'t> Space<'t> {
             let spreads = need.spread_room(labels).enumerate();
             let counters: Vec<_> =
                 spreads.map(|(rule, (value, room))| self.counter((part, rule), value, room)).collect();
-            let cost = need.takes(shape).ok().filter(|_| !trial.queue.maximum.is_empty());
+            let cost = need.part.cost_on(shape, 1).filter(|_| !trial.queue.maximum.is_empty());
+            let cost = cost.map(|cost| (cost.slots, cost.profile));
             let kept = self.kept.entry((part, counters.clone(), cost)).or_default();
             is_needed |= *kept < slots;
             *kept += 1;
@@ -128,7 +133,7 @@ impl<'t> Space<'t> {
                         (self.bins.len(), counter.offered.saturating_add(cell.room));
                 }
             }
-            let spare = trials[0].avoided.reserved.iter().find_map(|reserved| reserved.get(id)?.as_ref());
+            let spare = spare_of(trials[0].avoided.reserved, id).and_then(Option::as_ref);
             self.bins.push(Bin { member, shape, spare, cells });
         }
         is_needed
@@ -174,8 +179,11 @@ impl<'t> Space<'t> {
 }
 
 /// What a slot costs on each kind of TaskManager that can give one.
-fn costs<'t>(trial: &'t PlacementContext<'_>) -> impl Iterator<Item = &'t ResourceProfile> {
-    trial.capacity.offers().filter_map(|offer| check::effective_profile(offer, trial.need.wanted).ok())
+fn costs(trial: &PlacementContext<'_>) -> impl Iterator<Item = ResourceProfile> {
+    trial.capacity.offers().filter_map(|offer| {
+        let wanted = trial.need.part.charging.completed(offer, trial.need.wanted);
+        check::effective_profile(offer, wanted.as_deref()).ok().cloned()
+    })
 }
 
 /// Whether the choice of a TaskManager matters to a limit of the queue.
@@ -183,6 +191,7 @@ fn costs_vary(trial: &PlacementContext<'_>) -> bool {
     trial.queue.maximum.iter().any(|(resource, _)| {
         let mut amounts = costs(trial).map(|cost| cost.amount(&resource));
         amounts.next().is_some_and(|first| amounts.any(|other| other != first))
+            || trial.may_use_whole_workers()
     })
 }
 
@@ -196,7 +205,8 @@ fn queue_may_admit(trials: &[PlacementContext<'_>]) -> bool {
         });
         least.fold(queue.used.amount(&resource), u64::saturating_add) <= limit
     };
-    queue.phase == crate::domain::QueuePhase::Running && queue.maximum.iter().all(is_within)
+    queue.phase == crate::domain::QueuePhase::Running
+        && (queue.maximum.iter().all(is_within) || trials.iter().any(PlacementContext::may_use_whole_workers))
 }
 
 impl PlacementContext<'_> {

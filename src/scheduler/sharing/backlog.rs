@@ -5,10 +5,13 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
+use super::affinity::Affinity;
+use super::classes::{Classes, count};
 use super::demand::{Arrival, Demand, Kind, Progress, Status, Ticket};
 use super::tree::{JobKey, Tree, dominant_share};
-use crate::domain::{Job, JobId, RequirementName, ResourceProfile, State};
+use crate::domain::{Job, JobId, QueueName, RequirementName, ResourceProfile, State};
 use crate::scheduler::workload::Workload;
 
 /// Above this many ready profiles, checking each for room costs more than it saves.
@@ -26,8 +29,8 @@ struct JobEntry {
 #[derive(Debug, Clone, Default)]
 struct ReadyProfile {
     demands: usize,
-    /// Whether no slot of it has fitted anywhere since capacity last grew.
-    has_no_room: bool,
+    /// The count of growths at which no slot of it fitted anywhere.
+    no_room_at: Option<u64>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -36,18 +39,25 @@ pub(super) struct Backlog {
     pub(super) workload: Workload,
     demands: BTreeMap<Ticket, Box<Demand>>,
     jobs: BTreeMap<JobId, JobEntry>,
-    blocked: BTreeSet<Ticket>,
-    infeasible: BTreeSet<Ticket>,
+    pub(super) blocked: Classes,
+    /// What the ready demand that may wait competes for.
+    pub(super) ready_affinities: BTreeMap<Arc<Affinity>, usize>,
+    pub(super) ready_queues: BTreeMap<QueueName, usize>,
+    pub(super) ready_count: usize,
+    /// The demands that may wait.
+    pub(super) waiting_count: usize,
+    pub(super) infeasible: BTreeSet<Ticket>,
     broken_gangs: BTreeSet<Ticket>,
     profiles: BTreeMap<Option<ResourceProfile>, ReadyProfile>,
     last_ticket: u64,
+    growth: u64,
 }
 
 impl Backlog {
     pub(super) fn of(state: &State) -> Self {
         let mut backlog = Self { tree: Tree::of(state), workload: Workload::of(state), ..Self::default() };
         for pending in state.indexes().pending() {
-            if !backlog.has_job(&pending.job) {
+            if !backlog.jobs.contains_key(&pending.job) {
                 backlog.follow_requirements(state, &pending.job, false);
             }
         }
@@ -66,12 +76,12 @@ impl Backlog {
         &mut self.demands.get_mut(&ticket).expect("the demand waits").progress
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Demand> {
-        self.demands.values().map(Box::as_ref)
+    pub(super) fn set_absent(&mut self, ticket: Ticket, until: Option<crate::domain::LogicalTime>) {
+        self.demands.get_mut(&ticket).expect("the demand waits").absent_until = until;
     }
 
-    pub(super) fn has_job(&self, job: &JobId) -> bool {
-        self.jobs.contains_key(job)
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Demand> {
+        self.demands.values().map(Box::as_ref)
     }
 
     pub(super) fn of_job(&self, job: &JobId) -> impl Iterator<Item = &Demand> {
@@ -79,8 +89,10 @@ impl Backlog {
         tickets.filter_map(|ticket| self.get(*ticket))
     }
 
-    pub(super) fn first_ready_of(&self, job: &JobId) -> Option<Ticket> {
-        Some(self.jobs.get(job)?.ready.first()?.1)
+    /// The demand that the next slot of a requirement belongs to.
+    pub(super) fn of_requirement(&self, job: &JobId, name: &RequirementName) -> Option<Ticket> {
+        let declared = &self.jobs.get(job)?.declared;
+        declared.get(&Some(name.clone())).or_else(|| declared.get(&None)).copied()
     }
 
     pub(super) fn broken_gangs(&self) -> &BTreeSet<Ticket> {
@@ -93,7 +105,7 @@ impl Backlog {
         let (ticket, job) = (Ticket(self.last_ticket), demand.job.clone());
         demand.arrival.1 = ticket;
         self.jobs.entry(job.clone()).or_default().all.insert(ticket);
-        self.demands.insert(ticket, Box::new(demand));
+        self.demands.insert(ticket, Box::new(demand.with_needs(state)));
         self.index(ticket, true);
         self.relist(state, &job);
         ticket
@@ -108,7 +120,9 @@ impl Backlog {
                 request.slots,
             );
         }
-        for part in state.jobs().get(&demand.job).into_iter().flat_map(|job| demand.parts(job, u32::MAX)) {
+        for part in
+            state.jobs().get(&demand.job).into_iter().flat_map(|job| demand.parts(state, job, u32::MAX))
+        {
             self.workload.note(part.profile, part.work, &part.rules.constraints, part.slots);
         }
     }
@@ -146,8 +160,22 @@ impl Backlog {
         if demand.is_broken_gang() {
             put(&mut self.broken_gangs, ticket, is_present);
         }
+        if let Some(needs) = &demand.needs {
+            let step = |count: usize| if is_present { count + 1 } else { count - 1 };
+            self.waiting_count = step(self.waiting_count);
+            if demand.status != Status::Infeasible {
+                self.tree.note_wanted(&needs.total, is_present);
+            }
+            if demand.status == Status::Ready {
+                self.ready_count = step(self.ready_count);
+                count(&mut self.ready_affinities, &needs.affinity, is_present);
+                count(&mut self.ready_queues, &needs.queue, is_present);
+            }
+        }
         match demand.status {
-            Status::Blocked => put(&mut self.blocked, ticket, is_present),
+            // The caller adds it to its class.
+            Status::Blocked if is_present => {}
+            Status::Blocked => drop(self.blocked.remove(ticket)),
             Status::Infeasible => put(&mut self.infeasible, ticket, is_present),
             Status::Ready => {
                 let entry = self.jobs.get_mut(&demand.job).expect("a demand's job has an entry");
@@ -206,7 +234,7 @@ impl Backlog {
 
     /// Lists all jobs in a new tree, after the queues have changed.
     pub(super) fn rebuild(&mut self, state: &State) {
-        self.tree = Tree::of(state);
+        self.tree = self.tree.rebuilt(state);
         self.jobs.values_mut().for_each(|entry| entry.listed = None);
         for job in self.jobs.keys().cloned().collect::<Vec<_>>() {
             self.relist(state, &job);
@@ -232,7 +260,7 @@ impl Backlog {
             if is_edited || (known.slots, known.arrival.0) != (demand.slots, demand.arrival.0) {
                 demand.arrival.1 = ticket;
                 self.index(ticket, false);
-                self.demands.insert(ticket, Box::new(demand));
+                self.demands.insert(ticket, Box::new(demand.with_needs(state)));
                 self.index(ticket, true);
                 changed.push(ticket);
             }
@@ -250,23 +278,11 @@ impl Backlog {
 
     /// Capacity has grown, so every profile may have room.
     pub(super) fn note_growth(&mut self) {
-        self.profiles.values_mut().for_each(|profile| profile.has_no_room = false);
+        self.growth += 1;
     }
 
-    /// Makes blocked demand ready.
-    pub(super) fn wake_blocked(&mut self, state: &State) {
-        while let Some(ticket) = self.blocked.first() {
-            self.set_status(state, *ticket, Status::Ready);
-        }
-    }
-
-    /// The fleet or the queues have changed: feasibility, and the shares of jobs in `fair` leaves, are
-    /// outdated.
-    pub(super) fn wake_infeasible(&mut self, state: &State) {
-        self.demands.values_mut().for_each(|demand| demand.progress.is_feasible = false);
-        while let Some(ticket) = self.infeasible.first() {
-            self.set_status(state, *ticket, Status::Ready);
-        }
+    /// The fleet's totals have changed, and with them the shares of jobs in `fair` leaves.
+    pub(super) fn update_shares(&mut self, state: &State) {
         let has_share = |entry: &JobEntry| entry.listed.as_ref().is_some_and(|(_, key)| key.share > 0);
         let shared: Vec<_> =
             self.jobs.iter().filter(|(_, entry)| has_share(entry)).map(|(job, _)| job.clone()).collect();
@@ -277,8 +293,10 @@ impl Backlog {
     pub(super) fn may_fit(&mut self, state: &State) -> bool {
         let capacity = state.indexes().capacity();
         let has_room = |(profile, ready): (&Option<ResourceProfile>, &mut ReadyProfile)| {
-            ready.has_no_room = ready.has_no_room || capacity.slots_possible(profile.as_ref(), 1) == 0;
-            !ready.has_no_room
+            let has_room =
+                ready.no_room_at != Some(self.growth) && capacity.slots_possible(profile.as_ref(), 1) > 0;
+            ready.no_room_at = (!has_room).then_some(self.growth);
+            has_room
         };
         !capacity.open().is_empty()
             && (self.profiles.len() > PROFILES_CHECKED_MAX || self.profiles.iter_mut().any(has_room))

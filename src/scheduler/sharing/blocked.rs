@@ -3,8 +3,11 @@
 //! A reservation without a known start lasts for `reservation_timeout`, and then pauses for as long. Each
 //! further one lasts twice as long as the last, so that large demand succeeds in the end.
 
-use super::demand::{Demand, Kind, Status, Ticket};
-use super::pass::{Binding, Inputs};
+use super::binding::Binding;
+use super::claims::Basis;
+use super::demand::{Demand, Status, Ticket};
+use super::pass::Inputs;
+use super::preemption::victims_for;
 use super::reservation::{self, Reservation, Scope};
 use super::{Decision, Scheduler};
 use crate::domain::capacity::{Capacity, EquivalenceClass};
@@ -16,6 +19,7 @@ use crate::scheduler::avoidance::Reserved;
 use crate::scheduler::gang::Placer;
 use crate::scheduler::need::Part;
 use crate::scheduler::shortfall::{least_cost, tightest_limit};
+use crate::scheduler::supply::Supply;
 
 /// Reservations at a time, beside claims.
 const RESERVATIONS_MAX: usize = 16;
@@ -29,7 +33,7 @@ pub(super) fn insert_empty(fleet: &mut Capacity, id: &TaskManagerId, task_manage
 
 impl Scheduler {
     /// The most that the job's queue can ever get, as the quota of a queue that holds nothing.
-    pub(super) fn empty_quota(&self, state: &State, job: &Job) -> Queue {
+    pub(super) fn empty_quota(&self, state: &State, job: &Job, fleet: &Capacity) -> Queue {
         let (tree, mut quota) = (&self.backlog.tree, Queue::default());
         let mut limit = |top, resource: Resource, room| {
             let left = tree.left_by_lenders(&job.queue, top, &resource, room);
@@ -39,8 +43,9 @@ impl Scheduler {
             queue.ceilings().for_each(|(_, resource, ceiling)| limit(Some(name), resource, ceiling));
         }
         for resource in tree.kept_resources() {
-            let offered =
-                u64::try_from(state.indexes().capacity().offered().get(&resource)).unwrap_or(u64::MAX);
+            // `free` leaves out TaskManagers that accept nothing, but counts only default slots.
+            let all = if resource == Resource::Slots { fleet.offered() } else { fleet.free() };
+            let offered = u64::try_from(all.get(&resource)).unwrap_or(u64::MAX);
             if tree.left_by_lenders(&job.queue, None, &resource, offered) < offered {
                 limit(None, resource, offered);
             }
@@ -72,19 +77,31 @@ impl Scheduler {
                 .task_managers()
                 .iter()
                 .for_each(|(id, task_manager)| insert_empty(&mut fleet, id, task_manager));
-            fleet
+            fleet.into()
         });
     }
 
-    /// Whether the demand may fit if no other job held anything. Needs the empty fleet.
+    /// Whether the demand may fit if no other job held anything, and the pools were at their maximums. Needs the
+    /// empty fleet.
     pub(super) fn is_feasible(&self, inputs: Inputs<'_>, demand: &Demand, job: &Job) -> bool {
-        let quota = self.empty_quota(inputs.state, job);
-        let capacity = self.empty_fleet.as_ref().expect("the caller has built it");
-        Placer { capacity, ..self.placer(inputs, &quota, &[]) }.verdict(&demand.whole_parts(job))
-            != Some(false)
+        let Inputs { state, now, .. } = inputs;
+        let parts = demand.whole_parts(state, job);
+        let may_fit = |capacity: &Capacity| {
+            let quota = self.empty_quota(state, job, capacity);
+            Placer { capacity, ..self.placer(inputs, &quota, &[]) }.verdict(&parts) != Some(false)
+        };
+        let fleet = self.empty_fleet.as_deref().expect("the caller has built it");
+        let with_pools = || {
+            let mut fleet = fleet.clone();
+            for supply in Supply::for_parts(state, now, &parts) {
+                supply.resize(&mut fleet, 0, supply.useful(state, &parts).min(supply.count));
+            }
+            fleet
+        };
+        may_fit(fleet) || (!state.pools().all().is_empty() && may_fit(&with_pools()))
     }
 
-    /// Takes demand that did not fit out of the pass. It may revoke slots or reserve.
+    /// Takes demand that did not fit, or may not start yet, out of the pass. It may revoke slots or reserve.
     pub(super) fn set_aside(
         &mut self,
         inputs: Inputs<'_>,
@@ -92,97 +109,135 @@ impl Scheduler {
         binding: &Binding,
         looks: &mut u32,
     ) -> Option<Decision> {
-        let state = inputs.state;
+        let Inputs { state, now, .. } = inputs;
         self.build_empty_fleet(state);
-        let demand = self.backlog.get(ticket).expect("it was just tried");
+        let demand = self.backlog.get(ticket).expect("it was just tried").clone();
         let job = state.jobs().get(&demand.job).expect("a listed job runs");
-        if !demand.progress.is_feasible && !self.is_feasible(inputs, demand, job) {
+        let restarts_at = self.restarts.delayed_until(&demand, job, now);
+        // A gang with members on a draining TaskManager can restart another one, and yet be too large for the rest.
+        let is_restarting = restarts_at.is_some() && self.claim_of(ticket).is_some();
+        if !is_restarting
+            && demand.progress.feasible_in != Some(self.fleet_version)
+            && !self.is_feasible(inputs, &demand, job)
+        {
+            if self.claim_of(ticket).is_some_and(|claim| claim.has_victims()) {
+                self.preemptions.note_served(&demand.job);
+            }
+            self.end_claim(state, ticket);
             self.backlog.set_status(state, ticket, Status::Infeasible);
+            restarts_at.or(demand.absent_until).into_iter().for_each(|until| self.timers.set(ticket, until));
             return None;
         }
-        let is_new = !std::mem::replace(&mut self.backlog.progress(ticket).is_feasible, true);
-        let decision = self.revoke_for(inputs, ticket, looks);
-        if !matches!(decision, Some(Decision::Commands(..))) && binding.quota.is_none() {
-            self.reserve_for(inputs, ticket, binding, is_new);
+        let is_new =
+            !is_restarting && self.backlog.progress(ticket).feasible_in.replace(self.fleet_version).is_none();
+
+        let delay = restarts_at.or(demand.absent_until);
+        delay.into_iter().for_each(|until| self.timers.set(ticket, until));
+        let decision = if delay.is_none() { self.revoke_for(inputs, &demand, looks) } else { None };
+        if matches!(decision, Some(Decision::Commands(..))) {
+            return decision;
         }
-        self.backlog.set_status(state, ticket, Status::Blocked);
+        let held =
+            self.reservations.iter().find(|known| known.holder == ticket).map(|known| known.scope.clone());
+        let basis = self.claim_of(ticket).map(|claim| claim.basis);
+        // After a regular exit, or in a crash loop, the room goes to other demand.
+        let yields = restarts_at.is_some() && basis.is_none() && !demand.is_broken_gang();
+        let is_due_to_start = match basis {
+            Some(Basis::Victims { .. }) => {
+                delay.is_some() || victims_for(state, &demand.job).next().is_some()
+            }
+            _ => delay.is_some() && binding.quota.is_none(),
+        };
+        let has_slots = !yields
+            && (matches!(held, Some(Scope::Slots(_)))
+                || (is_due_to_start
+                    && held.is_none()
+                    && self.reserve_own_slots(inputs, &demand, job, binding))
+                || (basis.is_none_or(|basis| basis == Basis::Workers)
+                    && self.claim_workers(inputs, &demand, job, binding).is_some()));
+        if basis.is_some() && !has_slots {
+            // It is tried again in its ordinary place.
+            self.end_claim(state, ticket);
+            return decision;
+        }
+        let may_reserve = !has_slots
+            && !yields
+            && binding.quota.is_none()
+            && held.map_or_else(
+                || self.reserve_for(inputs, &demand, job, binding, is_new),
+                |scope| matches!(scope, Scope::Fleet(_)),
+            );
+        let is_paused = now < self.backlog.progress(ticket).paused_until;
+        self.block(inputs, ticket, may_reserve && !is_paused, has_slots || is_paused || delay.is_some());
         decision
     }
 
-    fn reserve_for(&mut self, inputs: Inputs<'_>, ticket: Ticket, binding: &Binding, is_new: bool) {
-        let Inputs { state, now, .. } = inputs;
-        let demand = self.backlog.get(ticket).expect("it was just tried").clone();
-        let job = state.jobs().get(&demand.job).expect("a listed job runs");
-        let claim = self
-            .preemptions
-            .claim_of(&demand.job)
-            .filter(|_| super::preemption::victims_for(state, &demand.job).next().is_some());
-        if claim.is_none() && now < demand.progress.paused_until {
-            return self.wake_no_later_than(demand.progress.paused_until);
+    pub(super) fn holder_of(&self, scope: &Scope) -> Option<Ticket> {
+        self.reservations.iter().find(|known| known.scope == *scope).map(|known| known.holder)
+    }
+
+    /// Reserves, unless other demand holds the same scope. Returns whether the scope is one of TaskManagers.
+    fn reserve_for(
+        &mut self,
+        inputs: Inputs<'_>,
+        demand: &Demand,
+        job: &Job,
+        binding: &Binding,
+        is_new: bool,
+    ) -> bool {
+        let (Inputs { state, now, .. }, ticket) = (inputs, demand.ticket());
+        if now < demand.progress.paused_until {
+            self.timers.set(ticket, demand.progress.paused_until);
+            return false;
         }
-        let parts = demand.parts(job, claim.unwrap_or(1));
-        let quota = match tightest_limit(state, job, &parts) {
-            None => None,
-            Some(limit) => Some(match limit.kind {
-                LimitKind::Maximum | LimitKind::Borrowing => {
-                    Scope::Quota(Some(limit.queue.clone()), limit.resource)
-                }
-                LimitKind::Lending => self.lending_scope(state, job, &parts, limit.resource),
-                LimitKind::RunningJobs => return,
-            }),
-        };
-        let scope = match quota {
-            // A claim holds both quota and fleet, or its victims' jobs would take the rest of the quota.
-            Some(scope) if claim.is_some() => {
-                self.reservations.push(Reservation {
-                    holder: ticket,
-                    scope,
-                    is_claim: true,
-                    start: None,
-                    reserved: Reserved::new(),
-                });
-                Scope::of(&parts)
+        let parts = demand.parts(state, job, 1);
+        let scope = match (tightest_limit(state, job, &parts), &demand.needs) {
+            (None, Some(needs)) => Scope::Fleet(needs.affinity.clone()),
+            (Some(limit), _) if limit.kind == LimitKind::Lending => {
+                self.lending_scope(state, job, &parts, limit.resource)
             }
-            quota => quota.unwrap_or_else(|| Scope::of(&parts)),
-        };
-        let rival = self
-            .reservations
-            .iter()
-            .find(|known| known.scope == scope && !known.is_claim)
-            .map(|known| known.holder);
-        match rival {
-            _ if claim.is_some() => {}
-            // Only new demand restarts the pass for this. Ranks shift as demand is set aside, so it could
-            // recur without end.
-            Some(rival) if is_new && self.backlog.precedes(state, &demand, rival) => {
-                return self.drop_reservation(rival);
+            (Some(limit), _) if limit.kind != LimitKind::RunningJobs => {
+                Scope::Quota(Some(limit.queue.clone()), limit.resource)
             }
-            Some(_) => return,
-            None if self.reservations.len() >= RESERVATIONS_MAX => return,
-            None => {}
+            _ => return false,
+        };
+        let (is_fleet, rival) = (matches!(scope, Scope::Fleet(_)), self.holder_of(&scope));
+        let is_free = match rival {
+            // Only new demand takes a reservation over. Ranks shift as demand is set aside, so it could recur
+            // without end.
+            Some(rival) => is_new && self.backlog.precedes(state, demand, rival),
+            None => {
+                self.reservations.iter().filter(|known| !matches!(known.scope, Scope::Slots(_))).count()
+                    < RESERVATIONS_MAX
+            }
+        };
+        if !is_free {
+            return is_fleet;
         }
-        let (reserved, start) = if let Scope::Fleet(..) = scope {
+        let (mut reserved, start) = if is_fleet {
             let (no_quota, earlier) = (Queue::default(), self.reserved(binding));
             let placer = Placer { search_steps: 0, ..self.placer(inputs, &no_quota, &earlier) };
             // Default slots can exceed a quota that `tightest_limit` takes to hold.
-            if !matches!(demand.kind, Kind::Growth(_) if parts[0].slots > 1) && placer.fits(&parts) {
-                return;
+            if placer.fits(&parts) {
+                return false;
             }
-            let (mut reserved, start) = reservation::reserve(&placer, &parts);
-            reserved.retain(|id, _| self.reservations.iter().all(|other| !other.reserved.contains_key(id)));
-            (reserved, start)
+            reservation::reserve(&placer, &parts)
         } else {
             (Reserved::new(), None)
         };
-        if start.is_some() || claim.is_some() || self.is_within_timeout(state, ticket, now) {
+        rival.into_iter().for_each(|rival| self.reconsider(state, rival));
+        reserved.retain(|id, _| self.reservations.iter().all(|other| !other.reserved.contains_key(id)));
+        if start.is_some() || self.is_within_timeout(state, ticket, now) {
             self.reservations.push(Reservation {
                 holder: ticket,
                 scope,
-                is_claim: claim.is_some(),
+                queue: job.queue.clone(),
+                is_claim: false,
                 start,
                 reserved,
             });
         }
+        is_fleet
     }
 
     /// Starts or checks the timer of a reservation without a known start.
@@ -198,7 +253,7 @@ impl Scheduler {
             progress.timeouts = progress.timeouts.saturating_add(1);
             progress.paused_until = now.after(timeout_ms);
         }
-        self.wake_no_later_than(if now < until { until } else { now.after(timeout_ms) });
+        self.timers.set(ticket, if now < until { until } else { now.after(timeout_ms) });
         now < until
     }
 }

@@ -1,7 +1,12 @@
 //! One unit of waiting demand: a request, the minimums of a job, or one requirement's growth above its
 //! minimum.
 
-use crate::domain::{Job, JobId, LogicalTime, RequirementName, ResourceProfile, Revision};
+use std::sync::Arc;
+
+use super::affinity::Affinity;
+use crate::domain::{
+    Job, JobId, LogicalTime, QueueName, RequirementName, ResourceProfile, Revision, State, Usage,
+};
 use crate::scheduler::need::Part;
 use crate::scheduler::request::SlotRequest;
 
@@ -25,7 +30,7 @@ pub(super) enum Kind {
 pub(super) enum Status {
     /// To be tried.
     Ready,
-    /// Tried in vain; tried again when capacity is freed.
+    /// Tried in vain; tried again after a change that can help it.
     Blocked,
     /// Too large for the empty fleet or queue; tried again when those change.
     Infeasible,
@@ -42,15 +47,32 @@ pub(super) struct Demand {
     pub(super) profile: Option<ResourceProfile>,
     /// The longest `max_duration` of its slots, if all have one.
     pub(super) duration_ms: Option<u64>,
+    /// `None` for a request that does not wait.
+    pub(super) needs: Option<Arc<Needs>>,
+    /// Whether it is a request whose caller asks again after a refusal.
+    pub(super) is_continued: bool,
+    /// Set between the refusal of such a request and the next one.
+    pub(super) absent_until: Option<LogicalTime>,
     pub(super) status: Status,
     pub(super) progress: Progress,
+}
+
+/// What a waiting demand competes for.
+#[derive(Debug)]
+pub(super) struct Needs {
+    pub(super) queue: QueueName,
+    pub(super) affinity: Arc<Affinity>,
+    /// The least that all its slots take.
+    pub(super) total: Usage,
 }
 
 /// What the scheduler has learned about a demand. It starts again when the demand changes.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Progress {
-    /// Whether it was found to fit the empty fleet.
-    pub(super) is_feasible: bool,
+    /// The version of the fleet that it was last found to fit when empty.
+    pub(super) feasible_in: Option<u64>,
+    /// The victims that it needed when the throttle last stopped it.
+    pub(super) victims_needed: usize,
     /// Since when it has reserved without a known start.
     pub(super) reserved_since: Option<LogicalTime>,
     /// Its reservations that timed out.
@@ -71,6 +93,9 @@ impl Demand {
             profile: request.profile.clone(),
             duration_ms: request.work.as_ref().and_then(|work| work.max_duration_ms),
             kind: Kind::Request(request),
+            needs: None,
+            is_continued: false,
+            absent_until: None,
             status: Status::Ready,
             progress: Progress::default(),
         }
@@ -91,6 +116,9 @@ impl Demand {
                 slots,
                 profile: line.requirement.profile.clone(),
                 duration_ms: line.requirement.work.as_ref().and_then(|work| work.max_duration_ms),
+                needs: None,
+                is_continued: false,
+                absent_until: None,
                 status: Status::Ready,
                 progress: Progress::default(),
             };
@@ -120,39 +148,71 @@ impl Demand {
         gang.into_iter().chain(growth).collect()
     }
 
+    pub(super) fn with_needs(mut self, state: &State) -> Self {
+        let waits = !matches!(&self.kind, Kind::Request(request) if request.wait_ms == 0);
+        self.needs = waits.then(|| state.jobs().get(&self.job)).flatten().map(|job| {
+            let parts = self.parts(state, job, u32::MAX);
+            Arc::new(Needs {
+                queue: job.queue.clone(),
+                affinity: Arc::new(Affinity::of(&parts)),
+                total: least_usage(&parts),
+            })
+        });
+        self
+    }
+
+    pub(super) fn ticket(&self) -> Ticket {
+        self.arrival.1
+    }
+
+    /// Whether it is granted slot by slot.
+    pub(super) fn is_elastic(&self) -> bool {
+        matches!(self.kind, Kind::Growth(_))
+    }
+
+    /// The requirements that it serves, in the order of its parts.
+    pub(super) fn lines<'a>(
+        &'a self,
+        job: &'a Job,
+    ) -> impl Iterator<Item = &'a crate::domain::RequirementState> {
+        job.requirements.values().filter(|line| match &self.kind {
+            Kind::Gang => line.below_minimum() > 0,
+            Kind::Growth(name) => *name == line.requirement.name,
+            Kind::Request(_) => false,
+        })
+    }
+
     /// Whether it is a gang that holds some of its slots.
     pub(super) fn is_broken_gang(&self) -> bool {
         self.kind == Kind::Gang && self.arrival.0 == Revision(0)
     }
 
     /// The slots that it asks for; of growth at most `growth_max`.
-    pub(super) fn parts<'a>(&'a self, job: &'a Job, growth_max: u32) -> Vec<Part<'a>> {
+    pub(super) fn parts<'a>(&'a self, state: &'a State, job: &'a Job, growth_max: u32) -> Vec<Part<'a>> {
         match &self.kind {
-            Kind::Request(request) => vec![request.part(job)],
+            Kind::Request(request) => vec![request.part(state, job)],
             Kind::Growth(name) => {
                 let line = job.requirements.get(name);
-                line.map(|line| Part::of_requirement(&self.job, line, self.slots.min(growth_max)))
+                line.map(|line| Part::of_requirement(state, &self.job, line, self.slots.min(growth_max)))
                     .into_iter()
                     .collect()
             }
             Kind::Gang => {
                 let short = job.requirements.values().filter(|line| line.below_minimum() > 0);
-                short.map(|line| Part::of_requirement(&self.job, line, line.below_minimum())).collect()
+                short.map(|line| Part::of_requirement(state, &self.job, line, line.below_minimum())).collect()
             }
         }
     }
 
     /// What must fit into an empty fleet for the demand's next grant: its slots, and those that it holds
     /// already.
-    pub(super) fn whole_parts<'a>(&'a self, job: &'a Job) -> Vec<Part<'a>> {
-        let whole = |line, slots| Part { held: None, ..Part::of_requirement(&self.job, line, slots) };
+    pub(super) fn whole_parts<'a>(&'a self, state: &'a State, job: &'a Job) -> Vec<Part<'a>> {
+        let whole = |line, slots| Part { held: None, ..Part::of_requirement(state, &self.job, line, slots) };
         match &self.kind {
-            Kind::Request(request) => vec![Part { held: None, ..request.part(job) }],
+            Kind::Request(request) => vec![Part { held: None, ..request.part(state, job) }],
             Kind::Growth(name) => {
                 let line = job.requirements.get(name);
-                line.map(|line| whole(line, line.requirement.desired - line.pending() + 1))
-                    .into_iter()
-                    .collect()
+                line.map(|line| whole(line, line.held() - line.surge() + 1)).into_iter().collect()
             }
             Kind::Gang => {
                 let members = job.requirements.values().filter(|line| line.requirement.min > 0);
@@ -166,4 +226,14 @@ impl Demand {
 pub(super) fn gang_slots(job: &Job) -> impl Iterator<Item = crate::domain::AllocationId> {
     let members = job.requirements.values().filter(|line| line.requirement.min > 0);
     members.flat_map(|line| line.granted.iter().copied())
+}
+
+/// The least that `parts` take. A default slot's size depends on its TaskManager, and counts as 0.
+pub(super) fn least_usage(parts: &[Part<'_>]) -> Usage {
+    let nothing = ResourceProfile::default();
+    let add = |sum: Usage, part: &Part<'_>| {
+        let profile = part.charge(part.profile.unwrap_or(&nothing))?.checked_mul(part.slots.into())?;
+        sum.checked_add(&Usage { slots: part.slots.into(), profile })
+    };
+    parts.iter().try_fold(Usage::default(), add).unwrap_or_default()
 }

@@ -1,13 +1,14 @@
 //! Why a job waits: one cause for each missing slot, with amounts and the place in its queue.
 
 use super::Scheduler;
+use super::binding::Binding;
 use super::demand::{Demand, Kind};
 use super::outlook::describe_pools;
 use super::pass::Inputs;
 use super::preemption::victims_for;
 use crate::domain::{
-    AllocationId, AllocationMode, Job, JobId, LogicalTime, Preemption, QueuePhase, RefusalCount,
-    RefusalReason, Rejection, RequirementName, State,
+    AllocationId, AllocationMode, Job, JobId, LogicalTime, Preemption, Queue, QueuePhase, Reclaim,
+    RefusalCount, Rejection, RequirementName, State,
 };
 use crate::scheduler::avoidance::Blocklist;
 use crate::scheduler::exact::OUT_OF_BUDGET;
@@ -94,6 +95,15 @@ impl Cause {
 
 type Finding = (Cause, String, Vec<RefusalCount>);
 
+fn exceeded_limit(state: &State, job: &Job, parts: &[Part<'_>]) -> Option<String> {
+    let limit = tightest_limit(state, job, parts)?;
+    Some(format!(
+        "wants {} {}; {limit}",
+        limit.resource.format(least_cost(parts, &limit.resource)),
+        limit.resource
+    ))
+}
+
 impl Scheduler {
     /// Explains one job.
     ///
@@ -117,9 +127,11 @@ impl Scheduler {
         let Some(first) = demands.first() else { return Ok(explanation) };
         self.build_empty_fleet(state);
         let leaf = self.backlog.tree.find(&job.queue);
-        let mut line: Vec<_> = self
+        let in_leaf = self
             .backlog
             .iter()
+            .filter(|other| other.needs.as_ref().is_none_or(|needs| needs.queue == job.queue));
+        let mut line: Vec<_> = in_leaf
             .filter_map(|other| self.backlog.place(state, other))
             .filter(|(own, _)| Some(*own) == leaf)
             .collect();
@@ -174,123 +186,157 @@ impl Scheduler {
     fn observed_victims(&self, inputs: Inputs<'_>, demand: &Demand, job: &Job) -> Option<Vec<AllocationId>> {
         let settings = Some(&inputs.state.settings().scheduling)
             .filter(|settings| settings.preemption == Preemption::Observe)?;
-        let victims_max = usize::try_from(settings.preemption_slots_max).unwrap_or(usize::MAX);
-        Some(self.search_victims(inputs, demand, job, victims_max)?.0)
+        Some(self.search_victims(inputs, demand, job, None, settings.reclaim)?.victims)
+    }
+
+    /// Why preemption is on and yet takes nothing for a demand, where a user can change that.
+    fn preemption_obstacle(&self, inputs: Inputs<'_>, demand: &Demand, job: &Job) -> Option<String> {
+        let Inputs { state, now, .. } = inputs;
+        let settings =
+            Some(&state.settings().scheduling).filter(|settings| settings.preemption != Preemption::Off)?;
+        if let Some(at) = self.restarts.preempts_again_at(demand, job, now) {
+            return Some(format!(
+                "its processes keep failing, so it preempts nothing for {} s",
+                (at.0 - now.0).div_ceil(1000)
+            ));
+        }
+        let finds = |reclaim| self.search_victims(inputs, demand, job, None, reclaim).is_some();
+        let may_reclaim = super::guarantees::is_below_some_guarantee(state, &self.backlog.tree, &job.queue);
+        (may_reclaim && settings.reclaim != Reclaim::Any && finds(Reclaim::Any) && !finds(settings.reclaim))
+            .then(|| {
+                "jobs of a higher priority have borrowed its guarantee; see the setting `reclaim`".to_owned()
+            })
+    }
+
+    /// The cause that all parts of a demand have, if they have one.
+    fn common_cause(&self, inputs: Inputs<'_>, demand: &Demand, job: &Job) -> Option<(Cause, String)> {
+        let Inputs { state, now, .. } = inputs;
+        let victims = victims_for(state, &demand.job).count();
+        if state.quota_of(job)?.phase == QueuePhase::Stopped {
+            Some((Cause::QueueStopped, format!("queue `{}` or a parent of it is stopped", job.queue)))
+        } else if let Some(at) = self.restarts.delayed_until(demand, job, now) {
+            Some((
+                Cause::Backoff,
+                format!("a process exited; the next start is in {} s", (at.0 - now.0).div_ceil(1000)),
+            ))
+        } else {
+            let has_claim =
+                victims > 0 && self.claim_of(demand.ticket()).is_some_and(|claim| claim.has_victims());
+            has_claim.then(|| {
+                (
+                    Cause::Preempting,
+                    format!("wants {}; {victims} allocations have notice to make room", demand.slots),
+                )
+            })
+        }
+    }
+
+    /// Names the holder of the first reservation without which `parts` would fit.
+    fn reserved_for(&self, inputs: Inputs<'_>, job: &Job, parts: &[Part<'_>], binding: &Binding) -> String {
+        let mut first = binding.clone();
+        let blocks = |count: &usize| {
+            first.fleet = binding.fleet[..*count].to_vec();
+            !self.placer(inputs, &self.quota(inputs.state, job, &first), &self.reserved(&first)).fits(parts)
+        };
+        let holder = binding.quota.or_else(|| {
+            Some(self.reservations[binding.fleet[(1..=binding.fleet.len()).find(blocks)? - 1]].holder)
+        });
+        let holder = holder.and_then(|holder| self.backlog.get(holder));
+        holder
+            .map(|holder| {
+                format!("reserved for job `{}`, which is ahead and wants {}", holder.job, holder.slots)
+            })
+            .unwrap_or_default()
     }
 
     /// The cause for each part of a demand.
     fn findings(&mut self, inputs: Inputs<'_>, demand: &Demand, job: &Job) -> Vec<Finding> {
         let Inputs { state, now, .. } = inputs;
         let binding = self.binding(inputs, demand, job);
-        let parts = demand.parts(job, 1);
-        let (quota, reserved) =
-            (state.quota_of(job).expect("a running job's queue exists"), self.reserved(&binding));
-        let placer = self.placer(inputs, &quota, &reserved);
-        let holder =
-            binding.quota.or_else(|| binding.fleet.first().map(|index| self.reservations[*index].holder));
-        let reserved_for = holder.and_then(|holder| self.backlog.get(holder)).map(|holder| {
-            format!("reserved for job `{}`, which is ahead and wants {}", holder.job, holder.slots)
-        });
-        let victims = victims_for(state, &demand.job).count();
-        let common = if quota.phase == QueuePhase::Stopped {
-            Some((Cause::QueueStopped, format!("queue `{}` or a parent of it is stopped", job.queue)))
-        } else if let Some(at) = self.restarts_at(state, demand, now) {
-            Some((
-                Cause::Backoff,
-                format!("a process exited; the next start is in {} s", (at.0 - now.0).div_ceil(1000)),
-            ))
-        } else if victims > 0 {
-            Some((
-                Cause::Preempting,
-                format!("wants {}; {victims} allocations have notice to make room", demand.slots),
-            ))
-        } else {
-            self.quota_cause(inputs, demand, job).or_else(|| {
-                binding
-                    .quota
-                    .and(reserved_for.clone())
-                    .map(|text| (Cause::Reserved, format!("the queue's quota is {text}")))
-            })
+        let parts = demand.parts(state, job, 1);
+        let (quota, reserved) = (self.quota(state, job, &binding), self.reserved(&binding));
+        let (placer, no_quota, no_blocks) =
+            (self.placer(inputs, &quota, &reserved), Queue::default(), Blocklist::default());
+        let (common, verdict) = (self.common_cause(inputs, demand, job), placer.verdict(&parts));
+        let unblocked = Inputs { blocklist: &no_blocks, ..inputs };
+        let has_room = |inputs| self.placer(inputs, &no_quota, &[]).fits_in(state, &parts);
+        let limit = exceeded_limit(state, job, &parts);
+        let cause = match &common {
+            Some((cause, _)) => *cause,
+            None if verdict == Some(true) && binding.quota.is_none() => Cause::Ready,
+            None if !has_room(inputs) && has_room(unblocked) => Cause::Backoff,
+            None if binding.quota.is_none() && self.pools_can_serve(inputs, &parts, &reserved, true) => {
+                Cause::WaitingForWorkers
+            }
+            None if has_room(inputs) => Cause::Reserved,
+            None if !self.is_feasible(unblocked, demand, job) => Cause::NeverFits,
+            None if limit.is_some() || self.placer(inputs, &no_quota, &[]).fits(&parts) => Cause::QueueLimit,
+            None => Cause::NoCapacity,
         };
-        let is_feasible = self.is_feasible(inputs, demand, job);
-        let verdict = placer.verdict(&parts);
+        let is_occupied = matches!(cause, Cause::NoCapacity | Cause::QueueLimit);
+        let obstacle = is_occupied.then(|| self.preemption_obstacle(inputs, demand, job)).flatten();
         let finding = |part: &Part<'_>| {
             let plan = placer.plan(*part, AllocationMode::AllOrNothing, Explains::Refusals);
-            let has = |reason| plan.reasons.iter().any(|count| count.reason == reason);
-            let shown = Part {
-                slots: if matches!(demand.kind, Kind::Growth(_)) { demand.slots } else { part.slots },
-                ..*part
-            };
-            let detail = describe(&placer, job, &shown, &plan.reasons);
-            let (cause, detail) = match &common {
-                Some(common) => common.clone(),
-                None if verdict == Some(true) => {
-                    (Cause::Ready, format!("wants {}, and there is room", shown.slots))
+            let shown = Part { slots: if demand.is_elastic() { demand.slots } else { part.slots }, ..*part };
+            let (detail, pools) =
+                (describe(&placer, job, &shown, &plan.reasons), describe_pools(state, *part, now));
+            let together =
+                |when| format!("the job's minimums, {} slots, do not fit together {when}", demand.slots);
+            let (cause, detail) = match (cause, &common, &limit) {
+                (_, Some(common), _) => return (common.0, common.1.clone(), plan.reasons),
+                (Cause::Ready, ..) => {
+                    return (cause, format!("wants {}, and there is room", shown.slots), plan.reasons);
                 }
-                None if plan.missing == 0 && is_feasible => (
-                    Cause::Gang,
-                    format!("the job's minimums, {} slots, do not fit together now", demand.slots),
+                (Cause::WaitingForWorkers, ..) => return (cause, pools.unwrap_or_default(), plan.reasons),
+                (Cause::Reserved, ..) if binding.quota.is_some() => (
+                    cause,
+                    format!("the queue's quota is {}", self.reserved_for(inputs, job, &parts, &binding)),
                 ),
-                None if plan.missing == 0 => (
-                    Cause::Gang,
-                    format!(
-                        "the job's minimums, {} slots, do not fit together even on the empty fleet",
-                        demand.slots
-                    ),
-                ),
-                None if has(RefusalReason::StartFailures) => (Cause::Backoff, detail),
-                None if has(RefusalReason::QueueMaximum) => (Cause::QueueLimit, detail),
-                None if !is_feasible => (Cause::NeverFits, self.never_fits(inputs, job, &shown)),
-                None if (Placer { reserved: &[], ..placer }).fits(&[*part]) => {
-                    (Cause::Reserved, format!("{detail}; {}", reserved_for.clone().unwrap_or_default()))
+                (Cause::Reserved, ..) => {
+                    (cause, format!("{detail}; {}", self.reserved_for(inputs, job, &parts, &binding)))
                 }
-                None => (Cause::NoCapacity, detail),
+                (Cause::QueueLimit, _, Some(limit)) => (cause, limit.clone()),
+                (Cause::NeverFits, _, Some(limit)) if self.exceeds_empty_quota(state, job, &parts) => {
+                    (cause, limit.clone())
+                }
+                (Cause::NeverFits, ..) if plan.missing == 0 => {
+                    (Cause::Gang, together("even on the empty fleet"))
+                }
+                (Cause::NeverFits, ..) => (
+                    cause,
+                    self.never_fits(unblocked, job, &shown)
+                        .unwrap_or_else(|| together("even on the empty fleet")),
+                ),
+                _ if plan.missing == 0 => (Cause::Gang, together("now")),
+                _ => (cause, detail),
             };
-            let detail = if verdict.is_none() { format!("{detail}; {OUT_OF_BUDGET}") } else { detail };
-            with_pools(inputs, *part, (cause, detail, plan.reasons))
+            let pools = pools.filter(|_| !matches!(cause, Cause::QueueLimit | Cause::Backoff));
+            let notes =
+                [Some(detail), verdict.is_none().then(|| OUT_OF_BUDGET.to_owned()), obstacle.clone(), pools];
+            (cause, notes.into_iter().flatten().collect::<Vec<_>>().join("; "), plan.reasons)
         };
         parts.iter().map(finding).collect()
     }
 
-    fn quota_cause(&self, inputs: Inputs<'_>, demand: &Demand, job: &Job) -> Option<(Cause, String)> {
-        let parts = demand.parts(job, 1);
-        let limit = tightest_limit(inputs.state, job, &parts)?;
-        let cost = least_cost(&parts, &limit.resource);
-        let is_hopeless = self
-            .empty_quota(inputs.state, job)
-            .maximum
-            .get(&limit.resource)
-            .is_some_and(|ceiling| ceiling < cost);
-        let cause = if is_hopeless && !self.is_feasible(inputs, demand, job) {
-            Cause::NeverFits
-        } else {
-            Cause::QueueLimit
-        };
-        Some((cause, format!("wants {} {}; {limit}", limit.resource.format(cost), limit.resource)))
+    fn exceeds_empty_quota(&self, state: &State, job: &Job, parts: &[Part<'_>]) -> bool {
+        let quota =
+            self.empty_quota(state, job, self.empty_fleet.as_deref().expect("the caller has built it"));
+        quota.maximum.iter().any(|(resource, ceiling)| ceiling < least_cost(parts, &resource))
     }
 
-    fn never_fits(&self, inputs: Inputs<'_>, job: &Job, part: &Part<'_>) -> String {
-        let quota = self.empty_quota(inputs.state, job);
-        let capacity = self.empty_fleet.as_ref().expect("the caller has built it");
+    /// `None` if the part alone fits the empty fleet.
+    fn never_fits(&self, inputs: Inputs<'_>, job: &Job, part: &Part<'_>) -> Option<String> {
+        let capacity = self.empty_fleet.as_deref().expect("the caller has built it");
+        let quota = self.empty_quota(inputs.state, job, capacity);
         let placer = Placer { capacity, ..self.placer(inputs, &quota, &[]) };
         let is_declared = job
             .requirements
             .values()
             .find(|line| part.held.is_some_and(|held| std::ptr::eq(held, &raw const line.granted)));
-        let held = is_declared.map_or(0, |line| line.requirement.desired - line.pending());
+        let held = is_declared.map_or(0, |line| line.held() - line.surge());
         let whole = Part { held: None, slots: part.slots + held, ..*part };
-        let reasons = placer.plan(whole, AllocationMode::AllOrNothing, Explains::Refusals).reasons;
-        format!("even on the empty fleet: {}", describe(&placer, job, &whole, &reasons))
-    }
-}
-
-/// Adds what the pools do about a lack of capacity.
-fn with_pools(inputs: Inputs<'_>, part: Part<'_>, (cause, detail, reasons): Finding) -> Finding {
-    let lacks_capacity =
-        matches!(cause, Cause::NeverFits | Cause::NoCapacity | Cause::Gang | Cause::Reserved);
-    match describe_pools(inputs.state, part, inputs.now).filter(|_| lacks_capacity) {
-        None => (cause, detail, reasons),
-        Some((true, pools)) => (Cause::WaitingForWorkers, pools, reasons),
-        Some((false, pools)) => (cause, format!("{detail}; {pools}"), reasons),
+        let plan = placer.plan(whole, AllocationMode::AllOrNothing, Explains::Refusals);
+        (plan.missing > 0)
+            .then(|| format!("even on the empty fleet: {}", describe(&placer, job, &whole, &plan.reasons)))
     }
 }

@@ -5,25 +5,37 @@
 //!
 //! - The order is chosen again after every grant (`tree`, `backlog`).
 //! - Demand that was tried in vain is tried again only after a change that can help it.
-//! - A change restarts the pass at the head. If passes have not reached the end for a second, the restart
-//!   waits, so that demand behind thousands of blocked ones gets its turn.
 //!
-//! `pass` tries demand, `blocked` reserves for it, `preemption` revokes for it, and `explain` says why it
-//! waits. `optimal` pauses the pass for the solver.
+//! `pass` tries demand, `blocked` and `claims` reserve for it, and `retry` wakes it again. `preemption`
+//! revokes for it, `provision` finds the workers that it needs, and `explain` says why it waits. `moves`
+//! replaces slots, and `optimal` pauses the pass for the solver.
 
+mod affinity;
 mod backlog;
+mod binding;
 mod blocked;
+mod claims;
+mod classes;
 mod demand;
+mod events;
 mod explain;
+mod guarantees;
+mod moves;
+mod notices;
 mod optimal;
 mod outlook;
 mod pass;
 mod preemption;
+mod provision;
 mod reservation;
+mod restarts;
+mod retry;
+mod timers;
 mod tree;
 mod victims;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use self::backlog::Backlog;
 pub use self::demand::Ticket;
@@ -33,19 +45,17 @@ use self::optimal::Advising;
 pub use self::optimal::{Advice, Question};
 pub use self::outlook::{Outlook, UnmetDemand, UnmetPart};
 use self::preemption::Preemptions;
+pub(crate) use self::provision::Provision;
 use self::reservation::Reservation;
 use super::registry::Registry;
 use super::request::SlotRequest;
 use crate::domain::capacity::Capacity;
 use crate::domain::{
-    Allocate, AllocationId, Command, EndReason, Event, JobId, LogicalTime, QueueName, RequirementName, State,
-    TaskManagerId,
+    Allocate, AllocationId, Command, Forecast, JobId, LogicalTime, QueueName, Revision, State,
 };
 
-/// How long a requirement waits after its process has exited. It doubles with each further exit, up to the
-/// maximum.
-const RESTART_DELAY_MS: u64 = 1_000;
-const RESTART_DELAY_MAX_MS: u64 = 60_000;
+/// How long the place and the notices of a request outlast it. A client needs this time to ask again.
+const ABSENCE_MAX_MS: u64 = 2_000;
 
 /// What the caller is to do next.
 #[derive(Debug, Clone, PartialEq)]
@@ -59,17 +69,6 @@ pub enum Decision {
     WouldPreempt(JobId, Vec<AllocationId>),
 }
 
-/// Changes that the next pass has yet to take in.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-enum Change {
-    #[default]
-    Nothing,
-    /// Capacity or quota was freed, or a reservation ended.
-    Freed,
-    /// TaskManagers, queues, settings or the blocklist changed.
-    Fleet,
-}
-
 /// The scheduler of one leadership session, or of one simulation.
 #[derive(Debug, Clone)]
 pub struct Scheduler {
@@ -77,57 +76,116 @@ pub struct Scheduler {
     backlog: Backlog,
     /// Requests that are answered at their next try.
     finals: BTreeSet<Ticket>,
+    /// Those of them that may yet pass the ready demand.
+    new_finals: BTreeSet<Ticket>,
     /// Requests whose job has ended or has another master. `apply` refuses them.
     invalid: BTreeSet<Ticket>,
     reservations: Vec<Reservation>,
     preemptions: Preemptions,
     advising: Advising,
     /// The fleet with no slot taken. Built at the first need.
-    empty_fleet: Option<Capacity>,
-    /// For each requirement whose process has exited: the last delay, and its end.
-    restarts: BTreeMap<(JobId, RequirementName), (u64, LogicalTime)>,
+    empty_fleet: Option<Arc<Capacity>>,
+    /// Grows whenever the empty fleet or the queues may have changed.
+    fleet_version: u64,
+    /// When the newest starting worker was requested, and the present state with all those workers.
+    last_order: Option<LogicalTime>,
+    with_starting: Option<Arc<Forecast>>,
+    /// Oldest first.
+    claims: Vec<claims::Claim>,
+    restarts: restarts::Restarts,
+    moves: moves::Moves,
+    /// The revision at which this scheduler began.
+    first_revision: Revision,
     /// The last refusal. Under overload the same request is refused many times between two changes.
     last_refusal: Option<(SlotRequest, Allocate)>,
-    change: Change,
+    free_indexes: super::free_index::FreeIndexes,
+    retries: retry::Retries,
     /// Whether the last call of `next` found nothing to do, and nothing has happened since.
     is_idle: bool,
-    /// Since when no pass has reached the end, and the tries since the last restart.
-    unfinished: Option<(LogicalTime, usize)>,
-    timer: Option<LogicalTime>,
+    timers: timers::Timers<Ticket>,
 }
 
 impl Scheduler {
     /// A scheduler for the requirements and revocations of `state`.
     pub fn new(registry: Registry, state: &State) -> Self {
-        Self {
+        let mut scheduler = Self {
             registry,
             backlog: Backlog::of(state),
             finals: BTreeSet::new(),
+            new_finals: BTreeSet::new(),
             invalid: BTreeSet::new(),
             reservations: Vec::new(),
-            preemptions: Preemptions::of(state),
+            preemptions: Preemptions::default(),
             advising: Advising::default(),
             empty_fleet: None,
-            restarts: BTreeMap::new(),
+            fleet_version: 0,
+            last_order: claims::last_order(state),
+            with_starting: None,
+            claims: Vec::new(),
+            restarts: Default::default(),
+            moves: Default::default(),
+            first_revision: state.revision(),
             last_refusal: None,
-            change: Change::Freed,
+            free_indexes: Default::default(),
+            retries: Default::default(),
             is_idle: false,
-            unfinished: None,
-            timer: None,
-        }
+            timers: Default::default(),
+        };
+        scheduler.restore(state);
+        scheduler
     }
 
     /// Adds a request. With `wait_ms` above 0 it waits for all its slots until [`Scheduler::expire`].
     pub fn submit(&mut self, state: &State, request: SlotRequest, now: LogicalTime) -> Ticket {
-        let (is_final, is_valid) = (request.wait_ms == 0, request.is_valid(state));
-        let ticket = self.backlog.insert(state, Demand::of_request(request, state.revision().next(), now));
-        if is_final {
-            self.finals.insert(ticket);
-        } else {
+        self.submit_since(state, request, None, now)
+    }
+
+    /// Like [`Scheduler::submit`], for a request that goes on with a wait which began in an earlier revision.
+    pub(crate) fn submit_since(
+        &mut self,
+        state: &State,
+        request: SlotRequest,
+        since: Option<Revision>,
+        now: LogicalTime,
+    ) -> Ticket {
+        let (is_final, is_valid, next) =
+            (request.wait_ms == 0, request.is_valid(state), state.revision().next());
+        // The revision 0 is the place of a gang that has lost a slot.
+        let since = since.filter(|_| !is_final && is_valid).map(|since| since.clamp(Revision(1), next));
+        let is_the_same = |known: &&Demand| {
+            known.absent_until.is_some()
+                && Some(known.arrival.0) == since
+                && !self.finals.contains(&known.ticket())
+                && matches!(&known.kind, Kind::Request(earlier) if SlotRequest { wait_ms: request.wait_ms, ..earlier.clone() } == request)
+        };
+        if let Some(ticket) =
+            since.and_then(|_| self.backlog.of_job(&request.job).find(is_the_same)).map(Demand::ticket)
+        {
+            self.backlog.set_absent(ticket, None);
+            self.timers.cancel(&ticket);
+            self.reconsider(state, ticket);
             self.preemptions.note_change();
+            return ticket;
         }
+        let (job, mut demand) =
+            (request.job.clone(), Demand::of_request(request, since.unwrap_or(next), now));
+        demand.is_continued = since.is_some();
+        if since.is_some_and(|since| since < self.first_revision) {
+            // It has waited under an earlier leader, so it reserves at once.
+            demand.since =
+                LogicalTime(now.0.saturating_sub(state.settings().scheduling.reservation_delay_ms));
+        }
+        let ticket = self.backlog.insert(state, demand);
         if !is_valid {
             self.invalid.insert(ticket);
+        }
+        if is_final {
+            self.finals.insert(ticket);
+            if self.backlog.waiting_count > 0 {
+                self.new_finals.insert(ticket);
+            }
+        } else if is_valid {
+            self.adopt_notices(state, &job);
         }
         self.is_idle = false;
         ticket
@@ -137,32 +195,57 @@ impl Scheduler {
     pub fn expire(&mut self, state: &State, ticket: Ticket) {
         if self.backlog.get(ticket).is_some() {
             self.finals.insert(ticket);
-            self.backlog.set_status(state, ticket, Status::Ready);
-            self.is_idle = false;
+            self.new_finals.insert(ticket);
+            self.wake(state, ticket);
         }
     }
 
     /// Removes a request that was answered or given up.
     pub fn withdraw(&mut self, state: &State, ticket: Ticket) {
-        self.backlog.remove(state, ticket);
         self.finals.remove(&ticket);
+        self.new_finals.remove(&ticket);
+        let is_valid = !self.invalid.remove(&ticket);
+        match self.backlog.get(ticket).and_then(|demand| demand.absent_until).filter(|_| is_valid) {
+            Some(until) => self.timers.set(ticket, until),
+            None => self.remove_request(state, ticket),
+        }
+    }
+
+    fn remove_request(&mut self, state: &State, ticket: Ticket) {
+        // The answer of a final request is still to come.
+        if self.finals.contains(&ticket) {
+            return self.backlog.set_absent(ticket, None);
+        }
+        let has_waited = self.backlog.get(ticket).is_some_and(|demand| demand.needs.is_some());
+        self.backlog.remove(state, ticket);
         self.invalid.remove(&ticket);
-        self.drop_reservation(ticket);
-        self.preemptions.note_withdrawal();
+        if has_waited {
+            self.end_claim(state, ticket);
+            self.preemptions.note_change();
+        }
     }
 
     /// Sets the job's declared demand aside until capacity is freed, because its decision could not be
     /// applied.
     pub fn skip(&mut self, state: &State, job: &JobId) {
-        let declared = self.backlog.of_job(job).filter(|demand| !matches!(demand.kind, Kind::Request(_)));
-        for ticket in declared.map(|demand| demand.arrival.1).collect::<Vec<_>>() {
-            self.backlog.set_status(state, ticket, Status::Blocked);
+        let inputs = pass::Inputs { state, blocklist: &Default::default(), now: state.now() };
+        let declared = self
+            .backlog
+            .of_job(job)
+            .filter(|demand| !matches!(demand.kind, Kind::Request(_)) && demand.status == Status::Ready);
+        for ticket in declared.map(Demand::ticket).collect::<Vec<_>>() {
+            self.block(inputs, ticket, false, true);
         }
     }
 
     /// The caller's blocklist has changed.
     pub fn note_blocklist_change(&mut self) {
-        self.note(Change::Fleet);
+        self.note(|changes| changes.is_all = true);
+    }
+
+    /// Whether a caller waits for an answer that needs no further capacity.
+    pub(crate) fn has_final_requests(&self) -> bool {
+        !self.finals.is_empty()
     }
 
     /// Whether [`Scheduler::next`] has anything to look at before [`Scheduler::wake_at`].
@@ -172,7 +255,10 @@ impl Scheduler {
 
     /// When a timer of the scheduler is due.
     pub fn wake_at(&self) -> Option<LogicalTime> {
-        self.timer.into_iter().chain(self.preemptions.sweep_at()).chain(self.advising.wake_at()).min()
+        [self.timers.next(), self.moves.due.next(), self.preemptions.sweep_at(), self.advising.wake_at()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Slots that requests wait for in the subtree of `queue`.
@@ -186,142 +272,5 @@ impl Scheduler {
             .filter(|demand| is_within(&demand.job))
             .map(|demand| u64::from(demand.slots))
             .sum()
-    }
-
-    /// Takes in the events of one command; `state` is the state after it.
-    pub fn observe(&mut self, state: &State, events: &[Event]) {
-        let queues_changed =
-            events.iter().any(|event| matches!(event, Event::QueuePut { .. } | Event::QueueDeleted { .. }));
-        if queues_changed {
-            self.backlog.rebuild(state);
-            self.note(Change::Fleet);
-        }
-        let mut last_job = None;
-        for event in events {
-            match event {
-                Event::AllocationGranted { job, .. } | Event::AllocationEnded { job, .. }
-                    if last_job != Some(job) =>
-                {
-                    last_job = Some(job);
-                    self.follow_use(state, job);
-                }
-                Event::RequirementsPut { job, .. } => {
-                    self.forget_restarts(job);
-                    self.follow_requirements(state, job, true);
-                }
-                Event::JobPut { id } | Event::JobFinished { id, .. } => self.follow_job(state, id),
-                Event::TaskManagerRegistered { id, .. }
-                | Event::TaskManagerChanged { id, .. }
-                | Event::TaskManagerRemoved { id }
-                | Event::TaskManagerHealthChanged { id, .. } => self.follow_task_manager(state, id),
-                Event::SettingsChanged | Event::FeatureLevelRaised { .. } => self.note(Change::Fleet),
-                Event::AllocationRevoking { .. } => self.note(Change::Freed),
-                _ => {}
-            }
-            if let Event::AllocationEnded { job, reason, .. } = event {
-                self.note(Change::Freed);
-                if let EndReason::Exited { requirement: Some(name), .. } = reason {
-                    self.delay_restart((job.clone(), name.clone()), state.now());
-                }
-            }
-        }
-    }
-
-    fn note(&mut self, change: Change) {
-        self.change = self.change.max(change);
-        self.is_idle = false;
-        self.last_refusal = None;
-    }
-
-    fn wake_no_later_than(&mut self, at: LogicalTime) {
-        self.timer = Some(self.timer.map_or(at, |timer| timer.min(at)));
-    }
-
-    fn follow_use(&mut self, state: &State, id: &JobId) {
-        self.last_refusal = None;
-        let Some(job) = state.jobs().get(id) else { return };
-        if let Some(leaf) = self.backlog.tree.find(&job.queue) {
-            self.backlog.tree.touch(leaf);
-        }
-        if job.requirements.is_empty() {
-            self.backlog.relist(state, id);
-        } else {
-            self.follow_requirements(state, id, false);
-        }
-    }
-
-    fn follow_requirements(&mut self, state: &State, job: &JobId, is_edited: bool) {
-        for ticket in self.backlog.follow_requirements(state, job, is_edited) {
-            self.drop_reservation(ticket);
-        }
-        self.preemptions.note_change();
-        self.note(Change::Nothing);
-    }
-
-    /// A job's priority, queue or master has changed, or it has ended.
-    fn follow_job(&mut self, state: &State, id: &JobId) {
-        if state.jobs().get(id).is_none_or(|job| !job.is_running()) {
-            self.forget_restarts(id);
-        }
-        self.follow_requirements(state, id, true);
-        let request = |demand: &Demand| match &demand.kind {
-            Kind::Request(request) => Some((demand.arrival.1, request.is_valid(state))),
-            Kind::Gang | Kind::Growth(_) => None,
-        };
-        for (ticket, is_valid) in self.backlog.of_job(id).filter_map(request).collect::<Vec<_>>() {
-            self.drop_reservation(ticket);
-            self.backlog.set_status(state, ticket, Status::Ready);
-            self.backlog.progress(ticket).is_feasible = false;
-            if is_valid {
-                self.invalid.remove(&ticket)
-            } else {
-                self.invalid.insert(ticket)
-            };
-        }
-    }
-
-    fn follow_task_manager(&mut self, state: &State, id: &TaskManagerId) {
-        self.note(Change::Fleet);
-        if let Some(fleet) = &mut self.empty_fleet {
-            match state.task_managers().get(id) {
-                Some(task_manager) => blocked::insert_empty(fleet, id, task_manager),
-                None => fleet.remove(id),
-            }
-        }
-    }
-
-    fn drop_reservation(&mut self, holder: Ticket) {
-        if self.reservations.iter().any(|reservation| reservation.holder == holder) {
-            self.reservations.retain(|reservation| reservation.holder != holder);
-            self.note(Change::Freed);
-        }
-    }
-
-    /// Exits during a delay are of the same start, and a long quiet time resets the delay.
-    fn delay_restart(&mut self, requirement: (JobId, RequirementName), now: LogicalTime) {
-        let delay_ms = match self.restarts.get(&requirement) {
-            Some((_, until)) if now < *until => return,
-            Some((last_ms, until)) if now < until.after(RESTART_DELAY_MAX_MS) => {
-                (last_ms * 2).min(RESTART_DELAY_MAX_MS)
-            }
-            _ => RESTART_DELAY_MS,
-        };
-        self.restarts.insert(requirement, (delay_ms, now.after(delay_ms)));
-    }
-
-    fn forget_restarts(&mut self, job: &JobId) {
-        self.restarts.retain(|(other, _), _| other != job);
-    }
-
-    /// The end of the restart delay of a demand, if it is in one.
-    fn restarts_at(&self, state: &State, demand: &Demand, now: LogicalTime) -> Option<LogicalTime> {
-        let job = state.jobs().get(&demand.job).filter(|_| !self.restarts.is_empty())?;
-        let covered = job.requirements.iter().filter(|(name, line)| match &demand.kind {
-            Kind::Gang => line.below_minimum() > 0,
-            Kind::Growth(own) => own == *name,
-            Kind::Request(_) => false,
-        });
-        let delays = covered.filter_map(|(name, _)| self.restarts.get(&(demand.job.clone(), name.clone())));
-        delays.map(|(_, until)| *until).max().filter(|until| *until > now)
     }
 }

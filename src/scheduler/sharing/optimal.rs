@@ -165,7 +165,7 @@ impl Scheduler {
 
     /// Whether the pass waits for advice before it tries `ticket`.
     pub(super) fn pauses_at(&mut self, Inputs { state, now, .. }: Inputs<'_>, ticket: Ticket) -> bool {
-        let may_wait = self.finals.is_empty() && !self.preemptions.has_claims();
+        let may_wait = self.finals.is_empty() && self.claims.is_empty();
         let starts = may_wait
             && matches!(self.advising.phase, Phase::Ready(from) if now >= from)
             && (2..=BACKLOG_MAX).contains(&self.backlog.len())
@@ -186,7 +186,7 @@ impl Scheduler {
 
     fn is_optimal(&self, state: &State, demand: &Demand) -> bool {
         let Some(job) = state.jobs().get(&demand.job) else { return false };
-        let parts = demand.parts(job, 1);
+        let parts = demand.parts(state, job, 1);
         // Most clusters never name the strategy, and then need not compute the quota.
         let of_queues = state.queue_path(&job.queue).map(|(_, queue)| &queue.policy.strategy);
         let named = parts.iter().map(|part| &part.rules.strategy).chain(of_queues).flatten();

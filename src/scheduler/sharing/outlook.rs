@@ -4,11 +4,11 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::Scheduler;
-use super::demand::{Demand, Kind};
+use super::demand::{Demand, Kind, Ticket};
 use crate::domain::pool::WorkerPhase;
 use crate::domain::{
-    AllocationId, AllocationMode, Constraint, CowSet, DeviceDemand, Job, JobId, LogicalTime, Name, QueueName,
-    ResourceProfile, State,
+    AllocationId, AllocationMode, Constraint, CowSet, DeviceDemand, Forecast, Job, JobId, LogicalTime, Name,
+    QueueName, ResourceProfile, State,
 };
 use crate::scheduler::avoidance::Blocklist;
 use crate::scheduler::need::Part;
@@ -30,6 +30,11 @@ pub struct Outlook {
     pub blocklist: Blocklist,
     /// Jobs that hold slots, for each queue that limits them.
     pub running_jobs: BTreeMap<QueueName, u64>,
+    pub(super) scheduler: Box<Scheduler>,
+    /// `None` if no demand needs room, and no slot is going to end.
+    pub(super) present: Option<Forecast>,
+    /// The demand that the pools are planned for: claims first, then as `demand`.
+    pub(super) tickets: Vec<Ticket>,
 }
 
 /// Slots that one job waits for.
@@ -66,16 +71,12 @@ pub struct UnmetPart {
     pub slots: u32,
 }
 
-fn launcher<'a>(part: &Part<'a>) -> Option<&'a Name> {
-    Some(&part.work?.launch.as_ref()?.launcher)
-}
-
-fn unmet_parts(demand: &Demand, job: &Job) -> Vec<UnmetPart> {
+fn unmet_parts(state: &State, demand: &Demand, job: &Job) -> Vec<UnmetPart> {
     let unmet = |part: Part<'_>, min: u32| UnmetPart {
         profile: part.profile.cloned(),
         devices: part.devices().cloned().unwrap_or_default(),
         constraints: part.rules.constraints.clone(),
-        launcher: launcher(&part).cloned(),
+        launcher: part.launcher().cloned(),
         exclusive: part.work.is_some_and(|work| work.exclusive),
         held: part.held.cloned().unwrap_or_default(),
         min,
@@ -83,17 +84,20 @@ fn unmet_parts(demand: &Demand, job: &Job) -> Vec<UnmetPart> {
     };
     match &demand.kind {
         Kind::Request(request) if request.mode == AllocationMode::AllOrNothing => {
-            vec![unmet(request.part(job), request.slots)]
+            vec![unmet(request.part(state, job), request.slots)]
         }
         Kind::Request(_) | Kind::Growth(_) => {
-            demand.parts(job, u32::MAX).into_iter().map(|part| unmet(part, 0)).collect()
+            demand.parts(state, job, u32::MAX).into_iter().map(|part| unmet(part, 0)).collect()
         }
         Kind::Gang => {
             let lines =
                 job.requirements.values().filter(|line| line.requirement.min > 0 && line.pending() > 0);
             lines
                 .map(|line| {
-                    unmet(Part::of_requirement(&demand.job, line, line.pending()), line.below_minimum())
+                    unmet(
+                        Part::of_requirement(state, &demand.job, line, line.pending()),
+                        line.below_minimum(),
+                    )
                 })
                 .collect()
         }
@@ -113,23 +117,50 @@ impl Scheduler {
             .collect();
         waiting.sort_by_key(|(demand, job)| (Reverse(job.priority), demand.arrival));
         let (mut counts, mut demand) = (BTreeMap::new(), Vec::new());
+        let mut tickets: Vec<_> = self
+            .claims
+            .iter()
+            .map(|claim| claim.ticket)
+            .filter(|ticket| !self.invalid.contains(ticket))
+            .collect();
         for (own, job) in waiting {
             let count = counts.entry(&job.queue).or_insert(0);
-            if *count < DEMANDS_PER_QUEUE_MAX
-                && own.parts(job, 1).iter().any(|part| serving_pools(state, *part).next().is_some())
-            {
+            let suits =
+                || own.parts(state, job, 1).iter().any(|part| serving_pools(state, *part).next().is_some());
+            // Any worker adds to what the lending limits leave.
+            if *count < DEMANDS_PER_QUEUE_MAX && (state.has_lenders() || suits()) {
                 *count += 1;
+                tickets.extend(self.claim_of(own.ticket()).is_none().then_some(own.ticket()));
                 demand.push(UnmetDemand {
                     job: own.job.clone(),
                     since: own.since,
-                    parts: unmet_parts(own, job),
+                    parts: unmet_parts(state, own, job),
                 });
             }
         }
         let limited = state.queues().iter().filter(|(_, queue)| queue.policy.running_jobs_max.is_some());
         let running_jobs =
             limited.map(|(name, _)| (name.clone(), state.queue_load(name).running_jobs)).collect();
-        Outlook { state: state.without_indexes(), now, demand, blocklist: blocklist.clone(), running_jobs }
+        let has_drains =
+            state.indexes().capacity().totals(crate::domain::capacity::Availability::Draining).task_managers
+                > 0;
+        let present = (!tickets.is_empty() || has_drains || !state.indexes().revoked().is_empty())
+            .then(|| Forecast::of(state));
+        let scheduler = Box::new(if tickets.is_empty() {
+            Self::new(self.registry.clone(), &State::new())
+        } else {
+            Self { empty_fleet: None, ..self.clone() }
+        });
+        Outlook {
+            state: state.without_indexes(),
+            scheduler,
+            tickets,
+            present,
+            now,
+            demand,
+            blocklist: blocklist.clone(),
+            running_jobs,
+        }
     }
 }
 
@@ -140,15 +171,15 @@ fn serving_pools<'a>(
     state.pools().all().iter().filter(move |(_, pool)| {
         !pool.is_deleted
             && part.devices().is_none_or(|devices| pool.config.template.has_devices(devices))
-            && pool.can_serve(&pool.config.template, part.profile, &part.rules.constraints, launcher(&part))
+            && pool.can_serve(&pool.config.template, part.profile, &part.rules.constraints, part.launcher())
     })
 }
 
-/// What the pools do for `part`, in words, and whether any can still add capacity. `None` without pools.
-pub(super) fn describe_pools(state: &State, part: Part<'_>, now: LogicalTime) -> Option<(bool, String)> {
+/// What the pools do for `part`, in words. `None` without pools.
+pub(super) fn describe_pools(state: &State, part: Part<'_>, now: LogicalTime) -> Option<String> {
     let pools = state.pools();
     pools.all().iter().next()?;
-    let (mut can_grow, mut notes) = (false, Vec::new());
+    let mut notes = Vec::new();
     for (name, pool) in serving_pools(state, part) {
         let starting =
             pools.workers_of(name).filter(|(_, worker)| worker.phase < WorkerPhase::Running).count();
@@ -168,13 +199,11 @@ pub(super) fn describe_pools(state: &State, part: Part<'_>, now: LogicalTime) ->
         let failure =
             pool.last_failure.as_ref().filter(|_| is_troubled).map(|(_, cause)| format!(" ({cause})"));
         notes.push(format!("pool `{name}` {doing}{}", failure.unwrap_or_default()));
-        // A pool with room that starts nothing is too small for the demand, or holds back by its thresholds.
-        can_grow |= starting > 0 || (room > 0 && (pool.failures > 0 || pool.config.thresholds.is_some()));
     }
-    let text = match launcher(&part) {
+    let text = match part.launcher() {
         _ if !notes.is_empty() => notes.join(", "),
         None => "no pool's template can serve it".to_owned(),
         Some(name) => format!("no pool's template can serve it, or its last worker had no launcher `{name}`"),
     };
-    Some((can_grow, text))
+    Some(text)
 }

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use super::demand::{Demand, Kind, Status, Ticket};
-use super::reservation::Scope;
-use super::{Change, Decision, Scheduler};
+use super::binding::Binding;
+use super::demand::{Demand, Kind, Ticket};
+use super::{Decision, Scheduler};
 use crate::domain::{
-    Allocate, AllocationMode, Command, FeatureLevel, Fulfil, Job, LogicalTime, Placement, Queue, QueueName,
-    QueuePhase, RefusalCount, RefusalReason, Rejection, State,
+    Allocate, AllocationMode, Command, FeatureLevel, Fulfil, Job, LogicalTime, Placement, Queue, QueuePhase,
+    RefusalCount, RefusalReason, Rejection, State,
 };
 use crate::scheduler::avoidance::{Blocklist, Reserved};
 use crate::scheduler::exact::{OUT_OF_BUDGET, STEPS_MAX};
@@ -19,8 +19,8 @@ use crate::scheduler::shortfall;
 
 /// Slots of one grant to a growing requirement that has no competitor.
 const GROWTH_BATCH_MAX: u32 = 1024;
-/// How long changes may keep restarting a pass before it must reach the end.
-const RESTARTING_MAX_MS: u64 = 1_000;
+/// With more ready demands than these, a request without a wait passes those that cannot compete with it.
+const READY_EXAMINED_MAX: usize = 4;
 
 /// The inputs of one call.
 #[derive(Clone, Copy)]
@@ -30,17 +30,6 @@ pub(super) struct Inputs<'a> {
     pub(super) now: LogicalTime,
 }
 
-/// The reservations that bind one demand.
-#[derive(Debug, Default)]
-pub(super) struct Binding {
-    /// Indexes of the reservations of TaskManagers.
-    pub(super) fleet: Vec<usize>,
-    /// The holder of a reservation of its queue's quota.
-    pub(super) quota: Option<Ticket>,
-    /// Whether it passes a reservation, with what its queue does not lend.
-    uses_kept: bool,
-}
-
 impl Waiting for super::backlog::Backlog {
     fn workload(&self) -> &crate::scheduler::workload::Workload {
         &self.workload
@@ -48,7 +37,7 @@ impl Waiting for super::backlog::Backlog {
 
     fn demands<'a>(&'a self, state: &'a State) -> Box<dyn Iterator<Item = PendingDemand<'a>> + 'a> {
         let parts = |demand: &'a Demand| {
-            state.jobs().get(&demand.job).map(|job| demand.parts(job, u32::MAX)).unwrap_or_default()
+            state.jobs().get(&demand.job).map(|job| demand.parts(state, job, u32::MAX)).unwrap_or_default()
         };
         Box::new(self.iter().flat_map(parts).map(|Part { job, profile, slots, .. }| PendingDemand {
             job,
@@ -69,8 +58,20 @@ impl Scheduler {
         looks: &mut u32,
     ) -> Option<Decision> {
         let inputs = Inputs { state, blocklist, now };
-        if self.timer.take_if(|at| *at <= now).is_some() {
-            self.note(Change::Freed);
+        while let Some(ticket) = self.timers.pop_due(now) {
+            if self
+                .backlog
+                .get(ticket)
+                .is_some_and(|demand| demand.absent_until.is_some_and(|until| until <= now))
+            {
+                self.remove_request(state, ticket);
+            } else {
+                self.reconsider(state, ticket);
+                self.preemptions.note_change();
+                if let Some(until) = self.backlog.get(ticket).and_then(|demand| demand.absent_until) {
+                    self.timers.set(ticket, until);
+                }
+            }
         }
         if let Some(ticket) = self.invalid.first()
             && let Some(Demand { kind: Kind::Request(request), .. }) = self.backlog.get(*ticket)
@@ -79,16 +80,19 @@ impl Scheduler {
         }
         self.is_idle = false;
         while *looks > 0 {
-            if let Some(cancellation) = self.begin_sweep(inputs) {
-                return Some(cancellation);
+            if let Some(decision) = self.begin_sweep(inputs).or_else(|| self.next_move(inputs)) {
+                return Some(decision);
             }
-            self.take_in_change(state, now);
+            self.take_in_changes(state, now);
+            if let Some(answer) = self.answer_at_once(inputs) {
+                return Some(answer);
+            }
             let Some(ticket) = self.next_to_try(state) else {
-                self.unfinished = None;
-                if self.change != Change::Nothing {
+                self.retries.unfinished = None;
+                if !self.retries.changes.is_empty() {
                     continue;
                 }
-                self.preemptions.end_pass(state);
+                self.preemptions.end_pass();
                 self.advising.end_pass(now);
                 self.is_idle = true;
                 break;
@@ -98,7 +102,7 @@ impl Scheduler {
                 break;
             }
             *looks -= 1;
-            if let Some((_, tries)) = &mut self.unfinished {
+            if let Some((_, tries)) = &mut self.retries.unfinished {
                 *tries += 1;
             }
             if let Some(decision) = self.try_demand(inputs, ticket, looks) {
@@ -108,39 +112,53 @@ impl Scheduler {
         None
     }
 
-    /// Restarts the pass after a change, unless restarts have kept it from its end for too long.
-    fn take_in_change(&mut self, state: &State, now: LogicalTime) {
-        if self.change == Change::Nothing {
-            return;
+    /// The answer to a request without a wait, if no ready demand could use its TaskManagers or its quota.
+    fn answer_at_once(&mut self, inputs: Inputs<'_>) -> Option<Decision> {
+        let state = inputs.state;
+        while self.backlog.ready_count > READY_EXAMINED_MAX {
+            let ticket = self.new_finals.pop_first()?;
+            let demand = self.backlog.get(ticket)?.clone();
+            let (Kind::Request(request), Some(job)) = (&demand.kind, state.jobs().get(&demand.job)) else {
+                continue;
+            };
+            let shares_quota = state.headrooms(job).iter().any(|limit| {
+                limit.kind == crate::domain::quota::LimitKind::Lending
+                    || self.backlog.ready_queues.keys().any(|queue| state.is_within_queue(queue, limit.queue))
+            });
+            let binding = self.binding(inputs, &demand, job);
+            self.free_indexes.update(state.indexes().capacity(), &request.rules.constraints);
+            let answer = self.answer(inputs, request, job, &binding);
+            let is_contested = |Placement { task_manager: id, .. }: &Placement| {
+                let seat = state.indexes().capacity().seat(id);
+                shares_quota
+                    || seat.is_some_and(|seat| {
+                        self.backlog.ready_affinities.keys().any(|ready| ready.admits(id, seat))
+                    })
+            };
+            if !answer.placements.iter().any(is_contested) {
+                let decision = Decision::Answer(ticket, answer);
+                self.note_decision(inputs, ticket, &decision);
+                return Some(decision);
+            }
         }
-        self.backlog.note_growth();
-        self.preemptions.note_change();
-        let since = match self.unfinished {
-            Some((since, tries)) if tries < self.backlog.len() => since,
-            _ => now,
-        };
-        if now > since.after(RESTARTING_MAX_MS) && !self.preemptions.has_claims() {
-            return;
-        }
-        self.unfinished = Some((since, 0));
-        if std::mem::take(&mut self.change) == Change::Fleet {
-            self.backlog.wake_infeasible(state);
-        }
-        self.reservations.clear();
-        self.backlog.wake_blocked(state);
+        None
     }
 
     fn next_to_try(&mut self, state: &State) -> Option<Ticket> {
         if self.backlog.tree.is_empty() {
             return None;
         }
-        if let Some(claim) = self.preemptions.claimants().find_map(|job| self.backlog.first_ready_of(job)) {
+        if let Some(claim) = self.ready_claim() {
             return Some(claim);
         }
-        if !self.preemptions.is_sweeping() && !self.backlog.may_fit(state) {
+        if !self.preemptions.is_sweeping() && self.last_order.is_none() && !self.backlog.may_fit(state) {
             return self.finals.first().copied();
         }
-        let backfills = self.reservations.iter().any(|reservation| reservation.start.is_some());
+        // Short work must not pass demand that is about to reserve.
+        let backfills =
+            !self.retries.heads.values().any(|affinity| {
+                self.holder_of(&super::reservation::Scope::Fleet(affinity.clone())).is_none()
+            }) && self.reservations.iter().any(|reservation| reservation.start.is_some());
         Some(self.backlog.tree.first(state, backfills)?.arrival.1)
     }
 
@@ -161,70 +179,16 @@ impl Scheduler {
             quota,
             reserved,
             search_steps: STEPS_MAX,
+            packs: false,
         }
-    }
-
-    pub(super) fn reserved(&self, binding: &Binding) -> Vec<&Reserved> {
-        binding.fleet.iter().map(|index| &self.reservations[*index].reserved).collect()
-    }
-
-    /// A reservation binds the demand behind its holder: lower priorities at once, others after the delay.
-    /// Work that ends before its start is exempt, and so is demand within what its queue does not lend.
-    pub(super) fn binding(
-        &mut self,
-        Inputs { state, now, .. }: Inputs<'_>,
-        demand: &Demand,
-        job: &Job,
-    ) -> Binding {
-        let mut binding = Binding::default();
-        let delay_ms = state.settings().scheduling.reservation_delay_ms;
-        let is_claimant = self.preemptions.claim_of(&demand.job).is_some();
-        let keeper = keeper_of(state, demand, job);
-        for (index, reservation) in self.reservations.iter().enumerate() {
-            let Some(holder) =
-                self.backlog.get(reservation.holder).filter(|holder| holder.arrival != demand.arrival)
-            else {
-                continue;
-            };
-            let is_due = now >= holder.since.after(delay_ms)
-                || state.jobs().get(&holder.job).is_some_and(|holder| job.priority < holder.priority);
-            let is_kept = keeper
-                .zip(state.jobs().get(&holder.job))
-                .is_some_and(|(keeper, holder)| !state.is_within_queue(&holder.queue, keeper));
-            let backfills = reservation
-                .start
-                .zip(demand.duration_ms)
-                .is_some_and(|(start, duration_ms)| now.after(duration_ms) <= start);
-            let binds = if reservation.is_claim {
-                holder.job != demand.job && !(is_claimant && matches!(reservation.scope, Scope::Quota(..)))
-            } else {
-                is_due && !is_claimant && !self.backlog.precedes(state, demand, reservation.holder)
-            };
-            match &reservation.scope {
-                _ if !binds || backfills => {}
-                _ if is_kept => binding.uses_kept = true,
-                Scope::Fleet(..) => binding.fleet.push(index),
-                Scope::Quota(queue, resource) => {
-                    let competes = demand.parts(job, 1).iter().any(|part| part.may_need(resource));
-                    if competes && queue.as_ref().is_none_or(|queue| state.is_within_queue(&job.queue, queue))
-                    {
-                        binding.quota = Some(reservation.holder);
-                    }
-                }
-            }
-        }
-        binding
     }
 
     fn try_demand(&mut self, inputs: Inputs<'_>, ticket: Ticket, looks: &mut u32) -> Option<Decision> {
         let Inputs { state, now, .. } = inputs;
         let demand = self.backlog.get(ticket).expect("a listed demand waits");
         let job = state.jobs().get(&demand.job).expect("a listed job runs");
-        if let Some(at) = self.restarts_at(state, demand, now) {
-            self.wake_no_later_than(at);
-            self.backlog.set_status(state, ticket, Status::Blocked);
-            return None;
-        }
+        let is_delayed =
+            demand.absent_until.is_some() || self.restarts.delayed_until(demand, job, now).is_some();
         let binding = if self.reservations.is_empty() {
             Binding::default()
         } else {
@@ -233,6 +197,7 @@ impl Scheduler {
         let demand = self.backlog.get(ticket).expect("it was just found");
         let decision = match &demand.kind {
             Kind::Request(request) if self.finals.contains(&ticket) => {
+                self.free_indexes.update(state.indexes().capacity(), &request.rules.constraints);
                 let known = self
                     .last_refusal
                     .as_ref()
@@ -241,17 +206,20 @@ impl Scheduler {
                     || self.answer(inputs, request, job, &binding),
                     |(_, answer)| answer.clone(),
                 );
+                if answer.placements.is_empty() {
+                    self.free_indexes.note_refusal(state, &request.rules.constraints);
+                }
                 if answer.placements.is_empty() && known.is_none() && self.reservations.is_empty() {
                     self.last_refusal = Some((request.clone(), answer.clone()));
                 }
                 Some(Decision::Answer(ticket, answer))
             }
-            _ if binding.quota.is_some() => None,
+            _ if is_delayed || binding.quota.is_some() => None,
             _ => self.grant(inputs, demand, job, &binding),
         };
         match decision {
             Some(decision) => {
-                self.note_grant(inputs, ticket, &decision);
+                self.note_decision(inputs, ticket, &decision);
                 Some(decision)
             }
             None => self.set_aside(inputs, ticket, &binding, looks),
@@ -260,13 +228,20 @@ impl Scheduler {
 
     /// All slots of a waiting request or a gang, or the next slots of a growing requirement.
     fn grant(&self, inputs: Inputs<'_>, demand: &Demand, job: &Job, binding: &Binding) -> Option<Decision> {
-        let batch = match self.preemptions.claim_of(&demand.job) {
-            _ if binding.uses_kept || !matches!(demand.kind, Kind::Growth(_)) => 1,
-            Some(claimed) => claimed,
-            None if self.backlog.tree.is_contested(self.backlog.tree.find(&job.queue)?) => 1,
+        let (state, tree, claim) = (inputs.state, &self.backlog.tree, self.claim_of(demand.ticket()));
+        let leaf = tree.find(&job.queue)?;
+        let has_equals = tree.is_fair(leaf) && self.retries.classes.contains_key(&demand.ticket());
+        let batch = match claim {
+            _ if binding.uses_kept || !demand.is_elastic() => 1,
+            Some(claim) => claim.slots,
+            None if has_equals || tree.is_contested(leaf) => 1,
             None => GROWTH_BATCH_MAX,
         };
-        let parts = demand.parts(job, batch.min(GROWTH_BATCH_MAX));
+        let targets =
+            demand.lines(job).flat_map(|line| line.unreplaced()).filter_map(|moving| moving.to.as_ref());
+        let near: Vec<_> = targets.chain(claim.into_iter().flat_map(|claim| &claim.near)).cloned().collect();
+        let mut parts = demand.parts(state, job, batch.min(GROWTH_BATCH_MAX));
+        parts.iter_mut().for_each(|part| part.near = &near);
         let advised = self.advising.advised(demand, job, &parts);
         let grant = |parts: &[Part<'_>]| self.grant_parts(inputs, (demand, job), parts, binding);
         advised.and_then(|advised| grant(&advised)).or_else(|| grant(&parts))
@@ -279,42 +254,24 @@ impl Scheduler {
         parts: &[Part<'_>],
         binding: &Binding,
     ) -> Option<Decision> {
-        let (quota, reserved) = (inputs.state.quota_of(job)?, self.reserved(binding));
+        let (quota, reserved) = (self.quota(inputs.state, job, binding), self.reserved(binding));
         let placer = self.placer(inputs, &quota, &reserved);
-        let fulfil = |(name, placements): (&crate::domain::RequirementName, Vec<Placement>)| {
+        let mut placed =
+            placer.cheapest(parts, demand.is_elastic(), placer.place(parts, demand.is_elastic())?);
+        if let Kind::Request(request) = &demand.kind {
+            let plan = Plan { placements: placed.pop()?.1, ..Plan::default() };
+            return Some(Decision::Answer(demand.ticket(), request.decided(plan, None)));
+        }
+        let lines: Vec<_> = demand.lines(job).collect();
+        let fulfil = |(index, placements): (usize, _)| {
             Command::Fulfil(Fulfil {
                 job: demand.job.clone(),
                 version: job.requirements_version,
-                requirement: name.clone(),
+                requirement: lines[index].requirement.name.clone(),
                 placements,
             })
         };
-        let commands = match &demand.kind {
-            Kind::Request(request) => {
-                let plan = placer.plan(*parts.first()?, AllocationMode::AllOrNothing, Explains::Nothing);
-                return (plan.missing == 0)
-                    .then(|| Decision::Answer(demand.arrival.1, request.decided(plan, None)));
-            }
-            Kind::Gang => {
-                let names: Vec<_> = job
-                    .requirements
-                    .iter()
-                    .filter(|(_, line)| line.below_minimum() > 0)
-                    .map(|(name, _)| name)
-                    .collect();
-                placer
-                    .place_all(parts)?
-                    .into_iter()
-                    .map(|(index, placements)| fulfil((names[index], placements)))
-                    .collect()
-            }
-            Kind::Growth(name) => {
-                let placements =
-                    placer.plan(*parts.first()?, AllocationMode::BestEffort, Explains::Nothing).placements;
-                vec![fulfil((name, Some(placements).filter(|placements| !placements.is_empty())?))]
-            }
-        };
-        Some(Decision::Commands(demand.job.clone(), commands))
+        Some(Decision::Commands(demand.job.clone(), placed.into_iter().map(fulfil).collect()))
     }
 
     /// The plan of a request that does not wait any longer, and its shortfall in words.
@@ -325,19 +282,25 @@ impl Scheduler {
         job: &Job,
         binding: &Binding,
     ) -> (Plan, Option<String>) {
-        let mut quota = inputs.state.quota_of(job).expect("a running job's queue exists");
+        let state = inputs.state;
+        let mut quota = self.quota(state, job, binding);
         let is_held_back = binding.quota.is_some() && quota.phase == QueuePhase::Running;
         if is_held_back {
             quota.to_mut().phase = QueuePhase::Stopped;
         }
         let reserved = self.reserved(binding);
         let placer = self.placer(inputs, &quota, &reserved);
-        let mut plan = placer.plan(request.part(job), request.mode, Explains::Refusals);
+        let part = request.part(state, job);
+        let summary = self.free_indexes.summary(&part);
+        let part = Part { summary: summary.as_deref(), ..part };
+        let mut plan = placer.plan(part, request.mode, Explains::Refusals);
+        if plan.missing == 0 && !state.pools().workers().is_empty() {
+            plan.placements = placer.cheapest(&[part], false, vec![(0, plan.placements)]).remove(0).1;
+        }
         if is_held_back {
             rename(&mut plan.reasons, RefusalReason::QueueStopped, RefusalReason::Reserved);
         }
-        let shortfall =
-            (plan.missing > 0).then(|| shortfall::describe(&placer, job, &request.part(job), &plan.reasons));
+        let shortfall = (plan.missing > 0).then(|| shortfall::describe(&placer, job, &part, &plan.reasons));
         // First, because a long text is cut at its end.
         let shortfall = shortfall.map(|text| {
             if plan.is_out_of_budget { shortfall::cut(format!("{OUT_OF_BUDGET}; {text}")) } else { text }
@@ -376,14 +339,15 @@ impl Scheduler {
         let binding = self.binding(inputs, &demand, job);
         let (mut plan, shortfall) = self.plan(inputs, request, job, &binding);
         if let Some(quota) = state.quota_of(job).filter(|_| !plan.placements.is_empty()) {
-            plan.scores = self.placer(inputs, &quota, &self.reserved(&binding)).scores(request.part(job));
+            plan.scores =
+                self.placer(inputs, &quota, &self.reserved(&binding)).scores(request.part(state, job));
         }
         Ok((plan, shortfall))
     }
 
-    /// Counts a grant against its job's claim. A reservation that the grant cuts into is computed again.
-    fn note_grant(&mut self, Inputs { state, now, .. }: Inputs<'_>, ticket: Ticket, decision: &Decision) {
-        if self.reservations.is_empty() && !self.preemptions.has_claims() {
+    /// Counts a grant against its claim. A reservation that the grant cuts into is computed again.
+    fn note_decision(&mut self, Inputs { state, now, .. }: Inputs<'_>, ticket: Ticket, decision: &Decision) {
+        if self.backlog.waiting_count == 0 {
             return;
         }
         let placements: Vec<&Placement> = match decision {
@@ -397,37 +361,38 @@ impl Scheduler {
             Decision::WouldPreempt(..) => Vec::new(),
         };
         let demand = self.backlog.get(ticket).expect("it was just tried");
-        self.preemptions.note_grant(&demand.job, placements.len());
+        if placements.is_empty() {
+            if demand.is_continued {
+                self.backlog.set_absent(ticket, Some(now.after(super::ABSENCE_MAX_MS)));
+            }
+            return;
+        }
+        if let Some(claim) = self.claims.iter_mut().find(|claim| claim.ticket == ticket) {
+            let granted = u32::try_from(placements.len()).unwrap_or(u32::MAX);
+            claim.slots = if demand.is_elastic() { claim.slots.saturating_sub(granted) } else { 0 };
+            if claim.slots == 0 && claim.has_victims() {
+                self.preemptions.note_served(&demand.job);
+            }
+            self.claims.retain(|claim| claim.slots > 0);
+        }
         let end = demand.duration_ms.map(|duration_ms| now.after(duration_ms));
-        let is_outdated = |reservation: &mut super::Reservation| {
+        let is_outdated = |reservation: &&super::Reservation| {
             let backfills = reservation.start.zip(end).is_some_and(|(start, end)| end <= start);
             !backfills
                 && placements
                     .iter()
                     .any(|placement| reservation.reserved.contains_key(&placement.task_manager))
         };
-        for outdated in self.reservations.extract_if(.., is_outdated) {
-            self.backlog.set_status(state, outdated.holder, Status::Ready);
-        }
+        let outdated: Vec<_> = self
+            .reservations
+            .iter()
+            .filter(is_outdated)
+            .map(|known| known.holder)
+            .filter(|holder| *holder != ticket)
+            .collect();
+        outdated.into_iter().for_each(|holder| self.reconsider(state, holder));
+        self.backlog.set_absent(ticket, None);
     }
-}
-
-/// The lowest queue on the job's path that keeps enough from lending for the demand's next grant.
-fn keeper_of<'a>(state: &'a State, demand: &Demand, job: &Job) -> Option<&'a QueueName> {
-    let keeps_enough = |queue: &Queue| {
-        let parts = demand.parts(job, 1);
-        let is_needed = |resource: &_| parts.iter().any(|part| part.may_need(resource));
-        let fits = |resource| {
-            let cost = shortfall::least_cost(&parts, &resource).max(1);
-            queue.used.amount(&resource).saturating_add(cost) <= queue.kept(&resource)
-        };
-        let mut needed =
-            queue.policy.lending_limit.iter().map(|(resource, _)| resource).filter(is_needed).peekable();
-        needed.peek().is_some() && needed.all(fits)
-    };
-    let mut lenders =
-        state.queue_path(&job.queue).filter(|(_, queue)| !queue.policy.lending_limit.is_empty());
-    lenders.find(|(_, queue)| keeps_enough(queue)).map(|(name, _)| name)
 }
 
 /// Counts the TaskManagers of one reason under another.

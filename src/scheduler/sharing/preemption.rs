@@ -1,46 +1,37 @@
-//! When to revoke slots: the mode, the throttle, the asker's claim, and gangs that block each other.
+//! When to revoke slots: the mode, the throttle, and gangs that block each other.
 //!
-//! - Victims are searched in sweeps: passes over all blocked demand, at most four a second and only after a
-//!   change.
-//! - A job that has revoked slots has a claim: it goes before all other demand until it has its slots. A new
-//!   leader restores the claims from the notices in the state.
-//! - Notices are withdrawn when the asker no longer needs them.
+//! - Victims are searched in sweeps over the blocked demand that may preempt: at most four a second, and only
+//!   after a change. A large backlog makes them rarer.
+//! - A demand that has revoked slots has a claim. `notices` withdraws what it no longer needs.
 //! - Two gangs that each hold a part of their minimum can block each other for ever. The later one then gives
 //!   up its slots, also with preemption off.
 
 use std::collections::BTreeMap;
 
-use super::demand::{Demand, Kind, Status, Ticket, gang_slots};
+use super::claims::{Basis, Claim};
+use super::demand::{Demand, Status, gang_slots};
 use super::pass::Inputs;
-use super::victims::{self, Holders, Search};
-use super::{Change, Decision, Scheduler};
+use super::victims::{self, Found, Holders, Search};
+use super::{Decision, Scheduler};
 use crate::domain::{
-    AllocationId, Command, FeatureLevel, Job, JobId, LogicalTime, Preemption, Queue, RevocationCause, State,
-    limits,
+    AllocationId, Command, FeatureLevel, Job, JobId, LogicalTime, Preemption, Queue, Reclaim,
+    RevocationCause, State, limits,
 };
 
 const SWEEP_SPACING_MS: u64 = 250;
 /// The pause after a search that found nothing, and the window of the throttle.
 const SECOND_MS: u64 = 1_000;
-/// How long a job may have no demand before its notices are withdrawn. A client needs this to repeat a
-/// request.
-const ABSENCE_MAX_MS: u64 = 2_000;
+/// What each waiting demand adds to the pause after a search, so that searches take a bounded share of time.
+const PAUSE_PER_DEMAND_MS: u64 = 10;
 /// How long a gang may be below its minimum before it gives up its slots, and its longest grace period.
 const BROKEN_GANG_MS: u64 = 2_000;
 /// The looks that a search costs.
 const SEARCH_LOOKS: u32 = 32;
 
-#[derive(Debug, Clone)]
-struct Claim {
-    slots: u32,
-    /// Whether `slots` is the count of victims, because an earlier leader made the claim.
-    is_restored: bool,
-    absent_since: Option<LogicalTime>,
-}
-
 #[derive(Debug, Clone, Default)]
 pub(super) struct Preemptions {
-    claims: BTreeMap<JobId, Claim>,
+    /// Jobs that have notices in their favour and no claim, with the time at which the notices are withdrawn.
+    pub(super) unclaimed: BTreeMap<JobId, LogicalTime>,
     /// Whether anything has changed since the last sweep began, and whether a sweep could act on that.
     is_due: bool,
     is_enabled: bool,
@@ -60,30 +51,14 @@ pub(super) fn victims_for<'a>(state: &'a State, job: &'a JobId) -> impl Iterator
 }
 
 impl Preemptions {
-    pub(super) fn of(state: &State) -> Self {
-        let mut claims = BTreeMap::new();
-        for (asker, _) in state.indexes().revoked() {
-            claims
-                .entry(asker.clone())
-                .or_insert(Claim { slots: 0, is_restored: true, absent_since: None })
-                .slots += 1;
-        }
-        Self { claims, is_due: true, ..Self::default() }
-    }
-
     pub(super) fn note_change(&mut self) {
         self.is_due = true;
     }
 
-    pub(super) fn note_withdrawal(&mut self) {
-        self.is_due |= self.has_claims();
-    }
-
-    pub(super) fn note_grant(&mut self, job: &JobId, slots: usize) {
-        if let Some(claim) = self.claims.get_mut(job) {
-            claim.slots = claim.slots.saturating_sub(u32::try_from(slots).unwrap_or(u32::MAX));
-            self.is_due = true;
-        }
+    /// The job has no more use for its notices.
+    pub(super) fn note_served(&mut self, job: &JobId) {
+        self.unclaimed.insert(job.clone(), LogicalTime(0));
+        self.is_due = true;
     }
 
     pub(super) fn sweep_at(&self) -> Option<LogicalTime> {
@@ -94,24 +69,40 @@ impl Preemptions {
         self.is_sweeping
     }
 
-    pub(super) fn has_claims(&self) -> bool {
-        !self.claims.is_empty()
-    }
-
-    /// The slots that the job still claims.
-    pub(super) fn claim_of(&self, job: &JobId) -> Option<u32> {
-        self.claims.get(job).map(|claim| claim.slots).filter(|slots| *slots > 0)
-    }
-
-    pub(super) fn claimants(&self) -> impl Iterator<Item = &JobId> {
-        self.claims.iter().filter(|(_, claim)| claim.slots > 0).map(|(job, _)| job)
-    }
-
-    /// A claim ends with the first whole pass after its last victim has gone.
-    pub(super) fn end_pass(&mut self, state: &State) {
+    pub(super) fn end_pass(&mut self) {
         self.is_sweeping = false;
         self.holders = None;
-        self.claims.retain(|job, _| victims_for(state, job).next().is_some());
+    }
+
+    /// How many more slots may get notice now; `None` if no preemption is under way. One gang may need more than
+    /// the throttle allows, and goes then.
+    fn allowed(&mut self, state: &State, now: LogicalTime) -> Option<usize> {
+        if now >= self.window.0.after(SECOND_MS) {
+            self.window = (now, 0);
+        }
+        let busy = self.window.1.max(state.indexes().revoked().len());
+        (busy > 0).then(|| (state.settings().scheduling.preemption_slots_max as usize).saturating_sub(busy))
+    }
+
+    /// Whether a demand searches for victims now. If it must wait for that, another sweep is due.
+    fn may_search(
+        &mut self,
+        state: &State,
+        tree: &super::tree::Tree,
+        demand: &Demand,
+        now: LogicalTime,
+    ) -> bool {
+        if state.settings().scheduling.preemption == Preemption::Off {
+            return false;
+        }
+        if now < demand.progress.searches_at
+            || self.allowed(state, now).is_some_and(|allowed| allowed < demand.progress.victims_needed.max(1))
+        {
+            self.is_due = true;
+            return false;
+        }
+        let holders = self.holders.get_or_insert_with(|| victims::holders(state));
+        state.jobs().get(&demand.job).is_some_and(|job| victims::is_promising(state, tree, holders, job))
     }
 }
 
@@ -120,39 +111,35 @@ impl Scheduler {
     /// call.
     pub(super) fn begin_sweep(&mut self, inputs: Inputs<'_>) -> Option<Decision> {
         let Inputs { state, now, .. } = inputs;
-        let own = &mut self.preemptions;
+        // The victims of a job that is served could end before the next sweep.
+        self.preemptions.unclaimed.retain(|job, _| victims_for(state, job).next().is_some());
+        if let Some((job, _)) = self.preemptions.unclaimed.iter().find(|(_, at)| at.0 == 0) {
+            return Some(super::notices::cancel(job));
+        }
         let searches = state.settings().scheduling.preemption != Preemption::Off
             || self.backlog.broken_gangs().len() > 1;
-        own.is_enabled = state.feature_level() >= FeatureLevel::TWO && (searches || own.has_claims());
-        if own.sweep_at().is_none_or(|at| at > now) {
+        self.preemptions.is_enabled =
+            state.feature_level() >= FeatureLevel::TWO && (searches || !state.indexes().revoked().is_empty());
+        if self.preemptions.sweep_at().is_none_or(|at| at > now) {
             return None;
         }
-        let mut is_watching = false;
-        let needless = own.claims.iter_mut().find_map(|(job, claim)| {
-            claim.absent_since = (!self.backlog.has_job(job)).then(|| claim.absent_since.unwrap_or(now));
-            is_watching |= claim.absent_since.is_some();
-            // The next search finds the victims that the smaller demand needs.
-            let wanted: u64 = self.backlog.of_job(job).map(|demand| u64::from(demand.slots)).sum();
-            let has_shrunk = !claim.is_restored && (1..u64::from(claim.slots)).contains(&wanted);
-            (claim.slots == 0
-                || has_shrunk
-                || claim.absent_since.is_some_and(|since| now >= since.after(ABSENCE_MAX_MS)))
-            .then(|| job.clone())
-        });
-        if let Some(job) = needless {
-            own.claims.remove(&job);
-            if victims_for(state, &job).next().is_none() {
-                return self.begin_sweep(inputs);
-            }
-            return Some(Decision::Commands(job.clone(), vec![Command::CancelRevocations { for_job: job }]));
+        if let Some(withdrawal) = self.review_notices(inputs) {
+            return Some(withdrawal);
         }
-        own.reported.retain(|job, _| self.backlog.has_job(job));
+        let (own, backlog) = (&mut self.preemptions, &self.backlog);
+        own.reported.retain(|job, _| backlog.of_job(job).next().is_some());
+        // Notices are reviewed several times before they take effect.
+        let spacing_ms = (backlog.waiting_count as u64 / 2)
+            .min(SECOND_MS.max(state.settings().scheduling.preemption_grace_ms / 4))
+            .max(SWEEP_SPACING_MS);
         (own.is_due, own.next_sweep, own.is_sweeping, own.holders) =
-            (is_watching, now.after(SWEEP_SPACING_MS), searches, None);
-        if searches && self.change == Change::Nothing {
-            self.reservations.clear();
-            self.backlog.wake_blocked(state);
-        }
+            (!own.unclaimed.is_empty(), now.after(spacing_ms), searches, None);
+        let blocked = backlog.iter().filter(|demand| searches && demand.status == Status::Blocked);
+        let askers: Vec<_> = blocked
+            .filter(|demand| demand.is_broken_gang() || own.may_search(state, &backlog.tree, demand, now))
+            .map(Demand::ticket)
+            .collect();
+        askers.into_iter().for_each(|ticket| self.wake(state, ticket));
         None
     }
 
@@ -160,72 +147,85 @@ impl Scheduler {
     pub(super) fn revoke_for(
         &mut self,
         inputs: Inputs<'_>,
-        ticket: Ticket,
+        demand: &Demand,
         looks: &mut u32,
     ) -> Option<Decision> {
-        let Inputs { state, now, .. } = inputs;
-        let demand = self.backlog.get(ticket).filter(|_| self.preemptions.is_sweeping)?;
+        let (Inputs { state, now, .. }, ticket) = (inputs, demand.ticket());
         let (job, settings) = (state.jobs().get(&demand.job)?, &state.settings().scheduling);
-        let holders = self.preemptions.holders.get_or_insert_with(|| victims::holders(state));
-        let may_preempt = settings.preemption != Preemption::Off
-            && Search::is_promising(state, &self.backlog.tree, holders, job);
-        if !may_preempt && !demand.is_broken_gang() {
-            return None;
-        }
-        if now < demand.progress.searches_at {
-            self.preemptions.is_due = true;
-            return None;
-        }
-        let demand = demand.clone();
-        *looks = looks.saturating_sub(SEARCH_LOOKS);
-        let revoke = |allocations, cause, grace_ms| {
-            Decision::Commands(
-                demand.job.clone(),
-                vec![Command::Revoke { allocations, for_job: demand.job.clone(), cause, grace_ms }],
-            )
+        // Notices name only the job, so one demand of it has some at a time.
+        let has_other_notices = || {
+            victims_for(state, &demand.job).next().is_some()
+                && !self.claim_of(ticket).is_some_and(Claim::has_victims)
         };
-        if let Some(victims) = self.gangs_to_dissolve(inputs, &demand, job) {
-            self.preemptions.claims.insert(
-                demand.job.clone(),
-                Claim { slots: demand.slots, is_restored: false, absent_since: None },
-            );
-            return Some(revoke(
-                victims,
+        if !self.preemptions.is_sweeping || has_other_notices() {
+            return None;
+        }
+        if let Some(at) = self.restarts.preempts_again_at(demand, job, now) {
+            self.timers.set(ticket, at);
+            return None;
+        }
+        if let Some(found) = self.gangs_to_dissolve(inputs, demand, job) {
+            return Some(self.revoke(
+                state,
+                demand,
+                found,
                 RevocationCause::GangIncomplete,
                 settings.preemption_grace_ms.min(BROKEN_GANG_MS),
             ));
         }
-        let own = &mut self.preemptions;
-        if now >= own.window.0.after(SECOND_MS) {
-            own.window = (now, 0);
+        if !self.preemptions.may_search(state, &self.backlog.tree, demand, now) {
+            return None;
         }
-        let busy = own.window.1.max(state.indexes().revoked().len());
-        let allowed =
-            usize::try_from(settings.preemption_slots_max).unwrap_or(usize::MAX).saturating_sub(busy);
-        let found = (may_preempt && allowed > 0)
-            .then(|| self.search_victims(inputs, &demand, job, allowed))
-            .flatten();
-        // One gang may need more than the throttle allows. It goes when nothing else is under way.
-        let is_throttled = may_preempt
-            && busy > 0
-            && (allowed == 0 || found.as_ref().is_some_and(|(victims, _)| victims.len() > allowed));
-        let own = &mut self.preemptions;
-        own.is_due |= is_throttled;
+        *looks = looks.saturating_sub(SEARCH_LOOKS);
+        let allowed = self.preemptions.allowed(state, now);
+        let found = self.search_victims(inputs, demand, job, allowed, settings.reclaim);
+        let needed = found.as_ref().map_or(0, |found| found.victims.len());
+        let is_throttled = allowed.is_some_and(|allowed| needed > allowed);
+        self.preemptions.is_due |= is_throttled;
+        self.backlog.progress(ticket).victims_needed = if is_throttled { needed } else { 0 };
         match found.filter(|_| !is_throttled) {
-            Some((victims, slots)) if settings.preemption == Preemption::On => {
-                own.window.1 += victims.len();
-                own.claims
-                    .insert(demand.job.clone(), Claim { slots, is_restored: false, absent_since: None });
-                Some(revoke(victims, RevocationCause::Preempted, settings.preemption_grace_ms))
+            Some(found) if settings.preemption == Preemption::On => {
+                self.preemptions.window.1 += needed;
+                Some(self.revoke(
+                    state,
+                    demand,
+                    found,
+                    RevocationCause::Preempted,
+                    settings.preemption_grace_ms,
+                ))
             }
             found => {
-                self.backlog.progress(ticket).searches_at = now.after(SECOND_MS);
-                let (victims, _) = found?;
-                let is_new =
-                    own.reported.insert(demand.job.clone(), victims.clone()).as_ref() != Some(&victims);
-                is_new.then_some(Decision::WouldPreempt(demand.job, victims))
+                let pause_ms = SECOND_MS.max(PAUSE_PER_DEMAND_MS * self.backlog.waiting_count as u64);
+                self.backlog.progress(ticket).searches_at = now.after(pause_ms);
+                let victims = found?.victims;
+                let is_new = self.preemptions.reported.insert(demand.job.clone(), victims.clone()).as_ref()
+                    != Some(&victims);
+                is_new.then(|| Decision::WouldPreempt(demand.job.clone(), victims))
             }
         }
+    }
+
+    fn revoke(
+        &mut self,
+        state: &State,
+        demand: &Demand,
+        found: Found,
+        cause: RevocationCause,
+        grace_ms: u64,
+    ) -> Decision {
+        let (Found { victims: allocations, slots, mut near }, for_job) = (found, demand.job.clone());
+        // Victims elsewhere free quota, and their ends must wake the claim too.
+        near.extend(super::notices::hosts_of(
+            state,
+            victims_for(state, &for_job).chain(allocations.iter().copied()),
+        ));
+        self.add_claim(
+            state,
+            Claim { ticket: demand.ticket(), basis: Basis::Victims { is_restored: false }, slots, near },
+        );
+        self.preemptions.unclaimed.remove(&for_job);
+        self.backlog.progress(demand.ticket()).searches_at = state.now().after(1);
+        Decision::Commands(for_job.clone(), vec![Command::Revoke { allocations, for_job, cause, grace_ms }])
     }
 
     /// The victims that the policy would take for a demand, and the slots that it then gets.
@@ -234,41 +234,40 @@ impl Scheduler {
         inputs: Inputs<'_>,
         demand: &Demand,
         job: &Job,
-        victims_max: usize,
-    ) -> Option<(Vec<AllocationId>, u32)> {
-        let holders = self.preemptions.holders.as_ref().map_or_else(
-            || std::borrow::Cow::Owned(victims::holders(inputs.state)),
-            std::borrow::Cow::Borrowed,
-        );
-        let no_quota = Queue::default();
-        let search = Search::new(self.placer(inputs, &no_quota, &[]), &self.backlog.tree, (&demand.job, job));
-        let parts = demand.parts(job, limits::SLOTS_PER_TASK_MANAGER_MAX);
-        let found = search.preempt(&holders, &parts, matches!(demand.kind, Kind::Growth(_)), victims_max);
-        found.filter(|(victims, _)| victims.len() <= limits::ALLOCATIONS_PER_REQUEST_MAX)
+        allowed: Option<usize>,
+        reclaim: Reclaim,
+    ) -> Option<Found> {
+        let state = inputs.state;
+        let holders = self
+            .preemptions
+            .holders
+            .as_ref()
+            .map_or_else(|| std::borrow::Cow::Owned(victims::holders(state)), std::borrow::Cow::Borrowed);
+        let (no_quota, workers) = (Queue::default(), self.claimed_workers(demand.ticket()));
+        let future = self.after_claims(inputs, demand.ticket());
+        let search =
+            Search::new(self.placer(inputs, &no_quota, &workers), &self.backlog.tree, job, future, reclaim);
+        let parts = demand.parts(state, job, limits::SLOTS_PER_TASK_MANAGER_MAX);
+        let victims_max = allowed.unwrap_or(state.settings().scheduling.preemption_slots_max as usize);
+        search.preempt(&holders, &parts, demand.is_elastic().then_some(victims_max))
     }
 
     /// For a gang below its minimum: the slots of other such gangs that complete it. Those are behind it, or
     /// can not be completed.
-    fn gangs_to_dissolve(
-        &mut self,
-        inputs: Inputs<'_>,
-        demand: &Demand,
-        job: &Job,
-    ) -> Option<Vec<AllocationId>> {
+    fn gangs_to_dissolve(&mut self, inputs: Inputs<'_>, demand: &Demand, job: &Job) -> Option<Found> {
         let Inputs { state, now, .. } = inputs;
         // A gang that is giving way takes nothing, or two gangs could dissolve each other.
         let has_notice = |id| state.allocations().get(&id).is_some_and(|slot| slot.revocation.is_some());
-        if gang_slots(job).any(has_notice) {
+        if !demand.is_broken_gang() || gang_slots(job).any(has_notice) {
             return None;
         }
         let mut gangs = Vec::new();
         for ticket in self.backlog.broken_gangs().clone() {
-            let other = self
-                .backlog
-                .get(ticket)
-                .filter(|other| demand.is_broken_gang() && other.job != demand.job)
-                .cloned();
-            let Some(other) = other else { continue };
+            let other = self.backlog.get(ticket).filter(|other| other.job != demand.job).cloned();
+            // A gang with victims of its own is about to be complete.
+            let Some(other) = other.filter(|_| !self.claim_of(ticket).is_some_and(Claim::has_victims)) else {
+                continue;
+            };
             if now < other.since.max(demand.since).after(BROKEN_GANG_MS) {
                 self.preemptions.is_due = true;
                 continue;
@@ -286,10 +285,9 @@ impl Scheduler {
             return None;
         }
         gangs.sort();
-        let no_quota = Queue::default();
-        let search = Search::new(self.placer(inputs, &no_quota, &[]), &self.backlog.tree, (&demand.job, job));
-        let victims =
-            search.dissolve(gangs.into_iter().map(|(_, slots)| slots).collect(), &demand.parts(job, 0));
-        victims.filter(|victims| victims.len() <= limits::ALLOCATIONS_PER_REQUEST_MAX)
+        let (no_quota, future) = (Queue::default(), self.after_claims(inputs, demand.ticket()));
+        let search =
+            Search::new(self.placer(inputs, &no_quota, &[]), &self.backlog.tree, job, future, Reclaim::Any);
+        search.dissolve(gangs.into_iter().map(|(_, slots)| slots).collect(), &demand.parts(state, job, 0))
     }
 }

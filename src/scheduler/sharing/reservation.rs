@@ -1,7 +1,7 @@
 //! Reservations: what blocked demand keeps from the demand behind it, so that it does not starve.
 //!
-//! A reservation is computed from the state whenever capacity is freed, before anything else is granted. It
-//! is not replicated.
+//! A reservation is computed from the state whenever capacity that it could use is freed. It is not
+//! replicated.
 //!
 //! - If allocations with known ends will make room, it holds the TaskManagers of that plan, and the start is
 //!   known. Work that ends before the start may use them (EASY backfilling), and so may any work that fits
@@ -11,13 +11,14 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
+use super::affinity::Affinity;
 use super::demand::Ticket;
-use crate::domain::{
-    AllocationMode, Constraint, LogicalTime, Name, Placement, QueueName, Resource, TaskManagerId,
-};
-use crate::scheduler::avoidance::Reserved;
-use crate::scheduler::gang::{Placer, assume_placed};
+use crate::domain::{AllocationMode, LogicalTime, Placement, QueueName, Resource, TaskManagerId, Usage};
+use crate::scheduler::avoidance::{Reserved, spare_of};
+use crate::scheduler::exact::Placed;
+use crate::scheduler::gang::{Placer, assume_placed, by_task_manager};
 use crate::scheduler::need::Part;
 use crate::scheduler::planner::Explains;
 
@@ -28,43 +29,50 @@ const ENDS_MAX: usize = 20_000;
 pub(super) struct Reservation {
     pub(super) holder: Ticket,
     pub(super) scope: Scope,
-    /// Whether the holder has revoked slots. It then binds all other jobs, wherever they are in the order.
+    pub(super) queue: QueueName,
+    /// Whether it binds demand that is ahead in the order too.
     pub(super) is_claim: bool,
     /// When the holder can start, if that is known.
     pub(super) start: Option<LogicalTime>,
     pub(super) reserved: Reserved,
 }
 
-/// What a reservation is for. Each scope has one holder, so that demand for GPUs does not delay a gang that
-/// needs none.
+/// What a reservation is for.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Scope {
-    /// TaskManagers with these constraints and named resources.
-    Fleet(Vec<Constraint>, Vec<Name>),
+    /// TaskManagers of one affinity. Each has one holder, so that demand for GPUs does not delay a gang that
+    /// needs none.
+    Fleet(Arc<Affinity>),
     /// What a queue's limit leaves of one resource; with `None`, what lending limits leave of the fleet.
     Quota(Option<QueueName>, Resource),
+    /// Slots that the holder is about to get, and their quota. It binds without a delay.
+    Slots(Usage),
 }
 
-impl Scope {
-    pub(super) fn of(parts: &[Part<'_>]) -> Self {
-        let constraints = parts.iter().flat_map(|part| part.rules.constraints.iter().cloned());
-        let named = parts
-            .iter()
-            .filter_map(|part| part.profile)
-            .flat_map(|profile| profile.extended().keys().cloned());
-        let kinds = parts.iter().filter_map(Part::devices).flat_map(|devices| devices.0.keys().cloned());
-        Self::Fleet(constraints.collect(), named.chain(kinds).collect())
+/// Reserves exactly the slots of `placed`, and returns their cost too.
+pub(super) fn reserve_slots(placer: &Placer<'_>, parts: &[Part<'_>], placed: &Placed) -> (Reserved, Usage) {
+    let (mut reserved, mut cost) = (Reserved::new(), Usage::default());
+    for (index, placements) in placed {
+        for (id, slots) in by_task_manager(placements) {
+            let spare = reserved.get(id).or_else(|| spare_of(placer.reserved, id)).map(Option::as_ref);
+            let Some(shape) = spare.unwrap_or_else(|| placer.capacity.seat(id).map(|seat| &*seat.shape))
+            else {
+                continue;
+            };
+            cost =
+                parts[*index].cost_on(shape, slots).and_then(|more| cost.checked_add(&more)).unwrap_or(cost);
+            reserved.insert(id.clone(), parts[*index].placed_on(shape, slots));
+        }
     }
+    (reserved, cost)
 }
 
 /// The TaskManagers to reserve for `parts`, and the start if it is known. `placer` has no quota.
 pub(super) fn reserve(placer: &Placer<'_>, parts: &[Part<'_>]) -> (Reserved, Option<LogicalTime>) {
-    let (mut reserved, start) = match by_known_ends(placer, parts) {
+    match by_known_ends(placer, parts) {
         Some((reserved, start)) => (reserved, Some(start)),
         None => (nearest_to_fit(placer, parts), None),
-    };
-    reserved.retain(|id, _| placer.reserved.iter().all(|earlier| !earlier.contains_key(id)));
-    (reserved, start)
+    }
 }
 
 fn by_known_ends(placer: &Placer<'_>, parts: &[Part<'_>]) -> Option<(Reserved, LogicalTime)> {
@@ -72,7 +80,9 @@ fn by_known_ends(placer: &Placer<'_>, parts: &[Part<'_>]) -> Option<(Reserved, L
     let mut capacity = Cow::Borrowed(placer.capacity);
     let mut freed: BTreeSet<&TaskManagerId> = BTreeSet::new();
     let ends = state.indexes().deadlines().iter().take(ENDS_MAX);
-    let mut ends = ends.filter_map(|(at, id)| Some((*at, state.allocations().get(id)?))).peekable();
+    // The room of a victim goes to its asker.
+    let ends = ends.filter_map(|(at, id)| Some((*at, state.allocations().get(id)?)));
+    let mut ends = ends.filter(|(_, slot)| slot.revocation.is_none()).peekable();
     let start = loop {
         let (at, first) = ends.next()?;
         let mut ended = vec![first];

@@ -2,6 +2,7 @@
 //!
 //! - Among siblings, a queue below its guarantee goes first, the lowest used/guaranteed first. The others
 //!   follow by weighted dominant share, then by their oldest demand.
+//! - A guarantee counts by the resources that waiting demand lacks, if it names any of them.
 //! - An inner queue's share is computed from its children. Those with ready demand are scaled down to the
 //!   lowest among them, and exhausted resources are ignored. Otherwise a child with a large share of one
 //!   resource would starve a sibling that needs another.
@@ -11,7 +12,9 @@ use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::demand::Arrival;
-use crate::domain::{JobId, JobOrdering, Queue, QueueName, Resource, ResourceLimit, State, Usage};
+use crate::domain::{
+    JobId, JobOrdering, Queue, QueueName, Resource, ResourceLimit, ResourceSum, State, Usage,
+};
 
 const ROOT: usize = 0;
 
@@ -72,6 +75,9 @@ pub(super) struct Tree {
     /// The fleet's resources with their totals, and which are exhausted, as of the ranks.
     totals: Vec<(Resource, u128)>,
     exhausted: Vec<bool>,
+    /// What all waiting demand wants, and the resources of which less than that is free.
+    wanted: ResourceSum,
+    scarce: Vec<Resource>,
     /// The last leaf chosen. It stays first until a queue's use changes or another gets demand.
     current: Option<usize>,
 }
@@ -87,9 +93,13 @@ pub(super) fn dominant_share(state: &State, usage: &Usage) -> f64 {
     offered.map(|(resource, total)| fraction(usage.amount(&resource), total)).fold(0.0, f64::max)
 }
 
-/// The largest used/guaranteed over the guaranteed resources; `None` without a guarantee.
-pub(super) fn guarantee_ratio(guarantee: &ResourceLimit, usage: &Usage) -> Option<f64> {
-    let named = guarantee.iter().filter(|(_, amount)| *amount > 0);
+/// The largest used/guaranteed over the guaranteed resources that count; `None` if there is none.
+pub(super) fn guarantee_ratio(
+    guarantee: &ResourceLimit,
+    usage: &Usage,
+    counts: impl Fn(&Resource) -> bool,
+) -> Option<f64> {
+    let named = guarantee.iter().filter(|(resource, amount)| *amount > 0 && counts(resource));
     named.map(|(resource, amount)| fraction(usage.amount(&resource), amount.into())).reduce(f64::max)
 }
 
@@ -123,6 +133,24 @@ impl Tree {
         tree.sum_guarantees(ROOT);
         tree.sum_kept(ROOT);
         tree
+    }
+
+    /// The tree after the queues have changed, without jobs.
+    pub(super) fn rebuilt(&self, state: &State) -> Self {
+        Self { wanted: self.wanted.clone(), ..Self::of(state) }
+    }
+
+    pub(super) fn note_wanted(&mut self, total: &Usage, is_present: bool) {
+        if is_present {
+            self.wanted.add(total.slots, &total.profile, 1);
+        } else {
+            self.wanted.remove(total.slots, &total.profile, 1);
+        }
+    }
+
+    /// The ancestor of `leaf` below the root. Leaves under different ones share no ceiling.
+    pub(super) fn top(&self, leaf: usize) -> usize {
+        self.path(leaf).last().unwrap_or(ROOT)
     }
 
     fn sum_guarantees(&mut self, index: usize) {
@@ -301,6 +329,16 @@ impl Tree {
             self.totals = capacity.offered().iter().collect();
             self.nodes.iter_mut().for_each(|node| node.is_stale = true);
         }
+        let scarce = || {
+            let short = self.wanted.iter().filter(|(resource, wanted)| {
+                *resource != Resource::Slots && capacity.free().get(resource) < *wanted
+            });
+            short.map(|(resource, _)| resource)
+        };
+        if !scarce().eq(self.scarce.iter().cloned()) {
+            self.scarce = scarce().collect();
+            self.nodes.iter_mut().for_each(|node| node.is_stale = true);
+        }
         // In a full fleet nothing counts as exhausted, or all shares would be 0.
         let is_exhausted = |(resource, _): &(Resource, u128)| {
             *resource != Resource::Slots && !capacity.open().is_empty() && capacity.free().get(resource) == 0
@@ -335,7 +373,9 @@ impl Tree {
                 node.active.iter().map(|child| self.nodes[*child].oldest).min(),
             )
         };
-        let rank = match guarantee_ratio(&node.guarantee, used).filter(|ratio| *ratio < 1.0) {
+        let ratio = guarantee_ratio(&node.guarantee, used, |resource| self.scarce.contains(resource))
+            .or_else(|| guarantee_ratio(&node.guarantee, used, |_| true));
+        let rank = match ratio.filter(|ratio| *ratio < 1.0) {
             Some(ratio) => Rank { has_guarantee_met: false, ratio },
             None => Rank { has_guarantee_met: true, ratio: dominant / node.weight },
         };

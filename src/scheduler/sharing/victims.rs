@@ -1,34 +1,32 @@
 //! Victim selection: the allocations to revoke so that blocked demand fits.
 //!
-//! - Between queues, the asker stays within its guarantee and each victim's queue stays at or above its own.
-//!   The subtree that is furthest above gives first. A victim's priority is not above the asker's.
+//! - Between queues, `guarantees` says which must give. A gang or a slot that is only partly borrowed goes
+//!   after all others. With `reclaim` at its default, a victim's priority is not above the asker's.
 //! - Inside the asker's queue, victims have strictly lower priority, the lowest first.
 //! - A victim that would leave its job below a minimum takes the whole gang with it.
-//! - No victim can be left out of the result.
-//!
-//! An asker is never above its guarantee and a victim always is, so preemption between queues has no cycles.
+//! - The search only proposes victims. The planner decides which of them are needed.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::demand::gang_slots;
-use super::tree::{Tree, dominant_share, guarantee_ratio};
-use crate::domain::capacity::Capacity;
-use crate::domain::quota::{Headroom, LimitKind};
+use super::demand::{gang_slots, least_usage};
+use super::guarantees::{Shortage, is_below_some_guarantee, lacking_on, resources_of};
+use super::tree::Tree;
+use crate::domain::capacity::Availability;
+use crate::domain::quota::LimitKind;
 use crate::domain::{
-    Allocation, AllocationId, AllocationMode, Job, JobId, QueueName, State, TaskManagerId, Usage, check,
+    Allocation, AllocationId, Forecast, Job, JobId, Placement, QueueName, Reclaim, Resource, State,
+    TaskManagerId, Usage, limits,
 };
-use crate::scheduler::gang::{Placer, assume_placed};
+use crate::scheduler::forecast::{Unit, assume_ended, assume_granted};
+use crate::scheduler::gang::{Placer, hosts, slot_count};
 use crate::scheduler::need::Part;
-use crate::scheduler::planner::Explains;
-use crate::scheduler::shortfall::least_cost;
 
 /// For one slot: the allocations that are looked at, and the TaskManagers that are compared.
 const CANDIDATES_MAX: usize = 20_000;
 const ALTERNATIVES_MAX: usize = 16;
-
-/// Allocations that are revoked together.
-pub(super) type Unit = Vec<AllocationId>;
+/// The budget of each exact search among victims.
+const SEARCH_STEPS: u32 = 2_000;
 
 /// The jobs that hold slots, by leaf: the lowest priority first, then the newest.
 pub(super) type Holders = BTreeMap<QueueName, Vec<(i32, JobId)>>;
@@ -43,176 +41,171 @@ pub(super) fn holders(state: &State) -> Holders {
     holders
 }
 
-/// The use of each queue after the assumed changes.
-#[derive(Clone)]
-struct Books<'a> {
-    state: &'a State,
-    changed: BTreeMap<&'a QueueName, Usage>,
-}
-
-impl<'a> Books<'a> {
-    fn used(&self, queue: &QueueName) -> &Usage {
-        self.changed.get(queue).unwrap_or(&self.state.queues()[queue].used)
-    }
-
-    fn change(&mut self, leaf: &QueueName, change: impl Fn(&Usage) -> Option<Usage>) {
-        for (name, queue) in self.state.queue_path(leaf) {
-            let used = self.changed.entry(name).or_insert_with(|| queue.used.clone());
-            *used = change(used).unwrap_or_else(|| used.clone());
-        }
-    }
-
-    fn end(&mut self, victims: &[AllocationId]) {
-        for (allocation, job) in victims.iter().map(|id| held(self.state, *id)) {
-            self.change(&job.queue, |used| used.checked_without(&allocation.profile));
-        }
-    }
-}
-
 fn held(state: &State, id: AllocationId) -> (&Allocation, &Job) {
     let allocation = state.allocations().get(&id).expect("a victim lives");
     (allocation, state.jobs().get(&allocation.job).expect("an allocation's job is known"))
 }
 
-fn free(capacity: &mut Capacity, state: &State, victims: &[AllocationId]) {
-    for (allocation, _) in victims.iter().map(|id| held(state, *id)) {
-        capacity.assume(&allocation.task_manager, |shape| shape.without(allocation));
-    }
+/// Whether the asker may take from any job; a cheap test that spares most searches.
+pub(super) fn is_promising(state: &State, tree: &Tree, holders: &Holders, job: &Job) -> bool {
+    let lowest = holders.get(&job.queue).and_then(|jobs| jobs.first());
+    lowest.is_some_and(|(priority, _)| *priority < job.priority)
+        || is_below_some_guarantee(state, tree, &job.queue)
 }
 
+/// New victims, and the slots that the asker gets then.
+pub(super) struct Found {
+    pub(super) victims: Vec<AllocationId>,
+    pub(super) slots: u32,
+    pub(super) near: Vec<TaskManagerId>,
+}
+
+/// The next slot of a search.
+struct Step<'s> {
+    holders: &'s Holders,
+    /// The state with the victims and the slots so far.
+    working: &'s Forecast,
+    part: Part<'s>,
+    /// The least that the later slots of a gang cost.
+    rest: Usage,
+    /// Whether a victim may take its queue below its guarantee.
+    takes_partly_borrowed: bool,
+}
+
+/// The queue's place, the priority and the number of the victims for one slot.
+type Cost = (usize, i32, usize);
+
 /// One search, for one asker.
+#[derive(Clone)]
 pub(super) struct Search<'a> {
-    /// Has no quota and no reservations.
+    /// Has no quota.
     placer: Placer<'a>,
     tree: &'a Tree,
     job: &'a Job,
-    /// What was revoked for this job before.
-    pending: Vec<AllocationId>,
-    /// What was revoked for other jobs, with each asker.
-    promised: Vec<(&'a Job, AllocationId)>,
-    books: Books<'a>,
+    reclaim: Reclaim,
+    /// The state after the victims so far, without the asker's slots.
+    future: Forecast,
     units: Vec<Unit>,
-    taken: BTreeSet<AllocationId>,
+    /// The allocations that have ended in `future`.
+    pub(super) taken: BTreeSet<AllocationId>,
 }
 
 impl<'a> Search<'a> {
-    pub(super) fn new(placer: Placer<'a>, tree: &'a Tree, (id, job): (&JobId, &'a Job)) -> Self {
-        let state = placer.state;
-        let mut books = Books { state, changed: BTreeMap::new() };
-        let (mut pending, mut promised, mut taken) = (Vec::new(), Vec::new(), BTreeSet::new());
-        for (asker, victim) in state.indexes().revoked() {
-            books.end(&[*victim]);
-            taken.insert(*victim);
-            match state.jobs().get(asker) {
-                // Another asker is about to get this much.
-                Some(other) if asker != id => {
-                    promised.push((&**other, *victim));
-                    books.change(&other.queue, |used| used.checked_with(&held(state, *victim).0.profile))
-                }
-                _ => pending.push(*victim),
-            }
+    /// In `future`, all allocations with notice have ended.
+    pub(super) fn new(
+        placer: Placer<'a>,
+        tree: &'a Tree,
+        job: &'a Job,
+        future: Forecast,
+        reclaim: Reclaim,
+    ) -> Self {
+        let taken = future.indexes().revoked().iter().map(|(_, victim)| *victim).collect();
+        Self {
+            placer: Placer { search_steps: SEARCH_STEPS, ..placer },
+            tree,
+            job,
+            reclaim,
+            future,
+            units: Vec::new(),
+            taken,
         }
-        let placer = Placer { search_steps: 0, ..placer };
-        Self { placer, tree, job, pending, promised, books, units: Vec::new(), taken }
     }
 
-    /// Whether the asker may take from anyone; a cheap test that spares most searches.
-    pub(super) fn is_promising(state: &State, tree: &Tree, holders: &Holders, job: &Job) -> bool {
-        let is_below = |(name, queue): (&QueueName, &crate::domain::Queue)| {
-            guarantee_ratio(tree.guarantee(name), &queue.used).is_some_and(|ratio| ratio < 1.0)
-        };
-        let lowest = holders.get(&job.queue).and_then(|jobs| jobs.first());
-        lowest.is_some_and(|(priority, _)| *priority < job.priority)
-            || state.queue_path(&job.queue).any(is_below)
-    }
-
-    /// New victims for `parts`, and the number of slots that then fit. `is_elastic`: fewer slots of the one
-    /// part will do, and the search ends at `victims_max`.
+    /// With `elastic_max`, fewer slots of the one part will do, and the search ends at that many victims.
     pub(super) fn preempt(
+        self,
+        holders: &Holders,
+        parts: &[Part<'a>],
+        elastic_max: Option<usize>,
+    ) -> Option<Found> {
+        let mut parts = parts.to_vec();
+        parts.sort_by_key(|part| {
+            Reverse((part.is_exclusive(), part.devices(), part.profile, part.rules.constraints.len()))
+        });
+        if parts.len() > 1 {
+            if let Some(found) = self.clone().in_order(holders, &parts, None) {
+                return Some(found);
+            }
+            parts.reverse();
+        }
+        self.in_order(holders, &parts, elastic_max)
+    }
+
+    fn in_order(
         mut self,
         holders: &Holders,
         parts: &[Part<'a>],
-        is_elastic: bool,
-        victims_max: usize,
-    ) -> Option<(Vec<AllocationId>, u32)> {
-        let mut capacity = self.placer.capacity.clone();
-        free(&mut capacity, self.placer.state, &self.pending);
-        let mut parts = parts.to_vec();
-        parts.sort_by_key(|part| (Reverse(part.profile), Reverse(part.rules.constraints.len())));
-        let (mut served, mut slots): (Vec<Part<'a>>, u32) = (Vec::new(), 0);
-        for part in &parts {
-            served.push(Part { slots: 0, ..*part });
-            let mut trial = self.placer.trial(*part);
-            for _ in 0..part.slots {
-                let units = self.units.clone();
-                served.last_mut()?.slots += 1;
-                let placed = self.add_slot(holders, &mut capacity, &served, &trial.need);
-                let is_over =
-                    self.units.iter().map(Vec::len).sum::<usize>() > victims_max && !units.is_empty();
-                let Some(task_manager) = placed.filter(|_| !(is_elastic && is_over)) else {
-                    served.last_mut()?.slots -= 1;
-                    self.units = units;
-                    return (is_elastic && slots > 0)
-                        .then(|| self.smallest(&served).map(|victims| (victims, slots)))?;
-                };
-                trial.need.count(&capacity.seat(&task_manager)?.labels);
-                slots += 1;
+        elastic_max: Option<usize>,
+    ) -> Option<Found> {
+        let (mut working, mut left) = (self.future.clone(), parts.to_vec());
+        for (index, part) in parts.iter().enumerate() {
+            let mut assumed = Vec::new();
+            while left[index].slots > 0 {
+                left[index].slots -= 1;
+                let is_whole =
+                    elastic_max.is_none() && !parts.iter().any(|part| part.charging.takes_workers());
+                let (rest, had_victims) =
+                    (if is_whole { least_usage(&left) } else { Usage::default() }, !self.units.is_empty());
+                let placed = self.add_slot(
+                    holders,
+                    &mut working,
+                    Part { slots: 1, assumed: &assumed, ..*part },
+                    &rest,
+                );
+                let is_over = elastic_max
+                    .is_some_and(|max| had_victims && self.units.iter().map(Vec::len).sum::<usize>() > max);
+                match placed.filter(|_| !is_over) {
+                    Some(placement) => assumed.push(placement),
+                    None if elastic_max.is_some() => {
+                        return self.smallest(&[Part {
+                            slots: u32::try_from(assumed.len()).ok().filter(|slots| *slots > 0)?,
+                            ..*part
+                        }]);
+                    }
+                    // Slot by slot it does not fit, but the planner may know better.
+                    None => return self.smallest(parts),
+                }
             }
         }
-        Some((self.smallest(&served)?, slots))
-    }
-
-    /// The fewest of `gangs` that let `parts` fit. The last is spared first.
-    pub(super) fn dissolve(mut self, gangs: Vec<Unit>, parts: &[Part<'a>]) -> Option<Vec<AllocationId>> {
-        self.units =
-            gangs.into_iter().filter(|gang| gang.iter().all(|id| !self.taken.contains(id))).collect();
         self.smallest(parts)
     }
 
-    /// Makes room for one more slot of the last of `served`, and takes it. Returns its TaskManager.
+    /// The fewest of `gangs` that let `parts` fit. The last is spared first.
+    pub(super) fn dissolve(mut self, gangs: Vec<Unit>, parts: &[Part<'a>]) -> Option<Found> {
+        self.units = gangs.into_iter().filter(|gang| gang.iter().all(|id| self.stays(*id))).collect();
+        assume_ended(&mut self.future, self.units.concat());
+        self.smallest(parts)
+    }
+
+    /// Makes room and quota for one more slot, and takes it.
     fn add_slot(
         &mut self,
         holders: &Holders,
-        capacity: &mut Capacity,
-        served: &[Part<'a>],
-        need: &crate::scheduler::need::Filter<'a>,
-    ) -> Option<TaskManagerId> {
-        let state = self.placer.state;
-        let part = Part { slots: 1, ..*served.last()? };
-        let place = |capacity: &Capacity, placer: &Placer<'a>| {
-            let plan =
-                Placer { capacity, ..*placer }.plan(part, AllocationMode::AllOrNothing, Explains::Nothing);
-            plan.placements.into_iter().next().filter(|found| {
-                capacity.seat(&found.task_manager).is_some_and(|seat| need.spread_allows(&seat.labels))
-            })
-        };
-        let placement = if let Some(found) = place(capacity, &self.placer) {
-            found
-        } else {
-            let (task_manager, units) = self.best_task_manager(holders, capacity, need)?;
-            units.into_iter().for_each(|unit| self.take(capacity, unit));
-            crate::domain::Placement { epoch: capacity.seat(&task_manager)?.epoch, task_manager }
-        };
-        assume_placed(capacity, &part, std::slice::from_ref(&placement));
-        let offer = capacity.seat(&placement.task_manager)?.shape.offer();
-        let profile = part.charge(check::effective_profile(offer, part.profile).ok()?)?.into_owned();
-        while let Some((queue, resource)) = self.exceeded_limit(served) {
-            let leaves = self.victim_leaves(holders, &profile);
-            let within = leaves.iter().filter(|leaf| state.is_within_queue(leaf, queue));
-            let helps = |id: &AllocationId| held(state, *id).0.profile.amount(&resource) > 0;
-            let mut candidates =
-                within.flat_map(|leaf| self.candidates(holders, leaf)).take(CANDIDATES_MAX).filter(helps);
-            let unit = candidates.find_map(|id| self.unit(id, &self.books, &[]))?;
-            drop(candidates);
-            self.take(capacity, unit);
+        working: &mut Forecast,
+        part: Part<'_>,
+        rest: &Usage,
+    ) -> Option<Placement> {
+        let packer = Placer { packs: true, ..self.placer };
+        loop {
+            if let Some(mut placed) = packer.place_in(working, &[part], false) {
+                assume_granted(working, &[part], &placed);
+                return placed.pop()?.1.pop();
+            }
+            let has_room = packer.on(working).place_all(&[part]);
+            let units = [false, true].into_iter().find_map(|takes_partly_borrowed| {
+                let step = Step { holders, working, part, rest: rest.clone(), takes_partly_borrowed };
+                match has_room.as_ref().and_then(|placed| hosts(placed).next()) {
+                    Some(id) => Some(vec![self.for_quota(&step, id)?]),
+                    None => self.for_room(&step),
+                }
+            })?;
+            units.into_iter().for_each(|unit| self.take(working, unit));
         }
-        self.books.change(&self.job.queue, |used| used.checked_with(&profile));
-        Some(placement.task_manager)
     }
 
-    fn take(&mut self, capacity: &mut Capacity, mut unit: Unit) {
-        free(capacity, self.placer.state, &unit);
-        self.books.end(&unit);
+    fn take(&mut self, working: &mut Forecast, mut unit: Unit) {
+        assume_ended(working, unit.iter().copied());
+        assume_ended(&mut self.future, unit.iter().copied());
         self.taken.extend(&unit);
         // A gang absorbs its earlier victims, so that it is spared only as a whole.
         let (_, job) = held(self.placer.state, unit[0]);
@@ -225,98 +218,37 @@ impl<'a> Search<'a> {
         self.units.push(unit);
     }
 
-    /// The limit of the asker's queues that `parts` still exceed after all victims have ended.
-    fn exceeded_limit(&self, parts: &[Part<'_>]) -> Option<(&'a QueueName, crate::domain::Resource)> {
-        let state = self.placer.state;
-        let mut own = state.headrooms(self.job).into_iter().filter(|limit| limit.kind != LimitKind::Lending);
-        let exceeded = own.find(|limit| {
-            limit.kind == LimitKind::RunningJobs
-                || self.left_after(limit) < least_cost(parts, &limit.resource)
-        });
-        exceeded.map(|limit| (limit.queue, limit.resource)).or_else(|| {
-            // What a victim frees may go to a queue that withholds more than is free.
-            let lent =
-                state.lent_without(self.job, self.pending.iter().chain(self.units.iter().flatten()).copied());
-            let (resource, _) =
-                lent.into_iter().find(|(resource, left)| *left < least_cost(parts, resource))?;
-            Some((&self.job.queue, resource))
-        })
+    fn shortage<'s>(&'s self, step: &Step<'s>, cost: &Usage, lacking: Vec<Resource>) -> Shortage<'s> {
+        let cost = cost.checked_add(&step.rest).unwrap_or_else(|| cost.clone());
+        Shortage { state: step.working, tree: self.tree, leaf: &self.job.queue, cost, lacking }
     }
 
-    /// What a ceiling leaves once all victims have ended, and other askers have got theirs.
-    fn left_after(&self, limit: &Headroom<'_>) -> u64 {
-        let (state, resource) = (self.placer.state, &limit.resource);
-        let victims = || self.pending.iter().chain(self.units.iter().flatten()).map(|id| held(state, *id));
-        let freed_in = |queue: &QueueName| {
-            let within = victims().filter(|(_, job)| state.is_within_queue(&job.queue, queue));
-            within.map(|(allocation, _)| allocation.profile.amount(resource)).fold(0, u64::saturating_add)
+    /// The leaves that may give, in the order in which they do.
+    fn leaves<'s>(&'s self, step: &Step<'s>, shortage: &Shortage<'_>) -> Vec<&'s QueueName> {
+        let mut leaves =
+            shortage.borrowers(step.holders.keys().filter(|leaf| step.working.queues().contains_key(*leaf)));
+        leaves.push(&self.job.queue);
+        leaves
+    }
+
+    /// A victim under a limit that the slot would exceed on the TaskManager `id`.
+    fn for_quota(&self, step: &Step<'_>, id: &TaskManagerId) -> Option<Unit> {
+        let working = step.working;
+        let cost = step.part.cost_on(&working.indexes().capacity().seat(id)?.shape, 1)?;
+        let mut exceeded = working.headrooms(working.jobs().get(step.part.job)?);
+        exceeded.retain(|limit| limit.left < cost.amount(&limit.resource));
+        let limit =
+            exceeded.first().filter(|_| exceeded.iter().all(|limit| limit.kind != LimitKind::RunningJobs))?;
+        let shortage = self.shortage(step, &cost, vec![limit.resource.clone()]);
+        let mut leaves = self.leaves(step, &shortage);
+        leaves.retain(|leaf| limit.kind == LimitKind::Lending || working.is_within_queue(leaf, limit.queue));
+        let candidates =
+            leaves.into_iter().flat_map(|leaf| self.candidates(step.holders, leaf)).take(CANDIDATES_MAX);
+        let helps = |id: &AllocationId| {
+            let slot = held(working, *id).0;
+            slot.profile.amount(&limit.resource) > 0 || slot.work.as_ref().is_some_and(|work| work.exclusive)
         };
-
-        let is_within = |job: &Job| state.is_within_queue(&job.queue, limit.queue);
-        let promised = self.promised.iter().map(|(asker, id)| (asker, held(state, *id)));
-        let incoming = promised.filter(|(asker, (_, victim))| is_within(asker) && !is_within(victim));
-        // A queue may be above its ceiling, after that was lowered.
-        let queue = &state.queues()[limit.queue];
-        let ceiling = queue.ceilings().find(|(kind, limited, _)| *kind == limit.kind && limited == resource);
-        let used = queue.used.amount(resource).saturating_sub(freed_in(limit.queue));
-        let left = ceiling.map_or(0, |(.., ceiling)| ceiling.saturating_sub(used));
-        incoming
-            .map(|(_, (allocation, _))| allocation.profile.amount(resource))
-            .fold(left, u64::saturating_sub)
-    }
-
-    /// The leaves that may give, in the order in which they do, for one more slot of `profile`.
-    fn victim_leaves<'h>(
-        &self,
-        holders: &'h Holders,
-        profile: &crate::domain::ResourceProfile,
-    ) -> Vec<&'h QueueName> {
-        let state = self.placer.state;
-        let mut ranked = Vec::new();
-        for leaf in
-            holders.keys().filter(|leaf| **leaf != self.job.queue && state.queues().contains_key(*leaf))
-        {
-            let own =
-                state.queue_path(&self.job.queue).take_while(|(name, _)| !state.is_within_queue(leaf, name));
-            let (mut is_within, mut is_guaranteed) = (true, false);
-            for (name, _) in own {
-                let guarantee = self.tree.guarantee(name);
-                let after = self.books.used(name).checked_with(profile).unwrap_or_default();
-                is_within &= guarantee_ratio(guarantee, &after).is_none_or(|ratio| ratio <= 1.0);
-                is_guaranteed |=
-                    guarantee.iter().any(|(resource, amount)| amount > 0 && profile.amount(&resource) > 0);
-            }
-            let excess = |(name, _): (&QueueName, _)| {
-                let used = self.books.used(name);
-                (
-                    guarantee_ratio(self.tree.guarantee(name), used).unwrap_or(f64::INFINITY),
-                    dominant_share(state, used),
-                )
-            };
-            // Ranked from the root down, so that a subtree above its guarantee gives before a sibling of the
-            // asker does.
-            let mut excesses: Vec<_> = state.queue_path(leaf).map(excess).collect();
-            let is_above = excesses[..self.victim_path(leaf).count()].iter().all(|(ratio, _)| *ratio > 1.0);
-            excesses.reverse();
-            if is_within && is_guaranteed && is_above {
-                ranked.push((excesses, leaf));
-            }
-        }
-        ranked.sort_by(|(left, _), (right, _)| right.partial_cmp(left).unwrap_or(std::cmp::Ordering::Equal));
-        ranked
-            .into_iter()
-            .map(|(_, leaf)| leaf)
-            .chain(holders.get_key_value(&self.job.queue).map(|(own, _)| own))
-            .collect()
-    }
-
-    /// `leaf` and its ancestors below the first that it shares with the asker.
-    fn victim_path(
-        &self,
-        leaf: &QueueName,
-    ) -> impl Iterator<Item = (&'a QueueName, &'a crate::domain::Queue)> + use<'a> {
-        let (state, own) = (self.placer.state, &self.job.queue);
-        state.queue_path(leaf).take_while(move |(name, _)| !state.is_within_queue(own, name))
+        candidates.filter(helps).find_map(|id| self.unit(step, &shortage, id, &[]))
     }
 
     /// The allocations of a leaf in the order in which they are taken: by job, the newest first.
@@ -325,21 +257,34 @@ impl<'a> Search<'a> {
         holders: &'s Holders,
         leaf: &'s QueueName,
     ) -> impl Iterator<Item = AllocationId> + 's {
-        let jobs = holders[leaf].iter().filter_map(|(_, id)| self.placer.state.jobs().get(id));
+        let jobs =
+            holders.get(leaf).into_iter().flatten().filter_map(|(_, id)| self.placer.state.jobs().get(id));
         let jobs = jobs.filter(move |job| job.queue == *leaf && self.may_take_from(job));
         jobs.flat_map(|job| job.allocations.iter().rev().copied()).filter(|id| !self.taken.contains(id))
     }
 
     fn may_take_from(&self, job: &Job) -> bool {
-        job.priority < self.job.priority || (job.priority == self.job.priority && job.queue != self.job.queue)
+        job.priority < self.job.priority
+            || (job.queue != self.job.queue
+                && (job.priority == self.job.priority || self.reclaim == Reclaim::Any))
     }
 
-    /// What goes with `id`, if its queues can give that much. `also` are victims beside those that are taken.
-    fn unit(&self, id: AllocationId, books: &Books<'a>, also: &[Unit]) -> Option<Unit> {
+    /// Whether an allocation is neither a victim nor stopping already.
+    fn stays(&self, id: AllocationId) -> bool {
+        !self.taken.contains(&id) && held(self.placer.state, id).0.stopping().is_none()
+    }
+
+    /// What goes with `id`, if its queues must give that much. `also` are victims beside those that are taken.
+    fn unit(
+        &self,
+        step: &Step<'_>,
+        shortage: &Shortage<'_>,
+        id: AllocationId,
+        also: &[AllocationId],
+    ) -> Option<Unit> {
         let (allocation, job) = held(self.placer.state, id);
-        let stays =
-            |id: &AllocationId| !self.taken.contains(id) && !also.iter().any(|unit| unit.contains(id));
-        if !stays(&id) || !self.may_take_from(job) {
+        let stays = |id: &AllocationId| self.stays(*id) && !also.contains(id);
+        if !self.may_take_from(job) || !stays(&id) || allocation.lingering.is_some() {
             return None;
         }
         let line = allocation.requirement.as_ref().and_then(|name| job.requirements.get(name));
@@ -348,72 +293,103 @@ impl<'a> Search<'a> {
             min > 0 && line.granted.iter().filter(|id| stays(id)).nth(min).is_none()
         });
         let unit: Unit = if is_needed { gang_slots(job).filter(stays).collect() } else { vec![id] };
-        let keeps_guarantee = self.victim_path(&job.queue).all(|(name, _)| {
-            let without = |used: Usage, id: &AllocationId| {
-                used.checked_without(&held(self.placer.state, *id).0.profile)
-            };
-            let after = unit.iter().try_fold(books.used(name).clone(), without).unwrap_or_default();
-            guarantee_ratio(self.tree.guarantee(name), &after).is_none_or(|ratio| ratio >= 1.0)
-        });
-        keeps_guarantee.then_some(unit)
+
+        let excess = |ended: &[AllocationId]| shortage.excess(&job.queue, |queue| self.refund(queue, ended));
+        (excess(also) > 1.0 && (step.takes_partly_borrowed || excess(&[also, &unit].concat()) >= 1.0))
+            .then_some(unit)
     }
 
-    /// The TaskManager on which one slot costs the least: the first queue, the lowest priority, the fewest
-    /// victims.
-    fn best_task_manager(
-        &self,
-        holders: &Holders,
-        capacity: &Capacity,
-        need: &crate::scheduler::need::Filter<'a>,
-    ) -> Option<(TaskManagerId, Vec<Unit>)> {
-        let state = self.placer.state;
-        let mut offers =
-            capacity.offers().filter_map(|offer| check::effective_profile(offer, need.wanted).ok());
-        let leaves = self.victim_leaves(holders, need.part.charge(offers.next()?)?.as_ref());
-        let avoided = self.placer.blocklist.of(need.part.job);
-        let (mut seen, mut found) = (BTreeSet::new(), Vec::new());
-        for id in leaves.iter().flat_map(|leaf| self.candidates(holders, leaf)).take(CANDIDATES_MAX) {
-            let task_manager = &held(state, id).0.task_manager;
-            let seat = capacity.seat(task_manager)?;
-            let is_eligible = seen.insert(task_manager)
-                && state.task_managers().get(task_manager).is_some_and(|known| known.is_accepting())
-                && need.holds(task_manager, &seat.labels)
-                && need.spread_allows(&seat.labels)
-                && !avoided.contains(task_manager)
-                && need.part.fits(&seat.shape.emptied()) > 0;
-            let Some((cost, units)) =
-                is_eligible.then(|| self.clear(task_manager, capacity, &need.part, &leaves)).flatten()
-            else {
-                continue;
+    /// What `queue` gets back for the end of these allocations.
+    fn refund(&self, queue: &QueueName, ended: &[AllocationId]) -> Usage {
+        let (state, mut sum, mut emptied) = (self.placer.state, Usage::default(), BTreeSet::new());
+        for (slot, _) in ended
+            .iter()
+            .map(|id| held(state, *id))
+            .filter(|(_, job)| state.is_within_queue(&job.queue, queue))
+        {
+            let Some(host) = state.task_managers().get(&slot.task_manager) else { continue };
+            let is_empty =
+                || host.slots.allocations().all(|id| ended.contains(id) || self.taken.contains(id));
+            let more = match &host.status.whole_charge {
+                None => sum.checked_with(&slot.profile),
+                Some(whole) => {
+                    sum.checked_add(whole).filter(|_| emptied.insert(&slot.task_manager) && is_empty())
+                }
             };
+            sum = more.unwrap_or(sum);
+        }
+        sum
+    }
+
+    /// The victims on the TaskManager where one slot costs the least.
+    fn for_room(&self, step: &Step<'_>) -> Option<Vec<Unit>> {
+        let (capacity, least) = (step.working.indexes().capacity(), least_usage(&[step.part]));
+        let trial = self.placer.on(step.working).trial(step.part);
+        // What the slot lacks depends on the TaskManager. The borrowers of the scarcest resource come first.
+        let is_sized = step.part.profile.is_some() && !step.part.is_exclusive();
+        let mut resources: Vec<_> = if is_sized {
+            resources_of(&least).collect()
+        } else {
+            capacity.offered().iter().map(|(resource, _)| resource).collect()
+        };
+        resources.sort_by_key(|resource| {
+            (
+                *resource == Resource::Slots,
+                capacity.free().get(resource) * 1_000 / capacity.offered().get(resource).max(1),
+            )
+        });
+        let mut leaves: Vec<_> = resources
+            .into_iter()
+            .flat_map(|resource| self.leaves(step, &self.shortage(step, &least, vec![resource])))
+            .collect();
+        let mut listed = BTreeSet::new();
+        leaves.retain(|leaf| listed.insert(*leaf));
+        leaves.sort_by_key(|leaf| **leaf == self.job.queue);
+        if step.takes_partly_borrowed && leaves.len() == 1 {
+            return None;
+        }
+        let (mut seen, mut found) = (BTreeSet::new(), Vec::new());
+        for id in leaves.iter().flat_map(|leaf| self.candidates(step.holders, leaf)).take(CANDIDATES_MAX) {
+            let host = &self.placer.state.allocations().get(&id)?.task_manager;
+            let Some(seat) = seen.insert(host).then(|| capacity.seat(host)).flatten() else { continue };
+            let is_eligible = seat.standing == Availability::Active
+                && trial.need.holds(host, &seat.labels)
+                && trial.need.spread_allows(&seat.labels)
+                && !trial.avoided.contains(host);
+            let Some((cost, units)) = is_eligible.then(|| self.clear(step, host)).flatten() else { continue };
             let is_cheapest = units == [vec![id]];
-            found.push((cost, task_manager.clone(), units));
+            found.push((cost, units));
             if is_cheapest || found.len() == ALTERNATIVES_MAX {
                 break;
             }
         }
-        found.into_iter().min_by_key(|(cost, ..)| *cost).map(|(_, task_manager, units)| (task_manager, units))
+        found.into_iter().min_by_key(|(cost, _)| *cost).map(|(_, units)| units)
     }
 
-    /// The cheapest victims that make room for one slot on one TaskManager, with their cost.
-    fn clear(
-        &self,
-        id: &TaskManagerId,
-        capacity: &Capacity,
-        part: &Part<'_>,
-        leaves: &[&QueueName],
-    ) -> Option<((usize, i32, usize), Vec<Unit>)> {
-        let state = self.placer.state;
-        let class = |victim: AllocationId| {
-            let (_, job) = held(state, victim);
-            Some((leaves.iter().position(|leaf| **leaf == job.queue)?, job.priority))
+    /// The cheapest victims that make room for one slot on one TaskManager.
+    fn clear(&self, step: &Step<'_>, id: &TaskManagerId) -> Option<(Cost, Vec<Unit>)> {
+        let (state, part) = (self.placer.state, &step.part);
+        let shape = &step.working.indexes().capacity().seat(id)?.shape;
+        let cost = part.cost_on(&Some(shape.emptied()).filter(|empty| part.fits(empty) > 0)?, 1)?;
+        let shortage = self.shortage(step, &cost, lacking_on(shape, part, &cost));
+        let here: Vec<_> = state
+            .task_managers()
+            .get(id)?
+            .slots
+            .allocations()
+            .map(|victim| (*victim, held(state, *victim).1))
+            .filter(|(_, job)| self.may_take_from(job))
+            .collect();
+        let leaves = self.leaves(step, &shortage);
+        let class = |job: &Job| {
+            let place = leaves.iter().position(|leaf| **leaf == job.queue)?;
+            Some((if job.queue == self.job.queue { usize::MAX } else { place }, job.priority))
         };
-        let here = state.task_managers().get(id)?.slots.allocations();
         let mut alone: Vec<_> = here
-            .filter_map(|victim| Some((class(*victim)?, self.unit(*victim, &self.books, &[])?, *victim)))
+            .into_iter()
+            .filter_map(|(victim, job)| Some((class(job)?, self.unit(step, &shortage, victim, &[])?, victim)))
             .collect();
         alone.sort_by_key(|(class, unit, victim)| (*class, unit.len(), Reverse(*victim)));
-        let shape = &capacity.seat(id)?.shape;
         let makes_room = |units: &[Unit]| {
             let ended = units
                 .iter()
@@ -422,52 +398,35 @@ impl<'a> Search<'a> {
                 .filter(|victim| victim.task_manager == *id);
             part.fits(&ended.fold((**shape).clone(), |shape, victim| shape.without(victim))) > 0
         };
-        let (mut books, mut units) = (self.books.clone(), Vec::new());
+
+        let mut units: Vec<Unit> = Vec::new();
         let worst = alone.iter().find_map(|(class, _, victim)| {
-            let unit = self.unit(*victim, &books, &units)?;
-            books.end(&unit);
-            units.push(unit);
+            units.push(self.unit(step, &shortage, *victim, &units.concat())?);
             makes_room(&units).then_some(*class)
-        })?;
-        // One large victim may do the work of several small ones.
+        });
+        // One large victim may do the work of several small ones, or what they cannot.
         let count = units.iter().map(Vec::len).sum();
         let single = alone.into_iter().filter(|(class, unit, _)| {
-            *class <= worst && unit.len() < count && makes_room(std::slice::from_ref(unit))
+            worst.is_none_or(|worst| *class <= worst && unit.len() < count)
+                && makes_room(std::slice::from_ref(unit))
         });
-        let units = single.min_by_key(|(_, unit, _)| unit.len()).map_or(units, |(_, unit, _)| vec![unit]);
+        let (worst, units) = match single.min_by_key(|(_, unit, _)| unit.len()) {
+            Some((class, unit, _)) => (worst.unwrap_or(class), vec![unit]),
+            None => (worst?, units),
+        };
         Some(((worst.0, worst.1, units.iter().map(Vec::len).sum()), units))
     }
 
-    /// Leaves out every unit that `parts` do not need, the last first. `None` if they do not fit, or need no
-    /// victim.
-    fn smallest(&mut self, parts: &[Part<'a>]) -> Option<Vec<AllocationId>> {
-        let state = self.placer.state;
-        let mut capacity = self.placer.capacity.clone();
-        free(&mut capacity, state, &self.pending);
-        self.units.iter().for_each(|unit| free(&mut capacity, state, unit));
-        let fits = |search: &Self, capacity: &Capacity| {
-            search.exceeded_limit(parts).is_none() && Placer { capacity, ..search.placer }.fits(parts)
-        };
-        if !fits(self, &capacity) {
+    /// Leaves out every victim that `parts` do not need. `None` if they do not fit, or need no victim.
+    fn smallest(mut self, parts: &[Part<'a>]) -> Option<Found> {
+        if self.units.is_empty() || !self.placer.fits_in(&self.future, parts) {
             return None;
         }
-        for index in (0..self.units.len()).rev() {
-            let unit = self.units.remove(index);
-            for (allocation, _) in unit.iter().map(|id| held(state, *id)) {
-                let owner = state
-                    .task_managers()
-                    .get(&allocation.task_manager)
-                    .and_then(|known| known.status.owner.as_ref());
-                capacity.assume(&allocation.task_manager, |shape| {
-                    let restored = shape.with(allocation).expect("it was there before");
-                    owner.into_iter().fold(restored, |shape, owner| shape.owned_by(owner))
-                });
-            }
-            if !fits(self, &capacity) {
-                free(&mut capacity, state, &unit);
-                self.units.insert(index, unit);
-            }
-        }
-        (!self.units.is_empty()).then(|| self.units.concat())
+        self.placer.spare_needless(&mut self.future, &mut self.units, parts);
+        let victims = Some(self.units.concat())
+            .filter(|victims| (1..=limits::ALLOCATIONS_PER_REQUEST_MAX).contains(&victims.len()))?;
+        let placed = self.placer.place_in(&self.future, parts, false)?;
+        let near: BTreeSet<_> = hosts(&placed).cloned().collect();
+        Some(Found { victims, slots: slot_count(&placed), near: near.into_iter().collect() })
     }
 }

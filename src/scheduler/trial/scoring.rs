@@ -75,7 +75,7 @@ impl PlacementContext<'_> {
         if self.need.part.devices().is_some_and(|devices| !shape.devices().has_room(devices)) {
             return None;
         }
-        let profile = shape.takes(self.need.wanted).ok()?;
+        let profile = &*self.need.part.profile_on(shape).ok()?;
         Some(self.penalty(shape) + rounded(score.of_class(shape, profile)))
     }
 

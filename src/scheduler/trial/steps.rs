@@ -4,7 +4,7 @@
 //! proportion to what it changes, not a search per slot.
 
 use crate::domain::capacity::{EquivalenceClass, Group, Shared, add_all};
-use crate::domain::{Labels, Placement, ResourceProfile, TaskManagerId};
+use crate::domain::{Labels, Placement, TaskManagerId};
 
 use super::super::candidate::BatchHint;
 use super::{Place, PlacementContext};
@@ -61,8 +61,7 @@ impl PlacementContext<'_> {
 
     /// Nobody chooses from this trial again, so nothing is noted for that. Most requests are for one slot.
     fn give_last(&mut self, place: &Place) -> u32 {
-        let profile = place.shape.takes(self.need.wanted).expect("a candidate takes the slot");
-        u32::from(self.charge(&place.member, &place.labels, profile))
+        u32::from(self.charge(&place.member, &place.labels, &place.shape, true))
     }
 
     fn pass_and_give(&mut self, place: Place, slots: u32) -> u32 {
@@ -78,9 +77,8 @@ impl PlacementContext<'_> {
     /// Gives one TaskManager, which takes a slot, up to `slots` of them.
     fn give(&mut self, place: Place, slots: u32) -> u32 {
         let Place { member, shape, labels } = place;
-        let profile = shape.takes(self.need.wanted).expect("a candidate takes the slot");
         let room = self.need.part.fits(&shape).min(slots);
-        let given = (0..room).take_while(|_| self.charge(&member, &labels, profile)).count();
+        let given = (0..room).take_while(|slot| self.charge(&member, &labels, &shape, *slot == 0)).count();
         let next = Shared::new(self.with_slots(&shape, given));
         if !self.touched.insert(member.clone()) {
             self.moved.remove(&member, &shape, &labels);
@@ -93,13 +91,22 @@ impl PlacementContext<'_> {
         u32::try_from(given).unwrap_or(u32::MAX)
     }
 
-    /// Notes one more slot of `profile`, if spreading and the queue allow it.
-    fn charge(&mut self, member: &Placement, labels: &Labels, profile: &ResourceProfile) -> bool {
+    /// Notes one more slot, if spreading and the queue allow it. `shape` is from before the first of a run.
+    fn charge(
+        &mut self,
+        member: &Placement,
+        labels: &Labels,
+        shape: &EquivalenceClass,
+        is_first: bool,
+    ) -> bool {
         if !self.need.spread_allows(labels) {
             return false;
         }
-        let Ok(charged) = self.charged_with(profile) else { return false };
-        self.charged = charged;
+        if is_first || self.need.part.charging.of_worker(shape).is_none() {
+            let profile = self.need.part.profile_on(shape).expect("a candidate takes the slot");
+            let Ok(charged) = self.charged_with(shape, &profile) else { return false };
+            self.charged = charged;
+        }
         self.need.count(labels);
         self.placed.push(member.clone());
         true
@@ -109,9 +116,8 @@ impl PlacementContext<'_> {
     /// new shape, so they stay together: who got slots before moves there as a whole group.
     fn go_round(&mut self, first: &Place, slots: u32) -> u32 {
         let shape = &first.shape;
-        let profile = shape.takes(self.need.wanted).expect("a candidate takes the slot");
         let mut row = self.row(shape, slots);
-        row.retain(|found| self.charge(&found.member, &found.labels, profile));
+        row.retain(|found| self.charge(&found.member, &found.labels, shape, true));
         let given = u32::try_from(row.len()).unwrap_or(u32::MAX);
         if given == slots {
             // Nobody chooses from this trial again.

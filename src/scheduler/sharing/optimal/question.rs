@@ -154,9 +154,11 @@ impl Question {
         let (mut waiting, mut unserved) = (Vec::new(), 0);
         for (demand, job) in demands {
             let is_optimal = self.scheduler.is_optimal(&self.state, demand);
-            let own = Waiting { job, wants: wants(demand, job, before), is_optimal };
+            let own = Waiting { job, wants: wants(&self.state, demand, job, before), is_optimal };
             if own.wants.iter().all(|want| want.had.is_empty()) {
-                let fits = |quota: &_| self.scheduler.placer(inputs, quota, &[]).fits(&demand.parts(job, 1));
+                let fits = |quota: &_| {
+                    self.scheduler.placer(inputs, quota, &[]).fits(&demand.parts(&self.state, job, 1))
+                };
                 if !is_optimal
                     || unserved == UNSERVED_MAX
                     || !self.state.quota_of(job).is_some_and(|quota| fits(&quota))
@@ -269,11 +271,11 @@ impl Question {
 }
 
 /// The lines of a demand. A gang brings the growth that follows it.
-fn wants<'a>(demand: &'a Demand, job: &'a Job, before: &'a Places) -> Vec<Want<'a>> {
+fn wants<'a>(state: &'a State, demand: &'a Demand, job: &'a Job, before: &'a Places) -> Vec<Want<'a>> {
     let want =
         |line: Line, part, min| Want { had: before.get(&line).map_or(&[], Vec::as_slice), line, part, min };
     if let Kind::Request(request) = &demand.kind {
-        return vec![want(Line::Request(demand.arrival.1), request.part(job), request.slots)];
+        return vec![want(Line::Request(demand.arrival.1), request.part(state, job), request.slots)];
     }
     let lines = job.requirements.iter().filter(|(name, line)| match &demand.kind {
         Kind::Growth(own) => own == *name,
@@ -281,7 +283,7 @@ fn wants<'a>(demand: &'a Demand, job: &'a Job, before: &'a Places) -> Vec<Want<'
     });
     lines
         .map(|(name, line)| {
-            let part = Part::of_requirement(&demand.job, line, line.pending());
+            let part = Part::of_requirement(state, &demand.job, line, line.pending());
             want(Line::Requirement(demand.job.clone(), name.clone()), part, line.below_minimum())
         })
         .collect()

@@ -20,12 +20,12 @@ use crate::domain::{
     ResourceProfile, SessionNumber, State,
 };
 
-use super::avoidance::Blocklist;
-use super::need::{Filter, Part};
-use super::planner::{Explains, plan};
-use super::registry::Registry;
-use super::request::Plan;
-use super::trial::PlacementContext;
+use crate::scheduler::avoidance::Blocklist;
+use crate::scheduler::need::{Filter, Part};
+use crate::scheduler::planner::{Explains, plan};
+use crate::scheduler::registry::Registry;
+use crate::scheduler::request::Plan;
+use crate::scheduler::trial::PlacementContext;
 
 /// Lines that are only passed, because they lack nothing of what is being given, cost as much together as one
 /// that is looked at.
@@ -284,7 +284,7 @@ fn plan_line(
     let queue = state.quota_of(state.jobs().get(job)?)?;
     let rules = &line.requirement.rules;
     let strategy = by.registry.of_queue(rules.strategy.as_ref(), &queue, state.settings());
-    let need = Filter::new(Part::of_requirement(job, line, slots), state);
+    let need = Filter::new(Part::of_requirement(state, job, line, slots), state);
     Some(plan(
         PlacementContext::new(state.indexes().capacity(), need, &queue, by.avoidance.of(job)),
         strategy,

@@ -2,6 +2,9 @@
 
 #![allow(deprecated)]
 
+pub(super) mod planner;
+pub(super) mod requirements;
+
 use super::BatchHint;
 
 /// The first release's form of [`BatchHint`].

@@ -1,0 +1,42 @@
+//! The part of the fleet that a demand competes for. Demands without a TaskManager in common do not delay
+//! each other.
+
+use std::collections::BTreeSet;
+
+use crate::domain::capacity::IndexEntry;
+use crate::domain::{Constraint, Name, Offer, TaskManagerId};
+use crate::scheduler::need::Part;
+
+/// For each part: its constraints, and the extended resources and kinds of devices that it names.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Affinity(BTreeSet<(Vec<Constraint>, Vec<Name>)>);
+
+impl Affinity {
+    pub(super) fn of(parts: &[Part<'_>]) -> Self {
+        let of_part = |part: &Part<'_>| {
+            let mut constraints = part.rules.constraints.clone();
+            for constraint in &mut constraints {
+                if let Constraint::Label { values, .. } = constraint {
+                    values.sort();
+                }
+            }
+            constraints.sort();
+            let extended = part.profile.into_iter().flat_map(|profile| profile.extended().keys());
+            let kinds = part.devices().into_iter().flat_map(|devices| devices.0.keys());
+            (constraints, extended.chain(kinds).cloned().collect())
+        };
+        Self(parts.iter().map(of_part).collect())
+    }
+
+    /// False only if no slot of the demand can ever go to this TaskManager.
+    pub(super) fn admits(&self, id: &TaskManagerId, seat: &IndexEntry) -> bool {
+        let (Offer::Static { slot_profile: offered, .. } | Offer::Dynamic { total: offered, .. }) =
+            &**seat.shape.offer();
+        let has = |name: &Name| {
+            offered.extended().contains_key(name) || !seat.shape.devices().free_of(name).is_empty()
+        };
+        self.0.iter().any(|(constraints, names)| {
+            constraints.iter().all(|rule| rule.admits(id, &seat.labels)) && names.iter().all(has)
+        })
+    }
+}

@@ -1,0 +1,240 @@
+//! Claims: room that a demand keeps against all other demand, wherever that is in the order.
+//!
+//! A claim reserves exact slots and their quota. An older claim binds a newer one. A new leader derives the
+//! claims from the state.
+
+use std::borrow::Cow;
+
+use super::Scheduler;
+use super::binding::Binding;
+use super::demand::{Demand, Status, Ticket};
+use super::pass::Inputs;
+use super::preemption::victims_for;
+use super::reservation::{Reservation, Scope, reserve_slots};
+use crate::domain::pool::WorkerPhase;
+use crate::domain::{Forecast, Job, LogicalTime, Queue, State, TaskManagerId};
+use crate::scheduler::avoidance::{Reserved, spare_of};
+use crate::scheduler::gang::{Placer, hosts};
+use crate::scheduler::need::Part;
+use crate::scheduler::supply::Supply;
+
+/// Claims on own slots, and on workers, at a time. Each adds to the cost of every try.
+const OWN_CLAIMS_MAX: usize = 512;
+const WORKER_CLAIMS_MAX: usize = 64;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Basis {
+    /// Slots have notice in its favour. A restored claim has yet to learn how many slots they make room for.
+    Victims { is_restored: bool },
+    /// It replaces a slot of its own that has crashed or moves.
+    OwnSlot,
+    /// Workers are starting for it.
+    Workers,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Claim {
+    pub(super) ticket: Ticket,
+    pub(super) basis: Basis,
+    pub(super) slots: u32,
+    /// The TaskManagers on which the room is.
+    pub(super) near: Vec<TaskManagerId>,
+}
+
+impl Claim {
+    pub(super) fn has_victims(&self) -> bool {
+        matches!(self.basis, Basis::Victims { .. })
+    }
+
+    pub(super) fn parts<'a>(&'a self, state: &'a State, demand: &'a Demand, job: &'a Job) -> Vec<Part<'a>> {
+        demand
+            .parts(state, job, self.slots)
+            .into_iter()
+            .map(|part| Part { near: &self.near, ..part })
+            .collect()
+    }
+}
+
+/// When the newest starting worker was requested. Pools that have failed may never deliver, and do not count.
+pub(super) fn last_order(state: &State) -> Option<LogicalTime> {
+    let pools = state.pools();
+    let starting = pools.workers().values().filter(|worker| worker.phase < WorkerPhase::Running);
+    starting
+        .filter(|worker| pools.all().get(&worker.pool).is_some_and(|pool| pool.failures == 0))
+        .map(|worker| worker.requested_at)
+        .max()
+}
+
+impl Scheduler {
+    pub(super) fn claim_of(&self, ticket: Ticket) -> Option<&Claim> {
+        self.claims.iter().find(|claim| claim.ticket == ticket)
+    }
+
+    /// Replaces the claim of a demand.
+    pub(super) fn add_claim(&mut self, state: &State, claim: Claim) {
+        self.end_claim(state, claim.ticket);
+        self.claims.push(claim);
+    }
+
+    pub(super) fn end_claim(&mut self, state: &State, ticket: Ticket) {
+        self.claims.retain(|claim| claim.ticket != ticket);
+        self.release(state, ticket);
+    }
+
+    /// Adds a slot of its own to the claim of a demand.
+    pub(super) fn claim_own_slot(&mut self, state: &State, ticket: Ticket, near: Option<&TaskManagerId>) {
+        if let Some(claim) =
+            self.claims.iter_mut().find(|claim| claim.ticket == ticket && claim.basis != Basis::Workers)
+        {
+            claim.slots += 1;
+            claim.near.extend(near.cloned());
+            self.reconsider(state, ticket);
+        } else if self.claims.len() < OWN_CLAIMS_MAX {
+            self.add_claim(
+                state,
+                Claim { ticket, basis: Basis::OwnSlot, slots: 1, near: near.into_iter().cloned().collect() },
+            );
+        }
+    }
+
+    /// Lets the gangs that may have ordered the starting workers reserve them before other demand is tried.
+    pub(super) fn restore_worker_claims(&mut self) {
+        let gangs = self.backlog.iter().filter(|demand| {
+            !demand.is_elastic()
+                && demand.slots > 1
+                && Some(demand.since) <= self.last_order
+                && self.claim_of(demand.ticket()).is_none()
+        });
+        let claim = |demand: &Demand| Claim {
+            ticket: demand.ticket(),
+            basis: Basis::Workers,
+            slots: 1,
+            near: Vec::new(),
+        };
+        let restored: Vec<_> = gangs.take(WORKER_CLAIMS_MAX).map(claim).collect();
+        self.claims.extend(restored);
+    }
+
+    /// The oldest claim that goes before the order. Those on workers come last, and only to take or reserve
+    /// them.
+    pub(super) fn ready_claim(&self) -> Option<Ticket> {
+        let goes_first = |claim: &&Claim| {
+            self.backlog.get(claim.ticket).is_some_and(|demand| demand.status == Status::Ready)
+                && (claim.basis != Basis::Workers || !self.has_reservation(claim.ticket))
+        };
+        self.claims
+            .iter()
+            .filter(goes_first)
+            .min_by_key(|claim| claim.basis == Basis::Workers)
+            .map(|claim| claim.ticket)
+    }
+
+    pub(super) fn claimed_room(&self) -> Vec<&Reserved> {
+        self.reservations.iter().filter(|known| known.is_claim).map(|known| &known.reserved).collect()
+    }
+
+    pub(super) fn has_reservation(&self, ticket: Ticket) -> bool {
+        self.reservations.iter().any(|known| known.holder == ticket)
+    }
+
+    /// Reserves the slots that a demand gets once its victims have ended, or once it may start. False if it
+    /// would get none.
+    pub(super) fn reserve_own_slots(
+        &mut self,
+        inputs: Inputs<'_>,
+        demand: &Demand,
+        job: &Job,
+        binding: &Binding,
+    ) -> bool {
+        let (state, claim) = (inputs.state, self.claim_of(demand.ticket()));
+        let parts =
+            claim.map_or_else(|| demand.parts(state, job, 1), |claim| claim.parts(state, demand, job));
+        let (mut capacity, mut earlier) = (Cow::Borrowed(state.indexes().capacity()), self.reserved(binding));
+        let (mut vacated, mut start) = (Reserved::new(), None);
+        let victims = victims_for(state, &demand.job).filter(|_| claim.is_some_and(Claim::has_victims));
+        for victim in victims.filter_map(|id| state.allocations().get(&id)) {
+            let id = &victim.task_manager;
+            capacity.to_mut().assume(id, |shape| shape.without(victim));
+            if let Some(Some(spare)) = vacated.get(id).or_else(|| spare_of(&earlier, id)) {
+                vacated.insert(id.clone(), Some(spare.without(victim)));
+            }
+            start = start.max(victim.deadline());
+        }
+        earlier.push(&vacated);
+        let quota =
+            if start.is_some() { Cow::Owned(Queue::default()) } else { self.quota(state, job, binding) };
+        let placer = Placer { capacity: &capacity, ..self.placer(inputs, &quota, &earlier) };
+        let (reserved, cost) = match (placer.place(&parts, demand.is_elastic()), claim) {
+            (Some(placed), _) => reserve_slots(&placer, &parts, &placed),
+            // It also needs what the victims of other jobs leave.
+            (None, Some(claim)) if start.is_some() => {
+                (claim.near.iter().map(|id| (id.clone(), None)).collect(), super::demand::least_usage(&parts))
+            }
+            (None, _) => return false,
+        };
+        let is_claim = claim.is_some();
+        self.reservations.push(Reservation {
+            holder: demand.ticket(),
+            is_claim,
+            scope: Scope::Slots(cost),
+            queue: job.queue.clone(),
+            start,
+            reserved,
+        });
+        true
+    }
+
+    /// Claims the slots that a demand gets when the starting workers have come, if they may have been ordered
+    /// for it.
+    pub(super) fn claim_workers(
+        &mut self,
+        inputs: Inputs<'_>,
+        demand: &Demand,
+        job: &Job,
+        binding: &Binding,
+    ) -> Option<()> {
+        let (Inputs { state, now, .. }, ticket) = (inputs, demand.ticket());
+        let others =
+            self.claims.iter().filter(|claim| claim.basis == Basis::Workers && claim.ticket != ticket);
+        if Some(demand.since) > self.last_order
+            || binding.quota.is_some()
+            || others.count() >= WORKER_CLAIMS_MAX
+        {
+            return None;
+        }
+        if self.with_starting.is_none() {
+            let mut future = Forecast::of(state);
+            for supply in Supply::all(state, now, &self.wanted_launchers(state)) {
+                if !supply.starting.is_empty() && supply.pool.failures == 0 {
+                    supply.resize(future.capacity_mut(), 0, supply.count);
+                }
+            }
+            self.with_starting = Some(future.into());
+        }
+        let future = self.with_starting.as_deref()?;
+        let parts = self
+            .claim_of(ticket)
+            .map_or_else(|| demand.parts(state, job, 1), |claim| claim.parts(state, demand, job));
+        let (quota, earlier) = (self.quota(future, job, binding), self.reserved(binding));
+        let placer = Placer { packs: true, ..self.placer(inputs, &quota, &earlier).on(future) };
+        let placed = placer.place_all(&parts)?;
+        // With a lending limit, the workers may only add what other queues keep.
+        hosts(&placed).find(|id| state.has_lenders() || !state.task_managers().contains_key(id))?;
+        let (reserved, cost) = reserve_slots(&placer, &parts, &placed);
+        let near = reserved.keys().cloned().collect();
+        self.reconsider(state, ticket);
+        match self.claims.iter_mut().find(|claim| claim.ticket == ticket) {
+            Some(claim) => claim.near = near,
+            None => self.claims.push(Claim { ticket, basis: Basis::Workers, slots: 1, near }),
+        }
+        self.reservations.push(Reservation {
+            holder: ticket,
+            is_claim: true,
+            scope: Scope::Slots(cost),
+            queue: job.queue.clone(),
+            start: None,
+            reserved,
+        });
+        Some(())
+    }
+}

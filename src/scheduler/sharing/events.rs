@@ -1,0 +1,247 @@
+//! Keeps the scheduler in step with the state: from the events of each command, or from the state alone.
+
+use std::sync::Arc;
+
+use super::claims::last_order;
+use super::demand::{Demand, Kind};
+use super::{Scheduler, blocked};
+use crate::domain::pool::WorkerPhase;
+use crate::domain::{EndReason, Event, JobId, LogicalTime, PoolEvent, Revision, State, TaskManagerId};
+
+impl Scheduler {
+    /// Derives what an earlier leader knew: the claims, the restart delays and the moves.
+    pub(super) fn restore(&mut self, state: &State) {
+        self.preemptions.note_change();
+        let mut askers: Vec<_> = state
+            .indexes()
+            .revoked()
+            .iter()
+            .map(|(asker, victim)| {
+                (state.allocations().get(victim).and_then(|victim| victim.deadline()), asker)
+            })
+            .collect();
+        askers.sort();
+        askers.into_iter().for_each(|(_, asker)| self.adopt_notices(state, asker));
+        for ended in state.ended_allocations().iter() {
+            // The job has held a slot since, so an earlier crash claims nothing.
+            if !matches!(ended.reason, EndReason::Exited { .. }) {
+                for demand in self.backlog.of_job(&ended.job) {
+                    self.claims.retain(|claim| claim.ticket != demand.ticket() || claim.has_victims());
+                }
+            }
+            self.follow_exit(
+                state,
+                &ended.job,
+                &ended.task_manager,
+                &ended.reason,
+                ended.ended_at,
+                ended.ended_in,
+            );
+        }
+        state.jobs().keys().for_each(|job| self.review_moves(state, job));
+        self.restore_worker_claims();
+    }
+
+    /// Takes in the events of one command; `state` is the state after it.
+    pub fn observe(&mut self, state: &State, events: &[Event]) {
+        if events.iter().any(|event| matches!(event, Event::QueuePut { .. } | Event::QueueDeleted { .. })) {
+            self.backlog.rebuild(state);
+            // The classes name leaves of the old tree.
+            while let Some(&ticket) = self.backlog.blocked.members.keys().next() {
+                self.wake(state, ticket);
+            }
+            self.note(|changes| changes.is_all = true);
+        }
+        if events.iter().any(|event| matches!(event, Event::Pool(_))) {
+            self.last_order = last_order(state);
+        }
+        let mut last_job = None;
+        for event in events {
+            self.with_starting = None;
+            if let Event::AllocationGranted { job, .. } | Event::AllocationEnded { job, .. } = event
+                && last_job.replace(job) != Some(job)
+            {
+                self.follow_use(state, job);
+            }
+            self.follow(state, event);
+        }
+    }
+
+    fn follow(&mut self, state: &State, event: &Event) {
+        match event {
+            Event::AllocationGranted { id, job, task_manager, .. } => {
+                self.free_indexes.note_change(task_manager);
+                if self.restarts.has(job) {
+                    let name = state.allocations().get(id).and_then(|slot| slot.requirement.as_ref());
+                    self.restarts.note_grant(job, name, state.now());
+                }
+            }
+            Event::AllocationActive { id } => {
+                if self.moves.are_under_way()
+                    && let Some(slot) = state.allocations().get(id)
+                {
+                    self.review_moves(state, &slot.job);
+                }
+            }
+            Event::AllocationEnded { job, task_manager, reason, .. } => {
+                self.note_task_manager(state, task_manager);
+                if self.backlog.waiting_count > 0
+                    && let Some(job) = state.jobs().get(job)
+                {
+                    self.note_freed_quota(&job.queue);
+                }
+                self.follow_exit(state, job, task_manager, reason, state.now(), state.revision().next());
+            }
+            Event::AllocationRevoking { job, task_manager, .. } => {
+                self.note_task_manager(state, task_manager);
+                self.review_moves(state, job);
+            }
+            Event::AllocationMoving(moving) => {
+                self.follow_requirements(state, &moving.job, false);
+                self.review_moves(state, &moving.job);
+            }
+            Event::RequirementsPut { job, .. } => {
+                self.restarts.forget(job);
+                self.follow_requirements(state, job, true);
+                self.review_moves(state, job);
+            }
+            Event::JobPut { id } | Event::JobFinished { id, .. } => self.follow_job(state, id),
+            Event::TaskManagerRegistered { id, .. }
+            | Event::TaskManagerChanged { id, .. }
+            | Event::TaskManagerRemoved { id }
+            | Event::TaskManagerHealthChanged { id, .. } => self.follow_task_manager(state, id),
+            Event::Pool(PoolEvent::Worker { phase: Some(WorkerPhase::Starting), .. }) => {}
+            Event::Pool(PoolEvent::Worker { id, phase, .. }) if *phase != Some(WorkerPhase::Requested) => {
+                self.follow_task_manager(state, id);
+                self.review_worker_claims(state);
+            }
+            Event::Pool(_) | Event::SettingsChanged | Event::FeatureLevelRaised { .. } => {
+                self.note(|changes| changes.is_all = true)
+            }
+            _ => {}
+        }
+    }
+
+    /// A claim on workers that only add quota names none of them, so it is checked when any of them changes.
+    fn review_worker_claims(&mut self, state: &State) {
+        let on_workers = self
+            .claims
+            .iter()
+            .filter(|claim| claim.basis == super::claims::Basis::Workers && state.has_lenders());
+        on_workers
+            .map(|claim| claim.ticket)
+            .collect::<Vec<_>>()
+            .into_iter()
+            .for_each(|ticket| self.reconsider(state, ticket));
+    }
+
+    /// A requirement keeps the room of a process that has failed, unless that happens again and again.
+    fn follow_exit(
+        &mut self,
+        state: &State,
+        id: &JobId,
+        host: &TaskManagerId,
+        reason: &EndReason,
+        at: LogicalTime,
+        revision: Revision,
+    ) {
+        let job = || state.jobs().get(id).filter(|job| job.is_running() && job.created_at <= at);
+        match reason {
+            EndReason::StartFailed(_) if job().is_some() => drop(self.restarts.note_exit(id, None, at)),
+            EndReason::Exited { exit, requirement: Some(name) } => {
+                let Some(line) = job().and_then(|job| job.requirements.get(name)) else { return };
+                let is_crash_loop = self.restarts.note_exit(id, Some(name), at);
+                let newest = line.granted.iter().next_back().and_then(|slot| state.allocations().get(slot));
+                let is_missing = line.pending() > 0
+                    && line.pending_in <= revision
+                    && newest.is_none_or(|slot| slot.granted_in <= revision);
+                let Some(ticket) = self.backlog.of_requirement(id, name).filter(|_| is_missing) else {
+                    return;
+                };
+                if is_crash_loop {
+                    self.end_claim(state, ticket);
+                } else if exit.code != Some(0) {
+                    self.claim_own_slot(state, ticket, Some(host));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn follow_use(&mut self, state: &State, id: &JobId) {
+        self.last_refusal = None;
+        let Some(job) = state.jobs().get(id) else { return };
+        if let Some(leaf) = self.backlog.tree.find(&job.queue) {
+            self.backlog.tree.touch(leaf);
+        }
+        if job.requirements.is_empty() {
+            self.backlog.relist(state, id);
+        } else {
+            self.follow_requirements(state, id, false);
+        }
+        // Its share, its spread and whether it counts as running have changed.
+        if !self.backlog.blocked.members.is_empty() {
+            self.wake_job(state, id);
+        }
+        if self.moves.concern(id) {
+            self.review_moves(state, id);
+        }
+    }
+
+    fn follow_requirements(&mut self, state: &State, job: &JobId, is_edited: bool) {
+        for ticket in self.backlog.follow_requirements(state, job, is_edited) {
+            if self.backlog.get(ticket).is_some() {
+                self.release(state, ticket);
+            } else {
+                self.end_claim(state, ticket);
+            }
+        }
+        self.adopt_notices(state, job);
+        self.is_idle = false;
+    }
+
+    /// A job's priority, queue or master has changed, or it has ended.
+    fn follow_job(&mut self, state: &State, id: &JobId) {
+        self.last_refusal = None;
+        if state.jobs().get(id).is_none_or(|job| !job.is_running()) {
+            self.restarts.forget(id);
+        }
+        self.follow_requirements(state, id, true);
+        let request = |demand: &Demand| match &demand.kind {
+            Kind::Request(request) => Some((demand.ticket(), request.is_valid(state), demand.absent_until)),
+            Kind::Gang | Kind::Growth(_) => None,
+        };
+        for (ticket, is_valid, absent_until) in
+            self.backlog.of_job(id).filter_map(request).collect::<Vec<_>>()
+        {
+            self.release(state, ticket);
+            self.backlog.progress(ticket).feasible_in = None;
+            absent_until.into_iter().for_each(|until| self.timers.set(ticket, until));
+            if is_valid {
+                self.invalid.remove(&ticket)
+            } else {
+                self.invalid.insert(ticket)
+            };
+        }
+    }
+
+    fn follow_task_manager(&mut self, state: &State, id: &TaskManagerId) {
+        self.note(|changes| changes.is_fleet = true);
+        self.note_task_manager(state, id);
+        let known = state.task_managers().get(id);
+        if let Some(fleet) = self.empty_fleet.as_mut().map(Arc::make_mut) {
+            match known {
+                Some(task_manager) => blocked::insert_empty(fleet, id, task_manager),
+                None => fleet.remove(id),
+            }
+        }
+        let held = known.into_iter().flat_map(|known| known.slots.allocations());
+        for slot in
+            held.filter_map(|slot| state.allocations().get(slot)).filter(|slot| slot.requirement.is_some())
+        {
+            self.review_moves(state, &slot.job);
+            // Its labels and its drain count for the spread of the job's other slots.
+            self.wake_job(state, &slot.job);
+        }
+    }
+}
