@@ -10,3 +10,4 @@ mod reference;
 mod requirements;
 mod sharing;
 mod world;
+mod worlds;

@@ -1,0 +1,9 @@
+//! The scheduler and the autoscaler together, where their features meet.
+
+mod claims;
+mod moves;
+mod oracle;
+mod random;
+mod requests;
+mod shorthand;
+mod world;
