@@ -45,6 +45,13 @@ class Allocation(OptionalAllocationMembers):
     state: str
 
 
+class Migrate(TypedDict, total=False):
+    """How many slots move at a time, and how long a replacement runs before the old slot ends, such as "10s"."""
+
+    max_parallel: int
+    ready_after: str
+
+
 class RequiredMembers(TypedDict):
     name: str
     desired: int
@@ -55,6 +62,7 @@ class Requirement(RequiredMembers, total=False):
     profile: Mapping[str, object]
     constraints: Sequence[str]
     launch: Mapping[str, object]
+    migrate: Migrate
     on_disconnect: OnDisconnect
 
 
