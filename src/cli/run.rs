@@ -94,9 +94,10 @@ async fn allocate(
     mut is_stopped: impl FnMut() -> bool,
 ) -> Result<Vec<Allocation>, Failure> {
     let (began, patience) = (Instant::now(), Duration::from_millis(run.wait.ms));
+    let mut client = context.client.clone();
     while !is_stopped() {
         let asked = Instant::now();
-        let problem = match context.client.request_slots(run.job.as_str(), &request).await {
+        let problem = match client.request_slots(run.job.as_str(), &request).await {
             Ok(granted) => {
                 for slot in &granted.allocations {
                     context
@@ -113,8 +114,22 @@ async fn allocate(
             {
                 continue;
             }
+            // The wait outlasts an outage. The key keeps a repeated request from being granted twice.
+            Err(error @ (ClientError::OutcomeUnknown { .. } | ClientError::Unavailable { .. })) => {
+                if began.elapsed() >= patience || is_stopped() {
+                    return Err(Failure::from(error)
+                        .with_hint("`slotkeeper allocations list` shows whether the job has got slots"));
+                }
+                if let ClientError::OutcomeUnknown { key, .. } = &error {
+                    client = client.with_idempotency_key(key);
+                }
+                context.printer.talk(&format!("still waiting: {error}"));
+                tokio::time::sleep(POLL_PAUSE_MAX).await;
+                continue;
+            }
             Err(error) => return Err(error.into()),
         };
+        client = context.client.clone();
         let reasons = problem.reasons.as_deref().unwrap_or_default();
         let left = patience.saturating_sub(began.elapsed());
         if let Some(hint) = never_fits(reasons, context).await {

@@ -1,5 +1,7 @@
 //! `slotkeeper run` that waits longer than one of its requests does.
 
+use rustix::process::Signal;
+
 use crate::launch_site::{Owned, Site, until};
 
 #[test]
@@ -15,4 +17,18 @@ fn a_waiting_run_ages_and_reserves_across_its_requests() {
     });
     site.ask(&["jobs", "delete", "small", "--yes"]);
     assert_eq!(large.status(), Some(0));
+}
+
+#[test]
+fn a_waiting_run_outlasts_an_outage_and_starts_once() {
+    let site = Site::new("slots = 2\nisolation = 'off'");
+    let mut command = site.run(&["--wait", "5m", "--timeout", "5s"], "echo started >> $OUT");
+    let mut run =
+        Owned(command.stderr(std::fs::File::create(site.path("run.log")).unwrap()).spawn().unwrap());
+    until("it waits", || site.read("run.log").contains("waiting for slots"));
+    site.cluster.signal(Signal::STOP);
+    until("a request has timed out", || site.read("run.log").contains("still waiting"));
+    site.cluster.signal(Signal::CONT);
+    let _agent = site.agent(&[]);
+    assert_eq!((run.status(), site.read("out").as_str()), (Some(0), "started\n"));
 }
