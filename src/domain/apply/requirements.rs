@@ -20,7 +20,7 @@ use crate::domain::ids::{AllocationId, LogicalTime, RequirementName, Revision};
 use crate::domain::job::{Job, Requirement, RequirementState};
 use crate::domain::limits;
 use crate::domain::outcome::{Rejection, Reply, RequirementStatus, StaleDecision};
-use crate::domain::{Constraint, FeatureLevel, Moves, State, WorkSpec};
+use crate::domain::{Condition, Constraint, FeatureLevel, Moves, State, WorkSpec};
 
 impl Transaction<'_> {
     pub(super) fn put_requirements(&mut self, put: &PutRequirements) -> Result<Reply, Rejection> {
@@ -94,9 +94,10 @@ impl Transaction<'_> {
             return moves;
         }
         let mut kept: Vec<_> = present.granted.iter().copied().collect();
+        let migrates = line.work.as_ref().is_some_and(|work| work.migrate.is_some());
         if !is_same {
             let mut spread = BTreeMap::new();
-            let migrates = line.work.as_ref().is_some_and(|work| work.migrate.is_some());
+            moves.under_way.iter_mut().for_each(|moving| moving.has_failed = false);
             moves.planned = Default::default();
             kept.retain(|id| {
                 if satisfies(self.state, *id, line, &mut spread) {
@@ -112,7 +113,28 @@ impl Transaction<'_> {
                 stays
             });
         }
-        // A move whose old slot still serves starts again. Its replacement is among the newest, which go.
+        if migrates {
+            if line.desired >= present.requirement.desired
+                && moves.planned.keys().eq(present.moves.planned.keys())
+            {
+                return moves;
+            }
+            // Replacements that are not ready go first, and then the slots that would have to move.
+            kept.sort_by_cached_key(|id| {
+                let slot = self.allocation(*id);
+                let is_drained = self
+                    .task_manager(&slot.task_manager)
+                    .is_ok_and(|host| matches!(host.condition, Condition::Draining { .. }));
+                (
+                    moves.under_way.iter().any(|moving| moving.replacement == Some(*id)),
+                    is_drained
+                        || slot.revocation.is_some()
+                        || slot.lingering.is_some()
+                        || moves.planned.contains_key(id),
+                )
+            });
+        }
+        // A move whose old slot still serves starts again.
         moves.under_way.retain(|moving| moving.is_stopping);
         kept.retain(|id| moves.under_way.iter().all(|moving| moving.old != *id));
         for id in kept.into_iter().skip(usize::try_from(line.desired).expect("32 bits fit")) {

@@ -133,7 +133,7 @@ pub(crate) fn reason_detail(reason: &EndReason) -> Option<String> {
         },
         EndReason::Revoked(revocation) => match revocation.cause {
             RevocationCause::Preempted => format!("preempted for job `{}`", revocation.for_job),
-            RevocationCause::Moved => "an operator moved the slot to another TaskManager".to_owned(),
+            RevocationCause::Moved => "a planned move replaced the slot".to_owned(),
             RevocationCause::GangIncomplete => {
                 format!("the job was below its minimum, and the slot completes job `{}`", revocation.for_job)
             }

@@ -145,11 +145,14 @@ impl Scheduler {
         if let Some(replacement) = moving.replacement {
             let ready_at =
                 running.get(&replacement)?.after(line.migrate().map_or(0, |terms| terms.ready_after_ms));
+            let ends_at = |id| must_move(state, line, id).unwrap_or(LogicalTime(u64::MAX));
             return match old {
                 _ if now < ready_at => {
                     self.moves.due.set(job.clone(), ready_at);
                     None
                 }
+                // The replacement has notice itself, and would end before the old slot.
+                Some(_) if ends_at(replacement) < ends_at(moving.old) => None,
                 Some(_) => (!moving.is_stopping).then_some(MoveStep::StopOld),
                 None => Some(MoveStep::End),
             };

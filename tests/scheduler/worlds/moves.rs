@@ -167,3 +167,32 @@ fn before_an_announced_loss_work_ends_in_time_for_its_stop_grace() {
         [1, 0]
     );
 }
+
+#[test]
+fn a_lower_desired_keeps_the_replicas_that_have_moved() {
+    let mut world = serving(&[3]);
+    world.drain("tm-0", 60);
+    world.pass(3);
+    let moved = world.slots("web")[2];
+    world.declare("web", "default", 0, vec![web(1, "v1")]);
+    assert_eq!((world.slots("web"), world.hosts("web")), (vec![moved], vec!["tm-1"]));
+}
+
+#[test]
+fn an_edit_that_outdates_no_slot_keeps_the_replacement() {
+    let mut world = serving(&[3]);
+    world.drain("tm-0", 60);
+    world.pass(1);
+    let (before, migrate) = (world.slots("web"), Some(Migrate { max_parallel: 1, ready_after_ms: 9_000 }));
+    world.start("web", "default", 0, line(3, 3, WorkSpec { migrate, ..launching("sh", "v1") }));
+    assert_eq!(world.slots("web"), before);
+}
+
+#[test]
+fn no_replica_stops_for_a_replacement_that_ends_before_it() {
+    let mut world = serving(&[3]);
+    world.drain("tm-0", 60);
+    world.pass(1);
+    world.drain("tm-1", 4);
+    assert_eq!(watch(&mut world, 8), (3, 4));
+}
