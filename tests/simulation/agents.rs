@@ -40,6 +40,8 @@ pub struct Agent {
     generation: Generation,
     /// Until when it was told to go on, by its own clock.
     pub deadline_ms: u64,
+    /// The process that got that deadline.
+    leased_process: u32,
     /// For how long it was told to go on, the longest of all times.
     granted_ms: u64,
     /// When it last said anything.
@@ -91,6 +93,7 @@ impl Agent {
             registering: None,
             epoch: None,
             generation: Generation(0),
+            leased_process: 0,
             deadline_ms: 0,
             granted_ms: 0,
             last_sent_ms: 0,
@@ -175,7 +178,11 @@ impl Agent {
 
     /// The verdict fell that it is lost. It must have given up by then; nothing makes up for a leader whose clock is fast.
     /// Gives the time from which on the verdict was right.
-    pub fn check_lost(&self, now_ms: u64, fast_percent: u64) -> u64 {
+    pub fn check_lost(&self, lost: Option<&TaskManagerSession>, now_ms: u64, fast_percent: u64) -> u64 {
+        // The late registration of a dead process has displaced the one that has the deadline.
+        if (1..self.leased_process).any(|earlier| Some(&session(earlier)) == lost) {
+            return 0;
+        }
         let right_from_ms = self.deadline_ms.saturating_sub(self.granted_ms * fast_percent / 100);
         assert!(
             now_ms >= right_from_ms,
@@ -337,6 +344,7 @@ impl Agent {
     }
 
     fn go_on(&mut self, from_ms: u64, for_ms: u64) {
+        self.leased_process = self.process;
         self.deadline_ms = self.deadline_ms.max(from_ms + for_ms);
         self.granted_ms = self.granted_ms.max(for_ms);
     }

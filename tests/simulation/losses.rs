@@ -17,6 +17,8 @@ const BEGIN_MS: u64 = 50;
 #[derive(Debug)]
 pub struct Loss {
     pub id: TaskManagerId,
+    /// The process whose registration was lost.
+    pub process: Option<slotkeeper::domain::TaskManagerSession>,
     pub session: SessionNumber,
     pub settings: Settings,
     /// Who was not lost until then.
@@ -28,6 +30,7 @@ impl Loss {
         let tracked = before.task_managers().iter().filter(|(_, task_manager)| !task_manager.is_lost());
         Self {
             id: id.clone(),
+            process: before.task_managers().get(id).map(|known| known.session.clone()),
             session: before.session(),
             settings: before.settings().clone(),
             tracked: tracked.map(|(id, _)| id.clone()).collect(),

@@ -166,7 +166,8 @@ impl World {
                 Fate::Lost(loss) => {
                     trace::note(&format!("{} is lost", loss.id));
                     let agent = find(&loss.id).expect("it once registered");
-                    let deadline_ms = agent.check_lost(self.now_ms, self.rate_off_percent);
+                    let deadline_ms =
+                        agent.check_lost(loss.process.as_ref(), self.now_ms, self.rate_off_percent);
                     let heard_at_ms =
                         |id: &TaskManagerId| find(id).map_or(0, |agent| agent.last_sent_ms + delay_max_ms);
                     self.losses.check(self.now_ms, &loss, deadline_ms, heard_at_ms);
