@@ -56,7 +56,7 @@ fn setting_values(heartbeat_timeout: &str) -> Value {
         "strategy": "least_utilization", "heartbeat_interval": "1s", "heartbeat_timeout": heartbeat_timeout,
         "lease_grace": "5s", "expiries_per_second_max": 10, "mass_loss_share_percent": 30, "confirm_timeout": null,
         "preemption": "off", "preemption_grace": "15s", "preemption_slots_max": 100, "reservation_delay": "5s",
-        "reservation_timeout": "1m", "strategy_parameters": {}, "keep_for": "0s",
+        "reservation_timeout": "1m", "strategy_parameters": {}, "keep_for": "0s", "reclaim": "lower_priority",
         "tombstone_retention": "1h", "idempotency_retention": "15m", "idempotency_keys_max": 1_000_000
     })
 }
