@@ -88,7 +88,7 @@ pub const INVARIANTS: [Invariant; 28] = [
     Invariant {
         number: 5,
         name: "usage is the sum",
-        description: "What a queue or a job is charged is the sum over its allocations; a queue counts its running jobs.",
+        description: "What a queue or a job is charged is the sum over its allocations, except that a queue pays for a whole exclusive TaskManager; a queue counts its running jobs.",
         check: Check::State(amounts::usage_is_the_sum),
     },
     Invariant {
@@ -130,7 +130,7 @@ pub const INVARIANTS: [Invariant; 28] = [
     Invariant {
         number: 12,
         name: "lines hold what names them",
-        description: "A requirement line holds exactly the allocations that name it, and no more than it desires.",
+        description: "A requirement line holds exactly the allocations that name it, and no more than it desires, plus one for each move.",
         check: Check::State(membership::lines_hold_what_names_them),
     },
     Invariant {

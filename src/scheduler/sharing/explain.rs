@@ -261,6 +261,7 @@ impl Scheduler {
         let unblocked = Inputs { blocklist: &no_blocks, ..inputs };
         let has_room = |inputs| self.placer(inputs, &no_quota, &[]).fits_in(state, &parts);
         let limit = exceeded_limit(state, job, &parts);
+        let is_growing = demand.is_elastic() && demand.lines(job).all(|line| line.held() > 0);
         let cause = match &common {
             Some((cause, _)) => *cause,
             None if verdict == Some(true) && binding.quota.is_none() => Cause::Ready,
@@ -269,6 +270,7 @@ impl Scheduler {
                 Cause::WaitingForWorkers
             }
             None if has_room(inputs) => Cause::Reserved,
+            None if limit.is_some() && is_growing => Cause::QueueLimit,
             None if !self.is_feasible(unblocked, demand, job) => Cause::NeverFits,
             None if limit.is_some() || self.placer(inputs, &no_quota, &[]).fits(&parts) => Cause::QueueLimit,
             None => Cause::NoCapacity,
