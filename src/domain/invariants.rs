@@ -59,8 +59,8 @@ pub struct Invariant {
     check: Check,
 }
 
-/// All invariants in the order of their numbers. Append only.
-pub const INVARIANTS: [Invariant; 28] = [
+/// The invariants of release 0.2.0, in the order of their numbers.
+pub const INVARIANTS: [Invariant; 26] = [
     Invariant {
         number: 1,
         name: "one allocation per slot",
@@ -217,6 +217,10 @@ pub const INVARIANTS: [Invariant; 28] = [
         description: "A token is found under its hash, any token closes the bootstrap, and the tokens of a pool's worker end with it.",
         check: Check::State(tokens::tokens_are_consistent),
     },
+];
+
+/// The later ones, because the length of `INVARIANTS` is part of its public type. Append only.
+const LATER_INVARIANTS: &[Invariant] = &[
     Invariant {
         number: 27,
         name: "only sole copies linger",
@@ -230,6 +234,10 @@ pub const INVARIANTS: [Invariant; 28] = [
         check: Check::State(membership::moves_name_own_slots),
     },
 ];
+
+fn all() -> impl Iterator<Item = &'static Invariant> {
+    INVARIANTS.iter().chain(LATER_INVARIANTS)
+}
 
 /// A state that is checked, by somebody who may be in no hurry.
 #[derive(Clone, Copy)]
@@ -267,7 +275,7 @@ impl Checked<'_> {
             Check::State(check) => invariant.found(check(self)),
             Check::Step(_) => None,
         };
-        INVARIANTS.iter().filter_map(found).collect()
+        all().filter_map(found).collect()
     }
 
     /// Every invariant that the way from `previous`, an earlier state of the same log, to this state breaks.
@@ -276,7 +284,7 @@ impl Checked<'_> {
             Check::State(_) => None,
             Check::Step(check) => invariant.found(check(previous, self)),
         };
-        INVARIANTS.iter().filter_map(found).collect()
+        all().filter_map(found).collect()
     }
 
     /// All `items`, with a rest before each.

@@ -151,16 +151,16 @@ fn notices_since(number: u8, damage: impl FnOnce(&mut State)) {
 
 #[test]
 fn the_numbers_are_in_order_and_the_names_differ() {
-    let numbers: Vec<_> = INVARIANTS.iter().map(|invariant| invariant.number).collect();
-    assert_eq!(numbers, (1..).take(INVARIANTS.len()).collect::<Vec<u8>>());
-    let names: std::collections::BTreeSet<_> = INVARIANTS.iter().map(|invariant| invariant.name).collect();
-    assert_eq!(names.len(), INVARIANTS.len());
+    let numbers: Vec<_> = super::all().map(|invariant| invariant.number).collect();
+    assert_eq!(numbers, (1..).take(numbers.len()).collect::<Vec<u8>>());
+    let names: std::collections::BTreeSet<_> = super::all().map(|invariant| invariant.name).collect();
+    assert_eq!(names.len(), numbers.len());
 }
 
 #[test]
 fn the_page_of_the_invariants_names_all_of_them() {
     let page = include_str!("../../../docs/invariants.md");
-    for Invariant { number, name, description, .. } in INVARIANTS {
+    for Invariant { number, name, description, .. } in super::all() {
         let row = format!("| I{number} | {name} | {description} |");
         assert!(page.contains(&row), "docs/invariants.md lacks the line\n{row}");
     }
