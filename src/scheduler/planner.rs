@@ -105,11 +105,13 @@ fn run(trial: &mut PlacementContext<'_>, strategy: &dyn Strategy, slots: u32) ->
             left -= trial.place(place, strategy.batch_hint(), left);
         }
     }
-    for id in trial.avoided.reserved.iter().flat_map(|reserved| reserved.keys()) {
+    for (id, spare) in trial.avoided.reserved.iter().copied().flatten() {
         if left == 0 {
             return true;
         }
-        left -= trial.fill(id, left);
+        if spare.as_ref().is_some_and(|spare| trial.need.part.fits(spare) > 0) {
+            left -= trial.fill(id, left);
+        }
     }
     !is_declined
 }

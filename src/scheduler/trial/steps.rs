@@ -21,6 +21,9 @@ struct InRow {
 impl PlacementContext<'_> {
     /// Gives the TaskManager slots until it takes no more or `slots` are given; says how many were.
     pub(in super::super) fn fill(&mut self, id: &TaskManagerId, slots: u32) -> u32 {
+        if slots == 0 {
+            return 0;
+        }
         let Some(seat) = self.capacity.seat(id) else { return 0 };
         let member = Placement { task_manager: id.clone(), epoch: seat.epoch };
         let is_open =
