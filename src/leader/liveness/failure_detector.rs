@@ -21,6 +21,8 @@ use crate::leader::session::{Session, Watchdog};
 
 /// Fewer silent TaskManagers than this are never taken for a mass loss.
 const MASS_LOSS_MIN: usize = 3;
+/// A refused agent tries again within 10 s.
+const REPLACEMENT_COUNTS_FOR: Duration = Duration::from_secs(15);
 
 /// A look that comes later than this many intervals after the one before says that the process stood still.
 /// What was sent to it meanwhile is heard within as many looks.
@@ -68,6 +70,7 @@ impl FailureDetector {
     ) -> (Vec<Verdict>, Option<Alarm>) {
         held.note_timeout(liveness::timeout(settings), now);
         let mut verdicts = Vec::new();
+        held.replaced.retain(|_, tried| now < *tried + REPLACEMENT_COUNTS_FOR);
         let alarm = mass_loss(held, settings, now);
         let rate = settings.expiries_per_second_max;
         let was_alarmed = std::mem::replace(&mut self.is_alarmed, alarm.is_some());
@@ -93,7 +96,11 @@ fn mass_loss(held: &Held, settings: &Settings, now: Instant) -> Option<Alarm> {
         return None;
     }
     let within = Duration::from_millis(settings.heartbeat_interval_ms * 3 / 2);
-    let (silent, task_managers) = (held.task_managers.due_until(now + within), held.task_managers.len());
+    // A replacement reaches the leader, and can only register after the expiry.
+    let replaced = held.replaced.keys().filter_map(|id| held.task_managers.get(id));
+    let replaced = replaced.filter(|lease| lease.due <= now + within).count();
+    let (silent, task_managers) =
+        (held.task_managers.due_until(now + within) - replaced, held.task_managers.len());
     let share_max = settings.mass_loss_share_percent as usize;
     let is_mass = silent >= MASS_LOSS_MIN && silent * 100 > task_managers * share_max;
     is_mass.then_some(Alarm::MassLoss { silent, task_managers })
@@ -205,6 +212,17 @@ mod tests {
 
     fn later(now: Instant, ms: u64) -> Instant {
         now + Duration::from_millis(ms)
+    }
+
+    #[test]
+    fn task_managers_whose_replacements_wait_are_no_mass_loss() {
+        let now = Instant::now();
+        let mut held = held(3, now);
+        let judge =
+            |held: &mut Held| FailureDetector::default().judge(held, &Settings::default(), now).0.len();
+        assert_eq!(judge(&mut held), 0);
+        held.replaced.insert(TaskManagerId::new("tm-0").unwrap(), now);
+        assert_eq!(judge(&mut held), 3);
     }
 
     #[test]

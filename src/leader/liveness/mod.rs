@@ -93,13 +93,21 @@ pub(crate) struct Held {
     pub(crate) jobs: Leases<JobId>,
     /// What each TaskManager listed in its last heartbeat, if anything.
     pub(crate) reported: HashMap<TaskManagerId, Vec<AllocationId>>,
+    /// TaskManagers whose new process waits for the old lease, each with the time of its last try.
+    pub(crate) replaced: HashMap<TaskManagerId, Instant>,
     /// The timeout in force when leases were looked at last.
     timeout: Duration,
 }
 
 impl Held {
     pub(crate) fn new(timeout: Duration) -> Self {
-        Self { task_managers: Leases::new(), jobs: Leases::new(), reported: HashMap::new(), timeout }
+        Self {
+            task_managers: Leases::new(),
+            jobs: Leases::new(),
+            reported: HashMap::new(),
+            replaced: HashMap::new(),
+            timeout,
+        }
     }
 
     /// Takes in the timeout that was in force before `now`. The answer to a registration tells the timeout of

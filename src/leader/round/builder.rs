@@ -318,6 +318,9 @@ impl BatchBuilder {
         if let Err(Rejection::TaskManagerIdInUse(_)) = &*outcome.result {
             self.shared.alarms.note_duplicate_id(id, self.shared.deps.clock.now());
         }
+        if let Err(Rejection::TaskManagerIdInUse(_) | Rejection::WorkMayStillRun(_)) = &*outcome.result {
+            self.session.leases.held().replaced.insert(id.clone(), self.shared.deps.clock.now());
+        }
         let Ok(Reply::TaskManagerRegistered { epoch, .. }) = &*outcome.result else { return };
         let state = self.speculation.state();
         let is_in_force = |present: &TaskManager| present.epoch == *epoch && !present.is_lost();
