@@ -81,7 +81,15 @@ impl Contact {
         let client = self.surroundings.client.with_limits(Duration::from_secs(10), Duration::from_secs(2));
         let (mut outage, mut is_displaced) = (Outage::default(), false);
         let mut registration = self.registration.borrow_and_update().clone();
+        registration.host = accepted.as_ref().and_then(|earlier| earlier.host.clone());
         loop {
+            // The default address is the id, which need not be a name that other machines can resolve.
+            if registration.host.is_none()
+                && !registration.stop_graces.is_empty()
+                && registration.address == self.id()
+            {
+                registration.host = client.local_address().await.map(|address| address.to_string());
+            }
             let sent_at = self.surroundings.clock.now();
             match client.register(&registration).await {
                 Ok(answer) => {
@@ -293,12 +301,13 @@ impl Contact {
 fn is_refused_as_new(problem: &Problem) -> bool {
     let text = problem.to_string();
     text.contains("unknown")
-        && ["enforces_limits", "resumes", "stop_graces"].iter().any(|member| text.contains(member))
+        && ["host", "enforces_limits", "resumes", "stop_graces"].iter().any(|member| text.contains(member))
 }
 
 /// Whether the registration had any.
 fn drop_new_members(registration: &mut task_managers::Registration) -> bool {
     registration.enforces_limits.take().is_some()
+        | registration.host.take().is_some()
         | registration.resumes.take().is_some()
         | !std::mem::take(&mut registration.stop_graces).is_empty()
 }

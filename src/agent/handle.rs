@@ -139,8 +139,10 @@ impl AgentBuilder {
         if let Some(launch) = self.launch.take() {
             let (path, registration) = (launch.work_dir.clone(), self.config.registration.clone());
             let (hooks, messages) = (Arc::clone(&self.hooks), messages.clone());
-            let done =
-                tokio::task::spawn_blocking(move || Launches::open(launch, &registration, hooks, messages));
+            let client = self.surroundings.client.clone();
+            let done = tokio::task::spawn_blocking(move || {
+                Launches::open(launch, &registration, hooks, messages, client)
+            });
             opened =
                 Some(done.await.map_err(|error| LaunchSetupError::WorkDir { path, error: error.into() })??);
         }

@@ -8,6 +8,7 @@ use serde::Serialize;
 use uuid::Uuid;
 
 use crate::api::allocations::{Allocation, AllocationState};
+use crate::api::batches::Task;
 use crate::api::devices::DeviceShare;
 use crate::api::launch::Launch;
 use crate::api::resources::Profile;
@@ -41,6 +42,27 @@ impl Work {
     /// The process that the job asks for, if any.
     pub(super) fn launch(&self) -> Option<Launch> {
         Launch::deserialize(self.document.get("launch")?).ok()
+    }
+
+    pub(super) fn task(&self) -> Option<Task> {
+        serde::Deserialize::deserialize(self.document.get("task")?).ok()
+    }
+
+    /// The variables of `torch.distributed`. A job or a launcher may set its own.
+    pub(super) fn rank_variables(&self) -> Vec<(String, String)> {
+        let Some(Task { index, count, master_addr: Some(host), master_port: Some(port), .. }) = self.task()
+        else {
+            return Vec::new();
+        };
+        let variables = [
+            ("RANK", index.to_string()),
+            ("WORLD_SIZE", count.to_string()),
+            // A process sees only the devices of its own slot.
+            ("LOCAL_RANK", "0".to_owned()),
+            ("MASTER_ADDR", host),
+            ("MASTER_PORT", port.to_string()),
+        ];
+        variables.map(|(name, value)| (name.to_owned(), value)).into()
     }
 
     /// How long the work may go on beyond the lease.
@@ -92,6 +114,7 @@ impl Work {
             ("SLOTKEEPER_REASON", reason.to_owned()),
             ("SLOTKEEPER_DEVICES", serde_json::to_string(&self.devices()).unwrap_or_default()),
         ];
+        variables.extend(self.task().iter().flat_map(Task::variables));
         let gpus = self.gpus();
         if !gpus.is_empty() || self.document.get(HIDES_GPUS).is_some() {
             variables.push(("CUDA_VISIBLE_DEVICES", gpus.join(",")));

@@ -118,6 +118,12 @@ pub struct SlotRequest {
     /// that place in line, and keeps its reservation for 2 s after its own refusal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waiting_since_revision: Option<u64>,
+    /// Whether the processes get ranks and a master address.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ranks: bool,
+    /// An upload of the job, which appears in each working directory. It implies `ranks`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub files_id: Option<String>,
 }
 
 /// Whether the TaskManager has confirmed an allocation.
@@ -188,6 +194,9 @@ pub struct Allocation {
     /// Whether the cluster has told its TaskManager to stop the work, and waits for that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stopping: bool,
+    /// Its part in a batch or a ranked request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub task: Option<Box<super::batches::Task>>,
 }
 
 /// An allocation that ended, as long as it is remembered.
@@ -222,7 +231,7 @@ pub struct EndedAllocation {
     #[schema(value_type = u64)]
     pub ended_in_revision: Revision,
     /// The exact reason where `reason` is only the nearest: `exited`, `preempted`, `gang_incomplete`,
-    /// `moved`, `max_duration` or `slot_stuck`.
+    /// `moved`, `max_duration`, `slot_stuck` or `gang_stopped`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
     /// How its process ended.
@@ -312,6 +321,8 @@ impl SlotRequest {
             devices: super::devices::DeviceRequest::default(),
             on_disconnect: None,
             waiting_since_revision: None,
+            ranks: false,
+            files_id: None,
         }
     }
 }

@@ -67,6 +67,8 @@ impl From<AllocationRequest> for SlotRequest {
             devices: BTreeMap::new(),
             on_disconnect: None,
             waiting_since_revision: None,
+            ranks: false,
+            files_id: None,
         }
     }
 }
@@ -222,6 +224,7 @@ impl From<RegisterTaskManager> for Registration {
             devices: Vec::new(),
             enforces_limits: None,
             stop_graces: BTreeMap::new(),
+            host: None,
             resumes: None,
         }
     }

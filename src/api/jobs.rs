@@ -120,6 +120,9 @@ pub struct Job {
     /// When it was first put.
     #[schema(value_type = String, format = DateTime)]
     pub created_at: Timestamp,
+    /// The progress of its batch. The answer to a write leaves it out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub batch: Option<super::batches::BatchProgress>,
 }
 
 /// A job ended.

@@ -8,6 +8,7 @@
 //! pagination, and `objects` the strict parsing.
 
 pub mod allocations;
+pub mod batches;
 pub mod cluster;
 mod compatibility;
 pub mod constraints;

@@ -91,6 +91,8 @@ impl DryRun {
             devices: self.devices,
             on_disconnect: None,
             waiting_since_revision: None,
+            ranks: false,
+            files_id: None,
         };
         (self.job_id, request)
     }

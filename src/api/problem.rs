@@ -115,6 +115,8 @@ problem_codes! {
     StaleVersion = "stale_version", 409, false, "A newer declaration stands";
     /// One version, two declarations.
     VersionReused = "version_reused", 409, false, "The version stands with other lines";
+    /// A job has one batch, or requirements of its own.
+    BatchConflict = "batch_conflict", 409, false, "The job has another batch or requirements";
     /// Late message of an older job leader.
     StaleJobMaster = "stale_job_master", 409, false, "Another job master speaks for the job";
     /// A write of a former holder of an election.

@@ -37,6 +37,9 @@ pub struct Registration {
     pub session_id: TaskManagerSession,
     /// Where jobs reach it, at most 512 bytes.
     pub address: String,
+    /// Where other machines reach its processes, if `address` does not say so.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host: Option<String>,
     /// How many slots. Alone: so many equal slots. With `total_profile`: how many default slots share it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(minimum = 1, maximum = 1024)]

@@ -7,18 +7,20 @@ use super::amounts::amounts;
 use super::context::Context;
 use super::failure::Failure;
 use super::launch_options::LaunchOptions;
+use super::new_job::NewJob;
 use super::table::Table;
 use super::values;
 use crate::api::allocations::{AllocationMode, Preference, SlotRequest};
 use crate::api::constraints::Constraint;
 use crate::api::ids::{JobId, JobMasterId, Name, StrategyName, TaskManagerId};
-use crate::api::jobs::PutJob;
+
 use crate::api::plan::{DryRun, Plan, PlanDecision};
 use crate::api::resources::Profile;
 use crate::api::units::DurationText;
 
 /// Request slots for a job
 #[derive(Debug, clap::Args)]
+#[command(mut_group("NewJob", |group| group.requires("create_job")))]
 pub(super) struct Alloc {
     /// Job id
     #[arg(value_name = "JOB")]
@@ -38,9 +40,11 @@ pub(super) struct Alloc {
     /// Act as this job master; refused if another one has replaced it
     #[arg(long, value_name = "ID")]
     job_master_id: Option<JobMasterId>,
-    /// Create the job in the default queue unless it is running
+    /// Create the job unless it is running
     #[arg(long, conflicts_with = "plan")]
     create_job: bool,
+    #[command(flatten)]
+    new_job: NewJob,
     /// Dry run: show what would be decided, and why
     #[arg(long)]
     plan: bool,
@@ -137,6 +141,8 @@ pub(super) async fn run(alloc: &Alloc, context: &Context) -> Result<(), Failure>
         exclusive: alloc.process.exclusive,
         max_duration: alloc.process.max_duration,
         waiting_since_revision: None,
+        ranks: false,
+        files_id: None,
         on_disconnect: alloc.process.on_disconnect(),
         devices: alloc.process.devices()?,
     };
@@ -144,7 +150,7 @@ pub(super) async fn run(alloc: &Alloc, context: &Context) -> Result<(), Failure>
         return plan(&alloc.job, request, context).await;
     }
     if alloc.create_job {
-        create_job(&alloc.job, alloc.job_master_id.clone(), context).await?;
+        alloc.new_job.create(&alloc.job, alloc.job_master_id.clone(), context).await?;
     }
     let granted = context.client.request_slots(alloc.job.as_str(), &request).await?;
     context.printer.data(&granted, |granted| allocations_table(&granted.allocations).render());
@@ -154,31 +160,6 @@ pub(super) async fn run(alloc: &Alloc, context: &Context) -> Result<(), Failure>
             .printer
             .talk(&format!("{} of {} slots are missing ({reasons})", granted.missing, alloc.slots));
     }
-    Ok(())
-}
-
-/// Puts the job unless it runs: a put would set its queue and priority back.
-pub(super) async fn create_job(
-    id: &JobId,
-    job_master_id: Option<JobMasterId>,
-    context: &Context,
-) -> Result<(), Failure> {
-    let id = id.as_str();
-    let running = match context.client.job(id).await {
-        Ok(job) => job.state == crate::api::jobs::JobState::Running,
-        Err(error) if error.code() == Some(crate::api::ProblemCode::UnknownJob) => false,
-        Err(error) => return Err(error.into()),
-    };
-    if running {
-        return Ok(());
-    }
-    // The key of the command is the allocation's; the put has one that belongs to it.
-    let client = match &context.idempotency_key {
-        Some(key) => context.client.with_idempotency_key(&format!("{}-job", key.get(..120).unwrap_or(key))),
-        None => context.client.clone(),
-    };
-    let job = PutJob { job_master_id, ..PutJob::default() };
-    client.put_job(id, &job).await.map_err(Failure::of_what_stands)?;
     Ok(())
 }
 

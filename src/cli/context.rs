@@ -28,16 +28,15 @@ pub(super) struct GlobalOptions {
     /// Output format
     #[arg(long, short, global = true, env = "SLOTKEEPER_OUTPUT", value_enum, default_value_t = Output::Table)]
     pub(super) output: Output,
-    /// Time limit of a request, including retries
+    /// Time limit of a request, including retries [default: 10s]
     #[arg(
         long,
         global = true,
         env = "SLOTKEEPER_TIMEOUT",
         value_name = "DURATION",
-        value_parser = patience,
-        default_value = "10s"
+        value_parser = patience
     )]
-    pub(super) timeout: DurationText,
+    pub(super) timeout: Option<DurationText>,
     /// File with the token; SLOTKEEPER_TOKEN may hold the token itself
     #[arg(long, global = true, env = "SLOTKEEPER_TOKEN_FILE", value_name = "FILE")]
     pub(super) token_file: Option<PathBuf>,
@@ -72,13 +71,15 @@ pub(super) struct Context {
     pub(super) servers: Vec<String>,
     /// How long a request may take over all its tries.
     pub(super) deadline: Duration,
+    /// The deadline, if the user has set it.
+    pub(super) timeout: Option<DurationText>,
 }
 
 impl Context {
     /// # Errors
     /// If a server's address is not one.
     pub(super) fn new(options: GlobalOptions) -> Result<Self, Failure> {
-        let deadline = Duration::from_millis(options.timeout.ms);
+        let deadline = Duration::from_millis(options.timeout.map_or(10_000, |timeout| timeout.ms));
         let credentials =
             Credentials::from_files_or_env(options.token_file.as_deref(), options.tls_ca.as_deref())
                 .map_err(|error| Failure::usage(error.to_string()))?;
@@ -89,7 +90,15 @@ impl Context {
             client = client.with_idempotency_key(key);
         }
         let (printer, yes) = (Printer::new(options.output), options.yes);
-        Ok(Self { client, printer, yes, idempotency_key: options.idempotency_key, servers, deadline })
+        Ok(Self {
+            client,
+            printer,
+            yes,
+            idempotency_key: options.idempotency_key,
+            servers,
+            deadline,
+            timeout: options.timeout,
+        })
     }
 
     /// A client of other servers, with the same credentials and without the idempotency key.

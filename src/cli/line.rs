@@ -7,6 +7,7 @@ use super::alloc::Alloc;
 use super::allocation_queries::Allocations;
 use super::autoscale::Autoscale;
 use super::backup::{Backup, Inspect};
+use super::batch::submit::Submit;
 use super::bench::BenchOptions;
 use super::context::GlobalOptions;
 use super::defrag::Defrag;
@@ -73,6 +74,7 @@ pub(super) enum Verb {
         #[command(subcommand)]
         verb: Jobs,
     },
+    Submit(Box<Submit>),
     Alloc(Box<Alloc>),
     Run(Box<Run>),
     /// Show living and ended allocations

@@ -16,6 +16,7 @@ mod allocations;
 mod amounts;
 mod autoscale;
 mod backup;
+mod batch;
 mod bench;
 mod columns;
 mod confirm;
@@ -29,10 +30,12 @@ mod failure;
 mod finalize_upgrade;
 mod flink;
 mod init_process;
+mod input_files;
 mod jobs;
 mod launch_options;
 mod line;
 mod members;
+mod new_job;
 mod overcommit;
 mod pools;
 mod prefix;
@@ -136,6 +139,7 @@ async fn dispatch(verb: &Verb, context: &Context) -> Result<ExitCode, Failure> {
         Verb::Status(status) => status::run(status, context).await?,
         Verb::TaskManagers { verb } => task_managers::run(verb, context).await?,
         Verb::Jobs { verb } => jobs::run(verb, context).await?,
+        Verb::Submit(options) => batch::submit::run(options, context).await?,
         Verb::Alloc(alloc) => alloc::run(alloc, context).await?,
         Verb::Run(options) => return run::run(options, context).await,
         Verb::Allocations { verb } => allocation_queries::run(verb, context).await?,

@@ -150,6 +150,12 @@ pub(super) fn spinner(message: &'static str) -> ProgressBar {
     bar
 }
 
+/// A bar on standard error. It shows only on a terminal.
+pub(super) fn progress_bar() -> ProgressBar {
+    let style = indicatif::ProgressStyle::with_template("{bar:24} {elapsed} {wide_msg}");
+    ProgressBar::no_length().with_style(style.expect("the template is valid"))
+}
+
 fn as_json(text: serde_json::Result<String>) -> String {
     let mut text = text.expect("a shape of the API is always JSON");
     text.push('\n');

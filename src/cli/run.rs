@@ -1,26 +1,31 @@
 //! `slotkeeper run`: starts a process in each of some slots, waits, and exits with their status.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use super::alloc::{Rules, create_job};
+use super::alloc::Rules;
 use super::allocations::{end_reason, exit_text, reasons_text, stderr_text};
 use super::context::Context;
 use super::exit::{Exit, status_of_process};
 use super::failure::Failure;
 use super::launch_options::LaunchOptions;
+use super::new_job::NewJob;
 use super::values;
 use crate::api::allocations::{Allocation, AllocationDetails, EndedAllocation, Release, SlotRequest};
+use crate::api::batches::InputFile;
 use crate::api::ids::{AllocationId, JobId};
 use crate::api::reasons::RefusalReasonCount;
 use crate::api::resources::Profile;
 use crate::api::units::DurationText;
+use crate::api::{Problem, ProblemCode};
 use crate::client::{Client, ClientError};
 use crate::server::signals::StopSignals;
 
 /// The longest wait of one request. Ctrl-C lets the request finish, because an abandoned one might still be granted.
 const WAIT_STEP: Duration = Duration::from_secs(2);
+const UPLOAD_INTERVAL: Duration = Duration::from_secs(120);
 const POLL_PAUSE_MIN: Duration = Duration::from_millis(20);
 const POLL_PAUSE_MAX: Duration = Duration::from_millis(500);
 
@@ -28,7 +33,7 @@ const POLL_PAUSE_MAX: Duration = Duration::from_millis(500);
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("launcher", |launcher| launcher.required(true)))]
 pub(super) struct Run {
-    /// Job id; the job is created in the default queue unless it is running
+    /// Job id; the job is created unless it is running
     #[arg(value_name = "JOB")]
     job: JobId,
     /// Number of slots, each with one process
@@ -40,6 +45,14 @@ pub(super) struct Run {
     /// How long to wait for slots
     #[arg(long, value_name = "DURATION", value_parser = DurationText::parse, default_value = "60s")]
     wait: DurationText,
+    /// Stop the other processes when one fails
+    #[arg(long)]
+    fail_fast: bool,
+    /// Put this file or directory into each working directory; may be repeated, up to 1 MiB together
+    #[arg(long = "file", value_name = "PATH")]
+    files: Vec<PathBuf>,
+    #[command(flatten)]
+    new_job: NewJob,
     #[command(flatten)]
     process: LaunchOptions,
     #[command(flatten)]
@@ -50,7 +63,9 @@ pub(super) async fn run(run: &Run, context: &Context) -> Result<ExitCode, Failur
     if context.idempotency_key.is_some() {
         return Err(Failure::usage("`run` sends several requests, so it takes no `--idempotency-key`"));
     }
-    let request = SlotRequest {
+    let files = super::input_files::read(&run.files)?;
+    let mut request = SlotRequest {
+        ranks: true,
         slots: run.slots,
         profile: run.profile.clone(),
         constraints: run.rules.constraints(),
@@ -63,16 +78,22 @@ pub(super) async fn run(run: &Run, context: &Context) -> Result<ExitCode, Failur
         devices: run.process.devices()?,
         ..SlotRequest::default()
     };
-    create_job(&run.job, None, context).await?;
+    run.new_job.create(&run.job, None, context).await?;
+    if !files.is_empty() {
+        request.files_id = Some(context.client.upload_inputs(run.job.as_str(), files.clone()).await?);
+    }
     let mut signals = StopSignals::listen()
         .map_err(|error| Failure::new(Exit::Unavailable, format!("signals cannot be received: {error}")))?;
     let mut signal = std::pin::pin!(futures::future::maybe_done(signals.next()));
     let is_stopped = || futures::FutureExt::now_or_never(signal.as_mut()).is_some();
-    let granted = allocate(run, request, context, is_stopped).await?;
+    let granted = tokio::select! {
+        granted = allocate(run, request, context, is_stopped) => granted?,
+        never = keep_uploaded(&run.job, &files, &context.client), if !files.is_empty() => match never {},
+    };
     let ids: Vec<AllocationId> = granted.iter().map(|allocation| allocation.allocation_id).collect();
     if !ids.is_empty() {
         tokio::select! {
-            ended = wait_for_ends(&run.job, &ids, context) => return Ok(finish(&ended?, context)),
+            ended = wait_for_ends(run, &ids, context) => return Ok(finish(&ended?, context)),
             () = signal.as_mut() => {}
         }
         context.client.release(run.job.as_str(), &Release { allocation_ids: ids }).await?;
@@ -84,6 +105,23 @@ pub(super) async fn run(run: &Run, context: &Context) -> Result<ExitCode, Failur
         _ => 2,
     };
     Ok(ExitCode::from(status_of_process(None, Some(number))))
+}
+
+/// The servers drop an upload that no work has named for 10 minutes.
+async fn keep_uploaded(job: &JobId, files: &[InputFile], client: &Client) -> std::convert::Infallible {
+    loop {
+        tokio::time::sleep(UPLOAD_INTERVAL).await;
+        // The request for slots reports an outage, or files that are gone.
+        let _ = client.upload_inputs(job.as_str(), files.to_vec()).await;
+    }
+}
+
+/// Leaves out a member that a cluster of release 0.2 has refused. Returns whether there was one.
+fn drop_new_member(request: &mut SlotRequest, problem: &Problem) -> bool {
+    let names = |member| problem.to_string().contains(member);
+    let is_old_level = problem.code == ProblemCode::UpgradeNotFinalized;
+    (names("waiting_since_revision") && request.waiting_since_revision.take().is_some())
+        || ((is_old_level || names("`ranks`")) && std::mem::take(&mut request.ranks))
 }
 
 /// Gets all slots, or none if `is_stopped` says so first.
@@ -107,13 +145,7 @@ async fn allocate(
                 return Ok(granted.allocations);
             }
             Err(ClientError::Refused(problem)) if problem.reasons.is_some() => problem,
-            // A server of release 0.2 does not know the member.
-            Err(ClientError::Refused(problem))
-                if problem.to_string().contains("waiting_since_revision")
-                    && request.waiting_since_revision.take().is_some() =>
-            {
-                continue;
-            }
+            Err(ClientError::Refused(problem)) if drop_new_member(&mut request, &problem) => continue,
             // The wait outlasts an outage. The key keeps a repeated request from being granted twice.
             Err(error @ (ClientError::OutcomeUnknown { .. } | ClientError::Unavailable { .. })) => {
                 if began.elapsed() >= patience || is_stopped() {
@@ -168,16 +200,24 @@ async fn never_fits(reasons: &[RefusalReasonCount], context: &Context) -> Option
 
 /// Waits until all of `ids` have ended, also across an outage of the cluster.
 async fn wait_for_ends(
-    job: &JobId,
+    run: &Run,
     ids: &[AllocationId],
     context: &Context,
 ) -> Result<Vec<EndedAllocation>, Failure> {
     let (mut open, mut ended) = (ids.to_vec(), Vec::new());
-    let (mut pause, mut is_outage) = (POLL_PAUSE_MIN, false);
+    let (mut pause, mut is_outage, mut has_released) = (POLL_PAUSE_MIN, false, false);
     while !open.is_empty() {
         tokio::time::sleep(pause).await;
         pause = (pause + pause / 2).min(POLL_PAUSE_MAX);
-        match newly_ended(job, &open, &context.client).await.map_err(Failure::from) {
+        if run.fail_fast && !has_released && ended.iter().any(|end| status(end) != 0) {
+            // After an error the next turn tries again.
+            has_released = context
+                .client
+                .release(run.job.as_str(), &Release { allocation_ids: open.clone() })
+                .await
+                .is_ok();
+        }
+        match newly_ended(&run.job, &open, &context.client).await.map_err(Failure::from) {
             Ok(found) => {
                 is_outage = false;
                 open.retain(|id| found.iter().all(|end| end.allocation_id != *id));

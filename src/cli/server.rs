@@ -11,6 +11,8 @@ use super::context::Context;
 use super::exit::Exit;
 use super::failure::Failure;
 use super::printer::Printer;
+use crate::agent::Launcher;
+use crate::api::ids::Name;
 use crate::server::Extensions;
 use crate::server::dev::control::{self, Request};
 use crate::server::dev::{self, DevCluster, DevOptions};
@@ -27,6 +29,20 @@ pub(super) struct DevVerb {
     /// Flink installation that the TaskManagers offer to `slotkeeper flink up`
     #[arg(long, env = "SLOTKEEPER_FLINK_HOME", value_name = "DIR")]
     flink_home: Option<PathBuf>,
+    /// Add a launcher, as in `'sh=sh -c'`; may be repeated. Every user of this machine can then run it as you
+    #[arg(long = "launcher", value_name = "NAME=COMMAND", value_parser = launcher)]
+    launchers: Vec<(Name, Launcher)>,
+}
+
+/// The command is split at spaces. A name alone is also the command.
+fn launcher(text: &str) -> Result<(Name, Launcher), String> {
+    let (name, command) = text.split_once('=').unwrap_or((text, text));
+    let mut launcher = Launcher::new(command.split_whitespace());
+    launcher.env_allowed.push("*".to_owned());
+    if !launcher.is_usable() {
+        return Err(format!("the program of `{command}` does not exist or is not executable"));
+    }
+    Ok((Name::new(name).map_err(|error| error.to_string())?, launcher))
 }
 
 /// Kills or restarts a server of the development cluster at `--servers`.
@@ -94,7 +110,7 @@ pub(super) fn check_config(
 pub(super) fn run_dev(verb: DevVerb, extensions: Extensions, printer: &Printer) -> ExitCode {
     let flink_home = verb.flink_home.as_deref();
     let ready = |cluster: &DevCluster| announce(cluster, flink_home.is_some(), printer);
-    ended(dev::run_with(verb.options, flink_home, extensions, ready), printer)
+    ended(dev::run_with(verb.options, flink_home, &verb.launchers, extensions, ready), printer)
 }
 
 fn ended(ended: Result<(), ServerError>, printer: &Printer) -> ExitCode {

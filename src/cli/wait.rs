@@ -59,6 +59,8 @@ pub(super) enum JobCondition {
     Idle,
     /// The job was deleted, or its lease expired
     Finished,
+    /// Its batch has ended; status 0 only if it succeeded. Without `--timeout` the wait has no limit
+    Completed,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -97,6 +99,9 @@ impl Check {
 }
 
 pub(super) async fn run(wait: &Wait, context: &Context) -> Result<(), Failure> {
+    if let Wait::Job { id, condition: JobCondition::Completed } = wait {
+        return super::batch::wait::run(id, context).await;
+    }
     let (subject, id, condition) = wait.words();
     let mut state = None;
     match tokio::time::timeout(context.deadline, follow(wait, &context.client, &mut state)).await {
@@ -229,6 +234,7 @@ async fn check_job(client: &Client, id: &str, condition: JobCondition) -> Result
     Ok(match condition {
         JobCondition::Running => Check::met_if(!is_finished, "it has finished"),
         JobCondition::Finished => Check::met_if(is_finished, "it is running"),
+        JobCondition::Completed => unreachable!("a batch has its own wait"),
         JobCondition::Idle => {
             Check::met_if(job.slots_allocated == 0, format!("slots held: {}", job.slots_allocated))
         }

@@ -73,6 +73,11 @@ pub struct Indexes {
     pub(super) revoked: BTreeSet<(JobId, AllocationId)>,
     pub(super) flapping: BTreeSet<(LogicalTime, TaskManagerId)>,
     pub(super) queue_loads: BTreeMap<QueueName, QueueLoad>,
+    pub(super) job_timers: BTreeSet<(LogicalTime, JobId)>,
+    /// The bytes of the uploads, by leaf queue.
+    pub(super) input_bytes: BTreeMap<QueueName, u64>,
+    /// The master addresses in use.
+    pub(super) masters: CowSet<(super::Endpoint, AllocationId)>,
     /// The queues with a lending limit.
     pub(super) lenders: Vec<QueueName>,
 }
@@ -116,7 +121,10 @@ impl Indexes {
         }
     }
 
-    pub(super) fn add_deadline(&mut self, id: AllocationId, allocation: &Allocation) {
+    pub(super) fn add_allocation(&mut self, id: AllocationId, allocation: &Allocation) {
+        if let Some(master) = allocation.task.as_ref().and_then(|task| task.master.clone()) {
+            self.masters.insert((master, id));
+        }
         if let Some(deadline) = allocation.due_at() {
             self.deadlines.insert((deadline, id));
         }
@@ -125,7 +133,10 @@ impl Indexes {
         }
     }
 
-    pub(super) fn remove_deadline(&mut self, id: AllocationId, allocation: &Allocation) {
+    pub(super) fn remove_allocation(&mut self, id: AllocationId, allocation: &Allocation) {
+        if let Some(master) = allocation.task.as_ref().and_then(|task| task.master.clone()) {
+            self.masters.remove(&(master, id));
+        }
         if let Some(deadline) = allocation.due_at() {
             self.deadlines.remove(&(deadline, id));
         }
@@ -152,7 +163,7 @@ impl Indexes {
         }
         indexes.lenders = state.lenders();
         for (id, allocation) in &state.allocations {
-            indexes.add_deadline(*id, allocation);
+            indexes.add_allocation(*id, allocation);
             rest();
         }
         let allocations = state.allocations.iter().inspect(|_| rest());
@@ -171,7 +182,8 @@ impl Indexes {
         let confirm = self.oldest_unconfirmed(state).map(|(_, due)| due);
         let deadline = self.deadlines.iter().next().map(|(at, _)| *at);
         let flapping = self.flapping.first().map(|(until, _)| *until);
-        [drain, lost, finished, confirm, deadline, flapping].into_iter().flatten().min()
+        let job = self.job_timers.first().map(|(at, _)| *at);
+        [drain, lost, finished, confirm, deadline, flapping, job].into_iter().flatten().min()
     }
 
     /// The oldest grant that is not confirmed, and when its time is up, if the settings limit that.
@@ -237,8 +249,24 @@ impl Indexes {
         }
     }
 
+    /// Lists the batch and the uploads of a job.
+    pub(super) fn add_work_of(&mut self, id: &JobId, job: &Job) {
+        self.job_timers.extend(job.due_at().map(|at| (at, id.clone())));
+        if !job.uploads.is_empty() {
+            *self.input_bytes.entry(job.queue.clone()).or_default() += job.input_bytes();
+        }
+    }
+
+    pub(super) fn remove_work_of(&mut self, id: &JobId, job: &Job) {
+        let Some(at) = job.due_at() else { return };
+        self.job_timers.remove(&(at, id.clone()));
+        let left = self.input_bytes.remove(&job.queue).unwrap_or(0) - job.input_bytes();
+        self.input_bytes.extend((left > 0).then(|| (job.queue.clone(), left)));
+    }
+
     /// Lists a job as it is.
     pub(super) fn add_job(&mut self, id: &JobId, job: &Job) {
+        self.add_work_of(id, job);
         self.change_load(&job.queue, |load| {
             load.running_jobs += u64::from(job.usage.slots > 0);
             load.pending_slots += job.pending();
@@ -252,6 +280,7 @@ impl Indexes {
 
     /// Undoes [`Self::add_job`] for a job that has not changed since.
     pub(super) fn remove_job(&mut self, id: &JobId, job: &Job) {
+        self.remove_work_of(id, job);
         self.change_load(&job.queue, |load| {
             load.running_jobs -= u64::from(job.usage.slots > 0);
             load.pending_slots -= job.pending();

@@ -10,6 +10,7 @@ use std::ops::Deref;
 use super::state::State;
 
 mod amounts;
+mod batches;
 mod devices;
 mod elections;
 mod growth;
@@ -232,6 +233,12 @@ const LATER_INVARIANTS: &[Invariant] = &[
         name: "moves name own slots",
         description: "A move names only slots of its requirement, and no slot is part of two moves.",
         check: Check::State(membership::moves_name_own_slots),
+    },
+    Invariant {
+        number: 29,
+        name: "tasks finish once",
+        description: "A task of a batch has at most one allocation, and none once its result is recorded; the members of a gang are of one attempt.",
+        check: Check::Step(batches::tasks_finish_once),
     },
 ];
 

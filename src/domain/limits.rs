@@ -91,3 +91,22 @@ pub(crate) const KEEP_FOR_MAX_MS: u64 = 30 * 86_400_000;
 pub(crate) const RESUMED_SESSIONS_MAX: usize = 16;
 /// Slots of one requirement that move at a time. Beyond it: `invalid_request`.
 pub(crate) const MOVES_PARALLEL_MAX: u32 = 1_000;
+
+/// Tasks of one batch. Beyond it: `invalid_request`.
+pub(crate) const TASKS_MAX: u32 = 100_000;
+/// Retries of one task. Beyond it: `invalid_request`.
+pub(crate) const RETRIES_MAX: u32 = 1_000;
+/// Failed attempts that a batch keeps in detail. Beyond it the oldest is forgotten.
+pub(crate) const FAILED_ATTEMPTS_MAX: usize = 50;
+/// How long the job of an ended batch stays, in milliseconds: 30 days.
+pub(crate) const BATCH_RETENTION_MS: u64 = 30 * 86_400_000;
+/// Files of one upload. Beyond it: `invalid_request`.
+pub(crate) const INPUT_FILES_MAX: usize = 1_000;
+/// Bytes of the files of one upload. Beyond it: `invalid_request`.
+pub(crate) const INPUT_BYTES_MAX: usize = 1 << 20;
+/// Uploads that one job has at a time. Beyond it: `limit_reached`.
+pub(crate) const UPLOADS_PER_JOB_MAX: usize = 1_000;
+/// Bytes of all uploads. Beyond it: `limit_reached`.
+pub(crate) const INPUT_BYTES_TOTAL_MAX: u64 = 256 << 20;
+/// How long an upload stays that no work needs, in milliseconds.
+pub(crate) const UPLOAD_RETENTION_MS: u64 = 600_000;

@@ -77,6 +77,9 @@ pub use log::election::{
 };
 pub use log::pool::{PoolCommand, PoolEvent, WorkerReport};
 pub use log::token::{TokenCommand, TokenEvent, TokenRejection};
+pub(crate) use model::batch::{
+    AttemptResult, BatchAction, BatchCommand, BatchJob, BatchPhase, BatchSpec, EndedAttempt,
+};
 pub use model::cordons::{KeptCordon, KeptCordons};
 pub(crate) use model::disconnect::{Lingering, OnDisconnect, Resumption, Stopping};
 pub(crate) use model::moves::{Migrate, MoveCommand, MoveStep, Moves, SlotMove};
@@ -84,6 +87,7 @@ pub use model::resource_kind::{Resource, ResourceSum};
 pub(crate) use model::scheduling_settings::Reclaim;
 pub use model::scheduling_settings::{Preemption, SchedulingPatch, SchedulingSettings};
 pub use model::taken_slots::TakenSlots;
+pub(crate) use model::task::{Endpoint, FilesId, InputFile, Task, Upload};
 pub use model::work::{Exit, Launch, WorkSpec};
 pub use model::worker_status::{Capabilities, Health, StuckSlot, WorkerStatus};
 pub use outcome::{
@@ -108,7 +112,9 @@ pub use self::{
 };
 
 pub(crate) mod testing {
+    pub use super::model::batch::{BatchAction, BatchCommand, BatchJob, BatchPhase, BatchSpec};
     pub use super::model::disconnect::{Lingering, OnDisconnect, Resumption, Stopping};
     pub use super::model::moves::{Migrate, MoveCommand, MoveStep};
     pub use super::model::scheduling_settings::Reclaim;
+    pub use super::model::task::{Endpoint, FilesId, InputFile, Task};
 }

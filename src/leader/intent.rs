@@ -37,6 +37,7 @@ impl Intent {
     /// Whether it is a job's wish for slots, or for a place among those that have some.
     pub fn asks_for_more(&self) -> bool {
         matches!(self, Self::Allocate(_) | Self::PutRequirements(_) | Self::Command(Command::PutJob { .. }))
+            || matches!(self, Self::Command(command @ Command::Batch(_)) if !command.is_release())
     }
 
     /// Whether it only ends things, so that it is served also where the disk is full.

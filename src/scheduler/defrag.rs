@@ -152,7 +152,8 @@ fn bins<'a>(state: &'a State, gang: &[(&RequirementName, Part<'a>)]) -> Vec<Bin<
 
 /// The requirement that would get another slot for this allocation at once.
 fn movable<'a>(state: &'a State, allocation: &Allocation) -> Option<&'a RequirementState> {
-    let job = state.jobs().get(&allocation.job)?;
+    // A task would lose its progress.
+    let job = state.jobs().get(&allocation.job).filter(|job| job.batch.is_none())?;
     let line = job.requirements.get(allocation.requirement.as_ref()?)?;
     let quota = state.quota_of(job)?;
     let is_admitted = quota.phase == QueuePhase::Running && quota.maximum.admits(&quota.used);

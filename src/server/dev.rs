@@ -29,8 +29,8 @@ use super::options::LogFormatOption;
 use super::run::{THREADS_DEADLINE, listen, runtime, system_deps};
 use super::signals::StopSignals;
 use super::{config, panic_hook};
-use crate::agent::AgentHandle;
-use crate::domain::ClusterId;
+use crate::agent::{AgentHandle, Launcher};
+use crate::domain::{ClusterId, Name};
 use crate::provider::Provider;
 use crate::server::Extensions;
 
@@ -82,13 +82,14 @@ pub struct DevCluster {
 /// # Errors
 /// Why it did not start or did not go on; [`ServerError::exit_status`] is the status to exit with.
 pub fn run(options: DevOptions, ready: impl FnOnce(&DevCluster)) -> Result<(), ServerError> {
-    run_with(options, None, Extensions::default(), ready)
+    run_with(options, None, &[], Extensions::default(), ready)
 }
 
 /// The same as [`run`], with TaskManagers that can launch the Flink in `flink_home`, and the caller's strategies and providers.
 pub(crate) fn run_with(
     options: DevOptions,
     flink_home: Option<&Path>,
+    launchers: &[(Name, Launcher)],
     extensions: Extensions,
     ready: impl FnOnce(&DevCluster),
 ) -> Result<(), ServerError> {
@@ -98,7 +99,7 @@ pub(crate) fn run_with(
     let ended = runtime.block_on(async {
         let mut signals = listen()?;
         let dev = tokio::select! {
-            started = Dev::start_with(&options, flink_home, extensions) => started?,
+            started = Dev::start_with(&options, flink_home, launchers, extensions) => started?,
             _ = signals.next() => return Ok(()),
         };
         let control = Control::listen(&dev.cluster.servers);
@@ -132,23 +133,26 @@ impl Dev {
     /// # Errors
     /// Why it does not.
     pub async fn start(options: &DevOptions) -> Result<Self, ServerError> {
-        Self::start_with(options, None, Extensions::default()).await
+        Self::start_with(options, None, &[], Extensions::default()).await
     }
 
     async fn start_with(
         options: &DevOptions,
         flink_home: Option<&Path>,
+        launchers: &[(Name, Launcher)],
         mut extensions: Extensions,
     ) -> Result<Self, ServerError> {
         let (data_dir, temporary) = folder(options)?;
         let servers = dev_ports::addresses(&data_dir, SERVERS, options.port)?;
         // This may block for seconds, while nothing else runs yet.
         let flink = flink_home.map(|home| DevFlink::prepare(home, &data_dir, &servers)).transpose()?;
-        let local = workers::add_provider(&mut extensions, &data_dir, flink_home)?;
+        let launchers = task_managers::launchers(launchers);
+        let local = workers::add_provider(&mut extensions, &data_dir, flink_home, &launchers)?;
         let deps = system_deps();
         let started = tokio::time::timeout(READY_DEADLINE, async {
             let replicas = Replicas::start(&servers, &data_dir, &deps, extensions).await?;
-            let agents = task_managers::start(options, flink.as_ref(), &servers, &data_dir, &deps).await?;
+            let agents =
+                task_managers::start(options, flink.as_ref(), &launchers, &servers, &data_dir, &deps).await?;
             Ok::<_, ServerError>((replicas, agents))
         });
         let (replicas, agents) = started.await.map_err(|_| {

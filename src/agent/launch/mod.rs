@@ -7,6 +7,7 @@
 mod adoption;
 mod cgroup;
 mod config;
+mod inputs;
 mod link;
 mod meter;
 mod protocol;
@@ -44,6 +45,7 @@ use super::work::{StopReason, Work};
 use crate::api::ids::{Name, TaskManagerSession};
 use crate::api::launch::Launch;
 use crate::api::task_managers::RegisterTaskManager;
+use crate::client::Client;
 
 /// The variable that names a directory which is removed when the process has ended.
 const SCRATCH: &str = "SLOTKEEPER_SCRATCH_DIR";
@@ -70,6 +72,8 @@ pub(super) struct Launches {
     hooks: Arc<dyn Hooks>,
     work_dir: WorkDir,
     table: Table,
+    client: Client,
+    inputs: inputs::Inputs,
     /// Held while a new supervisor starts.
     starting_supervisor: tokio::sync::Mutex<()>,
     /// Work that has ended here, and whose files stay until the cluster has ended it too.
@@ -90,6 +94,7 @@ impl Launches {
         registration: &RegisterTaskManager,
         hooks: Arc<dyn Hooks>,
         messages: mpsc::Sender<Message>,
+        client: Client,
     ) -> Result<(Self, Adopted), LaunchSetupError> {
         let launchers = Launchers::check(&config.launchers)?;
         let unusable = |error| LaunchSetupError::WorkDir { path: config.work_dir.clone(), error };
@@ -103,6 +108,8 @@ impl Launches {
             hooks,
             work_dir,
             table,
+            client,
+            inputs: inputs::Inputs::default(),
             starting_supervisor: tokio::sync::Mutex::default(),
             unsettled: Mutex::default(),
             retention: retention::start(&config).map_err(unusable)?,
@@ -192,7 +199,11 @@ impl Launches {
         let mut own = work.variables(&self.task_manager_id, "granted");
         own.extend([(SCRATCH, text(dir.scratch())?), (tree::MARKER, text(dir.0)?)]);
         // The leader tells a fault of the job by the first words of these messages.
-        for variable in launch.env.keys() {
+        for (variable, value) in &launch.env {
+            // The servers repeat the variables of a task here.
+            if own.iter().any(|own| (own.0, &own.1) == (variable, value)) {
+                continue;
+            }
             if own.iter().any(|(own, _)| own == variable) {
                 return Err(format!("the variable `{variable}` is set by the agent"));
             }
@@ -203,6 +214,7 @@ impl Launches {
             }
         }
         let mut env = BTreeMap::from([("PATH".to_owned(), launcher.path())]);
+        env.extend(work.rank_variables());
         env.extend(launcher.env.clone().into_iter().chain(launch.env.clone()));
         env.extend(own.into_iter().map(|(name, value)| (name.to_owned(), value)));
         let files = Vec::new();
@@ -249,7 +261,9 @@ const AGENT_ENDED: &str = "the agent has ended";
 impl Hooks for Launches {
     async fn start(&self, work: &Work) -> Result<(), HookFailure> {
         let Some(launch) = work.launch() else { return self.hooks.start(work).await };
-        let plan = self.plan(work, &launch).map_err(HookFailure)?;
+        let mut plan = self.plan(work, &launch).map_err(HookFailure)?;
+        plan.files
+            .extend(self.inputs.of(work, &self.client, &self.task_manager_id).await.map_err(HookFailure)?);
         self.ensure_supervisor()
             .await
             .map_err(|error| HookFailure(LaunchSetupError::Supervisor(error).to_string()))?;

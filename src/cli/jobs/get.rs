@@ -31,8 +31,12 @@ pub(super) async fn run(get: &Get, context: &Context) -> Result<(), Failure> {
     let job = context.client.job(&get.id).await?;
     let allocations = context.client.all_allocations_of_job(&get.id).await?;
     let usage = usage::fetch(context, &job).await;
+    let batch = match job.batch {
+        Some(_) => format!("\n{}", crate::cli::batch::details(&context.client.batch(&get.id).await?)),
+        None => String::new(),
+    };
     context.printer.data(&Shown { job, allocations, usage }, |shown| {
-        let details = details(&shown.job).render();
+        let details = details(&shown.job).render() + &batch;
         if shown.allocations.is_empty() {
             return details;
         }

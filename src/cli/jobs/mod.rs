@@ -28,6 +28,8 @@ pub(super) enum Jobs {
         id: String,
     },
     Explain(explain::Explain),
+    Tasks(super::batch::Tasks),
+    Cancel(super::batch::Cancel),
     Put(put::Put),
     Set(set::Set),
     Delete(delete::Delete),
@@ -40,6 +42,8 @@ pub(super) async fn run(verb: &Jobs, context: &Context) -> Result<(), Failure> {
         Jobs::Get(get) => get::run(get, context).await,
         Jobs::Describe { id } => describe(super::prefix::job(id, context).await?, context).await,
         Jobs::Explain(explain) => explain::run(explain, context).await,
+        Jobs::Tasks(tasks) => super::batch::tasks(tasks, context).await,
+        Jobs::Cancel(cancel) => super::batch::cancel(cancel, context).await,
         Jobs::Put(put) => put::run(put, context).await,
         Jobs::Set(set) => set::run(set, context).await,
         Jobs::Delete(delete) => delete::run(delete, context).await,
@@ -61,7 +65,7 @@ async fn describe(id: String, context: &Context) -> Result<(), Failure> {
 
 fn state_text(job: &Job) -> &'static str {
     match (job.state, job.end_reason) {
-        (JobState::Running, _) => "running",
+        (JobState::Running, _) => job.batch.as_ref().map_or("running", |batch| batch.status.as_str()),
         (JobState::Finished, None) => "finished",
         (JobState::Finished, Some(JobEndReason::Deleted)) => "finished (deleted)",
         (JobState::Finished, Some(JobEndReason::LeaseExpired)) => "finished (lease expired)",

@@ -26,6 +26,7 @@ impl Transaction<'_> {
         check_length("shortfall", shortfall.as_deref().map_or(0, str::len), limits::SHORTFALL_BYTES_MAX)?;
         self.state.jobs.turn_to(id);
         let job = self.job_of(id, request.job_master_id.as_ref())?;
+        super::inputs::check_uploaded(job, work.as_deref())?;
         let placed = u32::try_from(placements.len()).unwrap_or(u32::MAX);
         let missing = slots.checked_sub(placed).ok_or(Rejection::StaleDecision(StaleDecision::TooMany))?;
         if *mode == AllocationMode::AllOrNothing && missing > 0 {

@@ -74,6 +74,9 @@ impl Transaction<'_> {
             return;
         }
         let (job, task_manager) = (allocation.job.clone(), allocation.task_manager.clone());
+        if allocation.batch_task().is_some() {
+            self.note_task_eviction(&job);
+        }
         let since = self.generation();
         self.change_lingering(id, |lingering| lingering.stopping = Some(Stopping { reason, since }));
         self.state.indexes.unconfirmed.remove(&id);
@@ -85,7 +88,11 @@ impl Transaction<'_> {
     /// Ends an allocation whose work has stopped, for the reason of its eviction if there was one.
     pub(super) fn end_stopped(&mut self, id: AllocationId, otherwise: EndReason) {
         let evicted_for = self.allocation(id).stopping().map(|stopping| stopping.reason.clone());
-        self.end_allocation(id, evicted_for.unwrap_or(otherwise));
+        // The loss of this member may be what made the others fail.
+        let is_overruled = |reason: &EndReason| {
+            matches!(reason, EndReason::GangStopped(_)) && otherwise != EndReason::NotHeld
+        };
+        self.end_allocation(id, evicted_for.filter(|reason| !is_overruled(reason)).unwrap_or(otherwise));
     }
 
     /// Ends the allocations of a TaskManager that has just been lost, or marks them as unreachable.
@@ -156,11 +163,11 @@ impl Transaction<'_> {
 
     fn change_lingering(&mut self, id: AllocationId, change: impl FnOnce(&mut Lingering)) {
         let allocation = Arc::make_mut(self.state.allocations.get_mut(&id).expect("the allocation lives"));
-        self.state.indexes.remove_deadline(id, allocation);
+        self.state.indexes.remove_allocation(id, allocation);
         let mut lingering = allocation.lingering.as_deref().cloned().unwrap_or_default();
         change(&mut lingering);
         allocation.lingering = (lingering != Lingering::default()).then(|| Arc::new(lingering));
-        self.state.indexes.add_deadline(id, allocation);
+        self.state.indexes.add_allocation(id, allocation);
     }
 
     pub(super) fn allocation(&self, id: AllocationId) -> &Allocation {

@@ -26,6 +26,7 @@ impl Transaction<'_> {
             || self.expire_tombstone()
             || self.expire_deadline()
             || self.expire_hold_back()
+            || self.expire_job_timer()
     }
 
     fn expire_drain(&mut self) -> bool {

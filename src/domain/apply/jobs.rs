@@ -98,6 +98,8 @@ impl Transaction<'_> {
                 allocations: CowSet::default(),
                 usage: Usage::default(),
                 created_at: self.state.now,
+                batch: None,
+                uploads: BTreeMap::new(),
             },
             Arc::unwrap_or_clone,
         );
@@ -154,18 +156,25 @@ impl Transaction<'_> {
         Ok(Reply::Done)
     }
 
-    fn finish_job(&mut self, id: &JobId, reason: JobEnd) {
+    pub(super) fn finish_job(&mut self, id: &JobId, reason: JobEnd) {
+        let at = self.state.now;
+        if self.batch_of(id).is_some() {
+            self.change_batch(id, |batch| {
+                batch.end(at);
+                batch.expires_at = None;
+            });
+        }
         let record = self.state.jobs.get_mut(id).expect("only a known job is finished");
         let held: Vec<_> = record.allocations.iter().copied().collect();
         // Without its lines the job waits for nothing while its slots end.
         self.state.indexes.remove_job(id, record);
         let job = Arc::make_mut(record);
         job.requirements.clear();
+        job.uploads.clear();
         self.state.indexes.add_job(id, job);
         let queue = job.queue.clone();
         self.end_allocations(held, &EndReason::JobFinished);
         self.count_job(&queue, |jobs| jobs.checked_sub(1));
-        let at = self.state.now;
         let job = Arc::make_mut(self.state.jobs.get_mut(id).expect("it was there a moment ago"));
         job.phase = JobPhase::Finished { at, reason };
         self.state.indexes.add_job(id, job);

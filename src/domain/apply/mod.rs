@@ -10,15 +10,18 @@
 //! takes and frees slots.
 
 mod allocations;
+mod batches;
 mod disconnect;
 mod elections;
 mod expiry;
 mod health;
+mod inputs;
 mod jobs;
 mod moves;
 mod placing;
 mod pools;
 mod queues;
+mod ranks;
 mod requirements;
 mod revocations;
 mod sessions;
@@ -28,15 +31,17 @@ mod slots;
 mod task_managers;
 mod tokens;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+pub(crate) use self::inputs::check_files;
 pub use self::shape::{check_demand, check_devices};
 use super::allocation::{FailedWork, FailureCause};
 use super::command::{Batch, Command, KeyedCommand, Record};
 use super::event::Event;
 use super::hash::ValueHasher;
 use super::idempotency::{Keeping, KeyDigest, Remembered};
-use super::ids::{LogicalTime, Revision, SessionNumber};
+use super::ids::{JobId, LogicalTime, Revision, SessionNumber};
 use super::limits;
 use super::outcome::{Applied, ChainHash, Outcome, Rejection, Reply};
 use super::queue::QueueConfig;
@@ -71,6 +76,8 @@ struct Transaction<'a> {
     state: &'a mut State,
     revision: Revision,
     events: &'a mut Vec<Event>,
+    /// The batches that the end of the command settles.
+    changed_batches: BTreeSet<JobId>,
 }
 
 impl State {
@@ -193,7 +200,11 @@ impl State {
     }
 
     fn execute(&mut self, round: &mut RoundInProgress, command: &Command) -> Result<Reply, Rejection> {
-        Transaction { state: self, revision: round.revision, events: &mut round.events }.execute(command)
+        let (revision, events) = (round.revision, &mut round.events);
+        let mut transaction = Transaction { state: self, revision, events, changed_batches: BTreeSet::new() };
+        let result = transaction.execute(command);
+        transaction.settle_batches();
+        result
     }
 }
 
@@ -254,6 +265,7 @@ impl Transaction<'_> {
             Command::Election(command) => self.election(command),
             Command::Pool(command) => self.pool_command(command),
             Command::Token(command) => self.token_command(command),
+            Command::Batch(command) => self.batch_command(command),
             Command::Move(command) => self.move_slot(command),
             Command::WithdrawNotices(allocations) => self.withdraw_notices(allocations),
             Command::RaiseFeatureLevel { level, .. } => self.raise_feature_level(*level),

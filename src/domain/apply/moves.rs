@@ -10,7 +10,8 @@ use crate::domain::{
 impl Transaction<'_> {
     pub(super) fn move_slot(&mut self, command: &MoveCommand) -> Result<Reply, Rejection> {
         let MoveCommand { job, requirement, old, step } = command;
-        let Some(line) = self.job_of(job, None)?.requirements.get(requirement) else {
+        let owner = self.job_of(job, None)?;
+        let Some(line) = owner.requirements.get(requirement).filter(|_| owner.batch.is_none()) else {
             return Ok(Reply::Done);
         };
         let (lives, mut moves) = (line.granted.contains(old), line.moves.clone());

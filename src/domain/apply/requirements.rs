@@ -26,6 +26,9 @@ impl Transaction<'_> {
     pub(super) fn put_requirements(&mut self, put: &PutRequirements) -> Result<Reply, Rejection> {
         check_lines(&put.requirements)?;
         let job = self.job_of(&put.job, put.job_master_id.as_ref())?;
+        if job.batch.is_some() {
+            return Err(Rejection::BatchConflict(put.job.clone()));
+        }
         let current = job.requirements_version;
         if put.version < current {
             return Err(Rejection::StaleVersion { given: put.version, current });
@@ -186,7 +189,7 @@ impl Transaction<'_> {
         let stale = Rejection::StaleDecision;
         let line = job.requirements.get(&fulfil.requirement).ok_or(stale(StaleDecision::TooMany))?;
         let placed = u32::try_from(fulfil.placements.len()).unwrap_or(u32::MAX);
-        if placed > line.pending() {
+        if placed > line.pending() || job.batch.as_ref().is_some_and(|batch| batch.is_restarting()) {
             return Err(stale(StaleDecision::TooMany));
         }
         let granted = line.held() + placed;

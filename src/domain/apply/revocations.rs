@@ -65,9 +65,9 @@ impl Transaction<'_> {
         let generation = self.generation();
         let allocation = Arc::make_mut(self.state.allocations.get_mut(&id).expect("the victim lives"));
         let at = revocation.as_ref().map(|revocation| revocation.at);
-        self.state.indexes.remove_deadline(id, allocation);
+        self.state.indexes.remove_allocation(id, allocation);
         allocation.revocation = revocation;
-        self.state.indexes.add_deadline(id, allocation);
+        self.state.indexes.add_allocation(id, allocation);
         let (job, task_manager) = (allocation.job.clone(), allocation.task_manager.clone());
         // The agent sees the deadline in its next list.
         let record =

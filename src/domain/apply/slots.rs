@@ -36,13 +36,14 @@ impl Transaction<'_> {
         &mut self,
         job: &JobId,
         requirement: Option<&RequirementName>,
-        planned: PlannedSlots,
+        mut planned: PlannedSlots,
         answer: impl Fn(AllocationId, &Allocation, &PlannedPlace) -> T,
     ) -> Vec<T> {
         let (known, _) = self.state.jobs.finder().find(job).expect("slots are planned for a known job");
         let job = known.clone();
+        planned.work = planned.work.take().map(|work| self.with_default_keep_for(work));
+        let mut tasks = self.assign_tasks(&job, requirement.is_some(), &mut planned).into_iter();
         let PlannedSlots { slots, places, usage, cost, work } = planned;
-        let work = work.map(|work| self.with_default_keep_for(work));
         let mut taken: MostlyOne<Taken> = MostlyOne::with_capacity(slots.len());
         let mut begun = MostlyOne::with_capacity(slots.len());
         let mut answers = Vec::with_capacity(slots.len());
@@ -53,9 +54,16 @@ impl Transaction<'_> {
             taken.push((slot.place, slot.slot_index, id));
             let allocation = Allocation {
                 work: work.clone(),
+                task: tasks.next().map(Arc::new),
                 ..self.begin_allocation(id, (&job, requirement), place, slot)
             };
-            self.state.indexes.add_deadline(id, &allocation);
+            self.state.indexes.add_allocation(id, &allocation);
+            if let Some(task) = allocation.batch_task() {
+                self.change_batch(&job, |batch| {
+                    batch.running.insert(task.index, id);
+                    batch.task_managers.insert(place.id.clone());
+                });
+            }
             answers.push(answer(id, &allocation, place));
             begun.push((id, Arc::new(allocation)));
         }
@@ -126,6 +134,7 @@ impl Transaction<'_> {
             revocation: None,
             devices,
             lingering: None,
+            task: None,
         }
     }
 
@@ -175,6 +184,7 @@ impl Transaction<'_> {
             let is_last = is_last.pop().expect("there is one for each");
             let is_drained = self.vacate(allocation, is_last);
             self.tell_end(*id, allocation, reason);
+            self.note_task_end(*id, allocation, reason);
             self.end_bound_leases(*id, matches!(reason, EndReason::Exited { .. }));
             if is_drained && *reason != EndReason::TaskManagerLeft {
                 self.set_condition(&allocation.task_manager, Condition::Drained);
@@ -184,7 +194,7 @@ impl Transaction<'_> {
 
     fn take_out(&mut self, id: AllocationId) -> Arc<Allocation> {
         let allocation = self.state.allocations.remove(&id).expect("only living allocations are ended");
-        self.state.indexes.remove_deadline(id, &allocation);
+        self.state.indexes.remove_allocation(id, &allocation);
         if allocation.phase == AllocationPhase::Pending {
             self.state.indexes.unconfirmed.remove(&id);
         }

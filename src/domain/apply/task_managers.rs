@@ -34,7 +34,7 @@ pub(super) struct Registration<'a> {
 impl Registration<'_> {
     /// The capabilities as the record keeps them.
     fn stored_capabilities(&self) -> Option<Arc<Capabilities>> {
-        let capabilities = Capabilities { devices: Vec::new(), ..self.capabilities.clone() };
+        let capabilities = Capabilities { devices: Vec::new(), host: None, ..self.capabilities.clone() };
         (capabilities != Capabilities::default()).then(|| Arc::new(capabilities))
     }
 }
@@ -46,6 +46,11 @@ impl Transaction<'_> {
         registration: Registration<'_>,
     ) -> Result<Reply, Rejection> {
         check_length("address", registration.address.len(), limits::ADDRESS_BYTES_MAX)?;
+        check_length(
+            "host",
+            registration.capabilities.host.as_deref().map_or(0, str::len),
+            limits::ADDRESS_BYTES_MAX,
+        )?;
         check_labels("labels", registration.labels)?;
         check_offer(registration.offer)?;
         check_length("launchers", registration.capabilities.launchers.len(), limits::LAUNCHERS_MAX)?;
@@ -119,12 +124,14 @@ impl Transaction<'_> {
         if record.address == *registration.address
             && record.labels == *registration.labels
             && !has_new_capabilities
+            && record.status.host == registration.capabilities.host
         {
             return;
         }
         let record = Arc::make_mut(record);
         record.address = registration.address.clone();
         record.labels = registration.labels.clone();
+        record.status.host.clone_from(&registration.capabilities.host);
         if has_new_capabilities {
             (record.status.capabilities, record.registered_in) = (capabilities, self.revision);
         }
@@ -143,6 +150,7 @@ impl Transaction<'_> {
         let devices = &registration.capabilities.devices;
         status.capabilities = registration.stored_capabilities();
         status.device_room = adopted.device_room;
+        status.host.clone_from(&registration.capabilities.host);
         status.devices = (!devices.is_empty()).then(|| devices.as_slice().into());
         let epoch = self.state.counters.epoch.next();
         self.state.counters.epoch = epoch;

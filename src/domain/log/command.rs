@@ -21,7 +21,8 @@ use crate::domain::resources::{ResourceLimit, ResourceProfile};
 use crate::domain::settings::SettingsPatch;
 use crate::domain::task_manager::Offer;
 use crate::domain::{
-    Capabilities, Exit, Generation, QueueChange, QueuePatch, Resumption, RevocationCause, StuckSlot, WorkSpec,
+    BatchAction, BatchCommand, Capabilities, Exit, Generation, QueueChange, QueuePatch, Resumption,
+    RevocationCause, StuckSlot, WorkSpec,
 };
 
 /// One entry of the log.
@@ -426,6 +427,8 @@ pub enum Command {
     Move(#[serde(with = "level_3::variant")] crate::domain::MoveCommand),
     /// Withdraws the notices of these allocations.
     WithdrawNotices(#[serde(with = "level_3::variant")] Vec<AllocationId>),
+    /// A command for the batch or the input files of a job.
+    Batch(#[serde(with = "level_3::variant")] BatchCommand),
 }
 
 impl Command {
@@ -441,6 +444,7 @@ impl Command {
                 | Self::DeleteJob { .. }
                 | Self::WriteJob { write: JobWrite::Release(_) | JobWrite::Delete, .. }
                 | Self::DeleteQueue { .. }
+                | Self::Batch(BatchCommand { action: BatchAction::Cancel, .. })
                 | Self::DeregisterTaskManager { .. }
                 | Self::LeaveTaskManager { .. }
                 | Self::Token(super::token::TokenCommand::Revoke(_))

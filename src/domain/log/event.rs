@@ -159,4 +159,12 @@ pub enum Event {
     AllocationMoving(
         #[serde(with = "crate::codec::level_3::variant")] std::sync::Arc<crate::domain::MoveCommand>,
     ),
+    /// A batch was submitted, or its tasks have changed.
+    BatchChanged {
+        /// Its job.
+        #[serde(with = "crate::codec::level_3::variant")]
+        job: JobId,
+        /// How far it has come.
+        phase: crate::domain::BatchPhase,
+    },
 }

@@ -85,6 +85,9 @@ pub struct Grant {
     /// Whether it only waits for its work to stop.
     #[serde(with = "level_3")]
     pub is_stopping: bool,
+    /// Its part in a batch or a ranked request.
+    #[serde(with = "level_3")]
+    pub task: Option<Arc<crate::domain::Task>>,
 }
 
 impl Grant {
@@ -108,6 +111,7 @@ impl Grant {
             work: allocation.work.clone(),
             deadline: allocation.deadline(),
             devices: allocation.devices.clone(),
+            task: allocation.task.clone(),
             is_unreachable: allocation.unreachable_until().is_some(),
             is_stopping: allocation.stopping().is_some(),
         }
@@ -427,6 +431,9 @@ pub enum Rejection {
     /// The key's sequence has reached this higher number.
     #[error("the sequence of this idempotency key has reached number {0}, and keeps no earlier answer")]
     IdempotencyKeySuperseded(#[serde(with = "level_3::variant")] u64),
+    /// A job has one batch, or requirements of its own.
+    #[error("job `{0}` has another batch or requirements; delete the job first, or choose another id")]
+    BatchConflict(#[serde(with = "level_3::variant")] JobId),
 }
 
 /// Which check of a placement failed.

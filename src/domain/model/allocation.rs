@@ -12,6 +12,7 @@ use super::devices::DeviceShare;
 use super::disconnect::{Lingering, Stopping};
 use super::ids::{AllocationId, FencingToken, JobId, LogicalTime, RequirementName, Revision, TaskManagerId};
 use super::resources::ResourceProfile;
+use super::task::Task;
 use super::work::{Exit, WorkSpec};
 use crate::codec::{level_2, level_3};
 
@@ -57,6 +58,9 @@ pub struct Allocation {
     /// Set while the allocation waits for its work to stop.
     #[serde(with = "level_3")]
     pub lingering: Option<Arc<Lingering>>,
+    /// Its part in a batch or a ranked request.
+    #[serde(with = "level_3")]
+    pub task: Option<Arc<Task>>,
 }
 
 /// `charged` without the amounts of the devices of `work`.
@@ -93,6 +97,10 @@ impl Allocation {
     pub(crate) fn sole_copy_kept_for_ms(&self) -> Option<u64> {
         let terms = self.work.as_ref()?.on_disconnect?;
         (terms.keep_for_ms > 0 && !terms.replace).then_some(terms.keep_for_ms)
+    }
+
+    pub(crate) fn batch_task(&self) -> Option<&Task> {
+        self.task.as_deref().filter(|_| self.requirement.is_some())
     }
 
     pub(crate) fn unreachable_until(&self) -> Option<LogicalTime> {
@@ -177,6 +185,8 @@ pub enum EndReason {
     /// It had not started, and stuck work occupies its slot or its resources.
     #[serde(with = "crate::codec::level_2_unit")]
     SlotStuck,
+    /// Another member of its gang has ended this attempt.
+    GangStopped(#[serde(with = "level_3::variant")] u32),
 }
 
 /// Why a TaskManager does not run, or no longer runs, what it should hold.
@@ -234,6 +244,7 @@ impl EndReason {
             }),
             Self::MaxDuration => Some("max_duration"),
             Self::SlotStuck => Some("slot_stuck"),
+            Self::GangStopped(_) => Some("gang_stopped"),
             _ => None,
         }
     }
@@ -243,7 +254,7 @@ impl EndReason {
         match self {
             Self::Released => "released",
             Self::JobFinished => "job_finished",
-            Self::RequirementLowered => "requirement_lowered",
+            Self::RequirementLowered | Self::GangStopped(_) => "requirement_lowered",
             Self::TaskManagerLost => "task_manager_lost",
             Self::TaskManagerLeft => "task_manager_left",
             Self::TaskManagerRestarted => "task_manager_restarted",

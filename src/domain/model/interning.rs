@@ -72,6 +72,7 @@ mod tests {
             devices: None,
             work: None,
             lingering: None,
+            task: None,
         };
         let mut state = State::new();
         let ids = (1..).map(|number| AllocationId(Uuid::from_u128(number)));

@@ -9,13 +9,15 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::batch::BatchJob;
 use super::constraint::PlacementRules;
 use super::ids::{
     AllocationId, Epoch, JobMasterId, LogicalTime, QueueName, RequirementName, RequirementVersion, Revision,
 };
 use super::resources::{ResourceProfile, Usage};
+use super::task::{FilesId, Upload};
 use super::work::WorkSpec;
-use crate::codec::level_2;
+use crate::codec::{level_2, level_3};
 use crate::collections::cow_set::CowSet;
 
 /// Whether a job may hold slots.
@@ -116,9 +118,25 @@ pub struct Job {
     pub usage: Usage,
     /// When it was first put.
     pub created_at: LogicalTime,
+    /// Its batch, which owns its requirements.
+    #[serde(with = "level_3")]
+    pub batch: Option<Arc<BatchJob>>,
+    /// Its input files.
+    #[serde(with = "level_3")]
+    pub uploads: BTreeMap<FilesId, Upload>,
 }
 
 impl Job {
+    /// When `Command::ExpireDue` has work with its batch or its uploads.
+    pub(in crate::domain) fn due_at(&self) -> Option<LogicalTime> {
+        let batch = self.batch.as_ref().and_then(|batch| batch.expires_at.or(batch.retries_at()));
+        self.uploads.values().map(|upload| upload.kept_until).chain(batch).min()
+    }
+
+    pub(crate) fn input_bytes(&self) -> u64 {
+        self.uploads.values().map(|upload| upload.bytes).sum()
+    }
+
     /// Whether it may hold slots.
     pub fn is_running(&self) -> bool {
         self.phase == JobPhase::Running

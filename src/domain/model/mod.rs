@@ -1,6 +1,7 @@
 //! The entities of the replicated state, and their identifiers.
 
 pub mod allocation;
+pub(super) mod batch;
 pub mod constraint;
 pub(crate) mod cordons;
 pub mod devices;
@@ -17,6 +18,7 @@ pub mod resources;
 pub mod scheduling_settings;
 pub mod settings;
 pub(crate) mod taken_slots;
+pub(super) mod task;
 pub mod task_manager;
 pub mod token;
 pub mod work;

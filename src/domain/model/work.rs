@@ -27,6 +27,12 @@ pub struct WorkSpec {
     /// How the slots of a requirement move.
     #[serde(with = "level_3")]
     pub migrate: Option<super::moves::Migrate>,
+    /// Whether the slots of a request get ranks and a master address.
+    #[serde(with = "level_3")]
+    pub is_ranked: bool,
+    /// The upload of the job that appears in the working directory.
+    #[serde(with = "level_3")]
+    pub files: Option<super::task::FilesId>,
 }
 
 impl WorkSpec {

@@ -20,6 +20,9 @@ pub struct Capabilities {
     /// Its devices. The record keeps them in [`WorkerStatus::devices`], so that their ids do not set it apart
     /// from its equals.
     pub devices: Vec<Device>,
+    /// See [`WorkerStatus::host`], where the record keeps it.
+    #[serde(with = "level_3")]
+    pub host: Option<Arc<str>>,
     /// Whether it limits the CPU and memory of launched processes, if it says so.
     #[serde(with = "level_3")]
     pub enforces_limits: Option<bool>,
@@ -82,6 +85,9 @@ pub struct WorkerStatus {
     /// While it is lost with unreachable allocations: the deadline of its drain.
     #[serde(with = "level_3")]
     pub drain_deadline: Option<LogicalTime>,
+    /// Where other machines reach its processes, if its address does not say so.
+    #[serde(with = "level_3")]
+    pub host: Option<Arc<str>>,
     /// What the queues of its `owner` are charged in place of its allocations.
     #[serde(with = "level_3")]
     pub whole_charge: Option<Arc<super::resources::Usage>>,

@@ -135,7 +135,7 @@ pub(crate) async fn list_jobs(
         let in_queue =
             queue.as_ref().is_none_or(|queue| job.queue == *queue) && actor.sees_queue(&state, &job.queue);
         let in_state = wanted.is_none_or(|wanted| render::job_state(job.phase) == wanted);
-        (in_queue && in_state).then(|| (render::job(id, &job.summary()), 0))
+        (in_queue && in_state).then(|| (render::job_with_batch(id, job), 0))
     });
     Ok(Answer::read(state.revision(), body))
 }
@@ -152,7 +152,7 @@ pub(crate) async fn get_job(
     let id: JobId = path.get("job_id")?;
     let state = app.state();
     let job = state.jobs().get(&id).ok_or_else(|| Refusal::from(&Rejection::UnknownJob(id.clone())))?;
-    Ok(Answer::read(state.revision(), render::job(&id, &job.summary())))
+    Ok(Answer::read(state.revision(), render::job_with_batch(&id, job)))
 }
 
 /// Ends a job: everything that it held is released.

@@ -2,6 +2,7 @@
 
 pub(crate) mod allocations;
 pub(crate) mod backup;
+pub(crate) mod batches;
 pub(crate) mod cluster;
 pub(crate) mod defrag;
 pub(crate) mod election_records;
@@ -11,6 +12,7 @@ pub(crate) mod flink_rest;
 pub(crate) mod health;
 pub(crate) mod heartbeats;
 pub(crate) mod index;
+pub(crate) mod inputs;
 pub(crate) mod job_allocations;
 pub(crate) mod jobs;
 pub(crate) mod long_polls;
@@ -35,6 +37,7 @@ pub(super) fn routes() -> impl Iterator<Item = Route> {
     [
         allocations::routes(),
         backup::routes(),
+        batches::routes(),
         cluster::routes(),
         defrag::routes(),
         election_records::routes(),
@@ -44,6 +47,7 @@ pub(super) fn routes() -> impl Iterator<Item = Route> {
         health::routes(),
         heartbeats::routes(),
         index::routes(),
+        inputs::routes(),
         job_allocations::routes(),
         jobs::routes(),
         members::routes(),

@@ -214,7 +214,7 @@ async fn prepare(app: &App, request: Request, (place, target): (Place, Target)) 
     } else {
         freshness(&head.uri)?
     };
-    let body = body::read(&head.headers, body, &app.options).await?;
+    let body = body::read(&head, body, &app.options).await?;
     if is_write {
         let target = head.uri.path_and_query().map_or("/", |target| target.as_str());
         let key = idempotency::request_key(&head.headers, &head.method, target, &body)?;

@@ -78,7 +78,8 @@ fn rule(owner: &str, member: &str) -> Option<Rule> {
         | "session_ids" | "job_master_id" => Rule::Name(":"),
         "label" | "spread_by" if owner == "Constraint" => Rule::Key,
         "labels" | "values" => Rule::LabelValue,
-        "address" | "api_addr" | "peer_addr" => Rule::Address,
+        "files_id" => Rule::Bounded("^[0-9a-fA-F]{64}$".to_owned(), 64),
+        "host" | "address" | "api_addr" | "peer_addr" => Rule::Address,
         "time_limit" | "wait" | "lease" | "deadline" | "heartbeat_interval" | "max_duration" | "keep_for"
         | "wait_max" | "ttl" | "ready_after" | "stop_graces" => Rule::Duration,
         _ if ["_timeout", "_grace", "_retention", "_delay"].iter().any(|end| member.ends_with(end)) => {
@@ -126,7 +127,9 @@ fn items_max(owner: &str, member: &str) -> Option<usize> {
         "requirements" => limits::REQUIREMENTS_PER_JOB_MAX,
         "allocation_ids" | "held" | "failed" | "exited" => limits::ALLOCATIONS_PER_REQUEST_MAX,
         "queues" if owner == "CreateToken" => token::TOKEN_QUEUES_MAX,
-        "devices" if matches!(owner, "AllocationRequest" | "PlanRequest" | "Requirement") => {
+        "devices"
+            if matches!(owner, "AllocationRequest" | "PlanRequest" | "Requirement" | "BatchRequest") =>
+        {
             limits::DEVICE_KINDS_MAX
         }
         "devices" if owner != "Allocation" => limits::DEVICES_MAX,

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use axum::body::Body;
+use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, header};
 use bytes::Bytes;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
@@ -18,17 +19,20 @@ use crate::http::response::error::Refusal;
 ///
 /// # Errors
 /// 413 beyond the limit, 408 after the time, 400 for a coding and if the client breaks off.
-pub(crate) async fn read(headers: &HeaderMap, body: Body, options: &HttpOptions) -> Result<Bytes, Refusal> {
+pub(crate) async fn read(head: &Parts, body: Body, options: &HttpOptions) -> Result<Bytes, Refusal> {
+    let headers = &head.headers;
     refuse_codings(headers)?;
     let announced =
         headers.get(header::CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
-    let limit = options.body_bytes_max;
+    // Base64 makes input files a third longer.
+    let is_upload = head.uri.path().split('/').nth(4) == Some("inputs");
+    let limit = options.body_bytes_max.saturating_mul(if is_upload { 2 } else { 1 });
     if announced.is_some_and(|length| usize::try_from(length).map_or(true, |length| length > limit)) {
-        return Err(too_large(limit));
+        return Err(too_large(limit, is_upload));
     }
     match tokio::time::timeout(options.body_timeout, Limited::new(body, limit).collect()).await {
         Ok(Ok(collected)) => Ok(collected.to_bytes()),
-        Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large(limit)),
+        Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large(limit, is_upload)),
         Ok(Err(_)) => Err(Refusal::invalid("body", "it did not arrive whole")),
         Err(_) => Err(too_slow(options.body_timeout)),
     }
@@ -44,8 +48,9 @@ fn refuse_codings(headers: &HeaderMap) -> Result<(), Refusal> {
     Err(Refusal::invalid("content-encoding", problem))
 }
 
-fn too_large(limit: usize) -> Refusal {
-    Refusal::new(ProblemCode::BodyTooLarge, format!("a body has at most {limit} bytes"))
+fn too_large(limit: usize, is_upload: bool) -> Refusal {
+    let advice = if is_upload { "; put input above 1 MiB on shared storage" } else { "" };
+    Refusal::new(ProblemCode::BodyTooLarge, format!("a body has at most {limit} bytes{advice}"))
 }
 
 fn too_slow(timeout: Duration) -> Refusal {

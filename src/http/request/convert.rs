@@ -10,6 +10,7 @@ use std::sync::Arc;
 use super::devices;
 use super::terms::Terms;
 use crate::api::allocations::{ALLOCATION_WAIT_MS_MAX, AllocationMode, Preference, SlotRequest};
+use crate::api::batches::BatchRequest;
 use crate::api::constraints::{Constraint, LabelOperator};
 use crate::api::requirements::{Declaration, RequirementSpec};
 use crate::api::resources::{Ceiling, Profile};
@@ -109,7 +110,10 @@ pub(crate) fn registration(request: Registration, level: FeatureLevel) -> Result
     let launchers = request.launchers.into_iter().collect();
     let graces = request.stop_graces.into_iter().filter(|_| is_level_3);
     let stop_graces_ms = graces.map(|(launcher, grace)| (launcher, grace.ms)).collect();
-    let capabilities = Capabilities { launchers, default_slots, devices, enforces_limits, stop_graces_ms };
+    request.host.iter().try_for_each(|host| check_address("host", host))?;
+    let host = request.host.filter(|_| is_level_3).map(Arc::from);
+    let capabilities =
+        Capabilities { launchers, host, default_slots, devices, enforces_limits, stop_graces_ms };
     Ok(Command::RegisterTaskManager {
         id: request.task_manager_id,
         session: request.session_id,
@@ -198,6 +202,8 @@ pub(crate) fn allocation(job: JobId, request: SlotRequest) -> Result<leader::All
             devices: request.devices,
             on_disconnect: request.on_disconnect,
             migrate: None,
+            ranks: request.ranks || request.files_id.is_some(),
+            files_id: request.files_id,
         }
         .checked("")?,
     })
@@ -247,8 +253,37 @@ fn requirement(index: usize, line: RequirementSpec) -> Result<domain::Requiremen
     let profile = wanted(&format!("{within}profile"), line.profile.as_ref())?;
     let rules = rules(&within, line.constraints, line.prefer, line.strategy)?;
     let RequirementSpec { launch, exclusive, max_duration, devices, on_disconnect, migrate, .. } = line;
-    let work = Terms { launch, exclusive, max_duration, devices, on_disconnect, migrate }.checked(&within)?;
+    let work = Terms { launch, exclusive, max_duration, devices, on_disconnect, migrate, ..Terms::default() }
+        .checked(&within)?;
     Ok(domain::Requirement { name: line.name, profile, min: line.min, desired: line.desired, rules, work })
+}
+
+/// A batch. `apply` checks its counts.
+pub(crate) fn batch(request: BatchRequest) -> Result<domain::BatchSpec, Refusal> {
+    let BatchRequest { launch, exclusive, max_duration, devices, on_disconnect, files_id, tasks, .. } =
+        request;
+    let terms = Terms {
+        launch: Some(launch),
+        exclusive,
+        max_duration,
+        devices,
+        on_disconnect,
+        files_id,
+        ..Terms::default()
+    };
+    let work = terms.checked("")?;
+    let launch_bytes = work.iter().flat_map(|work| &work.launch).map(domain::Launch::bytes).sum::<usize>();
+    let fitting = u32::try_from(limits::LAUNCH_BYTES_TOTAL_MAX / launch_bytes.max(1)).unwrap_or(u32::MAX);
+    let parallel = if request.gang { tasks } else { fitting.min(limits::SLOTS_PER_REQUEST_MAX) };
+    let requirement = domain::Requirement {
+        name: domain::RequirementName::new("tasks").expect("the name is valid"),
+        profile: wanted("profile", request.profile.as_ref())?,
+        min: if request.gang { tasks } else { 0 },
+        desired: request.parallel.unwrap_or(parallel).min(tasks),
+        rules: rules("", request.constraints, request.prefer, request.strategy)?,
+        work,
+    };
+    Ok(domain::BatchSpec { requirement, tasks, retries: request.retries })
 }
 
 /// Where to place; `within` is the path of the object that says so.

@@ -12,6 +12,7 @@ use crate::domain::{self, WorkSpec, limits};
 use crate::http::response::error::Refusal;
 
 /// The members that requests and requirements share.
+#[derive(Default)]
 pub(super) struct Terms {
     pub(super) launch: Option<Launch>,
     pub(super) exclusive: bool,
@@ -19,6 +20,8 @@ pub(super) struct Terms {
     pub(super) devices: DeviceRequest,
     pub(super) on_disconnect: Option<OnDisconnect>,
     pub(super) migrate: Option<Migrate>,
+    pub(super) ranks: bool,
+    pub(super) files_id: Option<String>,
 }
 
 impl Terms {
@@ -32,7 +35,16 @@ impl Terms {
         if self.on_disconnect.is_some_and(|terms| terms.keep_for.ms > limits::KEEP_FOR_MAX_MS) {
             return Err(Refusal::invalid(format!("{within}on_disconnect.keep_for"), "at most 30 days"));
         }
+        let files = self.files_id.map(|text| hex::FromHex::from_hex(text).map(domain::FilesId)).transpose();
+        let files = files.map_err(|_| {
+            Refusal::invalid("files_id", "it is the answer to an upload: 64 hexadecimal digits")
+        })?;
+        if files.is_some() && launch.is_none() {
+            return Err(Refusal::invalid("files_id", "only work with `launch` has a working directory"));
+        }
         let work = WorkSpec {
+            files,
+            is_ranked: self.ranks,
             launch,
             exclusive: self.exclusive,
             migrate: self.migrate.map(|terms| domain::Migrate {

@@ -254,6 +254,7 @@ fn code(rejection: &Rejection) -> ProblemCode {
         Rejection::StaleSession | Rejection::StaleDecision(_) => ProblemCode::LeadershipLost,
         Rejection::IdempotencyKeyReused => ProblemCode::IdempotencyKeyReused,
         Rejection::IdempotencyKeySuperseded(_) => ProblemCode::IdempotencyKeySuperseded,
+        Rejection::BatchConflict(_) => ProblemCode::BatchConflict,
         Rejection::IdempotencyTableFull => ProblemCode::IdempotencyTableFull,
         Rejection::UnknownTaskManager(_) => ProblemCode::UnknownTaskManager,
         Rejection::StaleEpoch { .. } => ProblemCode::StaleEpoch,

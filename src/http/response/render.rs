@@ -27,6 +27,13 @@ pub(crate) fn timestamp(time: LogicalTime) -> Timestamp {
 
 /// A living allocation.
 pub(crate) fn allocation(grant: &Grant) -> Allocation {
+    let (task, mut launch) = (super::batches::task(grant), launch(grant.work.as_deref()));
+    // An agent of release 0.2 ignores `task`. These variables make it refuse the work instead.
+    if let Some((launch, task)) =
+        launch.as_mut().zip(task.as_ref().filter(|task| task.batch || task.files_id.is_some()))
+    {
+        launch.env.extend(task.variables().map(|(name, value)| (name.to_owned(), value)));
+    }
     Allocation {
         allocation_id: grant.id,
         job_id: grant.job.clone(),
@@ -38,7 +45,8 @@ pub(crate) fn allocation(grant: &Grant) -> Allocation {
         fencing_token: grant.fencing_token,
         state: allocation_state(grant.phase),
         requirement: grant.requirement.clone(),
-        launch: launch(grant.work.as_deref()),
+        launch,
+        task: task.map(Box::new),
         revoke_at: grant.deadline.map(timestamp),
         on_disconnect: on_disconnect(grant.work.as_deref()),
         unreachable: grant.is_unreachable,
@@ -96,15 +104,14 @@ pub(crate) fn allocation_state(phase: AllocationPhase) -> AllocationState {
     }
 }
 
+pub(super) fn exit(reason: &EndReason) -> Option<Exit> {
+    let EndReason::Exited { exit, .. } = reason else { return None };
+    let domain::Exit { code, signal, out_of_memory, stderr_tail } = (**exit).clone();
+    Some(Exit { code, signal, out_of_memory, stderr_tail })
+}
+
 /// An allocation that ended.
 pub(crate) fn ended_allocation(ended: &domain::EndedAllocation) -> EndedAllocation {
-    let exit = match &ended.reason {
-        EndReason::Exited { exit, .. } => {
-            let domain::Exit { code, signal, out_of_memory, stderr_tail } = (**exit).clone();
-            Some(Exit { code, signal, out_of_memory, stderr_tail })
-        }
-        _ => None,
-    };
     EndedAllocation {
         allocation_id: ended.id,
         job_id: ended.job.clone(),
@@ -115,7 +122,7 @@ pub(crate) fn ended_allocation(ended: &domain::EndedAllocation) -> EndedAllocati
         reason: ended.reason.code().to_owned(),
         reason_detail: reason_detail(&ended.reason),
         cause: ended.reason.cause().map(str::to_owned),
-        exit,
+        exit: exit(&ended.reason),
         ended_at: timestamp(ended.ended_at),
         ended_in_revision: ended.ended_in,
     }
@@ -139,6 +146,7 @@ pub(crate) fn reason_detail(reason: &EndReason) -> Option<String> {
             }
         },
         EndReason::MaxDuration => "its max_duration was over".to_owned(),
+        EndReason::GangStopped(attempt) => format!("another member of the gang has ended attempt {attempt}"),
         EndReason::SlotStuck => {
             "work that could not be stopped occupies the slot or its resources".to_owned()
         }
@@ -189,7 +197,12 @@ pub(crate) fn job(id: &JobId, job: &JobSummary) -> Job {
         slots_pending: job.pending,
         used: Used::from(&job.usage),
         created_at: timestamp(job.created_at),
+        batch: None,
     }
+}
+
+pub(crate) fn job_with_batch(id: &JobId, record: &domain::Job) -> Job {
+    Job { batch: record.batch.as_deref().map(super::batches::progress), ..job(id, &record.summary()) }
 }
 
 pub(crate) fn queue_state(phase: QueuePhase) -> QueueState {

@@ -38,7 +38,10 @@ impl Scheduler {
                 ended.ended_in,
             );
         }
-        state.jobs().keys().for_each(|job| self.review_moves(state, job));
+        for job in state.jobs().keys() {
+            self.review_moves(state, job);
+            self.claim_for_restart(state, job);
+        }
         self.restore_worker_claims();
     }
 
@@ -105,6 +108,7 @@ impl Scheduler {
                 self.follow_requirements(state, job, true);
                 self.review_moves(state, job);
             }
+            Event::BatchChanged { job, .. } => self.follow_batch(state, job),
             Event::JobPut { id } | Event::JobFinished { id, .. } => self.follow_job(state, id),
             Event::TaskManagerRegistered { id, .. }
             | Event::TaskManagerChanged { id, .. }
@@ -149,7 +153,9 @@ impl Scheduler {
         match reason {
             EndReason::StartFailed(_) if job().is_some() => drop(self.restarts.note_exit(id, None, at)),
             EndReason::Exited { exit, requirement: Some(name) } => {
-                let Some(line) = job().and_then(|job| job.requirements.get(name)) else { return };
+                // A batch has its own backoff, for each task.
+                let job = job().filter(|job| job.batch.is_none());
+                let Some(line) = job.and_then(|job| job.requirements.get(name)) else { return };
                 let is_crash_loop = self.restarts.note_exit(id, Some(name), at);
                 let newest = line.granted.iter().next_back().and_then(|slot| state.allocations().get(slot));
                 let is_missing = line.pending() > 0
@@ -165,6 +171,30 @@ impl Scheduler {
                 }
             }
             _ => {}
+        }
+    }
+
+    /// The demand may be of the same size as before, and yet fit now.
+    fn follow_batch(&mut self, state: &State, id: &JobId) {
+        self.follow_requirements(state, id, true);
+        self.claim_for_restart(state, id);
+    }
+
+    /// A gang keeps its room between two attempts, unless it was preempted or keeps failing.
+    fn claim_for_restart(&mut self, state: &State, id: &JobId) {
+        let Some(job) = state.jobs().get(id) else { return };
+        let Some(batch) = job.batch.as_ref().filter(|batch| batch.is_restarting()) else { return };
+        let Some(ticket) = self.backlog.of_requirement(id, &batch.spec.requirement.name) else { return };
+        let has_failed = batch.open.get(&0).zip(batch.failed_attempts.back()).is_some_and(|(gang, last)| {
+            gang.failures < super::restarts::CRASH_LOOP_EXITS
+                && last.attempt == gang.attempts
+                && matches!(last.reason, EndReason::Exited { .. })
+        });
+        let has_notice = |id| state.allocations().get(id).is_some_and(|slot| slot.revocation.is_some());
+        if has_failed && !job.allocations.iter().any(has_notice) {
+            self.claim_own_slot(state, ticket, None);
+        } else {
+            self.end_claim(state, ticket);
         }
     }
 

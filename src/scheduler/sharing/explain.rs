@@ -214,6 +214,11 @@ impl Scheduler {
         let victims = victims_for(state, &demand.job).count();
         if state.quota_of(job)?.phase == QueuePhase::Stopped {
             Some((Cause::QueueStopped, format!("queue `{}` or a parent of it is stopped", job.queue)))
+        } else if demand.kind == Kind::Gang && job.batch.as_ref().is_some_and(|batch| batch.is_stopping) {
+            Some((
+                Cause::Backoff,
+                "the next attempt starts when all members of this one have stopped".to_owned(),
+            ))
         } else if let Some(at) = self.restarts.delayed_until(demand, job, now) {
             Some((
                 Cause::Backoff,
@@ -271,7 +276,10 @@ impl Scheduler {
             }
             None if has_room(inputs) => Cause::Reserved,
             None if limit.is_some() && is_growing => Cause::QueueLimit,
-            None if !self.is_feasible(unblocked, demand, job) => Cause::NeverFits,
+            // The next task of a batch gets the slot of an earlier one.
+            None if !(is_growing && job.batch.is_some() || self.is_feasible(unblocked, demand, job)) => {
+                Cause::NeverFits
+            }
             None if limit.is_some() || self.placer(inputs, &no_quota, &[]).fits(&parts) => Cause::QueueLimit,
             None => Cause::NoCapacity,
         };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::demand::Demand;
+use super::demand::{Demand, Kind};
 use crate::domain::{Job, JobId, LogicalTime, RequirementName};
 
 /// How long a requirement waits after its process has exited. It doubles with each further exit, up to the
@@ -10,7 +10,7 @@ use crate::domain::{Job, JobId, LogicalTime, RequirementName};
 const DELAY_MS: u64 = 1_000;
 const DELAY_MAX_MS: u64 = 60_000;
 /// With so many exits in a row, a requirement is in a crash loop.
-const CRASH_LOOP_EXITS: u32 = 4;
+pub(super) const CRASH_LOOP_EXITS: u32 = 4;
 /// How long a job in a crash loop preempts nothing. It doubles with each further exit, up to 21 hours.
 const NO_PREEMPTION_MS: u64 = 300_000;
 const DOUBLINGS_MAX: u32 = 8;
@@ -71,6 +71,12 @@ impl Restarts {
 
     /// The end of the restart delay of a demand, if it is in one.
     pub(super) fn delayed_until(&self, demand: &Demand, job: &Job, now: LogicalTime) -> Option<LogicalTime> {
+        if let Some(batch) =
+            job.batch.as_ref().filter(|batch| batch.is_restarting() && demand.kind == Kind::Gang)
+        {
+            // The state ends this delay, with an event. The time is an estimate.
+            return batch.retries_at().max(Some(now.after(DELAY_MS)));
+        }
         self.of(demand, job).map(|exits| exits.until).max().filter(|until| *until > now)
     }
 

@@ -24,6 +24,7 @@ const VALID: &str = "the names of development TaskManagers are valid";
 pub(super) async fn start(
     options: &DevOptions,
     flink: Option<&DevFlink>,
+    launchers: &BTreeMap<Name, Launcher>,
     servers: &[DevServer],
     data_dir: &Path,
     deps: &NodeDeps,
@@ -40,7 +41,7 @@ pub(super) async fn start(
         let mut launch = LaunchConfig::new(data_dir.join(format!("tm-{number}")));
         // The profiles are made up, so they are not enforced.
         launch.isolate = false;
-        launch.launchers = launchers();
+        launch.launchers = launchers.clone();
         let mut registration = registration(number, options.slots, &session);
         if let Some(flink) = flink {
             flink.offer(&mut registration, &mut launch);
@@ -50,10 +51,14 @@ pub(super) async fn start(
     .await
 }
 
-/// `sleep`, unless this machine lacks the program, as a minimal container image does.
-pub(super) fn launchers() -> BTreeMap<Name, Launcher> {
+/// `more`, and `sleep` unless this machine lacks the program, as a minimal container image does.
+pub(super) fn launchers(more: &[(Name, Launcher)]) -> BTreeMap<Name, Launcher> {
     let sleep = Some(Launcher::new(["sleep"])).filter(Launcher::is_usable);
-    sleep.map(|sleep| (Name::new("sleep").expect(VALID), sleep)).into_iter().collect()
+    sleep
+        .map(|sleep| (Name::new("sleep").expect(VALID), sleep))
+        .into_iter()
+        .chain(more.iter().cloned())
+        .collect()
 }
 
 async fn start_one(

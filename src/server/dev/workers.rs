@@ -1,12 +1,14 @@
 //! The provider `local` of a development cluster: its workers are processes of this program, with the same
 //! launchers as its TaskManagers.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
 use futures::future::join_all;
 use toml::{Table, Value};
 
+use crate::agent::Launcher;
 use crate::domain::{ClusterId, Name};
 use crate::provider::Provider;
 use crate::server::{Extensions, ServerError};
@@ -16,6 +18,7 @@ pub(super) fn add_provider(
     extensions: &mut Extensions,
     data_dir: &Path,
     flink_home: Option<&Path>,
+    launchers: &BTreeMap<Name, Launcher>,
 ) -> Result<Arc<dyn Provider>, ServerError> {
     let unavailable =
         |error: &dyn std::error::Error| ServerError::Unavailable(format!("the provider `local`: {error}"));
@@ -24,8 +27,10 @@ pub(super) fn add_provider(
     };
     // The profiles of a template are made up, so they are not enforced.
     let mut config = "isolation = \"off\"\n".to_owned();
-    if !super::task_managers::launchers().is_empty() {
-        config.push_str("[launchers.sleep]\ncommand = [\"sleep\"]\n");
+    for (name, launcher) in launchers {
+        let [command, allowed] =
+            [&launcher.command, &launcher.env_allowed].map(|list| Value::from(list.clone()));
+        config.push_str(&format!("[launchers.'{name}']\ncommand = {command}\nenv_allowed = {allowed}\n"));
     }
     let file = data_dir.join("worker.toml");
     std::fs::write(&file, config).map_err(|error| unavailable(&error))?;

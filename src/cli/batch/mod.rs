@@ -1,0 +1,102 @@
+//! The verbs for batches, and how a batch is shown.
+
+mod file;
+pub(super) mod submit;
+pub(super) mod wait;
+
+use super::allocations::{exit_text, stderr_text};
+use super::context::Context;
+use super::failure::Failure;
+use super::table::{Details, Table};
+use crate::api::batches::{Batch, BatchProgress, BatchStatus, FailedAttempt};
+
+/// Stop the tasks of a batch, and keep the job with its output
+#[derive(Debug, clap::Args)]
+pub(super) struct Cancel {
+    /// Job id
+    #[arg(value_name = "JOB")]
+    id: String,
+}
+
+pub(super) async fn cancel(Cancel { id }: &Cancel, context: &Context) -> Result<(), Failure> {
+    let batch = context.client.cancel_batch(id).await?;
+    context.printer.done(&batch, &summary(&batch));
+    Ok(())
+}
+
+/// List the tasks of a batch, with the cause of each failure
+#[derive(Debug, clap::Args)]
+pub(super) struct Tasks {
+    /// Job id
+    #[arg(value_name = "JOB")]
+    id: String,
+    /// Filter by status: waiting, running, succeeded, failed or cancelled
+    #[arg(long, value_parser = BatchStatus::parse)]
+    status: Option<BatchStatus>,
+}
+
+pub(super) async fn tasks(Tasks { id, status }: &Tasks, context: &Context) -> Result<(), Failure> {
+    fn cell(value: Option<impl ToString>) -> String {
+        value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+    }
+    context.printer.data(&context.client.all_batch_tasks(id, *status).await?, |tasks| {
+        let mut table = Table::new(&["TASK", "STATUS", "ATTEMPT", "TASK MANAGER", "CAUSE"]);
+        for task in tasks {
+            table.row([
+                task.index.to_string(),
+                task.status.as_str().to_owned(),
+                cell(task.attempt),
+                cell(task.task_manager_id.as_ref()),
+                cell(task.cause.as_ref()),
+            ]);
+        }
+        table.render()
+    });
+    Ok(())
+}
+
+/// `16 of 20 tasks succeeded, 4 running`.
+fn counts(progress: &BatchProgress) -> String {
+    let BatchProgress { tasks, waiting, running, succeeded, failed, cancelled, .. } = *progress;
+    let others = [(failed, "failed"), (cancelled, "cancelled"), (running, "running"), (waiting, "waiting")];
+    let others =
+        others.iter().filter(|(count, _)| *count > 0).map(|(count, word)| format!(", {count} {word}"));
+    format!("{succeeded} of {tasks} tasks succeeded{}", others.collect::<String>())
+}
+
+fn summary(batch: &Batch) -> String {
+    let verb = match batch.progress.status {
+        BatchStatus::Succeeded | BatchStatus::Failed => "has",
+        _ => "is",
+    };
+    format!("job {} {verb} {}: {}", batch.job_id, batch.progress.status.as_str(), counts(&batch.progress))
+}
+
+/// One line, which ends with the last line of the process's standard error.
+fn failure_text(failure: &FailedAttempt) -> String {
+    let FailedAttempt { task, attempt, task_manager_id, exit, .. } = failure;
+    let cause = exit
+        .as_ref()
+        .map(exit_text)
+        .or_else(|| failure.detail.clone())
+        .unwrap_or_else(|| failure.cause.clone());
+    let last = exit.as_ref().and_then(|exit| exit.stderr_tail.trim_end().lines().next_back());
+    let last = last.map(|line| format!(": {line}")).unwrap_or_default();
+    stderr_text(&format!("task {task}, attempt {attempt}, on `{task_manager_id}`: {cause}{last}"))
+}
+
+pub(super) fn details(batch: &Batch) -> String {
+    let details = Details::default()
+        .with(if batch.gang { "gang" } else { "batch" }, counts(&batch.progress))
+        .with("parallel", batch.parallel)
+        .with("retries", batch.retries)
+        .with_some("ended at", batch.ended_at)
+        .with_some("kept until", batch.expires_at);
+    batch
+        .failures
+        .iter()
+        .fold(details, |details, failure| {
+            details.with(if failure.interrupted { "interrupted" } else { "failed" }, failure_text(failure))
+        })
+        .render()
+}

@@ -1,0 +1,56 @@
+//! `slotkeeper wait job --for completed`.
+
+use std::time::Duration;
+
+use super::{counts, failure_text, summary};
+use crate::api::batches::{Batch, BatchStatus};
+use crate::cli::context::Context;
+use crate::cli::exit::Exit;
+use crate::cli::failure::Failure;
+use crate::cli::printer::progress_bar;
+
+const FAILURES_SHOWN: usize = 5;
+
+pub(in crate::cli) async fn run(id: &str, context: &Context) -> Result<(), Failure> {
+    let (bar, mut last) = (progress_bar(), None);
+    let ended = context.client.wait_for_batch(id, |batch| {
+        bar.set_length(batch.progress.tasks.into());
+        bar.set_position((batch.progress.succeeded + batch.progress.failed).into());
+        bar.set_message(counts(&batch.progress));
+        last = Some(summary(batch));
+    });
+    let ended = match context.timeout {
+        None => Ok(ended.await),
+        Some(limit) => tokio::time::timeout(Duration::from_millis(limit.ms), ended).await.map_err(|_| limit),
+    };
+    bar.finish_and_clear();
+    let batch = ended.map_err(|limit| match last {
+        Some(last) => Failure::new(Exit::Refused, format!("after {limit}, {last}"))
+            .with_hint(format!("`slotkeeper jobs explain {id}` says why tasks wait")),
+        None => Failure::new(Exit::Unavailable, format!("no server answered within {limit}")),
+    })??;
+    let has_succeeded = batch.progress.status == BatchStatus::Succeeded;
+    if has_succeeded || !context.printer.is_for_people() {
+        context.printer.done(&batch, &summary(&batch));
+    }
+    if has_succeeded { Ok(()) } else { Err(failure(&batch, context).await) }
+}
+
+async fn failure(batch: &Batch, context: &Context) -> Failure {
+    let (id, mut failure) = (batch.job_id.as_str(), Failure::new(Exit::Refused, summary(batch)));
+    // Other tasks with a failed attempt may have succeeded since.
+    let failed = context.client.all_batch_tasks(id, Some(BatchStatus::Failed)).await.unwrap_or_default();
+    let last_attempt = |task| {
+        let own = batch.failures.iter().filter(|ended| batch.gang || ended.task == task);
+        own.map(|ended| ended.attempt).max()
+    };
+    let shown: Vec<_> = (batch.failures.iter())
+        .filter(|ended| failed.binary_search_by_key(&ended.task, |task| task.index).is_ok())
+        .filter(|ended| Some(ended.attempt) == last_attempt(ended.task))
+        .take(FAILURES_SHOWN)
+        .collect();
+    failure.causes.extend(shown.iter().copied().map(failure_text));
+    let task = shown.first().map(|ended| ended.task).or(failed.first().map(|task| task.index));
+    failure.hint = task.map(|task| format!("see `slotkeeper jobs tasks {id} --status failed` and `slotkeeper logs {id} --task {task} --stderr`"));
+    failure
+}

@@ -1,0 +1,60 @@
+//! Creates the job of `alloc`, `run` and `submit`.
+
+use super::context::Context;
+use super::exit::Exit;
+use super::failure::Failure;
+use crate::api::ProblemCode;
+use crate::api::ids::{JobId, JobMasterId, QueueName};
+use crate::api::jobs::{JobState, PutJob};
+
+/// What a job is created with.
+#[derive(Debug, Clone, clap::Args)]
+pub(super) struct NewJob {
+    /// Queue of the job [default: the only queue of a tenant, or else `default`]
+    #[arg(long, value_name = "QUEUE")]
+    pub(super) queue: Option<QueueName>,
+    /// Priority of the job; higher goes first [default: 0]
+    #[arg(long, value_name = "NUMBER", allow_negative_numbers = true)]
+    pub(super) priority: Option<i32>,
+}
+
+impl NewJob {
+    /// Returns false if the job is running already. It then stays as it is.
+    pub(super) async fn create(
+        &self,
+        id: &JobId,
+        job_master_id: Option<JobMasterId>,
+        context: &Context,
+    ) -> Result<bool, Failure> {
+        match context.client.job(id.as_str()).await {
+            Ok(job) if job.state == JobState::Running => {
+                if self.queue.iter().all(|queue| *queue == job.queue)
+                    && self.priority.is_none_or(|priority| priority == job.priority)
+                {
+                    return Ok(false);
+                }
+                let message =
+                    format!("job `{id}` exists, in queue `{}` with priority {}", job.queue, job.priority);
+                return Err(Failure::new(Exit::Refused, message)
+                    .with_hint("choose another id, or change the job with `slotkeeper jobs set`"));
+            }
+            Err(error) if error.code() != Some(ProblemCode::UnknownJob) => return Err(error.into()),
+            _ => {}
+        }
+        // The next request uses `--idempotency-key`, so derive a second key for creating the job.
+        let client = match &context.idempotency_key {
+            Some(key) => {
+                context.client.with_idempotency_key(&format!("{}-job", key.get(..120).unwrap_or(key)))
+            }
+            None => context.client.clone(),
+        };
+        let job = PutJob {
+            queue: self.queue.clone(),
+            priority: self.priority.unwrap_or(0),
+            job_master_id,
+            lease: None,
+        };
+        client.put_job(id.as_str(), &job).await.map_err(Failure::of_what_stands)?;
+        Ok(true)
+    }
+}

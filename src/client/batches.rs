@@ -1,0 +1,113 @@
+//! Client calls for batches and input files.
+
+use std::time::Duration;
+
+use super::call::Client;
+use super::error::ClientError;
+use super::request::{Method, Request, Target};
+use crate::api::Page;
+use crate::api::batches::{
+    Batch, BatchRequest, BatchStatus, BatchTask, FilesUploaded, InputFile, InputFiles,
+};
+
+const POLL_PAUSE_MIN: Duration = Duration::from_millis(20);
+const POLL_PAUSE_MAX: Duration = Duration::from_millis(500);
+
+fn batch_of(job_id: &str) -> Result<Target, ClientError> {
+    Target::new(&["v1", "jobs", job_id, "batch"])
+}
+
+impl Client {
+    /// Submits the batch of a running job. An equal batch changes nothing.
+    ///
+    /// # Errors
+    /// See [`ClientError`]; `batch_conflict` if the job has another one.
+    pub async fn submit_batch(&self, job_id: &str, batch: &BatchRequest) -> Result<Batch, ClientError> {
+        self.call(Request::new(Method::Put, batch_of(job_id)?).with_body(batch)?).await
+    }
+
+    /// The batch of a job.
+    ///
+    /// # Errors
+    /// See [`ClientError`]; `not_found` if the job has none.
+    pub async fn batch(&self, job_id: &str) -> Result<Batch, ClientError> {
+        self.call(Request::new(Method::Get, batch_of(job_id)?)).await
+    }
+
+    /// Stops all tasks. The job stays, with its output.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn cancel_batch(&self, job_id: &str) -> Result<Batch, ClientError> {
+        self.call(Request::new(Method::Delete, batch_of(job_id)?)).await
+    }
+
+    /// Waits until the status of a batch is final, and passes each reading to `on_progress`.
+    ///
+    /// # Errors
+    /// See [`ClientError`]. After the first answer, the wait outlasts an outage.
+    pub async fn wait_for_batch(
+        &self,
+        job_id: &str,
+        mut on_progress: impl FnMut(&Batch),
+    ) -> Result<Batch, ClientError> {
+        let (began, mut batch) = (self.now(), self.batch(job_id).await?);
+        loop {
+            on_progress(&batch);
+            if batch.progress.status.is_final() {
+                return Ok(batch);
+            }
+            let waited = self.now().saturating_duration_since(began);
+            tokio::time::sleep((waited / 20).clamp(POLL_PAUSE_MIN, POLL_PAUSE_MAX)).await;
+            match self.batch(job_id).await {
+                Err(ClientError::Unavailable { .. }) => {}
+                answer => batch = answer?,
+            }
+        }
+    }
+
+    /// All tasks of a batch, or those with one status.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn all_batch_tasks(
+        &self,
+        job_id: &str,
+        status: Option<BatchStatus>,
+    ) -> Result<Vec<BatchTask>, ClientError> {
+        let target = Target::new(&["v1", "jobs", job_id, "batch", "tasks"])?
+            .query("limit", "1000")
+            .query_if("status", status.map(BatchStatus::as_str));
+        let (mut all, mut cursor) = (Vec::new(), None::<String>);
+        loop {
+            let page: Page<_> = self
+                .call(Request::new(Method::Get, target.clone().query_if("cursor", cursor.as_deref())))
+                .await?;
+            all.extend(page.items);
+            cursor = page.next_cursor;
+            if cursor.is_none() {
+                return Ok(all);
+            }
+        }
+    }
+
+    /// Stores input files. Returns the `files_id`, which a batch or a request must name within 10 minutes.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn upload_inputs(&self, job_id: &str, files: Vec<InputFile>) -> Result<String, ClientError> {
+        let request = Request::new(Method::Post, Target::new(&["v1", "jobs", job_id, "inputs"])?);
+        let uploaded: FilesUploaded = self.call(request.unkeyed().with_body(&InputFiles { files })?).await?;
+        Ok(uploaded.files_id)
+    }
+
+    pub(crate) async fn inputs(
+        &self,
+        task_manager: &str,
+        allocation: &str,
+    ) -> Result<InputFiles, ClientError> {
+        let target =
+            Target::new(&["v1", "task-managers", task_manager, "allocations", allocation, "inputs"])?;
+        self.call(Request::new(Method::Get, target)).await
+    }
+}

@@ -1,0 +1,167 @@
+//! Applies batches. A batch owns the one requirement of its job, and sets its size after each command.
+//!
+//! The scheduler only sees that requirement. A task's result is recorded in the command that ends its
+//! allocation, so no fail-over can come between the two.
+
+use std::sync::Arc;
+
+use super::Transaction;
+use super::shape::{check_requirement, invalid};
+use crate::domain::{
+    Allocation, AllocationId, AttemptResult, BatchAction, BatchCommand, BatchJob, BatchSpec, EndReason,
+    EndedAttempt, Event, Job, JobEnd, JobId, PutRequirements, Rejection, Reply, RequirementVersion, limits,
+};
+
+impl Transaction<'_> {
+    pub(super) fn batch_command(
+        &mut self,
+        BatchCommand { job: id, action }: &BatchCommand,
+    ) -> Result<Reply, Rejection> {
+        let (job, now) = (self.job_of(id, None)?, self.state.now);
+        match (action, &job.batch) {
+            (BatchAction::Upload(files), _) => self.upload(id, files)?,
+            (BatchAction::Submit(spec), Some(batch)) if batch.spec == *spec => {}
+            (BatchAction::Submit(spec), None) if job.requirements.is_empty() => {
+                self.submit_batch(id, spec)?
+            }
+            (BatchAction::Submit(_), _) => return Err(Rejection::BatchConflict(id.clone())),
+            (BatchAction::Cancel, None) => {
+                return Err(invalid("job_id", &format!("job `{id}` has no batch")));
+            }
+            (BatchAction::Cancel, Some(batch)) if batch.ended_at.is_some() => {}
+            (BatchAction::Cancel, Some(_)) => self.change_batch(id, |batch| batch.end(now)),
+        }
+        Ok(Reply::Done)
+    }
+
+    fn submit_batch(&mut self, id: &JobId, spec: &Arc<BatchSpec>) -> Result<(), Rejection> {
+        check_spec(spec)?;
+        let job = self.job_of(id, None)?;
+        super::inputs::check_uploaded(job, spec.requirement.work.as_deref())?;
+        let version = RequirementVersion(job.requirements_version.0.saturating_add(1));
+        let requirements = vec![spec.requirement.clone()];
+        self.put_requirements(&PutRequirements {
+            job: id.clone(),
+            job_master_id: None,
+            version,
+            requirements,
+        })?;
+        let batch = Arc::new(BatchJob::new(spec.clone(), self.state.now));
+        self.change_work_of(id, |job| job.batch = Some(batch));
+        self.changed_batches.insert(id.clone());
+        Ok(())
+    }
+
+    /// Changes the batch or the uploads of a job, and their index entries.
+    pub(super) fn change_work_of<T>(&mut self, id: &JobId, change: impl FnOnce(&mut Job) -> T) -> T {
+        let job = Arc::make_mut(self.state.jobs.get_mut(id).expect("the job is known"));
+        self.state.indexes.remove_work_of(id, job);
+        let result = change(job);
+        self.state.indexes.add_work_of(id, job);
+        result
+    }
+
+    pub(super) fn change_batch<T>(&mut self, id: &JobId, change: impl FnOnce(&mut BatchJob) -> T) -> T {
+        self.changed_batches.insert(id.clone());
+        self.change_work_of(id, |job| change(Arc::make_mut(job.batch.as_mut().expect("the job has a batch"))))
+    }
+
+    pub(super) fn note_task_end(&mut self, id: AllocationId, allocation: &Allocation, reason: &EndReason) {
+        let Some(task) = allocation.batch_task() else { return };
+        // A process that fails during its eviction is not at fault.
+        let evicted = allocation.stopping().filter(|stopping| {
+            AttemptResult::of(reason) == Some(AttemptResult::Failed)
+                && AttemptResult::of(&stopping.reason).is_some()
+        });
+        let ended = EndedAttempt {
+            index: task.index,
+            attempt: task.attempt,
+            allocation: id,
+            task_manager: allocation.task_manager.clone(),
+            reason: evicted.map_or(reason, |stopping| &stopping.reason).clone(),
+            at: self.state.now,
+        };
+        self.change_batch(&allocation.job, |batch| batch.end_task(ended));
+    }
+
+    /// The members of a gang get SIGTERM together, so that they can write a last checkpoint.
+    pub(super) fn note_task_eviction(&mut self, job: &JobId) {
+        self.change_batch(job, |batch| batch.is_stopping = batch.is_gang() && batch.ended_at.is_none());
+    }
+
+    /// Stops the tasks that must not go on, and gives each changed batch's requirement its new size.
+    pub(super) fn settle_batches(&mut self) {
+        while let Some(id) = self.changed_batches.pop_first() {
+            for (allocation, reason) in
+                self.batch_of(&id).map(|batch| self.to_stop(batch)).unwrap_or_default()
+            {
+                self.evict(allocation, reason);
+            }
+            self.changed_batches.remove(&id);
+            let Some(batch) = self.batch_of(&id) else { continue };
+            let (name, demand, phase) = (batch.spec.requirement.name.clone(), batch.demand(), batch.phase());
+            self.change_requirement(&id, &name, |line| {
+                (line.requirement.min, line.requirement.desired) = demand
+            });
+            self.events.push(Event::BatchChanged { job: id, phase });
+        }
+    }
+
+    fn to_stop(&self, batch: &BatchJob) -> Vec<(AllocationId, EndReason)> {
+        let reason = match batch.open.get(&0) {
+            _ if batch.ended_at.is_some() => EndReason::Released,
+            Some(gang) if batch.is_stopping => EndReason::GangStopped(gang.attempts),
+            _ => return Vec::new(),
+        };
+        let running = batch.running.values().filter(|id| self.allocation(**id).stopping().is_none());
+        running.map(|id| (*id, reason.clone())).collect()
+    }
+
+    pub(super) fn batch_of(&self, id: &JobId) -> Option<&BatchJob> {
+        self.state.jobs.get(id)?.batch.as_deref()
+    }
+
+    /// Ends the backoffs, uploads or retention of one job, if any is due.
+    pub(super) fn expire_job_timer(&mut self) -> bool {
+        let now = self.state.now;
+        let Some((_, id)) = self.state.indexes.job_timers.first().filter(|(at, _)| *at <= now).cloned()
+        else {
+            return false;
+        };
+        self.expire_uploads(&id);
+        let is_due = |at: Option<_>| at.is_some_and(|at| at <= now);
+        let is_idle = self.state.jobs.get(&id).is_some_and(|job| job.allocations.is_empty());
+        match self.batch_of(&id) {
+            Some(batch) if is_due(batch.retries_at()) => {
+                self.change_batch(&id, |batch| batch.end_backoffs(now))
+            }
+            Some(batch) if is_due(batch.expires_at) && is_idle => self.finish_job(&id, JobEnd::Deleted),
+            // The job has other work, so it stays for another period.
+            Some(batch) if is_due(batch.expires_at) => self.change_batch(&id, |batch| batch.end(now)),
+            _ => {}
+        }
+        true
+    }
+}
+
+fn check_spec(BatchSpec { requirement, tasks, retries }: &BatchSpec) -> Result<(), Rejection> {
+    let is_gang = requirement.min > 0;
+    let tasks_max = if is_gang { limits::SLOTS_PER_REQUEST_MAX } else { limits::TASKS_MAX };
+    if !(1..=tasks_max).contains(tasks) {
+        let problem = format!("it is 1 to {tasks_max}; let each task do more, or submit several jobs");
+        return Err(invalid("tasks", &problem));
+    }
+    if is_gang && (requirement.min, requirement.desired) != (*tasks, *tasks) {
+        return Err(invalid("parallel", "all tasks of a gang run at the same time"));
+    }
+    if !(1..=*tasks).contains(&requirement.desired) {
+        return Err(invalid("parallel", "it is 1 to the number of tasks"));
+    }
+    if *retries > limits::RETRIES_MAX {
+        return Err(invalid("retries", &format!("at most {}", limits::RETRIES_MAX)));
+    }
+    if requirement.work.as_ref().is_some_and(|work| work.migrate.is_some()) {
+        return Err(invalid("migrate", "a task does not move"));
+    }
+    check_requirement(requirement)
+}

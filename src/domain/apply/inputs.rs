@@ -1,0 +1,98 @@
+//! Applies the input files of jobs. The state keeps an upload for as long as work may need it to start.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::Transaction;
+use super::shape::{check_length, check_room, invalid};
+use crate::domain::{AllocationPhase, FilesId, InputFile, Job, JobId, Rejection, Upload, WorkSpec, limits};
+
+/// What a file counts beside its path and content.
+const FILE_OVERHEAD_BYTES: usize = 128;
+const PATH_BYTES_MAX: usize = 255;
+
+pub(super) fn check_uploaded(job: &Job, work: Option<&WorkSpec>) -> Result<(), Rejection> {
+    match work.and_then(|work| work.files) {
+        Some(id) if !job.uploads.contains_key(&id) => {
+            Err(invalid("files_id", "the job has no such files; upload them at most 10 minutes before"))
+        }
+        _ => Ok(()),
+    }
+}
+
+pub(crate) fn check_files(files: &[InputFile]) -> Result<(), Rejection> {
+    check_length("files", files.len(), limits::INPUT_FILES_MAX)?;
+    let bytes: usize = files.iter().map(|file| file.content.len()).sum();
+    if files.is_empty() {
+        return Err(invalid("files", "at least one is needed"));
+    }
+    if bytes > limits::INPUT_BYTES_MAX {
+        let problem =
+            format!("they have {bytes} bytes, and 1 MiB is allowed; put larger input on shared storage");
+        return Err(invalid("files", &problem));
+    }
+    let mut paths = BTreeSet::new();
+    for InputFile { path, .. } in files {
+        let is_plain = |part| !matches!(part, "" | "." | "..");
+        if path.len() > PATH_BYTES_MAX || path.contains('\0') || !path.split('/').all(is_plain) {
+            let shown = &path[..path.floor_char_boundary(PATH_BYTES_MAX)];
+            let problem = format!(
+                "{shown:?} is not a path of at most {PATH_BYTES_MAX} bytes inside the working directory"
+            );
+            return Err(invalid("files.path", &problem));
+        }
+        if !paths.insert(path.as_str()) {
+            return Err(invalid("files.path", &format!("{path:?} is there twice")));
+        }
+    }
+    let mut directories = paths.iter().flat_map(|path| path.match_indices('/').map(|(end, _)| &path[..end]));
+    match directories.find(|directory| paths.contains(directory)) {
+        Some(path) => Err(invalid("files.path", &format!("{path:?} is a file and a directory"))),
+        None => Ok(()),
+    }
+}
+
+impl Transaction<'_> {
+    pub(super) fn upload(&mut self, id: &JobId, files: &Arc<[InputFile]>) -> Result<(), Rejection> {
+        check_files(files)?;
+        let (job, files_id) = (self.job_of(id, None)?, FilesId::of(files));
+        let bytes: usize =
+            files.iter().map(|file| file.path.len() + file.content.len() + FILE_OVERHEAD_BYTES).sum();
+        let bytes = u64::try_from(bytes).expect("the files were checked");
+        if !job.uploads.contains_key(&files_id) {
+            check_room("uploads of one job", job.uploads.len(), limits::UPLOADS_PER_JOB_MAX)?;
+            let limit = limits::INPUT_BYTES_TOTAL_MAX;
+            if self.state.indexes.input_bytes.values().sum::<u64>() + bytes > limit {
+                return Err(Rejection::LimitReached { what: "bytes of input files".to_owned(), limit });
+            }
+        }
+        let kept_until = self.state.now.after(limits::UPLOAD_RETENTION_MS);
+        self.change_work_of(id, |job| {
+            job.uploads.insert(files_id, Upload { files: files.clone(), kept_until, bytes })
+        });
+        Ok(())
+    }
+
+    pub(super) fn expire_uploads(&mut self, id: &JobId) {
+        let (job, now) = (self.state.jobs.get(id).expect("a timer's job is known"), self.state.now);
+        if job.uploads.values().all(|upload| upload.kept_until > now) {
+            return;
+        }
+        let held = job.allocations.iter().map(|id| self.allocation(*id));
+        let starting = held.filter(|slot| slot.phase == AllocationPhase::Pending).map(|slot| &slot.work);
+        let batch = job
+            .batch
+            .iter()
+            .filter(|batch| batch.ended_at.is_none())
+            .map(|batch| &batch.spec.requirement.work);
+        let needed: BTreeSet<_> = starting.chain(batch).flatten().filter_map(|work| work.files).collect();
+        self.change_work_of(id, |job| {
+            job.uploads.retain(|files_id, upload| {
+                if needed.contains(files_id) {
+                    upload.kept_until = now.after(limits::UPLOAD_RETENTION_MS);
+                }
+                upload.kept_until > now
+            });
+        });
+    }
+}

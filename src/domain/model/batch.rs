@@ -1,0 +1,383 @@
+//! The progress of a batch: tasks that each run until they have succeeded once.
+//!
+//! Tasks start in the order of their indexes. A task that has started, and is neither open nor failed, has
+//! succeeded. So waiting and succeeded tasks take no memory. A gang starts, fails and succeeds as one unit,
+//! under the index 0.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::allocation::EndReason;
+use super::ids::{AllocationId, JobId, LogicalTime, TaskManagerId};
+use super::job::Requirement;
+use super::task::InputFile;
+use crate::collections::cow_map::CowMap;
+use crate::collections::cow_set::CowSet;
+use crate::domain::limits;
+
+/// The wait before a retry. It doubles with each further failure of the task, up to the maximum.
+const BACKOFF_MS: u64 = 1_000;
+const BACKOFF_MAX_MS: u64 = 60_000;
+/// Failed starts of a task that use up no retry, because the machine may be at fault.
+const FREE_FAILED_STARTS: u32 = 2;
+/// While so many tasks wait for a retry, no new task starts.
+const DELAYED_MAX: usize = 1_000;
+
+/// What a job submits.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BatchSpec {
+    /// The slots of the tasks. `desired` is the most that run at a time; a gang also has it as its `min`.
+    pub requirement: Requirement,
+    /// The number of tasks.
+    pub tasks: u32,
+    /// How often a failed task runs again.
+    pub retries: u32,
+}
+
+/// A command for the batch or the input files of a job.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BatchCommand {
+    /// The job.
+    pub job: JobId,
+    /// What to do.
+    pub action: BatchAction,
+}
+
+/// See [`BatchCommand`]. Append only.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BatchAction {
+    /// Starts the batch. An equal one changes nothing.
+    Submit(Arc<BatchSpec>),
+    /// Stops all tasks, and keeps the job.
+    Cancel,
+    /// Stores input files, or keeps equal ones for longer.
+    Upload(Arc<[InputFile]>),
+}
+
+/// How far a batch or one of its tasks has come.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BatchPhase {
+    /// It holds no slot.
+    Waiting,
+    /// It holds a slot.
+    Running,
+    /// Every process has exited with status 0.
+    Succeeded,
+    /// A task has used up its retries.
+    Failed,
+    /// A user has ended it.
+    Cancelled,
+}
+
+/// How an attempt has ended. A gang's attempt has the greatest result of its members.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum AttemptResult {
+    Succeeded,
+    Failed,
+    NotStarted,
+    /// Above `Failed`, because the other members of a gang crash when one is taken away.
+    Interrupted,
+}
+
+impl AttemptResult {
+    /// `None` for a member that was only stopped with its gang.
+    pub(crate) fn of(reason: &EndReason) -> Option<Self> {
+        Some(match reason {
+            EndReason::GangStopped(_) => return None,
+            EndReason::Exited { exit, .. } if exit.code == Some(0) => Self::Succeeded,
+            EndReason::Exited { .. } | EndReason::MaxDuration => Self::Failed,
+            EndReason::StartFailed(_) => Self::NotStarted,
+            _ => Self::Interrupted,
+        })
+    }
+}
+
+/// A task, or a gang, that has started and has no final result.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct OpenTask {
+    pub(crate) attempts: u32,
+    pub(crate) failures: u32,
+    failed_starts: u32,
+    /// The result of the present attempt so far, and its cause.
+    result: Option<(AttemptResult, Arc<str>)>,
+    has_stopped_member: bool,
+}
+
+/// Consecutive tasks that have failed for the same cause.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FailedRange {
+    pub(crate) first: u32,
+    pub(crate) cause: Arc<str>,
+}
+
+/// The end of a task's allocation.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct EndedAttempt {
+    pub(crate) index: u32,
+    pub(crate) attempt: u32,
+    pub(crate) allocation: AllocationId,
+    pub(crate) task_manager: TaskManagerId,
+    pub(crate) reason: EndReason,
+    pub(crate) at: LogicalTime,
+}
+
+/// The batch of a job.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BatchJob {
+    /// What was submitted.
+    pub spec: Arc<BatchSpec>,
+    /// The tasks that have succeeded.
+    pub succeeded: u32,
+    /// The tasks that have used up their retries.
+    pub failed: u32,
+    pub(crate) submitted_at: LogicalTime,
+    pub(crate) ended_at: Option<LogicalTime>,
+    /// When the job of an ended batch is deleted.
+    pub(crate) expires_at: Option<LogicalTime>,
+    /// The first index that has never started.
+    pub(crate) next: u32,
+    pub(crate) open: CowMap<u32, OpenTask>,
+    pub(crate) running: CowMap<u32, AllocationId>,
+    /// The open tasks in their backoff, and those after it.
+    pub(crate) delayed: CowSet<(LogicalTime, u32)>,
+    pub(crate) ready: CowSet<u32>,
+    /// Whether the members of the gang's present attempt are being stopped.
+    pub(crate) is_stopping: bool,
+    /// Whether any task has ended for another reason than a failed start.
+    has_run: bool,
+    /// By their last index.
+    pub(crate) failed_ranges: CowMap<u32, FailedRange>,
+    /// The latest, oldest first.
+    pub(crate) failed_attempts: VecDeque<Arc<EndedAttempt>>,
+    /// The TaskManagers that may have its output.
+    pub(crate) task_managers: CowSet<TaskManagerId>,
+}
+
+pub(crate) fn count(length: usize) -> u32 {
+    u32::try_from(length).unwrap_or(u32::MAX)
+}
+
+impl BatchJob {
+    pub(in crate::domain) fn new(spec: Arc<BatchSpec>, now: LogicalTime) -> Self {
+        Self {
+            spec,
+            succeeded: 0,
+            failed: 0,
+            submitted_at: now,
+            ended_at: None,
+            expires_at: None,
+            next: 0,
+            open: CowMap::new(),
+            running: CowMap::new(),
+            delayed: CowSet::default(),
+            ready: CowSet::default(),
+            is_stopping: false,
+            has_run: false,
+            failed_ranges: CowMap::new(),
+            failed_attempts: VecDeque::new(),
+            task_managers: CowSet::default(),
+        }
+    }
+
+    /// Whether its tasks start and stop together.
+    pub fn is_gang(&self) -> bool {
+        self.spec.requirement.min > 0
+    }
+
+    /// The key of a task in `open`.
+    pub(crate) fn unit_of(&self, index: u32) -> u32 {
+        if self.is_gang() { 0 } else { index }
+    }
+
+    /// The tasks that share one entry of `open`.
+    pub(crate) fn unit_size(&self) -> u32 {
+        self.spec.requirement.min.max(1)
+    }
+
+    pub(crate) fn unfinished(&self) -> u32 {
+        self.spec.tasks - self.succeeded - self.failed
+    }
+
+    /// How far the whole batch has come.
+    pub fn phase(&self) -> BatchPhase {
+        match self.ended_at {
+            None if self.running.is_empty() => BatchPhase::Waiting,
+            None => BatchPhase::Running,
+            Some(_) if self.unfinished() > 0 => BatchPhase::Cancelled,
+            Some(_) if self.failed > 0 => BatchPhase::Failed,
+            Some(_) => BatchPhase::Succeeded,
+        }
+    }
+
+    /// How far one task has come.
+    pub fn phase_of(&self, index: u32) -> BatchPhase {
+        if self.cause_of(index).is_some() {
+            BatchPhase::Failed
+        } else if index < self.next && !self.open.contains_key(&self.unit_of(index)) {
+            BatchPhase::Succeeded
+        } else if self.ended_at.is_some() {
+            BatchPhase::Cancelled
+        } else if self.running.contains_key(&index) {
+            BatchPhase::Running
+        } else {
+            BatchPhase::Waiting
+        }
+    }
+
+    /// Why a task has failed for good.
+    pub fn cause_of(&self, index: u32) -> Option<&str> {
+        let (_, range) = self.failed_ranges.range(index..).next()?;
+        (range.first <= index).then_some(&*range.cause)
+    }
+
+    pub(crate) fn retries_at(&self) -> Option<LogicalTime> {
+        self.delayed.iter().next().map(|(at, _)| *at)
+    }
+
+    /// Whether it is a gang between two attempts. Its requirement then keeps its room, and gets no slot.
+    pub fn is_restarting(&self) -> bool {
+        self.is_gang() && (self.is_stopping || !self.delayed.is_empty())
+    }
+
+    /// The `min` and `desired` of its requirement.
+    pub(in crate::domain) fn demand(&self) -> (u32, u32) {
+        let running = count(self.running.len());
+        if self.ended_at.is_some() {
+            (0, running)
+        } else if self.is_gang() {
+            // A member that has finished gives its slot up.
+            let members = if running == 0 || self.is_stopping { self.spec.tasks } else { running };
+            (members, members)
+        } else {
+            let fresh = if self.delayed.len() < DELAYED_MAX { self.spec.tasks - self.next } else { 0 };
+            (0, self.spec.requirement.desired.min(running + count(self.ready.len()) + fresh))
+        }
+    }
+
+    /// Begins an attempt of the next unit, retries first. Returns its index and the attempt's number.
+    pub(in crate::domain) fn begin_attempt(&mut self) -> (u32, u32) {
+        let index = self.ready.iter().next().copied().unwrap_or(self.next);
+        if !self.ready.remove(&index) {
+            self.next += self.unit_size();
+            self.open.insert(index, OpenTask::default());
+        }
+        let task = self.open.get_mut(&index).expect("a ready task is open");
+        task.attempts = task.attempts.saturating_add(1);
+        (index, task.attempts)
+    }
+
+    /// Takes in the end of a task's allocation.
+    pub(in crate::domain) fn end_task(&mut self, ended: EndedAttempt) {
+        let (unit, now, is_gang) = (self.unit_of(ended.index), ended.at, self.is_gang());
+        self.running.remove(&ended.index);
+        if self.ended_at.is_some() {
+            return;
+        }
+        if let Some(result) = AttemptResult::of(&ended.reason) {
+            let task = self.open.get_mut(&unit).expect("a running task is open");
+            if task.result.as_ref().is_none_or(|(known, _)| *known < result) {
+                let rank = if is_gang { format!("rank {}: ", ended.index) } else { String::new() };
+                task.result = Some((result, (rank + &short_cause(&ended.reason)).into()));
+            }
+            self.has_run |= result != AttemptResult::NotStarted;
+            if result != AttemptResult::Succeeded {
+                self.is_stopping = is_gang;
+                if self.failed_attempts.len() == limits::FAILED_ATTEMPTS_MAX {
+                    self.failed_attempts.pop_front();
+                }
+                self.failed_attempts.push_back(Arc::new(ended));
+            }
+        } else if let Some(task) = self.open.get_mut(&unit) {
+            task.has_stopped_member = true;
+        }
+        if !is_gang || self.running.is_empty() {
+            self.is_stopping = false;
+            self.end_attempt(unit, now);
+        }
+    }
+
+    fn end_attempt(&mut self, unit: u32, now: LogicalTime) {
+        let mut task = self.open.remove(&unit).expect("a running task is open");
+        // The evicted member of a gang may have finished just in time, and the others not.
+        let is_partial = std::mem::take(&mut task.has_stopped_member);
+        let result =
+            task.result.take().filter(|(result, _)| !is_partial || *result != AttemptResult::Succeeded);
+        match result {
+            Some((AttemptResult::Succeeded, _)) => self.succeeded += self.unit_size(),
+            Some((AttemptResult::NotStarted, _)) if task.failed_starts < FREE_FAILED_STARTS => {
+                task.failed_starts += 1;
+                self.run_again(unit, task, None);
+            }
+            None | Some((AttemptResult::Interrupted, _)) => self.run_again(unit, task, None),
+            Some(_) if task.failures < self.spec.retries => {
+                let backoff_ms = (BACKOFF_MS << task.failures.min(8)).min(BACKOFF_MAX_MS);
+                task.failures += 1;
+                self.run_again(unit, task, Some(now.after(backoff_ms)));
+            }
+            Some((result, cause)) => {
+                self.fail(unit, self.unit_size(), cause.clone());
+                // The other tasks would fail in the same way, with ever longer pauses.
+                let starts_nowhere =
+                    result == AttemptResult::NotStarted && self.running.is_empty() && !self.has_run;
+                if starts_nowhere && self.next < self.spec.tasks {
+                    let first = std::mem::replace(&mut self.next, self.spec.tasks);
+                    self.fail(first, self.spec.tasks - first, cause);
+                }
+            }
+        }
+        if self.unfinished() == 0 {
+            self.end(now);
+        }
+    }
+
+    fn run_again(&mut self, unit: u32, task: OpenTask, at: Option<LogicalTime>) {
+        self.open.insert(unit, task);
+        match at {
+            Some(at) => self.delayed.insert((at, unit)),
+            None => self.ready.insert(unit),
+        };
+    }
+
+    fn fail(&mut self, mut first: u32, tasks: u32, cause: Arc<str>) {
+        let mut last = first + tasks - 1;
+        self.failed += tasks;
+        if let Some(before) = first.checked_sub(1).filter(|before| self.cause_of(*before) == Some(&*cause)) {
+            first = self.failed_ranges.remove(&before).expect("the range ends there").first;
+        }
+        if self.cause_of(last + 1) == Some(&*cause) {
+            last = *self.failed_ranges.range(last..).next().expect("it was just found").0;
+        }
+        self.failed_ranges.insert(last, FailedRange { first, cause });
+    }
+
+    /// Makes the tasks ready whose backoff is over.
+    pub(in crate::domain) fn end_backoffs(&mut self, now: LogicalTime) {
+        for entry in self.delayed.range(..=(now, u32::MAX)).copied().collect::<Vec<_>>() {
+            self.delayed.remove(&entry);
+            self.ready.insert(entry.1);
+        }
+    }
+
+    /// No task starts or gets a result after this.
+    pub(in crate::domain) fn end(&mut self, now: LogicalTime) {
+        self.ended_at.get_or_insert(now);
+        self.expires_at = Some(now.after(limits::BATCH_RETENTION_MS));
+        (self.delayed, self.ready, self.is_stopping) = Default::default();
+    }
+}
+
+/// The text is part of the state, so it never changes within a feature level.
+fn short_cause(reason: &EndReason) -> String {
+    match reason {
+        EndReason::Exited { exit, .. } => match (exit.signal, exit.code) {
+            _ if exit.out_of_memory => "out of memory".to_owned(),
+            (Some(signal), _) => format!("signal {signal}"),
+            (_, Some(code)) => format!("exit status {code}"),
+            _ => "an unknown exit status".to_owned(),
+        },
+        EndReason::StartFailed(detail) => format!("not started: {detail}"),
+        _ => reason.cause().unwrap_or(reason.code()).to_owned(),
+    }
+}

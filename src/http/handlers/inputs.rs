@@ -1,0 +1,69 @@
+//! Input files: a job uploads them, and an agent reads those of its allocations.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+
+use crate::api::ProblemCode;
+use crate::api::batches::{FilesUploaded, InputFile, InputFiles};
+use crate::domain::{self, AllocationId, BatchAction, BatchCommand, Command, FilesId, TaskManagerId};
+use crate::http::App;
+use crate::http::request::extract::{JsonBody, Key, PathParameters, QueryParameters};
+use crate::http::response::Answer;
+use crate::http::response::error::Refusal;
+use crate::http::routes::routes;
+use crate::leader::Intent;
+
+routes! {
+    upload_inputs: Leader, Job;
+    get_inputs: Read, Worker;
+}
+
+/// Stores input files for a batch or a request of this job, which must name them within 10 minutes.
+///
+/// The body may have 2 MiB. Uploading equal files again starts the 10 minutes anew.
+#[utoipa::path(post, path = "/v1/jobs/{job_id}/inputs", tag = "Batches", request_body = InputFiles,
+    params(("job_id" = String, Path, description = "The job")), responses((status = 200, body = FilesUploaded)))]
+pub(crate) async fn upload_inputs(
+    State(app): State<App>,
+    path: PathParameters,
+    Key(key): Key,
+    JsonBody(request): JsonBody<InputFiles>,
+) -> Result<Answer<FilesUploaded>, Refusal> {
+    let stored = |InputFile { path, content, executable }| domain::InputFile {
+        path,
+        is_executable: executable,
+        content: content.into(),
+    };
+    let files: Arc<[_]> = request.files.into_iter().map(stored).collect();
+    domain::apply::check_files(&files).map_err(|rejection| Refusal::from(&rejection))?;
+    let files_id = hex::encode(FilesId::of(&files).0);
+    let command = BatchCommand { job: path.get("job_id")?, action: BatchAction::Upload(files) };
+    let written = app.submit(key, Intent::Command(Command::Batch(command))).await?;
+    Ok(Answer::written(written.revision, written.replayed, FilesUploaded { files_id }))
+}
+
+/// The input files of an allocation that this TaskManager is to start.
+#[utoipa::path(get, path = "/v1/task-managers/{id}/allocations/{allocation_id}/inputs", tag = "Batches",
+    params(("id" = String, Path, description = "The TaskManager"),
+        ("allocation_id" = uuid::Uuid, Path, description = "The allocation")),
+    responses((status = 200, body = InputFiles)))]
+pub(crate) async fn get_inputs(
+    State(app): State<App>,
+    path: PathParameters,
+    query: QueryParameters,
+) -> Result<Answer<InputFiles>, Refusal> {
+    query.finish()?;
+    let (task_manager, id): (TaskManagerId, _) = (path.get("id")?, AllocationId(path.get("allocation_id")?));
+    let state = app.state();
+    let slot = state.allocations().get(&id).filter(|slot| slot.task_manager == task_manager);
+    let upload = slot.and_then(|slot| state.jobs().get(&slot.job)?.uploads.get(&slot.work.as_ref()?.files?));
+    let missing =
+        || Refusal::new(ProblemCode::NotFound, format!("`{task_manager}` has no input files for `{id}`"));
+    let files = upload.ok_or_else(missing)?.files.iter().map(|file| InputFile {
+        path: file.path.clone(),
+        content: file.content.to_vec(),
+        executable: file.is_executable,
+    });
+    Ok(Answer::read(state.revision(), InputFiles { files: files.collect() }))
+}
