@@ -339,6 +339,14 @@ impl Leader {
         self.shared.session.borrow().is_some()
     }
 
+    /// Waits briefly for the session of a new leader, whose state may lack committed records until then.
+    pub(crate) async fn caught_up(&self) -> Result<(), SubmitError> {
+        self.check_leads()?;
+        tokio::time::timeout(Duration::from_secs(2), self.serving())
+            .await
+            .map_err(|_| self.shared.not_serving())
+    }
+
     /// Resolves when this node serves a session.
     pub async fn serving(&self) {
         let mut session = self.shared.session.subscribe();

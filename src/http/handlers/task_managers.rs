@@ -47,6 +47,8 @@ pub(crate) async fn register_task_manager(
     JsonBody(request): JsonBody<Registration>,
 ) -> Result<Answer<TaskManagerRegistered>, Refusal> {
     let task_manager_id = request.task_manager_id.clone();
+    // A level that is too low would drop members of the registration.
+    app.services.leader.caught_up().await?;
     let command = convert::registration(request, app.state().feature_level())?;
     let written = app.submit(key, Intent::Command(command)).await?;
     let Reply::TaskManagerRegistered { created, epoch, generation, allocations } = written.reply else {
