@@ -8,7 +8,9 @@ use std::io;
 use bytes::Bytes;
 
 use crate::codec::{self, CodecError, FeatureLevel, Format, Pieces};
-use crate::domain::{FormerTimeout, KeyedCommand, Record, SettingChanges, State, StateHash};
+use crate::domain::{
+    Command, FormerTimeout, KeyedCommand, Record, RoundAfter, SettingChanges, State, StateHash,
+};
 
 use super::ReplicaError;
 
@@ -37,8 +39,24 @@ pub const fn state_format(level: FeatureLevel) -> Format {
 /// Never: every field of a record has an encoded form.
 pub fn seal(record: &Record) -> Bytes {
     let seal_at = |level| codec::at_level(level, || codec::seal(record_format(level), record));
-    let (sealed, needed) = codec::needed_by(|| seal_at(FeatureLevel::ONE));
+    let (sealed, needed) = codec::needed_by(|| seal_at(level_set_by(record)));
     sealed.or_else(|_| seal_at(needed)).expect("every record has an encoded form")
+}
+
+/// An older release must refuse the record that sets a level. If it could read it, it would ignore it.
+fn level_set_by(record: &Record) -> FeatureLevel {
+    let raised = |keyed: &KeyedCommand| match keyed.command {
+        Command::RaiseFeatureLevel { level, .. } => Some(level),
+        _ => None,
+    };
+    let level = match record {
+        Record::Begin(_) => None,
+        Record::Found { level, .. } => Some(*level),
+        Record::Round(batch) | Record::RoundAfter(RoundAfter { batch, .. }) => {
+            batch.commands.iter().filter_map(raised).max()
+        }
+    };
+    level.unwrap_or_default().clamp(FeatureLevel::ONE, FeatureLevel::NEWEST)
 }
 
 /// How many bytes `keyed` adds to a record at most.
@@ -224,7 +242,8 @@ mod tests {
 
     #[test]
     fn a_record_has_the_lowest_version_that_holds_it() {
-        for (command, version) in [(Command::ExpireDue, 1), (raise(), 2)] {
+        let to_3 = Command::RaiseFeatureLevel { level: FeatureLevel::THREE, confirmed_in: SessionNumber(1) };
+        for (command, version) in [(Command::ExpireDue, 1), (raise(), 2), (to_3, 3)] {
             let record = round("key", command);
             let sealed = seal(&record);
             assert_eq!((version_of(&sealed), open(&sealed)), (version, Ok(record)));
