@@ -100,7 +100,11 @@ pub fn all() -> Vec<Example> {
     add(&mut examples, "StaleDecision", stale_decisions());
     add(&mut examples, "RefusalReason", [refusal_reasons(), examples_2::refusal_reasons()].concat());
     add(&mut examples, "Condition", conditions());
-    add(&mut examples, "EndReason", [end_reasons(), examples_2::end_reasons()].concat());
+    add(
+        &mut examples,
+        "EndReason",
+        [end_reasons(), examples_2::end_reasons(), vec![EndReason::GangStopped(2)]].concat(),
+    );
     let causes = [FailureCause::StartFailed, FailureCause::LeaseExpired, FailureCause::Leaving];
     add(&mut examples, "FailureCause", causes.to_vec());
     add(&mut examples, "JobPhase", vec![JobPhase::Running, finished()]);
@@ -382,6 +386,7 @@ fn grant() -> Grant {
         devices: None,
         work: None,
         is_stopping: false,
+        task: None,
         is_unreachable: false,
     }
 }

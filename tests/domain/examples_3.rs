@@ -5,6 +5,7 @@ use std::sync::Arc;
 use slotkeeper::domain::*;
 use slotkeeper::testing::*;
 
+use crate::level_3::*;
 use crate::support::*;
 
 pub fn commands() -> Vec<Command> {
@@ -22,6 +23,9 @@ pub fn commands() -> Vec<Command> {
             resumes: Some(Arc::new(resumes)),
         },
         Command::ChangeSettings(SettingsPatch { keep_for_ms: Some(600_000), ..Default::default() }),
+        submit("job", requirement("tasks", 0, 2), 5, 1),
+        batch_action("job", BatchAction::Cancel),
+        batch_action("job", BatchAction::Upload(input_files(&["a"], 2))),
         Command::Move(moving(MoveStep::Plan(task_manager("tm")))),
         Command::WithdrawNotices(vec![AllocationId::minted(cluster(), 1)]),
     ]
@@ -39,9 +43,15 @@ fn moving(step: MoveStep) -> MoveCommand {
 pub fn events() -> Vec<Event> {
     [MoveStep::Begin, MoveStep::StopOld, MoveStep::End]
         .map(|step| Event::AllocationMoving(Arc::new(moving(step))))
-        .into()
+        .into_iter()
+        .chain([Event::BatchChanged { job: job("job"), phase: BatchPhase::Running }])
+        .collect()
 }
 
 pub fn rejections() -> Vec<Rejection> {
-    vec![Rejection::WorkMayStillRun(task_manager("tm")), Rejection::IdempotencyKeySuperseded(2)]
+    vec![
+        Rejection::BatchConflict(job("job")),
+        Rejection::WorkMayStillRun(task_manager("tm")),
+        Rejection::IdempotencyKeySuperseded(2),
+    ]
 }

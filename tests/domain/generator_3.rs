@@ -27,6 +27,15 @@ pub fn vary(state: &State, &Choice { who, what, amount, .. }: &Choice, mut comma
                     Some(Arc::new(WorkSpec { migrate, ..line.work.as_deref().cloned().unwrap_or_default() }));
             }
         }
+        // The model does not predict the stop of a gang; `rules_batches` has random runs of gangs.
+        Command::PutRequirements(put) if pick < 176 => {
+            return match put.requirements.pop() {
+                Some(line) => {
+                    submit(put.job.as_str(), Requirement { min: 0, ..line }, 8, u32::from(pick % 2))
+                }
+                None => batch_action(put.job.as_str(), BatchAction::Upload(input_files(&["a"], pick.into()))),
+            };
+        }
         Command::CancelRevocations { .. } if pick < 128 => {
             return Command::WithdrawNotices(
                 state.indexes().revoked().iter().map(|(_, id)| *id).step_by(2).collect(),

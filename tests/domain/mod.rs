@@ -17,6 +17,7 @@ mod processes;
 mod properties;
 mod reach;
 mod rules_allocations;
+mod rules_batches;
 mod rules_devices;
 mod rules_disconnect;
 mod rules_edits;

@@ -152,6 +152,8 @@ async fn jobs(api: &Api, seen: &Seen) {
     api.put(path, declare(5, 1)).await.expect(200);
     seen.expect(api.put(path, declare(4, 1)).await, 409, "stale_version");
     seen.expect(api.put(path, declare(5, 2)).await, 409, "version_reused");
+    let batch = json!({"launch": {"launcher": "sh"}});
+    seen.expect(api.put(&path.replace("requirements", "batch"), batch).await, 409, "batch_conflict");
 }
 
 async fn level_2(cluster: &Cluster, seen: &Seen) {

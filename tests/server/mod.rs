@@ -2,6 +2,7 @@
 //!
 //! Real processes on loopback with data in temporary folders; each test ends what it started.
 
+mod batches;
 mod conveniences;
 mod dev;
 mod dev_failover;

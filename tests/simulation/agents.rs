@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use slotkeeper::domain::{
-    AllocationId, Command, Epoch, FailedWork, FailureCause, FeatureLevel, FencingToken, Generation, Grant,
-    IdempotencyKey, Labels, Offer, Reply, RequestKey, State, TaskManagerId, TaskManagerSession,
+    AllocationId, Command, Epoch, Exit, FailedWork, FailureCause, FeatureLevel, FencingToken, Generation,
+    Grant, IdempotencyKey, Labels, Offer, Reply, RequestKey, State, TaskManagerId, TaskManagerSession,
 };
 use slotkeeper::leader::{Heartbeat, HeartbeatError, Intent, Submission, SubmitError};
 use slotkeeper::testing::Resumption;
@@ -243,12 +243,20 @@ impl Agent {
         let given = self.held.values().map(|grant| grant.id);
         let (failed, held): (BTreeSet<_>, BTreeSet<_>) = given.partition(|id| self.failed.contains(id));
         let started: Vec<AllocationId> = held.difference(&self.reported).copied().collect();
-        if !started.is_empty() || !failed.is_empty() {
+        // A task runs for one heartbeat, and every third one fails.
+        let ended =
+            self.held.values().filter(|grant| grant.task.is_some() && self.reported.contains(&grant.id));
+        let exit = |grant: &Grant| Exit {
+            code: Some(grant.fencing_token.0.is_multiple_of(3).into()),
+            ..Exit::default()
+        };
+        let exited: Vec<_> = ended.map(|grant| (grant.id, exit(grant))).collect();
+        if !started.is_empty() || !failed.is_empty() || !exited.is_empty() {
             self.reported.extend(&started);
             let cause = FailureCause::StartFailed;
             let work = |allocation| FailedWork { allocation, cause, detail: "no disk".into() };
             let failed = failed.into_iter().map(work).collect();
-            let report = Command::Report { id: self.id.clone(), epoch, started, failed, exited: Vec::new() };
+            let report = Command::Report { id: self.id.clone(), epoch, started, failed, exited };
             let submission = Submission::unkeyed(Intent::Command(report));
             calls.send(now_ms, self.place, Request::Submit(Box::new(submission)));
         }

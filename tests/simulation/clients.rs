@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use slotkeeper::domain::{
-    AllocationId, AllocationMode, Command, IdempotencyKey, JobId, JobMasterId, Outcome, PutRequirements,
-    QueueName, Rejection, Reply, RequestKey, Requirement, RequirementName, RequirementVersion, Revision,
+    AllocationId, AllocationMode, Command, FeatureLevel, IdempotencyKey, JobId, JobMasterId, Outcome,
+    PutRequirements, QueueName, Rejection, Reply, RequestKey, Requirement, RequirementName,
+    RequirementVersion, Revision,
 };
 use slotkeeper::leader::{AllocationRequest, HeartbeatError, Intent, Submission, SubmitError};
 
@@ -177,6 +178,11 @@ impl Client {
                 job_master_id: self.master.clone(),
                 lease_ms: self.lease_ms,
             }));
+        }
+        if self.version == 0 && self.life % 3 == 1 && oracle.state().feature_level() >= FeatureLevel::THREE {
+            self.version += 1;
+            let batch = market::batch(&mut self.draw, oracle.state(), &self.job);
+            return self.submit(Intent::Command(batch));
         }
         // A steady client acts seldom, so more of its acts are upkeep.
         let upkeep_to = if self.load == Load::Steady { 93 } else { 81 };

@@ -17,7 +17,9 @@ const TROUBLE_MS: u64 = 20_000;
 const BRIEF_TROUBLE_MS: u64 = 3_000;
 
 /// How often 500 seeds see at least what their faults do, and 4,500 brief ones.
-pub const EFFECTS: [(Effect, u64); 23] = [
+pub const EFFECTS: [(Effect, u64); 25] = [
+    (Effect::TaskSucceeded, 25),
+    (Effect::GangStopped, 5),
     (Effect::SupersededKey, 100),
     (Effect::AdoptedWork, 25),
     (Effect::UnreachableWorkEnded, 10),

@@ -5,10 +5,10 @@
 use std::sync::Arc;
 
 use slotkeeper::domain::{
-    Constraint, Device, DeviceDemand, FeatureLevel, LabelOperator, Labels, Name, Offer, PlacementRules,
-    ResourceProfile, State, TaskManagerId, WorkSpec,
+    Command, Constraint, Device, DeviceDemand, FeatureLevel, JobId, LabelOperator, Labels, Name, Offer,
+    PlacementRules, Requirement, ResourceProfile, State, TaskManagerId, WorkSpec,
 };
-use slotkeeper::testing::OnDisconnect;
+use slotkeeper::testing::{BatchAction, BatchCommand, BatchSpec, OnDisconnect};
 
 use crate::draw::Draw;
 
@@ -104,4 +104,20 @@ pub fn migrating(state: &State, version: u64) -> Option<Arc<WorkSpec>> {
     let migrate = Some(slotkeeper::testing::Migrate { max_parallel: 1, ready_after_ms: 100 });
     (state.feature_level() >= FeatureLevel::THREE && version % 2 == 1)
         .then(|| Arc::new(WorkSpec { migrate, ..WorkSpec::default() }))
+}
+
+/// A gang of two, or six tasks of which two run at a time.
+pub fn batch(draw: &mut Draw, state: &State, job: &JobId) -> Command {
+    let ((min, tasks), mut work) = (*draw.one_of(&[(2, 2), (0, 6)]), None);
+    add_keep_for(draw, state, &mut work);
+    let requirement = Requirement {
+        name: "tasks".parse().unwrap(),
+        profile: None,
+        min,
+        desired: 2,
+        rules: PlacementRules::default(),
+        work,
+    };
+    let action = BatchAction::Submit(Arc::new(BatchSpec { requirement, tasks, retries: 2 }));
+    Command::Batch(BatchCommand { job: job.clone(), action })
 }

@@ -3,11 +3,12 @@
 //! Every invariant is checked after every record. Numbers in its messages refer to `docs/invariants.md`;
 //! checks that need a global view are described in words.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use slotkeeper::domain::{
     AllocationId, Applied, Batch, ChainHash, Condition, EndReason, Event, FencingToken, Grant,
-    IdempotencyKey, LogicalTime, Outcome, Record, Rejection, Revision, State, StateHash, TaskManagerId,
+    IdempotencyKey, JobId, LogicalTime, Outcome, Record, Rejection, Revision, State, StateHash,
+    TaskManagerId,
 };
 use slotkeeper::replica::{self, Replica};
 
@@ -37,6 +38,8 @@ pub struct Oracle {
     fates: Vec<Fate>,
     /// The state's clock after the first record.
     began_at: Option<LogicalTime>,
+    /// The tasks outside gangs whose exit with status 0 is in the log.
+    succeeded: BTreeSet<(JobId, u32)>,
     pub rules: Rules,
     pub records: u64,
 }
@@ -53,6 +56,7 @@ impl Oracle {
             told: Revision(0),
             fates: Vec::new(),
             began_at: None,
+            succeeded: BTreeSet::new(),
             rules: Rules::default(),
             records: 0,
         }
@@ -159,7 +163,10 @@ impl Oracle {
                 let terms = ended.work.as_ref().and_then(|work| work.on_disconnect);
                 let is_the_jobs_decision = matches!(
                     reason,
-                    EndReason::Released | EndReason::JobFinished | EndReason::RequirementLowered
+                    EndReason::Released
+                        | EndReason::JobFinished
+                        | EndReason::RequirementLowered
+                        | EndReason::Exited { .. }
                 );
                 if terms.is_some_and(|terms| terms.keep_for_ms > 0 && !terms.replace) && !is_the_jobs_decision
                 {
@@ -181,8 +188,36 @@ impl Oracle {
         }
     }
 
+    /// C6: a task whose success is in the log gets no further allocation.
+    fn follow_tasks(&mut self, event: &Event, before: &State) {
+        let task = |state: &State, id| {
+            let slot = state.allocations().get(id)?;
+            Some((slot.job.clone(), slot.task.as_ref().filter(|task| task.master.is_none())?.index))
+        };
+        match event {
+            Event::AllocationEnded { id, reason: EndReason::Exited { exit, .. }, .. }
+                if exit.code == Some(0) =>
+            {
+                self.succeeded.extend(task(before, id));
+                tally::saw(Effect::TaskSucceeded);
+            }
+            Event::AllocationEnded { reason: EndReason::GangStopped(_), .. } => {
+                tally::saw(Effect::GangStopped)
+            }
+            Event::AllocationGranted { id, .. } => {
+                assert_eq!(
+                    task(&self.state, id).filter(|task| self.succeeded.contains(task)),
+                    None,
+                    "C6: it runs again"
+                );
+            }
+            _ => {}
+        }
+    }
+
     fn happened(&mut self, event: &Event, before: &State) {
         self.follow_sole_copies(event, before);
+        self.follow_tasks(event, before);
         match event {
             Event::SessionBegan { .. } if before.cluster().is_some() => tally::saw(Effect::LeaderChange),
             Event::AllocationGranted { id, task_manager, slot_index, fencing_token, .. } => {

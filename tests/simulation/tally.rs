@@ -58,6 +58,10 @@ pub enum Effect {
     UnreachableWorkEnded,
     /// An evicted allocation ended after its TaskManager had stopped the work.
     AwaitedStop,
+    /// A task of a batch exited with status 0.
+    TaskSucceeded,
+    /// A member of a batch's gang was stopped because of another.
+    GangStopped,
     /// A round had a case of the rules of sharing.
     Sharing(#[allow(dead_code, reason = "the tally reads its name")] Case),
 }

@@ -134,6 +134,7 @@ pub fn capable(mut registration: Command, launchers: &[&str], default_slots: Opt
     if let Command::RegisterTaskManager { capabilities, .. } = &mut registration {
         *capabilities = Capabilities {
             stop_graces_ms: Default::default(),
+            host: None,
             launchers: launchers.iter().map(|text| name(text)).collect(),
             default_slots,
             devices: Vec::new(),

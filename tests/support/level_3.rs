@@ -30,3 +30,21 @@ pub fn resuming(mut registration: Command, session: &str, allocations: &[Allocat
     }
     registration
 }
+
+pub fn batch_action(id: &str, action: BatchAction) -> Command {
+    Command::Batch(BatchCommand { job: job(id), action })
+}
+
+/// A gang if the requirement has a minimum.
+pub fn submit(id: &str, requirement: Requirement, tasks: u32, retries: u32) -> Command {
+    batch_action(id, BatchAction::Submit(Arc::new(BatchSpec { requirement, tasks, retries })))
+}
+
+pub fn input_files(paths: &[&str], bytes_each: usize) -> Arc<[InputFile]> {
+    let file = |path: &&str| InputFile {
+        path: (*path).to_owned(),
+        is_executable: false,
+        content: vec![7; bytes_each].into(),
+    };
+    paths.iter().map(file).collect()
+}

@@ -106,6 +106,11 @@ impl Rules {
                     *earlier = (*earlier + 1).min(8);
                     self.note_outside_change();
                 }
+                // The job may now claim its own room.
+                Event::AllocationEnded { job, reason: EndReason::Exited { .. }, .. } => {
+                    self.askers.insert(job.clone());
+                    self.note_outside_change();
+                }
                 Event::AllocationActive { .. } | Event::AllocationRevoking { .. } | Event::Election(_) => {}
                 _ => self.note_outside_change(),
             }

@@ -217,6 +217,7 @@ pub fn judge(state: &State, mut explain: impl FnMut(&JobId) -> Explanation) -> V
             .find(|missing| missing.requirement.as_ref() == Some(&slots[0].line.name))
             .unwrap();
         let context = format!("{id}/{}: {:?}, {}", slots[0].line.name, why.cause, why.detail);
+        let waits_for_own_task = explanation.held > 0 && state.jobs().get(id).unwrap().batch.is_some();
         let is_true = match why.cause {
             Cause::Reserved => {
                 fleet.fits(slots)
@@ -225,7 +226,8 @@ pub fn judge(state: &State, mut explain: impl FnMut(&JobId) -> Explanation) -> V
             }
             Cause::NeverFits => !full.clone().without(|other, _| other != id).fits(slots),
             Cause::NoCapacity => {
-                !Fleet { has_limits: false, ..fleet.clone() }.fits(slots) && empty.fits(slots)
+                !Fleet { has_limits: false, ..fleet.clone() }.fits(slots)
+                    && (empty.fits(slots) || waits_for_own_task)
             }
             Cause::QueueLimit | Cause::Gang => !fleet.fits(slots),
             _ => false,

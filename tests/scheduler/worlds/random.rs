@@ -111,6 +111,7 @@ fn disturb(world: &mut World, random: &mut StdRng, step: usize, crashed: &mut BT
         }
         (2, Some((_, slot)), _) => world.run(Command::DeleteJob { id: slot.job.clone() }),
         (3, _, Some(id)) => world.run(Command::Drain { id: id.clone(), deadline_ms: Some(2_000) }),
+        (4..=7, Some((id, slot)), _) if slot.task.is_some() => world.exit(*id, random.random_range(0..2)),
         (4 | 5, Some((id, slot)), _) if crashed.insert(slot.job.clone()) => {
             let (since, held) =
                 (world.history.len(), |state: &State| state.jobs().get(&slot.job).unwrap().usage.slots);
@@ -136,6 +137,12 @@ fn disturb(world: &mut World, random: &mut StdRng, step: usize, crashed: &mut BT
                 slot.job
             );
         }
+        (10 | 11, ..) => world.submit_batch(
+            &format!("batch-{step}"),
+            ["a", "b", "c"].choose(random).unwrap(),
+            random.random_range(0..3),
+            line(random, "l"),
+        ),
         _ => {
             let lines = ["l", "m"][..if random.random_bool(0.25) { 2 } else { 1 }]
                 .iter()

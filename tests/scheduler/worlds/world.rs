@@ -86,6 +86,14 @@ impl World {
         self.run(declaration(id, self.state.revision().0, lines));
     }
 
+    /// A gang if the requirement has a minimum; otherwise two tasks more than run at a time.
+    pub fn submit_batch(&mut self, id: &str, queue: &str, priority: i32, mut line: Requirement) {
+        self.declare(id, queue, priority, Vec::new());
+        line.min = line.min.min(1) * line.desired;
+        let tasks = if line.min > 0 { line.min } else { line.desired + 2 };
+        self.run(crate::level_3::submit(id, line, tasks, 2));
+    }
+
     pub fn preempt(&mut self, grace_seconds: u64) {
         let scheduling = SchedulingPatch {
             preemption: Some(Preemption::On),
@@ -101,7 +109,11 @@ impl World {
     }
 
     pub fn crash(&mut self, slot: AllocationId) {
-        let ((id, epoch), exit) = (self.host_of(slot), Exit { code: Some(1), ..Exit::default() });
+        self.exit(slot, 1);
+    }
+
+    pub fn exit(&mut self, slot: AllocationId, code: i32) {
+        let ((id, epoch), exit) = (self.host_of(slot), Exit { code: Some(code), ..Exit::default() });
         self.run(Command::Report {
             id,
             epoch,
