@@ -26,7 +26,7 @@ pub(in crate::cli) async fn run(id: &str, context: &Context) -> Result<(), Failu
     bar.finish_and_clear();
     let batch = ended.map_err(|limit| match last {
         Some(last) => Failure::new(Exit::Refused, format!("after {limit}, {last}"))
-            .with_hint(format!("`slotkeeper jobs explain {id}` says why tasks wait")),
+            .with_hint(format!("`slotkeeper jobs describe {id}` shows what runs and what waits")),
         None => Failure::new(Exit::Unavailable, format!("no server answered within {limit}")),
     })??;
     let has_succeeded = batch.progress.status == BatchStatus::Succeeded;
