@@ -1,6 +1,6 @@
 // Calls the API of the replica that served the page.
 
-const TIMEOUT_MS = 15000;
+export const TIMEOUT_MS = 15000;
 const WRITE_TRIES = 8;
 /** How long reads wait for the revision of this page's last write. */
 const READ_OWN_WRITE_MS = 10000;

@@ -13,6 +13,7 @@ import { events } from "./views/events.js";
 import { fleet } from "./views/fleet.js";
 import { job } from "./views/job.js";
 import { jobs } from "./views/jobs.js";
+import { logs } from "./views/logs.js";
 import { pools } from "./views/pools.js";
 import { queues } from "./views/queues.js";
 import { taskManager } from "./views/task-manager.js";
@@ -34,6 +35,9 @@ const SECTIONS = [
   { name: "events", title: "Events", list: events, icon: "M1.5 8h3l2-5 3 10 2-5h3" },
 ];
 
+/** @type {Section} It is reached from a job, so the sidebar leaves it out. */
+const LOGS = { name: "logs", title: "Logs", list: jobs, item: logs, icon: "" };
+
 /** @type {View<null>} */
 const notFound = { load: async () => null, render: () => empty("There is no such page", h("a", { href: href("cluster") }, "Go to the cluster")) };
 
@@ -45,13 +49,14 @@ let signInError = "";
 
 function navigate() {
   const route = currentRoute();
-  const section = SECTIONS.find(({ name }) => name === route.section);
+  const section = [...SECTIONS, LOGS].find(({ name }) => name === route.section);
   const view = (route.id ? section?.item : section?.list) ?? notFound;
   const key = JSON.stringify([route.section, route.id]);
   document.title = [route.id, section?.title, "Slotkeeper"].filter(Boolean).join(" · ");
-  const parameter = view.reloadsOn && route.query.get(view.reloadsOn);
+  const parameter = view.reloadsOn?.map((name) => route.query.get(name)).join();
   if (key !== page.key || parameter !== page.parameter) {
     const isSameView = key === page.key;
+    if (!isSameView) page.view.leave?.();
     page = { key, parameter, view, data: isSameView ? page.data : undefined, ...NOT_LOADED };
     if (!isSameView) {
       render(byId("main"));
@@ -211,7 +216,7 @@ function switchTheme() {
 /** @param {KeyboardEvent} event */
 function onKey(event) {
   if (event.ctrlKey || event.metaKey || event.altKey || session.refusal || document.querySelector("dialog[open]")) return;
-  if (event.target instanceof HTMLInputElement) {
+  if (event.target instanceof HTMLInputElement || event.target instanceof HTMLSelectElement) {
     if (event.key === "Escape") byId("main").focus();
     return;
   }
@@ -226,6 +231,7 @@ function onKey(event) {
 
 addEventListener("hashchange", navigate);
 addEventListener("keydown", onKey);
+addEventListener("redraw", showView);
 addEventListener("refused", askForToken);
 addEventListener("resize", showView);
 addEventListener("written", () => Object.assign(page, { isUrgent: true }));

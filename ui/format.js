@@ -29,7 +29,7 @@ export const count = (value, noun) => `${number(value)} ${noun}${value === 1 ? "
 export const words = (name) => name.replaceAll("_", " ");
 
 /** @param {number} value */
-function bytes(value) {
+export function bytes(value) {
   const power = Math.min(5, Math.floor(Math.log2(Math.max(1, value)) / 10));
   return `${Number((value / 1024 ** power).toFixed(1))} ${["B", "KiB", "MiB", "GiB", "TiB", "PiB"][power]}`;
 }

@@ -12,8 +12,10 @@ interface View<Data> {
   /** `onPartial` shows what has arrived so far. It returns false once the user has left the view. */
   load(route: Route, onPartial: (data: Data) => boolean): Promise<Data>;
   render(data: Data, route: Route): Child;
-  /** The parameter of the address that `load` reads. */
-  reloadsOn?: string;
+  /** Ends what `render` has started. */
+  leave?(): void;
+  /** The parameters of the address that `load` reads. */
+  reloadsOn?: string[];
   /** The least time between two loads. */
   restMs?: number;
   /** The age at which the data is loaded again without an event. */
@@ -90,12 +92,14 @@ declare namespace Api {
     state: string;
     requirement?: string;
     launch?: { launcher: string; args?: string[] };
+    task?: TaskOfProcess;
     revoke_at?: string;
     unreachable?: boolean;
     stopping?: boolean;
   }
   interface EndedAllocation {
     allocation_id: string;
+    job_id: string;
     task_manager_id: string;
     ended_at: string;
     reason: string;
@@ -134,7 +138,37 @@ declare namespace Api {
     slots_pending: number;
     used: Amounts;
     created_at: string;
+    batch?: Progress;
   }
+  interface Progress extends Record<"tasks" | "waiting" | "running" | "succeeded" | "failed" | "cancelled", number> { status: string }
+  interface Batch extends Progress {
+    parallel: number;
+    retries: number;
+    gang: boolean;
+    launch: Allocation["launch"];
+    submitted_at: string;
+    ended_at: string | null;
+    expires_at: string | null;
+    failures: FailedAttempt[];
+  }
+  interface FailedAttempt {
+    task: number;
+    attempt: number;
+    allocation_id: string;
+    task_manager_id: string;
+    cause: string;
+    detail: string | null;
+    exit: { stderr_tail?: string } | null;
+    interrupted: boolean;
+    ended_at: string;
+  }
+  interface Task { index: number; status: string; attempt: number | null; task_manager_id: string | null; cause: string | null }
+  interface TaskOfProcess { index: number; attempt: number; batch: boolean }
+  interface Process { allocation_id: string; task_manager_id: string; task?: TaskOfProcess; running?: boolean }
+  interface Processes { items: Process[]; next_after?: number; unreachable: string[]; may_start: boolean }
+  interface LogPiece { data: string; offset: number; next_offset: number; size: number; ended: boolean }
+  interface SlotSize { cpu_cores: number; memory_bytes: number }
+  interface UsageGroup { requirement: string | null; slots: number; granted: SlotSize; mean: SlotSize; highest: SlotSize; hint: SlotSize | null }
   interface Requirement {
     name: string;
     profile: Amounts | null;

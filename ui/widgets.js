@@ -9,9 +9,9 @@ const ROWS_MAX = 5000;
 
 /** @type {[string, string[]][]} */
 const TONES = [
-  ["good", ["active", "running", "leader", "healthy"]],
-  ["warn", ["cordoned", "draining", "pending", "suspect", "flapping", "candidate", "stopped", "requested", "starting", "stopping"]],
-  ["bad", ["lost", "unreachable", "start_failed", "task_manager_lost", "slot_stuck"]],
+  ["good", ["active", "running", "leader", "healthy", "succeeded", "live"]],
+  ["warn", ["cordoned", "draining", "pending", "suspect", "flapping", "candidate", "stopped", "requested", "starting", "stopping", "waiting", "retrying"]],
+  ["bad", ["lost", "unreachable", "start_failed", "task_manager_lost", "slot_stuck", "failed", "unavailable"]],
 ];
 
 /**
@@ -35,6 +35,16 @@ export const sentence = (text) => text.split("`").map((part, index) => (index % 
  * @param {string} id
  */
 export const link = (section, id) => h("a", { href: href(section, id) }, id);
+
+/**
+ * A link to the output of one process.
+ * @param {string} job
+ * @param {{allocation_id: string, task_manager_id: string}} process
+ * @param {number} [task]
+ */
+export function logLink(job, { allocation_id: process, task_manager_id: on }, task) {
+  return h("a", { href: href("logs", job, { task: String(task ?? ""), process, on }) }, "Logs");
+}
 
 /**
  * @param {Child} title
@@ -108,10 +118,11 @@ export function filter(route, label) {
  * @param {string} parameter
  * @param {string} chosen
  * @param {[string, string][]} options values and labels
+ * @param {Record<string, string>} [resets] what each button also sets
  */
-export function choice(parameter, chosen, options) {
+export function choice(parameter, chosen, options, resets = {}) {
   const buttons = options.map(([value, label]) =>
-    h("button", { "aria-pressed": String(value === chosen), onclick: () => setQuery({ [parameter]: value }) }, label));
+    h("button", { "aria-pressed": String(value === chosen), onclick: () => setQuery({ ...resets, [parameter]: value }) }, label));
   return h("div.choice", { role: "group", "aria-label": parameter }, buttons);
 }
 

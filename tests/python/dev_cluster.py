@@ -25,12 +25,12 @@ def wait_for(what, condition):
 class DevCluster(Client):
     def __init__(self, servers, heartbeat_timeout):
         super().__init__(servers, timeout=PATIENCE_SECONDS)
-        self.servers = servers
+        self.servers, self.options = servers, ["--servers", ",".join(servers)]
         # The TaskManagers of `register` send no heartbeats.
         self.request("PATCH", "/v1/settings", {"heartbeat_timeout": heartbeat_timeout})
 
     def dev(self, *words):
-        command = [os.environ["SLOTKEEPER_BIN"], "--servers", ",".join(self.servers), "--output", "json", "dev", *map(str, words)]
+        command = [os.environ["SLOTKEEPER_BIN"], *self.options, "--output", "json", "dev", *map(str, words)]
         return json.loads(subprocess.run(command, check=True, stdout=subprocess.PIPE, timeout=PATIENCE_SECONDS).stdout)
 
     def members(self, state):
@@ -42,6 +42,16 @@ class DevCluster(Client):
     def register(self, name, slots=4, **members):
         body = {"task_manager_id": name, "session_id": "session", "address": f"{name}:6122", "slots": slots, **members}
         return self.request("POST", "/v1/task-managers", body)["epoch"]
+
+    def report_usage(self, slot, epoch, cpu_cores, memory_bytes):
+        used = {
+            "measured_ms": 1000,
+            "cpu_ms": int(1000 * cpu_cores),
+            "memory_bytes": memory_bytes,
+            "memory_peak_bytes": memory_bytes,
+        }
+        body = {"epoch": epoch, "slots": [{"allocation_id": slot["allocation_id"], **used}]}
+        self.request("POST", f"/v1/task-managers/{slot['task_manager_id']}/usage", body)
 
 
 @contextmanager
@@ -68,12 +78,26 @@ class SecureCluster(Client):
 
     def __init__(self, server, folder):
         self.server, self.ca = server, folder / "ca.pem"
+        self.options = ["--servers", server, "--tls-ca", self.ca, "--token-file", folder / "admin.token"]
         super().__init__(server, timeout=PATIENCE_SECONDS, token_file=folder / "admin.token", tls_ca=self.ca)
 
     def tenant(self, queue):
         """Makes a queue, and returns a token for it with its id."""
         self.request("PUT", f"/v1/queues/{queue}", {})
         return self.request("POST", "/v1/tokens", {"name": f"{queue}-token", "role": "tenant", "queues": [queue]})
+
+
+@contextmanager
+def shell_agent(cluster, folder):
+    """Runs the agent `worker`, with four slots and the launcher `sh`."""
+    (folder / "agent.toml").write_text("id = 'worker'\nslots = 4\nwork_dir = 'work'\nlaunchers.sh.command = ['sh', '-c']")
+    with subprocess.Popen(
+        [os.environ["SLOTKEEPER_BIN"], *cluster.options, "agent", "--config", "agent.toml"], cwd=folder
+    ) as process:
+        try:
+            yield process
+        finally:
+            process.terminate()
 
 
 @contextmanager

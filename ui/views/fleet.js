@@ -15,7 +15,7 @@ const CARDS = 60;
 
 /** @type {View<Fleet>} */
 export const fleet = {
-  reloadsOn: "colour",
+  reloadsOn: ["colour"],
   load: async (route, onPartial) => {
     const queues = route.query.get("colour") === "queue" ? await queuesByJob() : null;
     const taskManagers = await list("/v1/task-managers", {}, (first) => onPartial({ taskManagers: first, queues, isComplete: false }));

@@ -1,11 +1,12 @@
-// One job: what it holds, why the rest is missing, and what ended.
+// One job: its batch, what it holds and uses, why the rest is missing, and what ended.
 
 import { list, path, read, readFromLeader } from "../api.js";
 import { h } from "../dom.js";
 import { flinkCluster, flinkWebUi } from "../flink.js";
-import { count, date, number, profileText, words } from "../format.js";
+import { bytes, count, date, number, profileText, words } from "../format.js";
 import { href, matcher } from "../route.js";
-import { badge, card, empty, filter, heading, link, meter, rowLimit, sentence, table, tile } from "../widgets.js";
+import { badge, card, empty, filter, heading, link, logLink, meter, rowLimit, sentence, table, tile } from "../widgets.js";
+import { failuresCard, loadBatch, progressCard, tasksCard } from "./batch.js";
 import { jobBadge } from "./jobs.js";
 import { allocationColumns } from "./task-manager.js";
 
@@ -20,28 +21,33 @@ const HELD_MAX = 5000;
  * @property {Api.Requirement[]} requirements
  * @property {Api.Explanation | null} explanation null for a finished job, and without a leader
  * @property {string | null} webUi
+ * @property {import("./batch.js").BatchData | null} batch
+ * @property {Api.UsageGroup[]} usage empty without a leader
  */
 
 /** @type {View<JobData>} */
 export const job = {
   // A waiting request causes no event.
   pollMs: 10000,
-  load: async ({ id }) => {
+  reloadsOn: ["status", "cursor"],
+  load: async ({ id, query }) => {
     const [target, flink] = [path`/v1/jobs/${id}`, flinkCluster(id)];
     /** @type {Api.Job} */
     const found = await read(target);
     const isRunning = found.state === "running";
-    const [held, ended, declared, explanation, webUi] = await Promise.all([
+    const [held, ended, declared, explanation, webUi, batch, usage] = await Promise.all([
       isRunning ? list(`${target}/allocations`, {}, (items) => items.length < HELD_MAX) : [],
       read(`${target}/allocations`, { state: "ended", limit: String(ENDED_MAX) }),
       isRunning ? read(`${target}/requirements`) : { requirements: [] },
       isRunning ? readFromLeader(`${target}/explain`).catch(() => null) : null,
       isRunning && flink ? flinkWebUi(flink) : null,
+      found.batch ? loadBatch(target, query) : null,
+      found.slots_allocated > 0 ? readFromLeader(`${target}/usage`).then(({ groups }) => groups, () => []) : [],
     ]);
     held.sort((a, b) => a.task_manager_id.localeCompare(b.task_manager_id) || a.slot_index - b.slot_index);
-    return { job: found, held, ended: ended.items, requirements: declared.requirements, explanation, webUi };
+    return { job: found, held, ended: ended.items, requirements: declared.requirements, explanation, webUi, batch, usage };
   },
-  render: ({ job: shown, held, ended, requirements, explanation, webUi }, route) => {
+  render: ({ job: shown, held, ended, requirements, explanation, webUi, batch, usage }, route) => {
     const matches = matcher(route);
     /** @param {Api.Allocation | Api.EndedAllocation} allocation */
     const isFound = (allocation) => matches(`${allocation.allocation_id} ${allocation.task_manager_id}`);
@@ -50,9 +56,13 @@ export const job = {
     return [
       heading([shown.job_id, jobBadge(shown)], [h("a", { href: href("jobs") }, "Jobs"), ` · created ${date(shown.created_at)}`],
         filter(route, "Filter by TaskManager or allocation id"),
+        h("a.button", { href: href("logs", shown.job_id) }, "Logs"),
         webUi && h("a.button.primary", { href: webUi, target: "_blank", rel: "noopener noreferrer" }, "Open Flink's web UI")),
       tiles(shown, explanation?.missing ?? shown.slots_pending),
+      batch && progressCard(batch.batch),
       explanation !== null && explanation.causes.length > 0 && card("Why slots are missing", explanation.causes.map(cause)),
+      usage.length > 0 && card(["Real use", h("small", {}, "for each slot")], table(usageColumns, usage)),
+      batch && [failuresCard(batch.batch, route), tasksCard(batch, route)],
       requirements.length > 0 && card("Requirements", table(requirementColumns, requirements)),
       card(["Allocations", isCut && h("small", {}, `Only the first ${number(held.length)} are loaded`)],
         heldFound.length === 0 ? empty("No allocations", held.length > 0 ? "None matches the filter." : "The job holds no slots.")
@@ -93,10 +103,25 @@ const requirementColumns = [
   ["Desired", (requirement) => number(requirement.desired), "number"],
 ];
 
+/** @param {Api.SlotSize} size */
+const sizeText = (size) => `${count(size.cpu_cores, "core")} · ${bytes(size.memory_bytes)}`;
+
+/** @type {Column<Api.UsageGroup>[]} */
+const usageColumns = [
+  ["Requirement", (group) => group.requirement ?? "–"],
+  ["Measured", (group) => count(group.slots, "slot")],
+  ["Granted", ({ granted: { cpu_cores: cpu, memory_bytes: memory } }) =>
+    `${cpu ? count(cpu, "core") : "no CPU limit"} · ${memory ? bytes(memory) : "no memory limit"}`],
+  ["Mean", (group) => sizeText(group.mean)],
+  ["Highest", (group) => sizeText(group.highest)],
+  ["Better size", (group) => (group.hint ? sizeText(group.hint) : "–")],
+];
+
 /** @type {Column<Api.EndedAllocation>[]} */
 const endedColumns = [
   ["Ended", (allocation) => date(allocation.ended_at), "nowrap"],
   ["TaskManager", (allocation) => link("fleet", allocation.task_manager_id)],
   ["Reason", (allocation) => badge(allocation.cause ?? allocation.reason)],
   ["Detail", ({ reason_detail: detail, exit }) => [detail, exit?.stderr_tail && h("pre", {}, exit.stderr_tail)]],
+  ["Output", (allocation) => allocation.exit && logLink(allocation.job_id, allocation), "action"],
 ];

@@ -6,7 +6,7 @@ import { h } from "../dom.js";
 import { amount, amounts, count, date, duration, number, profileText, resourceName } from "../format.js";
 import { assignColours, colourOf, slotGrid } from "../grid.js";
 import { href } from "../route.js";
-import { badge, card, chips, empty, facts, heading, link, meter, rowLimit, table } from "../widgets.js";
+import { badge, card, chips, empty, facts, heading, link, logLink, meter, rowLimit, table } from "../widgets.js";
 
 /** @type {View<Api.TaskManager>} */
 export const taskManager = {
@@ -50,6 +50,7 @@ export const allocationColumns = [
     ...devices.map(({ kind, id, share }) => ` · ${share < 1 ? `${percent(share)} of ` : ""}${kind} ${id}`)]],
   ["Process", ({ launch }) => (launch ? h("code", {}, [launch.launcher, ...(launch.args ?? [])].join(" ")) : "–")],
   ["Token", (allocation) => h("span", { title: `Allocation ${allocation.allocation_id}` }, allocation.fencing_token), "number"],
+  ["Output", (allocation) => allocation.launch && logLink(allocation.job_id, allocation, allocation.task?.batch ? allocation.task.index : undefined)],
   ["Action", releaseAction, "action"],
 ];
 
