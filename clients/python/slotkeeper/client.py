@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
 from typing import Any, TypedDict, cast
 from urllib.parse import quote, urlencode
 
-from .transport import Transport
+from .batches import Batch, Task, is_final, read_inputs
+from .transport import Refused, Transport, Unavailable
+
+POLL_PAUSE_MIN, POLL_PAUSE_MAX = 0.02, 0.5
 
 
 class Job(TypedDict):
@@ -117,3 +123,78 @@ class Client(Transport):
         """Gives back at most 10,000 slots. Releasing twice is not an error."""
         ids = [allocation["allocation_id"] for allocation in allocations]
         self.request("POST", f"{job_path(job_id)}/release", {"allocation_ids": ids})
+
+    def submit(
+        self,
+        job_id: str,
+        launcher: str,
+        args: Sequence[str] = (),
+        *,
+        env: Mapping[str, str] | None = None,
+        files: Iterable[str | Path] = (),
+        queue: str | None = None,
+        priority: int | None = None,
+        **members: object,
+    ) -> Batch:
+        """Stores a batch, and returns at once. Creates the job unless it is running.
+
+        `members` are those of the request, such as `tasks`, `parallel`, `retries`, `gang` and `profile`.
+        An equal batch changes nothing, also after its end, so the call can be repeated after `Unavailable`.
+        """
+        if isinstance(args, str) or isinstance(files, (str, Path)):
+            raise TypeError("`args` and `files` are lists")
+        inputs = read_inputs(files)
+        launch = {"launcher": launcher, "args": list(args), "env": dict(env or {})}
+        body = {"launch": launch, "on_disconnect": {"keep_for": "10m"}, **members}
+        self._create_unless_running(job_id, queue=queue, priority=priority)
+        if inputs:
+            body["files_id"] = self.request("POST", f"{job_path(job_id)}/inputs", {"files": inputs})["files_id"]
+        return cast(Batch, self.request("PUT", f"{job_path(job_id)}/batch", body))
+
+    def _create_unless_running(self, job_id: str, **options: object) -> None:
+        given = {name: value for name, value in options.items() if value is not None}
+        try:
+            job = self.request("GET", job_path(job_id))
+        except Refused as refusal:
+            if refusal.code != "unknown_job":
+                raise
+            job = None
+        if job is None or job["state"] != "running":
+            self.request("PUT", job_path(job_id), given)
+        elif any(job[name] != value for name, value in given.items()):
+            raise ValueError(f"job `{job_id}` exists, in queue `{job['queue']}` with priority {job['priority']}")
+
+    def batch(self, job_id: str) -> Batch:
+        """The status of a job's batch, its counts and its latest failures."""
+        return cast(Batch, self.request("GET", f"{job_path(job_id)}/batch"))
+
+    def tasks(self, job_id: str, status: str | None = None) -> Iterator[Task]:
+        """The tasks of a batch by their index: all, or those with one status."""
+        return self.items(f"{job_path(job_id)}/batch/tasks", **({} if status is None else {"status": status}))
+
+    def wait(self, job_id: str, *, timeout: float | None = None, on_progress: Callable[[Batch], object] | None = None) -> Batch:
+        """Returns the batch once it has succeeded, failed or been cancelled. `on_progress` gets each reading.
+
+        Raises `TimeoutError` at the first reading that ends after `timeout` seconds.
+        After its first answer, the wait outlasts an outage of the servers.
+        """
+        began, batch = time.monotonic(), self.batch(job_id)
+        while True:
+            if on_progress:
+                on_progress(batch)
+            if is_final(batch):
+                return batch
+            waited = time.monotonic() - began
+            if timeout is not None and waited >= timeout:
+                raise TimeoutError(f"job `{job_id}` was still {batch['status']} at the last answer within {waited:.1f} s")
+            time.sleep(min(max(waited / 20, POLL_PAUSE_MIN), POLL_PAUSE_MAX))
+            with suppress(Unavailable):
+                batch = self.batch(job_id)
+
+    def cancel(self, job_id: str) -> Batch:
+        """Stops the tasks of a batch. The job stays, with its output."""
+        return cast(Batch, self.request("DELETE", f"{job_path(job_id)}/batch"))
+
+    def usage(self, job_id: str) -> list[dict[str, Any]]:
+        """What the job's running slots really use, in groups of one requirement and size."""
+        return list(self.request("GET", f"{job_path(job_id)}/usage")["groups"])

@@ -1,0 +1,76 @@
+"""The types of batch jobs, and the reading of their input files."""
+
+from __future__ import annotations
+
+import base64
+import os
+import stat
+from collections.abc import Iterable, Iterator
+from pathlib import Path, PurePosixPath
+from typing import Any, TypedDict
+
+INPUT_FILES_MAX, INPUT_BYTES_MAX = 1000, 1 << 20
+
+
+class FailedAttempt(TypedDict):
+    task: int
+    attempt: int
+    allocation_id: str
+    task_manager_id: str
+    cause: str
+    detail: str | None
+    exit: dict[str, Any] | None
+    interrupted: bool
+
+
+class Batch(TypedDict):
+    job_id: str
+    status: str
+    tasks: int
+    waiting: int
+    running: int
+    succeeded: int
+    failed: int
+    cancelled: int
+    failures: list[FailedAttempt]
+
+
+class Task(TypedDict):
+    index: int
+    status: str
+    attempt: int | None
+    allocation_id: str | None
+    task_manager_id: str | None
+    cause: str | None
+
+
+def is_final(batch: Batch) -> bool:
+    return batch["status"] in ("succeeded", "failed", "cancelled")
+
+
+def read_inputs(paths: Iterable[str | Path]) -> list[dict[str, object]]:
+    """Each file or directory appears under its last name. A directory that is named `.` gives its content."""
+    files: list[dict[str, object]] = []
+    room = INPUT_BYTES_MAX
+    for path in paths:
+        name = os.path.basename(os.fspath(path).rstrip("/"))
+        for source, target, mode in walk(Path(path), PurePosixPath("" if name == ".." else name)):
+            with source.open("rb") as file:
+                content = file.read(room + 1)
+            room -= len(content)
+            if room < 0 or len(files) == INPUT_FILES_MAX:
+                limit = f"a job takes at most {INPUT_FILES_MAX} files, with 1 MiB together"
+                raise ValueError(f"{source}: {limit}; put larger input on shared storage, and pass its path as an argument")
+            files.append({"path": target, "content": base64.b64encode(content).decode(), "executable": bool(mode & stat.S_IXUSR)})
+    return files
+
+
+def walk(source: Path, target: PurePosixPath) -> Iterator[tuple[Path, str, int]]:
+    mode = source.stat().st_mode
+    if stat.S_ISDIR(mode):
+        for entry in sorted(source.iterdir()):
+            yield from walk(entry, target / entry.name)
+    elif stat.S_ISREG(mode):
+        yield source, str(target), mode
+    else:
+        raise ValueError(f"{source} is neither a file nor a directory")

@@ -1,0 +1,86 @@
+"""Batch jobs through the Python client."""
+
+import os
+
+import pytest
+from dev_cluster import PATIENCE_SECONDS, dev_cluster, secure_cluster, shell_agent, wait_for
+from slotkeeper import Client, Refused, Unavailable
+
+
+def test_a_tenants_batch_gets_its_files_and_names_its_failures(tmp_path):
+    (tmp_path / "input/deep").mkdir(parents=True)
+    (tmp_path / "input/deep/word").write_text("hello")
+    script = tmp_path / "task.sh"
+    script.write_text('#!/bin/sh\ncat input/deep/word deep/word >&2\n[ "$SLOTKEEPER_TASK_INDEX" != 2 ] || exit 3\n')
+    script.chmod(0o755)
+    with secure_cluster(tmp_path) as admin, shell_agent(admin, tmp_path):
+        tenant = Client(admin.server, PATIENCE_SECONDS, token=admin.tenant("team")["token"], tls_ca=admin.ca)
+        members = {"files": [script, f"{tmp_path}/input/", f"{tmp_path}/input/."], "tasks": 6, "retries": 1}
+        tenant.submit("job", "sh", ["./task.sh"], **members)
+        batch = tenant.wait("job", timeout=PATIENCE_SECONDS)
+        assert (batch["status"], batch["succeeded"], tenant.job("job")["queue"]) == ("failed", 5, "team")
+        assert [(ended["attempt"], ended["exit"]["stderr_tail"]) for ended in batch["failures"]] == [
+            (1, "hellohello"),
+            (2, "hellohello"),
+        ]
+        assert [(task["index"], task["cause"]) for task in tenant.tasks("job", "failed")] == [(2, "exit status 3")]
+        assert tenant.submit("job", "sh", ["./task.sh"], **members) == batch
+        with pytest.raises(Refused, match="batch_conflict"):
+            tenant.submit("job", "sh", ["true"])
+        tenant.delete_job("job")
+        tenant.submit("job", "sh", ["true"])
+        assert tenant.wait("job", timeout=PATIENCE_SECONDS)["status"] == "succeeded"
+
+
+def test_a_batch_leaves_its_job_as_it_is_and_can_be_measured_and_cancelled():
+    with dev_cluster() as cluster:
+        epoch = cluster.register("tm-1", 1, launchers=["sh"])
+        cluster.put_job("job", priority=3)
+        with pytest.raises(ValueError, match="with priority 3"):
+            cluster.submit("job", "sh", priority=0)
+        cluster.submit("job", "sh", env={"MODE": "fast"}, tasks=2500)
+        [slot] = wait_for("a slot", lambda: cluster.allocations("job"))
+        assert (cluster.job("job")["priority"], slot["on_disconnect"]["keep_for"]) == (3, "10m")
+        assert slot["launch"]["env"]["MODE"] == "fast"
+        assert [task["index"] for task in cluster.tasks("job")] == list(range(2500))
+        cluster.report_usage(slot, epoch, cpu_cores=0.5, memory_bytes=4096)
+        assert [group["mean"] for group in cluster.usage("job")] == [{"cpu_cores": 0.5, "memory_bytes": 4096}]
+        with pytest.raises(TimeoutError, match="still running"):
+            cluster.wait("job", timeout=0)
+        assert cluster.cancel("job")["cancelled"] == 2500
+        assert cluster.wait("job", timeout=0)["status"] == "cancelled"
+
+
+def test_a_wait_outlasts_an_outage_only_after_its_first_answer(monkeypatch):
+    outage = Unavailable("no leader", None)
+    answers = [outage, {"status": "running"}, outage, {"status": "succeeded"}]
+
+    def request(*_):
+        if (answer := answers.pop(0)) is outage:
+            raise answer
+        return answer
+
+    client, seen = Client("127.0.0.1:1"), []
+    monkeypatch.setattr(client, "request", request)
+    with pytest.raises(Unavailable):
+        client.wait("job")
+    assert client.wait("job", on_progress=seen.append) == seen[-1] == {"status": "succeeded"}
+
+
+def test_bad_input_is_refused_before_the_job_is_created(tmp_path):
+    (tmp_path / "full").write_bytes(bytes(1 << 20))
+    (tmp_path / "byte").write_text("x")
+    os.mkfifo(tmp_path / "pipe")
+    with dev_cluster() as cluster:
+        for names, error, text in [
+            (["full", "byte"], ValueError, "shared storage"),
+            (["byte"] * 1001, ValueError, "1000 files"),
+            (["pipe"], ValueError, "neither"),
+            (["absent"], FileNotFoundError, "absent"),
+        ]:
+            with pytest.raises(error, match=text):
+                cluster.submit("job", "sh", files=[tmp_path / name for name in names])
+        with pytest.raises(TypeError, match="lists"):
+            cluster.submit("job", "sh", "echo hello")
+        assert list(cluster.items("/v1/jobs")) == []
+        assert cluster.submit("job", "sh", files=[tmp_path / "full"])["status"] == "waiting"
