@@ -24,6 +24,10 @@ from_conda() {
   PATH="$tools/$2/bin:$PATH"
 }
 
+# Becomes a command in new namespaces. They have only loopback, and all their processes end with the command.
+# Bash stays as process 1 to reap orphans, for which Nomad waits.
+exec_in_namespaces() { exec unshare --net --pid --fork --mount-proc --kill-child bash -c '"$@"; exit' bash "$@"; }
+
 # Writes a root file system with BusyBox to $tools/busybox.tar.
 make_root() {
   local root="$tools/busybox-root" applet

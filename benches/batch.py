@@ -1,0 +1,167 @@
+"""Measures batch jobs, logs and results.
+
+  rate     --tasks of /bin/true, from the submission to the last result, under xargs, Slotkeeper and Nomad's raw_exec
+  scale    ten times as many tasks against --tasks, each on a new cluster
+  follow   from a printed line to the output of `logs --follow`; the target applies to the slowest line
+  copy     how much the peak resident memory of any process grows during `cp`; for `cp` itself, above a copy of one byte
+
+The first two have one server, and one agent with room for --slots tasks. The others have three servers and ask a follower.
+All data is below TMPDIR. The exit status is 1 if a part misses its target with at least the default sizes.
+"""
+
+from __future__ import annotations
+
+import filecmp
+import os
+import statistics
+import subprocess
+import sys
+import time
+from argparse import Namespace
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import cache
+from pathlib import Path
+
+from beside_nomad import TRUE, Nomad, Slotkeeper, enter_namespaces, prepared, processes, read, running, wait_for
+from cluster import ENVIRONMENT, PROGRAM, Cluster, between, cluster, parser, run
+
+TASKS, SLOTS, LINES, MIB = 1000, 16, 100, 1024
+RATE_RATIO_MIN, SCALE_RATIO_MAX, DELAY_MS_MAX, GROWTH_MIB_MAX = 10, 12, 250, 32
+# Prints the time at random intervals, which cannot keep in step with a poll. It begins once the reader is there.
+CLOCK = """
+import os, random, sys, time
+print("ready")
+while not os.path.exists(sys.argv[1]):
+    time.sleep(0.05)
+for _ in range(int(sys.argv[2])):
+    time.sleep(random.uniform(0, 0.4))
+    print(time.monotonic())
+"""
+WRITER = """
+import os, pathlib, sys
+pathlib.Path("small").write_text("x")
+with open("large", "wb") as file:
+    file.writelines(os.urandom(1 << 20) for _ in range(int(sys.argv[1])))
+    file.flush()
+    os.fsync(file.fileno())
+"""
+
+
+def report(name: str, tasks: int, began: float) -> float:
+    seconds = time.monotonic() - began
+    print(f"  {name}: {tasks} tasks in {seconds:.2f} s, {tasks / seconds:.1f} a second", flush=True)
+    return seconds
+
+
+@cache
+def batch_seconds(kind: type[Slotkeeper | Nomad], tasks: int, slots: int) -> float:
+    with prepared(kind) as (system, log), running(system.server, log):
+        wait_for("the server", system.serves)
+        with running(system.agent, log):
+            wait_for("the agent", system.has_agent)
+            began = time.monotonic()
+            system.submit_batch(tasks, slots)
+            wait_for("the tasks", lambda: system.succeeded() == tasks, seconds=180 + 2 * tasks, pause=0.05)
+            return report(system.version, tasks, began)
+
+
+def rate(options: Namespace) -> bool:
+    began = time.monotonic()
+    subprocess.run(["xargs", "-n1", f"-P{options.slots}", TRUE], input=b"x\n" * options.tasks, check=True)
+    report(f"xargs -P{options.slots}", options.tasks, began)
+    ours, theirs = (batch_seconds(kind, options.tasks, options.slots) for kind in (Slotkeeper, Nomad))
+    print(f"  {theirs / ours:.1f} times Nomad's rate; the target is at least {RATE_RATIO_MIN}")
+    return bool(options.tasks < TASKS or options.slots < SLOTS or theirs / ours >= RATE_RATIO_MIN)
+
+
+def scale(options: Namespace) -> bool:
+    few, many = (batch_seconds(Slotkeeper, factor * options.tasks, options.slots) for factor in (1, 10))
+    print(f"  ten times the tasks take {many / few:.1f} times as long; the target is at most {SCALE_RATIO_MAX}")
+    return bool(options.tasks < TASKS or many / few <= SCALE_RATIO_MAX)
+
+
+@contextmanager
+def python_cluster() -> Iterator[tuple[Cluster, list[str]]]:
+    """Three servers and an agent that launches Python code. Also yields the start of a command that asks a follower."""
+    with cluster(has_heartbeats=True) as servers:
+        addresses = [member["api_addr"] for member in servers.ask("members list")["members"]]
+        follower = next(address for address in addresses if address != servers.leader)
+        config = servers.folder / "agent.toml"
+        config.write_text(f'work_dir = "{servers.folder}/work"\nlaunchers.python.command = ["{sys.executable}", "-u", "-c"]')
+        agent = [PROGRAM, "agent", "--id", "worker", "--servers", ",".join(addresses), "--config", str(config)]
+        with running(agent, servers.folder / "servers.log"):
+            yield servers, [PROGRAM, "--servers", follower]
+
+
+def follow(options: Namespace) -> bool:
+    with python_cluster() as (servers, cli):
+        gate, delays = servers.folder / "begin", []
+        run([*cli, "submit", "job", "--launcher", "python", "--", CLOCK, str(gate), str(options.lines)])
+        command = ["timeout", str(60 + options.lines), *cli, "logs", "job", "--task", "0", "--follow"]
+        with subprocess.Popen(command, env=ENVIRONMENT, stdout=subprocess.PIPE, text=True) as reader:
+            for line in reader.stdout or ():
+                if line == "ready\n":
+                    gate.touch()
+                else:
+                    delays.append(1000 * (time.monotonic() - float(line)))
+        if reader.returncode != 0 or len(delays) != options.lines:
+            sys.exit(f"`logs` ended with status {reader.returncode} after {len(delays)} lines")
+    figures = f"median {statistics.median(delays):.0f} ms, slowest {max(delays):.0f} ms"
+    print(f"  {len(delays)} lines: {figures}; the target is at most {DELAY_MS_MAX} ms")
+    return len(delays) < LINES or max(delays) <= DELAY_MS_MAX
+
+
+def peaks_mib(pids: set[int]) -> dict[int, float]:
+    lines = ((pid, line) for pid in pids for line in read(pid, "status").splitlines())
+    return {pid: int(line.split()[1]) / 1024 for pid, line in lines if line.startswith("VmHWM:")}
+
+
+def copy(options: Namespace) -> bool:
+    with python_cluster() as (servers, cli):
+
+        def peak_of_copy(name: str) -> float:
+            # A direct child's peak would include the memory of this interpreter.
+            peak = servers.folder / "peak"
+            run(["/usr/bin/time", "-f", "%M", "-o", str(peak), *cli, "cp", f"job:{name}", str(servers.folder / name)])
+            return int(peak.read_text()) / 1024
+
+        run([*cli, "submit", "job", "--launcher", "python", "--", WRITER, str(options.mib)])
+        run([*cli, "wait", "job", "job", "--for", "completed"])
+        small, term = peak_of_copy("small"), servers.ask("members list")["term"]
+        watched = processes() - {os.getpid(), os.getppid()}
+        for pid in watched:
+            # This lowers the peak to the present size.
+            Path(f"/proc/{pid}/clear_refs").write_text("5")
+        before, began = peaks_mib(watched), time.monotonic()
+        growth = [("cp", peak_of_copy("large") - small)]
+        seconds, elections = time.monotonic() - began, servers.ask("members list")["term"] - term
+        growth += [(read(pid, "cmdline").split("\0")[1], peak - before[pid]) for pid, peak in sorted(peaks_mib(watched).items())]
+        [original] = servers.folder.glob("work/*/work/large")
+        if not filecmp.cmp(original, servers.folder / "large", shallow=False):
+            sys.exit("the copy differs from the original")
+    print(f"  {options.mib} MiB in {seconds:.2f} s, {options.mib / seconds:.0f} MiB a second, with {elections} elections")
+    print(f"  more MiB: {', '.join(f'{name} {mib:.1f}' for name, mib in growth)}; the target is at most {GROWTH_MIB_MAX}")
+    return bool(options.mib < MIB or (elections == 0 and all(mib <= GROWTH_MIB_MAX for _, mib in growth)))
+
+
+def main() -> None:
+    parts = {part.__name__: part for part in (rate, scale, follow, copy)}
+    line = parser(__doc__, has_turns=False)
+    line.add_argument("--parts", nargs="+", choices=parts, default=list(parts), help="what to measure (all)")
+    line.add_argument("--tasks", type=between(1, 10_000), default=TASKS, help=f"for rate and scale ({TASKS})")
+    line.add_argument("--slots", type=between(1, 100), default=SLOTS, help=f"for rate and scale ({SLOTS})")
+    line.add_argument("--lines", type=between(1, 10_000), default=LINES, help=f"for follow ({LINES})")
+    line.add_argument("--mib", type=between(1, 8192), default=MIB, help=f"for copy ({MIB})")
+    options = line.parse_args()
+    enter_namespaces("benches/batch")
+    missed = []
+    for name in options.parts:
+        print(name, flush=True)
+        if not parts[name](options):
+            missed.append(name)
+    if missed:
+        sys.exit(f"missed the target: {', '.join(missed)}")
+
+
+main()
