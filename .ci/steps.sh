@@ -209,6 +209,15 @@ step_flink() {
 # Flink and plain processes through an outage of all servers, and restarts of all agents.
 step_survival() { chaos/survival; }
 
+# Real PyTorch through the death of a rank and of the leader.
+step_training() {
+  if [ "$(id -u)" != 0 ] || ! command -v micromamba >/dev/null || ! chaos/doctor --need netns; then
+    not_done TRAINING "the training needs root, network namespaces and micromamba"
+    return
+  fi
+  chaos/training
+}
+
 # The providers' contract against the example receiver and a real Docker engine.
 step_providers() {
   tests/providers/run webhook

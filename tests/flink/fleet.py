@@ -135,8 +135,8 @@ class Slotkeeper:
         self.opener = make_opener(urllib.request.HTTPSHandler(context=ssl.create_default_context(cafile=ca)))
         self.opener.addheaders = [("Authorization", f"Bearer {token_file.read_text().strip()}")]
 
-    def run(self, *arguments):
-        command = [
+    def command(self, *arguments):
+        return [
             PROGRAM,
             "--servers",
             ",".join(self.servers),
@@ -145,7 +145,9 @@ class Slotkeeper:
             "--yes",
             *map(str, [*self.options, *arguments]),
         ]
-        return subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_SECONDS, check=False)
+
+    def run(self, *arguments):
+        return subprocess.run(self.command(*arguments), capture_output=True, text=True, timeout=PATIENCE_SECONDS, check=False)
 
     def cli(self, *arguments):
         """Runs a command that must succeed, and returns its JSON."""
@@ -176,8 +178,9 @@ class Slotkeeper:
 class Fleet(Slotkeeper):
     """Three servers, and agents that offer one Flink installation."""
 
-    def __init__(self, sandbox, flink_home=None, agents=0, server_options=(), is_secure=False):
-        ports = [f"127.0.0.1:{port}" for port in free_ports(6)]
+    def __init__(self, sandbox, flink_home=None, agents=0, server_options=(), is_secure=False, host="127.0.0.1"):
+        self.host = host
+        ports = [f"{host}:{port}" for port in free_ports(6)]
         super().__init__(ports[:3])
         self.sandbox, self.peers, self.server_options = sandbox, ports[3:], list(server_options)
         if is_secure:
@@ -200,7 +203,7 @@ class Fleet(Slotkeeper):
         self.use_credentials(self.ca, admin)
 
     def create_certificates(self) -> None:
-        for words in (["ca"], ["cert", "server", "--host", "127.0.0.1"]):
+        for words in (["ca"], ["cert", "server", "--host", self.host]):
             subprocess.run([PROGRAM, "tls", *words, "--dir", self.secrets], check=True, stdout=subprocess.DEVNULL)
 
     def renew_ca(self) -> None:
