@@ -11,6 +11,7 @@ mod link;
 mod meter;
 mod protocol;
 mod retention;
+mod start_file;
 mod supervisor;
 mod table;
 mod tree;
@@ -204,12 +205,14 @@ impl Launches {
         let mut env = BTreeMap::from([("PATH".to_owned(), launcher.path())]);
         env.extend(launcher.env.clone().into_iter().chain(launch.env.clone()));
         env.extend(own.into_iter().map(|(name, value)| (name.to_owned(), value)));
+        let files = Vec::new();
         Ok(Plan {
             id: work.allocation_id,
             allocation: serde_json::Value::clone(&work.document),
             program: program.clone(),
             args: launcher.command.iter().skip(1).chain(&launch.args).cloned().collect(),
             env,
+            files,
             profile: work.profile.clone(),
             stop_grace: launcher.stop_grace,
             keep_for: work.keep_for(),

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::cgroup::Cgroup;
+use super::start_file::StartFile;
 use crate::api::launch::Exit;
 use crate::api::resources::Profile;
 
@@ -74,6 +75,8 @@ pub(super) struct Plan {
     pub(super) program: PathBuf,
     pub(super) args: Vec<String>,
     pub(super) env: BTreeMap<String, String>,
+    #[serde(default)]
+    pub(super) files: Vec<StartFile>,
     pub(super) profile: Profile,
     pub(super) stop_grace: Duration,
     pub(super) keep_for: Duration,

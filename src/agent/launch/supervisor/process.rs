@@ -126,6 +126,10 @@ impl Job {
         // The record comes first, so that an agent finds whatever follows it.
         let created = dir.create(plan.allocation.clone()).and_then(|()| dir.mark_running(record));
         created.map_err(|error| format!("`{}` cannot be created: {error}", dir.0.display()))?;
+        for file in &plan.files {
+            let name = file.path.display();
+            file.create(&dir.0).map_err(|error| format!("the file `{name}` cannot be created: {error}"))?;
+        }
         let entries = self.cgroup.as_ref().map(|cgroup| cgroup.create(&plan.profile)).transpose();
         let entries = entries.map_err(|error| format!("the cgroup cannot be created: {error}"))?;
         let mut command = Command::new(&plan.program);
