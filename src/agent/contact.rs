@@ -104,6 +104,8 @@ impl Contact {
                 }
                 Err(error)
                     if error.code() == Some(ProblemCode::UpgradeNotFinalized)
+                        // An agent that is kept for queues waits for the upgrade, and serves no queue.
+                        && registration.queues.is_empty() && registration.launcher_queues.is_empty()
                         && !(registration.launchers.is_empty() && registration.devices.is_empty()) =>
                 {
                     warn!(

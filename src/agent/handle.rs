@@ -19,7 +19,7 @@ use super::socket::ViewSocket;
 use super::view::AgentView;
 use crate::api::Problem;
 use crate::api::devices::Device;
-use crate::api::ids::Name;
+use crate::api::ids::{Name, QueueName};
 use crate::api::task_managers::Registration;
 
 /// Messages that may wait for the loop; a task that finds it full waits.
@@ -60,7 +60,14 @@ pub struct Agent;
 impl Agent {
     /// An agent without hooks, launchers or devices, to which the builder adds them.
     pub fn builder(config: AgentConfig, surroundings: Surroundings) -> AgentBuilder {
-        AgentBuilder { config, surroundings, hooks: Arc::new(NoHooks), launch: None, devices: Vec::new() }
+        AgentBuilder {
+            config,
+            surroundings,
+            hooks: Arc::new(NoHooks),
+            launch: None,
+            devices: Vec::new(),
+            queues: Vec::new(),
+        }
     }
 
     /// Starts an agent; it registers by itself, now or as soon as a server answers.
@@ -99,7 +106,7 @@ impl Agent {
         launch: Option<LaunchConfig>,
         devices: Vec<Device>,
     ) -> Result<AgentHandle, LaunchSetupError> {
-        AgentBuilder { config, surroundings, hooks, launch, devices }.start().await
+        AgentBuilder { config, surroundings, hooks, launch, devices, queues: Vec::new() }.start().await
     }
 }
 
@@ -111,6 +118,7 @@ pub struct AgentBuilder {
     hooks: Arc<dyn Hooks>,
     launch: Option<LaunchConfig>,
     devices: Vec<Device>,
+    queues: Vec<QueueName>,
 }
 
 impl AgentBuilder {
@@ -122,6 +130,11 @@ impl AgentBuilder {
     /// The launchers for allocations with `launch`. Their processes end with this program.
     pub fn launch(self, launch: LaunchConfig) -> Self {
         Self { launch: Some(launch), ..self }
+    }
+
+    /// Keeps the agent for these queues and those below them.
+    pub fn queues(self, queues: Vec<QueueName>) -> Self {
+        Self { queues, ..self }
     }
 
     /// The devices that the agent offers.
@@ -139,8 +152,10 @@ impl AgentBuilder {
         if let Some(launch) = self.launch.take() {
             let (path, registration) = (launch.work_dir.clone(), self.config.registration.clone());
             let (hooks, messages) = (Arc::clone(&self.hooks), messages.clone());
-            let done =
-                tokio::task::spawn_blocking(move || Launches::open(launch, &registration, hooks, messages));
+            let client = self.surroundings.client.clone();
+            let done = tokio::task::spawn_blocking(move || {
+                Launches::open(launch, &registration, hooks, messages, client)
+            });
             opened =
                 Some(done.await.map_err(|error| LaunchSetupError::WorkDir { path, error: error.into() })??);
         }
@@ -152,7 +167,7 @@ impl AgentBuilder {
         opened: Option<(Launches, Adopted)>,
         (messages, inbox): (mpsc::Sender<Message>, mpsc::Receiver<Message>),
     ) -> Result<AgentHandle, AgentStartError> {
-        let Self { config, surroundings, hooks, devices, .. } = self;
+        let Self { config, surroundings, hooks, devices, queues, .. } = self;
         let socket = bind(&config).await?;
         let (launches, adopted) = opened.map(|(launches, adopted)| (Arc::new(launches), adopted)).unzip();
         let adopted = adopted.unwrap_or_default();
@@ -163,7 +178,7 @@ impl AgentBuilder {
             address: config.registration.address.clone(),
             ..AgentView::default()
         });
-        let mut registration = Registration::from(config.registration.clone());
+        let mut registration = Registration { queues, ..Registration::from(config.registration.clone()) };
         (registration.devices, registration.resumes) = (devices.clone(), adopted.resumes());
         launches.iter().for_each(|launches| offer_launchers(&mut registration, launches));
         let id = registration.task_manager_id.clone();
@@ -212,6 +227,7 @@ impl AgentBuilder {
 fn offer_launchers(registration: &mut Registration, launches: &Launches) {
     registration.stop_graces = launches.stop_graces();
     registration.launchers = registration.stop_graces.keys().cloned().collect();
+    registration.launcher_queues = launches.launcher_queues();
     registration.enforces_limits = (!registration.launchers.is_empty()).then_some(launches.enforces_limits);
 }
 

@@ -219,6 +219,8 @@ impl From<RegisterTaskManager> for Registration {
             slot_profile: old.slot_profile,
             labels: old.labels,
             launchers: Vec::new(),
+            queues: Vec::new(),
+            launcher_queues: Default::default(),
             devices: Vec::new(),
             enforces_limits: None,
             stop_graces: BTreeMap::new(),

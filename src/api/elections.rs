@@ -25,12 +25,23 @@ pub struct Campaign {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<uuid::Uuid>)]
     pub allocation_id: Option<AllocationId>,
+    /// The queue that owns the election, if a tenant's campaign creates it. Missing is the queue of the
+    /// allocation, or else the token's first queue by name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub queue: Option<super::ids::QueueName>,
 }
 
 impl Campaign {
     /// A campaign that does not wait and is bound to no allocation.
     pub fn new(candidate: impl Into<String>, lease: impl Into<DurationText>) -> Self {
-        Self { candidate: candidate.into(), lease: lease.into(), wait: None, allocation_id: None }
+        Self {
+            candidate: candidate.into(),
+            lease: lease.into(),
+            wait: None,
+            allocation_id: None,
+            queue: None,
+        }
     }
 }
 

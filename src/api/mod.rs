@@ -19,6 +19,7 @@ pub mod explain;
 pub mod headers;
 pub mod jobs;
 pub mod launch;
+pub(crate) mod launchers;
 mod objects;
 pub mod overview;
 pub mod pages;

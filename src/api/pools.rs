@@ -97,6 +97,10 @@ pub struct PoolSpec {
     /// What each worker offers.
     #[serde(default)]
     pub template: WorkerTemplate,
+    /// Only these queues, at most 64, and those below them use its workers; missing is all.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub queues: Vec<super::ids::QueueName>,
     /// Workers that run without demand.
     #[serde(default)]
     #[schema(maximum = 20_000)]
@@ -132,6 +136,7 @@ impl PoolSpec {
         Self {
             provider,
             template,
+            queues: Vec::new(),
             min: 0,
             max,
             spare: 0,
@@ -170,6 +175,10 @@ pub struct Pool {
     pub provider: Name,
     /// What each worker offers.
     pub template: PoolTemplate,
+    /// The queues that its workers are kept for.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub queues: Vec<super::ids::QueueName>,
     /// Workers that run without demand.
     pub min: u32,
     /// Workers at once.

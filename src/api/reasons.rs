@@ -12,7 +12,7 @@ use utoipa::ToSchema;
 pub struct RefusalReasonCount {
     /// Why: `no_free_slot`, `not_enough_free`, `too_small`, `constraint`, `spread`, `not_accepting`, `lost`,
     /// `queue_maximum`, `queue_stopped`, `not_enough_in_all`, `recent_start_failures`, `unhealthy`,
-    /// `no_launcher`, `exclusive`, `reserved`.
+    /// `no_launcher`, `exclusive`, `reserved`, `kept_for_queues`.
     pub reason: String,
     /// How many TaskManagers.
     pub task_managers: u32,

@@ -55,6 +55,14 @@ pub struct Registration {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<String>)]
     pub launchers: Vec<Name>,
+    /// Only these queues, at most 64, and those below them get slots here; missing is all.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub queues: Vec<super::ids::QueueName>,
+    /// The queues that each launcher is kept for. A launcher without an entry serves all.
+    #[serde(default, deserialize_with = "unique_map", skip_serializing_if = "BTreeMap::is_empty")]
+    #[schema(value_type = BTreeMap<String, Vec<String>>)]
+    pub launcher_queues: BTreeMap<Name, Vec<super::ids::QueueName>>,
     /// Its devices, at most 64 of 8 kinds.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub devices: Vec<Device>,
@@ -331,6 +339,18 @@ pub struct TaskManager {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<String>)]
     pub launchers: Vec<Name>,
+    /// The queues that its agent keeps it for.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub queues: Vec<super::ids::QueueName>,
+    /// The queues that its pool keeps it for.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub pool_queues: Vec<super::ids::QueueName>,
+    /// The queues that each launcher is kept for. A launcher without an entry serves all.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schema(value_type = BTreeMap<String, Vec<String>>)]
+    pub launcher_queues: BTreeMap<Name, Vec<super::ids::QueueName>>,
     /// The job that has it to itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]

@@ -144,6 +144,20 @@ impl CreateToken {
     }
 }
 
+/// An agent's request for the token of a process that it is about to launch.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct CreateAllocationToken {
+    /// The registered process of the TaskManager.
+    #[schema(value_type = String)]
+    pub(crate) session_id: super::ids::TaskManagerSession,
+    /// An allocation with `launch` on this TaskManager.
+    pub(crate) allocation_id: uuid::Uuid,
+    /// The token's text, made by the agent from at least 128 random bits.
+    #[schema(value_type = String)]
+    pub(crate) token: Secret,
+}
+
 /// A request for the first admin token.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]

@@ -17,7 +17,7 @@ use crate::agent::{
     Agent, AgentConfig, AgentEnd, CommandHooks, Hooks, LaunchConfig, LaunchSetupError, Launcher, Launchers,
     NoHooks, Supervision, Surroundings, new_session_id,
 };
-use crate::api::ids::{Name, TaskManagerId, TaskManagerSession};
+use crate::api::ids::{Name, QueueName, TaskManagerId, TaskManagerSession};
 use crate::api::resources::Profile;
 use crate::api::task_managers::RegisterTaskManager;
 use crate::api::units::{DurationText, MemorySize};
@@ -63,6 +63,9 @@ pub(super) struct AgentVerb {
         value_parser = values::label
     )]
     pub(super) labels: Vec<(String, String)>,
+    /// Keep the TaskManager for this queue and those below it; may come several times [default: all queues]
+    #[arg(long = "queue", env = "SLOTKEEPER_QUEUES", value_name = "QUEUE", value_delimiter = ',')]
+    queues: Vec<QueueName>,
     /// The ids of its devices of one kind, for example `gpu=0,1`; may come several times
     #[arg(long = "device", env = "SLOTKEEPER_OFFERED_DEVICES", value_name = "KIND=ID,...", value_delimiter = ';', value_parser = devices::offered)]
     devices: Vec<devices::Offered>,
@@ -99,7 +102,7 @@ pub(super) struct AgentVerb {
     /// Flink installation that this agent offers to `slotkeeper flink up`; without a profile, it offers the whole machine
     #[arg(long, env = "SLOTKEEPER_FLINK_HOME", value_name = "DIR")]
     flink_home: Option<PathBuf>,
-    /// File with the tenant token that Flink's processes use
+    /// File with a tenant token that the Flink processes of its queues use [default: a token for each process]
     #[arg(long, env = "SLOTKEEPER_FLINK_TOKEN_FILE", value_name = "FILE")]
     flink_token_file: Option<PathBuf>,
     /// Directory for the output and the files of launched processes [default: ~/.local/state/slotkeeper/agent-ID]
@@ -210,6 +213,14 @@ pub(super) fn offer(
             launch,
         )?;
     }
+    for (name, launcher) in launch.iter_mut().flat_map(|launch| &mut launch.launchers) {
+        if launcher.is_flink && verb.flink_home.is_none() {
+            return Err(Failure::usage(format!("launcher `{name}`: `flink = true` needs `--flink-home`")));
+        }
+        if launcher.token || launcher.is_flink {
+            super::launchers::name_cluster(launcher, context);
+        }
+    }
     verb.cpu_overcommit.apply(&mut registration)?;
     Ok((registration, launch))
 }
@@ -243,8 +254,12 @@ async fn serve(
     // Before the agent runs, so that no signal ends the process with work running.
     let mut signals = StopSignals::listen()
         .map_err(|error| Failure::new(Exit::Unavailable, format!("signals can not be received: {error}")))?;
-    let agent =
-        Agent::start_with_devices(config, surroundings, hooks, launch, devices).await.map_err(not_started)?;
+    let mut agent =
+        Agent::builder(config, surroundings).hooks(hooks).devices(devices).queues(verb.queues.clone());
+    if let Some(launch) = launch {
+        agent = agent.launch(launch);
+    }
+    let agent = agent.start().await.map_err(not_started)?;
     // Without systemd this does nothing.
     let _ = sd_notify::notify(false, &[sd_notify::NotifyState::Ready]);
     ended(reload.until_end(agent, &mut signals).await)

@@ -22,6 +22,8 @@ use crate::api::ids::Name;
 use crate::api::units::DurationText;
 use crate::server::{text_file, values};
 
+/// An empty list reads like "no queue", and would mean "every queue".
+const NO_QUEUES: &str = "`queues` is empty; name a queue, or leave the key out to serve all";
 const LAUNCHERS: &str = "launchers";
 /// The options of all verbs that matter to an agent.
 const GLOBAL_KEYS: [&str; 4] = ["servers", "timeout", "token_file", "tls_ca"];
@@ -35,7 +37,13 @@ struct Tables {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct LauncherKeys {
+    #[serde(default)]
     command: Vec<String>,
+    #[serde(default)]
+    flink: bool,
+    queues: Option<Vec<crate::api::ids::QueueName>>,
+    #[serde(default)]
+    token: bool,
     #[serde(default)]
     env_allowed: Vec<String>,
     #[serde(default)]
@@ -121,6 +129,9 @@ fn flags_of(option: &Arg, value: &Value) -> Result<Vec<String>, String> {
     let takes_several = matches!(option.get_action(), ArgAction::Append);
     let is_profile = option.get_id().as_str().ends_with("_profile");
     let texts = match value {
+        Value::Array(items) if items.is_empty() && option.get_id() == "queues" => {
+            return Err(NO_QUEUES.to_owned());
+        }
         Value::Array(items) if takes_several => items.iter().map(text_of).collect::<Result<_, _>>()?,
         Value::Table(table) if option.get_id() == "labels" => pairs(table)?,
         Value::Table(table) if option.get_id() == "devices" => {
@@ -189,10 +200,18 @@ fn cause(error: &clap::Error) -> String {
 }
 
 fn launcher(mut keys: LauncherKeys) -> Result<Launcher, String> {
+    if keys.flink != keys.command.is_empty() {
+        return Err("it needs either a `command` or `flink = true`".to_owned());
+    }
+    if keys.queues.as_ref().is_some_and(Vec::is_empty) {
+        return Err(NO_QUEUES.to_owned());
+    }
     if let Some(program) = keys.command.first_mut() {
         *program = values::path(program.as_str().into())?.to_string_lossy().into_owned();
     }
     let mut launcher = Launcher::new(keys.command);
+    (launcher.queues, launcher.token, launcher.is_flink) =
+        (keys.queues.unwrap_or_default(), keys.token, keys.flink);
     launcher.env_allowed = keys.env_allowed;
     launcher.env = keys.env;
     launcher.stop_grace =

@@ -68,6 +68,7 @@ pub(super) enum Verb {
         #[command(subcommand)]
         verb: TaskManagers,
     },
+    Launchers(super::launchers::ListLaunchers),
     /// Create, show and end jobs
     Jobs {
         #[command(subcommand)]

@@ -31,6 +31,7 @@ mod flink;
 mod init_process;
 mod jobs;
 mod launch_options;
+mod launchers;
 mod line;
 mod members;
 mod overcommit;
@@ -135,6 +136,7 @@ async fn dispatch(verb: &Verb, context: &Context) -> Result<ExitCode, Failure> {
     match verb {
         Verb::Status(status) => status::run(status, context).await?,
         Verb::TaskManagers { verb } => task_managers::run(verb, context).await?,
+        Verb::Launchers(verb) => launchers::run(verb, context).await?,
         Verb::Jobs { verb } => jobs::run(verb, context).await?,
         Verb::Alloc(alloc) => alloc::run(alloc, context).await?,
         Verb::Run(options) => return run::run(options, context).await,

@@ -151,19 +151,26 @@ async fn allocate(
 
 /// The hint for a request that no wait can help: no TaskManager could take a slot, and no pool could add one.
 async fn never_fits(reasons: &[RefusalReasonCount], context: &Context) -> Option<&'static str> {
-    let is_final =
-        |counted: &RefusalReasonCount| matches!(counted.reason.as_str(), "no_launcher" | "too_small");
-    if reasons.is_empty()
-        || !reasons.iter().all(is_final)
-        || context.client.all_pools().await.is_ok_and(|pools| !pools.is_empty())
-    {
+    let is_final = |counted: &RefusalReasonCount| {
+        matches!(counted.reason.as_str(), "no_launcher" | "too_small" | "kept_for_queues")
+    };
+    if reasons.is_empty() || !reasons.iter().all(is_final) || may_have_pools(context).await {
         return None;
     }
     Some(if reasons.iter().any(|counted| counted.reason == "too_small") {
         "no TaskManager with this launcher is large enough, even when it is empty"
     } else {
-        "no TaskManager has this launcher; `slotkeeper task-managers list` shows their launchers"
+        "no TaskManager has this launcher for the job's queue; see `slotkeeper launchers`"
     })
+}
+
+async fn may_have_pools(context: &Context) -> bool {
+    match context.client.all_pools().await {
+        Err(error) if error.code() == Some(crate::api::ProblemCode::Forbidden) => {
+            !context.client.launchers(None).await.is_ok_and(|offers| offers.pools == 0)
+        }
+        pools => pools.is_ok_and(|pools| !pools.is_empty()),
+    }
 }
 
 /// Waits until all of `ids` have ended, also across an outage of the cluster.

@@ -57,4 +57,11 @@ impl Client {
         client.settings().await?;
         Ok(client)
     }
+
+    /// A client of the same cluster with the token in `file`.
+    pub(crate) fn with_token_file(&self, file: &std::path::Path) -> Result<Self, ConnectError> {
+        let (deps, credentials) =
+            (ClientDeps::new(Instant::now, rand::random), self.credentials().clone().with_token_file(file)?);
+        Ok(Self::with_credentials(self.options().clone(), deps, credentials)?)
+    }
 }

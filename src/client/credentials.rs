@@ -96,7 +96,7 @@ impl Credentials {
     }
 
     /// The current token. While its file is being replaced, it is the last one that was read.
-    pub(super) fn token(&self) -> Option<Secret> {
+    pub(crate) fn token(&self) -> Option<Secret> {
         let mut token = self.token.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner);
         // A pipe can be read only once.
         if let Some(Ok(current)) = self.token_file.as_deref().filter(|path| path.is_file()).map(read_token) {

@@ -24,6 +24,7 @@ mod events;
 mod health;
 mod jobs;
 mod keys;
+mod launchers;
 mod names;
 mod options;
 mod overview;

@@ -190,6 +190,16 @@ pub mod level_2 {
 #[allow(dead_code, reason = "every level has the same items")]
 pub(crate) mod level_3 {
     attributes!(FeatureLevel::THREE);
+
+    /// Marks a variant without fields.
+    pub mod unit {
+        pub use super::variant::deserialize;
+
+        /// Notes that the value needs this level.
+        pub fn serialize<S: serde::Serializer>(serializer: S) -> Result<S::Ok, S::Error> {
+            super::variant::serialize(&(), serializer)
+        }
+    }
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use super::outcome::{RefusalReason, StaleDecision};
 use super::queue::{Queue, QueuePhase};
 use super::resources::{ResourceProfile, Usage};
 use super::task_manager::{Condition, Offer, TaskManager};
-use super::{Capabilities, DeviceDemand, DeviceRoom, Resource, WorkSpec};
+use super::{Capabilities, DeviceDemand, DeviceRoom, Lineage, Resource, WorkSpec};
 
 /// What decides whether a TaskManager has a place for one more slot.
 #[derive(Debug, Clone, Copy)]
@@ -84,6 +84,13 @@ impl<'a> Room<'a> {
         };
         let remainder = total.times(slot_profile).saturating_sub(offered);
         self.free.times(slot_profile).saturating_sub(remainder).max(offered.saturating_sub(self.slots_used))
+    }
+
+    /// Whether a job in `queue` may use this TaskManager, and the launcher of `work`.
+    pub(crate) fn serves(&self, queue: Lineage<'_>, work: Option<&WorkSpec>) -> Result<(), RefusalReason> {
+        let launcher = work.and_then(|work| work.launch.as_ref()).map(|launch| &launch.launcher);
+        let is_admitted = self.capabilities.is_none_or(|own| own.kept_for.admits(queue, launcher));
+        if is_admitted { Ok(()) } else { Err(RefusalReason::KeptForQueues) }
     }
 
     /// Whether `job` may run `work` here, while `owner` has the TaskManager to itself.
@@ -224,6 +231,7 @@ pub fn stale_decision(reason: RefusalReason) -> StaleDecision {
         | RefusalReason::NoLauncher
         | RefusalReason::Exclusive
         | RefusalReason::Reserved
+        | RefusalReason::KeptForQueues
         | RefusalReason::StartFailures => StaleDecision::TaskManager,
     }
 }

@@ -8,12 +8,14 @@
 //! Answers number in the millions and are rarely read, so they are stored encoded (ADR 12). `apply` decides
 //! which answers to store.
 
+mod charges;
 mod encoding;
 mod sequences;
 
 use std::hash::{DefaultHasher, Hasher as _};
 use std::sync::Arc;
 
+use self::charges::Charges;
 use self::sequences::Sequences;
 use super::command::RequestKey;
 use super::ids::{IdempotencyKey, LogicalTime, Revision};
@@ -143,6 +145,8 @@ pub struct IdempotencyTable {
     by_key: DigestIndex,
     /// The weight of `answers`.
     weight: u64,
+    /// By the place among `answers`.
+    charges: Charges<u64>,
     pub(super) sequences: Sequences,
 }
 
@@ -184,6 +188,7 @@ impl IdempotencyTable {
             answers: self.answers.clone(),
             by_key: DigestIndex::default(),
             weight: self.weight,
+            charges: self.charges.clone(),
             sequences: self.sequences.clone(),
         }
     }
@@ -277,6 +282,7 @@ impl IdempotencyTable {
             }
             let place = self.answers.drop_front().expect("the oldest answer is there");
             self.by_key.remove(oldest.digest.0, place);
+            self.charges.remove(&place);
             self.weight = self.weight.saturating_sub(oldest.weight);
         }
     }
@@ -294,6 +300,7 @@ impl IdempotencyTable {
         let newest = Forgettable::of(&remembered, digest);
         let place = at_level(remembered.level, || self.answers.push_back(&remembered, newest));
         self.by_key.insert(newest.digest.0, place);
+        self.charges.add(&place, &remembered);
         self.weight = self.weight.saturating_add(newest.weight);
     }
 }
@@ -319,6 +326,7 @@ impl IdempotencyTable {
         if self.by_key.len() != places {
             return Err("a key leads to an answer that is not remembered".to_owned());
         }
+        self.charges.check(|place| self.answers.numbers().contains(place))?;
         self.sequences.check(rest)
     }
 

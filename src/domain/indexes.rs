@@ -68,6 +68,7 @@ pub struct Indexes {
     pub(super) drains: BTreeSet<(LogicalTime, TaskManagerId)>,
     pub(super) lost: BTreeSet<(LogicalTime, TaskManagerId)>,
     pub(super) finished: BTreeSet<(LogicalTime, JobId)>,
+    pub(super) finished_by_queue: super::Holdings,
     pub(super) ended_by_id: CowMap<AllocationId, Arc<EndedAllocation>>,
     pub(super) deadlines: CowSet<(LogicalTime, AllocationId)>,
     pub(super) revoked: BTreeSet<(JobId, AllocationId)>,
@@ -243,8 +244,10 @@ impl Indexes {
             load.running_jobs += u64::from(job.usage.slots > 0);
             load.pending_slots += job.pending();
         });
-        if let JobPhase::Finished { at, .. } = job.phase {
-            self.finished.insert((at, id.clone()));
+        if let JobPhase::Finished { at, .. } = job.phase
+            && self.finished.insert((at, id.clone()))
+        {
+            self.finished_by_queue.add(&job.queue, 1);
         }
         let pending = job.requirements.values().filter(|line| line.pending() > 0);
         self.pending.extend(pending.map(|line| PendingRequirement::of(id, job, line)));
@@ -256,8 +259,10 @@ impl Indexes {
             load.running_jobs -= u64::from(job.usage.slots > 0);
             load.pending_slots -= job.pending();
         });
-        if let JobPhase::Finished { at, .. } = job.phase {
-            self.finished.remove(&(at, id.clone()));
+        if let JobPhase::Finished { at, .. } = job.phase
+            && self.finished.remove(&(at, id.clone()))
+        {
+            self.finished_by_queue.subtract(&job.queue, 1);
         }
         for line in job.requirements.values().filter(|line| line.pending() > 0) {
             self.pending.remove(&PendingRequirement::of(id, job, line));

@@ -233,6 +233,12 @@ const LATER_INVARIANTS: &[Invariant] = &[
         description: "A move names only slots of its requirement, and no slot is part of two moves.",
         check: Check::State(membership::moves_name_own_slots),
     },
+    Invariant {
+        number: 30,
+        name: "rights end with their subjects",
+        description: "The token of an allocation names only its job's queue and ends with the allocation. Only a deleted election has a former owner.",
+        check: Check::State(tokens::rights_end_with_their_subjects),
+    },
 ];
 
 fn all() -> impl Iterator<Item = &'static Invariant> {

@@ -56,6 +56,8 @@ pub const MINTED_NODES_MAX: usize = 10_000;
 /// Kinds of reasons in one refusal. Beyond it the decision is refused.
 pub const REFUSAL_REASONS_MAX: usize = 64;
 
+/// Queues that one machine, launcher or pool is kept for. Beyond it: `invalid_request`.
+pub(crate) const KEPT_QUEUES_MAX: usize = 64;
 /// Launchers of one TaskManager. Beyond it: `invalid_request`.
 pub const LAUNCHERS_MAX: usize = 64;
 /// Arguments, and environment variables, of one launch. Beyond it: `invalid_request`.

@@ -33,6 +33,7 @@ mod model;
 mod queue_tree;
 pub mod quota;
 pub mod recovery;
+mod shares;
 pub mod state;
 mod state_hash;
 
@@ -76,9 +77,11 @@ pub use log::election::{
     LeaseEnd,
 };
 pub use log::pool::{PoolCommand, PoolEvent, WorkerReport};
+pub(crate) use log::token::AllocationToken;
 pub use log::token::{TokenCommand, TokenEvent, TokenRejection};
 pub use model::cordons::{KeptCordon, KeptCordons};
 pub(crate) use model::disconnect::{Lingering, OnDisconnect, Resumption, Stopping};
+pub(crate) use model::kept_for::KeptFor;
 pub(crate) use model::moves::{Migrate, MoveCommand, MoveStep, Moves, SlotMove};
 pub use model::resource_kind::{Resource, ResourceSum};
 pub(crate) use model::scheduling_settings::Reclaim;
@@ -92,10 +95,12 @@ pub use outcome::{
 };
 pub use queue::{JobOrdering, Meter, QueueConfig, QueuePatch, QueuePolicy};
 pub use queue::{Queue, QueuePhase};
+pub(crate) use queue_tree::Lineage;
 pub use queue_tree::QueueChange;
 pub use recovery::RecoveryRefused;
 pub use resources::{ResourceLimit, ResourceProfile, Usage};
 pub use settings::{FormerTimeout, SettingChanges, SettingError, Settings, SettingsPatch};
+pub(crate) use shares::Holdings;
 pub use state::{Counters, MintedNode, State};
 pub use state_hash::StateHash;
 pub use task_manager::{Condition, Offer, TaskManager};
@@ -108,7 +113,9 @@ pub use self::{
 };
 
 pub(crate) mod testing {
+    pub use super::log::token::AllocationToken;
     pub use super::model::disconnect::{Lingering, OnDisconnect, Resumption, Stopping};
+    pub use super::model::kept_for::KeptFor;
     pub use super::model::moves::{Migrate, MoveCommand, MoveStep};
     pub use super::model::scheduling_settings::Reclaim;
 }

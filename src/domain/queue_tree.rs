@@ -33,7 +33,25 @@ fn path<'a>(
     std::iter::successors(queues.get_key_value(name), parent).take(limits::QUEUE_DEPTH_MAX + 1)
 }
 
+/// A queue with the means to find its ancestors.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Lineage<'a> {
+    queues: &'a Queues,
+    pub(crate) leaf: &'a QueueName,
+}
+
+impl<'a> Lineage<'a> {
+    /// The queue and its ancestors, upwards.
+    pub(crate) fn names(self) -> impl Iterator<Item = &'a QueueName> {
+        path(self.queues, self.leaf).map(|(name, _)| name)
+    }
+}
+
 impl State {
+    pub(crate) fn lineage<'a>(&'a self, leaf: &'a QueueName) -> Lineage<'a> {
+        Lineage { queues: &self.queues, leaf }
+    }
+
     /// The queue `name` and its ancestors, upwards.
     pub fn queue_path<'a>(
         &'a self,

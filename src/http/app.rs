@@ -8,6 +8,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::access::Security;
+use super::access::shares::Shares;
 use super::cluster_view::ClusterView;
 use super::handlers::events::STREAMS_MAX;
 use super::handlers::long_polls::LongPolls;
@@ -18,7 +19,7 @@ use super::options::HttpOptions;
 use super::response::error::Refusal;
 use crate::clock::Clock;
 use crate::consensus::SystemResolver;
-use crate::domain::{ClusterId, JobId, Outcome, Reply, RequestKey, Revision, State, StrategyName};
+use crate::domain::{ClusterId, JobId, Outcome, Rejection, Reply, RequestKey, Revision, State, StrategyName};
 use crate::leader::{Intent, Leader, Leadership, Submission, SubmitError};
 use crate::replica::Replica;
 use crate::telemetry::Metrics;
@@ -52,6 +53,7 @@ pub struct Shared {
     pub(crate) long_polls: LongPolls,
     /// One permit for each event stream that may be opened.
     pub(crate) event_streams: Arc<Semaphore>,
+    pub(crate) shares: Shares,
     admission: Admission,
     throttle: RefusalThrottle,
     pub(crate) stopping: CancellationToken,
@@ -102,6 +104,7 @@ impl App {
             leadership,
             long_polls: LongPolls::default(),
             event_streams: Arc::new(Semaphore::new(STREAMS_MAX)),
+            shares: Shares::default(),
             admission,
             throttle,
             stopping,
@@ -189,8 +192,11 @@ impl App {
             let outcome = submitted.await;
             drop(in_progress);
             outcome
-        };
-        Ok(outcome?)
+        }?;
+        if let Err(Rejection::KeyShareUsed(tenant)) = &*outcome.result {
+            self.shares.note_refusal("idempotency keys", tenant, self.services.clock.now());
+        }
+        Ok(outcome)
     }
 }
 

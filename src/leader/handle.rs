@@ -323,6 +323,11 @@ impl Leader {
         u64::try_from(silence.as_millis()).ok()
     }
 
+    /// How many requests may wait for capacity.
+    pub(crate) fn waiting_length(&self) -> usize {
+        self.shared.options.waiting_length
+    }
+
     /// Requests of clients that wait to be decided.
     pub fn queued(&self) -> usize {
         self.inbox.work.max_capacity() - self.inbox.work.capacity()

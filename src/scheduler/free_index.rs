@@ -109,7 +109,7 @@ impl FreeIndex {
                 Some((ordered, (amount, 0)))
             });
             let is_eligible = part.rules.constraints.iter().all(|rule| rule.admits_labels(&key.labels))
-                && any.allows(part.job, part.work).is_ok()
+                && part.may_use(any).is_ok()
                 && part.devices().is_none_or(|devices| key.emptied.devices().has_room(devices));
             let scarcest = wanted
                 .clone()

@@ -12,14 +12,15 @@ use crate::domain::{
     AllocationId, Constraint, Labels, Name, PlacementRules, ResourceProfile, State, TaskManagerId,
 };
 use crate::domain::{
-    Charging, CowSet, DeviceDemand, Job, JobId, Placement, RefusalReason, RequirementState, Resource, Usage,
-    WorkSpec, check,
+    Charging, CowSet, DeviceDemand, Job, JobId, Lineage, Placement, RefusalReason, RequirementState,
+    Resource, Usage, WorkSpec, check,
 };
 
 /// Equal slots that one job wants: a request, or one of its requirements.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Part<'a> {
     pub(super) job: &'a JobId,
+    pub(super) queue: Lineage<'a>,
     /// `None` is the default slot.
     pub(super) profile: Option<&'a ResourceProfile>,
     pub(super) rules: &'a PlacementRules,
@@ -46,7 +47,7 @@ pub(super) fn has_exclusive_requirement(job: &Job) -> bool {
 
 impl<'a> Part<'a> {
     pub(super) fn new(
-        state: &State,
+        state: &'a State,
         job: (&'a JobId, &'a Job),
         profile: Option<&'a ResourceProfile>,
         rules: &'a PlacementRules,
@@ -56,6 +57,7 @@ impl<'a> Part<'a> {
         let (charging, held) = (Charging::of(state, job.1, profile, work), Some(&job.1.allocations));
         Self {
             job: job.0,
+            queue: state.lineage(&job.1.queue),
             profile,
             rules,
             work,
@@ -90,6 +92,12 @@ impl<'a> Part<'a> {
 
     pub(super) fn launcher(&self) -> Option<&'a Name> {
         Some(&self.work?.launch.as_ref()?.launcher)
+    }
+
+    /// Whether its queue, its launcher and the rule of exclusive use allow a TaskManager of this class.
+    pub(super) fn may_use(&self, shape: &EquivalenceClass) -> Result<(), RefusalReason> {
+        shape.serves(self.queue, self.work)?;
+        shape.allows(self.job, self.work)
     }
 
     /// Whether the job's other slots decide where these may go.
@@ -173,9 +181,7 @@ impl<'a> Part<'a> {
             0 => 0,
             most => {
                 let wanted = self.charging.completed(shape.offer(), self.profile);
-                shape
-                    .allows(self.job, self.work)
-                    .map_or(0, |()| shape.slots_possible(wanted.as_deref()).min(most))
+                self.may_use(shape).map_or(0, |()| shape.slots_possible(wanted.as_deref()).min(most))
             }
         }
     }
@@ -258,7 +264,7 @@ impl<'a> Filter<'a> {
         &'s self,
         shape: &'s EquivalenceClass,
     ) -> Result<Cow<'s, ResourceProfile>, RefusalReason> {
-        shape.allows(self.part.job, self.part.work)?;
+        self.part.may_use(shape)?;
         if let Some(devices) = self.part.devices() {
             check::devices_take(shape.devices(), devices)?;
         }

@@ -115,6 +115,8 @@ impl<'a> Packing<'a> {
                 && is_common(other)
                 && (part.profile, part.devices(), &part.rules.constraints, launcher(&part))
                     == (other.profile, other.devices(), &other.rules.constraints, launcher(other))
+                && (part.queue.leaf == other.queue.leaf
+                    || self.bins.iter().all(|bin| part.may_use(&bin.shape) == other.may_use(&bin.shape)))
         };
         if let Some(class) = self.classes.iter().position(is_alike) {
             self.classes[class].slots = self.classes[class].slots.saturating_add(part.slots);

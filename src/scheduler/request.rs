@@ -30,7 +30,7 @@ pub struct SlotRequest {
 }
 
 impl SlotRequest {
-    pub(super) fn part<'a>(&'a self, state: &State, job: &'a Job) -> Part<'a> {
+    pub(super) fn part<'a>(&'a self, state: &'a State, job: &'a Job) -> Part<'a> {
         Part::new(
             state,
             (&self.job, job),

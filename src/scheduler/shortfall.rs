@@ -74,6 +74,7 @@ pub(super) fn describe(placer: &Placer<'_>, job: &Job, part: &Part<'_>, reasons:
                 format!("no launcher `{}` on {count}", launch.map_or("", |launch| launch.launcher.as_str()))
             }
             RefusalReason::NotAccepting => format!("{count} cordoned or draining"),
+            RefusalReason::KeptForQueues => format!("{count} kept for other queues than `{}`", job.queue),
             RefusalReason::Lost => format!("{count} lost"),
             RefusalReason::Unhealthy => format!("{count} suspect or flapping"),
             RefusalReason::Exclusive => format!("{count} in use, where one job is to be alone"),

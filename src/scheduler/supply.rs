@@ -79,7 +79,8 @@ impl<'a> Supply<'a> {
         launchers: &BTreeSet<Name>,
     ) -> Self {
         let launchers = pool.launchers.as_ref().unwrap_or(launchers).clone();
-        let shape = EquivalenceClass::alone(&template.expected(&assumed_id(number, 0), launchers.clone()));
+        let shape =
+            EquivalenceClass::alone(&template.expected(&assumed_id(number, 0), launchers.clone(), pool));
         Self { name, pool, template, launchers, shape, cost: 0, count: 0, starting: Vec::new(), number }
     }
 
@@ -115,7 +116,7 @@ impl<'a> Supply<'a> {
     pub(super) fn resize(&self, capacity: &mut Capacity, from: u32, to: u32) {
         (to..from).for_each(|worker| capacity.remove(&self.id(worker)));
         for id in (from..to).map(|worker| self.id(worker)) {
-            capacity.insert(&id, &self.template.expected(&id, self.launchers.clone()));
+            capacity.insert(&id, &self.template.expected(&id, self.launchers.clone(), self.pool));
         }
     }
 }

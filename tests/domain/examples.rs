@@ -98,7 +98,11 @@ pub fn all() -> Vec<Example> {
     );
     add(&mut examples, "Event", [events(), examples_2::events(), examples_3::events()].concat());
     add(&mut examples, "StaleDecision", stale_decisions());
-    add(&mut examples, "RefusalReason", [refusal_reasons(), examples_2::refusal_reasons()].concat());
+    add(
+        &mut examples,
+        "RefusalReason",
+        [refusal_reasons(), examples_2::refusal_reasons(), vec![RefusalReason::KeptForQueues]].concat(),
+    );
     add(&mut examples, "Condition", conditions());
     add(&mut examples, "EndReason", [end_reasons(), examples_2::end_reasons()].concat());
     let causes = [FailureCause::StartFailed, FailureCause::LeaseExpired, FailureCause::Leaving];
@@ -124,7 +128,11 @@ pub fn all() -> Vec<Example> {
     add(&mut examples, "WorkerReport", pools::reports());
     add(&mut examples, "WorkerPhase", pools::phases());
     add(&mut examples, "PoolEvent", pools::events());
-    add(&mut examples, "TokenCommand", tokens::commands(1, token::Access::Viewer));
+    add(
+        &mut examples,
+        "TokenCommand",
+        [tokens::commands(1, token::Access::Viewer), vec![examples_3::token_command()]].concat(),
+    );
     add(&mut examples, "Access", tokens::accesses());
     let id = token::TokenHash::of(b"a").id();
     add(
@@ -133,7 +141,7 @@ pub fn all() -> Vec<Example> {
         vec![TokenRejection::Unknown(id), TokenRejection::AlreadyBootstrapped],
     );
     // These types occur only inside fields and variants of level 2, so they carry no mark of their own.
-    examples[older..].iter_mut().for_each(|example| example.level = FeatureLevel::TWO);
+    examples[older..].iter_mut().for_each(|example| example.level = example.level.max(FeatureLevel::TWO));
     examples
 }
 

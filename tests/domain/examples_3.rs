@@ -27,6 +27,15 @@ pub fn commands() -> Vec<Command> {
     ]
 }
 
+pub fn token_command() -> TokenCommand {
+    TokenCommand::CreateForAllocation(Arc::new(AllocationToken {
+        task_manager: task_manager("tm"),
+        session: TaskManagerSession::new("session").unwrap(),
+        allocation: AllocationId::minted(cluster(), 1),
+        hash: token::TokenHash::of(b"a"),
+    }))
+}
+
 fn moving(step: MoveStep) -> MoveCommand {
     MoveCommand {
         job: job("job"),
@@ -43,5 +52,9 @@ pub fn events() -> Vec<Event> {
 }
 
 pub fn rejections() -> Vec<Rejection> {
-    vec![Rejection::WorkMayStillRun(task_manager("tm")), Rejection::IdempotencyKeySuperseded(2)]
+    vec![
+        Rejection::WorkMayStillRun(task_manager("tm")),
+        Rejection::IdempotencyKeySuperseded(2),
+        Rejection::KeyShareUsed(queue("team")),
+    ]
 }

@@ -32,6 +32,12 @@ pub fn vary(state: &State, &Choice { who, what, amount, .. }: &Choice, mut comma
                 state.indexes().revoked().iter().map(|(_, id)| *id).step_by(2).collect(),
             );
         }
+        Command::Token(_) if pick < 160 => {
+            return crate::tokens::for_allocation(state, pick % 12).unwrap_or(command);
+        }
+        Command::RegisterTaskManager { capabilities, .. } if (128..144).contains(&pick) => {
+            capabilities.kept_for.machine.extend(state.queues().keys().next_back().cloned());
+        }
         Command::ChangeSettings(patch) => patch.keep_for_ms = Some(u64::from(pick) * 20),
         Command::RegisterTaskManager { id, .. } if pick < 128 => {
             if let Some(known) = state.task_managers().get(id) {

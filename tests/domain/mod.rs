@@ -32,6 +32,7 @@ mod rules_queues;
 mod rules_requirements;
 mod rules_sessions;
 mod rules_task_managers;
+mod rules_teams;
 mod rules_together;
 mod rules_work;
 mod story;

@@ -10,9 +10,15 @@ use super::examples::{variant_of, variants_of};
 use super::generator::{play, run};
 
 /// What random runs do not reach: the first two need more entries than a run has, the edges refuse the third, runs are
-/// of one cluster, and only the leader gives the last.
-const OUT_OF_REACH: [&str; 5] =
-    ["IdempotencyTableFull", "LimitReached", "UnknownAllocation", "WrongCluster", "UpgradeNotFinalized"];
+/// of one cluster, and only the leader gives the last two.
+const OUT_OF_REACH: [&str; 6] = [
+    "IdempotencyTableFull",
+    "LimitReached",
+    "UnknownAllocation",
+    "WrongCluster",
+    "UpgradeNotFinalized",
+    "KeyShareUsed",
+];
 
 /// How often each command was done, each refusal given, each event told.
 #[derive(Default)]

@@ -274,6 +274,7 @@ impl Agent {
             labels: self.labels.clone(),
             capabilities: slotkeeper::domain::Capabilities {
                 devices: self.devices.clone().unwrap_or_default(),
+                launchers: self.devices.iter().flatten().map(|device| device.kind.clone()).collect(),
                 ..Default::default()
             },
             resumes,

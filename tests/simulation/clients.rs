@@ -200,7 +200,9 @@ impl Client {
             75..=77 => self.submit(Intent::Command(Command::DeleteJob { id: self.job.clone() })),
             78 if is_tenant => {
                 let change = if self.draw.percent(25) {
-                    crate::tokens::random(oracle.state(), self.draw.byte(), self.draw.byte())
+                    let (text, kind) = (self.draw.byte(), self.draw.byte());
+                    let of_work = crate::tokens::for_allocation(oracle.state(), text).filter(|_| kind >= 128);
+                    of_work.unwrap_or_else(|| crate::tokens::random(oracle.state(), text, kind))
                 } else {
                     tenants::change(&mut self.draw)
                 };

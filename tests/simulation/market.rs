@@ -83,7 +83,10 @@ pub fn add_devices(
 ) {
     if state.task_managers().values().any(|known| known.status.devices.is_some()) && draw.percent(25) {
         let devices = DeviceDemand([(gpu(), *draw.one_of(&[300, 460, 460, 810, 1_000, 2_000]))].into());
-        *work = Some(Arc::new(WorkSpec { devices, ..work.as_deref().cloned().unwrap_or_default() }));
+        // A TaskManager has a launcher for each kind of its devices. Only launched work gets tokens.
+        let launch =
+            Some(slotkeeper::domain::Launch { launcher: gpu(), args: Vec::new(), env: Default::default() });
+        *work = Some(Arc::new(WorkSpec { devices, launch, ..work.as_deref().cloned().unwrap_or_default() }));
         rules.strategy =
             Some(draw.one_of(&["least_fragmentation", "best_fit", "least_utilization"]).parse().unwrap());
     }

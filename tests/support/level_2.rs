@@ -136,6 +136,7 @@ pub fn capable(mut registration: Command, launchers: &[&str], default_slots: Opt
             stop_graces_ms: Default::default(),
             launchers: launchers.iter().map(|text| name(text)).collect(),
             default_slots,
+            kept_for: Default::default(),
             devices: Vec::new(),
             enforces_limits: None,
         };

@@ -19,7 +19,13 @@ pub fn config(slots: u32, cost: u64) -> PoolConfig {
     let offer = Offer::Dynamic { total, slot_profile: profile(1000, 1 << 30) };
     PoolConfig {
         provider: Name::new("cloud").unwrap(),
-        template: Arc::new(Template { offer, slots, labels: Labels::new(), devices: Vec::new() }),
+        template: Arc::new(Template {
+            offer,
+            slots,
+            labels: Labels::new(),
+            devices: Vec::new(),
+            queues: Default::default(),
+        }),
         min: 0,
         max: 100,
         spare: 0,

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use slotkeeper::domain::token::{Access, Token, TokenHash};
 use slotkeeper::domain::{Command, LogicalTime, Name, QueueName, State, TaskManagerId, TokenCommand};
+use slotkeeper::testing::AllocationToken;
 
 pub fn token(text: u8, access: Access) -> Arc<Token> {
     let (hash, name) = (TokenHash::of(&[text]), Name::new("name").unwrap());
@@ -35,4 +36,19 @@ pub fn commands(text: u8, worker: Access) -> Vec<TokenCommand> {
 pub fn random(state: &State, text: u8, kind: u8) -> Command {
     let worker = state.pools().workers().keys().next().cloned().map_or(Access::Viewer, Access::Worker);
     Command::Token(commands(text % 6, worker).remove(usize::from(kind % 5)))
+}
+
+/// A token for the oldest launched allocation, or else for any, as its agent asks for it.
+pub fn for_allocation(state: &State, text: u8) -> Option<Command> {
+    let (id, slot) = state
+        .allocations()
+        .iter()
+        .min_by_key(|(_, slot)| slot.work.as_ref().is_none_or(|work| work.launch.is_none()))?;
+    let token = AllocationToken {
+        task_manager: slot.task_manager.clone(),
+        session: state.task_managers().get(&slot.task_manager)?.session.clone(),
+        allocation: *id,
+        hash: TokenHash::of(&[text]),
+    };
+    Some(Command::Token(TokenCommand::CreateForAllocation(Arc::new(token))))
 }

@@ -44,7 +44,12 @@ export const queues = {
 function tree(all, resource) {
   /** @type {Map<string | null, Api.Queue[]>} */
   const children = new Map();
-  for (const queue of all) children.set(queue.parent, [...(children.get(queue.parent) ?? []), queue]);
+  const shown = new Set(all.map((queue) => queue.name));
+  for (const queue of all) {
+    // A tenant does not see the queues above its own.
+    const parent = shown.has(queue.parent ?? "") ? queue.parent : null;
+    children.set(parent, [...(children.get(parent) ?? []), queue]);
+  }
   /** @type {(parent: string | null, above: string[]) => Row[]} */
   const below = (parent, above) => (children.get(parent) ?? []).flatMap((queue) => {
     const [used = 0, guaranteed, maximum] = [queue.used, queue.guaranteed, queue.maximum].map((profile) => amounts(profile).get(resource));

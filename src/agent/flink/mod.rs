@@ -17,7 +17,7 @@ use crate::api::units::{CpuCores, MemorySize};
 /// The name of the launcher.
 pub const LAUNCHER: &str = "flink";
 /// The label that holds an agent's Flink version. All processes of one Flink cluster use the same version.
-pub const VERSION_LABEL: &str = "flink.version";
+pub const VERSION_LABEL: &str = crate::api::launchers::FLINK_VERSION_LABEL;
 /// The label that holds an agent's id, by which the JobManagers of one cluster are kept apart.
 pub const AGENT_LABEL: &str = "flink.agent";
 
@@ -138,6 +138,11 @@ impl FlinkHome {
     pub fn labels(&self, task_manager_id: &str) -> BTreeMap<Name, String> {
         [(name(VERSION_LABEL), self.version.clone()), (name(AGENT_LABEL), task_manager_id.to_owned())].into()
     }
+}
+
+/// Whether `flink up` takes a launcher of this name for one of Flink: `flink`, or `flink-TEAM`.
+pub(crate) fn is_launcher_name(name: &Name) -> bool {
+    name.as_str().split('-').next() == Some(LAUNCHER)
 }
 
 /// A constant, such as one of this module's, as a name.

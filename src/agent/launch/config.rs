@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::link::Supervision;
-use crate::api::ids::Name;
+use crate::api::ids::{Name, QueueName};
 
 /// The `PATH` of launched processes if the agent has none.
 const DEFAULT_PATH: &str = "/usr/local/bin:/usr/bin:/bin";
@@ -18,6 +18,12 @@ const DEFAULT_PATH: &str = "/usr/local/bin:/usr/bin:/bin";
 pub struct Launcher {
     /// The program and its first arguments. A job's arguments are appended; no shell is involved.
     pub command: Vec<String>,
+    /// Only jobs of these queues and those below them may use it; empty is all.
+    pub queues: Vec<QueueName>,
+    /// Whether each process gets a tenant's token for its job's queue, in `SLOTKEEPER_TOKEN_FILE`.
+    pub token: bool,
+    /// Whether `--flink-home` provides the command.
+    pub(crate) is_flink: bool,
     /// The variables that a job may set: names, or prefixes that end in `*`.
     pub env_allowed: Vec<String>,
     /// Variables that every process gets. A job may replace those that `env_allowed` names.
@@ -31,6 +37,9 @@ impl Launcher {
     pub fn new(command: impl IntoIterator<Item = impl Into<String>>) -> Self {
         Self {
             command: command.into_iter().map(Into::into).collect(),
+            queues: Vec::new(),
+            token: false,
+            is_flink: false,
             env_allowed: Vec::new(),
             env: BTreeMap::new(),
             stop_grace: Duration::from_secs(10),

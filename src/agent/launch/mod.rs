@@ -14,6 +14,7 @@ mod retention;
 mod start_file;
 mod supervisor;
 mod table;
+mod token;
 mod tree;
 mod work_dir;
 
@@ -67,6 +68,7 @@ pub(super) struct Launches {
     launchers: Mutex<Launchers>,
     task_manager_id: String,
     session_id: TaskManagerSession,
+    client: crate::client::Client,
     hooks: Arc<dyn Hooks>,
     work_dir: WorkDir,
     table: Table,
@@ -90,6 +92,7 @@ impl Launches {
         registration: &RegisterTaskManager,
         hooks: Arc<dyn Hooks>,
         messages: mpsc::Sender<Message>,
+        client: crate::client::Client,
     ) -> Result<(Self, Adopted), LaunchSetupError> {
         let launchers = Launchers::check(&config.launchers)?;
         let unusable = |error| LaunchSetupError::WorkDir { path: config.work_dir.clone(), error };
@@ -100,6 +103,7 @@ impl Launches {
             launchers: Mutex::new(launchers),
             task_manager_id: registration.task_manager_id.to_string(),
             session_id: registration.session_id.clone(),
+            client,
             hooks,
             work_dir,
             table,
@@ -142,6 +146,12 @@ impl Launches {
     pub(super) fn stop_graces(&self) -> BTreeMap<Name, crate::api::units::DurationText> {
         let launchers = locked(&self.launchers);
         launchers.0.iter().map(|(name, (launcher, _))| (name.clone(), launcher.stop_grace.into())).collect()
+    }
+
+    pub(super) fn launcher_queues(&self) -> BTreeMap<Name, Vec<crate::api::ids::QueueName>> {
+        let launchers = locked(&self.launchers);
+        let kept = launchers.0.iter().filter(|(_, (launcher, _))| !launcher.queues.is_empty());
+        kept.map(|(name, (launcher, _))| (name.clone(), launcher.queues.clone())).collect()
     }
 
     /// Later starts use these launchers. Processes that run keep the settings of their start.
@@ -250,6 +260,7 @@ impl Hooks for Launches {
     async fn start(&self, work: &Work) -> Result<(), HookFailure> {
         let Some(launch) = work.launch() else { return self.hooks.start(work).await };
         let plan = self.plan(work, &launch).map_err(HookFailure)?;
+        let plan = self.with_token(work, &launch.launcher, plan).await.map_err(HookFailure)?;
         self.ensure_supervisor()
             .await
             .map_err(|error| HookFailure(LaunchSetupError::Supervisor(error).to_string()))?;

@@ -65,6 +65,9 @@ pub(super) struct CampaignVerb {
     /// Lose the election when this allocation ends
     #[arg(long, value_name = "ID")]
     allocation_id: Option<uuid::Uuid>,
+    /// The queue that owns a tenant's new election [default: that of the allocation, or the token's first]
+    #[arg(long)]
+    queue: Option<crate::api::ids::QueueName>,
 }
 
 pub(super) async fn run(verb: &Elections, context: &Context) -> Result<(), Failure> {
@@ -95,8 +98,13 @@ pub(super) async fn run(verb: &Elections, context: &Context) -> Result<(), Failu
 
 async fn campaign(verb: &CampaignVerb, context: &Context) -> Result<(), Failure> {
     let allocation_id = verb.allocation_id.map(AllocationId);
-    let request =
-        Campaign { candidate: verb.candidate.clone(), lease: verb.lease, wait: verb.wait, allocation_id };
+    let request = Campaign {
+        candidate: verb.candidate.clone(),
+        lease: verb.lease,
+        wait: verb.wait,
+        allocation_id,
+        queue: verb.queue.clone(),
+    };
     let election = context.client.campaign(&verb.name, &request).await?;
     context.printer.data(&election, details);
     match &election.leader {

@@ -10,6 +10,7 @@ mod list;
 mod offer;
 mod options;
 mod resume;
+mod site;
 mod up;
 
 pub(super) use self::offer::offer;

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use crate::agent::LaunchConfig;
 use crate::agent::flink::{self, FlinkHome, LAUNCHER};
+use crate::agent::{LaunchConfig, Launcher};
 use crate::api::task_managers::RegisterTaskManager;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
@@ -16,25 +16,33 @@ pub(in crate::cli) fn offer(
     registration: &mut RegisterTaskManager,
     launch: &mut LaunchConfig,
 ) -> Result<(), Failure> {
-    if launch.launchers.contains_key(&flink::name(LAUNCHER)) {
+    if launch.launchers.get(&flink::name(LAUNCHER)).is_some_and(|own| !own.is_flink) {
         return Err(Failure::usage(format!(
             "`--flink-home` defines the launcher `{LAUNCHER}`, and so does the file"
         )));
     }
     let home = FlinkHome::open(flink_home)?;
     let mut launcher = home.launcher(&launch.work_dir, flink::host_of(address), &context.servers)?;
-    if let Some(authorities) = context.client.credentials().authorities() {
-        launcher.env.insert("SLOTKEEPER_TLS_CA_PEM".to_owned(), authorities.pem().to_owned());
-        // The plug-in prefers the file, and follows its changes.
-        let file = authorities.file.as_ref().map(|file| file.display().to_string());
-        launcher.env.extend(file.map(|file| ("SLOTKEEPER_TLS_CA".to_owned(), file)));
-    }
     if let Some(path) = token_file {
         read_token(path).map_err(|error| Failure::usage(error.to_string()))?;
         let path = std::path::absolute(path).map_err(|error| Failure::usage(error.to_string()))?;
         launcher.env.insert("SLOTKEEPER_TOKEN_FILE".to_owned(), path.display().to_string());
     }
-    launch.launchers.insert(flink::name(LAUNCHER), launcher);
+    // Beside the file's launchers, this one would let every queue run code as the agent's user.
+    if !launch.launchers.values().any(|own| own.is_flink) {
+        launch.launchers.insert(flink::name(LAUNCHER), Launcher { is_flink: true, ..launcher.clone() });
+    }
+    for (name, own) in launch.launchers.iter_mut().filter(|(_, own)| own.is_flink) {
+        if !flink::is_launcher_name(name) {
+            return Err(Failure::usage(format!(
+                "launcher `{name}`: with `flink = true` its name is `flink` or begins with `flink-`"
+            )));
+        }
+        own.command.clone_from(&launcher.command);
+        own.token |= context.client.credentials().token().is_some();
+        let common = launcher.env.clone().into_iter();
+        own.env = common.chain(own.env.clone()).collect();
+    }
     registration.labels.extend(home.labels(registration.task_manager_id.as_str()));
     if registration.total_profile.is_none() && registration.slot_profile.is_none() {
         let unknown = || Failure::usage("the size of this machine is not known; give `--total-profile`");

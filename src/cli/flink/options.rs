@@ -1,16 +1,18 @@
 //! The options of `slotkeeper flink up`, and the JobManager's arguments that they give.
 
 use super::cluster::{ClusterName, RestorePoint};
-use crate::api::ids::QueueName;
+use super::site::Site;
+use crate::api::ids::{Name, QueueName};
 use crate::api::units::{CpuCores, DurationText, MemorySize};
 
 /// Flink options that `flink up` sets itself, each with what to use instead.
-const RESERVED: [(&str, &str); 9] = [
+const RESERVED: [(&str, &str); 10] = [
     ("jobmanager.memory.process.size", "`--jobmanager-memory`"),
     ("high-availability.type", "nothing: it is always Slotkeeper"),
     ("high-availability.cluster-id", "the cluster's name"),
     ("slotkeeper.cluster", "the cluster's name"),
     ("slotkeeper.queue", "`--queue`"),
+    ("slotkeeper.launcher", "`--launcher`"),
     ("slotkeeper.keep-for", "`--keep-for`"),
     ("slotkeeper.priority", "`--priority`"),
     ("slotkeeper.flink-version", "`--flink-version`"),
@@ -32,9 +34,12 @@ pub(in crate::cli) struct Up {
     /// Directory that all machines share, as an absolute path or a URI [default: high-availability.storageDir of the agents' Flink]
     #[arg(long, value_name = "DIR", value_parser = location)]
     storage_dir: Option<String>,
-    /// Queue that the cluster's processes are charged to
-    #[arg(long, default_value = "default")]
-    pub(super) queue: QueueName,
+    /// Queue that the cluster's processes are charged to [default: a tenant's only queue, or else `default`]
+    #[arg(long)]
+    pub(super) queue: Option<QueueName>,
+    /// Launcher of the cluster's processes [default: `flink`, or else the only `flink-*` that the queue may use]
+    #[arg(long, value_name = "NAME", value_parser = Name::new)]
+    pub(super) launcher: Option<Name>,
     /// Priority of the TaskManagers; the JobManagers get the next higher one
     #[arg(
         long,
@@ -96,7 +101,7 @@ impl Up {
     /// The arguments of the `flink` launcher, which the plug-in's `Launch.java` reads. Later options win.
     pub(super) fn launch_arguments(
         &self,
-        version: &str,
+        site: &Site,
         cluster_id: &str,
         restore: Option<&RestorePoint>,
     ) -> Vec<String> {
@@ -104,10 +109,11 @@ impl Up {
         let claim_mode = restore.filter(|point| point.claim).map(|_| "CLAIM".to_owned());
         let own = [
             ("slotkeeper.cluster", Some(self.name.to_string())),
-            ("slotkeeper.queue", Some(self.queue.to_string())),
+            ("slotkeeper.queue", Some(site.queue.to_string())),
+            ("slotkeeper.launcher", Some(site.launcher.to_string())),
             ("slotkeeper.priority", Some(self.priority.to_string())),
             ("slotkeeper.keep-for", Some(format!("{}ms", self.keep_for.ms))),
-            ("slotkeeper.flink-version", Some(version.to_owned())),
+            ("slotkeeper.flink-version", Some(site.version.clone())),
             ("slotkeeper.application.jar", self.jar.clone()),
             ("slotkeeper.application.class", self.class.clone()),
             ("high-availability.cluster-id", Some(cluster_id.to_owned())),

@@ -6,7 +6,8 @@ use std::time::Duration;
 use super::cluster::{self, Cluster, ClusterName, State};
 use super::options::Up;
 use super::resume::{self, Start};
-use crate::agent::flink::{self, AGENT_LABEL, LAUNCHER, VERSION_LABEL};
+use super::site::Site;
+use crate::agent::flink::{self, AGENT_LABEL, VERSION_LABEL};
 use crate::api::ProblemCode;
 use crate::api::allocations::{AllocationDetails, EndedAllocation, Preference};
 use crate::api::constraints::{Constraint, LabelOperator};
@@ -14,12 +15,11 @@ use crate::api::ids::{AllocationId, RequirementName};
 use crate::api::jobs::PutJob;
 use crate::api::launch::{Launch, OnDisconnect};
 use crate::api::requirements::{Declaration, RequirementSpec};
-use crate::api::task_managers::TaskManagerState;
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
 use crate::cli::table::Details;
-use crate::client::{Client, ClientError, TaskManagerFilter};
+use crate::client::{Client, ClientError};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -29,13 +29,10 @@ pub(super) async fn run(up: &Up, context: &Context) -> Result<(), Failure> {
         return Err(Failure::usage("`flink up` takes no `--idempotency-key`; it is safe to run it again"));
     }
     let earlier = resume::read_earlier(up, context).await?;
-    let version = match &up.flink_version {
-        Some(version) => version.clone(),
-        None => offered_version(&context.client).await?,
-    };
-    let declare_with = async |start| declare(up, context, &version, start).await;
+    let site = Site::choose(up, &context.client).await?;
+    let declare_with = async |start| declare(up, context, &site, start).await;
     match earlier {
-        Some(earlier) => resume::take_over(up, context, earlier, &version, declare_with).await?,
+        Some(earlier) => resume::take_over(up, context, earlier, &site.version, declare_with).await?,
         None => declare_with(Start::default()).await?,
     }
     let cluster = wait_for_start(up, context).await?;
@@ -64,41 +61,14 @@ fn application_failure(cluster: &Cluster) -> Option<Failure> {
     Some(Failure { causes: cluster.errors(), ..failure.with_hint(hint) })
 }
 
-/// The one Flink version that the agents offer.
-async fn offered_version(client: &Client) -> Result<String, Failure> {
-    let agents =
-        client.all_task_managers(TaskManagerFilter::default()).await.map_err(|error| match error.code() {
-            Some(ProblemCode::Forbidden) => {
-                Failure::from(error).with_hint("a tenant cannot see the agents; give `--flink-version`")
-            }
-            _ => error.into(),
-        })?;
-    let active = agents.iter().filter(|agent| agent.state == TaskManagerState::Active);
-    let pools = client.all_pools().await?;
-    let templates = pools.iter().filter(|pool| !pool.deleting).map(|pool| &pool.template.labels);
-    let versions: BTreeSet<&str> = active
-        .map(|agent| &agent.labels)
-        .chain(templates)
-        .filter_map(|labels| labels.get(&flink::name(VERSION_LABEL)))
-        .map(String::as_str)
-        .collect();
-    match Vec::from_iter(versions).as_slice() {
-        [version] => Ok((*version).to_owned()),
-        [] => Err(Failure::new(Exit::Refused, "no agent offers Flink")
-            .with_hint("start `slotkeeper agent` or `slotkeeper dev` with `--flink-home DIR`, or put a pool with `--flink-version`")),
-        several => Err(Failure::usage(format!("the agents offer Flink {}", several.join(" and ")))
-            .with_hint("choose one with `--flink-version`")),
-    }
-}
-
-async fn declare(up: &Up, context: &Context, version: &str, start: Start) -> Result<(), Failure> {
+async fn declare(up: &Up, context: &Context, site: &Site, start: Start) -> Result<(), Failure> {
     let (client, job_id) = (&context.client, up.name.jobmanagers_job());
     // Preemption must take a cluster's TaskManagers before its JobManagers.
-    let job = PutJob { queue: Some(up.queue.clone()), priority: up.priority + 1, ..PutJob::default() };
+    let job = PutJob { queue: Some(site.queue.clone()), priority: up.priority + 1, ..PutJob::default() };
     let job = client.put_job(&job_id, &job).await?;
     let mut declaration = Declaration {
         version: job.requirements_version.next(),
-        requirements: vec![jobmanagers(up, version, start)],
+        requirements: vec![jobmanagers(up, site, start)],
         job_master_id: None,
     };
     let mut declared = client.declare(&job_id, &declaration).await;
@@ -118,11 +88,11 @@ async fn declare(up: &Up, context: &Context, version: &str, start: Start) -> Res
     Ok(())
 }
 
-fn jobmanagers(up: &Up, version: &str, start: Start) -> RequirementSpec {
+fn jobmanagers(up: &Up, site: &Site, start: Start) -> RequirementSpec {
     // A new id gives the cluster a new folder, so that it does not meet the files of an earlier one.
     let id = start.kept_id.unwrap_or_else(|| format!("{}-{:08x}", up.name, rand::random::<u32>()));
-    let args = up.launch_arguments(version, &id, start.restore.as_ref());
-    let values = vec![version.to_owned()];
+    let args = up.launch_arguments(site, &id, start.restore.as_ref());
+    let values = vec![site.version.clone()];
     RequirementSpec {
         name: RequirementName::new("jobmanagers").expect("the name is valid"),
         profile: Some(flink::profile(up.jobmanager_cpu, up.jobmanager_memory)),
@@ -135,7 +105,7 @@ fn jobmanagers(up: &Up, version: &str, start: Start) -> RequirementSpec {
         ],
         prefer: Preference::default(),
         strategy: None,
-        launch: Some(Launch { launcher: flink::name(LAUNCHER), args, env: BTreeMap::new() }),
+        launch: Some(Launch { launcher: site.launcher.clone(), args, env: BTreeMap::new() }),
         exclusive: false,
         migrate: None,
         max_duration: None,

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use super::show;
 use crate::agent::flink::{self, AGENT_LABEL, VERSION_LABEL};
-use crate::api::ids::Name;
+use crate::api::ids::{Name, QueueName};
 use crate::api::pools::{Pool, PoolSpec, WORKER_ID_VALUE, WorkerTemplate};
 use crate::api::resources::Profile;
 use crate::api::settings::Settings;
@@ -37,6 +37,9 @@ pub(in crate::cli) struct Set {
     name: String,
     #[command(flatten)]
     fields: Fields,
+    /// Let all queues use new workers again
+    #[arg(long, conflicts_with = "queues")]
+    no_queues: bool,
     /// Start workers on demand again
     #[arg(long, conflicts_with = "thresholds")]
     no_thresholds: bool,
@@ -48,6 +51,9 @@ struct Fields {
     /// A provider of the servers' configuration file; `dev` has `local`
     #[arg(long, value_name = "NAME", value_parser = Name::new)]
     provider: Option<Name>,
+    /// Keep the workers for this queue and those below it; may come several times
+    #[arg(long = "queue", value_name = "QUEUE", value_delimiter = ',')]
+    queues: Vec<QueueName>,
     /// Workers that run without demand; 0 at first
     #[arg(long, value_name = "COUNT")]
     min: Option<u32>,
@@ -125,6 +131,7 @@ impl Fields {
         Ok(PoolSpec {
             provider: self.provider.clone().unwrap_or(spec.provider),
             template: spec.template,
+            queues: if self.queues.is_empty() { spec.queues } else { self.queues.clone() },
             min: self.min.unwrap_or(spec.min),
             max: self.max.unwrap_or(spec.max),
             spare: self.spare.unwrap_or(spec.spare),
@@ -152,6 +159,9 @@ pub(super) async fn run_put(put: &Put, context: &Context) -> Result<(), Failure>
 
 pub(super) async fn run_set(set: &Set, context: &Context) -> Result<(), Failure> {
     let mut spec = set.fields.change(spec_of(context.client.pool(&set.name).await?))?;
+    if set.no_queues {
+        spec.queues.clear();
+    }
     if set.no_thresholds {
         spec.thresholds = None;
     }
@@ -182,6 +192,7 @@ fn spec_of(pool: Pool) -> PoolSpec {
             labels: template.labels,
             devices: template.devices,
         },
+        queues: pool.queues,
         min,
         max,
         spare,

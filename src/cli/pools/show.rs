@@ -35,6 +35,7 @@ pub(super) fn pool(pool: &Pool) -> String {
         .with("provider", &pool.provider)
         .with("worker", size(pool))
         .with("labels", labels.join(","))
+        .with_some("kept for", crate::cli::launchers::names(&pool.queues))
         .with(
             "workers",
             format!("{running} running, {starting} starting, {requested} requested, {stopping} stopping"),

@@ -31,7 +31,9 @@ pub(super) async fn run(tree: &Tree, context: &Context) -> Result<(), Failure> {
 fn table(queues: &[Queue]) -> Table {
     let mut children = Children::new();
     for queue in queues {
-        children.entry(queue.parent.as_ref()).or_default().push(queue);
+        // A tenant does not see the queues above its own.
+        let parent = queue.parent.as_ref().filter(|parent| queues.iter().any(|shown| shown.name == **parent));
+        children.entry(parent).or_default().push(queue);
     }
     let mut table =
         Table::new(&["QUEUE", "WEIGHT", "HOLDS", "GUARANTEED", "OF GUARANTEE", "MAXIMUM", "JOBS", "PENDING"]);

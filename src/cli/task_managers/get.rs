@@ -5,6 +5,7 @@ use crate::cli::allocations::{allocations_table, one_line};
 use crate::cli::amounts::amounts;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
+use crate::cli::launchers::names;
 use crate::cli::table::{Details, Table};
 
 /// Show a TaskManager and its allocations
@@ -44,7 +45,15 @@ fn stuck_table(item: &TaskManager) -> Table {
 }
 
 pub(super) fn launchers(item: &TaskManager) -> String {
-    item.launchers.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
+    let shown = |name: &crate::api::ids::Name| match item
+        .launcher_queues
+        .get(name)
+        .and_then(|queues| names(queues))
+    {
+        Some(queues) => format!("{name}({queues})"),
+        None => format!("{name}"),
+    };
+    item.launchers.iter().map(shown).collect::<Vec<_>>().join(",")
 }
 
 fn details(item: &TaskManager) -> Details {
@@ -67,6 +76,8 @@ fn details(item: &TaskManager) -> Details {
         .with_some("devices free", (!devices.is_empty()).then(|| devices.join(" ")))
         .with("default slot", amounts(&item.slot_profile))
         .with_some("labels", (!labels.is_empty()).then(|| labels.join(",")))
+        .with_some("kept for", names(&item.queues))
+        .with_some("pool kept for", names(&item.pool_queues))
         .with_some("launchers", (!item.launchers.is_empty()).then(|| launchers(item)))
         .with_some(
             "limits",

@@ -64,7 +64,7 @@ impl Transaction<'_> {
                 return Ok(Reply::Election(ElectionReply::Written { version }));
             }
             ElectionAction::Delete => {
-                self.state.level_2.tokens.election_owners.remove(name);
+                self.disown_election(name);
                 self.delete_election(name);
             }
         }
@@ -107,6 +107,7 @@ impl Transaction<'_> {
             ElectionChange::LeaseChanged
         } else {
             election.is_deleted = false;
+            self.state.level_2.tokens.former_owners.remove(name);
             self.next_term(name);
             ElectionChange::Won(granted.candidate.clone())
         };
@@ -154,6 +155,7 @@ impl Transaction<'_> {
         let election = self.election_mut(name);
         if election.is_deleted && election.lease.is_none() {
             self.elections().by_name.remove(name);
+            self.state.level_2.tokens.former_owners.remove(name);
         }
     }
 

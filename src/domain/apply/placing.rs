@@ -86,8 +86,9 @@ impl Transaction<'_> {
             let (number, place) = found.ok_or(StaleDecision::TaskManager)?;
             if place.slots == 0 {
                 let owner = place.task_manager.status.owner.as_ref();
-                Room::of(place.task_manager)
-                    .allows(owner, job_id, work.map(Arc::as_ref))
+                let (room, work) = (Room::of(place.task_manager), work.map(Arc::as_ref));
+                room.serves(self.state.lineage(&job.queue), work)
+                    .and(room.allows(owner, job_id, work))
                     .map_err(check::stale_decision)?;
                 if owner.is_some() || charging.takes_workers() {
                     place.whole_charge =

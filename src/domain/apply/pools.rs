@@ -248,6 +248,7 @@ impl Transaction<'_> {
         };
         let pool = pools.by_name.get_mut(&worker.pool).expect("a worker's pool exists");
         pool.launchers = Some(capabilities.launchers.clone());
+        pool.last_kept_for = capabilities.kept_for.clone();
         // A worker that differs from its template fails next, and must not end the back-off.
         if self.state.task_managers.get(id).is_some_and(|known| worker.matches(id, known)) {
             (pool.failures, pool.retry_at) = (0, LogicalTime::default());
@@ -279,6 +280,11 @@ impl Transaction<'_> {
 
 fn check_config(config: &PoolConfig) -> Result<(), Rejection> {
     check_offer(&config.template.offer)?;
+    super::shape::check_length(
+        "queues",
+        config.template.queues.len(),
+        crate::domain::limits::KEPT_QUEUES_MAX,
+    )?;
     check_devices("template.devices", &config.template.devices)?;
     check_labels("template.labels", &config.template.labels)?;
     if config.max > WORKERS_MAX {

@@ -56,6 +56,8 @@ impl Transaction<'_> {
             check_length("resumes.allocation_ids", allocations.len(), limits::ALLOCATIONS_PER_REQUEST_MAX)?;
         }
         self.check_worker_may_register(id)?;
+        let capabilities = &self.with_queues_of_pool(id, registration.capabilities)?;
+        let registration = Registration { capabilities, ..registration };
         let created = match self.state.task_managers.get(id) {
             Some(known) if known.session == *registration.session && !known.is_lost() => {
                 if known.offer != *registration.offer {
@@ -108,6 +110,22 @@ impl Transaction<'_> {
         let record = self.state.task_managers.get(id).expect("it has just registered");
         let (epoch, generation) = (record.epoch, record.generation);
         Ok(Reply::TaskManagerRegistered { created, epoch, generation, allocations: self.state.assigned(id) })
+    }
+
+    /// Checks the queues that a TaskManager names, and adds those of its pool.
+    fn with_queues_of_pool(
+        &self,
+        id: &TaskManagerId,
+        given: &Capabilities,
+    ) -> Result<Capabilities, Rejection> {
+        check_length("launcher_queues", given.kept_for.launchers.len(), limits::LAUNCHERS_MAX)?;
+        given
+            .kept_for
+            .sets()
+            .try_for_each(|set| check_length("queues", set.len(), limits::KEPT_QUEUES_MAX))?;
+        let (mut capabilities, worker) = (given.clone(), self.state.pools().workers().get(id));
+        capabilities.kept_for.pool = worker.map(|worker| worker.template.queues.clone()).unwrap_or_default();
+        Ok(capabilities)
     }
 
     /// Takes over address and labels of the same registration, and from level 3 on its launchers.

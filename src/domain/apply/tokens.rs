@@ -8,7 +8,8 @@ use super::shape::{check_length, check_room, invalid};
 use crate::domain::election::ElectionName;
 use crate::domain::token::{Access, OWNED_ELECTIONS_MAX, TOKEN_QUEUES_MAX, TOKENS_MAX, Token, TokenId};
 use crate::domain::{
-    Event, QueueName, Rejection, Reply, TaskManagerId, TokenCommand, TokenEvent, TokenRejection,
+    AllocationId, AllocationToken, Event, Name, QueueName, Rejection, Reply, TaskManagerId, TokenCommand,
+    TokenEvent, TokenRejection,
 };
 
 impl Transaction<'_> {
@@ -28,6 +29,7 @@ impl Transaction<'_> {
                     return Err(Rejection::Token(TokenRejection::Unknown(*id)));
                 }
             }
+            TokenCommand::CreateForAllocation(given) => self.create_allocation_token(given)?,
             TokenCommand::ClaimElection(name, queues) => self.claim_election(name, queues)?,
         }
         Ok(Reply::Done)
@@ -64,6 +66,55 @@ impl Transaction<'_> {
         ids.push(token.hash.id());
         of_workers.insert(worker.clone(), ids);
         Ok(())
+    }
+
+    fn create_allocation_token(&mut self, given: &AllocationToken) -> Result<(), Rejection> {
+        let (AllocationToken { task_manager, session, allocation, hash }, state) = (given, &*self.state);
+        let slot = state.allocations.get(allocation).filter(|slot| slot.task_manager == *task_manager);
+        let slot = slot.ok_or(Rejection::UnknownAllocation(*allocation))?;
+        if state.task_managers.get(task_manager).is_none_or(|known| known.session != *session) {
+            return Err(invalid("session_id", "another process of this TaskManager has registered"));
+        }
+        if slot.work.as_ref().is_none_or(|work| work.launch.is_none()) {
+            return Err(invalid("allocation_id", "only launched work gets a token"));
+        }
+        let (id, tokens) = (hash.id(), state.tokens());
+        if tokens.of_allocations.get(allocation) == Some(&id) {
+            return Ok(());
+        }
+        if tokens.by_id.contains_key(&id) || tokens.of_work.contains_key(&id) {
+            return Err(invalid("token", "another token has this text"));
+        }
+        let token = Token {
+            hash: *hash,
+            name: Name::new(&format!("allocation-{allocation}")).expect("the form is a valid name"),
+            access: Access::Tenant([self.job_of(&slot.job, None)?.queue.clone()].into()),
+            created_at: state.now,
+            expires_at: None,
+            rate_limit: None,
+        };
+        self.remove_allocation_token(*allocation);
+        let tokens = &mut self.state.level_2.tokens;
+        tokens.of_work.insert(id, Arc::new(token));
+        tokens.of_allocations.insert(*allocation, id);
+        Ok(())
+    }
+
+    pub(super) fn remove_allocation_token(&mut self, allocation: AllocationId) {
+        let tokens = &mut self.state.level_2.tokens;
+        if let Some(id) = tokens.of_allocations.get(&allocation).copied() {
+            tokens.of_allocations.remove(&allocation);
+            tokens.of_work.remove(&id);
+        }
+    }
+
+    /// Frees the name of an election that is about to be deleted.
+    pub(super) fn disown_election(&mut self, name: &ElectionName) {
+        let is_charged = self.state.feature_level() >= crate::domain::FeatureLevel::THREE
+            && self.state.elections().get(name).is_some();
+        let tokens = &mut self.state.level_2.tokens;
+        let owner = tokens.election_owners.remove(name).and_then(|queues| queues.into_iter().next());
+        tokens.former_owners.extend(owner.filter(|_| is_charged).map(|queue| (name.clone(), queue)));
     }
 
     /// Removes the tokens of a pool's worker that is gone.

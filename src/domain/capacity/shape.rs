@@ -12,7 +12,7 @@ use super::super::resources::ResourceProfile;
 use super::super::task_manager::{Offer, TaskManager};
 use super::shared::Shared;
 use crate::domain::{
-    Allocation, Capabilities, DeviceDemand, DeviceRoom, JobId, Usage, WorkSpec, WorkerStatus,
+    Allocation, Capabilities, DeviceDemand, DeviceRoom, JobId, Lineage, Usage, WorkSpec, WorkerStatus,
 };
 
 /// How much of a TaskManager is taken, in parts per million of its dominant dimension, rounded down: the
@@ -125,6 +125,11 @@ impl EquivalenceClass {
     #[must_use]
     pub fn owned_by(self, job: &JobId) -> Self {
         Self { owner: Some(job.clone()), ..self }
+    }
+
+    /// As [`Room::serves`].
+    pub(crate) fn serves(&self, queue: Lineage<'_>, work: Option<&WorkSpec>) -> Result<(), RefusalReason> {
+        self.room().serves(queue, work)
     }
 
     /// As [`Room::allows`].

@@ -11,7 +11,7 @@ use serde::de::Error as _;
 use serde::ser::SerializeSeq as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::Remembered;
+use super::{Charges, Remembered};
 use crate::codec::{self, FeatureLevel, at_level};
 use crate::collections::cow_map::CowMap;
 use crate::domain::{IdempotencyKey, LogicalTime, Outcome, Rejection, RequestKey};
@@ -62,6 +62,7 @@ pub(in crate::domain) struct Sequences {
     by_age: CowMap<(LogicalTime, Arc<str>), ()>,
     weight: u64,
     bytes: usize,
+    pub(super) charges: Charges<Arc<str>>,
 }
 
 impl Sequences {
@@ -98,6 +99,7 @@ impl Sequences {
         if let Some(replaced) = self.by_name.insert(name.clone(), last) {
             self.subtract(name.clone(), &replaced);
         }
+        self.charges.add(&name, remembered);
         self.by_age.insert((remembered.at, name), ());
     }
 
@@ -118,6 +120,7 @@ impl Sequences {
 
     /// Takes an answer that has left `by_name` out of the derived fields.
     fn subtract(&mut self, name: Arc<str>, removed: &LastAnswer) {
+        self.charges.remove(&name);
         self.by_age.remove(&(removed.at, name));
         self.weight = self.weight.saturating_sub(removed.weight);
         self.bytes = self.bytes.saturating_sub(removed.encoded.len());
@@ -137,7 +140,7 @@ impl Sequences {
         if (self.len(), weight, bytes) != (self.by_age.len(), self.weight, self.bytes) {
             return Err("the totals of the key sequences differ from their answers".to_owned());
         }
-        Ok(())
+        self.charges.check(|name| self.by_name.contains_key(name))
     }
 }
 

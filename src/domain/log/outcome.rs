@@ -254,6 +254,9 @@ pub enum RefusalReason {
     /// It would do, but it is reserved for demand that is ahead in the order.
     #[serde(with = "crate::codec::level_2_unit")]
     Reserved,
+    /// It, its pool or the launcher is kept for other queues.
+    #[serde(with = "level_3::unit")]
+    KeptForQueues,
 }
 
 impl RefusalReason {
@@ -275,6 +278,7 @@ impl RefusalReason {
             Self::NoLauncher => "no_launcher",
             Self::Exclusive => "exclusive",
             Self::Reserved => "reserved",
+            Self::KeptForQueues => "kept_for_queues",
         }
     }
 }
@@ -427,6 +431,9 @@ pub enum Rejection {
     /// The key's sequence has reached this higher number.
     #[error("the sequence of this idempotency key has reached number {0}, and keeps no earlier answer")]
     IdempotencyKeySuperseded(#[serde(with = "level_3::variant")] u64),
+    /// The tenant of this queue gets no new idempotency key. Only the leader gives it.
+    #[error("queue `{0}` has used up its share of the idempotency keys; the rest is kept for others")]
+    KeyShareUsed(#[serde(with = "level_3::variant")] QueueName),
 }
 
 /// Which check of a placement failed.

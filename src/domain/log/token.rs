@@ -6,8 +6,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::domain::election::ElectionName;
-use crate::domain::ids::{Name, QueueName};
-use crate::domain::token::{Token, TokenId};
+use crate::domain::ids::{AllocationId, Name, QueueName, TaskManagerId, TaskManagerSession};
+use crate::domain::token::{Token, TokenHash, TokenId};
 
 /// A change of the tokens.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,6 +22,21 @@ pub enum TokenCommand {
     Revoke(TokenId),
     /// Gives an election to a tenant, unless the election exists or has an owner.
     ClaimElection(ElectionName, BTreeSet<QueueName>),
+    /// Gives a launched allocation a token in place of its former one. It ends with the allocation.
+    CreateForAllocation(#[serde(with = "crate::codec::level_3::variant")] Arc<AllocationToken>),
+}
+
+/// The token that an agent has made for a process.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AllocationToken {
+    /// The TaskManager, which must hold the allocation.
+    pub task_manager: TaskManagerId,
+    /// Its process, so that a delayed request of an earlier agent replaces no token.
+    pub session: TaskManagerSession,
+    /// The allocation.
+    pub allocation: AllocationId,
+    /// The hash of the token's text.
+    pub hash: TokenHash,
 }
 
 /// Why the tokens stay as they are.

@@ -212,6 +212,11 @@ impl Elections {
         &self.by_name
     }
 
+    /// The bytes of all records.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// The term of the election; 0 if it does not exist.
     pub fn term(&self, name: &ElectionName) -> Term {
         self.get(name).map_or_else(Term::default, |election| election.term)

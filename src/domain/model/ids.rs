@@ -400,7 +400,9 @@ impl fmt::Display for AllocationId {
 }
 
 /// A client's key for one write: 1 to 128 visible ASCII characters.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
+///
+/// From feature level 3 on, a space and a tenant's queue may follow in the stored text. Comparisons ignore them.
+#[derive(Debug, Clone, Eq, Serialize)]
 #[serde(transparent)]
 pub struct IdempotencyKey(Arc<str>);
 
@@ -431,7 +433,40 @@ impl IdempotencyKey {
 
     /// The text of the key.
     pub fn as_str(&self) -> &str {
-        &self.0
+        self.0.split_once(' ').map_or(&*self.0, |(key, _)| key)
+    }
+
+    /// The same key, counting towards the share of `tenant`.
+    pub(crate) fn charged_to(&self, tenant: &QueueName) -> Self {
+        Self([self.as_str(), tenant.as_str()].join(" ").into())
+    }
+
+    pub(crate) fn tenant(&self) -> Option<QueueName> {
+        QueueName::new(self.0.split_once(' ')?.1).ok()
+    }
+}
+
+impl PartialEq for IdempotencyKey {
+    fn eq(&self, other: &Self) -> bool {
+        self.as_str() == other.as_str()
+    }
+}
+
+impl Ord for IdempotencyKey {
+    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
+        self.as_str().cmp(other.as_str())
+    }
+}
+
+impl PartialOrd for IdempotencyKey {
+    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl std::hash::Hash for IdempotencyKey {
+    fn hash<H: std::hash::Hasher>(&self, hasher: &mut H) {
+        std::hash::Hash::hash(self.as_str(), hasher);
     }
 }
 

@@ -9,6 +9,7 @@ pub mod election;
 pub mod ids;
 pub(crate) mod interning;
 pub mod job;
+pub(super) mod kept_for;
 pub mod moves;
 pub mod pool;
 pub mod queue;

@@ -15,7 +15,9 @@ use super::resources::ResourceProfile;
 use super::task_manager::{Condition, Offer, TaskManager};
 use crate::collections::cow_map::CowMap;
 use crate::domain::check::effective_profile;
-use crate::domain::{Capabilities, Epoch, Generation, Revision, TaskManagerSession, WorkerStatus};
+use crate::domain::{
+    Capabilities, Epoch, Generation, KeptFor, QueueName, Revision, TaskManagerSession, WorkerStatus,
+};
 
 /// Pools of a cluster.
 pub const POOLS_MAX: usize = 256;
@@ -37,6 +39,9 @@ pub struct Template {
     pub labels: Labels,
     /// Its devices.
     pub devices: Vec<Device>,
+    /// The queues that it is kept for; empty is all.
+    #[serde(with = "crate::codec::level_3")]
+    pub queues: BTreeSet<QueueName>,
 }
 
 impl Template {
@@ -46,9 +51,13 @@ impl Template {
     }
 
     /// The TaskManager that the worker `id` is expected to register as.
-    pub(crate) fn expected(&self, id: &TaskManagerId, launchers: BTreeSet<Name>) -> TaskManager {
-        let capabilities =
-            Capabilities { launchers, default_slots: Some(self.slots), ..Capabilities::default() };
+    pub(crate) fn expected(&self, id: &TaskManagerId, launchers: BTreeSet<Name>, pool: &Pool) -> TaskManager {
+        let capabilities = Capabilities {
+            launchers,
+            kept_for: pool.kept_for(self),
+            default_slots: Some(self.slots),
+            ..Capabilities::default()
+        };
         TaskManager {
             session: TaskManagerSession::new("expected").expect("the name is valid"),
             epoch: Epoch(0),
@@ -127,6 +136,9 @@ pub struct Pool {
     pub config: Arc<PoolConfig>,
     /// The launchers of the last worker that registered; `None` before the first.
     pub launchers: Option<BTreeSet<Name>>,
+    /// The queues that the last worker and its launchers were kept for.
+    #[serde(with = "crate::codec::level_3")]
+    pub last_kept_for: KeptFor,
     /// Failed attempts since a worker last registered.
     pub failures: u32,
     /// No worker starts before this time.
@@ -143,11 +155,17 @@ impl Pool {
         Self {
             config,
             launchers: None,
+            last_kept_for: KeptFor::default(),
             failures: 0,
             retry_at: LogicalTime::default(),
             last_failure: None,
             is_deleted: false,
         }
+    }
+
+    /// The queues that a worker of `template` is expected to be kept for.
+    pub(crate) fn kept_for(&self, template: &Template) -> KeptFor {
+        KeptFor { pool: template.queues.clone(), ..self.last_kept_for.clone() }
     }
 
     /// Whether an empty worker of `template` would take such a slot. Unknown launchers are assumed to exist.

@@ -11,7 +11,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::election::ElectionName;
-use super::ids::{LogicalTime, Name, QueueName, TaskManagerId};
+use super::ids::{AllocationId, LogicalTime, Name, QueueName, TaskManagerId};
+use crate::codec::level_3;
 use crate::collections::cow_map::CowMap;
 
 /// Tokens, those of workers included. Beyond it: `limit_reached`.
@@ -105,22 +106,43 @@ pub struct Tokens {
     pub(in crate::domain) of_workers: CowMap<TaskManagerId, Vec<TokenId>>,
     pub(in crate::domain) election_owners: CowMap<ElectionName, BTreeSet<QueueName>>,
     pub(in crate::domain) is_bootstrapped: bool,
+    /// The tokens of allocations. They count towards no limit, because an allocation has at most one.
+    #[serde(with = "level_3")]
+    pub(in crate::domain) of_work: CowMap<TokenId, Arc<Token>>,
+    #[serde(with = "level_3")]
+    pub(in crate::domain) of_allocations: CowMap<AllocationId, TokenId>,
+    /// A deleted election counts towards the share of this queue until its lease has ended.
+    #[serde(with = "level_3")]
+    pub(in crate::domain) former_owners: CowMap<ElectionName, QueueName>,
 }
 
 impl Tokens {
-    /// All tokens, expired ones included.
+    /// All tokens but those of allocations, expired ones included.
     pub fn all(&self) -> &CowMap<TokenId, Arc<Token>> {
         &self.by_id
     }
 
     /// The token with this hash.
     pub fn find(&self, hash: &TokenHash) -> Option<&Arc<Token>> {
-        self.by_id.get(&hash.id()).filter(|token| token.hash.matches(hash))
+        self.by_id
+            .get(&hash.id())
+            .or_else(|| self.of_work.get(&hash.id()))
+            .filter(|token| token.hash.matches(hash))
     }
 
     /// The queues of the tenant that owns an election.
     pub fn owner_of(&self, election: &ElectionName) -> Option<&BTreeSet<QueueName>> {
         self.election_owners.get(election)
+    }
+
+    /// The elections of tenants, each with the queue towards whose share it counts.
+    pub(crate) fn charged_elections(&self) -> impl Iterator<Item = (&ElectionName, &QueueName)> {
+        let owned = self.election_owners.iter().filter_map(|(name, queues)| Some((name, queues.first()?)));
+        owned.chain(&self.former_owners)
+    }
+
+    pub(crate) fn charged_election_count(&self) -> usize {
+        self.election_owners.len() + self.former_owners.len()
     }
 
     /// Whether any token was ever created. That takes an admin, whose token may be in no state.

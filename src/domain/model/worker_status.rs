@@ -15,6 +15,9 @@ use crate::codec::level_3;
 pub struct Capabilities {
     /// The launchers that it can run.
     pub launchers: BTreeSet<Name>,
+    /// The queues that may use it.
+    #[serde(with = "level_3")]
+    pub kept_for: super::kept_for::KeptFor,
     /// The default slots of a dynamic offer, if more than these would fit into its total.
     pub default_slots: Option<u32>,
     /// Its devices. The record keeps them in [`WorkerStatus::devices`], so that their ids do not set it apart

@@ -6,6 +6,7 @@
 mod audit;
 mod rate_limit;
 pub(crate) mod rules;
+pub(crate) mod shares;
 mod visit;
 
 use std::sync::{Arc, PoisonError, RwLock};
@@ -124,6 +125,12 @@ impl Actor {
 
     pub(crate) fn is_tenant(&self) -> bool {
         matches!(self.access(), Access::Tenant(_))
+    }
+
+    /// The queue whose share a tenant's keys, streams and waits count towards.
+    pub(crate) fn tenant(&self) -> Option<&QueueName> {
+        let Access::Tenant(own) = self.access() else { return None };
+        own.first()
     }
 
     pub(crate) fn sees_queue(&self, state: &State, queue: &QueueName) -> bool {

@@ -1,6 +1,7 @@
 //! Authorization. Every route declares one rule, and what a rule does not allow is denied.
 
 use crate::api::ProblemCode;
+use crate::api::elections::Campaign;
 use crate::api::jobs::{PatchJob, PutJob};
 use crate::api::plan::DryRun;
 use crate::api::task_managers::Registration;
@@ -49,10 +50,10 @@ pub(crate) enum Rule {
 /// What a rule says of a request that it does not deny.
 pub(super) enum Verdict {
     Allowed,
-    /// Allowed because no job has this id yet.
-    NewJob,
-    /// Allowed once the tenant owns this election.
-    Claim(ElectionName),
+    /// Allowed because no job has this id yet. It goes into this queue.
+    NewJob(QueueName),
+    /// Allowed once this queue of the tenant owns this election.
+    Claim(ElectionName, QueueName),
 }
 
 pub(crate) fn role_of(access: &Access) -> Role {
@@ -150,11 +151,9 @@ fn put_job(state: &State, actor: &Actor, request: &Credentials<'_>) -> Result<Ve
         sees_job(state, actor, id.clone())?;
         parse_json::<PatchJob>(request.body)?.queue
     };
-    if let Some(queue) = queue.filter(|queue| !actor.sees_queue(state, queue)) {
-        return Err(forbidden(format!("this token may not use the queue `{queue}`; name one of its queues")));
-    }
+    may_use(state, actor, queue.as_ref())?;
     match state.jobs().contains_key(&id) {
-        false => Ok(Verdict::NewJob),
+        false => Ok(Verdict::NewJob(queue.unwrap_or_else(|| actor.default_queue()))),
         true if actor.sees_job(state, &id) => Ok(Verdict::Allowed),
         true => Err(forbidden(format!("the job id `{id}` is taken; choose another"))),
     }
@@ -162,6 +161,8 @@ fn put_job(state: &State, actor: &Actor, request: &Credentials<'_>) -> Result<Ve
 
 fn election(state: &State, actor: &Actor, request: &Credentials<'_>) -> Result<Verdict, Refusal> {
     let name: ElectionName = parsed("name", request.subject)?;
+    let is_campaign = request.route.ends_with("/campaign");
+    let named = if is_campaign { queue_of_campaign(state, actor, parse_json(request.body)?)? } else { None };
     if actor.sees_election(state, &name) {
         return Ok(Verdict::Allowed);
     }
@@ -171,7 +172,29 @@ fn election(state: &State, actor: &Actor, request: &Credentials<'_>) -> Result<V
         return Err(forbidden(format!("the election name `{name}` is taken; choose another")));
     }
     // The other requests need a term, so they change nothing in an election that does not exist.
-    let takes_name = request.route.ends_with("/campaign")
-        || (request.method == "DELETE" && request.route.ends_with("{name}"));
-    Ok(if takes_name { Verdict::Claim(name) } else { Verdict::Allowed })
+    let takes_name = is_campaign || (request.method == "DELETE" && request.route.ends_with("{name}"));
+    let owner = named.or_else(|| actor.tenant().cloned()).filter(|_| takes_name);
+    Ok(owner.map_or(Verdict::Allowed, |queue| Verdict::Claim(name, queue)))
+}
+
+/// The queue that a campaign names, or else that of its allocation. Both must be the tenant's.
+fn queue_of_campaign(state: &State, actor: &Actor, campaign: Campaign) -> Result<Option<QueueName>, Refusal> {
+    may_use(state, actor, campaign.queue.as_ref())?;
+    let Some(id) = campaign.allocation_id else { return Ok(campaign.queue) };
+    let job = state.allocations().get(&id).and_then(|slot| state.jobs().get(&slot.job));
+    // Refused here, so that a process that outlives its deleted election does not claim the name again.
+    let ended = Rejection::Election(crate::domain::ElectionRejection::AllocationEnded(id));
+    require(job.is_some() || !state.was_ever_allocated(id), ended)?;
+    let is_own = job.is_some_and(|job| actor.sees_queue(state, &job.queue));
+    require(is_own, Rejection::UnknownAllocation(id))?;
+    Ok(campaign.queue.or_else(|| job.map(|job| job.queue.clone())))
+}
+
+fn may_use(state: &State, actor: &Actor, queue: Option<&QueueName>) -> Result<(), Refusal> {
+    match queue.filter(|queue| !actor.sees_queue(state, queue)) {
+        Some(queue) => {
+            Err(forbidden(format!("this token may not use the queue `{queue}`; name one of its queues")))
+        }
+        None => Ok(()),
+    }
 }

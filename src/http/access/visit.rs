@@ -8,6 +8,7 @@ use tokio::sync::{Mutex, MutexGuard};
 
 use super::audit::Entry;
 use super::rules::{self, Rule, Verdict, forbidden, role_of};
+use super::shares::{self, Taken};
 use super::{Actor, AuthMode};
 use crate::api::{Problem, ProblemCode};
 use crate::domain::token::{Access, TokenHash};
@@ -81,19 +82,30 @@ impl JobLocks {
 pub(crate) struct Visit<'a> {
     app: &'a App,
     actor: Option<Actor>,
+    share: Option<Taken>,
     entry: Option<Entry>,
 }
 
 impl<'a> Visit<'a> {
     pub(crate) fn begin(app: &'a App, request: &Credentials<'_>) -> Self {
-        Self { app, actor: None, entry: app.security.audit.as_ref().and_then(|_| Entry::of(request)) }
+        Self {
+            app,
+            actor: None,
+            share: None,
+            entry: app.security.audit.as_ref().and_then(|_| Entry::of(request)),
+        }
+    }
+
+    /// The sender, once it is known.
+    pub(crate) fn actor(&self) -> Option<&Actor> {
+        self.actor.as_ref()
     }
 
     /// Decides without waiting.
     pub(crate) fn admit(&mut self, request: &Credentials<'_>) -> Result<(), Denied> {
         match self.decide(request)? {
             Verdict::Allowed => Ok(()),
-            Verdict::NewJob | Verdict::Claim(_) => Err(Denied::NotYet),
+            Verdict::NewJob(_) | Verdict::Claim(..) => Err(Denied::NotYet),
         }
     }
 
@@ -133,17 +145,22 @@ impl<'a> Visit<'a> {
             return Err(Refusal::no_leader("this server cannot check the token without a leader").undecided());
         }
         let mut verdict = self.decide(request);
-        if let (Ok(Verdict::Claim(name)), Some(Access::Tenant(queues))) =
-            (&verdict, self.actor.as_ref().map(Actor::access))
-        {
-            let claim = TokenCommand::ClaimElection(name.clone(), queues.clone());
+        if let Ok(Verdict::Claim(name, queue)) = &verdict {
+            // A deletion gives the name back at once.
+            let _share =
+                (request.method != "DELETE").then(|| shares::take_election(app, queue)).transpose()?;
+            let claim = TokenCommand::ClaimElection(name.clone(), [queue.clone()].into());
             app.submit(None, Intent::Command(Command::Token(claim))).await?;
             verdict = self.decide(request);
         }
         match verdict {
-            Ok(Verdict::Allowed | Verdict::NewJob) => Ok(()),
+            Ok(Verdict::Allowed) => Ok(()),
+            Ok(Verdict::NewJob(queue)) => {
+                self.share = Some(shares::take_job(app, &queue)?);
+                Ok(())
+            }
             Err(Denied::Refused(refusal) | Denied::ByState(refusal)) => Err(refusal),
-            Ok(Verdict::Claim(_)) | Err(Denied::NotYet) => {
+            Ok(Verdict::Claim(..)) | Err(Denied::NotYet) => {
                 Err(Refusal::no_leader("the election changed meanwhile"))
             }
         }

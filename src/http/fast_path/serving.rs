@@ -17,7 +17,7 @@ use crate::api::allocations::{Release, SlotRequest};
 use crate::api::task_managers::Heartbeat;
 use crate::domain::TaskManagerId;
 use crate::http::access::rules::Rule;
-use crate::http::access::{Credentials, Denied, Visit};
+use crate::http::access::{Actor, Credentials, Denied, Visit, shares};
 use crate::http::handlers::heartbeats;
 use crate::http::handlers::job_allocations;
 use crate::http::middleware::dispatch;
@@ -116,6 +116,9 @@ pub(super) fn take_on<'a>(
             return Err(Behind::Other);
         }
     }
+    if let Ok((_, Key(key))) = &mut call {
+        shares::charge_key(app, visit.actor(), key);
+    }
     // In a box, which is gone while the connection is idle: it is many times as large as all else there.
     Ok(Box::pin(async move {
         let _in_flight = dispatch::count_in_flight(app);
@@ -200,7 +203,10 @@ impl Call {
 async fn handle(app: &App, call: Result<(Call, Key), Refusal>) -> Result<Rendered, Refusal> {
     let (app, (call, key)) = (State(app.clone()), call?);
     Ok(match call {
-        Call::Allocate(path, request) => job_allocations::allocate(app, path, key, JsonBody(request)).await?,
+        // The actor matters only to a request that waits, and none does here.
+        Call::Allocate(path, request) => {
+            job_allocations::allocate(app, Actor::default(), path, key, JsonBody(request)).await?
+        }
         Call::Release(path, request) => job_allocations::release_allocations(
             app,
             path,

@@ -2,13 +2,14 @@
 
 use axum::extract::State;
 
-use super::elections::{checked_wait, submit, wait_until};
+use super::elections::{checked_wait, submit, take_wait, wait_until};
 use crate::api::ProblemCode;
 use crate::api::elections::{PutRecord, Record, RecordRead, RecordWritten, Records};
 use crate::api::units::DurationText;
 use crate::domain::election::{ElectionName, FencedRecord, NAME_BYTES_MAX, RecordKey, Term, VALUE_BYTES_MAX};
 use crate::domain::{ElectionAction, ElectionReply, Reply, Revision};
 use crate::http::App;
+use crate::http::access::{Actor, shares};
 use crate::http::app::{Written, unexpected};
 use crate::http::request::extract::{JsonBody, Key, PathParameters, QueryParameters};
 use crate::http::request::pagination::PageOf;
@@ -40,6 +41,7 @@ const BYTES_PER_ITEM: usize = 100;
     responses((status = 200, body = Records)))]
 pub(crate) async fn list_records(
     State(app): State<App>,
+    actor: Actor,
     path: PathParameters,
     mut query: QueryParameters,
 ) -> Result<Answer<Records>, Refusal> {
@@ -49,7 +51,7 @@ pub(crate) async fn list_records(
         return Err(Refusal::invalid("prefix", format!("at most {NAME_BYTES_MAX} bytes")));
     }
     let page = PageOf::<RecordKey>::take(&mut query)?;
-    watch(&app, &name, query).await?;
+    watch(&app, &actor, &name, query).await?;
     let state = app.state();
     let election = state.elections().get(&name);
     let matching = (election.into_iter().flat_map(|election| election.records.range(page.range())))
@@ -72,11 +74,12 @@ pub(crate) async fn list_records(
     responses((status = 200, body = RecordRead)))]
 pub(crate) async fn get_record(
     State(app): State<App>,
+    actor: Actor,
     path: PathParameters,
     query: QueryParameters,
 ) -> Result<Answer<RecordRead>, Refusal> {
     let (name, key): (ElectionName, RecordKey) = (path.get("name")?, path.get("key")?);
-    watch(&app, &name, query).await?;
+    watch(&app, &actor, &name, query).await?;
     let state = app.state();
     let revision = state.revision();
     let Some(record) = state.elections().get(&name).and_then(|election| election.records.get(&key)) else {
@@ -95,6 +98,7 @@ pub(crate) async fn get_record(
     responses((status = 200, body = RecordWritten)))]
 pub(crate) async fn put_record(
     State(app): State<App>,
+    actor: Actor,
     path: PathParameters,
     Key(request_key): Key,
     JsonBody(request): JsonBody<PutRecord>,
@@ -107,6 +111,7 @@ pub(crate) async fn put_record(
             format!("at most {VALUE_BYTES_MAX} bytes, not {}", value.len()),
         ));
     }
+    let _share = shares::take_record(&app, &actor, &name, &key, &value)?;
     let action =
         ElectionAction::Write { term: Term(term), key: key.clone(), value: Some(value.into()), if_version };
     answer(&key, &submit(&app, request_key, &name, action).await?)
@@ -135,11 +140,17 @@ pub(crate) async fn delete_record(
 }
 
 /// Takes `after` and `wait`, the last parameters of `query`, and waits as they ask.
-async fn watch(app: &App, name: &ElectionName, mut query: QueryParameters) -> Result<(), Refusal> {
+async fn watch(
+    app: &App,
+    actor: &Actor,
+    name: &ElectionName,
+    mut query: QueryParameters,
+) -> Result<(), Refusal> {
     let after = query.take("after")?.map(Revision);
     let wait = checked_wait(query.take_with("wait", DurationText::parse)?)?;
     query.finish()?;
     if let Some(after) = after {
+        let _share = take_wait(app, actor, wait)?;
         wait_until(app, name, wait, |elections| elections.changed_in(name) > after).await;
     }
     Ok(())

@@ -13,6 +13,7 @@ use crate::domain::election::{Candidacy, ElectionName, Elections, Term};
 use crate::domain::{Command, ElectionAction, ElectionCommand, ElectionReply, Reply, RequestKey, Revision};
 use crate::http::App;
 use crate::http::access::Actor;
+use crate::http::access::shares::{SharedLimit, Taken};
 use crate::http::app::{Written, unexpected};
 use crate::http::request::extract::{JsonBody, Key, PathParameters, QueryParameters};
 use crate::http::request::pagination::PageOf;
@@ -59,6 +60,7 @@ pub(crate) async fn list_elections(
     responses((status = 200, body = Election)))]
 pub(crate) async fn get_election(
     State(app): State<App>,
+    actor: Actor,
     path: PathParameters,
     mut query: QueryParameters,
 ) -> Result<Answer<Election>, Refusal> {
@@ -67,6 +69,7 @@ pub(crate) async fn get_election(
     let wait = checked_wait(query.take_with("wait", DurationText::parse)?)?;
     query.finish()?;
     if let Some(seen) = seen {
+        let _share = take_wait(&app, &actor, wait)?;
         wait_until(&app, &name, wait, |elections| elections.term(&name) != seen).await;
     }
     let state = app.state();
@@ -83,11 +86,13 @@ pub(crate) async fn get_election(
     params(("name" = String, Path, description = "The election")), responses((status = 200, body = Election)))]
 pub(crate) async fn campaign(
     State(app): State<App>,
+    actor: Actor,
     path: PathParameters,
     JsonBody(request): JsonBody<Campaign>,
 ) -> Result<Answer<Election>, Refusal> {
     let name: ElectionName = path.get("name")?;
     let wait = checked_wait(request.wait)?;
+    let _share = take_wait(&app, &actor, wait)?;
     let candidacy = Candidacy {
         candidate: request.candidate.into(),
         lease_ms: request.lease.ms,
@@ -163,6 +168,12 @@ pub(super) fn checked_wait(wait: Option<DurationText>) -> Result<Duration, Refus
         ms @ ..=LONG_POLL_WAIT_MS_MAX => Ok(Duration::from_millis(ms)),
         _ => Err(Refusal::invalid("wait", "at most 60s")),
     }
+}
+
+/// A wait keeps its connection busy. Half of the connections stay for agents and for other requests.
+pub(super) fn take_wait(app: &App, actor: &Actor, wait: Duration) -> Result<Option<Taken>, Refusal> {
+    let limit = SharedLimit { what: "waits for elections", max: app.options.connections_max / 2 };
+    (!wait.is_zero()).then(|| limit.open(app, actor)).transpose()
 }
 
 /// Resolves after `wait`, or when the server stops.

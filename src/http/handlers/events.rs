@@ -29,6 +29,7 @@ use crate::domain::token::Access;
 use crate::domain::{JobId, LogicalTime, Revision};
 use crate::http::App;
 use crate::http::access::Actor;
+use crate::http::access::shares::{SharedLimit, Taken};
 use crate::http::middleware::consistency::{freshness, wait_for_recovery, wait_for_revision};
 use crate::http::request::extract::QueryParameters;
 use crate::http::response::error::{self, Refusal};
@@ -78,6 +79,7 @@ pub(crate) async fn get_events(
     let filter = Filter::take(&mut query)?;
     query.finish()?;
     let min_revision = freshness(&uri)?.min_revision;
+    let share = SharedLimit { what: "event streams", max: STREAMS_MAX }.open(&app, &actor)?;
     let permit = app.event_streams.clone().try_acquire_owned().map_err(|_| {
         let detail = format!("this replica serves its limit of {STREAMS_MAX} event streams");
         Problem::new(ProblemCode::Overloaded, detail).with_retry_after_ms(1_000)
@@ -87,7 +89,16 @@ pub(crate) async fn get_events(
     wait_for_revision(&app, min_revision).await?;
     let offset = start_offset(&app, start).await?;
     let until = EventOffset::end_of(Revision(until));
-    let stream = Stream { app, actor, filter, offset, advanced_at: Instant::now(), until, _permit: permit };
+    let stream = Stream {
+        app,
+        actor,
+        filter,
+        offset,
+        advanced_at: Instant::now(),
+        until,
+        _permit: permit,
+        _share: share,
+    };
     let first = futures::stream::iter([stream.progress()]);
     let rest = futures::stream::unfold(stream, async |mut stream| Some((stream.next_chunk().await?, stream)));
     let chunks = first.chain(rest).map(Ok::<_, Infallible>);
@@ -197,6 +208,7 @@ struct Stream {
     advanced_at: Instant,
     until: EventOffset,
     _permit: OwnedSemaphorePermit,
+    _share: Taken,
 }
 
 impl Stream {

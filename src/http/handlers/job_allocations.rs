@@ -10,6 +10,7 @@ use crate::domain::{AllocationId, Command, JobId, Outcome, Rejection, Reply, Req
 use crate::domain::{JobMasterId, JobWrite};
 use crate::http::App;
 use crate::http::access::Actor;
+use crate::http::access::shares::SharedLimit;
 use crate::http::request::convert;
 use crate::http::request::extract::{JsonBody, Key, PathParameters, QueryParameters};
 use crate::http::request::pagination::PageOf;
@@ -35,6 +36,7 @@ routes! {
     responses((status = 200, body = AllocationsGranted)))]
 pub(crate) async fn allocate(
     State(app): State<App>,
+    actor: Actor,
     path: PathParameters,
     Key(key): Key,
     JsonBody(request): JsonBody<SlotRequest>,
@@ -44,6 +46,8 @@ pub(crate) async fn allocate(
     let waiting_since = request.waiting_since_revision.map(crate::domain::Revision);
     let request = convert::allocation(job.clone(), request)?;
     let waits = request.wait_ms > 0;
+    let waiting = SharedLimit { what: "waiting requests", max: app.services.leader.waiting_length() };
+    let _share = waits.then(|| waiting.open(&app, &actor)).transpose()?;
     let answered = app
         .outcome_of(key, Intent::Allocate(request), waiting_since)
         .await

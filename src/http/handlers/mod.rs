@@ -13,6 +13,7 @@ pub(crate) mod heartbeats;
 pub(crate) mod index;
 pub(crate) mod job_allocations;
 pub(crate) mod jobs;
+pub(crate) mod launchers;
 pub(crate) mod long_polls;
 pub(crate) mod members;
 pub(crate) mod metrics;
@@ -46,6 +47,7 @@ pub(super) fn routes() -> impl Iterator<Item = Route> {
         index::routes(),
         job_allocations::routes(),
         jobs::routes(),
+        launchers::routes(),
         members::routes(),
         metrics::routes(),
         overview::routes(),

@@ -36,6 +36,7 @@ pub(super) fn alarms(app: &App) -> Vec<Alarm> {
         code: "duplicate_task_manager_id".to_owned(),
         detail: format!("two living agents have the id `{id}`; give each agent an id of its own"),
     });
+    let alarms = alarms.chain(app.shares.alarms(app.services.clock.now()));
     let security = app
         .security
         .alarms(app.services.clock.wall_ms())

@@ -94,6 +94,9 @@ pub(crate) async fn put_pool(
         );
         return Err(Refusal::invalid("provider", problem));
     }
+    if let Some(unknown) = request.queues.iter().find(|queue| !app.state().queues().contains_key(*queue)) {
+        return Err(Refusal::invalid("queues", format!("the queue `{unknown}` does not exist")));
+    }
     let config = Arc::new(config(request)?);
     let written = app
         .submit(key, Intent::Command(Command::Pool(PoolCommand::Put(name.clone(), config.clone()))))
@@ -189,7 +192,7 @@ pub(crate) fn config(spec: PoolSpec) -> Result<PoolConfig, Refusal> {
         |step: &ThresholdStep| pool::ThresholdStep { start_at: step.start_at, stop_below: step.stop_below };
     Ok(PoolConfig {
         provider: spec.provider,
-        template: Arc::new(template(spec.template)?),
+        template: Arc::new(template(spec.template, spec.queues)?),
         min: spec.min,
         max: spec.max,
         spare: spec.spare,
@@ -203,7 +206,7 @@ pub(crate) fn config(spec: PoolSpec) -> Result<PoolConfig, Refusal> {
     })
 }
 
-fn template(given: WorkerTemplate) -> Result<Template, Refusal> {
+fn template(given: WorkerTemplate, queues: Vec<domain::QueueName>) -> Result<Template, Refusal> {
     let slots = given.slots.unwrap_or(1);
     convert::check_range("template.slots", slots, 1..=limits::SLOTS_PER_TASK_MANAGER_MAX)?;
     convert::check_labels("template.labels", &given.labels)?;
@@ -224,7 +227,13 @@ fn template(given: WorkerTemplate) -> Result<Template, Refusal> {
         return Err(Refusal::invalid("template.slots", "`total_profile` is too small for so many slots"));
     }
     let devices = crate::http::request::devices::offered("template.devices", given.devices)?;
-    Ok(Template { offer, slots, labels: given.labels, devices })
+    Ok(Template {
+        offer,
+        slots,
+        labels: given.labels,
+        devices,
+        queues: convert::kept_queues("queues", queues)?,
+    })
 }
 
 #[allow(clippy::cast_precision_loss, reason = "a price has at most 13 digits")]
@@ -258,6 +267,7 @@ fn shown(state: &domain::State, name: &PoolName, pool: &pool::Pool) -> Pool {
                 .map(|device| Device::new(device.kind.clone(), device.id.clone()))
                 .collect(),
         },
+        queues: config.template.queues.iter().cloned().collect(),
         min: config.min,
         max: config.max,
         spare: config.spare,

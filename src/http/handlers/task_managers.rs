@@ -206,6 +206,11 @@ fn shown(state: &domain::State, id: &TaskManagerId, task_manager: &domain::TaskM
         held_back_until,
         slots_stopping: 0,
         stuck_slots: stuck.collect(),
+        queues: status.capabilities.iter().flat_map(|own| own.kept_for.machine.iter().cloned()).collect(),
+        pool_queues: status.capabilities.iter().flat_map(|own| own.kept_for.pool.iter().cloned()).collect(),
+        launcher_queues: (status.capabilities.iter().flat_map(|own| &own.kept_for.launchers))
+            .map(|(name, queues)| (name.clone(), queues.iter().cloned().collect()))
+            .collect(),
         launchers: status
             .capabilities
             .iter()

@@ -60,6 +60,7 @@ fn rule(owner: &str, member: &str) -> Option<Rule> {
             Rule::Bounded(r"^[^\x00]*$".to_owned(), limits::LAUNCH_BYTES_MAX)
         }
         "queues" if owner.contains("Token") => Rule::Name(""),
+        "queues" | "launcher_queues" if matches!(owner, "RegisterTaskManager" | "PoolSpec") => Rule::Name(""),
         "name" if owner == "CreateToken" => Rule::Key,
         "token" => Rule::Bounded("^[!-~]{32,}$".to_owned(), 256),
         "strategy_parameters" => Rule::Text(256),
@@ -106,6 +107,7 @@ fn key_rule(member: &str) -> Option<Rule> {
     Some(match member {
         "labels" | "extended_resources" | "strategy_parameters" | "stop_graces" => Rule::Key,
         "devices" => Rule::Bounded(patterns::key(), limits::DEVICE_KIND_BYTES_MAX),
+        "launcher_queues" => Rule::Key,
         "put" => Rule::Name(""),
         "env" => Rule::Pattern(r"^[^=\x00]+$".to_owned()),
         _ => return None,
@@ -130,6 +132,9 @@ fn items_max(owner: &str, member: &str) -> Option<usize> {
             limits::DEVICE_KINDS_MAX
         }
         "devices" if owner != "Allocation" => limits::DEVICES_MAX,
+        "queues" | "launcher_queues" if matches!(owner, "RegisterTaskManager" | "PoolSpec") => {
+            limits::KEPT_QUEUES_MAX
+        }
         "launchers" => limits::LAUNCHERS_MAX,
         "args" | "env" if owner == "Launch" => limits::LAUNCH_ITEMS_MAX,
         "put" | "delete" if owner == "ChangeQueues" => limits::QUEUES_MAX,

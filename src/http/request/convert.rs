@@ -90,6 +90,15 @@ pub(crate) fn ceiling(field: &str, ceiling: &Ceiling) -> Result<ResourceLimit, R
     Ok(ResourceLimit::from(ceiling))
 }
 
+/// The queues that something is kept for.
+pub(crate) fn kept_queues(
+    field: &str,
+    queues: Vec<domain::QueueName>,
+) -> Result<std::collections::BTreeSet<domain::QueueName>, Refusal> {
+    check_count(field, queues.len(), limits::KEPT_QUEUES_MAX)?;
+    Ok(queues.into_iter().collect())
+}
+
 /// A registration.
 pub(crate) fn registration(request: Registration, level: FeatureLevel) -> Result<Command, Refusal> {
     check_address("address", &request.address)?;
@@ -106,10 +115,19 @@ pub(crate) fn registration(request: Registration, level: FeatureLevel) -> Result
     let is_level_3 = level >= FeatureLevel::THREE;
     let enforces_limits = request.enforces_limits.filter(|_| is_level_3);
     let resumes = request.resumes.filter(|_| is_level_3).map(resumption).transpose()?;
+    let mut kept_for =
+        domain::KeptFor { machine: kept_queues("queues", request.queues)?, ..Default::default() };
+    for (launcher, queues) in request.launcher_queues {
+        if !request.launchers.contains(&launcher) {
+            return Err(Refusal::invalid("launcher_queues", format!("`{launcher}` is not in `launchers`")));
+        }
+        kept_for.launchers.insert(launcher, kept_queues("launcher_queues", queues)?);
+    }
     let launchers = request.launchers.into_iter().collect();
     let graces = request.stop_graces.into_iter().filter(|_| is_level_3);
     let stop_graces_ms = graces.map(|(launcher, grace)| (launcher, grace.ms)).collect();
-    let capabilities = Capabilities { launchers, default_slots, devices, enforces_limits, stop_graces_ms };
+    let capabilities =
+        Capabilities { launchers, kept_for, default_slots, devices, enforces_limits, stop_graces_ms };
     Ok(Command::RegisterTaskManager {
         id: request.task_manager_id,
         session: request.session_id,

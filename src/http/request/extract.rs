@@ -198,8 +198,10 @@ pub struct Key(pub(crate) Option<RequestKey>);
 impl FromRequestParts<crate::http::App> for Key {
     type Rejection = Refusal;
 
-    async fn from_request_parts(parts: &mut Parts, _state: &crate::http::App) -> Result<Self, Refusal> {
-        Ok(parts.extensions.get::<Self>().cloned().unwrap_or_default())
+    async fn from_request_parts(parts: &mut Parts, app: &crate::http::App) -> Result<Self, Refusal> {
+        let mut key = parts.extensions.get::<Self>().cloned().unwrap_or_default();
+        crate::http::access::shares::charge_key(app, parts.extensions.get(), &mut key.0);
+        Ok(key)
     }
 }
 

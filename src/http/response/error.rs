@@ -239,7 +239,9 @@ impl From<&Rejection> for Refusal {
             }
             Rejection::InvalidCommand { field, .. } => problem.with_field(field.clone()).into(),
             Rejection::InvalidSetting(error) => problem.with_field(error.setting.clone()).into(),
-            Rejection::IdempotencyTableFull => problem.with_retry_after_ms(10_000).into(),
+            Rejection::IdempotencyTableFull | Rejection::KeyShareUsed(_) => {
+                problem.with_retry_after_ms(10_000).into()
+            }
             Rejection::StaleSession | Rejection::StaleDecision(_) => {
                 problem.with_retry_after_ms(RETRY_AFTER_MS).into()
             }
@@ -254,7 +256,7 @@ fn code(rejection: &Rejection) -> ProblemCode {
         Rejection::StaleSession | Rejection::StaleDecision(_) => ProblemCode::LeadershipLost,
         Rejection::IdempotencyKeyReused => ProblemCode::IdempotencyKeyReused,
         Rejection::IdempotencyKeySuperseded(_) => ProblemCode::IdempotencyKeySuperseded,
-        Rejection::IdempotencyTableFull => ProblemCode::IdempotencyTableFull,
+        Rejection::IdempotencyTableFull | Rejection::KeyShareUsed(_) => ProblemCode::IdempotencyTableFull,
         Rejection::UnknownTaskManager(_) => ProblemCode::UnknownTaskManager,
         Rejection::StaleEpoch { .. } => ProblemCode::StaleEpoch,
         Rejection::UnknownJob(_) => ProblemCode::UnknownJob,

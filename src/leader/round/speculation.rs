@@ -218,6 +218,14 @@ impl Speculation {
             measured.keyed.key = None;
         }
         let progress = draft.progress.get_or_insert_with(|| self.state.begin_round(self.session, draft.at));
+        // Checked within the round, because its start forgets expired keys.
+        if let Some(tenant) = measured.keyed.key.as_ref().and_then(|key| self.state.tenant_without_room(key))
+        {
+            if !measured.keyed.command.is_release() {
+                return self.refuse(draft, askers, Rejection::KeyShareUsed(tenant));
+            }
+            measured.keyed.key = None;
+        }
         let events_before = progress.events().len();
         let outcome = self.state.apply_command(progress, &measured.keyed);
         let events = progress.events().len() - events_before;

@@ -4,15 +4,16 @@
 use std::collections::BTreeSet;
 
 use crate::domain::capacity::IndexEntry;
-use crate::domain::{Constraint, Name, Offer, TaskManagerId};
+use crate::domain::{Constraint, Name, Offer, QueueName, TaskManagerId};
 use crate::scheduler::need::Part;
 
 /// For each part: its constraints, and the extended resources and kinds of devices that it names.
+/// Then the nearest of its queues that something is kept for, so that each team can reserve its own machines.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Affinity(BTreeSet<(Vec<Constraint>, Vec<Name>)>);
+pub(super) struct Affinity(BTreeSet<(Vec<Constraint>, Vec<Name>)>, Option<QueueName>);
 
 impl Affinity {
-    pub(super) fn of(parts: &[Part<'_>]) -> Self {
+    pub(super) fn of(parts: &[Part<'_>], kept_for: &BTreeSet<QueueName>) -> Self {
         let of_part = |part: &Part<'_>| {
             let mut constraints = part.rules.constraints.clone();
             for constraint in &mut constraints {
@@ -25,7 +26,8 @@ impl Affinity {
             let kinds = part.devices().into_iter().flat_map(|devices| devices.0.keys());
             (constraints, extended.chain(kinds).cloned().collect())
         };
-        Self(parts.iter().map(of_part).collect())
+        let team = parts.first().and_then(|part| part.queue.names().find(|name| kept_for.contains(*name)));
+        Self(parts.iter().map(of_part).collect(), team.cloned())
     }
 
     /// False only if no slot of the demand can ever go to this TaskManager.

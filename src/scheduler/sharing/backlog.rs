@@ -49,6 +49,8 @@ pub(super) struct Backlog {
     pub(super) infeasible: BTreeSet<Ticket>,
     broken_gangs: BTreeSet<Ticket>,
     profiles: BTreeMap<Option<ResourceProfile>, ReadyProfile>,
+    /// The queues that a TaskManager or a launcher has been kept for since this leader began.
+    kept_for: BTreeSet<QueueName>,
     last_ticket: u64,
     growth: u64,
 }
@@ -56,12 +58,22 @@ pub(super) struct Backlog {
 impl Backlog {
     pub(super) fn of(state: &State) -> Self {
         let mut backlog = Self { tree: Tree::of(state), workload: Workload::of(state), ..Self::default() };
+        for task_manager in state.task_managers().values() {
+            backlog.note_kept_for(task_manager);
+        }
         for pending in state.indexes().pending() {
             if !backlog.jobs.contains_key(&pending.job) {
                 backlog.follow_requirements(state, &pending.job, false);
             }
         }
         backlog
+    }
+
+    /// Returns whether the TaskManager names a new queue, which changes affinities.
+    pub(super) fn note_kept_for(&mut self, task_manager: &crate::domain::TaskManager) -> bool {
+        let (known, capabilities) = (self.kept_for.len(), task_manager.status.capabilities.iter());
+        self.kept_for.extend(capabilities.flat_map(|own| own.kept_for.sets()).flatten().cloned());
+        self.kept_for.len() > known
     }
 
     pub(super) fn len(&self) -> usize {
@@ -105,7 +117,7 @@ impl Backlog {
         let (ticket, job) = (Ticket(self.last_ticket), demand.job.clone());
         demand.arrival.1 = ticket;
         self.jobs.entry(job.clone()).or_default().all.insert(ticket);
-        self.demands.insert(ticket, Box::new(demand.with_needs(state)));
+        self.demands.insert(ticket, Box::new(demand.with_needs(state, &self.kept_for)));
         self.index(ticket, true);
         self.relist(state, &job);
         ticket
@@ -260,7 +272,7 @@ impl Backlog {
             if is_edited || (known.slots, known.arrival.0) != (demand.slots, demand.arrival.0) {
                 demand.arrival.1 = ticket;
                 self.index(ticket, false);
-                self.demands.insert(ticket, Box::new(demand.with_needs(state)));
+                self.demands.insert(ticket, Box::new(demand.with_needs(state, &self.kept_for)));
                 self.index(ticket, true);
                 changed.push(ticket);
             }

@@ -1,6 +1,7 @@
 //! One unit of waiting demand: a request, the minimums of a job, or one requirement's growth above its
 //! minimum.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::affinity::Affinity;
@@ -148,13 +149,13 @@ impl Demand {
         gang.into_iter().chain(growth).collect()
     }
 
-    pub(super) fn with_needs(mut self, state: &State) -> Self {
+    pub(super) fn with_needs(mut self, state: &State, kept_for: &BTreeSet<QueueName>) -> Self {
         let waits = !matches!(&self.kind, Kind::Request(request) if request.wait_ms == 0);
         self.needs = waits.then(|| state.jobs().get(&self.job)).flatten().map(|job| {
             let parts = self.parts(state, job, u32::MAX);
             Arc::new(Needs {
                 queue: job.queue.clone(),
-                affinity: Arc::new(Affinity::of(&parts)),
+                affinity: Arc::new(Affinity::of(&parts, kept_for)),
                 total: least_usage(&parts),
             })
         });

@@ -229,6 +229,11 @@ impl Scheduler {
         self.note(|changes| changes.is_fleet = true);
         self.note_task_manager(state, id);
         let known = state.task_managers().get(id);
+        if known.is_some_and(|known| self.backlog.note_kept_for(known)) {
+            for pending in state.indexes().pending() {
+                self.follow_requirements(state, &pending.job, true);
+            }
+        }
         if let Some(fleet) = self.empty_fleet.as_mut().map(Arc::make_mut) {
             match known {
                 Some(task_manager) => blocked::insert_empty(fleet, id, task_manager),

@@ -26,11 +26,7 @@ pub(super) fn lacking_on(shape: &EquivalenceClass, part: &Part<'_>, cost: &Usage
         _ => shape.free_amount(resource) < cost.amount(resource),
     };
     let lacking: Vec<_> = resources_of(cost).filter(lacks).collect();
-    if lacking.is_empty() || shape.allows(part.job, part.work).is_err() {
-        resources_of(cost).collect()
-    } else {
-        lacking
-    }
+    if lacking.is_empty() || part.may_use(shape).is_err() { resources_of(cost).collect() } else { lacking }
 }
 
 /// One asker that lacks some resources.

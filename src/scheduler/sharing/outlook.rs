@@ -170,6 +170,7 @@ fn serving_pools<'a>(
 ) -> impl Iterator<Item = (&'a crate::domain::PoolName, &'a crate::domain::pool::Pool)> {
     state.pools().all().iter().filter(move |(_, pool)| {
         !pool.is_deleted
+            && pool.kept_for(&pool.config.template).admits(part.queue, part.launcher())
             && part.devices().is_none_or(|devices| pool.config.template.has_devices(devices))
             && pool.can_serve(&pool.config.template, part.profile, &part.rules.constraints, part.launcher())
     })

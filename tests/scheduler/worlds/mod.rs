@@ -1,6 +1,7 @@
 //! The scheduler and the autoscaler together, where their features meet.
 
 mod claims;
+mod kept;
 mod moves;
 mod oracle;
 mod random;

@@ -31,6 +31,7 @@ struct Machine<'a> {
     gpus: usize,
     zone: &'a str,
     accepts: bool,
+    kept_for: Vec<&'a QueueName>,
     owner: Option<&'a JobId>,
     slots: Vec<Slot<'a>>,
 }
@@ -38,7 +39,7 @@ struct Machine<'a> {
 impl<'a> Machine<'a> {
     fn empty(offer: &Offer, gpus: usize, labels: &'a Labels) -> Self {
         let (cpu, zone) = (offer.total().unwrap().cpu_millis, labels.values().next().unwrap());
-        Self { cpu, gpus, zone, accepts: true, owner: None, slots: Vec::new() }
+        Self { cpu, gpus, zone, accepts: true, kept_for: Vec::new(), owner: None, slots: Vec::new() }
     }
 
     fn free(&self) -> u64 {
@@ -62,6 +63,12 @@ impl<'a> Fleet<'a> {
         };
         let machines = state.task_managers().values().map(|known| Machine {
             accepts: known.condition == Condition::Active,
+            kept_for: known
+                .status
+                .capabilities
+                .iter()
+                .flat_map(|own| own.kept_for.machine.iter().chain(&own.kept_for.pool))
+                .collect(),
             owner: known.status.owner.as_ref(),
             slots: known.slots.allocations().map(slot).collect(),
             ..Machine::empty(&known.offer, known.status.devices().len(), &known.labels)
@@ -72,7 +79,10 @@ impl<'a> Fleet<'a> {
     fn with_full_pools(mut self) -> Self {
         for (name, pool) in self.state.pools().all() {
             let (template, present) = (&pool.config.template, self.state.pools().workers_of(name).count());
-            let worker = Machine::empty(&template.offer, template.devices.len(), &template.labels);
+            let worker = Machine {
+                kept_for: template.queues.iter().collect(),
+                ..Machine::empty(&template.offer, template.devices.len(), &template.labels)
+            };
             self.machines.extend(vec![worker; pool.config.max as usize - present]);
         }
         self
@@ -127,6 +137,10 @@ impl<'a> Fleet<'a> {
             })
     }
 
+    fn is_open_to(&self, machine: &Machine<'_>, job: &JobId) -> bool {
+        machine.kept_for.is_empty() || self.path(job).iter().any(|queue| machine.kept_for.contains(queue))
+    }
+
     fn takes(&self, machine: &Machine<'_>, slot: &Slot<'_>) -> bool {
         let holds = |rule: &Constraint| match rule {
             Constraint::Label { values, .. } => values[0] == machine.zone,
@@ -146,6 +160,7 @@ impl<'a> Fleet<'a> {
             None => slot.cpu(),
         };
         machine.accepts
+            && self.is_open_to(machine, slot.job)
             && machine.free() >= slot.cpu()
             && machine.slots.iter().chain([slot]).map(Slot::gpus).sum::<usize>() <= machine.gpus
             && machine
@@ -196,6 +211,9 @@ fn demands<'a>(id: &'a JobId, job: &'a Job) -> Vec<Vec<Slot<'a>>> {
 /// Judges each demand that still waits, and returns the causes that were found true.
 pub fn judge(state: &State, mut explain: impl FnMut(&JobId) -> Explanation) -> Vec<Cause> {
     let (fleet, mut causes) = (Fleet::of(state), Vec::new());
+    for machine in &fleet.machines {
+        assert!(machine.slots.iter().all(|slot| fleet.is_open_to(machine, slot.job)), "{machine:?}");
+    }
     let waiting: Vec<_> = state.jobs().iter().flat_map(|(id, job)| demands(id, job)).collect();
     let full = fleet.clone().with_full_pools();
     let empty = full.clone().without(|_, _| true);

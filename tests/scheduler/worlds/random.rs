@@ -32,6 +32,7 @@ fn machine(random: &mut StdRng) -> Template {
         slots: cores,
         labels: [(name("zone"), zone(random))].into(),
         devices: (0..gpus).map(gpu).collect(),
+        queues: ["p", "a", "b", "c"].into_iter().filter(|_| random.random_bool(0.1)).map(queue).collect(),
     }
 }
 

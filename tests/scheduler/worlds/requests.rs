@@ -66,7 +66,13 @@ fn a_refusal_has_the_counts_and_amounts_of_a_visit_to_every_task_manager() {
         let labels = [(name("zone"), (number % 2).to_string()), (name("host"), number.to_string())].into();
         world.join(
             &task_manager(&format!("tm-{number}")),
-            &Template { offer, slots: 2, labels, devices: (0..gpus).map(gpu).collect() },
+            &Template {
+                offer,
+                slots: 2,
+                labels,
+                devices: (0..gpus).map(gpu).collect(),
+                queues: Default::default(),
+            },
         );
     }
     world.declare("job", "default", 0, Vec::new());

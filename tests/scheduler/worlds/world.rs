@@ -71,6 +71,10 @@ impl World {
         let mut command = capable(registration(id, template), &["sh"], None);
         if let Command::RegisterTaskManager { capabilities, .. } = &mut command {
             capabilities.devices.clone_from(&template.devices);
+            // A pool's worker does not name its queues itself.
+            if !self.state.pools().workers().contains_key(id) {
+                capabilities.kept_for.machine.clone_from(&template.queues);
+            }
         }
         self.run(command);
     }

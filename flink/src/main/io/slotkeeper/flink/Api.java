@@ -343,8 +343,8 @@ final class Api {
         if (answer.status == HttpURLConnection.HTTP_UNAUTHORIZED) {
             // In streaming mode the JDK drops the body of this answer.
             connection.disconnect();
-            String advice = "Slotkeeper needs a valid token. Put one in the file that the agent's --flink-token-file or "
-                    + Options.TOKEN_FILE.key() + " names.";
+            String advice = "Slotkeeper needs a valid token. An allocation's own token ends with the allocation. Put any "
+                    + "other in the file that the agent's --flink-token-file or " + Options.TOKEN_FILE.key() + " names.";
             answer.body = JSON.valueToTree(Map.of("code", "unauthenticated", "detail", advice));
             return answer;
         }

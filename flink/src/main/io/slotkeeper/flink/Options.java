@@ -30,6 +30,8 @@ final class Options {
     // `slotkeeper flink up` sets the remaining keys from its own options.
     static final ConfigOption<String> QUEUE =
             ConfigOptions.key("slotkeeper.queue").stringType().defaultValue("default");
+    static final ConfigOption<String> LAUNCHER =
+            ConfigOptions.key("slotkeeper.launcher").stringType().defaultValue("flink");
     static final ConfigOption<Duration> KEEP_FOR =
             ConfigOptions.key("slotkeeper.keep-for").durationType().defaultValue(Duration.ZERO);
     static final ConfigOption<Integer> PRIORITY = ConfigOptions.key("slotkeeper.priority").intType().defaultValue(0);

@@ -91,7 +91,7 @@ final class WorkerJob {
                 "profile", profile(spec),
                 "constraints", constraints(),
                 "exclusive", configuration.get(Options.EXCLUSIVE),
-                "launch", Map.of("launcher", "flink", "args", arguments),
+                "launch", Map.of("launcher", configuration.get(Options.LAUNCHER), "args", arguments),
                 "wait", Api.text(WAIT),
                 "job_master_id", master);
         Map<String, Object> kept = new HashMap<>(body);

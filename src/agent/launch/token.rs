@@ -1,0 +1,80 @@
+//! The token of a launched process. The agent makes it, and the cluster stores its hash.
+
+use std::path::Path;
+use std::time::Duration;
+
+use tracing::warn;
+
+use super::protocol::Plan;
+use super::start_file::StartFile;
+use super::{Launches, locked};
+use crate::agent::work::Work;
+use crate::api::ProblemCode;
+use crate::api::ids::Name;
+use crate::api::tokens::{CreateAllocationToken, Secret};
+use crate::client::ClientError;
+
+const TOKEN_FILE: &str = "SLOTKEEPER_TOKEN_FILE";
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// An outage of the servers is no failed start. The agent drops this future when it stops the work.
+async fn until_answered<T, Call: Future<Output = Result<T, ClientError>>>(
+    call: impl Fn() -> Call,
+) -> Result<T, ClientError> {
+    loop {
+        match call().await {
+            Err(ClientError::Unavailable { .. } | ClientError::OutcomeUnknown { .. }) => {}
+            answer => return answer,
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
+
+impl Launches {
+    /// Adds a token to `plan`, if the launcher gives one.
+    pub(super) async fn with_token(
+        &self,
+        work: &Work,
+        launcher: &Name,
+        mut plan: Plan,
+    ) -> Result<Plan, String> {
+        let shared = match locked(&self.launchers).0.get(launcher) {
+            Some((launcher, _)) if launcher.token => launcher.env.get(TOKEN_FILE).cloned(),
+            _ => return Ok(plan),
+        };
+        if let Some(file) = shared
+            && !self.is_of_other_tenant(Path::new(&file), work).await
+        {
+            return Ok(plan);
+        }
+        let request = CreateAllocationToken {
+            session_id: self.session_id.clone(),
+            allocation_id: work.allocation_id,
+            token: Secret::generate(),
+        };
+        if let Err(error) =
+            until_answered(|| self.client.create_allocation_token(&self.task_manager_id, &request)).await
+        {
+            if !matches!(error.code(), Some(ProblemCode::NotFound | ProblemCode::UpgradeNotFinalized)) {
+                return Err(format!("the cluster gives the process no token: {error}"));
+            }
+            warn!(allocation = %plan.id, "the process gets no token of its own below feature level 3");
+            return Ok(plan);
+        }
+        // The scratch directory is removed when the process ends, so no kept result has the token.
+        let dir = self.work_dir.of(plan.id);
+        let file = dir.scratch().join(".slotkeeper-token");
+        let path =
+            file.strip_prefix(&dir.0).expect("the scratch directory is in the allocation's").to_owned();
+        plan.files.push(StartFile { path, bytes: request.token.expose().into(), mode: 0o600 });
+        plan.env.insert(TOKEN_FILE.to_owned(), file.display().to_string());
+        Ok(plan)
+    }
+
+    /// A token that the operator has named, as with `--flink-token-file`, serves only the jobs that it sees.
+    async fn is_of_other_tenant(&self, file: &Path, work: &Work) -> bool {
+        let Ok(client) = self.client.with_token_file(file) else { return false };
+        let job = until_answered(|| client.job(&work.job_id)).await;
+        job.is_err_and(|error| error.code() == Some(ProblemCode::UnknownJob))
+    }
+}

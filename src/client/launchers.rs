@@ -1,0 +1,26 @@
+//! Client calls for launchers and the tokens of their processes.
+
+use super::call::Client;
+use super::error::ClientError;
+use super::request::{Method, Request, Target};
+use crate::api::ids::QueueName;
+use crate::api::launchers::LauncherOffers;
+use crate::api::task_managers::TaskManagerChanged;
+use crate::api::tokens::CreateAllocationToken;
+
+impl Client {
+    /// What `queue` may use, or else any queue of this client's token.
+    pub(crate) async fn launchers(&self, queue: Option<&QueueName>) -> Result<LauncherOffers, ClientError> {
+        let target = Target::new(&["v1", "launchers"])?.query_if("queue", queue.map(QueueName::as_str));
+        self.call(Request::new(Method::Get, target)).await
+    }
+
+    pub(crate) async fn create_allocation_token(
+        &self,
+        task_manager: &str,
+        request: &CreateAllocationToken,
+    ) -> Result<TaskManagerChanged, ClientError> {
+        let target = Target::new(&["v1", "task-managers", task_manager, "allocation-tokens"])?;
+        self.call(Request::new(Method::Post, target).with_body(request)?.unkeyed()).await
+    }
+}

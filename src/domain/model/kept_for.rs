@@ -1,0 +1,34 @@
+//! Machines, launchers and pools that are kept for some queues and the queues below them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::ids::{Name, QueueName};
+use crate::domain::Lineage;
+
+/// The queues that may use a TaskManager. A job must pass each set, and an empty set admits every job.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct KeptFor {
+    /// What its agent names.
+    pub machine: BTreeSet<QueueName>,
+    /// What its pool names. `apply` sets it, so a worker cannot widen it.
+    pub pool: BTreeSet<QueueName>,
+    /// For the work of each launcher.
+    pub launchers: BTreeMap<Name, BTreeSet<QueueName>>,
+}
+
+impl KeptFor {
+    pub(crate) fn admits(&self, queue: Lineage<'_>, launcher: Option<&Name>) -> bool {
+        let admits =
+            |kept: &BTreeSet<QueueName>| kept.is_empty() || queue.names().any(|name| kept.contains(name));
+        admits(&self.machine)
+            && admits(&self.pool)
+            && launcher.and_then(|name| self.launchers.get(name)).is_none_or(admits)
+    }
+
+    pub(crate) fn sets(&self) -> impl Iterator<Item = &BTreeSet<QueueName>> {
+        [&self.machine, &self.pool].into_iter().chain(self.launchers.values())
+    }
+}
