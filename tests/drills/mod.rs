@@ -16,5 +16,7 @@ mod roles;
 #[allow(dead_code)]
 mod runbook;
 mod secured;
+mod shares;
+mod teams;
 mod tls;
 mod tokens;

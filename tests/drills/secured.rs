@@ -77,9 +77,16 @@ pub struct Secured {
 
 impl Secured {
     pub async fn start() -> Self {
+        Self::start_with(&[]).await
+    }
+
+    /// With further options for the servers.
+    pub async fn start_with(options: &[&str]) -> Self {
         let turn = turn().await;
-        let mut cluster =
-            Cluster::empty(Path::new(PROGRAM), &["--auth", "required", "--log", "slotkeeper=debug"]);
+        let mut cluster = Cluster::empty(
+            Path::new(PROGRAM),
+            &[&["--auth", "required", "--log", "slotkeeper=debug"], options].concat(),
+        );
         let peers = [(); 3].map(|()| {
             let number = cluster.reserve();
             cluster.addresses(number).1

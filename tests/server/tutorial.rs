@@ -14,10 +14,10 @@ const TUTORIAL: &str = include_str!("../../docs/tutorial.md");
 /// Within a line it matches any text. As a whole line it allows further lines.
 const WILDCARD: &str = "...";
 /// Read-only commands that show a replica's progress, which a person types too slowly to outrun.
-const REPEATED: [&str; 2] = ["slotkeeper status", "slotkeeper members list"];
+pub const REPEATED: [&str; 2] = ["slotkeeper status", "slotkeeper members list"];
 
 /// The commands, each with the output below it.
-fn steps() -> Vec<(&'static str, &'static str)> {
+pub fn steps() -> Vec<(&'static str, &'static str)> {
     let blocks = TUTORIAL.split("```console\n$ ").skip(1).map(|block| block.split("```").next().unwrap());
     blocks.flat_map(|block| block.split("\n$ ")).map(|step| step.split_once('\n').unwrap()).collect()
 }
@@ -36,7 +36,7 @@ fn line_matches(pattern: &str, line: &str) -> bool {
 }
 
 /// Whether each expected line matches a printed line of its own. Order is ignored: any node may be the leader.
-fn output_matches(expected: &str, printed: &str) -> bool {
+pub fn output_matches(expected: &str, printed: &str) -> bool {
     let (wildcards, patterns): (Vec<_>, Vec<_>) =
         lines(expected).into_iter().partition(|line| line == WILDCARD);
     let mut unmatched = lines(printed);

@@ -267,6 +267,11 @@ def test_a_tenant_signs_in_and_sees_only_its_own_until_its_token_is_revoked(page
         expect(page.locator("#contact")).to_contain_text("live")
         assert tenant["token"] not in page.url + page.content() + page.evaluate("JSON.stringify(localStorage) + document.cookie")
 
+        admin.request("PUT", "/v1/queues/org", {})
+        admin.request("PATCH", "/v1/queues/team", {"parent": "org"})
+        page.goto(f"https://{admin.server}/ui/#/queues")
+        expect(main.locator(".branch")).to_have_text(["team"])
+
         page.keyboard.press("2")
         expect(main).to_contain_text("Your role may not read this view")
         page.keyboard.press("6")
