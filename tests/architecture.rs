@@ -65,7 +65,7 @@ const MODULES: [(&str, &[&str]); 24] = [
 /// A crate, and the only modules that may name it.
 const CRATE_HOMES: [(&str, &[&str]); 20] = [
     ("bincode", &["codec"]),
-    ("file_rotate", &["agent", "http"]),
+    ("file_rotate", &["http"]),
     ("lz4_flex", &["codec"]),
     ("microlp", &["solver"]),
     ("sled", &["storage"]),

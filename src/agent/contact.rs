@@ -46,7 +46,7 @@ impl Contact {
     }
 
     /// Waits between half and all of `pause`.
-    async fn rest(&self, pause: Duration) {
+    pub(super) async fn rest(&self, pause: Duration) {
         tokio::time::sleep(self.jittered(pause, 50)).await;
     }
 
@@ -280,7 +280,7 @@ impl Contact {
     }
 
     /// Waits until there is a registration and `ready` holds.
-    async fn registered(
+    pub(super) async fn registered(
         &mut self,
         ready: impl Fn(&Position) -> bool,
     ) -> Result<Registration, watch::error::RecvError> {

@@ -180,6 +180,8 @@ impl AgentBuilder {
         talking.spawn(contact.clone().follow_assignments());
         if let Some(launches) = &launches {
             talking.spawn(contact.clone().send_usage(launches.meters()));
+            talking.spawn(contact.clone().answer_questions(launches.results.clone()));
+            talking.spawn(contact.clone().remove_deleted_results(launches.results.clone()));
         }
         talking.spawn(contact.send_reports());
         let mut serving = JoinSet::new();

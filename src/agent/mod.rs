@@ -20,6 +20,7 @@ mod hooks;
 mod launch;
 mod lease;
 mod message;
+mod questions;
 mod report;
 mod runner;
 mod slots;

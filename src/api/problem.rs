@@ -150,6 +150,12 @@ problem_codes! {
     UpgradeBlocked = "upgrade_blocked", 409, false, "A member is not upgraded or does not answer";
     /// An event stream was to start before the replica's history.
     RevisionCompacted = "revision_compacted", 410, false, "This replica no longer has the requested events";
+    /// A file of a launched process is missing or cannot be read.
+    FileUnavailable = "file_unavailable", 404, false, "The file cannot be read";
+    /// Logs or files are on a TaskManager that is lost or silent.
+    AgentUnreachable = "agent_unreachable", 409, true, "The agent that has the files does not answer";
+    /// Logs or files went with their job, or for a limit of the agent.
+    OutputRemoved = "output_removed", 410, false, "The output is no longer kept";
     /// More bytes than the limit.
     BodyTooLarge = "body_too_large", 413, false, "The request is too large";
     /// One key, two requests.

@@ -9,12 +9,14 @@ use super::autoscale::Autoscale;
 use super::backup::{Backup, Inspect};
 use super::bench::BenchOptions;
 use super::context::GlobalOptions;
+use super::cp::Cp;
 use super::defrag::Defrag;
 use super::elections::Elections;
 use super::events::Events;
 use super::finalize_upgrade::FinalizeUpgrade;
 use super::flink::Flink;
 use super::jobs::Jobs;
+use super::logs::Logs;
 use super::members::Members;
 use super::pools::{Pools, Workers};
 use super::queues::Queues;
@@ -75,6 +77,8 @@ pub(super) enum Verb {
     },
     Alloc(Box<Alloc>),
     Run(Box<Run>),
+    Logs(Logs),
+    Cp(Cp),
     /// Show living and ended allocations
     Allocations {
         #[command(subcommand)]

@@ -20,6 +20,7 @@ mod bench;
 mod columns;
 mod confirm;
 mod context;
+mod cp;
 mod defrag;
 mod devices;
 mod elections;
@@ -32,6 +33,7 @@ mod init_process;
 mod jobs;
 mod launch_options;
 mod line;
+mod logs;
 mod members;
 mod overcommit;
 mod pools;
@@ -139,6 +141,8 @@ async fn dispatch(verb: &Verb, context: &Context) -> Result<ExitCode, Failure> {
         Verb::Alloc(alloc) => alloc::run(alloc, context).await?,
         Verb::Run(options) => return run::run(options, context).await,
         Verb::Allocations { verb } => allocation_queries::run(verb, context).await?,
+        Verb::Logs(verb) => logs::run(verb, context).await?,
+        Verb::Cp(verb) => cp::run(verb, context).await?,
         Verb::Release(release) => release::run(release, context).await?,
         Verb::Requirements { verb } => requirements::run(verb, context).await?,
         Verb::Defrag(options) => defrag::run(options, context).await?,

@@ -83,6 +83,24 @@ impl Printer {
         })
     }
 
+    /// The text of one item of a stream for programs. All items have the same members.
+    pub(super) fn item(&self, value: &serde_json::Value) -> String {
+        match self.output {
+            Output::Csv => Columns::of(value).csv(!HAS_HEADER.swap(true, Ordering::Relaxed)),
+            Output::Yaml => format!("---\n{}", as_yaml(value)),
+            Output::Json | Output::Table | Output::Wide => as_json(serde_json::to_string(value)),
+        }
+    }
+
+    /// Prints the output of a launched process as it is. A slow reader blocks no other task.
+    pub(super) async fn bytes(self, bytes: Vec<u8>, to_stderr: bool) -> io::Result<()> {
+        let write = move || match to_stderr {
+            true => io::stderr().write_all(&bytes),
+            false => io::stdout().write_all(&bytes).and_then(|()| io::stdout().flush()),
+        };
+        tokio::task::spawn_blocking(write).await?
+    }
+
     /// Says something about the data; scripts do not see it.
     pub(super) fn talk(&self, text: &str) {
         write_err(&format!("{text}\n"));

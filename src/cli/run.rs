@@ -40,6 +40,9 @@ pub(super) struct Run {
     /// How long to wait for slots
     #[arg(long, value_name = "DURATION", value_parser = DurationText::parse, default_value = "60s")]
     wait: DurationText,
+    /// Print the output of the processes while they run
+    #[arg(long)]
+    follow: bool,
     #[command(flatten)]
     process: LaunchOptions,
     #[command(flatten)]
@@ -71,8 +74,9 @@ pub(super) async fn run(run: &Run, context: &Context) -> Result<ExitCode, Failur
     let granted = allocate(run, request, context, is_stopped).await?;
     let ids: Vec<AllocationId> = granted.iter().map(|allocation| allocation.allocation_id).collect();
     if !ids.is_empty() {
+        let ends = super::logs::beside(run.follow, &granted, context, wait_for_ends(&run.job, &ids, context));
         tokio::select! {
-            ended = wait_for_ends(&run.job, &ids, context) => return Ok(finish(&ended?, context)),
+            ended = ends => return Ok(finish(&ended?, context)),
             () = signal.as_mut() => {}
         }
         context.client.release(run.job.as_str(), &Release { allocation_ids: ids }).await?;

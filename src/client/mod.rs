@@ -26,6 +26,7 @@ mod jobs;
 mod keys;
 mod names;
 mod options;
+mod output;
 mod overview;
 mod pipelined;
 mod plan;
@@ -52,6 +53,7 @@ pub use events::{EventFilter, EventStream};
 pub use jobs::JobFilter;
 pub(crate) use options::normalized_address;
 pub use options::{ClientDeps, ClientOptions, ServerAddressError};
+pub use output::{LogQuery, ProcessReader};
 pub use pipelined::{PipelinedAnswer, PipelinedConnection, PipelinedRequest};
 pub use task_managers::TaskManagerFilter;
 

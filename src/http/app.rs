@@ -15,6 +15,7 @@ use super::middleware::admission::{Admission, InProgress};
 use super::middleware::forward::Forwarder;
 use super::middleware::refusal_throttle::RefusalThrottle;
 use super::options::HttpOptions;
+use super::relay::Relay;
 use super::response::error::Refusal;
 use crate::clock::Clock;
 use crate::consensus::SystemResolver;
@@ -52,6 +53,7 @@ pub struct Shared {
     pub(crate) long_polls: LongPolls,
     /// One permit for each event stream that may be opened.
     pub(crate) event_streams: Arc<Semaphore>,
+    pub(crate) relay: Relay,
     admission: Admission,
     throttle: RefusalThrottle,
     pub(crate) stopping: CancellationToken,
@@ -102,6 +104,7 @@ impl App {
             leadership,
             long_polls: LongPolls::default(),
             event_streams: Arc::new(Semaphore::new(STREAMS_MAX)),
+            relay: Relay::default(),
             admission,
             throttle,
             stopping,

@@ -16,6 +16,7 @@ mod handlers;
 mod middleware;
 mod openapi;
 mod options;
+mod relay;
 mod request;
 mod response;
 mod router;

@@ -237,6 +237,7 @@ fn answer(script: &mut Script, asked: &Asked) -> Reply {
             }
             Reply::ok(answer)
         }
+        ("GET", "questions") => Reply::Hang,
         ("POST", "confirm") => Reply::ok(json!({"active": 0, "failed": 0, "unknown": 0, "revision": 1})),
         ("PUT", "stuck-slots") => match script.stuck_refusal {
             Some((status, code)) => Reply::problem(status, code, false),

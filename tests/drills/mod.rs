@@ -10,6 +10,7 @@ mod lost_member;
 mod lost_quorum;
 mod moving;
 mod older_copy;
+mod output;
 mod replacement;
 mod replica_differs;
 mod roles;

@@ -22,6 +22,10 @@ const MATRIX: &str = "
     wo   POST /v1/task-managers; DELETE /v1/task-managers/{id}; POST /v1/task-managers/{id}/heartbeat
     wo   POST /v1/task-managers/{id}/confirm; PUT /v1/task-managers/{id}/stuck-slots; POST /v1/task-managers/{id}/notice
     wo   POST /v1/task-managers/{id}/usage
+    vwo  GET /v1/task-managers/{id}/questions
+    wo   POST /v1/task-managers/{id}/answers/{number}; POST /v1/task-managers/{id}/kept-jobs
+    vto  GET /v1/jobs/{job_id}/processes; GET /v1/jobs/{job_id}/processes/{allocation_id}/logs
+    vto  GET /v1/jobs/{job_id}/processes/{allocation_id}/files; GET /v1/jobs/{job_id}/processes/{allocation_id}/content
     vto  GET /v1/allocations; GET /v1/allocations/{id}; GET /v1/events; GET /v1/queues; GET /v1/queues/{name}; POST /v1/plan
     vto  GET /v1/jobs; GET /v1/jobs/{job_id}; GET /v1/jobs/{job_id}/allocations; GET /v1/jobs/{job_id}/explain
     vto  GET /v1/jobs/{job_id}/requirements; GET /v1/jobs/{job_id}/usage; GET /v1/elections; GET /v1/elections/{name}

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, TypedDict, cast
 from urllib.parse import quote, urlencode
 
-from .transport import Transport
+from .output import Output
 
 
 class Job(TypedDict):
@@ -70,7 +70,7 @@ def job_path(job_id: str) -> str:
     return f"/v1/jobs/{quote(job_id, safe='')}"
 
 
-class Client(Transport):
+class Client(Output):
     """A cluster's API. Each call raises `Refused` or `Unavailable`; `request` and `items` reach the other endpoints."""
 
     def items(self, path: str, **filters: str) -> Iterator[Any]:

@@ -206,6 +206,8 @@ def try_once(connection: http.client.HTTPConnection, method: str, path: str, bod
         raise ValueError(str(error)) from error
     except (OSError, http.client.HTTPException) as error:
         return Retry(str(error) or type(error).__name__)
+    if response.status == 200 and response.getheader("content-type") == "application/octet-stream":
+        return text
     try:
         answer = json.loads(text)
     except ValueError:

@@ -12,7 +12,7 @@ use uuid::Uuid;
 use super::link::Link;
 use super::protocol::End;
 use super::table::Table;
-use super::work_dir::{AllocationDir, Sessions, WorkDir};
+use super::work_dir::{Sessions, WorkDir};
 use crate::agent::work::Work;
 use crate::api::ids::{AllocationId, TaskManagerSession};
 use crate::api::launch::Exit;
@@ -32,34 +32,39 @@ pub(in crate::agent) struct Adopted {
 }
 
 impl Adopted {
-    /// Takes over running processes, and kills those without a supervisor. Also returns the directories that
+    /// Takes over running processes, and kills those without a supervisor. Also returns the allocations that
     /// need no report, oldest first.
-    pub(super) fn find(work_dir: &WorkDir, table: &Table) -> io::Result<(Self, Vec<AllocationDir>)> {
+    pub(super) fn find(work_dir: &WorkDir, table: &Table) -> io::Result<(Self, Vec<Uuid>)> {
         let mut adopted = Self::default();
         let in_supervisor = |error| io::Error::other(format!("the supervisor of an earlier agent: {error}"));
         for connected in Link::to_earlier(work_dir).map_err(in_supervisor)? {
             adopted.running.extend(table.adopt(connected).map_err(in_supervisor)?);
         }
         let running: BTreeSet<Uuid> = adopted.running.iter().map(|work| work.allocation_id).collect();
-        let mut ended = Vec::new();
+        let (mut settled, mut ended) = (Vec::new(), Vec::new());
         for id in work_dir.allocations().filter(|id| !running.contains(id)) {
             let dir = work_dir.of(id);
+            // One call for each, because batches leave many and the lease of adopted work is running.
+            if let Some(at) = dir.ended_at() {
+                settled.push((at, id));
+                continue;
+            }
             let processes = dir.kill_abandoned()?;
             if processes > 0 {
                 warn!(processes, dir = %dir.0.display(), "killed processes that an earlier agent left running");
             }
-            match dir.end()?.filter(|_| dir.ended_at().is_none()) {
+            match dir.end()? {
                 Some(End::Exited(exit)) => adopted.exited.push((id, exit)),
                 Some(End::Expired) => adopted.expired.push(id),
-                Some(End::NotStarted(_) | End::Stopped(_)) | None => ended.push(dir),
+                Some(End::NotStarted(_) | End::Stopped(_)) | None => ended.push(id),
             }
         }
-        ended.sort_by_cached_key(|dir| (dir.ended_at().is_none(), dir.ended_at()));
+        settled.sort();
         if adopted.ids().next().is_some() {
             let ended = adopted.exited.len() + adopted.expired.len();
             info!(running = running.len(), ended, "adopted the work of an earlier agent");
         }
-        Ok((adopted, ended))
+        Ok((adopted, settled.into_iter().map(|(_, id)| id).chain(ended).collect()))
     }
 
     /// Reads the earlier sessions of this TaskManager, and adds `own` to the stored ones.

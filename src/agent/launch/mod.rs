@@ -2,15 +2,17 @@
 //!
 //! `config` says what may run. `link` connects to a `supervisor` by the `protocol`, and `table` follows its
 //! processes. `tree` finds their descendants, `cgroup` limits them, and `meter` reads what they use.
-//! `work_dir` has the files, `adoption` takes over from an earlier agent, and `retention` removes ended work.
+//! `work_dir` and `log_files` have the files, which `results` serves and removes. `adoption` takes over from
+//! an earlier agent.
 
 mod adoption;
 mod cgroup;
 mod config;
 mod link;
+mod log_files;
 mod meter;
 mod protocol;
-mod retention;
+mod results;
 mod start_file;
 mod supervisor;
 mod table;
@@ -35,9 +37,10 @@ use self::link::Link;
 pub(crate) use self::link::{Supervision, prepare_cgroups, spawn_supervisor};
 pub(super) use self::meter::Meters;
 use self::protocol::{Plan, Request, boot_clock};
+pub(super) use self::results::Results;
 pub(crate) use self::supervisor::Supervisor;
 use self::table::{Progress, Table};
-use self::work_dir::{AllocationDir, Sessions, WorkDir};
+use self::work_dir::{Sessions, WorkDir};
 use super::hooks::{HookFailure, Hooks};
 use super::message::Message;
 use super::work::{StopReason, Work};
@@ -74,7 +77,7 @@ pub(super) struct Launches {
     starting_supervisor: tokio::sync::Mutex<()>,
     /// Work that has ended here, and whose files stay until the cluster has ended it too.
     unsettled: Mutex<BTreeSet<Uuid>>,
-    retention: std::sync::mpsc::Sender<AllocationDir>,
+    pub(super) results: Results,
     pub(super) enforces_limits: bool,
     _lock: File,
 }
@@ -101,11 +104,11 @@ impl Launches {
             task_manager_id: registration.task_manager_id.to_string(),
             session_id: registration.session_id.clone(),
             hooks,
+            results: Results::open(&config, &work_dir).map_err(unusable)?,
             work_dir,
             table,
             starting_supervisor: tokio::sync::Mutex::default(),
             unsettled: Mutex::default(),
-            retention: retention::start(&config).map_err(unusable)?,
             enforces_limits: false,
             _lock: lock,
             config: config.clone(),
@@ -130,7 +133,7 @@ impl Launches {
     fn adopt(&self) -> io::Result<Adopted> {
         let (mut adopted, ended) = Adopted::find(&self.work_dir, &self.table)?;
         locked(&self.unsettled).extend(adopted.ended());
-        ended.into_iter().for_each(|dir| drop(self.retention.send(dir)));
+        ended.into_iter().for_each(|id| self.results.ended(id));
         // The agent must start on a full disk, because only it frees the space.
         if let Err(error) = adopted.continue_sessions(&self.work_dir, &self.task_manager_id, &self.session_id)
         {
@@ -174,8 +177,7 @@ impl Launches {
     /// Passes the files of ended work to the retention, unless its allocation `is_held`.
     pub(super) fn settle(&self, is_held: impl Fn(Uuid) -> bool) {
         for id in locked(&self.unsettled).extract_if(.., |id| !is_held(*id)) {
-            // The thread ends only with this sender.
-            let _ = self.retention.send(self.work_dir.of(id));
+            self.results.ended(id);
         }
     }
 
@@ -255,6 +257,7 @@ impl Hooks for Launches {
             .map_err(|error| HookFailure(LaunchSetupError::Supervisor(error).to_string()))?;
         let mut progress =
             self.table.start(plan).ok_or_else(|| HookFailure("the supervisor has ended".to_owned()))?;
+        self.results.starting(work);
         match progress.wait_for(|progress| !matches!(progress, Progress::Starting)).await.as_deref() {
             Ok(Progress::NotStarted(problem)) => Err(HookFailure(problem.clone())),
             Ok(_) => Ok(()),

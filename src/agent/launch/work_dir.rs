@@ -3,12 +3,14 @@
 //! ```text
 //! agent.lock
 //! agent.json              the sessions under which agents have used this directory
+//! removed.jsonl           the tasks of batches whose directories were removed for their size
 //! supervisors/NAME        the socket of each supervisor
 //! ALLOCATION/open         the allocation; renamed to `ended` once the cluster has ended it
 //! ALLOCATION/running      how to find its processes, while there are any
 //! ALLOCATION/exit         how they ended
 //! ALLOCATION/stdout.log   and stderr.log, rotated to .1, .2, ...
 //! ALLOCATION/work/        the working directory
+//! ALLOCATION/too-large    says why `work` was removed
 //! ALLOCATION/scratch/     removed when the processes have ended
 //! ```
 //!
@@ -143,6 +145,10 @@ impl WorkDir {
         File::open(&self.0)?.sync_all()
     }
 
+    pub(super) fn journal(&self) -> PathBuf {
+        self.0.join("removed.jsonl")
+    }
+
     pub(super) fn sockets(&self) -> PathBuf {
         self.0.join("supervisors")
     }
@@ -182,6 +188,24 @@ impl AllocationDir {
 
     pub(super) fn scratch(&self) -> PathBuf {
         self.0.join("scratch")
+    }
+
+    pub(super) fn too_large(&self) -> PathBuf {
+        self.0.join("too-large")
+    }
+
+    pub(super) fn log(&self, stderr: bool) -> PathBuf {
+        self.0.join(if stderr { "stderr.log" } else { "stdout.log" })
+    }
+
+    /// The allocation as the API showed it at the start.
+    pub(super) fn allocation(&self) -> Option<serde_json::Value> {
+        [ENDED, OPEN].iter().find_map(|name| Some(read::<Opened>(&self.0.join(name)).ok()??.allocation))
+    }
+
+    /// Whether the processes have ended and all their output is stored.
+    pub(super) fn has_exited(&self) -> bool {
+        self.0.join(EXIT).exists()
     }
 
     pub(super) fn create(&self, allocation: serde_json::Value) -> io::Result<()> {

@@ -11,7 +11,6 @@ use std::sync::Arc;
 use super::Transaction;
 use super::shape::{check_room, invalid};
 use crate::collections::cow_set::CowSet;
-use crate::domain::JobWrite;
 use crate::domain::allocation::EndReason;
 use crate::domain::event::Event;
 use crate::domain::ids::{Epoch, JobId, JobMasterId, QueueName};
@@ -20,6 +19,7 @@ use crate::domain::limits;
 use crate::domain::outcome::{Rejection, Reply};
 use crate::domain::queue::Queue;
 use crate::domain::resources::Usage;
+use crate::domain::{FeatureLevel, JobWrite};
 
 /// What a put says of a job.
 pub(super) struct JobPut<'a> {
@@ -98,6 +98,8 @@ impl Transaction<'_> {
                 allocations: CowSet::default(),
                 usage: Usage::default(),
                 created_at: self.state.now,
+                earlier_tokens: (self.state.feature_level() >= FeatureLevel::THREE)
+                    .then_some(self.state.counters.fencing_token),
             },
             Arc::unwrap_or_clone,
         );

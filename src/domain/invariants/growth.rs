@@ -36,6 +36,10 @@ pub(super) fn numbers_only_grow(previous: &State, state: &Checked<'_>) -> Findin
         let is_old = earlier.find(id).is_some_and(|(_, old)| old.fencing_token == allocation.fencing_token);
         let is_new = !previous.was_ever_allocated(*id) && allocation.fencing_token > before.fencing_token;
         require(is_old || is_new, || format!("allocation {id} came back, or has an old token"))?;
+        let of_earlier_jobs = || state.jobs.get(&allocation.job).and_then(|job| job.earlier_tokens);
+        require(is_old || of_earlier_jobs() < Some(allocation.fencing_token), || {
+            format!("allocation {id} has a token from before its job")
+        })?;
     }
     Ok(())
 }

@@ -116,6 +116,9 @@ pub struct Job {
     pub usage: Usage,
     /// When it was first put.
     pub created_at: LogicalTime,
+    /// The last fencing token before it was created; `None` for a job created below level 3.
+    #[serde(with = "crate::codec::level_3")]
+    pub earlier_tokens: Option<super::ids::FencingToken>,
 }
 
 impl Job {

@@ -16,9 +16,11 @@ pub(crate) mod jobs;
 pub(crate) mod long_polls;
 pub(crate) mod members;
 pub(crate) mod metrics;
+pub(crate) mod output;
 pub(crate) mod overview;
 pub(crate) mod plan;
 pub(crate) mod pools;
+pub(crate) mod questions;
 pub(crate) mod queues;
 pub(crate) mod requirements;
 pub(crate) mod settings;
@@ -48,9 +50,11 @@ pub(super) fn routes() -> impl Iterator<Item = Route> {
         jobs::routes(),
         members::routes(),
         metrics::routes(),
+        output::routes(),
         overview::routes(),
         plan::routes(),
         pools::routes(),
+        questions::routes(),
         queues::routes(),
         requirements::routes(),
         settings::routes(),

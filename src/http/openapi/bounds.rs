@@ -86,6 +86,8 @@ fn rule(owner: &str, member: &str) -> Option<Rule> {
         }
         "job" if in_path("/v1/events") => Rule::Pattern(patterns::list(&patterns::name(""))),
         "kind" if in_path("/v1/events") => Rule::Pattern(patterns::list(&KINDS.join("|"))),
+        "job_ids" => Rule::Name(""),
+        "path" if owner.contains("/processes/") => Rule::Text(crate::api::output::PATH_BYTES_MAX),
         "Last-Event-ID" => Rule::Pattern(r"^([0-9]+(\.[0-9]+)?)?$".to_owned()),
         "strategy" => Rule::OneOf(STRATEGIES),
         "consistency" => Rule::OneOf(&["linearizable", "stale"]),

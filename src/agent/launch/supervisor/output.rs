@@ -1,17 +1,15 @@
 //! Copies the output of a launched process to rotated files, and keeps the end of its stderr.
 
-use std::io::{self, Read, Write as _};
-use std::path::{Path, PathBuf};
+use std::io::{self, Read};
+use std::path::PathBuf;
 use std::process::Child;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread;
 use std::time::Duration;
 
-use file_rotate::compression::Compression;
-use file_rotate::suffix::AppendCount;
-use file_rotate::{ContentLimit, FileRotate};
-
+use crate::agent::launch::log_files::LogWriter;
 use crate::agent::launch::protocol::Plan;
+use crate::agent::launch::work_dir::AllocationDir;
 use crate::agent::tail::Tail;
 
 /// As much of stderr as the cluster keeps.
@@ -29,17 +27,17 @@ pub(super) struct Output {
 impl Output {
     pub(super) fn capture(
         child: &mut Child,
-        dir: &Path,
+        dir: &AllocationDir,
         plan: &Plan,
         warn: impl Fn(String) + Clone + Send + 'static,
     ) -> io::Result<Self> {
         let (alive, copying) = mpsc::channel();
         let stderr = Tail::new(STDERR_TAIL_BYTES_MAX);
         if let Some(pipe) = child.stdout.take() {
-            copy(pipe, dir.join("stdout.log"), plan, None, alive.clone(), warn.clone())?;
+            copy(pipe, dir.log(false), plan, None, alive.clone(), warn.clone())?;
         }
         if let Some(pipe) = child.stderr.take() {
-            copy(pipe, dir.join("stderr.log"), plan, Some(stderr.clone()), alive, warn)?;
+            copy(pipe, dir.log(true), plan, Some(stderr.clone()), alive, warn)?;
         }
         Ok(Self { stderr, copying })
     }
@@ -59,12 +57,9 @@ fn copy(
     alive: Sender<()>,
     warn: impl Fn(String) + Send + 'static,
 ) -> io::Result<()> {
-    let limit = ContentLimit::Bytes(usize::try_from(plan.output_file_bytes).unwrap_or(usize::MAX).max(1));
-    let kept = plan.output_files_kept;
+    let mut file = LogWriter::create(path.clone(), plan.output_file_bytes, plan.output_files_kept)?;
     let run = move || {
         let _alive = alive;
-        let open = || FileRotate::new(&path, AppendCount::new(kept), limit.clone(), Compression::None, None);
-        let mut file = open();
         let (mut buffer, mut has_warned) = (vec![0; 64 << 10], false);
         loop {
             let chunk = match pipe.read(&mut buffer) {
@@ -73,12 +68,8 @@ fn copy(
                 Ok(length) => &buffer[..length],
             };
             tail.iter().for_each(|tail| tail.push(chunk));
-            // The rotation panics on a missing file, and operators delete logs to free space.
-            if file.log_paths().iter().chain([&path]).any(|path| !path.exists()) {
-                file = open();
-            }
             // A full disk loses output, but must not block the process or close its pipe.
-            if let Err(error) = file.write_all(chunk)
+            if let Err(error) = file.append(chunk)
                 && !std::mem::replace(&mut has_warned, true)
             {
                 warn(format!("output for `{}` is lost: {error}", path.display()));

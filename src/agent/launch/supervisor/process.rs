@@ -72,7 +72,7 @@ impl Job {
             notify_on_exit(pid, self.events.clone())?;
             let (supervisor, id) = (self.supervisor.clone(), self.plan.id);
             let warn = move |text| supervisor.notify(Notice::Warning { id, text });
-            Output::capture(&mut child, &self.dir.0, &self.plan, warn)
+            Output::capture(&mut child, &self.dir, &self.plan, warn)
         });
         let mut cause = Event::Kill;
         if watched.is_ok() {

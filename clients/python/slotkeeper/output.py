@@ -1,0 +1,66 @@
+"""Reads the logs and files of launched processes."""
+
+from __future__ import annotations
+
+import base64
+import warnings
+from collections.abc import Iterator, Mapping
+from typing import Any
+from urllib.parse import quote, urlencode
+
+from .transport import Transport
+
+# Seconds for which the leader waits for an agent, and an agent for more output.
+ANSWER_TIMEOUT, LOG_WAIT = 5, 5
+
+
+class Output(Transport):
+    """In these calls, a process is an item of `processes`, or an allocation."""
+
+    def processes(self, job_id: str, *, task: int | None = None) -> list[dict[str, Any]]:
+        """The launched processes of a job, oldest first. Warns of agents that may have more and do not answer."""
+        found: list[dict[str, Any]] = []
+        after = 0
+        while after is not None:
+            page = self._relayed(job_id, "", task=task, after=after)
+            if page["unreachable"]:
+                warnings.warn(f"unreachable agents: {', '.join(page['unreachable'])}", stacklevel=2)
+            found += ({**item, "job_id": job_id} for item in page["items"])
+            after = page.get("next_after")
+        return found
+
+    def logs(self, process: Mapping[str, Any], *, stderr: bool = False, tail: int | None = None, follow: bool = False) -> Iterator[bytes]:
+        """The output in pieces: up to now, or with `follow` up to the end of the process."""
+        options = {"stderr": str(stderr).lower(), "wait": f"{LOG_WAIT if follow else 0}s"}
+        piece = self._read(process, "logs", tail=tail, **options)
+        size = piece["size"]
+        while True:
+            if piece["data"]:
+                yield base64.b64decode(piece["data"])
+            if piece["ended"] or (not follow and piece["next_offset"] >= min(size, piece["size"])):
+                return
+            piece = self._read(process, "logs", offset=piece["next_offset"], **options)
+
+    def files(self, process: Mapping[str, Any], path: str = ".") -> Iterator[dict[str, Any]]:
+        """The entries of a directory in the working directory, each with `name`, `kind` and `size`."""
+        cursor = None
+        while True:
+            page = self._read(process, "files", path=path, cursor=cursor)
+            yield from page["items"]
+            if (cursor := page.get("next_cursor")) is None:
+                return
+
+    def read_file(self, process: Mapping[str, Any], path: str) -> Iterator[bytes]:
+        """A file of the working directory in pieces. Raises `Refused` if it changes meanwhile."""
+        offset, version = 0, self._read(process, "files", path=path)["file"]["version"]
+        while piece := self._read(process, "content", path=path, offset=offset, version=version):
+            offset += len(piece)
+            yield piece
+
+    def _read(self, process: Mapping[str, Any], part: str, **query: object) -> Any:
+        below = f"/{quote(process['allocation_id'], safe='')}/{part}"
+        return self._relayed(process["job_id"], below, task_manager_id=process["task_manager_id"], **query)
+
+    def _relayed(self, job_id: str, below: str, **query: object) -> Any:
+        given = urlencode({name: value for name, value in query.items() if value is not None})
+        return self.request("GET", f"/v1/jobs/{quote(job_id, safe='')}/processes{below}?{given}", wait=ANSWER_TIMEOUT + LOG_WAIT)

@@ -1,0 +1,203 @@
+//! One stream of a process's output in rotated files, which a supervisor writes while an agent reads.
+//!
+//! The files are `NAME`, `NAME.1`, `NAME.2`, ..., newest first. From the first rotation on, `NAME.index` has
+//! the inode of each and the offset of its first byte. The writer replaces the index before it renames the
+//! files, so a reader finds each file at its place or one place earlier. Neither side waits for the other.
+
+use std::fs::{self, File};
+use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{Mode, OFlags};
+use serde::{Deserialize, Serialize};
+
+use crate::api::output::{LOG_PIECE_BYTES, LogPiece};
+
+/// How often a reader starts again because of a rotation.
+const OPEN_TRIES: usize = 1_000;
+const SEARCH_BYTES: u64 = 64 << 10;
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+struct Indexed {
+    inode: u64,
+    start: u64,
+}
+
+/// The names that a file has in turn: as a draft at 0, as the current file at 1, and then as a rotated one.
+fn place(path: &Path, number: usize) -> PathBuf {
+    match number {
+        0 => path.with_added_extension("new"),
+        1 => path.to_owned(),
+        _ => path.with_added_extension((number - 1).to_string()),
+    }
+}
+
+fn create(path: &Path) -> io::Result<File> {
+    File::options().create(true).append(true).mode(0o640).open(path)
+}
+
+pub(super) struct LogWriter {
+    path: PathBuf,
+    file_bytes: u64,
+    files_kept: usize,
+    file: File,
+    /// Of the current file.
+    length: u64,
+    /// Newest first, and never empty.
+    index: Vec<Indexed>,
+}
+
+impl LogWriter {
+    pub(super) fn create(path: PathBuf, file_bytes: u64, files_kept: usize) -> io::Result<Self> {
+        let file = create(&path)?;
+        let index = vec![Indexed { inode: file.metadata()?.ino(), start: 0 }];
+        Ok(Self { path, file_bytes: file_bytes.max(1), files_kept, file, length: 0, index })
+    }
+
+    fn rotate(&mut self) -> io::Result<()> {
+        // First, because a full disk may need the space.
+        let _ = fs::remove_file(place(&self.path, self.files_kept + 1));
+        let file = create(&place(&self.path, 0))?;
+        let mut index =
+            vec![Indexed { inode: file.metadata()?.ino(), start: self.index[0].start + self.length }];
+        index.extend(self.index.iter().take(self.files_kept));
+        // A deleted file can pass its inode on.
+        let reused = index[0].inode;
+        index[1..].iter_mut().filter(|old| old.inode == reused).for_each(|old| old.inode = 0);
+        let draft = self.path.with_added_extension("index-new");
+        fs::write(&draft, serde_json::to_vec(&index)?)?;
+        fs::rename(draft, self.path.with_added_extension("index"))?;
+        (self.file, self.length, self.index) = (file, 0, index);
+        for number in (0..self.index.len()).rev() {
+            match fs::rename(place(&self.path, number), place(&self.path, number + 1)) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn append(&mut self, mut bytes: &[u8]) -> io::Result<()> {
+        // Operators delete or empty logs to free space.
+        let found = self.file.metadata()?;
+        if found.nlink() == 0 || found.len() != self.length {
+            self.rotate()?;
+        }
+        while !bytes.is_empty() {
+            if self.length >= self.file_bytes {
+                self.rotate()?;
+            }
+            let room = usize::try_from(self.file_bytes - self.length).unwrap_or(usize::MAX);
+            let written = self.file.write(&bytes[..bytes.len().min(room)])?;
+            if written == 0 {
+                return Err(io::ErrorKind::WriteZero.into());
+            }
+            self.length += written as u64;
+            bytes = &bytes[written..];
+        }
+        Ok(())
+    }
+}
+
+struct Segment {
+    file: File,
+    inode: u64,
+    start: u64,
+    end: u64,
+}
+
+impl Segment {
+    /// Work of the agent's own user can put a link or a pipe in the place of a file.
+    fn open(path: &Path, start: u64) -> io::Result<Option<Self>> {
+        let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let file = match rustix::fs::open(path, flags, Mode::empty()) {
+            Err(rustix::io::Errno::NOENT) => return Ok(None),
+            opened => File::from(opened?),
+        };
+        let found = file.metadata()?;
+        Ok(found.is_file().then(|| Self {
+            file,
+            inode: found.ino(),
+            start,
+            end: start.saturating_add(found.len()),
+        }))
+    }
+
+    fn read(&self, offset: u64, bytes_max: u64) -> io::Result<Vec<u8>> {
+        read_at(&self.file, offset - self.start, bytes_max.min(self.end - offset))
+    }
+}
+
+/// Fewer bytes than `count` mean the end of the file.
+pub(super) fn read_at(mut file: &File, offset: u64, count: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::with_capacity(usize::try_from(count).unwrap_or(0));
+    file.seek(SeekFrom::Start(offset))?;
+    file.take(count).read_to_end(&mut bytes).map(|_| bytes)
+}
+
+fn read_index(path: &Path) -> io::Result<Vec<Indexed>> {
+    let Some(file) = Segment::open(&path.with_added_extension("index"), 0)? else { return Ok(Vec::new()) };
+    Ok(serde_json::from_slice(&file.read(0, SEARCH_BYTES)?).unwrap_or_default())
+}
+
+/// The files that exist, newest first.
+fn segments(path: &Path) -> io::Result<Vec<Segment>> {
+    for _ in 0..OPEN_TRIES {
+        let (index, mut found) = (read_index(path)?, Vec::new());
+        if index.is_empty() {
+            found.extend(Segment::open(path, 0)?);
+        }
+        for (number, Indexed { inode, start }) in index.iter().enumerate() {
+            let open = |number| {
+                io::Result::Ok(
+                    Segment::open(&place(path, number), *start)?.filter(|file| file.inode == *inode),
+                )
+            };
+            found.extend(match open(number)? {
+                None => open(number + 1)?,
+                not_renamed_yet => not_renamed_yet,
+            });
+        }
+        if read_index(path)? == index {
+            return Ok(found);
+        }
+    }
+    Err(io::Error::other("the log rotates faster than it can be opened; raise `output_file_size`"))
+}
+
+/// Where the last `lines` lines start.
+fn start_of_tail(segments: &[Segment], size: u64, mut lines: u64) -> io::Result<u64> {
+    if lines == 0 {
+        return Ok(size);
+    }
+    for segment in segments {
+        // The last byte belongs to the last line, whether or not it is a line feed.
+        let mut end = segment.end.min(size.saturating_sub(1));
+        while end > segment.start {
+            let start = end.saturating_sub(SEARCH_BYTES).max(segment.start);
+            for (at, byte) in segment.read(start, end - start)?.iter().enumerate().rev() {
+                lines -= u64::from(*byte == b'\n');
+                if lines == 0 {
+                    return Ok(start + at as u64 + 1);
+                }
+            }
+            end = start;
+        }
+    }
+    Ok(0)
+}
+
+/// The next piece from `offset` on. `has_ended` must be known before this call.
+pub(super) fn read(path: &Path, offset: u64, tail: Option<u64>, has_ended: bool) -> io::Result<LogPiece> {
+    let segments = segments(path)?;
+    let size = segments.first().map_or(0, |newest| newest.end);
+    let mut offset = offset.max(tail.map_or(Ok(0), |lines| start_of_tail(&segments, size, lines))?);
+    let mut data = Vec::new();
+    if let Some(segment) = segments.iter().rev().find(|segment| segment.end > offset) {
+        offset = offset.max(segment.start);
+        data = segment.read(offset, LOG_PIECE_BYTES)?;
+    }
+    let next_offset = offset + data.len() as u64;
+    Ok(LogPiece { data, offset, next_offset, size, ended: has_ended && next_offset >= size })
+}

@@ -1,0 +1,124 @@
+//! What launched work has written, while it runs and afterwards.
+//!
+//! `catalog` finds work by job and task, `files` reads its working directory, and `retention` removes it.
+
+mod catalog;
+mod files;
+mod retention;
+
+use std::io;
+use std::sync::{Arc, Mutex, mpsc};
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::Instant;
+use uuid::Uuid;
+
+use self::catalog::{Catalog, Entry};
+use self::retention::{Chore, Retention};
+use super::config::LaunchConfig;
+use super::work_dir::WorkDir;
+use super::{locked, log_files};
+use crate::agent::work::Work;
+use crate::api::ids::JobId;
+use crate::api::relay::{DeletedWork, Finding, Question, Topic};
+
+/// How often a question that waits for output looks at the log.
+const LOOK_INTERVAL: Duration = Duration::from_millis(40);
+
+/// Clones share everything. The thread of the retention ends with the last one.
+#[derive(Clone)]
+pub(in crate::agent) struct Results {
+    work_dir: WorkDir,
+    catalog: Arc<Mutex<Catalog>>,
+    chores: mpsc::Sender<Chore>,
+    is_loaded: watch::Receiver<bool>,
+}
+
+impl Results {
+    /// Reads the directories of earlier agents in the background, because there can be very many.
+    pub(super) fn open(config: &LaunchConfig, work_dir: &WorkDir) -> io::Result<Self> {
+        let ((chores, inbox), (loaded, is_loaded)) = (mpsc::channel(), watch::channel(false));
+        let catalog = Arc::new(Mutex::new(Catalog::default()));
+        let retention = Retention::new(config, work_dir.clone(), Arc::clone(&catalog));
+        std::thread::Builder::new().name("launch-retention".to_owned()).spawn(move || {
+            retention.load();
+            loaded.send_replace(true);
+            retention.run(&inbox);
+        })?;
+        Ok(Self { work_dir: work_dir.clone(), catalog, chores, is_loaded })
+    }
+
+    pub(super) fn starting(&self, work: &Work) {
+        if let Some(entry) = Entry::of(&work.document, true) {
+            locked(&self.catalog).insert(entry);
+        }
+    }
+
+    /// The cluster has ended this allocation. The oldest must come first.
+    pub(super) fn ended(&self, id: Uuid) {
+        let _ = self.chores.send(Chore::Keep(id));
+    }
+
+    pub(in crate::agent) fn jobs_with_batches(&self) -> Vec<JobId> {
+        locked(&self.catalog).jobs_with_batches()
+    }
+
+    pub(in crate::agent) fn remove(&self, deleted: DeletedWork) {
+        let _ = self.chores.send(Chore::Remove(deleted));
+    }
+
+    pub(in crate::agent) async fn answer(mut self, mut question: Question) -> Finding {
+        let deadline = Instant::now() + question.wait();
+        let _ = self.is_loaded.wait_for(|is_loaded| *is_loaded).await.is_ok();
+        loop {
+            let (this, asked) = (self.clone(), question.clone());
+            let looked = tokio::task::spawn_blocking(move || this.look(&asked)).await;
+            let looked = looked.unwrap_or_else(|error| Err(error.into()));
+            let finding = looked.unwrap_or_else(|error| Finding::Failed(error.to_string()));
+            match (&finding, &mut question.topic) {
+                _ if Instant::now() >= deadline => return finding,
+                (Finding::Log(piece), Topic::Log { offset, tail, .. })
+                    if piece.data.is_empty() && !piece.ended =>
+                {
+                    (*offset, *tail) = (piece.next_offset, None);
+                }
+                // The process may be about to start.
+                (Finding::Missing, _) => {}
+                _ => return finding,
+            }
+            tokio::time::sleep(LOOK_INTERVAL).await;
+        }
+    }
+
+    fn look(&self, Question { job_id, after, topic }: &Question) -> io::Result<Finding> {
+        let id = match topic {
+            Topic::Processes { task } => {
+                return Ok(Finding::Processes(locked(&self.catalog).list(job_id, *after, *task)));
+            }
+            Topic::Log { id, .. } | Topic::Files { id, .. } | Topic::Content { id, .. } => id.0,
+            Topic::Unknown => return Err(io::Error::other("the agent is too old for this request")),
+        };
+        let is_meant = |entry: &Entry| entry.job_id == *job_id && entry.process.fencing_token > *after;
+        let entry = locked(&self.catalog).get(id).filter(is_meant);
+        let Some(Entry { process, .. }) = entry else { return Ok(Finding::Missing) };
+        let dir = self.work_dir.of(id);
+        let work = dir.work();
+        match topic {
+            _ if process.removed => Ok(Finding::OverBudget),
+            Topic::Log { stderr, offset, tail, .. } => {
+                let has_ended = !process.running || dir.has_exited();
+                log_files::read(&dir.log(*stderr), *offset, *tail, has_ended).map(Finding::Log)
+            }
+            _ if dir.too_large().exists() => Ok(Finding::OverBudget),
+            Topic::Files { path, cursor, .. } if work.exists() => {
+                files::list(&work, path, cursor.as_deref()).map(Finding::Files)
+            }
+            Topic::Content { path, offset, version, .. } if work.exists() => {
+                let bytes = files::read(&work, path, *offset, *version)?;
+                Ok(Finding::Content { bytes: bytes.into() })
+            }
+            _ => Ok(Finding::Missing),
+        }
+    }
+}

@@ -1,0 +1,164 @@
+//! Removes the directories of ended allocations, on a thread of its own.
+//!
+//! - All of them together stay within a size, and the oldest go first.
+//! - Those of a batch go when their job is deleted. The others stay within a number.
+//! - A task that was removed for the size stays in the catalog and in a journal, so that readers learn why.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::{self, BufRead as _, BufReader, BufWriter, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use tracing::warn;
+use uuid::Uuid;
+
+use super::catalog::{Catalog, Entry};
+use crate::agent::launch::config::LaunchConfig;
+use crate::agent::launch::locked;
+use crate::agent::launch::work_dir::WorkDir;
+use crate::api::relay::DeletedWork;
+use crate::files::{remove_tree, tree_bytes};
+
+/// The pause before failed removals are tried again.
+const RETRY_PAUSE: Duration = Duration::from_secs(60);
+
+pub(super) enum Chore {
+    Keep(Uuid),
+    Remove(DeletedWork),
+}
+
+pub(super) struct Retention {
+    work_dir: WorkDir,
+    catalog: Arc<Mutex<Catalog>>,
+    count_max: usize,
+    bytes_max: u64,
+    /// Allocations with their sizes, by the order of their ends.
+    kept: BTreeMap<u64, (Uuid, u64)>,
+    /// The keys of `kept` to which `count_max` applies.
+    counted: BTreeSet<u64>,
+    bytes: u64,
+    not_removed: Vec<PathBuf>,
+}
+
+impl Retention {
+    pub(super) fn new(config: &LaunchConfig, work_dir: WorkDir, catalog: Arc<Mutex<Catalog>>) -> Self {
+        let (count_max, bytes_max) = (config.ended_kept, config.ended_kept_bytes);
+        let (kept, counted, not_removed) = Default::default();
+        Self { work_dir, catalog, count_max, bytes_max, kept, counted, bytes: 0, not_removed }
+    }
+
+    /// Fills the catalog with what earlier agents have left.
+    pub(super) fn load(&self) {
+        let present = self.work_dir.allocations().filter_map(|id| {
+            let dir = self.work_dir.of(id);
+            Entry::of(&dir.allocation()?, dir.ended_at().is_none()).filter(|entry| entry.id() == id)
+        });
+        let journal = File::open(self.work_dir.journal()).into_iter();
+        let lines = journal.flat_map(|file| BufReader::new(file).lines().map_while(Result::ok));
+        for entry in present.chain(lines.filter_map(|line| serde_json::from_str(&line).ok())) {
+            locked(&self.catalog).insert(entry);
+        }
+    }
+
+    pub(super) fn run(mut self, chores: &Receiver<Chore>) {
+        let mut retried_at = Instant::now();
+        loop {
+            match chores.recv_timeout(RETRY_PAUSE) {
+                Ok(Chore::Keep(id)) => self.keep(id),
+                Ok(Chore::Remove(deleted)) => self.remove_deleted(&deleted),
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return,
+            }
+            if retried_at.elapsed() >= RETRY_PAUSE {
+                self.not_removed.retain(|path| remove_tree(path).is_err());
+                retried_at = Instant::now();
+            }
+        }
+    }
+
+    fn keep(&mut self, id: Uuid) {
+        let dir = self.work_dir.of(id);
+        if dir.ended_at().is_none() {
+            dir.mark_ended();
+        }
+        let entry = locked(&self.catalog).change(id, |process| process.running = false);
+        self.remove(&dir.scratch());
+        let mut bytes = tree_bytes(&dir.0);
+        if bytes > self.bytes_max {
+            // It would displace all others, and then go itself with the logs that explain its size.
+            let _only_for_the_message = File::create_new(dir.too_large());
+            self.remove(&dir.work());
+            bytes = tree_bytes(&dir.0).saturating_sub(tree_bytes(&dir.work()));
+        }
+        let key = self.kept.last_key_value().map_or(0, |(last, _)| last + 1);
+        self.bytes += bytes;
+        self.kept.insert(key, (id, bytes));
+        if !entry.is_some_and(|entry| entry.is_of_batch()) {
+            self.counted.insert(key);
+        }
+        while self.counted.len() > self.count_max
+            && let Some(oldest) = self.counted.first()
+        {
+            self.evict(*oldest);
+        }
+        while self.bytes > self.bytes_max
+            && let Some((oldest, _)) = self.kept.first_key_value()
+        {
+            self.evict(*oldest);
+        }
+    }
+
+    fn evict(&mut self, key: u64) {
+        let is_counted = self.counted.remove(&key);
+        let Some((id, bytes)) = self.kept.remove(&key) else { return };
+        if is_counted {
+            locked(&self.catalog).remove(id);
+        }
+        let task = locked(&self.catalog).change(id, |process| process.removed = true);
+        self.bytes -= bytes;
+        self.remove(&self.work_dir.of(id).0);
+        if let Some(Err(error)) = task.map(|task| append(&self.work_dir.journal(), &[task])) {
+            warn!(%error, "the removal of a task's results cannot be recorded");
+        }
+    }
+
+    fn remove_deleted(&mut self, deleted: &DeletedWork) {
+        let tasks =
+            deleted.up_to.iter().flat_map(|(job, up_to)| locked(&self.catalog).ended_tasks(job, *up_to));
+        let tasks: BTreeMap<Uuid, bool> = tasks.map(|task| (task.id(), task.process.removed)).collect();
+        if tasks.is_empty() {
+            return;
+        }
+        tasks.keys().for_each(|id| locked(&self.catalog).remove(*id));
+        let kept = self.kept.iter().filter(|(_, (id, _))| tasks.contains_key(id));
+        for key in kept.map(|(key, _)| *key).collect::<Vec<_>>() {
+            self.evict(key);
+        }
+        if tasks.values().any(|is_in_journal| *is_in_journal) {
+            let (journal, left) = (self.work_dir.journal(), locked(&self.catalog).removed());
+            let draft = journal.with_extension("new");
+            // After a failure the next agent learns again that the job is deleted.
+            let _ = append(&draft, &left).and_then(|()| fs::rename(draft, journal));
+        }
+    }
+
+    fn remove(&mut self, path: &Path) {
+        if let Err(error) = remove_tree(path) {
+            warn!(path = %path.display(), %error, "files of an ended allocation cannot be removed");
+            self.not_removed.push(path.to_owned());
+        }
+    }
+}
+
+/// Each entry starts a line, so that a write which was cut short spoils no later one.
+fn append(journal: &Path, entries: &[Entry]) -> io::Result<()> {
+    let mut file = BufWriter::new(File::options().create(true).append(true).mode(0o640).open(journal)?);
+    for entry in entries {
+        write!(file, "\n{}", serde_json::to_string(entry)?)?;
+    }
+    file.flush()
+}

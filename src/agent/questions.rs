@@ -1,0 +1,63 @@
+//! The agent's tasks that serve logs and files, and that learn which jobs are deleted.
+
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+use tracing::debug;
+
+use super::contact::Contact;
+use super::launch::Results;
+use crate::api::ProblemCode;
+use crate::api::relay::{ANSWER_TIMEOUT, KEPT_JOBS_MAX, KeptJobs};
+
+const PAUSE: Duration = Duration::from_millis(250);
+/// The pause after a server of an earlier release has refused the route.
+const UNSUPPORTED_PAUSE: Duration = Duration::from_secs(4);
+const DELETION_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+impl Contact {
+    /// Runs for as long as the agent does. The leader limits the number of open questions.
+    pub(super) async fn answer_questions(mut self, results: Results) {
+        let (mut after, mut answering) = (0, JoinSet::new());
+        // An agent that has lost its id must not answer for the agent that has it.
+        while self.registered(|_| true).await.is_ok() {
+            let polled = self.surroundings.client.questions(self.id.as_str(), after).await;
+            while answering.try_join_next().is_some() {}
+            let questions = match polled {
+                Ok(_) if self.position.borrow().registration.is_none() => continue,
+                Ok(open) => open.questions,
+                Err(error) => {
+                    debug!(%error, "the poll for questions failed");
+                    let is_unsupported = error.code() == Some(ProblemCode::NotFound);
+                    self.rest(if is_unsupported { UNSUPPORTED_PAUSE } else { PAUSE }).await;
+                    continue;
+                }
+            };
+            for (number, question) in questions {
+                after = number;
+                let client = self.surroundings.client.with_limits(ANSWER_TIMEOUT, ANSWER_TIMEOUT);
+                let (id, results) = (self.id.clone(), results.clone());
+                answering.spawn(async move {
+                    let finding = results.answer(question).await;
+                    if let Err(error) = client.answer_question(id.as_str(), number, finding).await {
+                        debug!(%error, "an answer is not taken");
+                    }
+                });
+            }
+        }
+    }
+
+    /// Runs for as long as the agent does. Without results of a batch it sends nothing.
+    pub(super) async fn remove_deleted_results(self, results: Results) {
+        loop {
+            self.rest(DELETION_CHECK_INTERVAL).await;
+            for job_ids in results.jobs_with_batches().chunks(KEPT_JOBS_MAX) {
+                let kept = KeptJobs { job_ids: job_ids.to_vec() };
+                match self.surroundings.client.deleted_work(self.id.as_str(), &kept).await {
+                    Ok(deleted) => results.remove(deleted),
+                    Err(error) => debug!(%error, "the check for deleted jobs failed"),
+                }
+            }
+        }
+    }
+}

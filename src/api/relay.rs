@@ -1,0 +1,121 @@
+//! The leader's questions to an agent about launched work, and the agent's answers (ADR 26).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::ids::{AllocationId, JobId};
+use super::output::{FileListing, LogPiece, Process};
+
+/// How long an agent may take to answer, beyond the wait that the question asks for.
+pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest wait of an agent's poll. It is below a server's limit for one request.
+pub(crate) const POLL_WAIT_MS_MAX: u64 = 10_000;
+pub(crate) const KEPT_JOBS_MAX: usize = 1_000;
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Question {
+    pub(crate) job_id: JobId,
+    /// Only work with a higher fencing token is meant. This hides an earlier job with the same id.
+    pub(crate) after: u64,
+    pub(crate) topic: Topic,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(tag = "kind", rename_all = "snake_case")]
+pub(crate) enum Topic {
+    Processes {
+        task: Option<u32>,
+    },
+    Log {
+        id: AllocationId,
+        stderr: bool,
+        offset: u64,
+        tail: Option<u64>,
+        wait_ms: u64,
+    },
+    Files {
+        id: AllocationId,
+        path: String,
+        cursor: Option<String>,
+    },
+    Content {
+        id: AllocationId,
+        path: String,
+        offset: u64,
+        version: Option<u64>,
+    },
+    /// A topic of a later release.
+    #[serde(other)]
+    Unknown,
+}
+
+impl Question {
+    pub(crate) fn wait(&self) -> Duration {
+        match self.topic {
+            Topic::Log { wait_ms, .. } => Duration::from_millis(wait_ms),
+            _ => Duration::ZERO,
+        }
+    }
+}
+
+/// The open questions to one agent.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Questions {
+    /// By their numbers.
+    #[schema(value_type = Object)]
+    pub(crate) questions: BTreeMap<u64, Question>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Finding {
+    Processes(Vec<Process>),
+    Log(LogPiece),
+    Files(FileListing),
+    Content {
+        #[serde(skip)]
+        bytes: Bytes,
+    },
+    /// The agent knows no such process.
+    Missing,
+    /// The agent has removed the files to stay within `ended_kept_size`.
+    OverBudget,
+    Failed(String),
+}
+
+impl Finding {
+    /// One line of JSON, followed by the bytes of a file.
+    pub(crate) fn encode(&self) -> Bytes {
+        let line = serde_json::to_vec(self).expect("a finding is plain data");
+        let content: &[u8] = if let Self::Content { bytes } = self { bytes } else { &[] };
+        [line.as_slice(), b"\n", content].concat().into()
+    }
+
+    pub(crate) fn decode(body: &Bytes) -> Option<Self> {
+        let end = body.iter().position(|byte| *byte == b'\n')?;
+        match serde_json::from_slice(&body[..end]).ok()? {
+            Self::Content { .. } => Some(Self::Content { bytes: body.slice(end + 1..) }),
+            other => Some(other),
+        }
+    }
+}
+
+/// The jobs whose results an agent keeps.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct KeptJobs {
+    #[schema(value_type = Vec<String>, max_items = 1000)]
+    pub(crate) job_ids: Vec<JobId>,
+}
+
+/// The results that belong to deleted jobs.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct DeletedWork {
+    /// For each job id, the fencing token up to which the agent may remove the results.
+    #[schema(value_type = BTreeMap<String, u64>)]
+    pub(crate) up_to: BTreeMap<JobId, u64>,
+}

@@ -1,0 +1,200 @@
+//! `slotkeeper logs`, and the output of `run --follow`.
+//!
+//! `choice` finds the processes, and `reading` prints the output of one.
+
+pub(super) mod choice;
+mod reading;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+
+use self::choice::Subject;
+use self::reading::{Log, Session};
+use super::context::Context;
+use super::exit::Exit;
+use super::failure::Failure;
+use crate::api::ProblemCode;
+use crate::api::allocations::Allocation;
+use crate::api::output::{Process, Processes};
+use crate::client::{ClientError, LogQuery};
+
+/// The pause between two searches for new processes grows between these.
+const SEARCH_PAUSE_MIN: Duration = Duration::from_millis(100);
+const SEARCH_PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// Print the output of a job's launched processes, or of one allocation
+#[derive(Debug, clap::Args)]
+pub(super) struct Logs {
+    /// Job id or allocation id
+    #[arg(value_name = "JOB|ALLOCATION")]
+    subject: String,
+    /// Only this task, counted from 0 [default: all, with a prefix on each line if there are several]
+    #[arg(long, value_name = "N", allow_negative_numbers = true)]
+    task: Option<u32>,
+    /// Print standard error instead of standard output
+    #[arg(long)]
+    stderr: bool,
+    /// Start with the last N lines of each process
+    #[arg(long, value_name = "N", allow_negative_numbers = true)]
+    tail: Option<u64>,
+    /// Wait for more output and for later attempts, until the work has ended
+    #[arg(long, short)]
+    follow: bool,
+}
+
+impl Logs {
+    fn query(&self) -> LogQuery {
+        LogQuery { stderr: self.stderr, tail: self.tail, ..LogQuery::default() }
+    }
+
+    fn of(&self, process: &Process, has_others: bool, context: &Context) -> Log {
+        let id = process.allocation_id.to_string();
+        let label = match process.task {
+            _ if self.task.is_some() => None,
+            Some(task) => (task.count > 1).then(|| task.index.to_string()),
+            None => has_others.then(|| id[id.len() - 8..].to_owned()),
+        };
+        let reader = context.client.process(&self.subject, process.allocation_id, &process.task_manager_id);
+        Log { reader, query: self.query(), label, to_stderr: false }
+    }
+}
+
+pub(super) async fn run(verb: &Logs, context: &Context) -> Result<(), Failure> {
+    let session = Session::new(context, verb.follow);
+    let printing = async {
+        match choice::find(&verb.subject, verb.task, context).await? {
+            Subject::Allocation(reader) => {
+                session.print(Log { reader, query: verb.query(), label: None, to_stderr: false }).await;
+                Ok(())
+            }
+            Subject::Job(listed) if verb.follow => follow(verb, listed, &session).await,
+            Subject::Job(listed) => {
+                let chosen = choice::newest(&listed.items, verb.task);
+                if chosen.is_empty() {
+                    return Err(choice::nothing(&verb.subject, verb.task, &listed));
+                }
+                for process in &chosen {
+                    session.print(verb.of(process, chosen.len() > 1, context)).await;
+                }
+                session.note_unreachable(&listed, verb.task.is_none());
+                Ok(())
+            }
+        }
+    };
+    session.run(printing).await
+}
+
+async fn follow(verb: &Logs, mut listed: Processes, session: &Session<'_>) -> Result<(), Failure> {
+    let (context, mut printing) = (session.context, FuturesUnordered::new());
+    let (mut seen, mut count, mut pause) = (BTreeSet::new(), 0, SEARCH_PAUSE_MIN);
+    let (mut is_first, mut has_waited) = (true, false);
+    loop {
+        let is_new = |process: &&Process| {
+            !seen.contains(&process.fencing_token) && (verb.task.is_none() || process.task.is_some())
+        };
+        let mut new: Vec<_> = listed.items.iter().filter(|process| !is_first && is_new(process)).collect();
+        if count == 0 && new.is_empty() {
+            new = choice::newest(&listed.items, verb.task);
+        }
+        count += new.len();
+        for process in new {
+            // A process without a task has no later attempt.
+            listed.may_start &= verb.task.is_none() || process.task.is_some();
+            if let Some(task) = process.task.filter(|task| task.attempt > 1) {
+                context.printer.talk(&format!("task {}: attempt {}", task.index, task.attempt));
+            }
+            let mut log = verb.of(process, count > 1 || listed.may_start, context);
+            log.query.tail = verb.tail.filter(|_| is_first);
+            printing.push(session.print(log));
+            pause = SEARCH_PAUSE_MIN;
+        }
+        // Until one is chosen, `--task` may have to count the processes from the first.
+        let after = if count == 0 { 0 } else { listed.complete_up_to };
+        seen.extend(listed.items.iter().map(|process| process.fencing_token));
+        // A silent agent may be restarting, so it is asked once more.
+        if !listed.may_start && (listed.unreachable.is_empty() || std::mem::replace(&mut has_waited, true)) {
+            break;
+        }
+        let mut search = std::pin::pin!(search(verb, after, pause, context));
+        (is_first, pause) = (false, (pause + pause / 8).min(SEARCH_PAUSE_MAX));
+        listed = loop {
+            tokio::select! {
+                found = &mut search => break found?,
+                Some(()) = printing.next() => pause = SEARCH_PAUSE_MIN,
+            }
+        };
+    }
+    if count == 0 {
+        return Err(choice::nothing(&verb.subject, verb.task, &listed));
+    }
+    printing.count().await;
+    session.note_unreachable(&listed, false);
+    Ok(())
+}
+
+/// Lists later processes, also across an outage. A deleted job has none.
+async fn search(
+    verb: &Logs,
+    after: u64,
+    mut pause: Duration,
+    context: &Context,
+) -> Result<Processes, Failure> {
+    loop {
+        tokio::time::sleep(pause).await;
+        match context.client.processes(&verb.subject, verb.task, after).await {
+            Err(error @ ClientError::Unavailable { .. }) => {
+                context.printer.talk(&format!("{error}; still waiting"))
+            }
+            Err(error)
+                if matches!(error.code(), Some(ProblemCode::OutputRemoved | ProblemCode::UnknownJob)) =>
+            {
+                return Ok(Processes::default());
+            }
+            listed => return Ok(listed?),
+        }
+        pause = SEARCH_PAUSE_MAX;
+    }
+}
+
+/// Awaits `work`, and with `follow` prints all output of `granted` meanwhile. Lost output is only a warning.
+pub(super) async fn beside<T>(
+    follow: bool,
+    granted: &[Allocation],
+    context: &Context,
+    work: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    let (session, printing) = (Session::new(context, true), FuturesUnordered::new());
+    for (index, slot) in granted.iter().enumerate().filter(|_| follow) {
+        for stderr in [false, true] {
+            printing.push(session.print(Log {
+                reader: context.client.process(
+                    slot.job_id.as_str(),
+                    slot.allocation_id,
+                    &slot.task_manager_id,
+                ),
+                query: LogQuery { stderr, ..LogQuery::default() },
+                label: (granted.len() > 1).then(|| index.to_string()),
+                // Standard output then belongs to the document that `run` prints.
+                to_stderr: stderr || !context.printer.is_for_people(),
+            }));
+        }
+    }
+    let all = async {
+        printing.count().await;
+        Ok(())
+    };
+    let printed = async {
+        if let Err(failure) = session.run(all).await {
+            context.printer.talk(&format!("warning: {}", failure.message));
+        }
+        Ok::<_, Failure>(())
+    };
+    Ok(tokio::try_join!(work, printed)?.0)
+}
+
+fn not_written(error: &std::io::Error) -> Failure {
+    Failure::new(Exit::Refused, format!("the output cannot be written: {error}"))
+}

@@ -1,0 +1,99 @@
+//! What the replicated state says about the launched work of one job.
+
+use std::collections::BTreeSet;
+
+use crate::domain::allocation::{Allocation, AllocationPhase, EndedAllocation};
+use crate::domain::job::{Job, JobEnd, JobPhase};
+use crate::domain::{JobId, Rejection, State, TaskManagerId, WorkSpec};
+use crate::http::response::error::Refusal;
+
+pub(crate) struct JobWork<'a> {
+    state: &'a State,
+    id: &'a JobId,
+    job: &'a Job,
+}
+
+impl<'a> JobWork<'a> {
+    pub(crate) fn of(state: &'a State, id: &'a JobId) -> Result<Self, Refusal> {
+        let job = state.jobs().get(id).ok_or_else(|| Refusal::from(&Rejection::UnknownJob(id.clone())))?;
+        Ok(Self { state, id, job })
+    }
+
+    /// The TaskManagers that may have files of work with a fencing token above `after`.
+    pub(crate) fn holders(&self, after: u64) -> BTreeSet<TaskManagerId> {
+        let living = self.living().map(|held| (held.fencing_token.0, &held.task_manager));
+        let ended = self.ended().map(|ended| (ended.fencing_token.0, &ended.task_manager));
+        let all: BTreeSet<_> =
+            living.chain(ended).filter(|(token, _)| *token > after).map(|(_, id)| id).collect();
+        all.into_iter().filter(|id| may_launch(self.state, id)).cloned().collect()
+    }
+
+    /// Whether a process of the job, or of one task of it, may still start.
+    pub(crate) fn may_start(&self, _task: Option<u32>) -> bool {
+        let mut declared = self.job.requirements.values().map(|line| &line.requirement);
+        let is_new = || self.job.allocations.is_empty() && self.ended().next().is_none();
+        self.job.is_running()
+            && (declared.any(|wanted| wanted.desired > 0 && launches(wanted.work.as_deref()))
+                || self.unconfirmed().next().is_some()
+                || is_new())
+    }
+
+    /// The fencing token up to which the agents know all processes that will ever start.
+    pub(crate) fn started_up_to(&self) -> u64 {
+        self.before(self.unconfirmed())
+    }
+
+    /// Work up to this fencing token belongs to earlier jobs with the same id, perhaps of another tenant.
+    pub(crate) fn earlier_tokens(&self) -> u64 {
+        let remembered = || {
+            let ended = self.ended().map(|ended| ended.fencing_token.0);
+            self.before(self.living().map(|held| held.fencing_token.0).chain(ended))
+        };
+        self.job.earlier_tokens.map_or_else(remembered, |token| token.0)
+    }
+
+    pub(crate) fn is_deleted(&self) -> bool {
+        matches!(self.job.phase, JobPhase::Finished { reason: JobEnd::Deleted, .. })
+    }
+
+    fn before(&self, tokens: impl Iterator<Item = u64>) -> u64 {
+        tokens.min().map_or(self.state.counters().fencing_token.0, |first| first.saturating_sub(1))
+    }
+
+    fn unconfirmed(&self) -> impl Iterator<Item = u64> {
+        self.living().filter(|held| held.phase == AllocationPhase::Pending).map(|held| held.fencing_token.0)
+    }
+
+    fn living(&self) -> impl Iterator<Item = &Allocation> {
+        let all = self.job.allocations.iter().filter_map(|id| self.state.allocations().get(id));
+        all.map(|held| &**held).filter(|held| launches(held.work.as_deref()))
+    }
+
+    fn ended(&self) -> impl Iterator<Item = &EndedAllocation> {
+        let newest_first = self.state.ended_allocations().iter().rev().map(|ended| &**ended);
+        newest_first
+            .take_while(|ended| ended.ended_at > self.job.created_at)
+            .filter(|ended| ended.job == *self.id)
+    }
+}
+
+/// The fencing token up to which work under this job id belongs to deleted jobs.
+pub(crate) fn deleted_up_to(state: &State, id: &JobId) -> u64 {
+    match JobWork::of(state, id) {
+        Ok(work) if !work.is_deleted() => work.job.earlier_tokens.map_or(0, |token| token.0),
+        _ => state.counters().fencing_token.0,
+    }
+}
+
+pub(crate) fn launches(work: Option<&WorkSpec>) -> bool {
+    work.is_some_and(|work| work.launch.is_some())
+}
+
+pub(crate) fn is_present(state: &State, id: &TaskManagerId) -> bool {
+    state.task_managers().get(id).is_some_and(|known| !known.is_lost())
+}
+
+fn may_launch(state: &State, id: &TaskManagerId) -> bool {
+    let known = state.task_managers().get(id).filter(|known| !known.is_lost());
+    known.is_none_or(|known| known.status.capabilities.as_ref().is_some_and(|has| !has.launchers.is_empty()))
+}

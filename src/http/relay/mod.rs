@@ -1,0 +1,158 @@
+//! Passes questions about launched work to agents, and their answers back (ADR 26).
+//!
+//! - Questions live only in the leader's memory. After a leader change the caller asks again.
+//! - A question stays open until it is answered, so a restarted agent gets it again.
+//!
+//! `job` says which agents to ask, and `shares` limits the callers.
+
+pub(crate) mod job;
+mod shares;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::{Notify, oneshot};
+
+pub(crate) use self::shares::{Permit, Shares};
+use super::App;
+use super::response::error::{self, Refusal};
+use crate::api::relay::{ANSWER_TIMEOUT, Finding, Question};
+use crate::api::{Problem, ProblemCode};
+use crate::domain::TaskManagerId;
+
+pub(crate) struct Relay {
+    table: Mutex<Table>,
+    /// Random, so that the numbers of two servers do not meet.
+    first_number: u64,
+    pub(crate) shares: Shares,
+}
+
+#[derive(Default)]
+struct Table {
+    asked: u64,
+    inboxes: BTreeMap<TaskManagerId, Inbox>,
+}
+
+#[derive(Default)]
+struct Inbox {
+    open: BTreeMap<u64, (Question, oneshot::Sender<Finding>)>,
+    filled: Arc<Notify>,
+    users: usize,
+}
+
+/// Keeps an inbox in the table. Dropping it withdraws its question.
+struct InboxUse<'a> {
+    relay: &'a Relay,
+    agent: &'a TaskManagerId,
+    filled: Arc<Notify>,
+    question: Option<u64>,
+}
+
+impl Drop for InboxUse<'_> {
+    fn drop(&mut self) {
+        let mut table = self.relay.table();
+        let Some(inbox) = table.inboxes.get_mut(self.agent) else { return };
+        if let Some(number) = self.question {
+            inbox.open.remove(&number);
+        }
+        inbox.users -= 1;
+        if inbox.users == 0 {
+            table.inboxes.remove(self.agent);
+        }
+    }
+}
+
+impl Default for Relay {
+    fn default() -> Self {
+        Self { table: Mutex::default(), first_number: rand::random::<u64>() >> 12, shares: Shares::default() }
+    }
+}
+
+impl Relay {
+    fn table(&self) -> MutexGuard<'_, Table> {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn enter<'a>(
+        &'a self,
+        agent: &'a TaskManagerId,
+        asked: Option<(Question, oneshot::Sender<Finding>)>,
+    ) -> InboxUse<'a> {
+        let mut table = self.table();
+        table.asked += u64::from(asked.is_some());
+        let number = self.first_number + table.asked;
+        let inbox = table.inboxes.entry(agent.clone()).or_default();
+        inbox.users += 1;
+        let question = asked.is_some().then_some(number);
+        if let Some(asked) = asked {
+            inbox.open.insert(number, asked);
+            inbox.filled.notify_waiters();
+        }
+        InboxUse { relay: self, agent, filled: Arc::clone(&inbox.filled), question }
+    }
+
+    /// Waits for open questions with a number above `after`. A number of another server counts as none.
+    pub(crate) async fn questions(&self, agent: &TaskManagerId, after: u64) -> BTreeMap<u64, Question> {
+        let inbox = self.enter(agent, None);
+        let after = if after <= self.first_number + self.table().asked { after } else { 0 };
+        loop {
+            let filled = inbox.filled.notified();
+            let open = self.open_questions(agent, after);
+            if !open.is_empty() {
+                return open;
+            }
+            filled.await;
+        }
+    }
+
+    fn open_questions(&self, agent: &TaskManagerId, after: u64) -> BTreeMap<u64, Question> {
+        let table = self.table();
+        let open = table.inboxes.get(agent).into_iter().flat_map(|inbox| inbox.open.range(after + 1..));
+        open.map(|(number, (question, _))| (*number, question.clone())).collect()
+    }
+
+    /// Drops an answer that no caller waits for.
+    pub(crate) fn answer(&self, agent: &TaskManagerId, number: u64, finding: Finding) {
+        let open = self.table().inboxes.get_mut(agent).and_then(|inbox| inbox.open.remove(&number));
+        if let Some((_, caller)) = open {
+            let _ = caller.send(finding);
+        }
+    }
+}
+
+/// Runs `work` unless this server does not lead, ceases to lead, or stops.
+pub(crate) async fn while_leading<T>(app: &App, work: impl Future<Output = T>) -> Result<T, Refusal> {
+    let deposed = || Refusal::no_leader("only the leader reaches the agents").undecided();
+    let session_end = app.services.leader.session_end().ok_or_else(deposed)?;
+    tokio::select! {
+        done = work => Ok(done),
+        () = session_end.cancelled() => Err(deposed()),
+        () = app.stopping.cancelled() => Err(error::shutting_down()),
+    }
+}
+
+/// Asks one agent.
+pub(crate) async fn ask(
+    app: App,
+    agent: TaskManagerId,
+    question: Question,
+    permit: Arc<Permit>,
+) -> Result<Finding, Refusal> {
+    let asking = async move {
+        let _permit = permit;
+        let unreachable = |cause: &str| {
+            let detail = format!("the files are on TaskManager `{agent}`, which {cause}");
+            Refusal::from(Problem::new(ProblemCode::AgentUnreachable, detail).with_retry_after_ms(500))
+        };
+        if !job::is_present(&app.state(), &agent) {
+            return Err(unreachable("is lost or has left the cluster"));
+        }
+        let (timeout, (caller, finding)) = (question.wait() + ANSWER_TIMEOUT, oneshot::channel());
+        let _open = app.relay.enter(&agent, Some((question, caller)));
+        let answered = while_leading(&app, tokio::time::timeout(timeout, finding)).await?;
+        let silent = || unreachable("does not answer: its agent is down, cut off, or older than 0.3.0");
+        answered.ok().and_then(Result::ok).ok_or_else(silent)
+    };
+    // The agent works on after the caller has left, so the question counts until it is answered.
+    tokio::spawn(asking).await.unwrap_or_else(|_| Err(error::shutting_down()))
+}

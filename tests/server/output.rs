@@ -1,0 +1,187 @@
+//! `logs`, `cp` and `run --follow` against a real cluster, and how long their files stay.
+
+use std::fs::{self, File};
+use std::process::Command;
+
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+use crate::launch_site::{Owned, Site, outcome, until};
+
+const KEYS: &str = "slots = 2\nisolation = 'off'\noutput_file_size = '1KiB'";
+
+fn site(keys: &str) -> Site {
+    let site = Site::new(&format!("{KEYS}\n{keys}"));
+    site.ask(&["settings", "set", "heartbeat_timeout=2m"]);
+    site
+}
+
+fn cli(site: &Site, line: &str) -> Command {
+    let mut command = site.cli(&line.split(' ').collect::<Vec<_>>());
+    command.current_dir(site.path(""));
+    command
+}
+
+fn printed(mut command: Command) -> String {
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{command:?}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+fn assert_fails(site: &Site, line: &str, status: i32, cause: &str) {
+    let (code, message) = outcome(cli(site, line));
+    assert!(code == Some(status) && message.contains(cause), "{line}: {code:?} {message}");
+}
+
+fn numbers(range: std::ops::RangeInclusive<u32>) -> String {
+    range.map(|number| format!("{number}\n")).collect()
+}
+
+/// Runs a script to its end, and returns its allocation.
+fn finished(site: &Site, script: &str) -> String {
+    let ended: Value = serde_json::from_str(&printed(site.run(&["--output", "json"], script))).unwrap();
+    let id = ended[0]["allocation_id"].as_str().unwrap();
+    until("the agent has settled it", || !site.path(&format!("work/{id}/open")).exists());
+    id.to_owned()
+}
+
+#[test]
+fn logs_show_what_rotation_has_kept_and_say_what_is_missing() {
+    let site = site("");
+    let mut agent = site.agent(&[]);
+    let id = finished(&site, "seq 5000; printf 'a\\nb' >&2");
+    let kept = printed(cli(&site, "logs job"));
+    assert!(kept.len() > 3072 && numbers(1..=5000).ends_with(&kept));
+    assert_fails(&site, "logs job", 0, "rotation has removed 20480 bytes");
+    assert_eq!(printed(cli(&site, &format!("logs {id} --tail 500"))), numbers(4501..=5000));
+    assert_eq!(printed(cli(&site, "logs job --tail 0 --follow")), "");
+    assert_eq!(printed(cli(&site, "logs job --task 0 --stderr --tail 1")), "b");
+    assert_eq!(site.ask(&["logs", "job", "--tail", "1"]), json!({"allocation_id": id, "line": "5000"}));
+    assert_fails(&site, "logs job --task 1", 1, "no agent has a process of task 1");
+    assert_fails(&site, "logs other", 1, "unknown_job");
+
+    let both = site.run(&["--follow", "--slots", "2"], "printf out; echo err >&2; exit 4").output().unwrap();
+    let lines = String::from_utf8(both.stdout).unwrap();
+    assert!(["[0] out\n[1] out\n", "[1] out\n[0] out\n"].contains(&lines.as_str()), "{lines}");
+    assert!(both.status.code() == Some(4) && String::from_utf8(both.stderr).unwrap().contains("[1] err\n"));
+
+    agent.signal(Signal::STOP);
+    assert_fails(&site, &format!("logs {id}"), 3, "does not answer");
+    agent.signal(Signal::CONT);
+    agent.signal(Signal::TERM);
+    agent.status();
+    assert_fails(&site, "logs job", 3, "`w`, whose agent is unreachable");
+    assert_fails(&site, &format!("logs {id}"), 3, "agent_unreachable");
+}
+
+#[test]
+fn following_waits_for_the_start_and_outlasts_rotation_a_deleted_log_and_a_killed_agent() {
+    let site = site("output_files_kept = 100");
+    let agent = site.agent(&[]);
+    site.ask(&["jobs", "put", "job"]);
+    let mut follow = Owned(
+        cli(&site, "logs job --task 0 --follow")
+            .stdout(File::create(site.path("seen")).unwrap())
+            .spawn()
+            .unwrap(),
+    );
+    let script = "seq 3000; until [ -e $OUT ]; do sleep 0.05; done; rm ../stdout.log; seq 3001 9000";
+    let _run = Owned(site.run(&["--keep-for", "10m"], script).spawn().unwrap());
+    until("the first part arrives", || site.read("seen") == numbers(1..=3000));
+    drop(agent);
+    let _agent = site.agent(&[]);
+    fs::write(site.path("out"), "").unwrap();
+    assert_eq!(follow.status(), Some(0));
+    assert_eq!(site.read("seen"), numbers(1..=9000));
+}
+
+#[test]
+fn following_goes_on_to_later_processes_until_the_job_is_deleted() {
+    let site = site("");
+    let _agent = site.agent(&[]);
+    site.ask(&["jobs", "put", "job"]);
+    let mut follow = Owned(
+        cli(&site, "logs job --follow").stdout(File::create(site.path("seen")).unwrap()).spawn().unwrap(),
+    );
+    let mut declare = cli(&site, "requirements put job --desired 1 --launcher sh --");
+    declare.arg("echo token $SLOTKEEPER_FENCING_TOKEN; exit 1");
+    printed(declare);
+    until("both attempts arrive", || {
+        ["token 1\n", "token 2\n"].map(|line| site.read("seen").matches(line).count()) == [1, 1]
+    });
+    printed(cli(&site, "jobs delete job --yes"));
+    assert_eq!(follow.status(), Some(0));
+}
+
+#[test]
+fn cp_copies_files_and_directories_and_nothing_outside_the_working_directory() {
+    let site = site("");
+    let _agent = site.agent(&[]);
+    fs::write(site.path("out"), "private").unwrap();
+    let script = "mkdir -p d/empty many; seq 200000 > 'd/a ü'; ln -s 'a ü' d/near; ln -s $PWD/d/near d/far; \
+                  ln -s $OUT d/out; ln -s ../.. d/up; ln -s . d/self; ln -s loop loop; mkfifo d/pipe; \
+                  echo '#!/bin/sh' > d/run; chmod +x d/run; cd many; touch $(seq 501)";
+    finished(&site, script);
+    assert_fails(&site, "cp job:d copy", 0, "skipped \"d/out\"");
+    assert_eq!(fs::read_dir(site.path("copy")).unwrap().count(), 5);
+    assert!(Command::new(site.path("copy/run")).status().unwrap().success());
+    printed(cli(&site, "cp job:d/self/../d/near copy/empty"));
+    for name in ["a ü", "near", "far", "empty/near"] {
+        assert!(site.read(&format!("copy/{name}")) == numbers(1..=200_000), "{name}");
+    }
+    assert_eq!(site.ask(&["cp", "job:many", site.path("many").to_str().unwrap()])["files"], 501);
+    for (path, cause) in [
+        ("d/out", "leads out"),
+        ("d/up/stdout.log", "leads out"),
+        ("./../stdout.log", "leads out"),
+        (site.path("out").to_str().unwrap(), "relative to the working directory"),
+        ("loop", "links"),
+        ("d/pipe", "neither a file nor a directory"),
+        ("missing", "file_unavailable"),
+    ] {
+        assert_fails(&site, &format!("cp job:{path} refused"), 1, cause);
+    }
+    assert!(!site.path("refused").exists());
+}
+
+#[test]
+fn results_of_a_batch_stay_until_the_budget_is_reached_or_the_job_is_deleted() {
+    let site = site("ended_kept_size = '5MiB'");
+    let agent = site.agent(&[]);
+    let mebibytes =
+        |count: u32| finished(&site, &format!("echo log; head -c {count}M /dev/urandom > result"));
+    let exists = |id: &String| site.path(&format!("work/{id}")).exists();
+    let tasks = [mebibytes(2), mebibytes(2), mebibytes(6)];
+    until("the large result is removed", || !site.path(&format!("work/{}/work", tasks[2])).exists());
+    drop(agent);
+    // The next agent finds the directories as a batch leaves them.
+    for (index, id) in tasks.iter().enumerate() {
+        let name = format!("work/{id}/ended");
+        let mut record: Value = serde_json::from_str(&site.read(&name)).unwrap();
+        record["allocation"]["task"] = json!({"index": index + 1, "count": 4, "attempt": 1, "batch": true});
+        fs::write(site.path(&name), record.to_string()).unwrap();
+    }
+    let restarted = || site.agent(&["env", "SLOTKEEPER_ENDED_KEPT=1"]);
+    let agent = restarted();
+    assert_eq!(printed(cli(&site, "logs job")), "[1] log\n[2] log\n[3] log\n");
+    assert_fails(&site, "cp job:result . --task 3", 1, "disk budget");
+    let others = [mebibytes(0), mebibytes(2)];
+    until("the oldest task is removed", || !site.read("work/removed.jsonl").is_empty());
+    assert_eq!(
+        (tasks.each_ref().map(exists), others.each_ref().map(exists)),
+        ([false, true, true], [false, true])
+    );
+    drop(agent);
+    let _agent = restarted();
+    assert_fails(&site, "logs job --task 1", 1, "disk budget");
+    assert_fails(&site, &format!("logs {}", others[0]), 1, "beyond `ended_kept`");
+    assert_fails(&site, "cp job:result . --task 2", 0, "2.00 MiB");
+    printed(cli(&site, "jobs delete job --yes"));
+    assert_fails(
+        &site,
+        "cp job:result . --task 2",
+        1,
+        "was deleted, and its output with it (output_removed)",
+    );
+    until("the results are gone", || !tasks.iter().any(exists) && site.read("work/removed.jsonl").is_empty());
+}
