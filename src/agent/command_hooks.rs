@@ -130,7 +130,10 @@ impl CommandHooks {
     }
 
     fn spawn(&self, command: &str, work: &Work, reason: &str) -> std::io::Result<Child> {
-        Command::new("sh")
+        let mut shell = Command::new("sh");
+        // SAFETY: between fork and exec the function only makes system calls.
+        unsafe { shell.pre_exec(super::launch::withhold_capabilities) };
+        shell
             .arg("-c")
             .arg(command)
             // A hook starts the work of jobs, which must not act as this TaskManager.

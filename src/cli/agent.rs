@@ -105,6 +105,9 @@ pub(super) struct AgentVerb {
     /// Directory for the output and the files of launched processes [default: ~/.local/state/slotkeeper/agent-ID]
     #[arg(long, env = "SLOTKEEPER_WORK_DIR", value_name = "DIR")]
     work_dir: Option<PathBuf>,
+    /// User of the processes of launchers that name none, as a name or UID:GID [default: the agent's own]
+    #[arg(long, env = "SLOTKEEPER_WORK_USER", value_name = "USER")]
+    pub(super) work_user: Option<String>,
     /// Size at which the stdout or stderr file of a launched process is rotated; at least 1KiB [default: 10MiB]
     #[arg(long, env = "SLOTKEEPER_OUTPUT_FILE_SIZE", value_name = "SIZE", value_parser = file_size)]
     output_file_size: Option<MemorySize>,
@@ -209,6 +212,9 @@ pub(super) fn offer(
             &mut registration,
             launch,
         )?;
+    }
+    for launcher in launch.iter_mut().flat_map(|launch| launch.launchers.values_mut()) {
+        launcher.user = launcher.user.take().or_else(|| verb.work_user.clone());
     }
     verb.cpu_overcommit.apply(&mut registration)?;
     Ok((registration, launch))

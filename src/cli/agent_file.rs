@@ -41,6 +41,10 @@ struct LauncherKeys {
     #[serde(default)]
     env: BTreeMap<String, String>,
     stop_grace: Option<DurationText>,
+    user: Option<String>,
+    #[serde(default)]
+    env_files: BTreeMap<String, std::path::PathBuf>,
+    pids_max: Option<std::num::NonZeroU32>,
 }
 
 /// The content of a file.
@@ -195,6 +199,10 @@ fn launcher(mut keys: LauncherKeys) -> Result<Launcher, String> {
     let mut launcher = Launcher::new(keys.command);
     launcher.env_allowed = keys.env_allowed;
     launcher.env = keys.env;
+    (launcher.user, launcher.pids_max) = (keys.user, keys.pids_max);
+    for (name, path) in keys.env_files {
+        launcher.env_files.insert(name, values::path(path)?);
+    }
     launcher.stop_grace =
         keys.stop_grace.map_or(launcher.stop_grace, |grace| Duration::from_millis(grace.ms));
     Ok(launcher)

@@ -35,7 +35,8 @@ await 120 slotkeeper status
 # The emulated host is too slow for the default timeout.
 slotkeeper settings set keep_for=10m heartbeat_timeout=30s >/dev/null
 slotkeeper tokens create worker-1 --role worker --task-manager worker-1 >worker.token
-install -D -m 640 -g slotkeeper-agent -t /etc/slotkeeper/agent deploy/systemd/agent.toml secrets/ca.pem worker.token
+install -D -m 640 -g slotkeeper-agent -t /etc/slotkeeper/agent deploy/systemd/agent.toml worker.token
+install -m 644 secrets/ca.pem /etc/slotkeeper/agent
 systemctl enable --now slotkeeper-agent
 await 120 agent_has '.state == "active"'
 set +e

@@ -23,7 +23,8 @@ check() {
   fi
 }
 
-run() { slotkeeper run test --launcher sh --profile cpu=0.5,heap=32MiB -- "$1" 2>&1; }
+# run SCRIPT [LAUNCHER]
+run() { slotkeeper run test --launcher "${2:-sh}" --profile cpu=0.5,heap=32MiB -- "$1" 2>&1; }
 
 epoch() { slotkeeper task-managers get worker-1 --output json | jq .epoch; }
 
@@ -44,8 +45,11 @@ a_reload_adds_a_launcher_and_keeps_the_work() {
   slotkeeper alloc long --create-job --launcher sleep --profile cpu=0.1,heap=16MiB -- 7777
   await 60 pgrep -fx '/bin/sleep 7777' || return
   long_pid=$(pgrep -fx '/bin/sleep 7777')
-  printf '\n[launchers.sh]\ncommand = ["/bin/bash", "-c"]\n' >>"$CONFIG"
-  systemctl reload slotkeeper-agent && await 60 agent_has '.launchers == ["sh", "sleep"]' && kill -0 "$long_pid" || return
+  systemd-sysusers --inline 'u red -' 'g data -' 'm red data'
+  install -m 640 -g slotkeeper-agent <(echo canary) /etc/slotkeeper/agent/secret
+  printf '\n[launchers.%s]\ncommand = ["/bin/bash", "-c"]\n%b\n' sh '' own 'user = "slotkeeper-agent"' \
+    red 'user = "red"\npids_max = 20\nenv_files.SECRET = "/etc/slotkeeper/agent/secret"' >>"$CONFIG"
+  systemctl reload slotkeeper-agent && await 60 agent_has '.launchers == ["own", "red", "sh", "sleep"]' && kill -0 "$long_pid" || return
   long_before=$(long_work)
   [[ $long_before == *active* ]]
 }
@@ -55,7 +59,7 @@ the_memory_limit_holds_and_is_reported() { run "exec $EAT" | grep "out of memory
 a_child_that_runs_out_of_memory_fails_the_work() { run "$EAT & wait" | grep "out of memory"; }
 
 a_process_in_a_child_cgroup_ends_with_its_slot() {
-  run 'c=/sys/fs/cgroup$(cut -d: -f3 /proc/self/cgroup)/a; mkdir $c; setsid sleep 777 & echo $! >$c/cgroup.procs'
+  run 'c=/sys/fs/cgroup$(cut -d: -f3 /proc/self/cgroup)/a; mkdir $c; setsid sleep 777 & echo $! >$c/cgroup.procs' own || return
   ! pgrep -afx 'sleep 777' && ! compgen -G '/sys/fs/cgroup/system.slice/slotkeeper-supervisor.service/*/a'
 }
 
@@ -76,6 +80,47 @@ a_quarter_core_gets_no_more_and_its_use_is_reported() {
 
 use_is_shown() { slotkeeper jobs get busy | grep "MEAN USE"; }
 
+work_has_its_user_and_no_capabilities() {
+  local none='[[ $(grep -cE "^Cap(Inh|Prm|Eff|Amb):\s0+$" /proc/self/status) == 4 ]]'
+  run "$none" own && run "$none"' && [[ $(id -un; id -Gn) == red?"red data" && $SECRET == canary ]]' red
+}
+
+work_cannot_raise_its_limits() {
+  run 'cd /sys/fs/cgroup$(cut -d: -f3 /proc/self/cgroup) && [[ $(<pids.max) == 20 ]] &&
+    ! echo max >memory.max && ! echo max >pids.max && ! echo 0 >../slotkeeper-agent/cgroup.procs' red
+}
+
+work_reaches_neither_the_agent_nor_the_work_of_another_user() {
+  local other path closed=
+  other=$(dirname "$(readlink "/proc/$long_pid/cwd")")
+  for path in /etc/slotkeeper/agent/{worker.token,secret} "$other"/{work,scratch,stdout.log,open} "/proc/$long_pid/environ" \
+    /run/slotkeeper-supervisor/socket /var/lib/slotkeeper-agent/{supervisors,agent.json}; do
+    [[ -e $path ]] || return
+    closed+="[[ ! -r $path && ! -w $path ]] && "
+  done
+  run "$closed ! kill -0 $long_pid" red
+}
+
+private_files_of_work_are_copied_and_those_of_the_agent_are_not() {
+  slotkeeper run private --launcher red --profile cpu=0.5,heap=32MiB --follow -- \
+    'umask 077; mkdir d; echo 42 | tee d/result ../scratch/file; chmod 500 d; ln -s /etc/slotkeeper/agent/secret soft; pwd' >printed || return
+  private_dir=$(dirname "$(tail -n 1 printed)")
+  # Work could make this link itself where `fs.protected_hardlinks` is off.
+  ln /etc/slotkeeper/agent/secret "$private_dir/work/hard"
+  slotkeeper cp private:d copy && grep -x 42 copy/result && await 30 test ! -e "$private_dir/scratch" &&
+    slotkeeper cp private:soft . 2>&1 | grep "leads out" && slotkeeper cp private:hard . 2>&1 | grep "Permission denied"
+}
+
+private_files_of_work_count_for_the_budget_and_are_removed() {
+  sed -i '1i ended_kept_size = "3MiB"\non_start = "grep ^Cap /proc/self/status >/var/lib/slotkeeper-agent/hook"\non_stop = "true"' "$CONFIG"
+  long_work_outlives systemctl restart slotkeeper-agent && [[ -d $private_dir ]] || return
+  run 'head -c 2M /dev/zero >a' red && run 'head -c 2M /dev/zero >a' red && await 30 test ! -e "$private_dir"
+}
+
+hooks_have_no_capabilities() {
+  slotkeeper alloc hooked --create-job --profile cpu=0.1,heap=16MiB && await 30 grep -E '^CapPrm:\s0+$' /var/lib/slotkeeper-agent/hook
+}
+
 work_outlives_a_restart() { long_work_outlives systemctl restart slotkeeper-agent; }
 
 work_outlives_a_crash() { long_work_outlives systemctl kill --signal KILL slotkeeper-agent; }
@@ -83,7 +128,8 @@ work_outlives_a_crash() { long_work_outlives systemctl kill --signal KILL slotke
 upgrade() { install slotkeeper /usr/local/bin/ && systemctl restart slotkeeper-agent; }
 
 work_outlives_an_upgrade_and_new_work_gets_the_new_program() {
-  long_work_outlives upgrade && run '[[ $(readlink /proc/$PPID/exe) == /usr/local/bin/slotkeeper ]]'
+  long_work_outlives upgrade && run 'echo $PPID >/tmp/parent' || return
+  [[ $(readlink "/proc/$(<"/proc/$long_pid/root/tmp/parent")/exe") == /usr/local/bin/slotkeeper ]]
 }
 
 a_mistyped_key_fails_the_reload_and_the_restart() {
@@ -106,6 +152,12 @@ check a_child_that_runs_out_of_memory_fails_the_work
 check a_process_in_a_child_cgroup_ends_with_its_slot
 check work_is_not_protected_from_the_out_of_memory_killer
 check a_quarter_core_gets_no_more_and_its_use_is_reported
+check work_has_its_user_and_no_capabilities
+check work_cannot_raise_its_limits
+check work_reaches_neither_the_agent_nor_the_work_of_another_user
+check private_files_of_work_are_copied_and_those_of_the_agent_are_not
+check private_files_of_work_count_for_the_budget_and_are_removed
+check hooks_have_no_capabilities
 check work_outlives_a_restart
 check work_outlives_a_crash
 check work_outlives_an_upgrade_and_new_work_gets_the_new_program

@@ -93,3 +93,41 @@ fn a_launched_process_sees_only_its_own_devices() {
     assert!(printed(&site, &["alloc", "job", "--device", "gpu=0.5"]).contains("gpu:4=0.5"));
     assert!(printed(&site, &["task-managers", "get", "w"]).contains("gpu:4=0.5 gpu:GPU-b=1"));
 }
+
+#[test]
+fn a_secret_is_read_at_each_start_and_stays_out_of_the_cluster() {
+    let site = Site::new(KEYS);
+    let write = |name: &str, text: &str| std::fs::write(site.path(name), text).unwrap();
+    write("agent.toml", &(site.read("agent.toml") + "env_files.KEY = 'key'"));
+    write("key", "first");
+    let _agent = site.agent(&["env", "SLOTKEEPER_LOG=debug"]);
+    write("key", "canary\r\n");
+    let (status, message) = outcome(site.run(&[], "echo \"<$KEY>\" >&2; exit 1"));
+    assert!(status == Some(1) && message.contains("logs --stderr"), "{message}");
+    assert_eq!(printed(&site, &["logs", "job", "--stderr"]), "<canary>\n");
+    let ended = site.ask(&["allocations", "list", "--ended"]).to_string();
+    assert!(!(ended + &site.read("agent.log")).contains("canary"));
+    assert!(outcome(site.run(&["--env", "KEY=own"], "true")).1.contains("is set by the agent"));
+}
+
+#[test]
+fn an_unusable_user_or_secret_stops_the_agent_with_the_cause() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("large"), [b'a'; 65_537]).unwrap();
+    std::fs::write(dir.path().join("binary"), [0]).unwrap();
+    for (key, cause) in [
+        ("user = 'no-such-user'", "does not exist"),
+        ("user = '4294967295:7'", "reserved id"),
+        ("env_files.A = 'missing'", "`A` in `env_files`"),
+        ("env_files.A = 'large'", "more than 65536 bytes"),
+        ("env_files.A = 'binary'", "not UTF-8 text"),
+        ("env_files.A = '.'", "not a regular file"),
+    ] {
+        let file = format!("work_dir = 'work'\n[launchers.a]\ncommand = ['true']\n{key}");
+        std::fs::write(dir.path().join("agent.toml"), file).unwrap();
+        let mut check = std::process::Command::new(env!("CARGO_BIN_EXE_slotkeeper"));
+        check.args(["agent", "--config", "agent.toml", "--check"]).current_dir(dir.path());
+        let (status, message) = outcome(check);
+        assert!(status == Some(2) && message.contains(cause), "{key}: {message}");
+    }
+}

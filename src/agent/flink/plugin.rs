@@ -39,6 +39,9 @@ pub(super) fn cached(home: &FlinkHome, cache: &Path) -> Result<PathBuf, FlinkErr
     let jar = cache.join(format!("slotkeeper-flink-{}-{:.16}.jar", home.version, hasher.finalize().to_hex()));
     if !jar.exists() {
         build(&home.path, &jar)?;
+        // Flink may run as another user.
+        let readable = std::os::unix::fs::PermissionsExt::from_mode(0o644);
+        fs::set_permissions(&jar, readable).map_err(|error| FlinkError::Io { path: jar.clone(), error })?;
     }
     Ok(jar)
 }

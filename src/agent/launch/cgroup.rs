@@ -123,7 +123,9 @@ fn enable_controllers(own: &Path) -> io::Result<PathBuf> {
     for pid in processes.lines() {
         fs::write(leaf.join("cgroup.procs"), pid)?;
     }
-    fs::write(dir.join("cgroup.subtree_control"), "+cpu +memory")?;
+    let has_pids = fs::read_to_string(dir.join("cgroup.controllers"))?.contains("pids");
+    let pids = if has_pids { " +pids" } else { "" };
+    fs::write(dir.join("cgroup.subtree_control"), format!("+cpu +memory{pids}"))?;
     Ok(dir.to_owned())
 }
 
@@ -189,6 +191,11 @@ impl Cgroup {
         // the limit.
         quota_set
             .or_else(|error| if error.kind() == io::ErrorKind::InvalidInput { Ok(()) } else { Err(error) })
+    }
+
+    /// Returns whether the limit is set.
+    pub(super) fn limit_pids(&self, count: u32) -> bool {
+        self.is_v2 && fs::write(self.memory.join("pids.max"), count.to_string()).is_ok()
     }
 
     fn limit_memory(&self, bytes: u64) -> io::Result<()> {

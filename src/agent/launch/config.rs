@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::num::NonZeroU32;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -11,6 +12,8 @@ use crate::api::ids::Name;
 
 /// The `PATH` of launched processes if the agent has none.
 const DEFAULT_PATH: &str = "/usr/local/bin:/usr/bin:/bin";
+/// The highest limit that Linux accepts.
+const PIDS_MAX: u32 = 1 << 22;
 
 /// A program that jobs may start by name.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,6 +27,12 @@ pub struct Launcher {
     pub env: BTreeMap<String, String>,
     /// The time between SIGTERM and SIGKILL.
     pub stop_grace: Duration,
+    /// The user of its processes, as a name or `UID:GID`. The default is the agent's own.
+    pub user: Option<String>,
+    /// Variables whose values the agent reads from these files at each start.
+    pub env_files: BTreeMap<String, PathBuf>,
+    /// The most processes and threads in one slot. It needs cgroups v2.
+    pub pids_max: Option<NonZeroU32>,
 }
 
 impl Launcher {
@@ -34,6 +43,9 @@ impl Launcher {
             env_allowed: Vec::new(),
             env: BTreeMap::new(),
             stop_grace: Duration::from_secs(10),
+            user: None,
+            env_files: BTreeMap::new(),
+            pids_max: None,
         }
     }
 
@@ -52,6 +64,15 @@ impl Launcher {
         }
         if let Some(name) = self.env.keys().find(|name| !is_variable_name(name)) {
             return Err(format!("`{name}` in `env` is not a variable name"));
+        }
+        if let Some(name) =
+            self.env_files.keys().find(|name| !is_variable_name(name) || self.env.contains_key(*name))
+        {
+            return Err(format!("`{name}` in `env_files` is not a variable name, or is also in `env`"));
+        }
+        super::secrets::read(&self.env_files)?;
+        if self.pids_max.is_some_and(|count| count.get() > PIDS_MAX) {
+            return Err(format!("`pids_max` is at most {PIDS_MAX}"));
         }
         let program = self.command.first().filter(|program| !program.is_empty());
         let program = program.ok_or("`command` is empty")?;

@@ -3,7 +3,7 @@
 //! `config` says what may run. `link` connects to a `supervisor` by the `protocol`, and `table` follows its
 //! processes. `tree` finds their descendants, `cgroup` limits them, and `meter` reads what they use.
 //! `work_dir` and `log_files` have the files, which `results` serves and removes. `adoption` takes over from
-//! an earlier agent.
+//! an earlier agent. `user` runs work as another user, and `secrets` reads its `env_files`.
 
 mod adoption;
 mod cgroup;
@@ -13,10 +13,12 @@ mod log_files;
 mod meter;
 mod protocol;
 mod results;
+mod secrets;
 mod start_file;
 mod supervisor;
 mod table;
 mod tree;
+mod user;
 mod work_dir;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,6 +42,8 @@ use self::protocol::{Plan, Request, boot_clock};
 pub(super) use self::results::Results;
 pub(crate) use self::supervisor::Supervisor;
 use self::table::{Progress, Table};
+use self::user::User;
+pub(super) use self::user::withhold_capabilities;
 use self::work_dir::{Sessions, WorkDir};
 use super::hooks::{HookFailure, Hooks};
 use super::message::Message;
@@ -51,14 +55,21 @@ use crate::api::task_managers::RegisterTaskManager;
 /// The variable that names a directory which is removed when the process has ended.
 const SCRATCH: &str = "SLOTKEEPER_SCRATCH_DIR";
 
-/// Valid launchers, each with the absolute path of its program.
-pub(crate) struct Launchers(BTreeMap<Name, (Launcher, PathBuf)>);
+/// Valid launchers, each with its program and its user as this machine knows them.
+pub(crate) struct Launchers(BTreeMap<Name, (Launcher, Resolved)>);
+
+struct Resolved {
+    program: PathBuf,
+    user: Option<User>,
+}
 
 impl Launchers {
     pub(crate) fn check(launchers: &BTreeMap<Name, Launcher>) -> Result<Self, LaunchSetupError> {
         let checked = launchers.iter().map(|(name, launcher)| {
             let invalid = |problem| LaunchSetupError::Launcher { name: name.clone(), problem };
-            Ok((name.clone(), (launcher.clone(), launcher.check().map_err(invalid)?)))
+            let program = launcher.check().map_err(invalid)?;
+            let user = launcher.user.as_deref().map_or(Ok(None), User::find).map_err(invalid)?;
+            Ok((name.clone(), (launcher.clone(), Resolved { program, user })))
         });
         checked.collect::<Result<_, _>>().map(Self)
     }
@@ -183,7 +194,7 @@ impl Launches {
 
     fn plan(&self, work: &Work, launch: &Launch) -> Result<Plan, String> {
         let (name, launchers) = (&launch.launcher, locked(&self.launchers));
-        let (launcher, program) =
+        let (launcher, Resolved { program, user }) =
             launchers.0.get(name).ok_or_else(|| format!("this TaskManager has no launcher `{name}`"))?;
         let dir = self.work_dir.of(work.allocation_id);
         let text = |path: PathBuf| {
@@ -195,7 +206,7 @@ impl Launches {
         own.extend([(SCRATCH, text(dir.scratch())?), (tree::MARKER, text(dir.0)?)]);
         // The leader tells a fault of the job by the first words of these messages.
         for variable in launch.env.keys() {
-            if own.iter().any(|(own, _)| own == variable) {
+            if own.iter().any(|(own, _)| own == variable) || launcher.env_files.contains_key(variable) {
                 return Err(format!("the variable `{variable}` is set by the agent"));
             }
             if !launcher.allows(variable) {
@@ -206,6 +217,7 @@ impl Launches {
         }
         let mut env = BTreeMap::from([("PATH".to_owned(), launcher.path())]);
         env.extend(launcher.env.clone().into_iter().chain(launch.env.clone()));
+        env.extend(secrets::read(&launcher.env_files)?);
         env.extend(own.into_iter().map(|(name, value)| (name.to_owned(), value)));
         let files = Vec::new();
         Ok(Plan {
@@ -215,6 +227,9 @@ impl Launches {
             args: launcher.command.iter().skip(1).chain(&launch.args).cloned().collect(),
             env,
             files,
+            user: user.clone(),
+            has_secrets: !launcher.env_files.is_empty(),
+            pids_max: launcher.pids_max,
             profile: work.profile.clone(),
             stop_grace: launcher.stop_grace,
             keep_for: work.keep_for(),

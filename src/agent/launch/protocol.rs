@@ -17,6 +17,7 @@ use uuid::Uuid;
 
 use super::cgroup::Cgroup;
 use super::start_file::StartFile;
+use super::user::User;
 use crate::api::launch::Exit;
 use crate::api::resources::Profile;
 
@@ -55,7 +56,7 @@ pub(super) struct Running {
     pub(super) started_at: Duration,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Request {
     /// The agent's lease ends at this time of the [`boot_clock`]. A delayed message therefore extends
@@ -67,8 +68,8 @@ pub(super) enum Request {
     Kill(Uuid),
 }
 
-/// Everything needed to run one process.
-#[derive(Debug, Serialize, Deserialize)]
+/// Everything needed to run one process. It has no `Debug`, because it may hold secrets.
+#[derive(Serialize, Deserialize)]
 pub(super) struct Plan {
     pub(super) id: Uuid,
     pub(super) allocation: serde_json::Value,
@@ -77,6 +78,13 @@ pub(super) struct Plan {
     pub(super) env: BTreeMap<String, String>,
     #[serde(default)]
     pub(super) files: Vec<StartFile>,
+    #[serde(default)]
+    pub(super) user: Option<User>,
+    /// Whether `env` has values that must stay on this machine.
+    #[serde(default)]
+    pub(super) has_secrets: bool,
+    #[serde(default)]
+    pub(super) pids_max: Option<std::num::NonZeroU32>,
     pub(super) profile: Profile,
     pub(super) stop_grace: Duration,
     pub(super) keep_for: Duration,

@@ -16,10 +16,11 @@
 //!
 //! Each record is JSON with a `version`.
 
-use std::fs::{self, DirBuilder, File, TryLockError};
+use std::collections::BTreeSet;
+use std::fs::{self, DirBuilder, File, Permissions, TryLockError};
 use std::io::{self, Write as _};
 use std::os::fd::AsRawFd as _;
-use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -30,6 +31,7 @@ use uuid::Uuid;
 use super::cgroup::Cgroup;
 use super::protocol::{End, VERSION};
 use super::tree::{Identity, Pauses, Tree};
+use super::user::{User, owned_bytes, remove_owned};
 use crate::api::ids::TaskManagerSession;
 use crate::files::remove_tree;
 
@@ -82,9 +84,18 @@ pub(super) fn boot_id() -> Option<String> {
     fs::read_to_string("/proc/sys/kernel/random/boot_id").ok().map(|id| id.trim().to_owned())
 }
 
+/// Closed to other users, which may pass through the directories.
+fn create(path: &Path) -> io::Result<File> {
+    File::options().write(true).create(true).truncate(true).mode(0o640).open(path)
+}
+
+fn change_mode(path: &Path, change: impl FnOnce(u32) -> u32) -> io::Result<()> {
+    fs::set_permissions(path, Permissions::from_mode(change(path.metadata()?.mode() & 0o777)))
+}
+
 fn write(path: &Path, record: &impl Serialize) -> io::Result<File> {
     let draft = path.with_extension("new");
-    let mut file = File::create(&draft)?;
+    let mut file = create(&draft)?;
     file.write_all(&serde_json::to_vec(&Versioned { version: VERSION, record })?)?;
     fs::rename(draft, path).map(|()| file)
 }
@@ -121,7 +132,7 @@ impl WorkDir {
 
     /// Keeps other agents out until the file is closed.
     pub(super) fn lock(&self) -> io::Result<File> {
-        let file = File::create(self.0.join("agent.lock"))?;
+        let file = create(&self.0.join("agent.lock"))?;
         let (began, mut pauses) = (Instant::now(), Pauses::default());
         loop {
             match file.try_lock() {
@@ -133,6 +144,20 @@ impl WorkDir {
                 Err(TryLockError::WouldBlock) => std::thread::sleep(pauses.advance()),
             }
         }
+    }
+
+    /// Lets other users pass through, after closing what an earlier release has left open to them.
+    fn admit_users(&self) -> io::Result<()> {
+        static ONE_AT_A_TIME: std::sync::Mutex<()> = std::sync::Mutex::new(());
+        let _guard = super::locked(&ONE_AT_A_TIME);
+        if self.0.metadata()?.mode() & 0o001 != 0 {
+            return Ok(());
+        }
+        for path in self.allocations().map(|id| self.of(id).0).chain([self.0.join("agent.lock")]) {
+            // The retention may just have removed it.
+            let _ = change_mode(&path, |mode| mode & !0o007);
+        }
+        change_mode(&self.0, |mode| mode | 0o001)
     }
 
     pub(super) fn sessions(&self) -> io::Result<Sessions> {
@@ -210,10 +235,43 @@ impl AllocationDir {
 
     pub(super) fn create(&self, allocation: serde_json::Value) -> io::Result<()> {
         // A restored cluster can grant an allocation that has ended here.
-        remove_tree(&self.0)?;
-        fs::create_dir_all(self.work())?;
+        self.remove()?;
+        DirBuilder::new().recursive(true).mode(0o750).create(self.work())?;
         fs::create_dir(self.scratch())?;
         write(&self.0.join(OPEN), &Opened { allocation }).map(drop)
+    }
+
+    /// Gives `work`, `scratch` and `files` to `user` alone. No process of the work may have started.
+    pub(super) fn hand_to<'a>(&self, user: &User, files: impl Iterator<Item = &'a Path>) -> io::Result<()> {
+        let parts = files.flat_map(Path::ancestors).filter(|part| !part.as_os_str().is_empty());
+        let paths: BTreeSet<_> =
+            parts.map(|part| self.0.join(part)).chain([self.work(), self.scratch()]).collect();
+        // Children first, because a directory is closed to this process afterwards.
+        for path in paths.iter().rev() {
+            change_mode(path, |mode| mode & 0o700)?;
+            std::os::unix::fs::lchown(path, Some(user.uid), Some(user.gid))?;
+        }
+        self.0.parent().map_or(Ok(()), |parent| WorkDir(parent.to_owned()).admit_users())?;
+        change_mode(&self.0, |mode| mode | 0o001)
+    }
+
+    /// Its directories, any of which can belong to the work's user.
+    fn inner_dirs(&self) -> Vec<PathBuf> {
+        let entries = fs::read_dir(&self.0).into_iter().flatten().flatten();
+        entries
+            .filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()))
+            .map(|entry| entry.path())
+            .collect()
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        fs::read_dir(&self.0).into_iter().flatten().flatten().map(|entry| owned_bytes(&entry.path())).sum()
+    }
+
+    pub(super) fn remove(&self) -> io::Result<()> {
+        // The last step reports what stays.
+        self.inner_dirs().iter().for_each(|dir| drop(remove_owned(dir)));
+        remove_tree(&self.0)
     }
 
     pub(super) fn mark_running(&self, processes: &Processes) -> io::Result<()> {

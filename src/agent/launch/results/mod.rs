@@ -17,6 +17,7 @@ use uuid::Uuid;
 use self::catalog::{Catalog, Entry};
 use self::retention::{Chore, Retention};
 use super::config::LaunchConfig;
+use super::user::as_owner;
 use super::work_dir::WorkDir;
 use super::{locked, log_files};
 use crate::agent::work::Work;
@@ -112,10 +113,10 @@ impl Results {
             }
             _ if dir.too_large().exists() => Ok(Finding::OverBudget),
             Topic::Files { path, cursor, .. } if work.exists() => {
-                files::list(&work, path, cursor.as_deref()).map(Finding::Files)
+                as_owner(&work, || files::list(&work, path, cursor.as_deref())).map(Finding::Files)
             }
             Topic::Content { path, offset, version, .. } if work.exists() => {
-                let bytes = files::read(&work, path, *offset, *version)?;
+                let bytes = as_owner(&work, || files::read(&work, path, *offset, *version))?;
                 Ok(Finding::Content { bytes: bytes.into() })
             }
             _ => Ok(Finding::Missing),

@@ -19,9 +19,9 @@ use uuid::Uuid;
 use super::catalog::{Catalog, Entry};
 use crate::agent::launch::config::LaunchConfig;
 use crate::agent::launch::locked;
-use crate::agent::launch::work_dir::WorkDir;
+use crate::agent::launch::user::{owned_bytes, remove_owned};
+use crate::agent::launch::work_dir::{AllocationDir, WorkDir};
 use crate::api::relay::DeletedWork;
-use crate::files::{remove_tree, tree_bytes};
 
 /// The pause before failed removals are tried again.
 const RETRY_PAUSE: Duration = Duration::from_secs(60);
@@ -74,7 +74,7 @@ impl Retention {
                 Err(RecvTimeoutError::Disconnected) => return,
             }
             if retried_at.elapsed() >= RETRY_PAUSE {
-                self.not_removed.retain(|path| remove_tree(path).is_err());
+                self.not_removed.retain(|path| remove(&self.work_dir, path).is_err());
                 retried_at = Instant::now();
             }
         }
@@ -87,12 +87,12 @@ impl Retention {
         }
         let entry = locked(&self.catalog).change(id, |process| process.running = false);
         self.remove(&dir.scratch());
-        let mut bytes = tree_bytes(&dir.0);
+        let mut bytes = dir.bytes();
         if bytes > self.bytes_max {
             // It would displace all others, and then go itself with the logs that explain its size.
             let _only_for_the_message = File::create_new(dir.too_large());
             self.remove(&dir.work());
-            bytes = tree_bytes(&dir.0).saturating_sub(tree_bytes(&dir.work()));
+            bytes = dir.bytes().saturating_sub(owned_bytes(&dir.work()));
         }
         let key = self.kept.last_key_value().map_or(0, |(last, _)| last + 1);
         self.bytes += bytes;
@@ -147,10 +147,19 @@ impl Retention {
     }
 
     fn remove(&mut self, path: &Path) {
-        if let Err(error) = remove_tree(path) {
+        if let Err(error) = remove(&self.work_dir, path) {
             warn!(path = %path.display(), %error, "files of an ended allocation cannot be removed");
             self.not_removed.push(path.to_owned());
         }
+    }
+}
+
+/// Removes the directory of an allocation, or one inside it.
+fn remove(work_dir: &WorkDir, path: &Path) -> io::Result<()> {
+    if path.parent() == Some(work_dir.0.as_path()) {
+        AllocationDir(path.to_owned()).remove()
+    } else {
+        remove_owned(path)
     }
 }
 

@@ -27,6 +27,7 @@ use uuid::Uuid;
 use self::process::{Event, Job};
 use super::cgroup;
 use super::protocol::{self, End, Hello, Notice, Open, Plan, Reader, Request, Running, VERSION, boot_clock};
+use super::user::peer_may_switch;
 use super::work_dir::WorkDir;
 
 /// The longest time between two checks of the deadlines, of the socket, and of whether the supervisor may
@@ -147,6 +148,7 @@ impl Supervisor {
         no_limits: Option<String>,
     ) -> io::Result<thread::JoinHandle<()>> {
         let (notices, queued) = mpsc::channel();
+        let may_switch = peer_may_switch(stream);
         // In one step, so that the agent learns of each process here, or finds its exit on disk.
         let running = {
             let mut state = self.state();
@@ -162,19 +164,24 @@ impl Supervisor {
         let (this, site) = (self.clone(), site.clone());
         thread::Builder::new().name("requests".to_owned()).spawn(move || {
             while let Some(request) = reader.next() {
-                this.serve(request, &site);
+                this.serve(request, &site, may_switch);
             }
             this.state().agent = None;
         })
     }
 
-    fn serve(&self, request: Request, site: &Site) {
+    fn serve(&self, request: Request, site: &Site, may_switch: bool) {
         let tell =
             |id, event| self.state().processes.get(&id).into_iter().for_each(|found| found.tell(event));
         match request {
             Request::Lease(ends_at) => self.state().lease_ends_at = Some(ends_at),
             Request::Terminate(id) => tell(id, Event::Terminate),
             Request::Kill(id) => tell(id, Event::Kill),
+            Request::Start(plan)
+                if plan.user.as_ref().is_some_and(|user| !(may_switch && user.is_ordinary())) =>
+            {
+                self.ended(plan.id, End::NotStarted("this agent may not run work as that user".to_owned()));
+            }
             Request::Start(plan) => {
                 let id = plan.id;
                 if let Err(end) = self.start(*plan, site) {

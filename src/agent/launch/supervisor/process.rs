@@ -2,6 +2,7 @@
 //!
 //! The process is reaped last. Until then its id, which is also the id of its session, cannot be reused.
 
+use std::ffi::CString;
 use std::fs::File;
 use std::io;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
@@ -18,12 +19,13 @@ use super::output::Output;
 use crate::agent::launch::cgroup::Cgroup;
 use crate::agent::launch::protocol::{End, Notice, Plan};
 use crate::agent::launch::tree::{KILL_TIMEOUT, Pauses, Tree};
+use crate::agent::launch::user::{self, User, remove_owned};
 use crate::agent::launch::work_dir::{AllocationDir, Processes, boot_id};
 use crate::api::launch::Exit;
-use crate::files::remove_tree;
 
 /// In cgroups v1 the kernel kills only one process for lack of memory, and the supervisor kills the others.
 const MEMORY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const STDERR_WITHHELD: &str = "slotkeeper: this launcher has secrets; see `slotkeeper logs --stderr`\n";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Event {
@@ -51,7 +53,7 @@ impl Job {
         }
         // On a full disk the scratch files may be what stands in the way. The agent removes them too.
         let record = || self.dir.mark_exited(end.clone());
-        if let Err(error) = record().or_else(|_| remove_tree(&self.dir.scratch()).and_then(|()| record())) {
+        if let Err(error) = record().or_else(|_| remove_owned(&self.dir.scratch()).and_then(|()| record())) {
             self.warn(format!("its end cannot be recorded: {error}"));
         }
         self.supervisor.ended(self.plan.id, end);
@@ -118,6 +120,9 @@ impl Job {
             Some(status) => (status.code(), status.signal()),
             None => (None, None),
         };
+        // The tail enters the replicated state, and a program can print a secret in any form.
+        let is_withheld = self.plan.has_secrets && !stderr_tail.is_empty();
+        let stderr_tail = if is_withheld { STDERR_WITHHELD.to_owned() } else { stderr_tail };
         Exit { code, signal, out_of_memory, stderr_tail }
     }
 
@@ -130,26 +135,38 @@ impl Job {
             let name = file.path.display();
             file.create(&dir.0).map_err(|error| format!("the file `{name}` cannot be created: {error}"))?;
         }
+        if let Some(user) = &plan.user {
+            let handed = dir.hand_to(user, plan.files.iter().map(|file| file.path.as_path()));
+            handed.map_err(|error| format!("the files cannot be given to user {}: {error}", user.uid))?;
+        }
         let entries = self.cgroup.as_ref().map(|cgroup| cgroup.create(&plan.profile)).transpose();
         let entries = entries.map_err(|error| format!("the cgroup cannot be created: {error}"))?;
+        if let Some(count) = plan.pids_max
+            && !self.cgroup.as_ref().is_some_and(|cgroup| cgroup.limit_pids(count.get()))
+        {
+            return Err("`pids_max` needs cgroups v2 with the pids controller".to_owned());
+        }
         let mut command = Command::new(&plan.program);
         command.args(&plan.args).env_clear().envs(&plan.env);
-        command.current_dir(dir.work()).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        confine(&mut command, entries.unwrap_or_default());
-        command.spawn().map_err(|error| format!("`{}` did not start: {error}", plan.program.display()))
+        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let work = CString::new(dir.work().into_os_string().into_encoded_bytes())
+            .map_err(|error| error.to_string())?;
+        confine(&mut command, entries.unwrap_or_default(), plan.user.as_ref(), work);
+        command.spawn().map_err(|error| {
+            let is_denied = plan.user.is_some() && error.kind() == io::ErrorKind::PermissionDenied;
+            let hint = if is_denied { "; its user must reach the program and `work_dir`" } else { "" };
+            format!("`{}` did not start: {error}{hint}", plan.program.display())
+        })
     }
 }
 
 /// Puts the process into its own session and its cgroups before it runs, so that no child of it can miss
-/// them.
-fn confine(command: &mut Command, cgroup_entries: Vec<File>) {
+/// them. It enters `work` as `user`, because that directory is closed to the supervisor.
+fn confine(command: &mut Command, cgroup_entries: Vec<File>, user: Option<&User>, work: CString) {
+    let (become_user, supervisor) = (user.map(user::becoming), rustix::process::getpid());
     let is_protected = std::fs::read("/proc/self/oom_score_adj").is_ok_and(|score| score.starts_with(b"-"));
     let enter = move || -> io::Result<()> {
         rustix::process::setsid()?;
-        // A killed supervisor cannot stop the work at its deadline. The kernel sends this signal when the
-        // spawning thread ends, and that thread outlives the process otherwise.
-        #[cfg(target_os = "linux")]
-        rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
         for entry in &cgroup_entries {
             rustix::io::write(entry, b"0")?;
         }
@@ -158,7 +175,15 @@ fn confine(command: &mut Command, cgroup_entries: Vec<File>) {
             let flags = OFlags::WRONLY | OFlags::CLOEXEC;
             rustix::io::write(rustix::fs::open(c"/proc/self/oom_score_adj", flags, Mode::empty())?, b"0")?;
         }
-        Ok(())
+        become_user.as_ref().map_or_else(user::withhold_capabilities, |step| step())?;
+        // A killed supervisor cannot stop the work at its deadline. The kernel sends this signal when the
+        // spawning thread ends, and that thread outlives the process otherwise. A change of user clears it.
+        #[cfg(target_os = "linux")]
+        rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
+        if rustix::process::getppid() != Some(supervisor) {
+            return Err(rustix::io::Errno::SRCH.into());
+        }
+        Ok(rustix::process::chdir(work.as_c_str())?)
     };
     // SAFETY: between fork and exec the closure only makes system calls. It takes no lock and does not
     // allocate.

@@ -1,0 +1,83 @@
+//! Changes of user and capabilities. In Linux these belong to a thread, not to its process.
+
+use std::io;
+use std::os::unix::net::UnixStream;
+use std::sync::OnceLock;
+
+use rustix::process::{self, DumpableBehavior, Gid, Pid, Uid};
+use rustix::thread::{self, CapabilitySet, CapabilitySets};
+
+use super::User;
+
+const SWITCHING: CapabilitySet = CapabilitySet::SETUID.union(CapabilitySet::SETGID);
+
+fn can_switch(process: Option<Pid>) -> bool {
+    thread::capabilities(process).is_ok_and(|sets| sets.effective.contains(SWITCHING))
+}
+
+pub(super) fn may_switch() -> bool {
+    can_switch(None)
+}
+
+/// Hooks and work of the agent's own user can reach a supervisor's socket too, but lack the capabilities.
+pub(in crate::agent) fn peer_may_switch(stream: &UnixStream) -> bool {
+    rustix::net::sockopt::socket_peercred(stream).is_ok_and(|peer| can_switch(Some(peer.pid)))
+}
+
+/// Keeps the capabilities that serve `user` from the next program. Only makes system calls.
+pub(in crate::agent) fn withhold_capabilities() -> io::Result<()> {
+    let (sets, ours) = (thread::capabilities(None)?, SWITCHING | CapabilitySet::CHOWN | CapabilitySet::KILL);
+    if sets.inheritable.intersects(ours) {
+        // The kernel also removes them from the ambient set.
+        thread::set_capabilities(None, CapabilitySets { inheritable: sets.inheritable - ours, ..sets })?;
+    }
+    Ok(())
+}
+
+fn drop_capabilities() -> io::Result<()> {
+    let none = CapabilitySet::empty();
+    Ok(thread::set_capabilities(
+        None,
+        CapabilitySets { effective: none, permitted: none, inheritable: none },
+    )?)
+}
+
+/// A step between fork and exec that changes to `user` for good. It only makes system calls.
+pub(in crate::agent::launch) fn becoming(user: &User) -> impl Fn() -> io::Result<()> + use<> {
+    let (uid, gid) = (Uid::from_raw(user.uid), Gid::from_raw(user.gid));
+    let groups: Vec<Gid> = user.groups.iter().copied().map(Gid::from_raw).collect();
+    move || {
+        thread::set_thread_groups(&groups)?;
+        thread::set_thread_res_gid(gid, gid, gid)?;
+        thread::set_thread_res_uid(uid, uid, uid)?;
+        // Only a change from root clears them by itself.
+        drop_capabilities()?;
+        Ok(thread::set_no_new_privs(true)?)
+    }
+}
+
+/// Runs `act` on a thread with these effective ids. The real ids stay, so that user cannot signal the thread.
+pub(super) fn acting_as<T: Send>(
+    uid: u32,
+    gid: u32,
+    act: impl FnOnce() -> io::Result<T> + Send,
+) -> io::Result<T> {
+    static WAS_DUMPABLE: OnceLock<bool> = OnceLock::new();
+    let was_dumpable =
+        *WAS_DUMPABLE.get_or_init(|| process::dumpable_behavior() == Ok(DumpableBehavior::Dumpable));
+    let switched = move || {
+        thread::set_thread_groups(&[])?;
+        thread::set_thread_res_gid(None::<Gid>, Gid::from_raw(gid), None::<Gid>)?;
+        thread::set_thread_res_uid(None::<Uid>, Uid::from_raw(uid), None::<Uid>)?;
+        drop_capabilities()?;
+        // The change has given the files in `/proc/self` to root, and a starting process writes one.
+        if was_dumpable {
+            process::set_dumpable_behavior(DumpableBehavior::Dumpable)?;
+        }
+        act()
+    };
+    std::thread::scope(|scope| {
+        let acting = std::thread::Builder::new().name("as-owner".to_owned()).spawn_scoped(scope, switched)?;
+        acting.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
+}
