@@ -16,6 +16,7 @@ use super::middleware::admission::{Admission, InProgress};
 use super::middleware::forward::Forwarder;
 use super::middleware::refusal_throttle::RefusalThrottle;
 use super::options::HttpOptions;
+use super::relay::Relay;
 use super::response::error::Refusal;
 use crate::clock::Clock;
 use crate::consensus::SystemResolver;
@@ -54,6 +55,7 @@ pub struct Shared {
     /// One permit for each event stream that may be opened.
     pub(crate) event_streams: Arc<Semaphore>,
     pub(crate) shares: Shares,
+    pub(crate) relay: Relay,
     admission: Admission,
     throttle: RefusalThrottle,
     pub(crate) stopping: CancellationToken,
@@ -105,6 +107,7 @@ impl App {
             long_polls: LongPolls::default(),
             event_streams: Arc::new(Semaphore::new(STREAMS_MAX)),
             shares: Shares::default(),
+            relay: Relay::default(),
             admission,
             throttle,
             stopping,

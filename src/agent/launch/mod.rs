@@ -2,20 +2,24 @@
 //!
 //! `config` says what may run. `link` connects to a `supervisor` by the `protocol`, and `table` follows its
 //! processes. `tree` finds their descendants, `cgroup` limits them, and `meter` reads what they use.
-//! `work_dir` has the files, `adoption` takes over from an earlier agent, and `retention` removes ended work.
+//! `work_dir` and `log_files` have the files, which `results` serves and removes. `adoption` takes over from
+//! an earlier agent. `user` runs work as another user, and `secrets` reads its `env_files`.
 
 mod adoption;
 mod cgroup;
 mod config;
 mod link;
+mod log_files;
 mod meter;
 mod protocol;
-mod retention;
+mod results;
+mod secrets;
 mod start_file;
 mod supervisor;
 mod table;
 mod token;
 mod tree;
+mod user;
 mod work_dir;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,9 +40,12 @@ use self::link::Link;
 pub(crate) use self::link::{Supervision, prepare_cgroups, spawn_supervisor};
 pub(super) use self::meter::Meters;
 use self::protocol::{Plan, Request, boot_clock};
+pub(super) use self::results::Results;
 pub(crate) use self::supervisor::Supervisor;
 use self::table::{Progress, Table};
-use self::work_dir::{AllocationDir, Sessions, WorkDir};
+use self::user::User;
+pub(super) use self::user::withhold_capabilities;
+use self::work_dir::{Sessions, WorkDir};
 use super::hooks::{HookFailure, Hooks};
 use super::message::Message;
 use super::work::{StopReason, Work};
@@ -49,14 +56,21 @@ use crate::api::task_managers::RegisterTaskManager;
 /// The variable that names a directory which is removed when the process has ended.
 const SCRATCH: &str = "SLOTKEEPER_SCRATCH_DIR";
 
-/// Valid launchers, each with the absolute path of its program.
-pub(crate) struct Launchers(BTreeMap<Name, (Launcher, PathBuf)>);
+/// Valid launchers, each with its program and its user as this machine knows them.
+pub(crate) struct Launchers(BTreeMap<Name, (Launcher, Resolved)>);
+
+struct Resolved {
+    program: PathBuf,
+    user: Option<User>,
+}
 
 impl Launchers {
     pub(crate) fn check(launchers: &BTreeMap<Name, Launcher>) -> Result<Self, LaunchSetupError> {
         let checked = launchers.iter().map(|(name, launcher)| {
             let invalid = |problem| LaunchSetupError::Launcher { name: name.clone(), problem };
-            Ok((name.clone(), (launcher.clone(), launcher.check().map_err(invalid)?)))
+            let program = launcher.check().map_err(invalid)?;
+            let user = launcher.user.as_deref().map_or(Ok(None), User::find).map_err(invalid)?;
+            Ok((name.clone(), (launcher.clone(), Resolved { program, user })))
         });
         checked.collect::<Result<_, _>>().map(Self)
     }
@@ -76,7 +90,7 @@ pub(super) struct Launches {
     starting_supervisor: tokio::sync::Mutex<()>,
     /// Work that has ended here, and whose files stay until the cluster has ended it too.
     unsettled: Mutex<BTreeSet<Uuid>>,
-    retention: std::sync::mpsc::Sender<AllocationDir>,
+    pub(super) results: Results,
     pub(super) enforces_limits: bool,
     _lock: File,
 }
@@ -105,11 +119,11 @@ impl Launches {
             session_id: registration.session_id.clone(),
             client,
             hooks,
+            results: Results::open(&config, &work_dir).map_err(unusable)?,
             work_dir,
             table,
             starting_supervisor: tokio::sync::Mutex::default(),
             unsettled: Mutex::default(),
-            retention: retention::start(&config).map_err(unusable)?,
             enforces_limits: false,
             _lock: lock,
             config: config.clone(),
@@ -134,7 +148,7 @@ impl Launches {
     fn adopt(&self) -> io::Result<Adopted> {
         let (mut adopted, ended) = Adopted::find(&self.work_dir, &self.table)?;
         locked(&self.unsettled).extend(adopted.ended());
-        ended.into_iter().for_each(|dir| drop(self.retention.send(dir)));
+        ended.into_iter().for_each(|id| self.results.ended(id));
         // The agent must start on a full disk, because only it frees the space.
         if let Err(error) = adopted.continue_sessions(&self.work_dir, &self.task_manager_id, &self.session_id)
         {
@@ -184,14 +198,13 @@ impl Launches {
     /// Passes the files of ended work to the retention, unless its allocation `is_held`.
     pub(super) fn settle(&self, is_held: impl Fn(Uuid) -> bool) {
         for id in locked(&self.unsettled).extract_if(.., |id| !is_held(*id)) {
-            // The thread ends only with this sender.
-            let _ = self.retention.send(self.work_dir.of(id));
+            self.results.ended(id);
         }
     }
 
     fn plan(&self, work: &Work, launch: &Launch) -> Result<Plan, String> {
         let (name, launchers) = (&launch.launcher, locked(&self.launchers));
-        let (launcher, program) =
+        let (launcher, Resolved { program, user }) =
             launchers.0.get(name).ok_or_else(|| format!("this TaskManager has no launcher `{name}`"))?;
         let dir = self.work_dir.of(work.allocation_id);
         let text = |path: PathBuf| {
@@ -203,7 +216,7 @@ impl Launches {
         own.extend([(SCRATCH, text(dir.scratch())?), (tree::MARKER, text(dir.0)?)]);
         // The leader tells a fault of the job by the first words of these messages.
         for variable in launch.env.keys() {
-            if own.iter().any(|(own, _)| own == variable) {
+            if own.iter().any(|(own, _)| own == variable) || launcher.env_files.contains_key(variable) {
                 return Err(format!("the variable `{variable}` is set by the agent"));
             }
             if !launcher.allows(variable) {
@@ -214,6 +227,7 @@ impl Launches {
         }
         let mut env = BTreeMap::from([("PATH".to_owned(), launcher.path())]);
         env.extend(launcher.env.clone().into_iter().chain(launch.env.clone()));
+        env.extend(secrets::read(&launcher.env_files)?);
         env.extend(own.into_iter().map(|(name, value)| (name.to_owned(), value)));
         let files = Vec::new();
         Ok(Plan {
@@ -223,6 +237,9 @@ impl Launches {
             args: launcher.command.iter().skip(1).chain(&launch.args).cloned().collect(),
             env,
             files,
+            user: user.clone(),
+            has_secrets: !launcher.env_files.is_empty(),
+            pids_max: launcher.pids_max,
             profile: work.profile.clone(),
             stop_grace: launcher.stop_grace,
             keep_for: work.keep_for(),
@@ -266,6 +283,7 @@ impl Hooks for Launches {
             .map_err(|error| HookFailure(LaunchSetupError::Supervisor(error).to_string()))?;
         let mut progress =
             self.table.start(plan).ok_or_else(|| HookFailure("the supervisor has ended".to_owned()))?;
+        self.results.starting(work);
         match progress.wait_for(|progress| !matches!(progress, Progress::Starting)).await.as_deref() {
             Ok(Progress::NotStarted(problem)) => Err(HookFailure(problem.clone())),
             Ok(_) => Ok(()),
