@@ -46,7 +46,7 @@ impl Contact {
     }
 
     /// Waits between half and all of `pause`.
-    async fn rest(&self, pause: Duration) {
+    pub(super) async fn rest(&self, pause: Duration) {
         tokio::time::sleep(self.jittered(pause, 50)).await;
     }
 
@@ -112,6 +112,8 @@ impl Contact {
                 }
                 Err(error)
                     if error.code() == Some(ProblemCode::UpgradeNotFinalized)
+                        // An agent that is kept for queues waits for the upgrade, and serves no queue.
+                        && registration.queues.is_empty() && registration.launcher_queues.is_empty()
                         && !(registration.launchers.is_empty() && registration.devices.is_empty()) =>
                 {
                     warn!(
@@ -288,7 +290,7 @@ impl Contact {
     }
 
     /// Waits until there is a registration and `ready` holds.
-    async fn registered(
+    pub(super) async fn registered(
         &mut self,
         ready: impl Fn(&Position) -> bool,
     ) -> Result<Registration, watch::error::RecvError> {

@@ -10,12 +10,14 @@ use super::backup::{Backup, Inspect};
 use super::batch::submit::Submit;
 use super::bench::BenchOptions;
 use super::context::GlobalOptions;
+use super::cp::Cp;
 use super::defrag::Defrag;
 use super::elections::Elections;
 use super::events::Events;
 use super::finalize_upgrade::FinalizeUpgrade;
 use super::flink::Flink;
 use super::jobs::Jobs;
+use super::logs::Logs;
 use super::members::Members;
 use super::pools::{Pools, Workers};
 use super::queues::Queues;
@@ -69,6 +71,7 @@ pub(super) enum Verb {
         #[command(subcommand)]
         verb: TaskManagers,
     },
+    Launchers(super::launchers::ListLaunchers),
     /// Create, show and end jobs
     Jobs {
         #[command(subcommand)]
@@ -77,6 +80,8 @@ pub(super) enum Verb {
     Submit(Box<Submit>),
     Alloc(Box<Alloc>),
     Run(Box<Run>),
+    Logs(Logs),
+    Cp(Cp),
     /// Show living and ended allocations
     Allocations {
         #[command(subcommand)]

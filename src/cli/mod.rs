@@ -21,6 +21,7 @@ mod bench;
 mod columns;
 mod confirm;
 mod context;
+mod cp;
 mod defrag;
 mod devices;
 mod elections;
@@ -33,7 +34,9 @@ mod init_process;
 mod input_files;
 mod jobs;
 mod launch_options;
+mod launchers;
 mod line;
+mod logs;
 mod members;
 mod new_job;
 mod overcommit;
@@ -138,11 +141,14 @@ async fn dispatch(verb: &Verb, context: &Context) -> Result<ExitCode, Failure> {
     match verb {
         Verb::Status(status) => status::run(status, context).await?,
         Verb::TaskManagers { verb } => task_managers::run(verb, context).await?,
+        Verb::Launchers(verb) => launchers::run(verb, context).await?,
         Verb::Jobs { verb } => jobs::run(verb, context).await?,
         Verb::Submit(options) => batch::submit::run(options, context).await?,
         Verb::Alloc(alloc) => alloc::run(alloc, context).await?,
         Verb::Run(options) => return run::run(options, context).await,
         Verb::Allocations { verb } => allocation_queries::run(verb, context).await?,
+        Verb::Logs(verb) => logs::run(verb, context).await?,
+        Verb::Cp(verb) => cp::run(verb, context).await?,
         Verb::Release(release) => release::run(release, context).await?,
         Verb::Requirements { verb } => requirements::run(verb, context).await?,
         Verb::Defrag(options) => defrag::run(options, context).await?,

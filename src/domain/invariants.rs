@@ -240,6 +240,12 @@ const LATER_INVARIANTS: &[Invariant] = &[
         description: "A task of a batch has at most one allocation, and none once its result is recorded; the members of a gang are of one attempt.",
         check: Check::Step(batches::tasks_finish_once),
     },
+    Invariant {
+        number: 30,
+        name: "rights end with their subjects",
+        description: "The token of an allocation names only its job's queue and ends with the allocation. Only a deleted election has a former owner.",
+        check: Check::State(tokens::rights_end_with_their_subjects),
+    },
 ];
 
 fn all() -> impl Iterator<Item = &'static Invariant> {

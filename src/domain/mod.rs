@@ -33,6 +33,7 @@ mod model;
 mod queue_tree;
 pub mod quota;
 pub mod recovery;
+mod shares;
 pub mod state;
 mod state_hash;
 
@@ -76,12 +77,14 @@ pub use log::election::{
     LeaseEnd,
 };
 pub use log::pool::{PoolCommand, PoolEvent, WorkerReport};
+pub(crate) use log::token::AllocationToken;
 pub use log::token::{TokenCommand, TokenEvent, TokenRejection};
 pub(crate) use model::batch::{
     AttemptResult, BatchAction, BatchCommand, BatchJob, BatchPhase, BatchSpec, EndedAttempt,
 };
 pub use model::cordons::{KeptCordon, KeptCordons};
 pub(crate) use model::disconnect::{Lingering, OnDisconnect, Resumption, Stopping};
+pub(crate) use model::kept_for::KeptFor;
 pub(crate) use model::moves::{Migrate, MoveCommand, MoveStep, Moves, SlotMove};
 pub use model::resource_kind::{Resource, ResourceSum};
 pub(crate) use model::scheduling_settings::Reclaim;
@@ -96,10 +99,12 @@ pub use outcome::{
 };
 pub use queue::{JobOrdering, Meter, QueueConfig, QueuePatch, QueuePolicy};
 pub use queue::{Queue, QueuePhase};
+pub(crate) use queue_tree::Lineage;
 pub use queue_tree::QueueChange;
 pub use recovery::RecoveryRefused;
 pub use resources::{ResourceLimit, ResourceProfile, Usage};
 pub use settings::{FormerTimeout, SettingChanges, SettingError, Settings, SettingsPatch};
+pub(crate) use shares::Holdings;
 pub use state::{Counters, MintedNode, State};
 pub use state_hash::StateHash;
 pub use task_manager::{Condition, Offer, TaskManager};
@@ -113,7 +118,9 @@ pub use self::{
 
 pub(crate) mod testing {
     pub use super::model::batch::{BatchAction, BatchCommand, BatchJob, BatchPhase, BatchSpec};
+    pub use super::log::token::AllocationToken;
     pub use super::model::disconnect::{Lingering, OnDisconnect, Resumption, Stopping};
+    pub use super::model::kept_for::KeptFor;
     pub use super::model::moves::{Migrate, MoveCommand, MoveStep};
     pub use super::model::scheduling_settings::Reclaim;
     pub use super::model::task::{Endpoint, FilesId, InputFile, Task};

@@ -10,11 +10,14 @@ mod lost_member;
 mod lost_quorum;
 mod moving;
 mod older_copy;
+mod output;
 mod replacement;
 mod replica_differs;
 mod roles;
 #[allow(dead_code)]
 mod runbook;
 mod secured;
+mod shares;
+mod teams;
 mod tls;
 mod tokens;

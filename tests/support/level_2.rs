@@ -137,6 +137,7 @@ pub fn capable(mut registration: Command, launchers: &[&str], default_slots: Opt
             host: None,
             launchers: launchers.iter().map(|text| name(text)).collect(),
             default_slots,
+            kept_for: Default::default(),
             devices: Vec::new(),
             enforces_limits: None,
         };

@@ -10,7 +10,8 @@ from typing import Any, TypedDict, cast
 from urllib.parse import quote, urlencode
 
 from .batches import Batch, Task, is_final, read_inputs
-from .transport import Refused, Transport, Unavailable
+from .output import Output
+from .transport import Refused, Unavailable
 
 POLL_PAUSE_MIN, POLL_PAUSE_MAX = 0.02, 0.5
 
@@ -76,7 +77,7 @@ def job_path(job_id: str) -> str:
     return f"/v1/jobs/{quote(job_id, safe='')}"
 
 
-class Client(Transport):
+class Client(Output):
     """A cluster's API. Each call raises `Refused` or `Unavailable`; `request` and `items` reach the other endpoints."""
 
     def items(self, path: str, **filters: str) -> Iterator[Any]:

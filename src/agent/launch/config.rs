@@ -2,15 +2,18 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::num::NonZeroU32;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::link::Supervision;
-use crate::api::ids::Name;
+use crate::api::ids::{Name, QueueName};
 
 /// The `PATH` of launched processes if the agent has none.
 const DEFAULT_PATH: &str = "/usr/local/bin:/usr/bin:/bin";
+/// The highest limit that Linux accepts.
+const PIDS_MAX: u32 = 1 << 22;
 
 /// A program that jobs may start by name.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,12 +21,24 @@ const DEFAULT_PATH: &str = "/usr/local/bin:/usr/bin:/bin";
 pub struct Launcher {
     /// The program and its first arguments. A job's arguments are appended; no shell is involved.
     pub command: Vec<String>,
+    /// Only jobs of these queues and those below them may use it; empty is all.
+    pub queues: Vec<QueueName>,
+    /// Whether each process gets a tenant's token for its job's queue, in `SLOTKEEPER_TOKEN_FILE`.
+    pub token: bool,
+    /// Whether `--flink-home` provides the command.
+    pub(crate) is_flink: bool,
     /// The variables that a job may set: names, or prefixes that end in `*`.
     pub env_allowed: Vec<String>,
     /// Variables that every process gets. A job may replace those that `env_allowed` names.
     pub env: BTreeMap<String, String>,
     /// The time between SIGTERM and SIGKILL.
     pub stop_grace: Duration,
+    /// The user of its processes, as a name or `UID:GID`. The default is the agent's own.
+    pub user: Option<String>,
+    /// Variables whose values the agent reads from these files at each start.
+    pub env_files: BTreeMap<String, PathBuf>,
+    /// The most processes and threads in one slot. It needs cgroups v2.
+    pub pids_max: Option<NonZeroU32>,
 }
 
 impl Launcher {
@@ -31,9 +46,15 @@ impl Launcher {
     pub fn new(command: impl IntoIterator<Item = impl Into<String>>) -> Self {
         Self {
             command: command.into_iter().map(Into::into).collect(),
+            queues: Vec::new(),
+            token: false,
+            is_flink: false,
             env_allowed: Vec::new(),
             env: BTreeMap::new(),
             stop_grace: Duration::from_secs(10),
+            user: None,
+            env_files: BTreeMap::new(),
+            pids_max: None,
         }
     }
 
@@ -52,6 +73,15 @@ impl Launcher {
         }
         if let Some(name) = self.env.keys().find(|name| !is_variable_name(name)) {
             return Err(format!("`{name}` in `env` is not a variable name"));
+        }
+        if let Some(name) =
+            self.env_files.keys().find(|name| !is_variable_name(name) || self.env.contains_key(*name))
+        {
+            return Err(format!("`{name}` in `env_files` is not a variable name, or is also in `env`"));
+        }
+        super::secrets::read(&self.env_files)?;
+        if self.pids_max.is_some_and(|count| count.get() > PIDS_MAX) {
+            return Err(format!("`pids_max` is at most {PIDS_MAX}"));
         }
         let program = self.command.first().filter(|program| !program.is_empty());
         let program = program.ok_or("`command` is empty")?;

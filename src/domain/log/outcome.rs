@@ -258,6 +258,9 @@ pub enum RefusalReason {
     /// It would do, but it is reserved for demand that is ahead in the order.
     #[serde(with = "crate::codec::level_2_unit")]
     Reserved,
+    /// It, its pool or the launcher is kept for other queues.
+    #[serde(with = "level_3::unit")]
+    KeptForQueues,
 }
 
 impl RefusalReason {
@@ -279,6 +282,7 @@ impl RefusalReason {
             Self::NoLauncher => "no_launcher",
             Self::Exclusive => "exclusive",
             Self::Reserved => "reserved",
+            Self::KeptForQueues => "kept_for_queues",
         }
     }
 }
@@ -434,6 +438,9 @@ pub enum Rejection {
     /// A job has one batch, or requirements of its own.
     #[error("job `{0}` has another batch or requirements; delete the job first, or choose another id")]
     BatchConflict(#[serde(with = "level_3::variant")] JobId),
+    /// The tenant of this queue gets no new idempotency key. Only the leader gives it.
+    #[error("queue `{0}` has used up its share of the idempotency keys; the rest is kept for others")]
+    KeyShareUsed(#[serde(with = "level_3::variant")] QueueName),
 }
 
 /// Which check of a placement failed.

@@ -124,6 +124,9 @@ pub struct Job {
     /// Its input files.
     #[serde(with = "level_3")]
     pub uploads: BTreeMap<FilesId, Upload>,
+    /// The last fencing token before it was created; `None` for a job created below level 3.
+    #[serde(with = "crate::codec::level_3")]
+    pub earlier_tokens: Option<super::ids::FencingToken>,
 }
 
 impl Job {

@@ -15,12 +15,15 @@ pub(crate) mod index;
 pub(crate) mod inputs;
 pub(crate) mod job_allocations;
 pub(crate) mod jobs;
+pub(crate) mod launchers;
 pub(crate) mod long_polls;
 pub(crate) mod members;
 pub(crate) mod metrics;
+pub(crate) mod output;
 pub(crate) mod overview;
 pub(crate) mod plan;
 pub(crate) mod pools;
+pub(crate) mod questions;
 pub(crate) mod queues;
 pub(crate) mod requirements;
 pub(crate) mod settings;
@@ -50,11 +53,14 @@ pub(super) fn routes() -> impl Iterator<Item = Route> {
         inputs::routes(),
         job_allocations::routes(),
         jobs::routes(),
+        launchers::routes(),
         members::routes(),
         metrics::routes(),
+        output::routes(),
         overview::routes(),
         plan::routes(),
         pools::routes(),
+        questions::routes(),
         queues::routes(),
         requirements::routes(),
         settings::routes(),

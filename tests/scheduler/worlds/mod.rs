@@ -2,6 +2,7 @@
 
 mod batches;
 mod claims;
+mod kept;
 mod moves;
 mod oracle;
 mod random;
