@@ -76,7 +76,7 @@ pub struct Indexes {
     pub(super) queue_loads: BTreeMap<QueueName, QueueLoad>,
     pub(super) job_timers: BTreeSet<(LogicalTime, JobId)>,
     /// The bytes of the uploads, by leaf queue.
-    pub(super) input_bytes: BTreeMap<QueueName, u64>,
+    pub(super) input_bytes: super::Holdings,
     /// The master addresses in use.
     pub(super) masters: CowSet<(super::Endpoint, AllocationId)>,
     /// The queues with a lending limit.
@@ -254,16 +254,15 @@ impl Indexes {
     pub(super) fn add_work_of(&mut self, id: &JobId, job: &Job) {
         self.job_timers.extend(job.due_at().map(|at| (at, id.clone())));
         if !job.uploads.is_empty() {
-            *self.input_bytes.entry(job.queue.clone()).or_default() += job.input_bytes();
+            self.input_bytes.add(&job.queue, job.input_bytes());
         }
     }
 
     pub(super) fn remove_work_of(&mut self, id: &JobId, job: &Job) {
         let Some(at) = job.due_at() else { return };
         self.job_timers.remove(&(at, id.clone()));
-        let left = self.input_bytes.remove(&job.queue).unwrap_or(0) - job.input_bytes();
-        self.input_bytes.extend((left > 0).then(|| (job.queue.clone(), left)));
-    }
+        self.input_bytes.subtract(&job.queue, job.input_bytes());
+}
 
     /// Lists a job as it is.
     pub(super) fn add_job(&mut self, id: &JobId, job: &Job) {

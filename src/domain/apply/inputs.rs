@@ -7,8 +7,6 @@ use super::Transaction;
 use super::shape::{check_length, check_room, invalid};
 use crate::domain::{AllocationPhase, FilesId, InputFile, Job, JobId, Rejection, Upload, WorkSpec, limits};
 
-/// What a file counts beside its path and content.
-const FILE_OVERHEAD_BYTES: usize = 128;
 const PATH_BYTES_MAX: usize = 255;
 
 pub(super) fn check_uploaded(job: &Job, work: Option<&WorkSpec>) -> Result<(), Rejection> {
@@ -56,13 +54,11 @@ impl Transaction<'_> {
     pub(super) fn upload(&mut self, id: &JobId, files: &Arc<[InputFile]>) -> Result<(), Rejection> {
         check_files(files)?;
         let (job, files_id) = (self.job_of(id, None)?, FilesId::of(files));
-        let bytes: usize =
-            files.iter().map(|file| file.path.len() + file.content.len() + FILE_OVERHEAD_BYTES).sum();
-        let bytes = u64::try_from(bytes).expect("the files were checked");
-        if !job.uploads.contains_key(&files_id) {
+        let bytes = u64::try_from(Upload::bytes_of(files)).expect("the files were checked");
+if !job.uploads.contains_key(&files_id) {
             check_room("uploads of one job", job.uploads.len(), limits::UPLOADS_PER_JOB_MAX)?;
             let limit = limits::INPUT_BYTES_TOTAL_MAX;
-            if self.state.indexes.input_bytes.values().sum::<u64>() + bytes > limit {
+            if self.state.input_bytes_by_queue().map(|(_, bytes)| bytes).sum::<u64>() + bytes > limit {
                 return Err(Rejection::LimitReached { what: "bytes of input files".to_owned(), limit });
             }
         }

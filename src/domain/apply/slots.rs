@@ -61,7 +61,7 @@ impl Transaction<'_> {
             if let Some(task) = allocation.batch_task() {
                 self.change_batch(&job, |batch| {
                     batch.running.insert(task.index, id);
-                    batch.task_managers.insert(place.id.clone());
+                    batch.task_managers.insert(place.id.clone(), allocation.fencing_token);
                 });
             }
             answers.push(answer(id, &allocation, place));

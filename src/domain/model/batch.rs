@@ -10,7 +10,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::allocation::EndReason;
-use super::ids::{AllocationId, JobId, LogicalTime, TaskManagerId};
+use super::ids::{AllocationId, FencingToken, JobId, LogicalTime, TaskManagerId};
 use super::job::Requirement;
 use super::task::InputFile;
 use crate::collections::cow_map::CowMap;
@@ -151,8 +151,8 @@ pub struct BatchJob {
     pub(crate) failed_ranges: CowMap<u32, FailedRange>,
     /// The latest, oldest first.
     pub(crate) failed_attempts: VecDeque<Arc<EndedAttempt>>,
-    /// The TaskManagers that may have its output.
-    pub(crate) task_managers: CowSet<TaskManagerId>,
+    /// The TaskManagers that may have its output, each with its newest grant.
+pub(crate) task_managers: CowMap<TaskManagerId, FencingToken>,
 }
 
 pub(crate) fn count(length: usize) -> u32 {
@@ -177,7 +177,7 @@ impl BatchJob {
             has_run: false,
             failed_ranges: CowMap::new(),
             failed_attempts: VecDeque::new(),
-            task_managers: CowSet::default(),
+            task_managers: CowMap::new(),
         }
     }
 

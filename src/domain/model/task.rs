@@ -65,3 +65,10 @@ pub struct Upload {
     /// What they count against the limits.
     pub(crate) bytes: u64,
 }
+
+impl Upload {
+pub(crate) fn bytes_of(files: &[InputFile]) -> usize {
+const OVERHEAD_BYTES: usize = 128;
+files.iter().map(|file| file.path.len() + file.content.len() + OVERHEAD_BYTES).sum()
+}
+}

@@ -8,6 +8,7 @@ use crate::api::ProblemCode;
 use crate::api::batches::{FilesUploaded, InputFile, InputFiles};
 use crate::domain::{self, AllocationId, BatchAction, BatchCommand, Command, FilesId, TaskManagerId};
 use crate::http::App;
+use crate::http::access::{Actor, shares};
 use crate::http::request::extract::{JsonBody, Key, PathParameters, QueryParameters};
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
@@ -27,7 +28,7 @@ routes! {
 pub(crate) async fn upload_inputs(
     State(app): State<App>,
     path: PathParameters,
-    Key(key): Key,
+    actor: Actor, Key(key): Key,
     JsonBody(request): JsonBody<InputFiles>,
 ) -> Result<Answer<FilesUploaded>, Refusal> {
     let stored = |InputFile { path, content, executable }| domain::InputFile {
@@ -37,10 +38,11 @@ pub(crate) async fn upload_inputs(
     };
     let files: Arc<[_]> = request.files.into_iter().map(stored).collect();
     domain::apply::check_files(&files).map_err(|rejection| Refusal::from(&rejection))?;
-    let files_id = hex::encode(FilesId::of(&files).0);
-    let command = BatchCommand { job: path.get("job_id")?, action: BatchAction::Upload(files) };
+    let (job, id) = (path.get("job_id")?, FilesId::of(&files));
+let _share = shares::take_upload(&app, &actor, &job, id, domain::Upload::bytes_of(&files))?;
+    let command = BatchCommand { job, action: BatchAction::Upload(files) };
     let written = app.submit(key, Intent::Command(Command::Batch(command))).await?;
-    Ok(Answer::written(written.revision, written.replayed, FilesUploaded { files_id }))
+    Ok(Answer::written(written.revision, written.replayed, FilesUploaded { files_id: hex::encode(id.0) }))
 }
 
 /// The input files of an allocation that this TaskManager is to start.
