@@ -40,7 +40,8 @@ pub(super) fn name_cluster(launcher: &mut Launcher, context: &Context) {
     if let Some(authorities) = context.client.credentials().authorities() {
         variables.push(("SLOTKEEPER_TLS_CA_PEM", authorities.pem().to_owned()));
         // Clients prefer the file, and follow its changes.
-        let file = authorities.file.as_ref().filter(|file| is_readable_by_all(file));
+        let file =
+            authorities.file.as_ref().filter(|file| launcher.user.is_none() || is_readable_by_all(file));
         variables.extend(file.map(|file| ("SLOTKEEPER_TLS_CA", file.display().to_string())));
     }
     for (name, value) in variables {

@@ -15,13 +15,16 @@ const RESERVED_ONE_IN: u64 = 64;
 pub(crate) struct Holdings(CowMap<QueueName, u64>);
 
 impl Holdings {
+    pub(crate) fn of(&self, queue: &QueueName) -> u64 {
+        self.0.get(queue).copied().unwrap_or(0)
+    }
+
     pub(crate) fn add(&mut self, queue: &QueueName, amount: u64) {
-        let held = self.0.get(queue).copied().unwrap_or(0);
-        self.0.insert(queue.clone(), held.saturating_add(amount));
+        self.0.insert(queue.clone(), self.of(queue).saturating_add(amount));
     }
 
     pub(crate) fn subtract(&mut self, queue: &QueueName, amount: u64) {
-        match self.0.get(queue).map_or(0, |held| held.saturating_sub(amount)) {
+        match self.of(queue).saturating_sub(amount) {
             0 => self.0.remove(queue),
             left => self.0.insert(queue.clone(), left),
         };

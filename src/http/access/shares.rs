@@ -49,6 +49,14 @@ pub(crate) struct Taken {
     amount: u64,
 }
 
+impl Taken {
+    /// What all open requests of the same tenant hold; 0 for other roles.
+    pub(crate) fn held_by_tenant(&self) -> u64 {
+        let Some(tenant) = &self.tenant else { return 0 };
+        self.shares.lock().open.get(self.what).map_or(0, |(_, by_tenant)| by_tenant.of(tenant))
+    }
+}
+
 impl Drop for Taken {
     fn drop(&mut self) {
         let mut accounts = self.shares.lock();
@@ -98,6 +106,16 @@ impl SharedLimit {
         self.store(app, &app.state(), tenant, 1, 0, std::iter::empty()).map_err(|refusal| {
             Problem::new(ProblemCode::Overloaded, refusal.detail()).with_retry_after_ms(1_000).into()
         })
+    }
+
+    /// Like [`Self::open`], and refuses every role at the limit itself.
+    pub(crate) fn open_at_most(self, app: &App, actor: &Actor) -> Result<Taken, Refusal> {
+        let (Self { what, max }, taken) = (self, self.open(app, actor)?);
+        if app.shares.lock().open.get(what).is_some_and(|(total, _)| *total > max as u64) {
+            let detail = format!("this server has its limit of {max} {what} under way");
+            return Err(Problem::new(ProblemCode::Overloaded, detail).with_retry_after_ms(1_000).into());
+        }
+        Ok(taken)
     }
 
     /// Takes `amount` for a write that adds to the `stored` units of `state`, which `held` lists by queue.

@@ -54,6 +54,8 @@ const STANDSTILL_MAX: Duration = Duration::from_secs(60);
 /// The pause of a stream that has caught up. It keeps a busy cluster from waking every stream for every
 /// round.
 const BATCH_INTERVAL: Duration = Duration::from_millis(10);
+/// The pause grows with the number of a tenant's streams, so that many take little time from other tenants.
+const PAUSE_PER_STREAM: Duration = Duration::from_micros(250);
 
 /// Streams the changes of the cluster's state as server-sent events.
 #[utoipa::path(get, path = "/v1/events", tag = "Events", params(
@@ -97,7 +99,7 @@ pub(crate) async fn get_events(
         advanced_at: Instant::now(),
         until,
         _permit: permit,
-        _share: share,
+        share,
     };
     let first = futures::stream::iter([stream.progress()]);
     let rest = futures::stream::unfold(stream, async |mut stream| Some((stream.next_chunk().await?, stream)));
@@ -208,7 +210,7 @@ struct Stream {
     advanced_at: Instant,
     until: EventOffset,
     _permit: OwnedSemaphorePermit,
-    _share: Taken,
+    share: Taken,
 }
 
 impl Stream {
@@ -264,9 +266,11 @@ impl Stream {
     }
 
     async fn wait_for_next_revision(&self) {
-        sleep(BATCH_INTERVAL).await;
+        let streams = u32::try_from(self.share.held_by_tenant()).unwrap_or(u32::MAX);
+        let pause = (PAUSE_PER_STREAM * streams).clamp(BATCH_INTERVAL, CONTACT_CHECK_INTERVAL);
+        sleep(pause).await;
         let next = self.app.services.replica.wait_for(self.offset.revision.next());
-        self.app.stopping.run_until_cancelled(timeout(CONTACT_CHECK_INTERVAL, next)).await;
+        self.app.stopping.run_until_cancelled(timeout(CONTACT_CHECK_INTERVAL - pause, next)).await;
     }
 
     /// Renders the events of `page` that the stream sends, and moves past the page.

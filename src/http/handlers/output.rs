@@ -19,7 +19,7 @@ use crate::domain::{AllocationId, JobId, Rejection, TaskManagerId};
 use crate::http::App;
 use crate::http::access::Actor;
 use crate::http::relay::job::{self, JobWork};
-use crate::http::relay::{Permit, ask};
+use crate::http::relay::{self, Permit, ask};
 use crate::http::request::extract::{PathParameters, QueryParameters};
 use crate::http::response::error::Refusal;
 use crate::http::routes::routes;
@@ -46,7 +46,7 @@ pub(crate) async fn list_processes(
     let job_id: JobId = path.get("job_id")?;
     let (task, after) = (query.take::<u32>("task")?, query.take::<u64>("after")?.unwrap_or(0));
     query.finish()?;
-    let permit = app.relay.shares.take(actor.access())?;
+    let permit = relay::permit(&app, &actor)?;
     let mut page = Processes::default();
     let (holders, after) = {
         let state = app.state();
@@ -173,7 +173,7 @@ async fn read(
     let agent = query.take::<TaskManagerId>("task_manager_id")?;
     let agent = agent.ok_or_else(|| Refusal::invalid("task_manager_id", "it is required"))?;
     query.finish()?;
-    let permit = app.relay.shares.take(actor.access())?;
+    let permit = relay::permit(app, actor)?;
     let unavailable = |detail: String| Refusal::new(ProblemCode::FileUnavailable, detail);
     let (after, is_deleted, is_held) = {
         let state = app.state();

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::{Notify, oneshot};
 
-pub(crate) use self::shares::{Permit, Shares};
+pub(crate) use self::shares::{Permit, permit};
 use super::App;
 use super::response::error::{self, Refusal};
 use crate::api::relay::{ANSWER_TIMEOUT, Finding, Question};
@@ -24,7 +24,6 @@ pub(crate) struct Relay {
     table: Mutex<Table>,
     /// Random, so that the numbers of two servers do not meet.
     first_number: u64,
-    pub(crate) shares: Shares,
 }
 
 #[derive(Default)]
@@ -64,7 +63,7 @@ impl Drop for InboxUse<'_> {
 
 impl Default for Relay {
     fn default() -> Self {
-        Self { table: Mutex::default(), first_number: rand::random::<u64>() >> 12, shares: Shares::default() }
+        Self { table: Mutex::default(), first_number: rand::random::<u64>() >> 12 }
     }
 }
 
