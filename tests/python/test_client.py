@@ -131,7 +131,7 @@ def test_a_tenant_uses_tls_and_a_token_from_the_arguments_or_the_environment(tmp
         with pytest.raises(Refused, match="unauthenticated"):
             Client(admin.server, PATIENCE_SECONDS, tls_ca=admin.ca).put_job("job", queue="team")
         tenant = Client(admin.server, PATIENCE_SECONDS, token=token, tls_ca=admin.ca)
-        tenant.put_job("job", queue="team")
+        assert tenant.put_job("job")["queue"] == "team"
         with pytest.raises(Refused, match="forbidden"):
             tenant.request("GET", "/v1/task-managers")
 
@@ -189,3 +189,21 @@ def test_bad_credentials_are_refused_without_quoting_them(tmp_path, text):
         with pytest.raises(ValueError, match=r"one token|token file|PEM") as failure:
             Client("127.0.0.1:1", 0.1, **options).job("job")
         assert "canary" not in str(failure.value)
+
+
+def test_the_plain_429_of_a_proxy_is_retried_under_the_same_key():
+    keys = []
+
+    class Throttling(http.server.BaseHTTPRequestHandler):
+        def do_DELETE(self):
+            keys.append(self.headers["idempotency-key"])
+            self.send_response(429 if len(keys) == 1 else 200)
+            self.send_header("retry-after", "0")
+            self.end_headers()
+            self.wfile.write(b"slow down" if len(keys) == 1 else b"{}")
+
+    with http.server.HTTPServer(("127.0.0.1", 0), Throttling) as proxy:
+        threading.Thread(target=proxy.serve_forever, daemon=True).start()
+        Client(f"127.0.0.1:{proxy.server_port}", PATIENCE_SECONDS).delete_job("job")
+        proxy.shutdown()
+    assert keys == [keys[0]] * 2

@@ -83,9 +83,10 @@ class Client(Transport):
                 return
             query["cursor"] = page["next_cursor"]
 
-    def put_job(self, job_id: str, *, queue: str = "default", priority: int = 0) -> Job:
-        """Creates a job, or replaces its configuration."""
-        return cast(Job, self.request("PUT", job_path(job_id), {"queue": queue, "priority": priority}))
+    def put_job(self, job_id: str, *, queue: str | None = None, priority: int = 0) -> Job:
+        """Creates a job, or replaces its configuration. Without `queue` it is in a tenant's only queue, or else in `default`."""
+        named = {} if queue is None else {"queue": queue}
+        return cast(Job, self.request("PUT", job_path(job_id), {**named, "priority": priority}))
 
     def job(self, job_id: str) -> Job:
         return cast(Job, self.request("GET", job_path(job_id)))

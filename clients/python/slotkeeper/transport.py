@@ -214,6 +214,9 @@ def try_once(connection: http.client.HTTPConnection, method: str, path: str, bod
         return answer
     is_problem = isinstance(answer, dict) and "code" in answer
     problem: dict[str, Any] = answer if is_problem else {"code": "unexpected_answer", "detail": f"status {response.status}"}
-    if response.status >= 500 or problem.get("retryable"):
-        return Retry(f"{problem['code']}: {problem.get('detail', '')}", problem.get("retry_after_ms", 0) / 1000)
+    # A proxy throttles with a plain 429, which says nothing about retries.
+    if response.status >= 500 or problem.get("retryable", response.status == 429):
+        seconds = response.getheader("retry-after", "").strip()
+        after_ms = problem.get("retry_after_ms", 1000 * float(seconds) if seconds.isdecimal() else 0)
+        return Retry(f"{problem['code']}: {problem.get('detail', '')}", after_ms / 1000)
     raise Refused(problem)
