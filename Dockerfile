@@ -45,5 +45,7 @@ COPY . .
 RUN cargo build --release --locked --bin slotkeeper
 
 FROM base AS runtime
+# Debian's image has no CAs, and a provider needs them for https. The compiler's image has them for cargo.
+COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY Cargo.toml LICENSE* /opt/slotkeeper/
 COPY --from=build /source/target/release/slotkeeper /opt/slotkeeper/slotkeeper

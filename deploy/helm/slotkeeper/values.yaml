@@ -61,6 +61,9 @@ resources:
   requests: {cpu: 500m, memory: 512Mi}
   limits: {memory: 2Gi}
 
+# The servers' user and group. "auto" leaves both to the platform, as OpenShift requires.
+userId: 10001
+
 # "required": one server on each node. "preferred": servers share a node if they must.
 antiAffinity: required
 nodeSelector: {}

@@ -40,9 +40,12 @@ spec:
       terminationGracePeriodSeconds: 30
       securityContext:
         runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
-        fsGroup: 10001
+        {{- $user := dig "userId" 10001 .Values.AsMap }}
+        {{- if ne (toString $user) "auto" }}
+        runAsUser: {{ int64 $user }}
+        runAsGroup: {{ int64 $user }}
+        fsGroup: {{ int64 $user }}
+        {{- end }}
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
       affinity:
