@@ -7,7 +7,7 @@
 use std::fmt::Debug;
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{DirBuilderExt as _, FileExt, OpenOptionsExt as _};
 use std::path::Path;
 
 use super::StorageError;
@@ -59,16 +59,27 @@ impl Disk for RealDisk {
     }
 }
 
-/// Creates a directory and those above it, and makes each new name durable in its parent.
+/// Options to write a file that, if it is new, only this user can read.
+pub(crate) fn private_file() -> fs::OpenOptions {
+    let mut options = fs::OpenOptions::new();
+    options.write(true).mode(0o600);
+    options
+}
+
+/// Creates a directory for this user alone, and those above it. Makes each new name durable in its parent.
 pub(crate) fn create_durably(disk: &dyn Disk, path: &Path) -> Result<(), StorageError> {
+    create_with_mode(disk, path, 0o700)
+}
+
+fn create_with_mode(disk: &dyn Disk, path: &Path, mode: u32) -> Result<(), StorageError> {
     if path.is_dir() {
         return Ok(());
     }
     let parent = path.parent();
     if let Some(parent) = parent {
-        create_durably(disk, parent)?;
+        create_with_mode(disk, parent, 0o777)?;
     }
-    match fs::create_dir(path) {
+    match fs::DirBuilder::new().mode(mode).create(path) {
         Err(error) if !path.is_dir() => return Err(StorageError::io("create", path, &error)),
         _ => {}
     }

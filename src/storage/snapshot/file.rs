@@ -18,7 +18,7 @@ use uuid::Uuid;
 
 use crate::codec::{self, CodecError, ENVELOPE_BYTES};
 use crate::storage::disk::Disk;
-use crate::storage::disk::sync_directory;
+use crate::storage::disk::{private_file, sync_directory};
 use crate::storage::{Damage, StorageError, format};
 
 const TRAILER_BYTES: usize = 12;
@@ -63,8 +63,11 @@ impl SnapshotWriter {
         let sealed_head = codec::seal(format::SNAPSHOT, &head)
             .map_err(|error| StorageError::refused(format!("the head cannot be stored: {error}")))?;
         let unfinished = unfinished_path(&path);
-        let file =
-            File::create_new(&unfinished).map_err(|error| StorageError::io("create", &unfinished, &error))?;
+        let file = private_file()
+            .read(true)
+            .create_new(true)
+            .open(&unfinished)
+            .map_err(|error| StorageError::io("create", &unfinished, &error))?;
         let written = Found { head, body_bytes: 0, body_checksum: 0 };
         let mut writer =
             SnapshotWriter { disk, path, file, checksum: 0, written, unsynced_bytes: 0, published: false };

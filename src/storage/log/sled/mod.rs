@@ -82,6 +82,7 @@ impl SledStore {
             .map_err(|error| StorageError::io("sync", &file_path, &error))?;
         // After a failed sync the kernel may keep for written what it could not write, and show it until it
         // forgets it. What is read now comes from the disk.
+        #[cfg(target_os = "linux")]
         let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
         let blobs_path = options.directory.join("blobs");
         // sled removes some of these files when it opens, and with them the sign that something is wrong.

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use crate::codec::{self, CodecError, ENVELOPE_BYTES};
 use crate::storage::chain::ChainHash;
 use crate::storage::data_dir::owner::Owner;
-use crate::storage::disk::Disk;
+use crate::storage::disk::{Disk, private_file};
 use crate::storage::{Damage, StorageError, format};
 
 const SLOT_BYTES: usize = 512;
@@ -93,7 +93,7 @@ impl CheckpointFile {
             let beside = beside.clone();
             move |error: io::Error| StorageError::io(operation, &beside, &error)
         };
-        let file = File::create(&beside).map_err(failed("create"))?;
+        let file = private_file().create(true).truncate(true).open(&beside).map_err(failed("create"))?;
         file.set_len(FILE_BYTES).map_err(failed("extend"))?;
         let empty = Slot { counter: 1, owner, identity_revision: 0, state: Checkpoint::default() };
         for counter in [0, 1] {

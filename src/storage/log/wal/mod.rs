@@ -114,6 +114,7 @@ impl Wal {
         // The kernel keeps what was written or read in one piece as one piece, and goes through all of it for
         // each block that is written into it. Without that a step costs a fifth less. Where the advice is not
         // taken, nothing is lost.
+        #[cfg(target_os = "linux")]
         let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
         let (number, offset, stretch_end, entry_bytes) = Default::default();
         let mut journal =
