@@ -199,5 +199,16 @@ async fn a_server_that_stops_ends_its_streams() {
     let cluster = Cluster::single().await;
     let stream = open(&cluster, 0, "after=1").await;
     cluster.stop();
-    assert_eq!(stream.text().await.unwrap(), ": after 1\n\n");
+    assert_eq!(stream.text().await.unwrap(), ": after 1\nid: 1\n\n");
+}
+
+#[tokio::test]
+async fn an_event_source_is_told_to_retry_where_other_clients_get_503() {
+    let cluster = Cluster::start(2, HttpOptions::default()).await;
+    cluster.shared.cut_off_leader();
+    let (api, headers) = (cluster.api(0), [("accept", "text/event-stream"), ("cache-control", "no-cache")]);
+    api.call(Method::GET, "/v1/events", &headers[..1], "").await.expect(503);
+    let answer = api.call(Method::GET, "/v1/events", &headers, "").await.expect(200);
+    assert_eq!(answer.header("content-type"), "text/event-stream");
+    assert_eq!(answer.text, ": 503 Service Unavailable\nretry: 1000\n");
 }

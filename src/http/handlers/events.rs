@@ -70,6 +70,30 @@ pub(crate) async fn get_events(
     State(app): State<App>,
     actor: Actor,
     (uri, headers): (Uri, HeaderMap),
+    query: QueryParameters,
+) -> Response {
+    let is_event_source = is_event_source(&headers);
+    let response = open(app, actor, uri, headers, query).await.into_response();
+    if !is_event_source || !matches!(response.status().as_u16(), 429 | 503 | 504) {
+        return response;
+    }
+    // An `EventSource` gives up for good on any status but 200, and reconnects after a stream that ends.
+    // The stream has no blank line, which could clear the last event id.
+    let headers = [(header::CONTENT_TYPE, EVENT_STREAM_MEDIA_TYPE), (header::CACHE_CONTROL, "no-store")];
+    (headers, format!(": {}\nretry: 1000\n", response.status())).into_response()
+}
+
+/// Whether the request has the two headers that the HTML standard gives an `EventSource`.
+fn is_event_source(headers: &HeaderMap) -> bool {
+    headers.get(header::ACCEPT).is_some_and(|value| value == EVENT_STREAM_MEDIA_TYPE)
+        && headers.get(header::CACHE_CONTROL).is_some_and(|value| value == "no-cache")
+}
+
+async fn open(
+    app: App,
+    actor: Actor,
+    uri: Uri,
+    headers: HeaderMap,
     mut query: QueryParameters,
 ) -> Result<Response, Refusal> {
     let after = query.take::<EventStart>("after")?;
@@ -284,7 +308,8 @@ impl Stream {
     }
 
     /// The comment that lets a client resume although its filter has passed no event lately.
+    /// An `EventSource` ignores comments, and takes an `id` without data for the same.
     fn progress(&self) -> String {
-        format!("{PROGRESS_PREFIX}{}\n\n", id_of(self.offset))
+        format!("{PROGRESS_PREFIX}{0}\nid: {0}\n\n", id_of(self.offset))
     }
 }
