@@ -43,7 +43,10 @@ fn read(text: &str, is_timed: bool) -> Result<Trace, ReadError> {
     let trace = match openb::Table::find(text) {
         _ if json_lines::is_format_of(text) => json_lines::read(text)?,
         Some(table) => table.pods(is_timed)?,
-        None => swf::read(text)?,
+        None => {
+            swf::check_format(text)?;
+            swf::read(text)?
+        }
     };
     if trace.jobs.is_empty() { Err(ReadError::Empty("job that can run")) } else { Ok(trace) }
 }

@@ -117,7 +117,7 @@ impl Row<'_> {
     fn number(&self, column: &str) -> Result<u64, String> {
         let text = self.text(column);
         // pandas writes `7.0` in a column with gaps. `7.000` could be seven thousand.
-        let number = text.strip_suffix(".0").unwrap_or(text).parse().ok();
+        let number = text.strip_suffix(".0").unwrap_or(text).parse().ok().or_else(|| scientific(text));
         number.filter(|number| *number <= NUMBER_MAX).ok_or_else(|| {
             format!(
                 "`{column}` is {}; expected a whole number in plain digits, 0 to {NUMBER_MAX}",
@@ -174,6 +174,14 @@ impl Row<'_> {
             ..Job::default()
         })
     }
+}
+
+/// A whole number such as `1.2000E+04`. With fewer digits, as in `1.2E+04`, a spreadsheet may have rounded it.
+fn scientific(text: &str) -> Option<u64> {
+    let (mantissa, exponent) = text.split_once(['e', 'E'])?;
+    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+    let (digits, rest) = fraction.split_at_checked(exponent.parse().ok()?)?;
+    rest.bytes().all(|digit| digit == b'0').then(|| format!("{whole}{digits}").parse().ok())?
 }
 
 fn model_label() -> Name {

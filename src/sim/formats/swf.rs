@@ -3,6 +3,8 @@
 //! A processor is a slot of one core. The format has no topology, so the machine is as few TaskManagers as
 //! possible.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use super::{ReadError, at, lines, push, quoted};
 use crate::domain::{Labels, Offer, QueueName, limits};
 use crate::sim::trace::{Job, NodeGroup, Trace, profile};
@@ -12,8 +14,47 @@ const PROCESSORS_MAX: u32 = 10_000_000;
 /// Large enough for Unix times, and exact in milliseconds.
 const SECONDS_MAX: f64 = 1e11;
 
+/// Refuses a text whose first line of data does not start with a number, and names the known formats.
+pub(super) fn check_format(text: &str) -> Result<(), ReadError> {
+    let Some((number, line)) = lines(text).find(|(_, line)| !line.starts_with(';')) else { return Ok(()) };
+    if line.split_whitespace().next().is_some_and(|first| first.parse::<f64>().is_ok()) {
+        return Ok(());
+    }
+    Err(at(number)(format!(
+        "{} is in no known format; a trace is Standard Workload Format, openb CSV with a column `cpu_milli`, or \
+         JSON Lines (docs/simulator.md)",
+        quoted(line)
+    )))
+}
+
+/// The jobs that ran in several parts. A log has the parts, a summary under the same number, or both.
+#[derive(Default)]
+struct Parts<'a> {
+    joined: BTreeMap<&'a str, Job>,
+    summarized: BTreeSet<&'a str>,
+}
+
+impl<'a> Parts<'a> {
+    /// Takes a valid line, and returns whether it is a part. Only the first part has a submit time.
+    fn take(&mut self, data: &'a str, job: Option<&Job>) -> bool {
+        let text = |field: usize| data.split_whitespace().nth(field - 1).unwrap_or_default();
+        let number = |field| text(field).parse::<f64>().unwrap_or_default();
+        if !(2.0..=4.0).contains(&number(11)) {
+            self.summarized.insert(text(1));
+            return false;
+        }
+        if let Some(first) = self.joined.get_mut(text(1)) {
+            first.run_ms =
+                (first.run_ms as f64 + number(4).max(0.0) * 1000.0).min(SECONDS_MAX * 1000.0).round() as u64;
+        } else if let Some(job) = job {
+            self.joined.insert(text(1), job.clone());
+        }
+        true
+    }
+}
+
 pub(super) fn read(text: &str) -> Result<Trace, ReadError> {
-    let mut trace = Trace::default();
+    let (mut trace, mut parts) = (Trace::default(), Parts::default());
     let (mut processors, mut nodes, mut skipped) = (None, None, 0_u64);
     for (number, line) in lines(text) {
         let (data, comment) = line.split_once(';').unwrap_or((line, ""));
@@ -23,10 +64,16 @@ pub(super) fn read(text: &str) -> Result<Trace, ReadError> {
             continue;
         }
         match job(number, data).map_err(at(number))? {
+            job if parts.take(data, job.as_ref()) => {}
             Some(job) => push(&mut trace, job).map_err(at(number))?,
             None => skipped += 1,
         }
     }
+    for (_, job) in parts.joined.into_iter().filter(|(number, _)| !parts.summarized.contains(number)) {
+        let line = job.line;
+        push(&mut trace, job).map_err(at(line))?;
+    }
+    trace.jobs.sort_by_key(|job| job.line);
     if skipped > 0 {
         trace.notes.push(format!("jobs skipped for lack of a submit time, run time or size: {skipped}"));
     }
