@@ -15,8 +15,12 @@ use file_rotate::{ContentLimit, FileRotate};
 use serde::Serialize;
 
 use super::rules::{Rule, role_of};
+use super::visit::bearer;
 use super::{Actor, Credentials};
 use crate::api::units::Timestamp;
+use crate::domain::JobId;
+use crate::domain::election::{ElectionName, Term};
+use crate::domain::token::TokenHash;
 use crate::http::App;
 use crate::http::request::trace::TraceId;
 use crate::telemetry::Counter;
@@ -28,6 +32,17 @@ const FILE_BYTES: usize = 32 << 20;
 const FILES_KEPT: usize = 3;
 const PATH_CHARS_MAX: usize = 400;
 
+/// The writes that agents and jobs repeat while nothing changes.
+const ROUTINE: &[&str] = &[
+    "/v1/jobs/{job_id}/heartbeat",
+    "/v1/task-managers/{id}/answers/{number}",
+    "/v1/task-managers/{id}/heartbeat",
+    "/v1/task-managers/{id}/kept-jobs",
+    "/v1/task-managers/{id}/usage",
+];
+/// Routine too, unless the election's term changes.
+const CAMPAIGN: &str = "/v1/elections/{name}/campaign";
+
 /// What is known of a request.
 pub(super) struct Entry {
     method: &'static str,
@@ -35,12 +50,18 @@ pub(super) struct Entry {
     trace: Option<TraceId>,
     /// A request that changes nothing gets a line only if it is denied.
     only_if_denied: bool,
+    /// The election of a campaign, and its term before.
+    campaign: Option<(ElectionName, Term)>,
+    /// The token of a request that was not let in.
+    presented: Option<TokenHash>,
+    /// Whether a 404 hides the job of another tenant.
+    hides_job: bool,
     status: Option<u16>,
     revision: Option<u64>,
 }
 
 impl Entry {
-    pub(super) fn of(request: &Credentials<'_>) -> Option<Self> {
+    pub(super) fn of(app: &App, request: &Credentials<'_>) -> Option<Self> {
         // A backup is the one read that carries the whole state away.
         if request.is_read() && request.rule != Rule::Admin {
             return None;
@@ -48,14 +69,33 @@ impl Entry {
         // A token that is given in the place of its id must not be written down.
         let may_hold_token = request.rule == Rule::Tokens && request.subject.len() > 16;
         let path = if may_hold_token || request.route == "none" { request.route } else { request.path };
+        let election = (request.route == CAMPAIGN).then(|| request.subject.parse::<ElectionName>().ok());
         Some(Self {
             method: request.method,
             path: path[..path.floor_char_boundary(PATH_CHARS_MAX)].to_owned(),
             trace: request.trace,
-            only_if_denied: request.rule == Rule::Plan || request.route.ends_with("/heartbeat"),
+            only_if_denied: request.rule == Rule::Plan || ROUTINE.contains(&request.route),
+            campaign: election.flatten().map(|name| (name.clone(), app.state().elections().term(&name))),
+            presented: None,
+            hides_job: false,
             status: None,
             revision: None,
         })
+    }
+
+    /// Notes that the request was not let in.
+    pub(super) fn kept_out(&mut self, app: &App, request: &Credentials<'_>) {
+        self.presented = request.authorization.and_then(bearer);
+        self.hides_job = request.route.starts_with("/v1/jobs/")
+            && JobId::new(request.subject).is_ok_and(|job| app.state().jobs().contains_key(&job));
+    }
+
+    fn is_routine(&self, app: &App) -> bool {
+        self.only_if_denied
+            || self
+                .campaign
+                .as_ref()
+                .is_some_and(|(name, before)| app.state().elections().term(name) == *before)
     }
 
     pub(super) fn ended(self, status: u16, revision: Option<u64>) -> Self {
@@ -128,14 +168,17 @@ impl AuditLog {
         let outcome = match entry.status {
             Some(200..=299) => "done",
             Some(401 | 403) => "denied",
+            Some(404) if entry.hides_job => "denied",
             None | Some(500 | 504) => "unknown",
             Some(_) => "refused",
         };
-        if entry.only_if_denied && outcome != "denied" {
+        if outcome != "denied" && entry.is_routine(app) {
             return;
         }
-        let token = actor.and_then(|actor| actor.0.as_deref());
-        let token_id = token.map(|token| token.hash.id().to_string());
+        // The state still has an expired token. Of a revoked one, only the id is known.
+        let stored = entry.presented.and_then(|hash| app.state().tokens().find(&hash).cloned());
+        let token = actor.and_then(|actor| actor.0.as_deref()).or(stored.as_deref());
+        let token_id = token.map(|token| token.hash).or(entry.presented).map(|hash| hash.id().to_string());
         let line = Line {
             time: Timestamp { unix_ms: app.services.clock.wall_ms() },
             node_id: app.node_id(),

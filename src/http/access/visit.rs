@@ -86,7 +86,7 @@ pub(crate) struct Visit<'a> {
 
 impl<'a> Visit<'a> {
     pub(crate) fn begin(app: &'a App, request: &Credentials<'_>) -> Self {
-        Self { app, actor: None, entry: app.security.audit.as_ref().and_then(|_| Entry::of(request)) }
+        Self { app, actor: None, entry: app.security.audit.as_ref().and_then(|_| Entry::of(app, request)) }
     }
 
     /// Decides without waiting.
@@ -197,10 +197,15 @@ fn authenticate(app: &App, request: &Credentials<'_>) -> Result<Actor, Denied> {
         app.services.metrics.http.without_token.inc();
         return Ok(Actor(None));
     };
-    let token = header.split_at_checked(7).filter(|(scheme, _)| scheme.eq_ignore_ascii_case(b"bearer "));
-    let (_, token) =
-        token.ok_or_else(|| refused("the header `Authorization` must be `Bearer TOKEN`, once"))?;
-    Actor::with_token(app, &TokenHash::of(token.trim_ascii())).ok_or_else(|| Denied::ByState(unknown_token()))
+    let hash =
+        bearer(header).ok_or_else(|| refused("the header `Authorization` must be `Bearer TOKEN`, once"))?;
+    Actor::with_token(app, &hash).ok_or_else(|| Denied::ByState(unknown_token()))
+}
+
+/// The hash of the token in a header `Authorization`.
+pub(super) fn bearer(header: &[u8]) -> Option<TokenHash> {
+    let (scheme, token) = header.split_at_checked(7)?;
+    scheme.eq_ignore_ascii_case(b"bearer ").then(|| TokenHash::of(token.trim_ascii()))
 }
 
 fn within_rate(app: &App, actor: &Actor) -> Result<(), Refusal> {
@@ -229,6 +234,9 @@ pub(crate) async fn guarded<Serving: Future<Output = Response>>(
         Err(Denied::Refused(refusal)) => Err(refusal),
         Err(Denied::ByState(_) | Denied::NotYet) => Box::pin(visit.admit_after_waiting(request)).await,
     };
+    if let (Err(_), Some(entry)) = (&admitted, &mut visit.entry) {
+        entry.kept_out(app, request);
+    }
     let actor = visit.actor.clone().unwrap_or_default();
     let response = match admitted {
         Err(refusal) => refusal.into_response(),
