@@ -42,9 +42,10 @@ pub(crate) async fn list_elections(
     let page = PageOf::<ElectionName>::take(&mut query)?;
     query.finish()?;
     let state = app.state();
-    let body = page.fill(state.elections().all().range(page.range()), |name, election| {
-        (!election.is_deleted && actor.sees_election(&state, name))
-            .then(|| (render(name, election.term, election.holder(), state.revision()), 0))
+    let visible =
+        state.elections().all().range(page.range()).filter(|(name, _)| actor.sees_election(&state, name));
+    let body = page.fill(visible, |name, election| {
+        (!election.is_deleted).then(|| (render(name, election.term, election.holder(), state.revision()), 0))
     });
     Ok(Answer::read(state.revision(), body))
 }

@@ -131,9 +131,9 @@ pub(crate) async fn list_jobs(
     })?;
     query.finish()?;
     let state = app.state();
-    let body = page.fill(state.jobs().range(page.range()), |id, job| {
-        let in_queue =
-            queue.as_ref().is_none_or(|queue| job.queue == *queue) && actor.sees_queue(&state, &job.queue);
+    let visible = state.jobs().range(page.range()).filter(|(_, job)| actor.sees_queue(&state, &job.queue));
+    let body = page.fill(visible, |id, job| {
+        let in_queue = queue.as_ref().is_none_or(|queue| job.queue == *queue);
         let in_state = wanted.is_none_or(|wanted| render::job_state(job.phase) == wanted);
         (in_queue && in_state).then(|| (render::job(id, &job.summary()), 0))
     });

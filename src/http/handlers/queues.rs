@@ -45,9 +45,9 @@ pub(crate) async fn list_queues(
     query.finish()?;
     let state = app.state();
 
-    let body = page.fill(state.queues().range::<QueueName, _>(page.range()), |name, queue| {
-        actor.sees_queue(&state, name).then(|| (shown(&app, &state, name, queue), 0))
-    });
+    let visible =
+        state.queues().range::<QueueName, _>(page.range()).filter(|(name, _)| actor.sees_queue(&state, name));
+    let body = page.fill(visible, |name, queue| Some((shown(&app, &state, name, queue), 0)));
     Ok(Answer::read(state.revision(), body))
 }
 

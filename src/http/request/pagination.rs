@@ -3,6 +3,8 @@
 //! Pages follow key order and the cursor is the last key examined, so an item that exists throughout a
 //! listing appears exactly once. A page examines a bounded number of items, so a filter never locks the state
 //! for long.
+//!
+//! A cursor shows a key. So a list of names leaves out those of other tenants before it fills a page.
 
 use std::fmt::Display;
 use std::ops::Bound;
