@@ -2,13 +2,16 @@
 //! mark.
 
 use std::collections::{BTreeMap, HashMap};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use bollard::auth::DockerCredentials;
 use bollard::errors::Error;
 use bollard::models::{
-    ContainerCreateBody, ContainerState, ContainerStateStatusEnum, ContainerSummaryStateEnum, HostConfig,
+    ContainerCreateBody, ContainerState, ContainerStateStatusEnum, ContainerSummaryStateEnum, DeviceRequest,
+    HostConfig,
 };
 use bollard::query_parameters::{
     CreateContainerOptions, CreateImageOptions, ListContainersOptions, LogsOptions, RemoveContainerOptions,
@@ -42,6 +45,8 @@ struct Docker {
     env: BTreeMap<String, String>,
     #[serde(default)]
     mounts: Vec<String>,
+    registry_user: Option<String>,
+    registry_password_file: Option<PathBuf>,
 }
 
 fn default_host() -> String {
@@ -63,6 +68,7 @@ pub(super) fn create(keys: toml::Table) -> Result<Arc<dyn Provider>, ProviderErr
     if !docker.host.starts_with("unix://") {
         return Err(ProviderError("`host`, or else DOCKER_HOST, must start with unix://".to_owned()));
     }
+    docker.credentials()?;
     Ok(Arc::new(docker))
 }
 
@@ -116,9 +122,35 @@ impl Docker {
         bollard::Docker::connect_with_host(&self.host).context(SYSTEM)
     }
 
+    /// Read for each pull, because the passwords of cloud registries expire.
+    fn credentials(&self) -> Result<Option<DockerCredentials>, ProviderError> {
+        let password = match (&self.registry_user, &self.registry_password_file) {
+            (None, None) => return Ok(None),
+            (Some(_), Some(path)) => input::file("registry_password_file", path)?,
+            _ => {
+                return Err(ProviderError(
+                    "`registry_user` and `registry_password_file` need each other".to_owned(),
+                ));
+            }
+        };
+        let password = String::from_utf8(password).context("`registry_password_file`")?;
+        Ok(Some(DockerCredentials {
+            username: self.registry_user.clone(),
+            password: Some(password.trim_start_matches('\u{feff}').trim().to_owned()),
+            ..DockerCredentials::default()
+        }))
+    }
+
     fn container(&self, cluster: &str, worker: &WorkerSpec) -> ContainerCreateBody {
         let limit = |amount: u64| (amount > 0).then(|| i64::try_from(amount).unwrap_or(i64::MAX));
-        let env: BTreeMap<_, _> = self.env.iter().chain(&worker.env).collect();
+        let inside = worker.in_container();
+        let env: BTreeMap<_, _> = self.env.iter().chain(&inside.env).collect();
+        // What `docker run --gpus device=ID` sends.
+        let gpus = DeviceRequest {
+            device_ids: Some(worker.gpus().to_vec()),
+            capabilities: Some(vec![vec!["gpu".to_owned()]]),
+            ..DeviceRequest::default()
+        };
         let labels =
             [(CLUSTER_LABEL, cluster), (WORKER_LABEL, &worker.worker_id), ("slotkeeper.pool", &worker.pool)];
         ContainerCreateBody {
@@ -132,6 +164,7 @@ impl Docker {
                 memory_swap: limit(worker.memory_bytes),
                 network_mode: self.network.clone(),
                 binds: Some(self.mounts.clone()),
+                device_requests: (!worker.gpus().is_empty()).then(|| vec![gpus]),
                 ..HostConfig::default()
             }),
             ..ContainerCreateBody::default()
@@ -147,8 +180,9 @@ impl Docker {
             tag: (!tagged).then(|| "latest".to_owned()),
             ..CreateImageOptions::default()
         };
+        let credentials = self.credentials()?;
         let pull = async move {
-            engine.create_image(Some(options), None, None).try_for_each(|_| async { Ok(()) }).await
+            engine.create_image(Some(options), None, credentials).try_for_each(|_| async { Ok(()) }).await
         };
         let what = format!("the image {} cannot be pulled", self.image);
         tokio::spawn(pull).await.context(&what)?.context(&what)
@@ -183,6 +217,14 @@ impl Docker {
 
 #[async_trait]
 impl Provider for Docker {
+    fn shares_machine(&self) -> bool {
+        true
+    }
+
+    fn starts_slowly(&self) -> bool {
+        true
+    }
+
     async fn start(&self, cluster: &str, worker: &WorkerSpec) -> Result<(), ProviderError> {
         input::labels(&[cluster, &worker.worker_id])?;
         let container = self.create(cluster, worker).await?;

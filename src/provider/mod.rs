@@ -8,6 +8,7 @@ mod docker;
 mod input;
 mod kubernetes;
 mod message;
+#[cfg(target_os = "linux")]
 mod process;
 mod web;
 mod webhook;
@@ -17,6 +18,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+
+/// The kind of device that providers ask their systems for.
+const GPU: &str = "gpu";
 
 /// A worker to start. It is a `slotkeeper agent` that runs with the variables of `env`.
 #[derive(Clone, Default, PartialEq, Eq, serde::Serialize)]
@@ -32,6 +36,9 @@ pub struct WorkerSpec {
     pub memory_bytes: u64,
     /// Named amounts, such as `nvidia.com/gpu`.
     pub extended_resources: BTreeMap<String, u64>,
+    /// The ids of its devices by kind. The provider must give no other worker the same physical device.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub devices: BTreeMap<String, Vec<String>>,
     /// `SLOTKEEPER_ID`, `SLOTKEEPER_SERVERS`, the template as the agent's variables, and in a secured cluster
     /// `SLOTKEEPER_TLS_CA_PEM` and the secret `SLOTKEEPER_TOKEN`.
     pub env: BTreeMap<String, String>,
@@ -51,6 +58,30 @@ impl WorkerSpec {
     /// A worker without resources or variables.
     pub fn new(worker_id: impl Into<String>, pool: impl Into<String>) -> Self {
         Self { worker_id: worker_id.into(), pool: pool.into(), ..Self::default() }
+    }
+
+    /// Sets the devices, and the variable with which the agent offers them.
+    pub(crate) fn offer_devices(&mut self, devices: BTreeMap<String, Vec<String>>) {
+        let offered: Vec<_> = devices.iter().map(|(kind, ids)| format!("{kind}={}", ids.join(","))).collect();
+        if !offered.is_empty() {
+            self.env.insert("SLOTKEEPER_OFFERED_DEVICES".to_owned(), offered.join(";"));
+        }
+        self.devices = devices;
+    }
+
+    fn gpus(&self) -> &[String] {
+        self.devices.get(GPU).map_or(&[], Vec::as_slice)
+    }
+
+    /// This worker as a container sees it: CUDA numbers the GPUs of a container from 0. UUIDs stay.
+    fn in_container(&self) -> Self {
+        let (mut worker, mut devices) = (self.clone(), self.devices.clone());
+        let is_numbered = self.gpus().iter().any(|id| id.parse::<u32>().is_ok());
+        if is_numbered {
+            devices.insert(GPU.to_owned(), (0..self.gpus().len()).map(|index| index.to_string()).collect());
+        }
+        worker.offer_devices(devices);
+        worker
     }
 }
 
@@ -87,6 +118,17 @@ pub trait Provider: Send + Sync {
 
     /// Every worker that has the mark, by id. An ended worker is listed until it is stopped.
     async fn list(&self, cluster: &str) -> Result<BTreeMap<String, InstanceState>, ProviderError>;
+
+    /// Whether all its workers run on the servers' machine. The leader then starts no worker with a device
+    /// that another one has.
+    fn shares_machine(&self) -> bool {
+        false
+    }
+
+    /// Whether `start` may take the pool's whole `start_timeout`, for example to pull an image.
+    fn starts_slowly(&self) -> bool {
+        false
+    }
 }
 
 /// Makes a provider from the keys of its table in the configuration file. It makes no connection.
@@ -102,6 +144,7 @@ impl Default for Kinds {
         let mut kinds = Self(BTreeMap::new());
         kinds.register("docker", Arc::new(docker::create));
         kinds.register("kubernetes", Arc::new(kubernetes::create));
+        #[cfg(target_os = "linux")]
         kinds.register("process", Arc::new(process::create));
         kinds.register("webhook", Arc::new(webhook::create));
         kinds.register("yarn", Arc::new(yarn::create));

@@ -4,13 +4,16 @@ use std::path::Path;
 use std::time::Duration;
 
 use reqwest::redirect::Policy;
-use reqwest::{Certificate, Client, RequestBuilder, StatusCode, Url};
+use reqwest::{Certificate, Client, RequestBuilder, Response, StatusCode, Url};
 
 use super::message::{Context, head};
 use super::{ProviderError, input};
 
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// All pauses of one throttled request. It is below the leader's limit for a call.
+const THROTTLED_MAX: Duration = Duration::from_secs(45);
+const PAUSE_MIN: Duration = Duration::from_millis(250);
 
 /// Errors do not repeat `text`, which may hold a password.
 pub(super) fn url(key: &str, text: &str) -> Result<Url, ProviderError> {
@@ -59,10 +62,35 @@ impl Answer {
     }
 }
 
+/// The least pause before the request is repeated, if the answer asks for that.
+fn retry_after(response: &Response) -> Option<Duration> {
+    let header = response.headers().get("retry-after");
+    let is_throttled = response.status() == StatusCode::TOO_MANY_REQUESTS
+        || (response.status() == StatusCode::SERVICE_UNAVAILABLE && header.is_some());
+    let seconds = header.and_then(|value| value.to_str().ok()?.parse::<u32>().ok());
+    is_throttled.then(|| Duration::from_secs(seconds.unwrap_or(0).into()))
+}
+
+/// Repeats a throttled request with growing pauses. All calls of a provider are idempotent.
+async fn send_patiently(request: RequestBuilder) -> reqwest::Result<Response> {
+    let mut waited = Duration::ZERO;
+    while let Some(copy) = request.try_clone() {
+        let response = copy.send().await?;
+        // The random part separates the starts that were throttled together.
+        let backoff = (waited / 2).max(PAUSE_MIN).mul_f64(1.0 + rand::random::<f64>());
+        let pause = retry_after(&response).map(|asked| asked.max(backoff));
+        let Some(pause) = pause.filter(|pause| waited + *pause <= THROTTLED_MAX) else { return Ok(response) };
+        drop(response);
+        tokio::time::sleep(pause).await;
+        waited += pause;
+    }
+    request.send().await
+}
+
 /// Errors leave out the URL, whose path may be a secret.
 pub(super) async fn send(system: &str, request: RequestBuilder) -> Result<Answer, ProviderError> {
     let silent = format!("{system} did not answer");
-    let mut response = request.send().await.map_err(reqwest::Error::without_url).context(&silent)?;
+    let mut response = send_patiently(request).await.map_err(reqwest::Error::without_url).context(&silent)?;
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await.map_err(reqwest::Error::without_url).context(&silent)? {
         body.extend_from_slice(&chunk);

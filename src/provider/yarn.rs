@@ -109,12 +109,12 @@ fn prefix(cluster: &str) -> String {
 
 /// YARN replaces `{{`, `}}` and words such as `<CPS>` in a value, and writes it between double quotes into a
 /// shell script. An empty pair of quotes separates those characters. Those that could run a command are
-/// refused.
+/// refused. The quotes keep line breaks.
 fn literal(name: &str, value: &str) -> Result<String, ProviderError> {
     let mut text = String::new();
     for character in value.chars() {
         match character {
-            '$' | '`' | '\n' => {
+            '$' | '`' => {
                 return Err(ProviderError(format!("{name} contains {character:?}, which YARN would expand")));
             }
             '"' | '\\' => text.extend(['\\', character]),
@@ -172,15 +172,21 @@ impl Yarn {
         let defaults = [("SLOTKEEPER_ADDRESS", "$NM_HOST"), ("SLOTKEEPER_WORK_DIR", "$PWD/work")];
         let mut env = BTreeMap::from(defaults.map(|(name, value)| (name.to_owned(), value.to_owned())));
         env.extend(self.keys.env.clone());
-        for (name, value) in &worker.env {
+        for (name, value) in &worker.in_container().env {
             env.insert(name.clone(), literal(name, value)?);
         }
         let memory_mib = match worker.memory_bytes {
             0 => DEFAULT_MEMORY_MIB,
             bytes => bytes.div_ceil(1 << 20),
         };
-        let additional: BTreeMap<_, _> =
-            worker.extended_resources.iter().map(|(name, amount)| (name, json!({"value": amount}))).collect();
+        let mut additional: BTreeMap<_, _> = worker
+            .extended_resources
+            .iter()
+            .map(|(name, amount)| (name.as_str(), json!({"value": amount})))
+            .collect();
+        if !worker.gpus().is_empty() {
+            additional.entry("yarn.io/gpu").or_insert(json!({"value": worker.gpus().len()}));
+        }
         let mut service = json!({
             "name": name,
             "version": "1",

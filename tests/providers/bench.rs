@@ -17,6 +17,7 @@ events="${0%/*}/$SLOTKEEPER_ID"
 sleep 120 &
 trap 'echo stopped >>"$events"; exit' TERM
 eval "$BEFORE"
+printf %s "$SLOTKEEPER_TLS_CA_PEM$SLOTKEEPER_TOKEN" >"$events.credentials"
 echo "started with $TEXT" >>"$events"
 [ -z "$FAIL" ] || { echo "$FAIL" >&2; exit 3; }
 wait

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use futures::future::join_all;
+use slotkeeper::api::tokens::Secret;
 use slotkeeper::provider::InstanceState;
 
 use super::bench::{Bench, assert_mentions, until};
@@ -18,6 +19,7 @@ macro_rules! suite {
             repeated_and_concurrent_stops_end_only_the_named_worker,
             clusters_neither_see_nor_stop_the_workers_of_another,
             a_failed_worker_is_listed_with_its_cause_until_it_is_stopped,
+            a_worker_gets_the_cas_and_its_token_whole_and_no_cause_shows_the_token,
             a_name_that_is_no_dns_label_is_refused
         );
     };
@@ -86,6 +88,21 @@ pub async fn a_failed_worker_is_listed_with_its_cause_until_it_is_stopped(bench:
     assert!(matches!(bench.list().await[&worker.worker_id], InstanceState::Failed(_)));
     assert_eq!(bench.events(&worker), [STARTED]);
     bench.stop_all().await;
+}
+
+pub async fn a_worker_gets_the_cas_and_its_token_whole_and_no_cause_shows_the_token(bench: &Bench) {
+    let ca = slotkeeper::tls::issue::authority("test", 1).unwrap().certificate;
+    let (largest, token) = (ca.repeat((32 << 10) / ca.len()), Secret::generate());
+    let mut worker = bench.worker(1);
+    for (name, value) in
+        [("SLOTKEEPER_TLS_CA_PEM", &*largest), ("SLOTKEEPER_TOKEN", token.expose()), ("FAIL", "refused")]
+    {
+        worker.env.insert(name.to_owned(), value.to_owned());
+    }
+    bench.run(&worker).await;
+    let received = std::fs::read_to_string(bench.path(&format!("{}.credentials", worker.worker_id)));
+    assert_eq!(received.unwrap(), largest + token.expose());
+    assert!(!bench.failure(&worker).await.contains(token.expose()));
 }
 
 pub async fn a_name_that_is_no_dns_label_is_refused(bench: &Bench) {

@@ -2,7 +2,9 @@
 
 mod bench;
 mod contract;
+mod docker;
 mod keys;
+mod kubernetes;
 mod process;
 mod webhook;
 mod yarn;

@@ -1,6 +1,7 @@
 //! The provider `webhook` against fixed answers. `real/webhook.rs` runs the contract against the example receiver.
 
 use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
 
 use axum::http::StatusCode;
 use serde_json::json;
@@ -8,6 +9,7 @@ use slotkeeper::provider::{InstanceState, ProviderError};
 use tokio::net::TcpListener;
 
 use super::bench::{Bench, assert_mentions};
+use super::yarn_double::serve;
 
 async fn list(status: u16, body: String) -> Result<BTreeMap<String, InstanceState>, ProviderError> {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -44,4 +46,17 @@ async fn a_bad_answer_is_a_short_error_and_never_an_empty_list() {
         assert_mentions(&error, &[cause]);
         assert!(error.len() < 1000 && !error.contains("hidden-path"), "{error}");
     }
+}
+
+#[tokio::test]
+async fn a_throttled_start_is_repeated_unless_the_pause_is_too_long() {
+    let answers = Arc::new(Mutex::new([(429, "soon"), (503, "0"), (200, ""), (429, "3600")].into_iter()));
+    let answer = async move || {
+        let (status, pause) = answers.lock().unwrap().next().unwrap();
+        (StatusCode::from_u16(status).unwrap(), [("retry-after", pause)])
+    };
+    let url = serve(axum::Router::new().fallback(answer)).await;
+    let bench = Bench::new("webhook", |_, script| json!({"url": url, "secret_file": script}));
+    bench.provider().start(&bench.cluster, &bench.worker(1)).await.unwrap();
+    assert_mentions(bench.provider().start(&bench.cluster, &bench.worker(2)).await.unwrap_err(), &["429"]);
 }

@@ -31,12 +31,14 @@ async fn the_service_has_the_queue_the_artifact_and_the_resources_rounded_up() {
     bench.keys["artifact"] = json!({"id": "/apps/slotkeeper.tar.gz", "type": "TARBALL"});
     let mut worker = bench.worker(1);
     (worker.cpu_millis, worker.memory_bytes) = (1500, (2 << 30) + 1);
-    worker.extended_resources.insert("yarn.io/gpu".to_owned(), 1);
+    worker.extended_resources.insert("licence".to_owned(), 2);
+    worker.devices.insert("gpu".to_owned(), vec!["0".to_owned()]);
     bench.keys["env"] = json!({"BEFORE": "TEXT=\\$SLOTKEEPER_ADDRESS"});
     assert_eq!(bench.run(&worker).await, "started with node1");
 
     let service = cluster.lock().unwrap().services.values().next().unwrap().clone();
-    let resource = json!({"cpus": 2, "memory": "2049", "additional": {"yarn.io/gpu": {"value": 1}}});
+    let additional = json!({"licence": {"value": 2}, "yarn.io/gpu": {"value": 1}});
+    let resource = json!({"cpus": 2, "memory": "2049", "additional": additional});
     assert_eq!(service["queue"], "streams");
     assert_eq!(service["components"][0]["resource"], resource);
     assert_eq!(service["components"][0]["artifact"], bench.keys["artifact"]);
@@ -84,7 +86,7 @@ async fn without_an_active_resource_manager_no_call_succeeds() {
 async fn a_label_that_the_shell_would_expand_is_refused() {
     let (bench, cluster) = bench().await;
     let mut worker = bench.worker(1);
-    for value in ["a=$HOME", "a=`", "a=\n"] {
+    for value in ["a=$HOME", "a=`"] {
         worker.env.insert("SLOTKEEPER_LABELS".to_owned(), value.to_owned());
         let error = bench.provider().start(&bench.cluster, &worker).await.unwrap_err();
         assert_mentions(error, &["SLOTKEEPER_LABELS", "would expand"]);

@@ -5,7 +5,7 @@ mod status;
 mod template;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -15,7 +15,7 @@ use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Api, Client, Config, ResourceExt};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
-use tokio::sync::OnceCell;
+use tokio::sync::Mutex;
 
 use self::template::Template;
 use super::message::{Context, failed, head};
@@ -40,10 +40,9 @@ struct Keys {
 
 struct Kubernetes {
     keys: Keys,
-    kubeconfig: Option<Kubeconfig>,
     template: Template,
-    /// Made at the first call, because it needs a runtime.
-    client: OnceCell<Client>,
+    /// Made at the first call, because it needs a runtime, and again when its credentials may be old.
+    client: Mutex<Option<Client>>,
 }
 
 pub(super) fn create(keys: toml::Table) -> Result<Arc<dyn Provider>, ProviderError> {
@@ -53,14 +52,38 @@ pub(super) fn create(keys: toml::Table) -> Result<Arc<dyn Provider>, ProviderErr
     if keys.context.is_some() && keys.kubeconfig.is_none() {
         return Err(ProviderError("`context` needs `kubeconfig`".to_owned()));
     }
-    let kubeconfig = keys.kubeconfig.as_deref().map(|path| {
-        input::file("kubeconfig", path)?;
-        // The parser's message would quote the file, with its tokens.
-        Kubeconfig::read_from(path)
-            .map_err(|_| ProviderError(format!("`kubeconfig`: {} is not a valid kubeconfig", path.display())))
+    keys.kubeconfig.as_deref().map(read_kubeconfig).transpose()?;
+    let template = Template::new(&keys)?;
+    Ok(Arc::new(Kubernetes { keys, template, client: Mutex::default() }))
+}
+
+fn read_kubeconfig(path: &Path) -> Result<Kubeconfig, ProviderError> {
+    input::file("kubeconfig", path)?;
+    // The parser's message would quote the file, with its tokens.
+    Kubeconfig::read_from(path)
+        .map_err(|_| ProviderError(format!("`kubeconfig`: {} is not a valid kubeconfig", path.display())))
+}
+
+/// Chooses the proxy as kubectl does: `proxy-url` always holds, and HTTPS_PROXY only for `https`.
+async fn config_of(file: Kubeconfig, context: Option<String>) -> Result<Config, ProviderError> {
+    let name = context.as_ref().or(file.current_context.as_ref());
+    let named_proxy = file.contexts.iter().find(|known| Some(&known.name) == name).and_then(|known| {
+        let cluster = &known.context.as_ref()?.cluster;
+        file.clusters
+            .iter()
+            .find(|known| known.name == *cluster)?
+            .cluster
+            .as_ref()?
+            .proxy_url
+            .as_ref()?
+            .parse()
+            .ok()
     });
-    let (kubeconfig, template) = (kubeconfig.transpose()?, Template::new(&keys)?);
-    Ok(Arc::new(Kubernetes { keys, kubeconfig, template, client: OnceCell::new() }))
+    let options = KubeConfigOptions { context, ..Default::default() };
+    let mut config = Config::from_custom_kubeconfig(file, &options).await.context("`kubeconfig`")?;
+    let is_https = config.cluster_url.scheme_str() == Some("https");
+    config.proxy_url = named_proxy.or(config.proxy_url.filter(|_| is_https));
+    Ok(config)
 }
 
 fn explain(error: kube::Error) -> ProviderError {
@@ -68,6 +91,12 @@ fn explain(error: kube::Error) -> ProviderError {
         |error: &(dyn std::error::Error + 'static)| error.is::<kube::client::AuthError>();
     match error {
         kube::Error::Api(status) => ProviderError(head(&format!("{}: {}", status.reason, status.message))),
+        // These errors quote the proxy's URL, with its password.
+        kube::Error::ProxyProtocolDisabled { .. } | kube::Error::ProxyProtocolUnsupported { .. } => {
+            ProviderError(
+                "the proxy of `proxy-url` or HTTPS_PROXY must start with http:// or https://".to_owned(),
+            )
+        }
         // Such an error can quote the output of a credential plug-in.
         error
             if std::iter::successors(Some(&error as &dyn std::error::Error), |&error| error.source())
@@ -83,68 +112,84 @@ fn explain(error: kube::Error) -> ProviderError {
 
 impl Kubernetes {
     async fn client(&self) -> Result<Client, ProviderError> {
-        let connect = || async {
-            let mut config = match self.kubeconfig.clone() {
-                Some(file) => {
-                    let options =
-                        KubeConfigOptions { context: self.keys.context.clone(), ..Default::default() };
-                    Config::from_custom_kubeconfig(file, &options).await.context("`kubeconfig`")?
-                }
-                None => Config::incluster().context("`kubeconfig` is needed outside a pod")?,
-            };
-            if let Some(namespace) = &self.keys.namespace {
-                config.default_namespace.clone_from(namespace);
-            }
-            // This may run a credential plug-in and wait for it.
-            let client = tokio::task::spawn_blocking(|| Client::try_from(config).map_err(explain));
-            client.await.context("Kubernetes")?
+        let mut known = self.client.lock().await;
+        if let Some(client) = &*known {
+            return Ok(client.clone());
+        }
+        let mut config = match self.keys.kubeconfig.as_deref().map(read_kubeconfig).transpose()? {
+            Some(file) => config_of(file, self.keys.context.clone()).await?,
+            None => Config::incluster().context("`kubeconfig` is needed outside a pod")?,
         };
-        self.client.get_or_try_init(connect).await.cloned()
+        if let Some(namespace) = &self.keys.namespace {
+            config.default_namespace.clone_from(namespace);
+        }
+        // This may run a credential plug-in and wait for it.
+        let client = tokio::task::spawn_blocking(|| Client::try_from(config).map_err(explain));
+        Ok(known.insert(client.await.context("Kubernetes")??).clone())
     }
 
-    async fn pods(&self) -> Result<Api<Pod>, ProviderError> {
-        Ok(Api::default_namespaced(self.client().await?))
+    /// Makes a call, and once more with new credentials if the API server refuses the old ones.
+    async fn call<T, Calling>(&self, call: impl Fn(Client) -> Calling) -> Result<T, ProviderError>
+    where
+        Calling: Future<Output = kube::Result<T>>,
+    {
+        let error = match call(self.client().await?).await {
+            Ok(answer) => return Ok(answer),
+            Err(error) => error,
+        };
+        // An old certificate or CA ends the connection before any answer.
+        if matches!(&error, kube::Error::Api(status) if status.code != 401) {
+            return Err(explain(error));
+        }
+        *self.client.lock().await = None;
+        call(self.client().await?).await.map_err(explain)
     }
+}
 
-    async fn marked(&self, cluster: &str, name: &str) -> Result<Option<Pod>, ProviderError> {
-        let pod = self.pods().await?.get_opt(name).await.map_err(explain)?;
-        Ok(pod.filter(|pod| pod.labels().get(CLUSTER_LABEL).is_some_and(|mark| mark == cluster)))
+fn pods(client: &Client) -> Api<Pod> {
+    Api::default_namespaced(client.clone())
+}
+
+async fn marked(client: &Client, cluster: &str, name: &str) -> kube::Result<Option<Pod>> {
+    let pod = pods(client).get_opt(name).await?;
+    Ok(pod.filter(|pod| pod.labels().get(CLUSTER_LABEL).is_some_and(|mark| mark == cluster)))
+}
+
+async fn create_pod(client: Client, cluster: &str, name: &str, pod: Vec<u8>) -> kube::Result<()> {
+    // Not by `Api::create`, which cannot ask the API server to refuse a misspelt field of the template.
+    let path = format!("/api/v1/namespaces/{}/pods?fieldValidation=Strict", client.default_namespace());
+    let request = http::Request::post(path).header("content-type", "application/json").body(pod);
+    match client.request::<IgnoredAny>(request.map_err(kube::Error::HttpError)?).await {
+        // Not only `AlreadyExists`: a full quota refuses a repeated request first.
+        Err(kube::Error::Api(_)) if matches!(marked(&client, cluster, name).await, Ok(Some(_))) => Ok(()),
+        result => result.map(drop),
     }
+}
+
+async fn delete_pod(client: Client, cluster: &str, name: &str) -> kube::Result<()> {
+    let Some(pod) = marked(&client, cluster, name).await? else { return Ok(()) };
+    let preconditions = Some(Preconditions { uid: pod.uid(), resource_version: None });
+    let parameters = DeleteParams { preconditions, ..DeleteParams::default() };
+    pods(&client).delete_opt(name, &parameters).await.map(drop)
 }
 
 #[async_trait]
 impl Provider for Kubernetes {
     async fn start(&self, cluster: &str, worker: &WorkerSpec) -> Result<(), ProviderError> {
         input::labels(&[cluster, &worker.worker_id])?;
-        let client = self.client().await?;
-        // Not by `Api::create`, which cannot ask the API server to refuse a misspelt field of the template.
-        let path = format!("/api/v1/namespaces/{}/pods?fieldValidation=Strict", client.default_namespace());
         let pod = serde_json::to_vec(&self.template.pod(cluster, worker)).context("the pod")?;
-        let request = http::Request::post(path).header("content-type", "application/json").body(pod);
-        match client.request::<IgnoredAny>(request.context("the namespace")?).await {
-            Ok(_) => Ok(()),
-            // Not only `AlreadyExists`: a full quota refuses a repeated request first.
-            Err(kube::Error::Api(_))
-                if matches!(self.marked(cluster, &worker.worker_id).await, Ok(Some(_))) =>
-            {
-                Ok(())
-            }
-            Err(error) => Err(explain(error)),
-        }
+        self.call(|client| create_pod(client, cluster, &worker.worker_id, pod.clone())).await
     }
 
     async fn stop(&self, cluster: &str, worker_id: &str) -> Result<(), ProviderError> {
         input::labels(&[cluster, worker_id])?;
-        let Some(pod) = self.marked(cluster, worker_id).await? else { return Ok(()) };
-        let preconditions = Some(Preconditions { uid: pod.uid(), resource_version: None });
-        let parameters = DeleteParams { preconditions, ..DeleteParams::default() };
-        self.pods().await?.delete_opt(worker_id, &parameters).await.map(drop).map_err(explain)
+        self.call(|client| delete_pod(client, cluster, worker_id)).await
     }
 
     async fn list(&self, cluster: &str) -> Result<BTreeMap<String, InstanceState>, ProviderError> {
         input::labels(&[cluster])?;
-        let marked = ListParams::default().labels(&format!("{CLUSTER_LABEL}={cluster}"));
-        let pods = self.pods().await?.list(&marked).await.map_err(explain)?;
+        let marked = &ListParams::default().labels(&format!("{CLUSTER_LABEL}={cluster}"));
+        let pods = self.call(|client| async move { pods(&client).list(marked).await }).await?;
         // A deleted pod stays visible during its grace period, and Kubernetes ends it without a further call.
         let kept = pods.into_iter().filter(|pod| pod.metadata.deletion_timestamp.is_none());
         Ok(kept.map(|pod| (pod.name_any(), status::state(&pod.status.unwrap_or_default()))).collect())

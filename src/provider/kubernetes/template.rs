@@ -55,10 +55,16 @@ impl Template {
     pub(super) fn new(keys: &Keys) -> Result<Self, ProviderError> {
         let mut pod: Self = match &keys.pod_template {
             Some(path) => {
+                // As kubectl does, it reads `0400` as an octal number.
+                let options = serde_saphyr::options! {
+                    legacy_octal_numbers: true,
+                    budget: serde_saphyr::budget! { enforce_alias_anchor_ratio: false },
+                };
                 let yaml: Value =
-                    serde_saphyr::from_slice(&input::file("pod_template", path)?).map_err(|error| {
-                        ProviderError(format!("`pod_template` is not YAML: {}", first_line(&error)))
-                    })?;
+                    serde_saphyr::from_slice_with_options(&input::file("pod_template", path)?, options)
+                        .map_err(|error| {
+                            ProviderError(format!("`pod_template` is not YAML: {}", first_line(&error)))
+                        })?;
                 serde_path_to_error::deserialize(yaml).context("`pod_template`")?
             }
             None => Self::default(),
@@ -87,22 +93,41 @@ impl Template {
         pod.metadata.labels.insert(CLUSTER_LABEL.to_owned(), cluster.to_owned());
         pod.metadata.annotations.insert("slotkeeper/pool".to_owned(), worker.pool.clone());
         let container = &mut pod.spec.containers[0];
-        container.set_env(&worker.env);
+        container.set_env(&worker.in_container().env);
         let own = [("cpu", worker.cpu_millis, "m"), ("memory", worker.memory_bytes, "")];
         let extended = worker.extended_resources.iter().map(|(name, amount)| (name.as_str(), *amount, ""));
-        // Kubernetes refuses an extended resource without a domain; such a one exists only in Slotkeeper.
-        let known = own.into_iter().chain(extended.filter(|(name, ..)| name.contains('/')));
-        for (name, amount, unit) in known.filter(|(_, amount, _)| *amount > 0) {
-            for side in ["requests", "limits"] {
-                container.resources.entry(side.to_owned()).or_default()[name] =
-                    json!(format!("{amount}{unit}"));
-            }
+        for (name, amount, unit) in own.into_iter().chain(extended.filter(|(name, ..)| is_known(name))) {
+            container.request(name, amount, unit);
+        }
+        // Without a request, Kubernetes would let the pods of one node use the same GPU.
+        if !container.requests_gpus() {
+            container.request("nvidia.com/gpu", worker.gpus().len() as u64, "");
         }
         pod
     }
 }
 
+/// Kubernetes refuses any other resource without a domain; such a one exists only in Slotkeeper.
+fn is_known(resource: &str) -> bool {
+    resource.contains('/') || resource == "ephemeral-storage" || resource.starts_with("hugepages-")
+}
+
 impl Container {
+    fn request(&mut self, name: &str, amount: u64, unit: &str) {
+        if amount > 0 {
+            for side in ["requests", "limits"] {
+                self.resources.entry(side.to_owned()).or_default()[name] = json!(format!("{amount}{unit}"));
+            }
+        }
+    }
+
+    /// Whether the operator has asked for GPUs: of any vendor, as MIG slices, or by a resource claim.
+    fn requests_gpus(&self) -> bool {
+        let mut names = self.resources.values().filter_map(Value::as_object).flat_map(Map::keys);
+        self.resources.contains_key("claims")
+            || names.any(|name| name.contains("gpu") || name.starts_with("nvidia.com/"))
+    }
+
     fn configure(&mut self, keys: &Keys) -> Result<(), ProviderError> {
         if let Some(image) = &keys.image {
             self.rest.insert("image".to_owned(), json!(image));

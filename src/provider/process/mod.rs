@@ -156,6 +156,10 @@ fn end_of(path: &Path) -> io::Result<String> {
 
 #[async_trait]
 impl Provider for Processes {
+    fn shares_machine(&self) -> bool {
+        true
+    }
+
     async fn start(&self, cluster: &str, worker: &WorkerSpec) -> Result<(), ProviderError> {
         input::labels(&[cluster, &worker.worker_id])?;
         let cluster_folder = self.work_dir.join(cluster);
