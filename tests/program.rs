@@ -61,3 +61,6 @@ mod verdict;
 #[path = "../chaos/workload.rs"]
 #[allow(dead_code)]
 mod workload;
+#[path = "providers/yarn_double.rs"]
+#[allow(dead_code)]
+mod yarn_double;

@@ -178,6 +178,7 @@ declare namespace Api {
     last_failure: { at: string; cause: string } | null;
     retry_at: string | null;
     deleting: boolean;
+    paused?: boolean;
   }
   interface Worker { worker_id: string; pool: string; state: string; task_manager_id: string | null; cause: string | null; requested_at: string }
 }

@@ -136,6 +136,7 @@ impl CommandHooks {
             // A hook starts the work of jobs, which must not act as this TaskManager.
             .env_remove("SLOTKEEPER_TOKEN")
             .env_remove("SLOTKEEPER_TOKEN_FILE")
+            .envs(work.device_order())
             .envs(work.variables(&self.task_manager_id, reason))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

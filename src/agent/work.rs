@@ -71,6 +71,13 @@ impl Work {
             .collect()
     }
 
+    /// How CUDA numbers the GPUs: as for the agent, or else as `nvidia-smi` does. A launcher can override it.
+    pub(super) fn device_order(&self) -> Option<(String, String)> {
+        const NAME: &str = "CUDA_DEVICE_ORDER";
+        let order = || std::env::var(NAME).unwrap_or_else(|_| "PCI_BUS_ID".to_owned());
+        (!self.gpus().is_empty()).then(|| (NAME.to_owned(), order()))
+    }
+
     /// Marks work without a GPU on a machine that has some. CUDA would otherwise show it all of them.
     pub(super) fn hide_gpus(&mut self) {
         if self.gpus().is_empty()

@@ -190,3 +190,10 @@ pub struct Readiness {
     #[schema(value_type = u64)]
     pub revision: Revision,
 }
+
+/// The CAs that a pool's workers trust.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub(crate) struct ClusterAuthorities {
+    /// Certificates as PEM, at most 32 KiB; empty without TLS.
+    pub(crate) pem: String,
+}

@@ -46,7 +46,7 @@ pub struct Overview {
     /// The revision that was counted.
     #[schema(value_type = u64)]
     pub revision: Revision,
-    /// What the leader wants a person to know; empty with `consistency=stale` on another node.
+    /// The alarms of all members. With `consistency=stale`, a follower has only its own.
     #[serde(default)]
     pub alarms: Vec<Alarm>,
 }

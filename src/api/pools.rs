@@ -196,6 +196,21 @@ pub struct Pool {
     pub retry_at: Option<Timestamp>,
     /// Whether it is deleted, and goes with its last worker.
     pub deleting: bool,
+    /// Whether it was restored from a backup, and starts and stops no worker until the pools are resumed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub paused: bool,
+}
+
+/// The pools of a restored cluster are resumed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct PoolsResumed {
+    /// The pools that were paused.
+    #[schema(value_type = Vec<String>)]
+    pub pools: Vec<PoolName>,
+    /// The revision from which none is paused.
+    #[schema(value_type = u64)]
+    pub revision: Revision,
 }
 
 /// Workers by state.

@@ -4,6 +4,7 @@
 //!   committed too.
 //! - A worker is ended only when it is vacated.
 //! - A listed worker that the state does not have is an orphan, and is ended.
+//! - No call is made while the pools are paused.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,6 +18,8 @@ const CALLS_MAX: usize = 32;
 const LIST_PAUSE_MS: [u64; 3] = [1_000, 3_000, 10_000];
 /// The pause before a failed stop is repeated.
 const RETRY_MS: u64 = 5_000;
+/// How long a starting worker may be missing from the lists, which may come from a lagging replica.
+const MISSING_MS: u64 = 5_000;
 
 /// One call of a provider.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -58,12 +61,17 @@ pub struct Reconciler {
     paused: BTreeMap<Call, LogicalTime>,
     listed_at: BTreeMap<Name, LogicalTime>,
     orphans: BTreeSet<Call>,
+    /// Starting workers that a list has had, and since when the lists lack them.
+    seen: BTreeMap<TaskManagerId, Option<LogicalTime>>,
 }
 
 impl Reconciler {
     /// The calls to begin. `state` must be committed, and `providers` are those that are configured.
     pub fn due(&mut self, state: &State, providers: &[Name], now: LogicalTime) -> Vec<Call> {
         let pools = state.pools();
+        if pools.are_paused() {
+            return Vec::new();
+        }
         self.paused.retain(|_, until| now < *until);
         let mut wanted = Vec::new();
         let mut pauses: BTreeMap<&Name, u64> =
@@ -140,6 +148,37 @@ impl Reconciler {
                 .collect()
             }
         }
+    }
+
+    /// Reports the starting workers that their provider had and has no more. A worker that was never listed
+    /// is left to `start_timeout`, and a registered one to its lease, because its work may still run.
+    pub(crate) fn vanished(
+        &mut self,
+        state: &State,
+        call: &Call,
+        result: &CallResult,
+        now: LogicalTime,
+    ) -> Vec<PoolCommand> {
+        let (Action::List, Ok(listed)) = (&call.action, result) else { return Vec::new() };
+        let workers = state.pools().workers();
+        self.seen.retain(|id, _| workers.get(id).is_some_and(|worker| worker.phase < WorkerPhase::Running));
+        let starting = workers
+            .iter()
+            .filter(|(_, worker)| worker.provider == call.provider && worker.phase < WorkerPhase::Running);
+        let mut reports = Vec::new();
+        for (id, _) in starting {
+            if listed.contains_key(id.as_str()) {
+                self.seen.insert(id.clone(), None);
+            } else if self
+                .seen
+                .get_mut(id)
+                .is_some_and(|since| now >= since.get_or_insert(now).after(MISSING_MS))
+            {
+                let cause = "the worker was removed from its provider before it registered";
+                reports.push(PoolCommand::Report(id.clone(), WorkerReport::Failed(cause.into())));
+            }
+        }
+        reports
     }
 
     /// Ends a call, after its commands were submitted. `state` is as for [`Reconciler::commands`].

@@ -40,6 +40,9 @@ impl Scaler {
     /// The commands to submit, in this order.
     pub fn decide(&mut self, outlook: &Outlook) -> Vec<PoolCommand> {
         let (state, pools, now) = (&outlook.state, outlook.state.pools(), outlook.now);
+        if pools.are_paused() {
+            return Vec::new();
+        }
         self.retried.retain(|job, (_, at)| {
             state.jobs().get(job).is_some_and(|job| job.is_running() && !has_started(state, job, *at))
         });

@@ -12,7 +12,7 @@ use super::exit::Exit;
 use super::failure::Failure;
 use super::line::Verb;
 use super::overcommit::Factor;
-use super::{agent_file, devices, init_process, values};
+use super::{agent_ca, agent_file, devices, init_process, values};
 use crate::agent::{
     Agent, AgentConfig, AgentEnd, CommandHooks, Hooks, LaunchConfig, LaunchSetupError, Launcher, Launchers,
     NoHooks, Supervision, Surroundings, new_session_id,
@@ -59,10 +59,9 @@ pub(super) struct AgentVerb {
         long = "label",
         env = "SLOTKEEPER_LABELS",
         value_name = "KEY=VALUE",
-        value_delimiter = ',',
-        value_parser = values::label
+        value_parser = values::labels
     )]
-    pub(super) labels: Vec<(String, String)>,
+    pub(super) labels: Vec<values::Labels>,
     /// The ids of its devices of one kind, for example `gpu=0,1`; may come several times
     #[arg(long = "device", env = "SLOTKEEPER_OFFERED_DEVICES", value_name = "KIND=ID,...", value_delimiter = ';', value_parser = devices::offered)]
     devices: Vec<devices::Offered>,
@@ -120,6 +119,9 @@ pub(super) struct AgentVerb {
     /// Whether the CPU and memory of launched processes are limited
     #[arg(long, env = "SLOTKEEPER_ISOLATION", value_enum, value_name = "MODE", default_value_t = Isolation::Auto)]
     isolation: Isolation,
+    /// Fetch the cluster's CAs at this interval, and trust them in place of SLOTKEEPER_TLS_CA_PEM; pools set it
+    #[arg(long, env = "SLOTKEEPER_REFRESH_CA", value_name = "DURATION", value_parser = agent_ca::interval)]
+    refresh_ca: Option<Duration>,
     /// Unix socket that shows the current view as one line of JSON
     #[arg(long, env = "SLOTKEEPER_SOCKET", value_name = "PATH")]
     socket: Option<PathBuf>,
@@ -210,6 +212,9 @@ pub(super) fn offer(
             launch,
         )?;
     }
+    if let Some(launch) = launch.as_mut().filter(|_| verb.refresh_ca.is_some() && verb.flink_home.is_some()) {
+        agent_ca::name_copy(launch, context);
+    }
     verb.cpu_overcommit.apply(&mut registration)?;
     Ok((registration, launch))
 }
@@ -223,6 +228,7 @@ async fn serve(
     let hooks = hooks(verb, &registration(verb)?).await?;
     let (registration, launch) = offer(verb, launchers, context)?;
     let devices = devices::all(&verb.devices)?;
+    devices::check_visible(&devices)?;
     if verb.check {
         launch
             .iter()
@@ -231,6 +237,8 @@ async fn serve(
         context.printer.done(&serde_json::json!({"valid": true}), "the agent's configuration is valid");
         return Ok(());
     }
+    let _refreshing =
+        agent_ca::refresh(verb.refresh_ca, verb.flink_home.as_ref().and(launch.as_ref()), context)?;
     let reload = Reload::new(verb, context, launch.is_some());
     let mut config = AgentConfig::new(registration);
     config.socket = verb.socket.clone();
@@ -313,7 +321,7 @@ fn registration(verb: &AgentVerb) -> Result<RegisterTaskManager, Failure> {
     };
     let session = TaskManagerSession::new(&new_session_id(rand::random::<u64>));
     let mut labels = BTreeMap::new();
-    for (key, value) in &verb.labels {
+    for (key, value) in verb.labels.iter().flat_map(|labels| &labels.0) {
         let name = Name::new(key).map_err(|error| Failure::usage(format!("`--label {key}`: {error}")))?;
         if labels.insert(name, value.clone()).is_some() {
             return Err(Failure::usage(format!("`--label {key}` comes twice")));

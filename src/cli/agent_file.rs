@@ -79,7 +79,8 @@ fn parse(text: &str) -> Result<File, String> {
     let mut flags = BTreeMap::new();
     for (key, value) in keys.iter().filter(|(key, _)| key.get_ref() != LAUNCHERS) {
         let line = text[..key.span().start].matches('\n').count() + 1;
-        let at_key = |problem: String| format!("line {line}: `{}`: {problem}", key.get_ref());
+        let at_key =
+            |problem: String| text_file::printable(&format!("line {line}: `{}`: {problem}", key.get_ref()));
         let option = option_of(key.get_ref(), &options).map_err(at_key)?;
         // TOML puts every key below `[labels]` into that table.
         let mut inner =
@@ -166,8 +167,14 @@ fn pairs(table: &Table) -> Result<Vec<String>, String> {
                 return Err(format!("put the value of `{key}` in quotes"));
             }
             value => match text_of(value)? {
-                text if text.contains(',') || key.contains([',', '=']) => {
-                    return Err(format!("`{key}`: a key or a value cannot contain a comma, nor a key `=`"));
+                _ if key.contains([',', '=']) => {
+                    return Err(format!("`{key}`: a key cannot contain a comma or `=`"));
+                }
+                text if text.contains(',') => {
+                    let quote = ['"', '\''].into_iter().find(|quote| !text.contains(*quote));
+                    let quote =
+                        quote.ok_or_else(|| format!("`{key}` has a comma and both kinds of quotes"))?;
+                    all.push(format!("{key}={quote}{text}{quote}"));
                 }
                 text => all.push(format!("{key}={text}")),
             },
@@ -248,7 +255,7 @@ mod tests {
             ("on_start = ['a', 'b']", "line 1: `on_start`", "array"),
             ("labels = { version = 1.10 }", "line 1: `labels`", "quotes"),
             ("[labels]\nzone = 'a'\nslots = 4", "line 1: `labels`", "move it above"),
-            ("labels = { zone = 'a,b=c' }", "line 1: `labels`", "comma"),
+            ("labels = { 'a,b' = 'c' }", "line 1: `labels`", "comma"),
             ("[launcher.a]\ncommand = ['x']", "line 1: `launcher`", "`launchers`"),
             ("[launchers.a]\ncommand = ['x']\nslots = 1", "line 3: `launchers.a", "slots"),
             ("[launchers.a]\ncommand = 'sleep 1'", "line 2: `launchers.a.command`", "expected"),

@@ -67,8 +67,8 @@ pub(super) struct Rules {
     #[arg(long, value_name = "TASK_MANAGER", value_delimiter = ',')]
     prefer: Vec<TaskManagerId>,
     /// Next, prefer TaskManagers with the most of these labels
-    #[arg(long, value_name = "KEY=VALUE", value_delimiter = ',', value_parser = values::label)]
-    prefer_label: Vec<(String, String)>,
+    #[arg(long, value_name = "KEY=VALUE", value_parser = values::labels)]
+    prefer_label: Vec<values::Labels>,
     /// Placement strategy [default: the queue's, or else the cluster's setting]
     #[arg(long, value_name = "NAME")]
     strategy: Option<StrategyName>,
@@ -91,7 +91,7 @@ impl Rules {
             Name::new(text).map_err(|error| Failure::usage(format!("`--prefer-label`: {error}")))
         };
         let mut labels = BTreeMap::new();
-        for (name, value) in &self.prefer_label {
+        for (name, value) in self.prefer_label.iter().flat_map(|labels| &labels.0) {
             if labels.insert(key(name)?, value.clone()).is_some() {
                 return Err(Failure::usage(format!("`--prefer-label {name}` comes twice")));
             }

@@ -93,7 +93,7 @@ async fn list_living(list: &List, state: Option<AllocationState>, context: &Cont
             break;
         }
     }
-    context.printer.data(&items, |items| allocations_table(items).render());
+    context.printer.list(&items, |items| allocations_table(items).render());
     Ok(())
 }
 
@@ -107,7 +107,7 @@ async fn list_ended(list: &List, context: &Context) -> Result<(), Failure> {
             break;
         }
     }
-    context.printer.data(&items, |items| ended_table(items).render());
+    context.printer.list(&items, |items| ended_table(items).render());
     Ok(())
 }
 

@@ -80,6 +80,11 @@ pub(super) fn restore(options: &RestoreOptions, printer: Printer) -> Result<(), 
     let contents = backup::restore(options)?;
     drop(progress);
     printer.data(&contents, details);
+    if contents.counts.get("pools").is_some_and(|count| *count > 0) {
+        printer.talk(
+            "note: the pools are paused; run `slotkeeper pools resume` once the old cluster is gone for good",
+        );
+    }
     let (directory, api, peer) = (options.data_dir.display(), &options.api_addr, &options.peer_addr);
     printer
         .talk(&format!("next: run `slotkeeper server --data-dir {directory} --api-addr {api} --peer-addr {peer}` with your TLS and token options"));

@@ -34,7 +34,35 @@ fn flatten(name: &str, value: Value, row: &mut Map<String, Value>) {
     }
 }
 
+/// A value of `schema` with its members, and `null` for each plain one. `named` has the schemas that it names.
+fn outline(schema: &Value, named: &Map<String, Value>) -> Value {
+    if let Some(other) = schema["$ref"].as_str().and_then(|path| named.get(path.rsplit('/').next()?)) {
+        return outline(other, named);
+    }
+    if schema["type"] != "object" && schema["allOf"].is_null() {
+        return Value::Null;
+    }
+    let own = schema["properties"].as_object().into_iter().flatten();
+    let mut members: Map<_, _> = own.map(|(name, member)| (name.clone(), outline(member, named))).collect();
+    for part in schema["allOf"].as_array().into_iter().flatten() {
+        members.extend(outline(part, named).as_object().cloned().unwrap_or_default());
+    }
+    Value::Object(members)
+}
+
 impl Columns {
+    /// The columns of an empty list of `T`.
+    pub(super) fn of_schema<T: utoipa::ToSchema>() -> Self {
+        let mut named = Vec::new();
+        T::schemas(&mut named);
+        let named = named.into_iter().map(|(name, schema)| (name, serde_json::json!(schema))).collect();
+        Self::of(&[outline(&serde_json::json!(T::schema()), &named)]).without_rows()
+    }
+
+    pub(super) fn without_rows(self) -> Self {
+        Self { rows: Vec::new(), ..self }
+    }
+
     pub(super) fn of<T: Serialize + ?Sized>(value: &T) -> Self {
         let (items, is_list) = match serde_json::to_value(value).unwrap_or_default() {
             Value::Array(items) => (items, true),

@@ -44,6 +44,24 @@ pub(super) fn all(offered: &[Offered]) -> Result<Vec<Device>, Failure> {
     Ok(all)
 }
 
+/// Refuses a GPU's number that this process was not given. The work's own variable replaces the agent's, so
+/// the work would use a card of the machine that belongs to another program.
+pub(super) fn check_visible(devices: &[Device]) -> Result<(), Failure> {
+    let visible = std::env::var("CUDA_VISIBLE_DEVICES").unwrap_or_default();
+    let is_hidden =
+        |id: &str| id.parse::<u32>().is_ok() && !visible.split(',').any(|given| given.trim() == id);
+    match devices.iter().find(|device| device.kind.as_str() == "gpu" && is_hidden(device.id.as_str())) {
+        Some(device) if !visible.trim().is_empty() => {
+            let problem = format!(
+                "`--device gpu={}` is not in this agent's CUDA_VISIBLE_DEVICES, which is {visible:?}",
+                device.id
+            );
+            Err(Failure::usage(problem).with_hint("offer the ids of that variable, or unset it"))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Reads `gpu=0.5`.
 pub(super) fn wanted(text: &str) -> Result<(Name, DeviceAmount), String> {
     let (kind, amount) =

@@ -41,6 +41,7 @@ async fn print(events: &Events, context: &Context) -> Result<(), Failure> {
     }
     filter.until = (!events.follow).then_some(revision);
     (filter.jobs, filter.kinds) = (events.job.clone(), events.kind.clone());
+    context.printer.begin_stream();
     let mut stream = context.client.events(filter);
     loop {
         match stream.next().await {

@@ -8,6 +8,7 @@
 //! `docs/cli.md` is the reference.
 
 mod agent;
+mod agent_ca;
 mod agent_file;
 mod agent_reload;
 mod alloc;

@@ -45,6 +45,19 @@ pub(super) async fn task_manager(given: &str, context: &Context) -> Result<Strin
     unique(given, all.iter().map(|item| item.task_manager_id.to_string()), |id| id.starts_with(given))
 }
 
+/// The id of the token that starts with `given`, if that has 4 to 15 digits.
+pub(super) async fn token(given: &str, context: &Context) -> Result<String, Failure> {
+    if !(4..16).contains(&given.len()) {
+        return Ok(given.to_owned());
+    }
+    let (tokens, start) = (context.client.all_tokens().await?, given.to_ascii_lowercase());
+    let id = unique(given, tokens.into_iter().map(|token| token.token_id), |id| id.starts_with(&start))?;
+    if id == given {
+        return Err(Failure::new(Exit::Refused, format!("no token's id starts with `{given}`")));
+    }
+    Ok(id)
+}
+
 /// An allocation's id, or at least four digits of it.
 pub(super) fn allocation_text(text: &str) -> Result<String, String> {
     let is_part =
@@ -56,8 +69,8 @@ pub(super) fn allocation_text(text: &str) -> Result<String, String> {
     }
 }
 
-/// The id of the living allocation that starts or ends with `given`. The ids of one cluster differ at their
-/// ends.
+/// The id of the living allocation, or else the ended one, that starts or ends with `given`. The ids of one
+/// cluster differ at their ends.
 pub(super) async fn allocation(
     given: &str,
     job: Option<&str>,
@@ -79,8 +92,15 @@ pub(super) async fn allocation(
             break;
         }
     }
-    let id = unique(given, ids.into_iter(), |id| id.starts_with(given) || id.ends_with(given))?;
+    let matches = |id: &str| id.starts_with(given) || id.ends_with(given);
+    let mut has_more = !ids.iter().any(|id| matches(id));
+    while has_more {
+        let page = context.client.ended_allocations(job, &filter).await?;
+        ids.extend(page.items.iter().map(|item| item.allocation_id.to_string()));
+        (has_more, filter.cursor) = (page.next_cursor.is_some(), page.next_cursor);
+    }
+    let id = unique(given, ids.into_iter(), matches)?;
     id.parse().map_err(|_| {
-        Failure::new(Exit::Refused, format!("no living allocation starts or ends with `{given}`"))
+        Failure::new(Exit::Refused, format!("no known allocation starts or ends with `{given}`"))
     })
 }

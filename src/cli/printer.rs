@@ -73,6 +73,26 @@ impl Printer {
         write_out(&text);
     }
 
+    /// As [`Self::data`], for a list. Its CSV has a header also without items.
+    pub(super) fn list<T: Serialize + utoipa::ToSchema>(
+        &self,
+        items: &[T],
+        table: impl FnOnce(&[T]) -> String,
+    ) {
+        if self.output == Output::Csv && items.is_empty() {
+            write_out(&Columns::of_schema::<T>().csv(true));
+        } else {
+            self.data(items, table);
+        }
+    }
+
+    /// Prints what precedes the items of a stream.
+    pub(super) fn begin_stream(&self) {
+        if self.output == Output::Csv && !HAS_HEADER.swap(true, Ordering::Relaxed) {
+            write_out(&Columns::of_event(&serde_json::json!({})).without_rows().csv(true));
+        }
+    }
+
     /// Prints one item of a stream. Returns false once the reader has closed standard output.
     pub(super) fn line<T: Serialize>(&self, value: &T, line: impl FnOnce(&T) -> String) -> bool {
         write_out(&match self.output {

@@ -13,9 +13,9 @@ use serde_json::{Map, Value};
 use super::exit::Exit;
 use super::failure::Failure;
 use super::printer::Printer;
+use super::queues::file::QueueFile;
 use super::table;
 use super::values::{self, document};
-use crate::api::queues::ChangeQueues;
 use crate::scheduler::Registry;
 use crate::server::text_file;
 use crate::sim::scaling::PRICE_MAX;
@@ -213,12 +213,12 @@ fn configurations(options: &Sim) -> Result<Vec<Configuration>, Failure> {
             |start: Vec<_>| list.iter().map(move |value| [start.as_slice(), &[(*name, *value)]].concat());
         combinations = combinations.into_iter().flat_map(extended).collect();
     }
-    let (trees, fleets) = (documents::<ChangeQueues>(&options.queues)?, documents::<Pools>(&options.pools)?);
+    let (trees, fleets) = (documents::<QueueFile>(&options.queues)?, documents::<Pools>(&options.pools)?);
     if let Some((Some(file), _)) = fleets.iter().find(|(_, fleet)| fleet.pools.is_empty()) {
         return Err(Failure::usage(format!("`{file}` has no pool")));
     }
     let mut all = Vec::new();
-    for (tree_file, queues) in &trees {
+    for (tree_file, QueueFile(queues)) in &trees {
         for (pools_file, pools) in &fleets {
             for settings in &combinations {
                 let words = tree_file.iter().chain(pools_file).cloned().collect();

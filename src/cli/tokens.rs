@@ -3,6 +3,7 @@
 use super::context::Context;
 use super::failure::Failure;
 use super::table::Table;
+use crate::api::ProblemCode;
 use crate::api::ids::{Name, QueueName, TaskManagerId};
 use crate::api::tokens::{CreateToken, Role, Secret, TokenCreated, TokenDetails};
 use crate::api::units::DurationText;
@@ -37,7 +38,7 @@ pub(super) enum Tokens {
     /// Revoke a token, and end its open streams
     #[command(alias = "delete")]
     Revoke {
-        /// The token's id
+        /// The token's id, or at least four digits of its start
         #[arg(value_name = "TOKEN_ID")]
         id: String,
     },
@@ -78,17 +79,31 @@ pub(super) async fn run(verb: &Tokens, context: &Context) -> Result<(), Failure>
                     .await
                     .map_err(|error| if error.code().is_some() { error.into() } else { failed(error) })?,
             );
+            warn_of_unknown_queues(&request.queues, context).await;
         }
-        Tokens::List => printer.data(&client.all_tokens().await?, |tokens| table(tokens)),
+        Tokens::List => printer.list(&client.all_tokens().await?, table),
         Tokens::Revoke { id } => {
             // A token that is given in the place of its id must not go into a URL.
             let id = id.parse::<Secret>().map_or_else(|_| id.clone(), |secret| secret.token_id());
+            let id = super::prefix::token(&id, context).await?;
             context.confirm(&format!("Revoke token {id}?"))?;
             printer.done(&client.revoke_token(&id).await?, &format!("token {id} is revoked"));
         }
         Tokens::Whoami => printer.data(&client.whoami().await?, |token| table(std::slice::from_ref(token))),
     }
     Ok(())
+}
+
+/// A token for an unknown queue is allowed, because the queue may come later.
+async fn warn_of_unknown_queues(queues: &[QueueName], context: &Context) {
+    for queue in queues {
+        let found = context.client.queue(queue.as_str()).await;
+        if found.is_err_and(|error| error.code() == Some(ProblemCode::UnknownQueue)) {
+            context
+                .printer
+                .talk(&format!("warning: there is no queue `{queue}`, so the token cannot use it yet"));
+        }
+    }
 }
 
 fn table(tokens: &[TokenDetails]) -> String {

@@ -145,6 +145,26 @@ pub(super) fn label(text: &str) -> Result<(String, String), String> {
     }
 }
 
+/// The labels of one option.
+#[derive(Debug, Clone)]
+pub(super) struct Labels(pub(super) Vec<(String, String)>);
+
+/// Reads `zone=a,os="Linux, 6.1"`. A comma in a quoted value is part of that value.
+pub(super) fn labels(text: &str) -> Result<Labels, String> {
+    let (mut all, mut rest) = (Vec::new(), text);
+    loop {
+        let value = rest.trim_start_matches(|c: char| c != '=' && c != ',').trim_start_matches(['=', ' ']);
+        let after_quotes =
+            ['"', '\''].into_iter().find_map(|quote| Some(value.strip_prefix(quote)?.split_once(quote)?.1));
+        let next = after_quotes.unwrap_or(value).split_once(',').map(|(_, next)| next);
+        let one = next.map_or(rest, |next| &rest[..rest.len() - next.len() - 1]);
+        let hint = if all.is_empty() { "" } else { "; a value with a comma needs quotes" };
+        all.push(label(one).map_err(|problem| problem + hint)?);
+        let Some(next) = next else { return Ok(Labels(all)) };
+        rest = next;
+    }
+}
+
 /// The conditions of one `--constraint`.
 #[derive(Debug, Clone)]
 pub(super) struct Conditions(pub(super) Vec<Constraint>);

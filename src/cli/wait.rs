@@ -31,8 +31,8 @@ pub(super) enum Wait {
     /// Wait for an allocation
     Allocation {
         /// Allocation id
-        #[arg(value_name = "ALLOCATION")]
-        id: uuid::Uuid,
+        #[arg(value_name = "ALLOCATION", value_parser = super::prefix::allocation_text)]
+        id: String,
         /// Condition to wait for
         #[arg(long = "for", value_name = "CONDITION", default_value = "active")]
         condition: AllocationCondition,
@@ -97,6 +97,13 @@ impl Check {
 }
 
 pub(super) async fn run(wait: &Wait, context: &Context) -> Result<(), Failure> {
+    let wait = match wait {
+        Wait::Allocation { id, condition } => &Wait::Allocation {
+            id: super::prefix::allocation(id, None, context).await?.to_string(),
+            condition: *condition,
+        },
+        other => other,
+    };
     let (subject, id, condition) = wait.words();
     let mut state = None;
     match tokio::time::timeout(context.deadline, follow(wait, &context.client, &mut state)).await {
@@ -157,7 +164,7 @@ impl Wait {
     fn words(&self) -> (&'static str, String, String) {
         match self {
             Self::Job { id, condition } => ("job", id.clone(), name(condition)),
-            Self::Allocation { id, condition } => ("allocation", id.to_string(), name(condition)),
+            Self::Allocation { id, condition } => ("allocation", id.clone(), name(condition)),
             Self::TaskManager { id, condition } => ("TaskManager", id.clone(), name(condition)),
         }
     }
@@ -181,7 +188,7 @@ impl Wait {
     fn concerns(&self, event: &Event) -> bool {
         match self {
             Self::Job { .. } => true,
-            Self::Allocation { id, .. } => event.allocation_id.is_some_and(|named| named.0 == *id),
+            Self::Allocation { id, .. } => event.allocation_id.is_some_and(|named| named.to_string() == *id),
             Self::TaskManager { id, .. } => {
                 event.task_manager_id.as_ref().is_some_and(|named| named.as_str() == id)
             }
@@ -207,7 +214,7 @@ impl Wait {
     async fn check(&self, client: &Client) -> Result<Check, ClientError> {
         match self {
             Self::Job { id, condition } => check_job(client, id, *condition).await,
-            Self::Allocation { id, condition } => check_allocation(client, &id.to_string(), *condition).await,
+            Self::Allocation { id, condition } => check_allocation(client, id, *condition).await,
             Self::TaskManager { id, condition } => check_task_manager(client, id, *condition).await,
         }
     }

@@ -6,8 +6,8 @@ use super::call::Client;
 use super::error::ClientError;
 use super::request::{Method, Request, Target};
 use crate::api::cluster::{
-    AddMember, Cluster, LeadershipTransferred, MemberChanged, PromoteMember, TransferLeadership,
-    UpgradeFinalized,
+    AddMember, Cluster, ClusterAuthorities, LeadershipTransferred, MemberChanged, PromoteMember,
+    TransferLeadership, UpgradeFinalized,
 };
 
 /// For so long the leader waits for a learner to catch up, and somewhat longer. Asked again meanwhile, it
@@ -15,6 +15,11 @@ use crate::api::cluster::{
 const PROMOTION_WAIT: Duration = Duration::from_secs(13);
 
 impl Client {
+    /// The CAs that a pool's workers trust.
+    pub(crate) async fn authorities(&self) -> Result<ClusterAuthorities, ClientError> {
+        self.call(Request::new(Method::Get, Target::new(&["v1", "cluster", "authorities"])?)).await
+    }
+
     /// The cluster as the answering node sees it.
     ///
     /// # Errors

@@ -6,7 +6,7 @@ use super::call::Client;
 use super::error::ClientError;
 use super::request::{Method, Request, Target};
 use crate::api::Page;
-use crate::api::pools::{Notice, Pool, PoolDeleted, PoolSpec, Worker};
+use crate::api::pools::{Notice, Pool, PoolDeleted, PoolSpec, PoolsResumed, Worker};
 use crate::api::task_managers::TaskManagerChanged;
 
 impl Client {
@@ -66,6 +66,15 @@ impl Client {
     /// See [`ClientError`].
     pub async fn delete_pool(&self, name: &str) -> Result<PoolDeleted, ClientError> {
         self.call(Request::new(Method::Delete, Target::new(&["v1", "pools", name])?)).await
+    }
+
+    /// Resumes the pools of a restored cluster.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn resume_pools(&self) -> Result<PoolsResumed, ClientError> {
+        let target = Target::new(&["v1", "cluster", "resume-pools"])?;
+        self.call(Request::new(Method::Post, target).repeatable()).await
     }
 
     /// Forgets a stopping worker that its provider cannot end.

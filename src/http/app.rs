@@ -57,6 +57,8 @@ pub struct Shared {
     pub(crate) stopping: CancellationToken,
     /// Set once this node has applied again what it had applied before it was started.
     pub(crate) has_recovered: OnceLock<()>,
+    /// On the leader: the alarms of the other members.
+    pub(crate) alarms_of_members: watch::Sender<Vec<crate::api::overview::Alarm>>,
     node_id: OnceLock<u64>,
     cluster_id: OnceLock<ClusterId>,
 }
@@ -106,6 +108,7 @@ impl App {
             throttle,
             stopping,
             has_recovered: OnceLock::new(),
+            alarms_of_members: watch::Sender::new(Vec::new()),
             node_id: OnceLock::new(),
             cluster_id: OnceLock::new(),
         }))

@@ -198,6 +198,11 @@ pub trait ClusterView: Send + Sync + 'static {
         self.picture().members.iter().map(|member| (member.node_id, None)).collect()
     }
 
+    /// Offers this node's alarms, as codes and texts. The leader gets those of the other members.
+    async fn exchange_alarms(&self, _own: Vec<(String, String)>) -> BTreeMap<u64, Vec<(String, String)>> {
+        BTreeMap::new()
+    }
+
     /// Keeps the membership as it is until the returned guard is dropped.
     ///
     /// # Errors

@@ -94,6 +94,8 @@ pub(crate) struct Shared {
     pub(crate) fault: watch::Sender<Option<LeaderFault>>,
     /// The providers of this node's configuration.
     pub(crate) providers: std::sync::OnceLock<Vec<crate::domain::Name>>,
+    /// The providers whose workers all run on one machine.
+    pub(crate) local_providers: std::sync::OnceLock<Vec<crate::domain::Name>>,
 }
 
 impl Shared {

@@ -94,6 +94,7 @@ impl Leader {
             lacks_room_for_keys: AtomicBool::new(false),
             fault: tokio::sync::watch::channel(None).0,
             providers: std::sync::OnceLock::new(),
+            local_providers: std::sync::OnceLock::new(),
             deps,
             options,
         });
@@ -225,6 +226,15 @@ impl Leader {
     /// Names the providers of this node, once.
     pub fn set_providers(&self, names: Vec<crate::domain::Name>) {
         self.shared.providers.get_or_init(|| names);
+    }
+
+    /// Names the providers whose workers all run on one machine, once.
+    pub(crate) fn set_local_providers(&self, names: Vec<crate::domain::Name>) {
+        self.shared.local_providers.get_or_init(|| names);
+    }
+
+    pub(crate) fn is_local_provider(&self, name: &crate::domain::Name) -> bool {
+        self.shared.local_providers.get().is_some_and(|names| names.contains(name))
     }
 
     /// The providers of this node.

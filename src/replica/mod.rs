@@ -76,6 +76,11 @@ impl Replica {
         Self { shared: Arc::new(shared) }
     }
 
+    /// A copy whose pools are paused.
+    pub(crate) fn with_paused_pools(&self) -> Self {
+        Self::holding(self.read().clone().with_paused_pools())
+    }
+
     /// A replica of the cluster that takes this one's place, see [`State::recovered`].
     ///
     /// # Errors

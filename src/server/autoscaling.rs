@@ -30,6 +30,8 @@ use crate::replica::Replica;
 const PAUSE: Duration = Duration::from_millis(25);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// How often a worker fetches the CAs.
+const REFRESH_CA: &str = "30s";
 
 /// What the autoscaler works with.
 pub(super) struct Autoscaling {
@@ -49,6 +51,8 @@ impl Autoscaling {
         (cluster, clock, security): (Arc<dyn ClusterView>, Arc<dyn Clock>, Arc<Security>),
     ) -> JoinSet<()> {
         leader.set_providers(providers.keys().cloned().collect());
+        let local = providers.iter().filter(|(_, configured)| configured.provider.shares_machine());
+        leader.set_local_providers(local.map(|(name, _)| name.clone()).collect());
         let mut task = JoinSet::new();
         task.spawn(
             Self { leader: leader.clone(), replica: replica.clone(), cluster, clock, security, providers }
@@ -88,6 +92,8 @@ impl Autoscaling {
             }
             while let Some(Ok((call, result))) = calls.try_join_next() {
                 reconciler.finish(&self.replica.read(), &call, &result, now());
+                let vanished = reconciler.vanished(&self.replica.read(), &call, &result, now());
+                self.submit(vanished).await;
             }
             let due = reconciler.due(&self.replica.read(), self.leader.providers(), now());
             for call in due {
@@ -115,14 +121,32 @@ impl Autoscaling {
         join_all(pending).await;
     }
 
+    fn time_limit(&self, call: &Call) -> Duration {
+        let is_slow =
+            self.providers.get(&call.provider).is_some_and(|configured| configured.provider.starts_slowly());
+        let (Action::Start(id), true) = (&call.action, is_slow) else { return CALL_TIMEOUT };
+        let state = self.replica.read();
+        let pool = state.pools().workers().get(id).and_then(|worker| state.pools().all().get(&worker.pool));
+        Duration::from_millis(pool.map_or(0, |pool| pool.config.start_timeout_ms)).max(CALL_TIMEOUT)
+    }
+
+    /// A worker stays in the state until its provider has ended it, so the state knows every device in use.
+    fn check_devices(&self, id: &TaskManagerId) -> Result<(), ProviderError> {
+        let state = self.replica.read();
+        match state.pools().taken_device(id, |provider| self.leader.is_local_provider(provider)) {
+            Some((device, owner)) => Err(ProviderError(format!(
+                "the device {}={} belongs to {owner}, which runs on the same machine",
+                device.kind, device.id
+            ))),
+            None => Ok(()),
+        }
+    }
+
     async fn make(self: Arc<Self>, call: Call) -> (Call, CallResult) {
-        let answered = tokio::time::timeout(CALL_TIMEOUT, self.ask_provider(&call)).await;
+        let limit = self.time_limit(&call);
+        let answered = tokio::time::timeout(limit, self.ask_provider(&call)).await;
         let late = || {
-            ProviderError(format!(
-                "provider `{}` did not answer within {} s",
-                call.provider,
-                CALL_TIMEOUT.as_secs()
-            ))
+            ProviderError(format!("provider `{}` did not answer within {} s", call.provider, limit.as_secs()))
         };
         let mut result: CallResult = answered.unwrap_or_else(|_| Err(late())).map_err(|error| error.0.into());
         if let Err(cause) = &result {
@@ -141,7 +165,8 @@ impl Autoscaling {
     /// valid: the call that created the worker may have been any of them.
     async fn add_credentials(&self, id: &TaskManagerId, spec: &mut WorkerSpec) -> Result<(), ProviderError> {
         if let Some(tls) = &self.security.tls {
-            spec.env.insert("SLOTKEEPER_TLS_CA_PEM".to_owned(), tls.authorities().pem().to_owned());
+            spec.env.insert("SLOTKEEPER_TLS_CA_PEM".to_owned(), tls.workers_pem());
+            spec.env.insert("SLOTKEEPER_REFRESH_CA".to_owned(), REFRESH_CA.to_owned());
         }
         if self.security.auth == AuthMode::Off {
             return Ok(());
@@ -185,6 +210,7 @@ impl Autoscaling {
                 let members = self.cluster.picture().members.into_iter().map(|member| member.api_addr);
                 let servers = if servers.is_empty() { members.collect() } else { servers.clone() };
                 if let Some(worker) = worker {
+                    self.check_devices(id)?;
                     let mut spec = worker_spec(id, &worker, &servers);
                     self.add_credentials(id, &mut spec).await?;
                     provider.start(&mark, &spec).await?;
@@ -231,18 +257,15 @@ fn worker_spec(id: &TaskManagerId, worker: &Worker, servers: &[String]) -> Worke
             total.extended().iter().map(|(name, amount)| (name.to_string(), *amount)).collect();
         env.push(("TOTAL_PROFILE", serde_json::to_string(&Profile::from(total)).expect("a profile is JSON")));
     }
-    let mut devices = std::collections::BTreeMap::<_, Vec<_>>::new();
-    template
-        .devices
-        .iter()
-        .for_each(|device| devices.entry(&device.kind).or_default().push(device.id.as_str()));
-    let offered: Vec<_> = devices.iter().map(|(kind, ids)| format!("{kind}={}", ids.join(","))).collect();
-    env.push(("OFFERED_DEVICES", offered.join(";")));
-
     spec.env = env
         .into_iter()
         .filter(|(_, value)| !value.is_empty())
         .map(|(name, value)| (format!("SLOTKEEPER_{name}"), value))
         .collect();
+    let mut devices = BTreeMap::<_, Vec<_>>::new();
+    for device in &template.devices {
+        devices.entry(device.kind.to_string()).or_default().push(device.id.to_string());
+    }
+    spec.offer_devices(devices);
     spec
 }

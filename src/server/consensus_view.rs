@@ -219,6 +219,10 @@ impl ClusterView for ConsensusView {
         self.consensus.releases().await
     }
 
+    async fn exchange_alarms(&self, own: Vec<(String, String)>) -> BTreeMap<u64, Vec<(String, String)>> {
+        self.consensus.exchange_alarms(own).await
+    }
+
     async fn lock_membership(&self) -> Result<Box<dyn Send>, MembershipFailure> {
         Ok(Box::new(self.consensus.lock_membership().await.map_err(failure)?))
     }

@@ -19,8 +19,18 @@ use crate::tls::{ServerTls, TlsFiles, TlsMode};
 const RELOAD_EVERY: Duration = Duration::from_secs(1);
 
 /// The keys of [`SecurityOptions`] in the configuration file.
-pub(super) const KEYS: [&str; 8] =
-    ["auth", "admin_token_file", "join_token_file", "audit_log", "tls_cert", "tls_key", "tls_ca", "tls_mode"];
+pub(super) const KEYS: [&str; 10] = [
+    "auth",
+    "admin_token_file",
+    "join_token_file",
+    "audit_log",
+    "tls_cert",
+    "tls_key",
+    "tls_ca",
+    "tls_public_cert",
+    "tls_public_key",
+    "tls_mode",
+];
 
 /// Tokens and TLS, as flags, variables and keys like those of [`ServerOptions`](super::ServerOptions). The default is an open server.
 #[derive(Debug, Clone, Default, PartialEq, Eq, clap::Args, Serialize, Deserialize)]
@@ -54,6 +64,14 @@ pub struct SecurityOptions {
     #[arg(long, env = "SLOTKEEPER_TLS_CA", value_name = "FILE")]
     #[serde(deserialize_with = "values::optional_path")]
     pub tls_ca: Option<PathBuf>,
+    /// A second certificate chain, such as a public CA's, for API clients that ask for one of its names
+    #[arg(long, env = "SLOTKEEPER_TLS_PUBLIC_CERT", value_name = "FILE")]
+    #[serde(deserialize_with = "values::optional_path")]
+    pub tls_public_cert: Option<PathBuf>,
+    /// The private key of --tls-public-cert, as PEM
+    #[arg(long, env = "SLOTKEEPER_TLS_PUBLIC_KEY", value_name = "FILE")]
+    #[serde(deserialize_with = "values::optional_path")]
+    pub tls_public_key: Option<PathBuf>,
     /// Step of a change-over to TLS: `allow` accepts it, `prefer` also connects with it, `require` refuses plain text [default: require]
     #[arg(long, env = "SLOTKEEPER_TLS_MODE", value_name = "MODE", value_parser = one_of::<TlsMode>(["allow", "prefer", "require"]))]
     pub tls_mode: Option<TlsMode>,
@@ -84,6 +102,8 @@ impl SecurityOptions {
             tls_cert: self.tls_cert.or(file.tls_cert),
             tls_key: self.tls_key.or(file.tls_key),
             tls_ca: self.tls_ca.or(file.tls_ca),
+            tls_public_cert: self.tls_public_cert.or(file.tls_public_cert),
+            tls_public_key: self.tls_public_key.or(file.tls_public_key),
             tls_mode: self.tls_mode.or(file.tls_mode),
         })
     }
@@ -120,12 +140,16 @@ impl SecurityOptions {
     }
 
     fn load_tls(&self, config: &ServerConfig) -> Result<Option<ServerTls>, ConfigError> {
+        if self.tls_public_cert.is_some() != self.tls_public_key.is_some() {
+            return Err(refused("--tls-public-cert")("it and --tls-public-key need each other"));
+        }
+        let public = self.tls_public_cert.clone().zip(self.tls_public_key.clone());
         let files = match (self.tls_cert.clone(), self.tls_key.clone(), self.tls_ca.clone()) {
             // A CA alone may be in the environment for clients.
-            (None, None, _) if self.tls_mode.is_none() => return Ok(None),
+            (None, None, _) if self.tls_mode.is_none() && public.is_none() => return Ok(None),
             (Some(certificate), Some(key), Some(ca)) => {
                 let addresses = [config.api.advertise.clone(), config.peer.advertise.clone()];
-                TlsFiles { certificate, key, ca, addresses }
+                TlsFiles { certificate, key, ca, public, addresses }
             }
             _ => return Err(refused("--tls-cert")("TLS needs all of --tls-cert, --tls-key and --tls-ca")),
         };
@@ -166,24 +190,26 @@ impl SecurityOptions {
     /// Reads the files again and again. It polls, because Kubernetes and cert-manager replace files without a signal.
     pub(super) async fn reload(self, security: Arc<Security>) {
         let mut known = Ok(());
-        while security.tls.is_some() || self.admin_token_file.is_some() {
+        // A pipe can be read only once.
+        let token_file = self.admin_token_file.filter(|path| path.is_file());
+        while security.tls.is_some() || token_file.is_some() {
             tokio::time::sleep(RELOAD_EVERY).await;
-            let (security, token_file) = (security.clone(), self.admin_token_file.clone());
+            let (shared, token_file) = (security.clone(), token_file.clone());
             let reloaded =
-                tokio::task::spawn_blocking(move || reload_once(&security, token_file.as_deref())).await;
+                tokio::task::spawn_blocking(move || reload_once(&shared, token_file.as_deref())).await;
             let Ok(result) = reloaded else { return };
             if let Some(error) = result.as_ref().err().filter(|_| result != known) {
                 tracing::warn!(%error, "a changed file cannot be used; the former content stays in use");
             }
+            // A certificate and its key are replaced one after the other, so one failure raises no alarm.
+            security.set_unusable_file(result.as_ref().err().filter(|_| known.is_err()).cloned());
             known = result;
         }
     }
 }
 
 fn reload_once(security: &Security, token_file: Option<&Path>) -> Result<(), String> {
-    let token = token_file
-        .filter(|path| path.is_file())
-        .map(|path| read_token(path).map(|token| security.set_admin_token(&token)));
+    let token = token_file.map(|path| read_token(path).map(|token| security.set_admin_token(&token)));
     if let Some(tls) = &security.tls
         && tls.reload().map_err(|error| error.to_string())?
     {

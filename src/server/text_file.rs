@@ -70,7 +70,7 @@ pub(super) fn from_toml_without<T: DeserializeOwned>(text: &str, skipped: &[&str
     let mut document = toml::de::DeTable::parse(text).map_err(|error| {
         let shown: String =
             text.lines().nth(line(&error) - 1).unwrap_or_default().trim().chars().take(80).collect();
-        format!("line {}: `{shown}`: {}", line(&error), error.message())
+        format!("line {}: `{}`: {}", line(&error), printable(&shown), printable(error.message()))
     })?;
     for key in skipped {
         document.get_mut().remove(*key);
@@ -79,10 +79,33 @@ pub(super) fn from_toml_without<T: DeserializeOwned>(text: &str, skipped: &[&str
         format!(
             "line {}: `{}`: {}",
             line(error.inner()),
-            error.path(),
-            in_words_of_json(error.inner().message())
+            printable(&error.path().to_string()),
+            problem(error.inner().message())
         )
     })
+}
+
+/// A parser's message about a value, in the words of the manual.
+pub(crate) fn problem(message: &str) -> String {
+    let quoted =
+        message.split_once("invalid type: string \"").and_then(|(_, rest)| rest.split_once("\", expected "));
+    let has_needless_quotes = quoted.is_some_and(|(text, expected)| match expected {
+        "a boolean" => text.parse::<bool>().is_ok(),
+        "u16" | "u32" | "u64" | "i32" | "f64" => text.parse::<f64>().is_ok(),
+        _ => false,
+    });
+    printable(&in_words_of_json(message)) + if has_needless_quotes { "; remove the quotes" } else { "" }
+}
+
+/// Text that quotes a file, with control characters escaped and without the middle of a very long text.
+pub(crate) fn printable(text: &str) -> String {
+    // The end of a message lists the known keys.
+    const START_BYTES: usize = 200;
+    const END_BYTES: usize = 800;
+    let start = text.floor_char_boundary(START_BYTES);
+    let end = text.ceil_char_boundary(text.len().saturating_sub(END_BYTES));
+    let short = if start < end { format!("{}...{}", &text[..start], &text[end..]) } else { text.to_owned() };
+    short.chars().map(|c| if c.is_control() { c.escape_debug().to_string() } else { c.to_string() }).collect()
 }
 
 /// The number of the line that holds the byte at `offset`.

@@ -1,4 +1,4 @@
-//! Makes a CA and the certificates of servers. Keys are ECDSA P-256.
+//! Makes a CA and the certificates of servers. Keys are ECDSA P-384.
 
 use std::path::Path;
 
@@ -8,6 +8,7 @@ use rcgen::{
 };
 use time::{Duration, OffsetDateTime};
 
+use super::signer::CaKey;
 use super::{TlsError, pem, server_name};
 
 /// A certificate and its private key, as PEM.
@@ -52,8 +53,7 @@ pub fn server(
         })?;
     }
     let der = pem::certificates(&pem::read(ca)?).map_err(pem::in_file(ca))?.remove(0);
-    let signer =
-        KeyPair::from_pem(&pem::read(ca_key)?).map_err(|error| pem::in_file(ca_key)(error.into()))?;
+    let signer = CaKey::new(&pem::read(ca_key)?, &der).map_err(pem::in_file(ca_key))?;
     let parsed = x509_parser::parse_x509_certificate(&der).ok().map(|(_, parsed)| parsed);
     let unit =
         parsed.as_ref().and_then(|parsed| parsed.subject().iter_organizational_unit().next()?.as_str().ok());

@@ -3,10 +3,13 @@
 //! `ServerTls` holds a server's certificate and reloads it. `identity` checks the certificate of a peer,
 //! `pem` reads files, and `issue` makes a CA and certificates. This module depends on no other.
 
+mod chain;
 mod identity;
 pub mod issue;
 mod pem;
+mod public;
 mod reloading;
+mod signer;
 
 use std::io;
 use std::path::PathBuf;
@@ -19,6 +22,7 @@ use rustls::{ClientConfig, ConfigBuilder, ServerConfig, WantsVerifier};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 
+pub(crate) use chain::VARIABLE_BYTES_MAX;
 pub(crate) use identity::PeerCertificate;
 pub use pem::Authorities;
 
@@ -26,7 +30,8 @@ pub use pem::Authorities;
 pub(crate) const HELLO_BYTES: usize = 6;
 
 const CERTIFICATE_RULES: &str = "the file must start with the server's own certificate, followed by any intermediate CAs; \
-    that certificate must be no CA, have a subjectAltName, be valid now, and allow client authentication";
+    that certificate must be no CA, have a subjectAltName, be valid now, and allow client authentication; \
+    a certificate for servers only belongs in --tls-public-cert";
 
 /// A certificate, key or CA that cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -54,6 +59,8 @@ pub(crate) struct TlsFiles {
     pub(crate) certificate: PathBuf,
     pub(crate) key: PathBuf,
     pub(crate) ca: PathBuf,
+    /// The certificate and the key for the API's public names.
+    pub(crate) public: Option<(PathBuf, PathBuf)>,
     /// The advertised addresses, for whose hosts the certificate must be valid.
     pub(crate) addresses: [String; 2],
 }
@@ -68,9 +75,11 @@ pub(crate) struct ServerTls {
 
 #[derive(Debug)]
 struct Loaded {
-    /// Of the three files.
+    /// Of all files.
     hash: blake3::Hash,
     own: PeerCertificate,
+    expires_at: i64,
+    workers_pem: String,
     authorities: Authorities,
     api: Arc<ServerConfig>,
     peer: Arc<ServerConfig>,
@@ -80,7 +89,10 @@ struct Loaded {
 impl Loaded {
     /// `None` if the files have the hash `known`.
     fn read(files: &TlsFiles, known: Option<blake3::Hash>) -> Result<Option<Self>, TlsError> {
-        let texts = [pem::read(&files.certificate)?, pem::read(&files.key)?, pem::read(&files.ca)?];
+        let mut texts = vec![pem::read(&files.certificate)?, pem::read(&files.key)?, pem::read(&files.ca)?];
+        if let Some((certificate, key)) = &files.public {
+            texts.extend([pem::read(certificate)?, pem::read(key)?]);
+        }
         let hash = blake3::hash(texts.concat().as_bytes());
         if known == Some(hash) {
             return Ok(None);
@@ -112,10 +124,21 @@ impl Loaded {
                 files.certificate.display()
             )));
         }
+        let issuers = chain::issuers(&chain, &authorities);
+        let mut expires_at = chain::expiry(&chain, &issuers);
+        if let Some((path, _)) = &files.public {
+            let by_name =
+                public::ByName::new(api.cert_resolver.clone(), &files.addresses[0], &texts[3], &texts[4])
+                    .map_err(pem::in_file(path))?;
+            expires_at = expires_at.min(chain::expiry(&by_name.public.cert, &[]));
+            api.cert_resolver = Arc::new(by_name);
+        }
         let client = client_builder().with_root_certificates(authorities.roots.clone());
         Ok(Some(Self {
             hash,
             own,
+            expires_at,
+            workers_pem: chain::for_workers(&authorities, &issuers),
             authorities,
             api: Arc::new(api),
             peer: Arc::new(peer.map_err(|error| unusable(&error))?),
@@ -157,8 +180,14 @@ impl ServerTls {
         self.mode >= TlsMode::Prefer
     }
 
-    pub(crate) fn certificate(&self) -> PeerCertificate {
-        self.loaded().own.clone()
+    /// When the first certificate ends that clients need, in seconds since the Unix epoch.
+    pub(crate) fn expires_at(&self) -> i64 {
+        self.loaded().expires_at
+    }
+
+    /// The CAs that a pool's workers trust, as PEM.
+    pub(crate) fn workers_pem(&self) -> String {
+        self.loaded().workers_pem.clone()
     }
 
     pub(crate) fn authorities(&self) -> Authorities {

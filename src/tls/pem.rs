@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -22,6 +22,8 @@ pub struct Authorities {
     pem: Arc<str>,
     /// The file that they came from, which clients read again for each new connection.
     pub(crate) file: Option<PathBuf>,
+    /// The CAs that the cluster has named since. All copies share them.
+    renewed: Arc<Mutex<Option<Arc<RootCertStore>>>>,
 }
 
 impl Authorities {
@@ -53,6 +55,7 @@ impl Authorities {
             roots: Arc::new(roots),
             pem: blocks.flat_map(|block| [block, "\n"]).collect::<String>().into(),
             file: None,
+            renewed: Arc::default(),
         })
     }
 
@@ -60,12 +63,30 @@ impl Authorities {
     pub(crate) fn of_system() -> Self {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        Self { roots: Arc::new(roots), pem: "".into(), file: None }
+        Self { roots: Arc::new(roots), pem: "".into(), file: None, renewed: Arc::default() }
     }
 
     /// The certificates as PEM.
     pub fn pem(&self) -> &str {
         &self.pem
+    }
+
+    /// Each certificate as PEM.
+    pub(super) fn blocks(&self) -> impl Iterator<Item = &str> {
+        self.pem.split_inclusive("-----END CERTIFICATE-----\n")
+    }
+
+    /// Makes the clients that use these CAs trust `newer` instead. CAs from a file follow only that file.
+    pub(crate) fn renew(&self, newer: &Self) {
+        *self.renewed.lock().unwrap_or_else(PoisonError::into_inner) = Some(newer.roots.clone());
+    }
+
+    /// The CAs to trust now, if they may have changed.
+    pub(super) fn current(&self) -> Option<Arc<RootCertStore>> {
+        match &self.file {
+            Some(path) => Self::from_file(path).ok().map(|read| read.roots),
+            None => self.renewed.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+        }
     }
 
     pub(crate) fn client_config(&self) -> ClientConfig {

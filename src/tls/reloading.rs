@@ -1,31 +1,33 @@
-//! Verifies servers against the CAs that a file holds at the time of the handshake.
+//! Verifies servers against the CAs that are current at the time of the handshake.
 
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{DigitallySignedStruct, Error, SignatureScheme};
+use rustls::{DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
 use super::{Authorities, provider};
 
 /// Passes every decision to rustls's own verifier.
 #[derive(Debug)]
 pub(super) struct Reloading {
-    file: PathBuf,
+    authorities: Authorities,
     /// It stays in use while the file is being replaced, or is damaged.
     last: Mutex<Arc<WebPkiServerVerifier>>,
 }
 
-fn verifier(authorities: &Authorities) -> Option<Arc<WebPkiServerVerifier>> {
-    WebPkiServerVerifier::builder_with_provider(authorities.roots.clone(), provider()).build().ok()
+fn verifier(roots: Arc<RootCertStore>) -> Option<Arc<WebPkiServerVerifier>> {
+    WebPkiServerVerifier::builder_with_provider(roots, provider()).build().ok()
 }
 
 impl Reloading {
-    /// `None` if the CAs came from no file.
+    /// `None` if there is no CA.
     pub(super) fn new(authorities: &Authorities) -> Option<Self> {
-        Some(Self { file: authorities.file.clone()?, last: Mutex::new(verifier(authorities)?) })
+        Some(Self {
+            authorities: authorities.clone(),
+            last: Mutex::new(verifier(authorities.roots.clone())?),
+        })
     }
 
     fn last(&self) -> Arc<WebPkiServerVerifier> {
@@ -42,7 +44,7 @@ impl ServerCertVerifier for Reloading {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if let Some(current) = Authorities::from_file(&self.file).ok().as_ref().and_then(verifier) {
+        if let Some(current) = self.authorities.current().and_then(verifier) {
             *self.last.lock().unwrap_or_else(PoisonError::into_inner) = current;
         }
         self.last().verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)

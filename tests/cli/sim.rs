@@ -184,6 +184,11 @@ async fn a_bad_trace_is_refused_with_its_line() {
         (TWO_TENANTS.replace("tenant", "tennant"), "line 2: `tennant`: unknown field"),
         (TWO_TENANTS.replace(", \"slots\": 2}", "}"), "line 1: slots: `slots` or `total_profile`"),
         (r#"{"submit": "0s", "run": "1s", "slots": 99}"#.to_owned(), "no job could run"),
+        (
+            "JobID|Submit|NCPUS\n1|2026-01-01|4".to_owned(),
+            "line 1: `JobID|Submit|NCPUS` is in no known format",
+        ),
+        (PODS.replace("p1,1000", "p1,1.0E+03"), "line 3: `cpu_milli` is `1.0E+03`"),
         (String::new(), "it has no job"),
     ] {
         folder.write("t", trace.as_bytes());
@@ -226,4 +231,42 @@ async fn packing_stops_when_the_demand_reaches_all_devices_and_needs_no_times() 
     assert!(
         folder.sim("t.swf --pack").await.assert_status(2).err.contains("needs nodes and jobs with devices")
     );
+}
+
+#[tokio::test]
+async fn partial_runs_are_one_job_and_exact_scientific_numbers_are_read() {
+    let whole = "2 10 0 100 4 -1 -1 4 100 -1 1 2 1 -1 -1 -1 -1 -1\n";
+    let parts =
+        "2 10 0 60 4 -1 -1 4 100 -1 2 2 1 -1 -1 -1 -1 -1\n2 -1 5 40 4 -1 -1 4 100 -1 3 2 1 -1 -1 -1 -1 -1\n";
+    for (plain, other, words) in [
+        (SWF, SWF.replace(whole, parts), "t"),
+        (SWF, SWF.replace(whole, &[whole, parts].concat()), "t"),
+        (PODS, PODS.replace(",110,", ",1.1000E+02,"), "t --nodes nodes"),
+    ] {
+        let folder = Folder::with(&[("t", plain), ("nodes", NODES)]);
+        let expected = folder.json(words).await;
+        folder.write("t", other.as_bytes());
+        assert_eq!(folder.json(words).await, expected, "{other}");
+    }
+}
+
+#[tokio::test]
+async fn queues_may_be_a_list_or_share_an_anchor_and_errors_are_short_and_printable() {
+    let aliases: Vec<_> = (0..200).map(|number| format!("  q{number}: *same\n")).collect();
+    let folder = Folder::with(&[("t", TWO_TENANTS)]);
+    for queues in
+        [format!("queues:\n  a: &same {{weight: 2}}\n{}", aliases.concat()), "- name: a\n".to_owned()]
+    {
+        folder.write("q", queues.as_bytes());
+        folder.sim("t --queues q").await.assert_status(0);
+    }
+    for (queues, part) in [
+        (r#"{"queues": {"a": {"weight": "2"}}}"#.to_owned(), "remove the quotes"),
+        ("- {name: a, weight: '2'}".to_owned(), "remove the quotes"),
+        (format!(r#"{{"\u001b[2J{}": 1}}"#, "k".repeat(1 << 20)), "unknown field"),
+    ] {
+        folder.write("q", queues.as_bytes());
+        let said = folder.sim("t --queues q").await.err;
+        assert!(said.contains(part) && said.len() < 3_000 && !said.contains('\x1b'), "{said}");
+    }
 }

@@ -3,13 +3,16 @@
 //! The commands are read out of the document, so that a step that does not work fails here. Where the cluster is under load,
 //! the verdict of `chaos/` is over its whole history; a replica that differs is tried without.
 
+mod audit;
 mod backup;
+mod certificates;
 mod damaged_disk;
 mod damaged_majority;
 mod lost_member;
 mod lost_quorum;
 mod moving;
 mod older_copy;
+mod pools;
 mod replacement;
 mod replica_differs;
 mod roles;

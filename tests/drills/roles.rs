@@ -13,6 +13,8 @@ const MATRIX: &str = "
     -    GET /v1/tokens; POST /v1/tokens; DELETE /v1/tokens/{token_id}; GET /v1/backup; POST /v1/cluster/finalize-upgrade
     -    POST /v1/cluster/members; DELETE /v1/cluster/members/{id}; POST /v1/cluster/members/{id}/promote
     vo   GET /metrics; GET /overview; GET /taskmanagers; GET /taskmanagers/{id}; GET /v1/cordons; GET /v1/task-managers
+    vtwo GET /v1/cluster/authorities
+    o    POST /v1/cluster/resume-pools
     vo   GET /v1/pools; GET /v1/pools/{name}; GET /v1/workers
     o    PUT /v1/pools/{name}; DELETE /v1/pools/{name}; DELETE /v1/workers/{worker_id}; PATCH /v1/settings
     o    PATCH /v1/queues; PUT /v1/queues/{name}; PATCH /v1/queues/{name}; DELETE /v1/queues/{name}

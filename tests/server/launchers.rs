@@ -90,6 +90,7 @@ fn a_launched_process_sees_only_its_own_devices() {
     let lines = site.lines(3);
     assert_eq!((&*lines[0], &*lines[2]), (r#"4 [{"kind":"gpu","id":"4","share":0.25}]"#, " []"));
     assert!(lines[1].starts_with("4,GPU-b ["), "{lines:?}");
+    assert_eq!(outcome(site.run(&["--device", "gpu=1"], r#"test -n "$CUDA_DEVICE_ORDER""#)).0, Some(0));
     assert!(printed(&site, &["alloc", "job", "--device", "gpu=0.5"]).contains("gpu:4=0.5"));
     assert!(printed(&site, &["task-managers", "get", "w"]).contains("gpu:4=0.5 gpu:GPU-b=1"));
 }

@@ -7,6 +7,7 @@ mod dev;
 mod dev_failover;
 mod endings;
 mod launchers;
+mod ordinary_input;
 mod own_strategy;
 mod packing;
 mod pools;

@@ -39,6 +39,7 @@ function poolCard({ name, template, workers, last_failure: failure, ...pool }) {
       ["Labels", Object.keys(template.labels).length > 0 && chips(template.labels)],
       ["Scaling", `${pool.thresholds ? "by thresholds" : "on demand"} · at least ${pool.min} · ${pool.spare} spare · idle for ${pool.idle_timeout}`],
       ["Cost per hour", pool.cost_per_hour > 0 && `${number(total * pool.cost_per_hour)} (${pool.cost_per_hour} each)`],
+      ["Paused", pool.paused && "restored from a backup; see slotkeeper pools resume"],
       ["Next try", pool.retry_at && date(pool.retry_at)],
     ]),
     failure && h("p.notice.warn", {}, h("strong", {}, `Failed ${date(failure.at)}`), failure.cause));

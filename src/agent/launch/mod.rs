@@ -202,6 +202,7 @@ impl Launches {
             }
         }
         let mut env = BTreeMap::from([("PATH".to_owned(), launcher.path())]);
+        env.extend(work.device_order());
         env.extend(launcher.env.clone().into_iter().chain(launch.env.clone()));
         env.extend(own.into_iter().map(|(name, value)| (name.to_owned(), value)));
         Ok(Plan {

@@ -6,6 +6,7 @@ mod records;
 use super::context::Context;
 use super::exit::Exit;
 use super::failure::Failure;
+use super::prefix;
 use super::table::{Details, Table};
 use super::watch::{self, WatchOption};
 use crate::api::elections::{Campaign, Election};
@@ -63,13 +64,13 @@ pub(super) struct CampaignVerb {
     #[arg(long, value_name = "DURATION", value_parser = DurationText::parse)]
     wait: Option<DurationText>,
     /// Lose the election when this allocation ends
-    #[arg(long, value_name = "ID")]
-    allocation_id: Option<uuid::Uuid>,
+    #[arg(long, value_name = "ID", value_parser = prefix::allocation_text)]
+    allocation_id: Option<String>,
 }
 
 pub(super) async fn run(verb: &Elections, context: &Context) -> Result<(), Failure> {
     match verb {
-        Elections::List => context.printer.data(&context.client.all_elections().await?, |all| table(all)),
+        Elections::List => context.printer.list(&context.client.all_elections().await?, table),
         Elections::Get { name, watch } => {
             let show = |context: Context| async move {
                 context.printer.data(&context.client.election(name).await?, details);
@@ -94,7 +95,10 @@ pub(super) async fn run(verb: &Elections, context: &Context) -> Result<(), Failu
 }
 
 async fn campaign(verb: &CampaignVerb, context: &Context) -> Result<(), Failure> {
-    let allocation_id = verb.allocation_id.map(AllocationId);
+    let allocation_id = match &verb.allocation_id {
+        Some(given) => Some(AllocationId(prefix::allocation(given, None, context).await?)),
+        None => None,
+    };
     let request =
         Campaign { candidate: verb.candidate.clone(), lease: verb.lease, wait: verb.wait, allocation_id };
     let election = context.client.campaign(&verb.name, &request).await?;

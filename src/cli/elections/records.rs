@@ -63,7 +63,7 @@ pub(super) async fn run(verb: &Records, context: &Context) -> Result<(), Failure
     match verb {
         Records::List { name, prefix } => {
             let records = client.records(name, prefix.as_deref().unwrap_or_default()).await?;
-            printer.data(&records.items, |records| table(records));
+            printer.list(&records.items, table);
         }
         Records::Get(Which { name, key }) => {
             printer.data(&client.record(name, key).await?, |read| details(&read.record));

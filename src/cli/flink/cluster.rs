@@ -89,7 +89,7 @@ struct FinalResult {
 }
 
 /// The record `restore`: an application's newest checkpoint, or the savepoint with which it stopped.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub(super) struct RestorePoint {
     pub(super) path: String,
     /// Whether the job that resumes from it deletes it, once it has a newer checkpoint.
@@ -103,7 +103,7 @@ struct Status {
     jobs: Vec<FlinkJob>,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub(super) struct FlinkJob {
     id: String,
     name: String,
@@ -114,9 +114,11 @@ pub(super) struct FlinkJob {
 }
 
 /// What `up` and `list` print.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, utoipa::ToSchema)]
 pub(super) struct Cluster {
+    #[schema(value_type = String)]
     pub(super) name: ClusterName,
+    #[schema(value_type = String)]
     pub(super) state: State,
     /// Flink's final status: `SUCCEEDED`, `FAILED`, `CANCELED` or `UNKNOWN`.
     pub(super) result: Option<String>,
@@ -134,6 +136,7 @@ pub(super) struct Cluster {
     pub(super) error: Option<String>,
     pub(super) restore: Option<RestorePoint>,
     /// The options with which a Flink client finds the leader, also after a failover.
+    #[schema(value_type = BTreeMap<String, String>)]
     pub(super) client_configuration: BTreeMap<&'static str, String>,
     /// Whether the JobManagers' job is running.
     #[serde(skip)]

@@ -29,7 +29,7 @@ pub(super) async fn run(list: &List, context: &Context) -> Result<(), Failure> {
         for name in declared.chain(elected).collect::<BTreeSet<_>>() {
             clusters.extend(Cluster::read(client, &context.servers, &name).await?);
         }
-        context.printer.data(&clusters, |clusters| table(clusters).render() + &errors(clusters));
+        context.printer.list(&clusters, |clusters| table(clusters).render() + &errors(clusters));
         Ok(())
     })
     .await

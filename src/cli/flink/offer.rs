@@ -24,7 +24,9 @@ pub(in crate::cli) fn offer(
     let home = FlinkHome::open(flink_home)?;
     let mut launcher = home.launcher(&launch.work_dir, flink::host_of(address), &context.servers)?;
     if let Some(authorities) = context.client.credentials().authorities() {
-        launcher.env.insert("SLOTKEEPER_TLS_CA_PEM".to_owned(), authorities.pem().to_owned());
+        if authorities.file.is_none() || authorities.pem().len() <= crate::tls::VARIABLE_BYTES_MAX {
+            launcher.env.insert("SLOTKEEPER_TLS_CA_PEM".to_owned(), authorities.pem().to_owned());
+        }
         // The plug-in prefers the file, and follows its changes.
         let file = authorities.file.as_ref().map(|file| file.display().to_string());
         launcher.env.extend(file.map(|file| ("SLOTKEEPER_TLS_CA".to_owned(), file)));

@@ -33,7 +33,7 @@ pub(super) async fn run(list: &List, context: &Context) -> Result<(), Failure> {
     watch::show(context, list.watch, |context| async move {
         let filter = JobFilter { queue: list.queue.clone(), state: list.state, ..JobFilter::default() };
         let jobs = context.client.all_jobs(filter).await?;
-        context.printer.data(&jobs, |jobs| table(jobs).render());
+        context.printer.list(&jobs, |jobs| table(jobs).render());
         Ok(())
     })
     .await

@@ -22,6 +22,8 @@ pub(super) enum Pools {
     },
     Put(Box<put::Put>),
     Set(Box<put::Set>),
+    /// Let the pools of a restored cluster start and end workers again
+    Resume,
     /// Delete a pool; each of its workers ends when its last slot has ended
     Delete {
         /// Pool name
@@ -52,7 +54,7 @@ pub(super) async fn run(verb: &Pools, context: &Context) -> Result<(), Failure> 
     match verb {
         Pools::List { watch } => {
             watch::show(context, *watch, |context| async move {
-                context.printer.data(&context.client.all_pools().await?, |pools| show::pools(pools));
+                context.printer.list(&context.client.all_pools().await?, show::pools);
                 Ok(())
             })
             .await?;
@@ -60,6 +62,13 @@ pub(super) async fn run(verb: &Pools, context: &Context) -> Result<(), Failure> 
         Pools::Get { name } => context.printer.data(&context.client.pool(name).await?, show::pool),
         Pools::Put(put) => put::run_put(put, context).await?,
         Pools::Set(set) => put::run_set(set, context).await?,
+        Pools::Resume => {
+            context.confirm(
+                "Resume the pools, and end every worker of the old cluster that the backup lacks?",
+            )?;
+            let resumed = context.client.resume_pools().await?;
+            context.printer.done(&resumed, &format!("pools resumed: {}", resumed.pools.len()));
+        }
         Pools::Delete { name } => {
             context.confirm(&format!("Delete pool `{name}` and end its workers?"))?;
             let deleted = context.client.delete_pool(name).await?;
@@ -84,9 +93,7 @@ pub(super) async fn run_workers(verb: &Workers, context: &Context) -> Result<(),
         }
     };
     watch::show(context, *watch, |context| async move {
-        context
-            .printer
-            .data(&context.client.all_workers(pool.as_deref()).await?, |workers| show::workers(workers));
+        context.printer.list(&context.client.all_workers(pool.as_deref()).await?, show::workers);
         Ok(())
     })
     .await

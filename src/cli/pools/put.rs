@@ -40,6 +40,12 @@ pub(in crate::cli) struct Set {
     /// Start workers on demand again
     #[arg(long, conflicts_with = "thresholds")]
     no_thresholds: bool,
+    /// Remove the devices of the template
+    #[arg(long, conflicts_with = "devices")]
+    no_devices: bool,
+    /// Remove the labels of the template, before `--label` adds any
+    #[arg(long)]
+    no_labels: bool,
 }
 
 #[derive(Debug, clap::Args)]
@@ -87,7 +93,7 @@ struct Fields {
 }
 
 impl PutBack for PoolSpec {
-    const REPORTED: &[&str] = &["name", "workers", "last_failure", "retry_at", "deleting"];
+    const REPORTED: &[&str] = &["name", "workers", "last_failure", "retry_at", "deleting", "paused"];
 }
 
 fn price(text: &str) -> Result<f64, String> {
@@ -151,7 +157,14 @@ pub(super) async fn run_put(put: &Put, context: &Context) -> Result<(), Failure>
 }
 
 pub(super) async fn run_set(set: &Set, context: &Context) -> Result<(), Failure> {
-    let mut spec = set.fields.change(spec_of(context.client.pool(&set.name).await?))?;
+    let mut spec = spec_of(context.client.pool(&set.name).await?);
+    if set.no_devices {
+        spec.template.devices.clear();
+    }
+    if set.no_labels {
+        spec.template.labels.clear();
+    }
+    spec = set.fields.change(spec)?;
     if set.no_thresholds {
         spec.thresholds = None;
     }

@@ -72,6 +72,7 @@ pub(super) fn workers(workers: &[Worker]) -> String {
 
 fn state(pool: &Pool) -> &'static str {
     match (pool.deleting, pool.retry_at) {
+        _ if pool.paused => "paused",
         (true, _) => "deleting",
         (false, Some(_)) => "failing",
         (false, None) => "ok",

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use serde::Serialize;
 
 use super::fields::{Difference, differences, spec_of};
-use super::file::QueueFile;
+use super::file::{QueueFile, warn_of_empty_amounts};
 use super::warn_of_unknown_resources;
 use crate::api::ids::{QueueName, Revision};
 use crate::api::queues::{ChangeQueues, QueueSpec};
@@ -48,6 +48,7 @@ struct QueueChange {
 
 pub(super) async fn run(apply: &Apply, context: &Context) -> Result<(), Failure> {
     let (QueueFile(mut request), source) = document::read_with_source(&apply.file)?;
+    warn_of_empty_amounts("", &source.value(), context.printer);
     let failed = |error| source.failure(error, Failure::from);
     let queues = context.client.all_queues().await?;
     let before: BTreeMap<_, _> = queues.iter().map(|queue| (queue.name.clone(), spec_of(queue))).collect();

@@ -9,9 +9,29 @@ use serde_json::Value;
 
 use crate::api::ids::QueueName;
 use crate::api::queues::ChangeQueues;
+use crate::cli::printer::Printer;
 use crate::cli::values::document::Printed;
 
-pub(super) struct QueueFile(pub(super) ChangeQueues);
+#[derive(Default)]
+pub(in crate::cli) struct QueueFile(pub(in crate::cli) ChangeQueues);
+
+/// Warns of each amount without a value, such as `cpu_cores:` under `maximum`. `path` leads to `value`.
+pub(in crate::cli) fn warn_of_empty_amounts(path: &str, value: &Value, printer: Printer) {
+    for queue in value.as_array().into_iter().flatten() {
+        warn_of_empty_amounts(&format!("{}.", queue["name"].as_str().unwrap_or_default()), queue, printer);
+    }
+    for (key, member) in value.as_object().into_iter().flatten() {
+        if !["maximum", "guaranteed", "borrowing_limit", "lending_limit"].contains(&key.as_str()) {
+            warn_of_empty_amounts(&format!("{path}{key}."), member, printer);
+            continue;
+        }
+        for (name, _) in member.as_object().into_iter().flatten().filter(|(_, amount)| amount.is_null()) {
+            printer.talk(&format!(
+                "warning: `{path}{key}.{name}` has no value, so it sets no limit or guarantee"
+            ));
+        }
+    }
+}
 
 impl<'de> Deserialize<'de> for QueueFile {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {

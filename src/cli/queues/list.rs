@@ -13,7 +13,7 @@ pub(in crate::cli) struct List {}
 
 pub(super) async fn run(_list: &List, context: &Context) -> Result<(), Failure> {
     let queues = context.client.all_queues().await?;
-    context.printer.data(&queues, |queues| table(queues).render());
+    context.printer.list(&queues, |queues| table(queues).render());
     Ok(())
 }
 

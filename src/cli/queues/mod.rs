@@ -3,7 +3,7 @@
 mod apply;
 mod delete;
 mod fields;
-mod file;
+pub(super) mod file;
 mod get;
 mod list;
 mod put;

@@ -22,7 +22,7 @@ type Children<'a> = BTreeMap<Option<&'a QueueName>, Vec<&'a Queue>>;
 pub(super) async fn run(tree: &Tree, context: &Context) -> Result<(), Failure> {
     watch::show(context, tree.watch, |context| async move {
         let queues = context.client.all_queues().await?;
-        context.printer.data(&queues, |queues| table(queues).render());
+        context.printer.list(&queues, |queues| table(queues).render());
         Ok(())
     })
     .await

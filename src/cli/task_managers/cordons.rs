@@ -10,7 +10,7 @@ pub(in crate::cli) struct Cordons {}
 
 pub(super) async fn run(context: &Context) -> Result<(), Failure> {
     let items = context.client.kept_cordons().await?;
-    context.printer.data(&items, |items| {
+    context.printer.list(&items, |items| {
         let mut table = Table::new(&["TASK MANAGER", "RETURNS AS", "ABSENT SINCE"]);
         for item in items {
             table.row([

@@ -40,7 +40,7 @@ pub(super) async fn run(list: &List, context: &Context) -> Result<(), Failure> {
             ..TaskManagerFilter::default()
         };
         let items = context.client.all_task_managers(filter).await?;
-        context.printer.data(&items, |items| table(items).render());
+        context.printer.list(&items, |items| table(items).render());
         Ok(())
     })
     .await

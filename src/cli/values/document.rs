@@ -9,7 +9,6 @@ use serde::de::{DeserializeOwned, DeserializeSeed, IgnoredAny, MapAccess, Visito
 use serde::{Deserialize, Deserializer};
 
 use super::source::Source;
-use crate::api::units::in_words_of_json;
 use crate::cli::failure::Failure;
 use crate::server::text_file;
 
@@ -63,11 +62,19 @@ fn from_json<T: DeserializeOwned>(text: &str) -> Result<T, String> {
     Ok(value)
 }
 
+/// Any number of aliases may share an anchor. The other budgets bound what they expand to.
+pub(super) fn yaml_options() -> serde_saphyr::Options {
+    serde_saphyr::options! {
+        with_snippet: false,
+        strict_booleans: true,
+        // `!gpu` without quotes is a tag in YAML, and would otherwise be dropped.
+        reject_unsupported_tags: true,
+        budget: serde_saphyr::budget! { enforce_alias_anchor_ratio: false },
+    }
+}
+
 fn from_yaml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
-    let mut path = String::new();
-    // `!gpu` without quotes is a tag in YAML, and would otherwise be dropped.
-    let options =
-        serde_saphyr::options! { with_snippet: false, strict_booleans: true, reject_unsupported_tags: true };
+    let (mut path, options) = (String::new(), yaml_options());
     let value = serde_saphyr::with_deserializer_from_str_with_options(text, options, |deserializer| {
         serde_path_to_error::deserialize(deserializer).map_err(|error| {
             path = error.path().to_string();
@@ -90,11 +97,12 @@ fn from_yaml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
 }
 
 fn located(line: Option<u64>, path: &str, message: &str) -> String {
-    let message = in_words_of_json(message.rsplit_once(" at line ").map_or(message, |(message, _)| message));
+    let message =
+        text_file::problem(message.rsplit_once(" at line ").map_or(message, |(message, _)| message));
     let line = line.map(|line| format!("line {line}: ")).unwrap_or_default();
     match path.trim_end_matches(['.', '?']) {
         "" => format!("{line}{message}"),
-        path => format!("{line}`{path}`: {message}"),
+        path => format!("{line}`{}`: {message}", text_file::printable(path)),
     }
 }
 

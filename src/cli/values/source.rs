@@ -7,6 +7,7 @@ use serde::de::{DeserializeSeed, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_saphyr::Spanned;
 
+use super::document::{parse, yaml_options};
 use crate::cli::failure::Failure;
 use crate::client::ClientError;
 
@@ -33,9 +34,16 @@ impl Source {
         failure
     }
 
+    /// The whole file as a value; `null` if it is neither JSON nor YAML.
+    pub(in crate::cli) fn value(&self) -> serde_json::Value {
+        parse(&self.text).unwrap_or_default()
+    }
+
     fn line_of(&self, field: &str) -> Option<u64> {
-        serde_saphyr::with_deserializer_from_str(&self.text, |document| Finder(field).deserialize(document))
-            .ok()?
+        serde_saphyr::with_deserializer_from_str_with_options(&self.text, yaml_options(), |document| {
+            Finder(field).deserialize(document)
+        })
+        .ok()?
     }
 }
 

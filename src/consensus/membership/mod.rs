@@ -8,6 +8,7 @@
 //! `bootstrap` creates or joins a cluster, and `replacement` swaps a voter. `removal_probe`, `rollback_guard`
 //! and `superseded_guard` detect a node that must no longer take part.
 
+mod alarms;
 pub(crate) mod bootstrap;
 pub(crate) mod moves;
 mod releases;

@@ -4,7 +4,7 @@
 //! works although all servers have moved, and the leader writes it into the membership. Raft's safety does
 //! not depend on addresses, because every message names the node and the data directory that it is meant for.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -83,6 +83,9 @@ pub(crate) fn start(
     tasks: &mut JoinSet<()>,
 ) {
     tasks.spawn(announce_own(Arc::clone(membership), Arc::clone(book), hints));
+    if membership.dialer.has_tls() {
+        tasks.spawn(remind_of_own(Arc::clone(membership)));
+    }
     tasks.spawn(follow_announcements(Arc::clone(membership), Arc::clone(book)));
     tasks.spawn(follow_membership(Arc::clone(membership), Arc::clone(book)));
 }
@@ -126,6 +129,34 @@ async fn announce_own(membership: Arc<Membership>, book: Arc<AddressBook>, hints
         join_all(calls).await;
         book.announce(me, own.clone());
         sleep(TRY_EVERY).await;
+    }
+}
+
+/// Tells this node's address to members that may have missed its move. They would refuse its certificate, and
+/// so never get the log entry with the move. Each member is told once, and by the leader while it lags.
+async fn remind_of_own(membership: Arc<Membership>) {
+    let (me, own) = (membership.local.endpoint().node_id, membership.local.address().clone());
+    let mut told = BTreeSet::new();
+    loop {
+        sleep(TRY_EVERY).await;
+        let metrics = membership.metrics();
+        let stored = &metrics.membership_config;
+        if stored.membership().get_node(&me) != Some(&own) {
+            continue;
+        }
+        let mut calls = Vec::new();
+        for (node_id, address) in stored.membership().nodes() {
+            let matched = metrics.replication.as_ref().and_then(|all| all.get(node_id));
+            let lags = matched.is_some_and(|matched| matched < stored.log_id());
+            if *node_id != me && (lags || !told.contains(node_id)) {
+                let target = Target { node_id: *node_id, address: address.clone() };
+                let (peers, request) = (&membership.peers, Request::Moved(own.clone()));
+                calls.push(async move {
+                    peers.call(&target, &request, VOTER_WITHIN).await.ok().map(|_| target.node_id)
+                });
+            }
+        }
+        told.extend(join_all(calls).await.into_iter().flatten());
     }
 }
 

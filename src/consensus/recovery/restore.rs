@@ -23,7 +23,7 @@ pub(crate) fn restore(
     if let Some(taken) = [&plan.into, &beside(&plan.into)].into_iter().find(|path| path.exists()) {
         return Err(RecoveryError::Taken(taken.clone()));
     }
-    let restored = backup.recovered(fresh(), used_epoch, plan.begun_at)?;
+    let restored = backup.recovered(fresh(), used_epoch, plan.begun_at)?.with_paused_pools();
     let cluster_id = restored.read().cluster().expect("a recovered state has a cluster").0;
     let directory = write(plan, &restored, (cluster_id, (1, 1), 1), fresh)?;
     directory.rename_to(&plan.into).map_err(in_directory(&plan.into))?;

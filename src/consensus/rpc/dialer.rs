@@ -38,6 +38,10 @@ impl Dialer {
         Self { tls, ..self }
     }
 
+    pub(crate) fn has_tls(&self) -> bool {
+        self.tls.is_some()
+    }
+
     /// Connects to the first of the host's addresses that accepts. The caller sets the deadline.
     pub(crate) async fn connect(&self, address: &str) -> io::Result<BoxedStream> {
         let stream = self.connect_plainly(address).await?;

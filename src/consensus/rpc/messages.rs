@@ -90,6 +90,8 @@ pub(crate) enum Request {
     Release,
     /// The sender runs at this address now.
     Moved(NodeAddress),
+    /// Which alarms do you raise? Sent from feature level 3 on.
+    Alarms,
 }
 
 /// The head of a snapshot.
@@ -152,6 +154,8 @@ pub(crate) enum Reply {
     Room(bool),
     /// The release, and the incarnation of the data directory that it runs on.
     Release(Release, Uuid),
+    /// The code and the text of each alarm.
+    Alarms(Vec<(String, String)>),
 }
 
 /// What came of an append.

@@ -52,6 +52,8 @@ pub(crate) struct Server {
     acknowledged: Arc<MatchIndexes>,
     tls: Option<Arc<ServerTls>>,
     book: Arc<AddressBook>,
+    /// What this node answers to [`Request::Alarms`].
+    pub(crate) alarms: watch::Sender<Vec<(String, String)>>,
 }
 
 impl Server {
@@ -72,6 +74,7 @@ impl Server {
             acknowledged,
             tls,
             book: Arc::default(),
+            alarms: watch::Sender::new(Vec::new()),
         })
     }
 
@@ -320,6 +323,7 @@ impl Server {
                 let applied = self.context.replica.chain_up_to(up_to);
                 Reply::Chain(applied.map(|(revision, chain)| AppliedChain { revision, chain }))
             }
+            (Request::Alarms, Some(_)) => Reply::Alarms(self.alarms.borrow().clone()),
             (Request::Room, Some(_)) => Reply::Room(self.has_room().await),
             (Request::Removed, Some(_)) => {
                 self.removed.send_replace(true);

@@ -25,6 +25,8 @@ pub const WORKERS_MAX: u32 = 20_000;
 pub const THRESHOLD_STEPS_MAX: usize = 1_024;
 /// The value of a template's label that stands for the id of each worker.
 pub const WORKER_ID_VALUE: &str = "{worker_id}";
+/// The `retry_at` of a paused pool. It is no field of its own, so that a backup of level 2 can be paused too.
+const PAUSED: LogicalTime = LogicalTime(u64::MAX);
 
 /// What each worker of a pool offers.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -150,6 +152,11 @@ impl Pool {
         }
     }
 
+    /// Whether it comes from a backup, and has not been put since.
+    pub(crate) fn is_paused(&self) -> bool {
+        self.retry_at == PAUSED
+    }
+
     /// Whether an empty worker of `template` would take such a slot. Unknown launchers are assumed to exist.
     pub fn can_serve(
         &self,
@@ -260,6 +267,49 @@ impl Pools {
             self.workers_of(name).filter(|(_, worker)| !worker.has_notice && !is_abandoned(worker)).count(),
         );
         pool.config.max.saturating_sub(own).min(WORKERS_MAX.saturating_sub(count(self.workers.len())))
+    }
+
+    /// Whether the workers may belong to the cluster that a backup came from, so that none may start or stop.
+    pub(crate) fn are_paused(&self) -> bool {
+        self.by_name.values().any(Pool::is_paused)
+    }
+
+    /// Pauses the pools of a restored cluster. Without a pool, the cluster gives up the old mark instead.
+    pub(in crate::domain) fn pause(&mut self, is_registered: impl Fn(&TaskManagerId) -> bool) {
+        let names: Vec<_> = self.by_name.keys().cloned().collect();
+        self.mark = self.mark.filter(|_| !names.is_empty());
+        for name in names {
+            self.by_name.get_mut(&name).expect("the name was just listed").retry_at = PAUSED;
+        }
+        // A first registration would reset `retry_at`.
+        let starting = self
+            .workers
+            .iter()
+            .filter(|(id, worker)| worker.phase < WorkerPhase::Running && !is_registered(id));
+        for id in starting.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
+            let worker = self.workers.get_mut(&id).expect("the id was just listed");
+            worker.phase = WorkerPhase::Stopping;
+            worker.cause = Some("it had not registered at the time of the backup".into());
+        }
+    }
+
+    /// A device of the worker `id` that an older worker on the same machine has, and that worker.
+    pub(crate) fn taken_device(
+        &self,
+        id: &TaskManagerId,
+        shares_machine: impl Fn(&Name) -> bool,
+    ) -> Option<(&Device, &TaskManagerId)> {
+        let own = self
+            .workers
+            .get(id)
+            .filter(|own| !own.template.devices.is_empty() && shares_machine(&own.provider))?;
+        self.workers.iter().filter(|(_, other)| shares_machine(&other.provider)).find_map(
+            |(other_id, other)| {
+                let device =
+                    own.template.devices.iter().find(|device| other.template.devices.contains(device))?;
+                (self.number_of(other_id) < self.number_of(id)).then_some((device, other_id))
+            },
+        )
     }
 
     /// What providers mark this cluster's workers with; `None` if it never had a pool.

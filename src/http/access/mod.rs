@@ -48,6 +48,8 @@ pub(crate) struct Security {
     /// Whether a port is bound beyond loopback.
     pub(crate) is_exposed: bool,
     admin_token: RwLock<Option<Arc<Token>>>,
+    /// Why the admin token or the TLS files cannot be read again.
+    unusable_file: RwLock<Option<String>>,
     rate_limits: RateLimits,
     job_locks: visit::JobLocks,
 }
@@ -74,6 +76,10 @@ impl Security {
         self.admin_token.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
+    pub(crate) fn set_unusable_file(&self, problem: Option<String>) {
+        *self.unusable_file.write().unwrap_or_else(PoisonError::into_inner) = problem;
+    }
+
     /// The codes and texts of this server's alarms at `wall_ms`.
     pub(crate) fn alarms(&self, wall_ms: u64) -> Vec<(&'static str, String)> {
         const DAY_SECONDS: i64 = 86_400;
@@ -86,13 +92,18 @@ impl Security {
             let detail = "this server accepts plain text, so any host can read its traffic and act as a member; require TLS (docs/security.md)";
             alarms.push(("no_tls", detail.to_owned()));
         }
+        if let Some(problem) = &*self.unusable_file.read().unwrap_or_else(PoisonError::into_inner) {
+            let detail =
+                format!("{problem}; the former content stays in use, and this server would not start again");
+            alarms.push(("security_file_unusable", detail));
+        }
         let now = i64::try_from(wall_ms / 1_000).unwrap_or(i64::MAX);
-        if let Some(days) = self.tls.as_ref().map(|tls| (tls.certificate().expires_at - now) / DAY_SECONDS)
+        if let Some(days) = self.tls.as_ref().map(|tls| (tls.expires_at() - now) / DAY_SECONDS)
             && days < 7
         {
             alarms.push((
                 "certificate_expires",
-                format!("this server's certificate has {days} whole days left; replace its files"),
+                format!("this server's certificate, or a CA above it, has {days} whole days left; replace its files"),
             ));
         }
         alarms

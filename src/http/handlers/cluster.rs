@@ -2,7 +2,7 @@
 
 use axum::extract::State;
 
-use crate::api::cluster::{Cluster, Member, MemberRole, MemberState, StateHash};
+use crate::api::cluster::{Cluster, ClusterAuthorities, Member, MemberRole, MemberState, StateHash};
 use crate::consensus::Release;
 use crate::http::App;
 use crate::http::cluster_view::{ClusterMember, MemberReport};
@@ -13,6 +13,19 @@ use crate::http::routes::routes;
 
 routes! {
     get_cluster: Read, Any;
+    get_authorities: Read, Any;
+}
+
+/// The CAs that sign the servers' certificates. A pool's workers follow a renewal with it.
+#[utoipa::path(get, path = "/v1/cluster/authorities", tag = "Cluster",
+    responses((status = 200, body = ClusterAuthorities)))]
+pub(crate) async fn get_authorities(
+    State(app): State<App>,
+    query: QueryParameters,
+) -> Result<Answer<ClusterAuthorities>, Refusal> {
+    query.finish()?;
+    let pem = app.security.tls.as_ref().map(|tls| tls.workers_pem()).unwrap_or_default();
+    Ok(Answer::read(app.services.replica.revision(), ClusterAuthorities { pem }))
 }
 
 /// The members and how far each is. Asks every member, so it takes as long as the slowest, up to a bound.

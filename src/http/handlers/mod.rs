@@ -1,5 +1,6 @@
 //! The HTTP handlers, one file for each resource.
 
+pub(crate) mod alarms;
 pub(crate) mod allocations;
 pub(crate) mod backup;
 pub(crate) mod cluster;

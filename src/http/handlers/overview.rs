@@ -22,7 +22,8 @@ pub(crate) async fn get_overview(
     query: QueryParameters,
 ) -> Result<Answer<Overview>, Refusal> {
     query.finish()?;
-    let alarms = alarms(&app);
+    let mut alarms = alarms(&app);
+    alarms.extend(app.alarms_of_members.borrow().iter().cloned());
     let state = app.state();
     Ok(Answer::read(state.revision(), Overview { alarms, ..overview(&state) }))
 }
@@ -32,6 +33,7 @@ pub(super) fn alarms(app: &App) -> Vec<Alarm> {
     let raised = app.services.leader.alarms();
     let alarms =
         raised.iter().map(|alarm| Alarm { code: alarm.code().to_owned(), detail: alarm.to_string() });
+    let alarms = alarms.chain(super::alarms::of_state(app));
     let duplicates = app.services.leader.duplicate_ids().into_iter().map(|id| Alarm {
         code: "duplicate_task_manager_id".to_owned(),
         detail: format!("two living agents have the id `{id}`; give each agent an id of its own"),

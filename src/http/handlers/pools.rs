@@ -7,8 +7,8 @@ use axum::extract::State;
 use crate::api::Page;
 use crate::api::devices::Device;
 use crate::api::pools::{
-    Notice, Pool, PoolDeleted, PoolFailure, PoolSpec, PoolTemplate, ThresholdStep, Thresholds, Worker,
-    WorkerCounts, WorkerTemplate,
+    Notice, Pool, PoolDeleted, PoolFailure, PoolSpec, PoolTemplate, PoolsResumed, ThresholdStep, Thresholds,
+    Worker, WorkerCounts, WorkerTemplate,
 };
 use crate::api::resources::Profile;
 use crate::api::task_managers::TaskManagerChanged;
@@ -17,7 +17,7 @@ use crate::domain::pool::{self, PoolConfig, Template, WorkerPhase};
 use crate::domain::{self, Command, Offer, PoolCommand, PoolName, Rejection, Reply, TaskManagerId, limits};
 use crate::http::App;
 use crate::http::request::convert;
-use crate::http::request::extract::{JsonBody, Key, PathParameters, QueryParameters};
+use crate::http::request::extract::{JsonBody, Key, Nothing, PathParameters, QueryParameters};
 use crate::http::request::pagination::PageOf;
 use crate::http::response::error::Refusal;
 use crate::http::response::events::worker_state;
@@ -30,6 +30,7 @@ routes! {
     get_pool: Read, Fleet;
     put_pool: Leader, Fleet;
     delete_pool: Leader, Fleet;
+    resume_pools: Leader, Fleet;
     list_workers: Read, Fleet;
     forget_worker: Leader, Fleet;
     notice_task_manager: Leader, Worker;
@@ -84,6 +85,7 @@ pub(crate) async fn put_pool(
     JsonBody(request): JsonBody<PoolSpec>,
 ) -> Result<Answer<Pool>, Refusal> {
     let name: PoolName = path.get("name")?;
+    refuse_while_paused(&app).await?;
     let providers = app.services.leader.providers();
     if !providers.contains(&request.provider) {
         let known: Vec<_> = providers.iter().map(|name| format!("`{name}`")).collect();
@@ -95,6 +97,14 @@ pub(crate) async fn put_pool(
         return Err(Refusal::invalid("provider", problem));
     }
     let config = Arc::new(config(request)?);
+    if config.max > 1
+        && !config.template.devices.is_empty()
+        && app.services.leader.is_local_provider(&config.provider)
+    {
+        let problem = "all workers of this provider share one machine, so each would offer the same devices; set \
+                       `max` to 1, and make a pool for each set of devices";
+        return Err(Refusal::invalid("template.devices", problem));
+    }
     let written = app
         .submit(key, Intent::Command(Command::Pool(PoolCommand::Put(name.clone(), config.clone()))))
         .await?;
@@ -114,8 +124,51 @@ pub(crate) async fn delete_pool(
     Key(key): Key,
 ) -> Result<Answer<PoolDeleted>, Refusal> {
     let name: PoolName = path.get("name")?;
+    refuse_while_paused(&app).await?;
     let written = app.submit(key, Intent::Command(Command::Pool(PoolCommand::Delete(name.clone())))).await?;
     Ok(Answer::written(written.revision, written.replayed, PoolDeleted { name, revision: written.revision }))
+}
+
+pub(super) const PAUSED: &str = "the pools come from a backup and are paused; run `slotkeeper pools resume` once \
+                                 the cluster of that backup is gone for good";
+
+/// A put or a deletion would end the pause as a side effect.
+async fn refuse_while_paused(app: &App) -> Result<(), Refusal> {
+    let are_paused = || app.state().pools().are_paused();
+    if are_paused() {
+        // A new leader may not have applied the resumption yet.
+        app.services.cluster.read_barrier().await?;
+    }
+    if are_paused() { Err(Refusal::invalid("name", PAUSED)) } else { Ok(()) }
+}
+
+/// Resumes the pools of a restored cluster. They end every worker of the old cluster that the backup lacks.
+#[utoipa::path(post, path = "/v1/cluster/resume-pools", tag = "Pools",
+    responses((status = 200, body = PoolsResumed)))]
+pub(crate) async fn resume_pools(
+    State(app): State<App>,
+    JsonBody(Nothing {}): JsonBody<Nothing>,
+) -> Result<Answer<PoolsResumed>, Refusal> {
+    app.services.cluster.read_barrier().await?;
+    let all: Vec<_> =
+        app.state().pools().all().iter().map(|(name, pool)| (name.clone(), pool.clone())).collect();
+    let mut resumed = PoolsResumed { pools: Vec::new(), revision: app.services.replica.revision() };
+    for (name, pool) in all {
+        let commands = match (pool.is_paused(), pool.is_deleted) {
+            (false, _) => continue,
+            (true, false) => vec![PoolCommand::Put(name.clone(), pool.config)],
+            (true, true) => {
+                // The pool must start no worker between the two commands.
+                let closed = PoolConfig { min: 0, max: 0, spare: 0, ..Arc::unwrap_or_clone(pool.config) };
+                vec![PoolCommand::Put(name.clone(), Arc::new(closed)), PoolCommand::Delete(name.clone())]
+            }
+        };
+        for command in commands {
+            resumed.revision = app.submit(None, Intent::Command(Command::Pool(command))).await?.revision;
+        }
+        resumed.pools.push(name);
+    }
+    Ok(Answer::written(resumed.revision, false, resumed))
 }
 
 /// Lists the workers of pools.
@@ -273,7 +326,8 @@ fn shown(state: &domain::State, name: &PoolName, pool: &pool::Pool) -> Pool {
             .last_failure
             .as_ref()
             .map(|(at, cause)| PoolFailure { at: render::timestamp(*at), cause: cause.to_string() }),
-        retry_at: (pool.failures > 0).then(|| render::timestamp(pool.retry_at)),
+        retry_at: (pool.failures > 0 && !pool.is_paused()).then(|| render::timestamp(pool.retry_at)),
         deleting: pool.is_deleted,
+        paused: state.pools().are_paused(),
     }
 }

@@ -57,6 +57,7 @@ pub(crate) async fn serve_with(
     // Ends with this set.
     let mut upkeep = JoinSet::new();
     upkeep.spawn(server.app.long_polls.clone().follow(server.app.services.replica.clone()));
+    upkeep.spawn(crate::http::handlers::alarms::exchange(server.app.clone()));
     upkeep.spawn(async move { overdue.0.close_the_overdue(&overdue.1).await });
     loop {
         tokio::select! {

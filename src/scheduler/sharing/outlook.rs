@@ -185,6 +185,7 @@ pub(super) fn describe_pools(state: &State, part: Part<'_>, now: LogicalTime) ->
             pools.workers_of(name).filter(|(_, worker)| worker.phase < WorkerPhase::Running).count();
         let room = pools.room(name);
         let doing = match (starting, room) {
+            _ if pools.are_paused() => "is paused until `slotkeeper pools resume`".to_owned(),
             (0, _) if now < pool.retry_at => {
                 format!("tries again in {} s", (pool.retry_at.0 - now.0).div_ceil(1000))
             }

@@ -29,6 +29,7 @@ fn tls(folder: &std::path::Path) -> Option<Arc<ServerTls>> {
         certificate: write("own", own.certificate),
         key: write("own-key", own.key),
         ca,
+        public: None,
         addresses,
     };
     Some(Arc::new(ServerTls::load(files, TlsMode::Require).unwrap()))

@@ -25,7 +25,7 @@ pub(super) fn of(app: &App) -> Scrape {
     scrape.gauges("slotkeeper_alarm", "1 while this server raises the alarm", raised);
     if let Some(tls) = &app.security.tls {
         let name = "slotkeeper_tls_certificate_expiry_timestamp_seconds";
-        scrape.gauge(name, "When this server's certificate expires", tls.certificate().expires_at as f64);
+        scrape.gauge(name, "When this server's certificate expires", tls.expires_at() as f64);
     }
     let unreachable = app.services.cluster.unreachable_members();
     let members = app.services.cluster.picture().members.into_iter().filter(|_| app.leads()).map(|member| {

@@ -1,0 +1,78 @@
+//! The alarms of the other members, and those for tokens that end soon and for paused pools.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use crate::api::overview::Alarm;
+use crate::domain::token::{Access, Token};
+use crate::http::{App, AuthMode};
+
+const EXCHANGE_EVERY: Duration = Duration::from_secs(1);
+const DAY_MS: u64 = 86_400_000;
+
+/// Keeps the leader's copy of the other members' alarms up to date, so that no request waits for a member.
+pub(crate) async fn exchange(app: App) {
+    loop {
+        let own = if app.leads() { Vec::new() } else { super::overview::alarms(&app) };
+        let own: Vec<_> = own.into_iter().map(|alarm| (alarm.code, alarm.detail)).collect();
+        let mut all = Vec::new();
+        for (node_id, alarms) in app.services.cluster.exchange_alarms(own).await {
+            for (code, detail) in alarms {
+                all.push(Alarm { code, detail: format!("node {node_id}: {detail}") });
+            }
+        }
+        app.alarms_of_members.send_replace(all);
+        tokio::time::sleep(EXCHANGE_EVERY).await;
+    }
+}
+
+/// The alarms that follow from the replicated state. Only the leader raises them.
+pub(super) fn of_state(app: &App) -> Vec<Alarm> {
+    if !app.leads() {
+        return Vec::new();
+    }
+    let paused = || Alarm { code: "pools_paused".to_owned(), detail: super::pools::PAUSED.to_owned() };
+    let are_paused = app.state().pools().are_paused();
+    are_paused.then(paused).into_iter().chain(token_alarm(app)).collect()
+}
+
+/// Every role reads alarms, so this one names no token.
+fn token_alarm(app: &App) -> Option<Alarm> {
+    let tokens = (app.security.auth != AuthMode::Off).then(|| app.state().tokens().all().clone())?;
+    let now = app.services.clock.wall_ms();
+    let mut ending = BTreeMap::<_, Vec<&Token>>::new();
+    for token in tokens.values().filter(|token| ends_soon(token, now)) {
+        ending.entry(holder(token)).or_default().push(token);
+    }
+    ending.first_key_value()?;
+    let lasting = tokens
+        .values()
+        .filter(|token| token.expires_at.is_none_or(|end| now < end.0) && !ends_soon(token, now));
+    for successor in lasting {
+        if let Some(same_holder) = ending.get_mut(holder(successor)) {
+            same_holder.retain(|token| token.access != successor.access);
+        }
+    }
+    let ends: BTreeSet<_> =
+        ending.values().flatten().filter_map(|token| Some((token.expires_at?, token.hash.id()))).collect();
+    let first = crate::http::response::render::timestamp(ends.first()?.0);
+    let detail = format!(
+        "tokens that end soon and have no successor: {}, the first at {first}; see `slotkeeper tokens list`",
+        ends.len()
+    );
+    Some(Alarm { code: "token_expires".to_owned(), detail })
+}
+
+fn holder(token: &Token) -> &str {
+    match &token.access {
+        Access::Worker(id) => id.as_str(),
+        _ => token.name.as_str(),
+    }
+}
+
+/// In the last seven days, or the second half of a shorter life. A client's token for a day is meant to end.
+fn ends_soon(token: &Token, now: u64) -> bool {
+    let Some(end) = token.expires_at.map(|end| end.0).filter(|end| now < *end) else { return false };
+    let life = end.saturating_sub(token.created_at.0);
+    (life > DAY_MS || matches!(token.access, Access::Worker(_))) && end - now <= (life / 2).min(7 * DAY_MS)
+}
