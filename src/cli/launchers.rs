@@ -19,7 +19,7 @@ pub(super) struct ListLaunchers {
 }
 
 pub(super) async fn run(verb: &ListLaunchers, context: &Context) -> Result<(), Failure> {
-    context.printer.data(&context.client.launchers(verb.queue.as_ref()).await?.items, |items| {
+    context.printer.list(&context.client.launchers(verb.queue.as_ref()).await?.items, |items| {
         let mut table = Table::new(&["LAUNCHER", "TASK MANAGERS", "POOLS"]);
         for item in items {
             table.row([item.name.to_string(), item.task_managers.to_string(), item.pools.to_string()]);
@@ -38,11 +38,12 @@ pub(super) fn names(queues: &[QueueName]) -> Option<String> {
 pub(super) fn name_cluster(launcher: &mut Launcher, context: &Context) {
     let mut variables = vec![("SLOTKEEPER_SERVERS", context.servers.join(","))];
     if let Some(authorities) = context.client.credentials().authorities() {
-        variables.push(("SLOTKEEPER_TLS_CA_PEM", authorities.pem().to_owned()));
+        
         // Clients prefer the file, and follow its changes.
         let file =
             authorities.file.as_ref().filter(|file| launcher.user.is_none() || is_readable_by_all(file));
-        variables.extend(file.map(|file| ("SLOTKEEPER_TLS_CA", file.display().to_string())));
+        if file.is_none() || authorities.pem().len() <= crate::tls::VARIABLE_BYTES_MAX { variables.push(("SLOTKEEPER_TLS_CA_PEM", authorities.pem().to_owned())); }
+variables.extend(file.map(|file| ("SLOTKEEPER_TLS_CA", file.display().to_string())));
     }
     for (name, value) in variables {
         launcher.env.entry(name.to_owned()).or_insert(value);

@@ -9,6 +9,7 @@ mod dev_failover;
 mod endings;
 mod launchers;
 mod output;
+mod ordinary_input;
 mod own_strategy;
 mod packing;
 mod pools;

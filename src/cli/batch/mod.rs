@@ -39,7 +39,7 @@ pub(super) async fn tasks(Tasks { id, status }: &Tasks, context: &Context) -> Re
     fn cell(value: Option<impl ToString>) -> String {
         value.map_or_else(|| "-".to_owned(), |value| value.to_string())
     }
-    context.printer.data(&context.client.all_batch_tasks(id, *status).await?, |tasks| {
+    context.printer.list(&context.client.all_batch_tasks(id, *status).await?, |tasks| {
         let mut table = Table::new(&["TASK", "STATUS", "ATTEMPT", "TASK MANAGER", "CAUSE"]);
         for task in tasks {
             table.row([
