@@ -5,6 +5,7 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -161,7 +162,11 @@ impl Cgroup {
     /// Creates the cgroup with the limits of `profile`; an amount of zero sets no limit. A process enters it
     /// by writing `0` to each of the returned files.
     pub(super) fn create(&self, profile: &Profile) -> io::Result<Vec<File>> {
-        self.directories().try_for_each(fs::create_dir_all)?;
+        for dir in self.directories() {
+            fs::create_dir_all(dir)?;
+            // Whatever the umask: runtimes such as the JVM read their limits here, also as another user.
+            fs::set_permissions(dir, fs::Permissions::from_mode(0o755))?;
+        }
         if profile.cpu_cores.millis > 0 {
             self.limit_cpu(profile.cpu_cores.millis)?;
         }

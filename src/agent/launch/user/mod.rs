@@ -69,7 +69,15 @@ fn ids(option: &str, name: &str) -> Result<Vec<u32>, String> {
 
 /// Runs `act` with the file permissions of the owner of `dir`.
 pub(super) fn as_owner<T: Send>(dir: &Path, act: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
-    match dir.symlink_metadata().ok().filter(|found| !is_own(found.uid()) && rights::may_switch()) {
+    // Work of a root agent can also change the owner, as `tar` does, but that owner cannot reach the files.
+    let is_handed_over = || {
+        dir.parent().and_then(|parent| parent.metadata().ok()).is_none_or(|parent| parent.mode() & 0o001 != 0)
+    };
+    match dir
+        .symlink_metadata()
+        .ok()
+        .filter(|found| !is_own(found.uid()) && rights::may_switch() && is_handed_over())
+    {
         Some(found) => rights::acting_as(found.uid(), found.gid(), act),
         None => act(),
     }
