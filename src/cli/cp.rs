@@ -21,6 +21,8 @@ use crate::server::signals::StopSignals;
 
 /// Pieces that are under way together.
 const WINDOW: usize = 3;
+/// Files of one piece that are under way together.
+const SMALL_FILES: usize = 8;
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Copy a file or a directory out of the working directory of a launched process
@@ -108,8 +110,10 @@ impl Copier<'_> {
         let name = Path::new(path).file_name().filter(|_| is_into && !path.ends_with("/."));
         let local = name.map_or_else(|| local.to_owned(), |name| local.join(name));
         let (mut open, mut files, mut bytes) = (vec![(path.to_owned(), local, top)], 0, 0);
+        let mut small = Vec::new();
         while let Some((path, local, entry)) = open.pop() {
             match entry.kind {
+                FileKind::File if entry.size < FILE_PIECE_BYTES => small.push((path, local, entry)),
                 FileKind::File => {
                     bytes += self.file(&path, &local, &entry).await?;
                     files += 1;
@@ -129,7 +133,10 @@ impl Copier<'_> {
                 }
             }
         }
-        Ok((files, bytes))
+        let copies = small.iter().map(|(path, local, entry)| self.file(path, local, entry));
+        let sizes: Vec<u64> =
+            futures::stream::iter(copies).buffer_unordered(SMALL_FILES).try_collect().await?;
+        Ok((files + sizes.len() as u64, bytes + sizes.iter().sum::<u64>()))
     }
 
     async fn entries(&self, path: &str) -> Result<Vec<FileEntry>, Failure> {

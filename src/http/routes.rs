@@ -100,13 +100,15 @@ pub(crate) fn is_about_replicas(path: &str) -> bool {
 
 /// The longest time that a request may ask to wait; none if it names no wait.
 pub(crate) fn longest_wait(method: &Method, uri: &Uri, body: &[u8]) -> Duration {
+    let may_wait = uri.path().ends_with("/allocations") || uri.path().starts_with("/v1/elections/");
     let waits_ms = match *method {
+        // First, because other bodies can be large.
+        _ if !may_wait => 0,
         Method::POST if names_wait(body) => ALLOCATION_WAIT_MS_MAX,
         Method::GET if names_wait(uri.query().unwrap_or_default().as_bytes()) => LONG_POLL_WAIT_MS_MAX,
         _ => 0,
     };
-    let may_wait = uri.path().ends_with("/allocations") || uri.path().starts_with("/v1/elections/");
-    Duration::from_millis(if may_wait { waits_ms } else { 0 })
+    Duration::from_millis(waits_ms)
 }
 
 fn names_wait(text: &[u8]) -> bool {

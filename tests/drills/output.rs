@@ -15,8 +15,8 @@ fn fleet(secured: &Secured) -> (Owned, [String; 2]) {
     let file =
         "id = 'w'\nslots = 2\nwork_dir = 'work'\nisolation = 'off'\nlaunchers.sh.command = ['sh', '-c']";
     fs::write(secured.files.join("agent.toml"), file).unwrap();
-    let mut agent =
-        secured.command(&secured.token("w --role worker --task-manager w"), "agent --config agent.toml");
+    let mut agent = secured
+        .command(&secured.token("w --role worker --task-manager w"), "agent --config agent.toml --log error");
     let tokens = ["red", "blue"].map(|queue| {
         secured.run(ADMIN, &format!("queues put {queue}"));
         secured.token(&format!("{queue} --role tenant --queue {queue}"))
@@ -71,9 +71,13 @@ async fn a_tenant_at_its_share_of_reads_leaves_room_for_the_others() {
     secured.run(&blue, "jobs put own");
     agent.signal(rustix::process::Signal::STOP);
     let (leader, none) = (secured.cluster.leader().await, Value::Null);
+    // This client keeps its connections, because so many handshakes at once can time out.
+    let ca = reqwest::Certificate::from_pem(&fs::read(secured.files.join("ca.pem")).unwrap()).unwrap();
+    let http = reqwest::Client::builder().add_root_certificate(ca).build().unwrap();
+    let url = waiting.replace("GET ", &format!("https://{}", secured.cluster.addresses(leader).0));
     let until_refused = async || {
-        for _ in 0..10 {
-            if secured.status(leader, &red, &waiting, &none).await == 429 {
+        for _ in 0..30 {
+            if http.get(&url).bearer_auth(&red).send().await.is_ok_and(|answer| answer.status() == 429) {
                 return true;
             }
         }

@@ -103,7 +103,7 @@ fn following_goes_on_to_later_processes_until_the_job_is_deleted() {
     let mut follow = Owned(
         cli(&site, "logs job --follow").stdout(File::create(site.path("seen")).unwrap()).spawn().unwrap(),
     );
-    let mut declare = cli(&site, "requirements put job --desired 1 --launcher sh --");
+    let mut declare = cli(&site, "requirements put job --name a --desired 1 --launcher sh --");
     declare.arg("echo token $SLOTKEEPER_FENCING_TOKEN; exit 1");
     printed(declare);
     until("both attempts arrive", || {

@@ -29,7 +29,9 @@ class Output(Transport):
             after = page.get("next_after")
         return found
 
-    def logs(self, process: Mapping[str, Any], *, stderr: bool = False, tail: int | None = None, follow: bool = False) -> Iterator[bytes]:
+    def logs(
+        self, process: Mapping[str, Any], *, stderr: bool = False, tail: int | None = None, follow: bool = False
+    ) -> Iterator[bytes]:
         """The output in pieces: up to now, or with `follow` up to the end of the process."""
         options = {"stderr": str(stderr).lower(), "wait": f"{LOG_WAIT if follow else 0}s"}
         piece = self._read(process, "logs", tail=tail, **options)

@@ -236,7 +236,7 @@ fn start_failure(ended: &EndedAllocation) -> Failure {
     let tail = ended.exit.iter().flat_map(|exit| exit.stderr_tail.lines());
     let lines = ended.reason_detail.as_deref().into_iter().chain(tail).filter(|line| !line.trim().is_empty());
     failure.causes = lines.map(|line| line.replace(char::is_control, " ")).collect();
-    failure.with_hint(format!("its log is in that agent's work directory, below {}", ended.allocation_id))
+    failure.with_hint(format!("`slotkeeper logs {}` shows its log", ended.allocation_id))
 }
 
 fn summary(cluster: &Cluster) -> String {
