@@ -226,10 +226,9 @@ pub(super) fn offer(
         if launcher.token || launcher.is_flink {
             super::launchers::name_cluster(launcher, context);
         }
-}
+    }
     if let Some(launch) = launch.as_mut().filter(|_| verb.refresh_ca.is_some() && verb.flink_home.is_some()) {
         agent_ca::name_copy(launch, context);
-
     }
     verb.cpu_overcommit.apply(&mut registration)?;
     Ok((registration, launch))

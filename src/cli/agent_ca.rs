@@ -38,8 +38,8 @@ fn copy_path(launch: &LaunchConfig) -> Option<PathBuf> {
 /// Tells Flink's processes where the copy is.
 pub(super) fn name_copy(launch: &mut LaunchConfig, context: &Context) {
     let Some(path) = refreshed(context).and(copy_path(launch)) else { return };
-for launcher in launch.launchers.values_mut().filter(|launcher| launcher.is_flink) {
-launcher.env.insert("SLOTKEEPER_TLS_CA".to_owned(), path.display().to_string());
+    for launcher in launch.launchers.values_mut().filter(|launcher| launcher.is_flink) {
+        launcher.env.insert("SLOTKEEPER_TLS_CA".to_owned(), path.display().to_string());
     }
 }
 

@@ -38,12 +38,13 @@ pub(super) fn names(queues: &[QueueName]) -> Option<String> {
 pub(super) fn name_cluster(launcher: &mut Launcher, context: &Context) {
     let mut variables = vec![("SLOTKEEPER_SERVERS", context.servers.join(","))];
     if let Some(authorities) = context.client.credentials().authorities() {
-        
         // Clients prefer the file, and follow its changes.
         let file =
             authorities.file.as_ref().filter(|file| launcher.user.is_none() || is_readable_by_all(file));
-        if file.is_none() || authorities.pem().len() <= crate::tls::VARIABLE_BYTES_MAX { variables.push(("SLOTKEEPER_TLS_CA_PEM", authorities.pem().to_owned())); }
-variables.extend(file.map(|file| ("SLOTKEEPER_TLS_CA", file.display().to_string())));
+        if file.is_none() || authorities.pem().len() <= crate::tls::VARIABLE_BYTES_MAX {
+            variables.push(("SLOTKEEPER_TLS_CA_PEM", authorities.pem().to_owned()));
+        }
+        variables.extend(file.map(|file| ("SLOTKEEPER_TLS_CA", file.display().to_string())));
     }
     for (name, value) in variables {
         launcher.env.entry(name.to_owned()).or_insert(value);

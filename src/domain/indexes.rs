@@ -262,7 +262,7 @@ impl Indexes {
         let Some(at) = job.due_at() else { return };
         self.job_timers.remove(&(at, id.clone()));
         self.input_bytes.subtract(&job.queue, job.input_bytes());
-}
+    }
 
     /// Lists a job as it is.
     pub(super) fn add_job(&mut self, id: &JobId, job: &Job) {

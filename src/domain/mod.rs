@@ -117,8 +117,8 @@ pub use self::{
 };
 
 pub(crate) mod testing {
-    pub use super::model::batch::{BatchAction, BatchCommand, BatchJob, BatchPhase, BatchSpec};
     pub use super::log::token::AllocationToken;
+    pub use super::model::batch::{BatchAction, BatchCommand, BatchJob, BatchPhase, BatchSpec};
     pub use super::model::disconnect::{Lingering, OnDisconnect, Resumption, Stopping};
     pub use super::model::kept_for::KeptFor;
     pub use super::model::moves::{Migrate, MoveCommand, MoveStep};

@@ -61,9 +61,11 @@ impl State {
         path().map(|top| held_within(top) / HELD_PER_FREE).sum::<u64>() <= free
     }
 
-    pub(crate) fn input_bytes_by_queue(&self) -> impl Iterator<Item = (&QueueName, u64)> { self.indexes.input_bytes.iter() }
+    pub(crate) fn input_bytes_by_queue(&self) -> impl Iterator<Item = (&QueueName, u64)> {
+        self.indexes.input_bytes.iter()
+    }
 
-/// The running and the finished jobs of each queue.
+    /// The running and the finished jobs of each queue.
     pub(crate) fn jobs_by_queue(&self) -> impl Iterator<Item = (&QueueName, u64)> {
         let running = self.queues.iter().map(|(name, queue)| (name, queue.jobs));
         running.chain(self.indexes.finished_by_queue.iter())

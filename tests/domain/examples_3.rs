@@ -62,6 +62,6 @@ pub fn rejections() -> Vec<Rejection> {
         Rejection::WorkMayStillRun(task_manager("tm")),
         Rejection::IdempotencyKeySuperseded(2),
         Rejection::KeyShareUsed(queue("team")),
-Rejection::BatchConflict(job("job")),
+        Rejection::BatchConflict(job("job")),
     ]
 }

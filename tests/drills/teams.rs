@@ -138,20 +138,30 @@ async fn a_tenant_in_a_nested_queue_follows_the_batch_chapter() {
     const CHAPTER: &str = include_str!("../../docs/batch.md");
     let mut secured = Secured::start().await;
     let ([red, blue], home) = (teams(&secured), tempfile::tempdir().unwrap());
-    let _agent = agent(&secured, "tm", "total_profile = 'cpu=4'\n[launchers.sh]\ncommand = ['sh', '-c']").await;
+    let _agent =
+        agent(&secured, "tm", "total_profile = 'cpu=4'\n[launchers.sh]\ncommand = ['sh', '-c']").await;
     let yaml = CHAPTER.split_once("```yaml\n").unwrap().1.split_once("```").unwrap().0;
     std::fs::write(home.path().join("job.yaml"), yaml).unwrap();
-    let last = ("slotkeeper submit --spec job.yaml && slotkeeper logs squares-2 --task 19 --follow", "...\nsquaring 19");
+    let last = (
+        "slotkeeper submit --spec job.yaml && slotkeeper logs squares-2 --task 19 --follow",
+        "...\nsquaring 19",
+    );
     for (line, expected) in tutorial::steps_of(CHAPTER).into_iter().chain([last]) {
         if line.contains("wait job squares") {
             replace_leader(&mut secured).await;
         }
-        let (tenant, script) = (secured.command(&red, "status"), format!("exec 2>&1; PATH=${{0%/*}}:$PATH; {line}"));
+        let (tenant, script) =
+            (secured.command(&red, "status"), format!("exec 2>&1; PATH=${{0%/*}}:$PATH; {line}"));
         let mut shell = std::process::Command::new("sh");
         shell.args(["-c", &script, super::secured::PROGRAM]).current_dir(&home);
-        let output = shell.envs(tenant.get_envs().filter_map(|(name, value)| Some((name, value?)))).output().unwrap();
+        let output =
+            shell.envs(tenant.get_envs().filter_map(|(name, value)| Some((name, value?)))).output().unwrap();
         let printed = String::from_utf8(output.stdout).unwrap();
-        assert!(output.status.success() != expected.starts_with("error:") && tutorial::output_matches(expected, &printed), "{line}:\n{printed}");
+        assert!(
+            output.status.success() != expected.starts_with("error:")
+                && tutorial::output_matches(expected, &printed),
+            "{line}:\n{printed}"
+        );
     }
     for line in ["jobs tasks squares", "jobs cancel squares", "logs squares"] {
         assert!(typed(&secured, &blue, line).1.contains("unknown_job"), "{line}");

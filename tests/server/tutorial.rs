@@ -18,11 +18,15 @@ pub const REPEATED: [&str; 2] = ["slotkeeper status", "slotkeeper members list"]
 
 /// The commands, each with the output below it.
 pub fn steps() -> Vec<(&'static str, &'static str)> {
-    steps_of(TUTORIAL) }
+    steps_of(TUTORIAL)
+}
 
 pub fn steps_of(page: &'static str) -> Vec<(&'static str, &'static str)> {
-let blocks = page.split("```console\n$ ").skip(1).map(|block| block.split("```").next().unwrap());
-    blocks.flat_map(|block| block.split("\n$ ")).map(|step| step.split_once('\n').unwrap_or((step, ""))).collect()
+    let blocks = page.split("```console\n$ ").skip(1).map(|block| block.split("```").next().unwrap());
+    blocks
+        .flat_map(|block| block.split("\n$ "))
+        .map(|step| step.split_once('\n').unwrap_or((step, "")))
+        .collect()
 }
 
 /// The non-empty lines, with single spaces, because column widths depend on the omitted text.

@@ -84,7 +84,7 @@ pub(super) struct Launches {
     launchers: Mutex<Launchers>,
     task_manager_id: String,
     session_id: TaskManagerSession,
-    
+
     hooks: Arc<dyn Hooks>,
     work_dir: WorkDir,
     table: Table,
@@ -240,13 +240,14 @@ impl Launches {
         env.extend(launcher.env.clone().into_iter().chain(launch.env.clone()));
         env.extend(secrets::read(&launcher.env_files)?);
         env.extend(own.into_iter().map(|(name, value)| (name.to_owned(), value)));
-        
+
         Ok(Plan {
             id: work.allocation_id,
             allocation: serde_json::Value::clone(&work.document),
             program: program.clone(),
             args: launcher.command.iter().skip(1).chain(&launch.args).cloned().collect(),
-            env, files: Vec::new(),
+            env,
+            files: Vec::new(),
             user: user.clone(),
             has_secrets: !launcher.env_files.is_empty(),
             pids_max: launcher.pids_max,
@@ -289,7 +290,7 @@ impl Hooks for Launches {
         let mut plan = self.plan(work, &launch).map_err(HookFailure)?;
         plan.files
             .extend(self.inputs.of(work, &self.client, &self.task_manager_id).await.map_err(HookFailure)?);
-let plan = self.with_token(work, &launch.launcher, plan).await.map_err(HookFailure)?;
+        let plan = self.with_token(work, &launch.launcher, plan).await.map_err(HookFailure)?;
         self.ensure_supervisor()
             .await
             .map_err(|error| HookFailure(LaunchSetupError::Supervisor(error).to_string()))?;

@@ -64,7 +64,8 @@ pub(super) struct CampaignVerb {
     #[arg(long, value_name = "DURATION", value_parser = DurationText::parse)]
     wait: Option<DurationText>,
     /// Lose the election when this allocation ends
-    #[arg(long, value_name = "ID", value_parser = prefix::allocation_text)] allocation_id: Option<String>,
+    #[arg(long, value_name = "ID", value_parser = prefix::allocation_text)]
+    allocation_id: Option<String>,
     /// The queue that owns a tenant's new election [default: that of the allocation, or the token's first]
     #[arg(long)]
     queue: Option<crate::api::ids::QueueName>,
@@ -101,8 +102,13 @@ async fn campaign(verb: &CampaignVerb, context: &Context) -> Result<(), Failure>
         Some(given) => Some(AllocationId(prefix::allocation(given, None, context).await?)),
         None => None,
     };
-    let request =
-        Campaign { candidate: verb.candidate.clone(), lease: verb.lease, wait: verb.wait, allocation_id, queue: verb.queue.clone() };
+    let request = Campaign {
+        candidate: verb.candidate.clone(),
+        lease: verb.lease,
+        wait: verb.wait,
+        allocation_id,
+        queue: verb.queue.clone(),
+    };
     let election = context.client.campaign(&verb.name, &request).await?;
     context.printer.data(&election, details);
     match &election.leader {

@@ -172,7 +172,9 @@ pub(super) async fn run_set(set: &Set, context: &Context) -> Result<(), Failure>
         spec.template.labels.clear();
     }
     spec = set.fields.change(spec)?;
-if set.no_queues { spec.queues.clear(); }
+    if set.no_queues {
+        spec.queues.clear();
+    }
     if set.no_thresholds {
         spec.thresholds = None;
     }

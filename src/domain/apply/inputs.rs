@@ -55,7 +55,7 @@ impl Transaction<'_> {
         check_files(files)?;
         let (job, files_id) = (self.job_of(id, None)?, FilesId::of(files));
         let bytes = u64::try_from(Upload::bytes_of(files)).expect("the files were checked");
-if !job.uploads.contains_key(&files_id) {
+        if !job.uploads.contains_key(&files_id) {
             check_room("uploads of one job", job.uploads.len(), limits::UPLOADS_PER_JOB_MAX)?;
             let limit = limits::INPUT_BYTES_TOTAL_MAX;
             if self.state.input_bytes_by_queue().map(|(_, bytes)| bytes).sum::<u64>() + bytes > limit {

@@ -194,7 +194,8 @@ impl Transaction<'_> {
 
     fn take_out(&mut self, id: AllocationId) -> Arc<Allocation> {
         let allocation = self.state.allocations.remove(&id).expect("only living allocations are ended");
-self.remove_allocation_token(id);        self.state.indexes.remove_allocation(id, &allocation);
+        self.remove_allocation_token(id);
+        self.state.indexes.remove_allocation(id, &allocation);
 
         if allocation.phase == AllocationPhase::Pending {
             self.state.indexes.unconfirmed.remove(&id);

@@ -152,7 +152,7 @@ pub struct BatchJob {
     /// The latest, oldest first.
     pub(crate) failed_attempts: VecDeque<Arc<EndedAttempt>>,
     /// The TaskManagers that may have its output, each with its newest grant.
-pub(crate) task_managers: CowMap<TaskManagerId, FencingToken>,
+    pub(crate) task_managers: CowMap<TaskManagerId, FencingToken>,
 }
 
 pub(crate) fn count(length: usize) -> u32 {

@@ -168,12 +168,11 @@ impl Pool {
     /// The queues that a worker of `template` is expected to be kept for.
     pub(crate) fn kept_for(&self, template: &Template) -> KeptFor {
         KeptFor { pool: template.queues.clone(), ..self.last_kept_for.clone() }
-}
+    }
 
     /// Whether it comes from a backup, and has not been put since.
     pub(crate) fn is_paused(&self) -> bool {
         self.retry_at == PAUSED
-
     }
 
     /// Whether an empty worker of `template` would take such a slot. Unknown launchers are assumed to exist.

@@ -67,8 +67,8 @@ pub struct Upload {
 }
 
 impl Upload {
-pub(crate) fn bytes_of(files: &[InputFile]) -> usize {
-const OVERHEAD_BYTES: usize = 128;
-files.iter().map(|file| file.path.len() + file.content.len() + OVERHEAD_BYTES).sum()
-}
+    pub(crate) fn bytes_of(files: &[InputFile]) -> usize {
+        const OVERHEAD_BYTES: usize = 128;
+        files.iter().map(|file| file.path.len() + file.content.len() + OVERHEAD_BYTES).sum()
+    }
 }

@@ -28,7 +28,8 @@ routes! {
 pub(crate) async fn upload_inputs(
     State(app): State<App>,
     path: PathParameters,
-    actor: Actor, Key(key): Key,
+    actor: Actor,
+    Key(key): Key,
     JsonBody(request): JsonBody<InputFiles>,
 ) -> Result<Answer<FilesUploaded>, Refusal> {
     let stored = |InputFile { path, content, executable }| domain::InputFile {
@@ -39,7 +40,7 @@ pub(crate) async fn upload_inputs(
     let files: Arc<[_]> = request.files.into_iter().map(stored).collect();
     domain::apply::check_files(&files).map_err(|rejection| Refusal::from(&rejection))?;
     let (job, id) = (path.get("job_id")?, FilesId::of(&files));
-let _share = shares::take_upload(&app, &actor, &job, id, domain::Upload::bytes_of(&files))?;
+    let _share = shares::take_upload(&app, &actor, &job, id, domain::Upload::bytes_of(&files))?;
     let command = BatchCommand { job, action: BatchAction::Upload(files) };
     let written = app.submit(key, Intent::Command(Command::Batch(command))).await?;
     Ok(Answer::written(written.revision, written.replayed, FilesUploaded { files_id: hex::encode(id.0) }))

@@ -23,18 +23,24 @@ impl<'a> JobWork<'a> {
     pub(crate) fn holders(&self, after: u64) -> BTreeSet<TaskManagerId> {
         let living = self.living().map(|held| (held.fencing_token.0, &held.task_manager));
         let ended = self.ended().map(|ended| (ended.fencing_token.0, &ended.task_manager));
-        let of_batch = self.job.batch.iter().flat_map(|batch| &batch.task_managers).map(|(id, token)| (token.0, id));
-let all: BTreeSet<_> =
-            living.chain(ended).chain(of_batch).filter(|(token, _)| *token > after).map(|(_, id)| id).collect();
+        let of_batch =
+            self.job.batch.iter().flat_map(|batch| &batch.task_managers).map(|(id, token)| (token.0, id));
+        let all: BTreeSet<_> = living
+            .chain(ended)
+            .chain(of_batch)
+            .filter(|(token, _)| *token > after)
+            .map(|(_, id)| id)
+            .collect();
         all.into_iter().filter(|id| may_launch(self.state, id)).cloned().collect()
     }
 
     /// Whether a process of the job, or of one task of it, may still start.
     pub(crate) fn may_start(&self, task: Option<u32>) -> bool {
-if let Some(batch) = &self.job.batch {
-let phase = task.map_or(batch.phase(), |index| batch.phase_of(index));
-return task.is_none_or(|index| index < batch.spec.tasks) && matches!(phase, BatchPhase::Waiting | BatchPhase::Running);
-}
+        if let Some(batch) = &self.job.batch {
+            let phase = task.map_or(batch.phase(), |index| batch.phase_of(index));
+            return task.is_none_or(|index| index < batch.spec.tasks)
+                && matches!(phase, BatchPhase::Waiting | BatchPhase::Running);
+        }
         let mut declared = self.job.requirements.values().map(|line| &line.requirement);
         let is_new = || self.job.allocations.is_empty() && self.ended().next().is_none();
         self.job.is_running()

@@ -257,7 +257,7 @@ fn code(rejection: &Rejection) -> ProblemCode {
         Rejection::IdempotencyKeyReused => ProblemCode::IdempotencyKeyReused,
         Rejection::IdempotencyKeySuperseded(_) => ProblemCode::IdempotencyKeySuperseded,
         Rejection::IdempotencyTableFull | Rejection::KeyShareUsed(_) => ProblemCode::IdempotencyTableFull,
-Rejection::BatchConflict(_) => ProblemCode::BatchConflict,
+        Rejection::BatchConflict(_) => ProblemCode::BatchConflict,
         Rejection::UnknownTaskManager(_) => ProblemCode::UnknownTaskManager,
         Rejection::StaleEpoch { .. } => ProblemCode::StaleEpoch,
         Rejection::UnknownJob(_) => ProblemCode::UnknownJob,
