@@ -119,7 +119,7 @@ async fn a_tenant_in_a_nested_queue_follows_the_tutorial() {
             line => {
                 // Machines are the operator's part.
                 let token = if line.contains("task-manager") { ADMIN } else { red.as_str() };
-                let expected = expected.replace("default", "red").replace("127.0.0.1:", "127.");
+                let expected = expected.replace("default", "red").replace("127.0.0.1:", "127");
                 eventually(command, async || {
                     let (status, printed) = typed(&secured, token, line);
                     let is_right = status == Some(i32::from(expected.starts_with("error:")))
