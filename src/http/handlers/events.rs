@@ -218,6 +218,7 @@ impl Stream {
     async fn next_chunk(&mut self) -> Option<String> {
         let keep_alive_at = Instant::now() + Duration::from_millis(KEEP_ALIVE_MS);
         while self.offset < self.until && self.can_serve() {
+            let newest = EventOffset::end_of(self.app.services.replica.revision());
             let page = match self.app.services.replica.events_after(self.offset) {
                 Ok(page) => page,
                 Err(Compacted { floor }) => {
@@ -225,8 +226,9 @@ impl Stream {
                     return None;
                 }
             };
-            let is_caught_up = page.blocks.is_empty();
             let mut chunk = self.render(&page);
+            // A busy cluster always has a further page, so an empty one is not the only sign.
+            let is_caught_up = page.blocks.is_empty() || self.offset >= newest;
             if self.offset == self.until || Instant::now() >= keep_alive_at {
                 chunk.push_str(&self.progress());
             }
