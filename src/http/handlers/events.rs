@@ -91,16 +91,8 @@ pub(crate) async fn get_events(
     wait_for_revision(&app, min_revision).await?;
     let offset = start_offset(&app, start).await?;
     let until = EventOffset::end_of(Revision(until));
-    let stream = Stream {
-        app,
-        actor,
-        filter,
-        offset,
-        advanced_at: Instant::now(),
-        until,
-        _permit: permit,
-        share,
-    };
+    let stream =
+        Stream { app, actor, filter, offset, advanced_at: Instant::now(), until, _permit: permit, share };
     let first = futures::stream::iter([stream.progress()]);
     let rest = futures::stream::unfold(stream, async |mut stream| Some((stream.next_chunk().await?, stream)));
     let chunks = first.chain(rest).map(Ok::<_, Infallible>);
