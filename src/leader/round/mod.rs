@@ -102,6 +102,7 @@ impl SessionLoop {
             // With a place for a round, work is only left because the next one is not due.
             let pause =
                 (has_slot && self.deciding.has_work(inbox)).then(|| self.pace.pause().unwrap_or_default());
+            let is_inbox_empty = inbox.waiting() == 0;
             let wake = tokio::select! {
                 biased;
                 () = stop.cancelled() => Wake::Over(SessionEnd::Stopping),
@@ -116,7 +117,8 @@ impl SessionLoop {
                 // A timer that is due during a pause would wake the loop again and again.
                 () = sleep(until_date), if has_slot && pause.is_none() => Wake::Arrival,
                 () = sleep(pause), if pause.is_some() => Wake::Arrival,
-                () = inbox.arrival(), if has_slot && pause.is_none() => Wake::Arrival,
+                // Between two steps through a backlog, a new request must not wait for the timer.
+                () = inbox.arrival(), if has_slot && pause.is_none_or(|pause| pause.is_zero() && is_inbox_empty) => Wake::Arrival,
             };
             if let Err(end) = self.wake(wake, &mut proof) {
                 return end;
