@@ -83,7 +83,7 @@ async fn a_tenant_at_its_share_of_reads_leaves_room_for_the_others() {
         }
         false
     };
-    let mut readers: FuturesUnordered<_> = (0..280).map(|_| until_refused()).collect();
+    let mut readers: FuturesUnordered<_> = (0..520).map(|_| until_refused()).collect();
     assert_eq!(readers.next().await, Some(true));
     for token in [blue.as_str(), ADMIN] {
         assert_eq!(secured.status(leader, token, "GET /v1/jobs/own/processes", &none).await, 200);

@@ -9,7 +9,7 @@ use crate::http::access::shares::SharedLimit;
 pub(crate) use crate::http::access::shares::Taken as Permit;
 use crate::http::response::error::Refusal;
 
-const READS: SharedLimit = SharedLimit { what: "reads of logs and files", max: 1_024 };
+const READS: SharedLimit = SharedLimit { what: "reads of logs and files", max: 512 };
 
 pub(crate) fn permit(app: &App, actor: &Actor) -> Result<Arc<Permit>, Refusal> {
     READS.open_at_most(app, actor).map(Arc::new)
