@@ -332,3 +332,23 @@ pub(crate) struct FilesUploaded {
     /// Names the files in a batch or a request of this job. Equal files have the same id.
     pub(crate) files_id: String,
 }
+
+/// The input files of an allocation. Unlike an upload, it may gain members.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct StoredFiles {
+    /// The files.
+    pub(crate) files: Vec<StoredFile>,
+}
+
+/// An uploaded file.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct StoredFile {
+    /// Relative to the working directory.
+    pub(crate) path: String,
+    /// Its bytes, in Base64.
+    #[serde(serialize_with = "to_base64", deserialize_with = "from_base64")]
+    #[schema(value_type = String, format = Byte)]
+    pub(crate) content: Vec<u8>,
+    /// Whether it gets the permission to execute.
+    pub(crate) executable: bool,
+}

@@ -7,7 +7,7 @@ use super::error::ClientError;
 use super::request::{Method, Request, Target};
 use crate::api::Page;
 use crate::api::batches::{
-    Batch, BatchRequest, BatchStatus, BatchTask, FilesUploaded, InputFile, InputFiles,
+    Batch, BatchRequest, BatchStatus, BatchTask, FilesUploaded, InputFile, InputFiles, StoredFiles,
 };
 
 const POLL_PAUSE_MIN: Duration = Duration::from_millis(20);
@@ -105,7 +105,7 @@ impl Client {
         &self,
         task_manager: &str,
         allocation: &str,
-    ) -> Result<InputFiles, ClientError> {
+    ) -> Result<StoredFiles, ClientError> {
         let target =
             Target::new(&["v1", "task-managers", task_manager, "allocations", allocation, "inputs"])?;
         self.call(Request::new(Method::Get, target)).await

@@ -131,6 +131,9 @@ async fn call_about_jobs(client: &Client) {
     client.allocation(UUID).await.unwrap();
     client.release_one("j", UUID).await.unwrap();
     client.requirements("j").await.unwrap();
+    assert!(!client.batch("j").await.unwrap().progress.status.is_final());
+    let slot = &granted.allocations[0];
+    client.process("j", slot.allocation_id, &slot.task_manager_id).files(".", None).await.unwrap();
     let plan = client.plan(&request(json!({"job_id": "j", "slots": 1}))).await.unwrap();
     assert_eq!(plan.decision, PlanDecision::Refused);
 }

@@ -65,6 +65,7 @@ async fn every_code_is_met_where_the_contract_says() {
     queues(&api, &seen).await;
     level_2(&cluster, &seen).await;
     cluster.raise_level(slotkeeper::domain::FeatureLevel::THREE).await;
+    batches(&api, &seen).await;
     idempotency(&api, &seen).await;
     full_disk(&cluster, &seen).await;
     cluster.replica(0).install(&cluster.replica(0).snapshot().encode().unwrap()).unwrap();
@@ -155,8 +156,6 @@ async fn jobs(api: &Api, seen: &Seen) {
     api.put(path, declare(5, 1)).await.expect(200);
     seen.expect(api.put(path, declare(4, 1)).await, 409, "stale_version");
     seen.expect(api.put(path, declare(5, 2)).await, 409, "version_reused");
-    let batch = json!({"launch": {"launcher": "sh"}});
-    seen.expect(api.put(&path.replace("requirements", "batch"), batch).await, 409, "batch_conflict");
 }
 
 async fn level_2(cluster: &Cluster, seen: &Seen) {
@@ -214,6 +213,14 @@ async fn queues(api: &Api, seen: &Seen) {
     api.allocate("in-q", 1).await;
     seen.expect(api.put("/v1/queues/q", json!({"maximum": {"slots": 0}})).await, 409, "queue_above_maximum");
     seen.expect(api.put("/v1/jobs/in-q", json!({})).await, 409, "job_holds_slots");
+}
+
+async fn batches(api: &Api, seen: &Seen) {
+    api.job("batch").await;
+    let submit =
+        async |launcher| api.put("/v1/jobs/batch/batch", json!({"launch": {"launcher": launcher}})).await;
+    submit("sh").await.expect(200);
+    seen.expect(submit("bash").await, 409, "batch_conflict");
 }
 
 async fn idempotency(api: &Api, seen: &Seen) {

@@ -8,7 +8,7 @@ use tokio::sync::Mutex;
 
 use super::start_file::StartFile;
 use crate::agent::work::Work;
-use crate::api::batches::InputFile;
+use crate::api::batches::StoredFile;
 use crate::client::{Client, ClientError};
 
 /// Each has at most 1 MiB.
@@ -17,7 +17,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// Uploads with their ids, which are hashes of the content. The newest is first.
 #[derive(Default)]
-pub(super) struct Inputs(Mutex<VecDeque<(String, Vec<InputFile>)>>);
+pub(super) struct Inputs(Mutex<VecDeque<(String, Vec<StoredFile>)>>);
 
 impl Inputs {
     /// Waits through an outage of the servers. A stop of the work ends the wait.
@@ -47,7 +47,7 @@ impl Inputs {
     }
 }
 
-fn start_file(file: &InputFile) -> StartFile {
+fn start_file(file: &StoredFile) -> StartFile {
     let mode = if file.executable { 0o755 } else { 0o644 };
     StartFile { path: Path::new("work").join(&file.path), bytes: file.content.clone(), mode }
 }

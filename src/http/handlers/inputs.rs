@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::extract::State;
 
 use crate::api::ProblemCode;
-use crate::api::batches::{FilesUploaded, InputFile, InputFiles};
+use crate::api::batches::{FilesUploaded, InputFile, InputFiles, StoredFile, StoredFiles};
 use crate::domain::{self, AllocationId, BatchAction, BatchCommand, Command, FilesId, TaskManagerId};
 use crate::http::App;
 use crate::http::access::{Actor, shares};
@@ -50,12 +50,12 @@ pub(crate) async fn upload_inputs(
 #[utoipa::path(get, path = "/v1/task-managers/{id}/allocations/{allocation_id}/inputs", tag = "Batches",
     params(("id" = String, Path, description = "The TaskManager"),
         ("allocation_id" = uuid::Uuid, Path, description = "The allocation")),
-    responses((status = 200, body = InputFiles)))]
+    responses((status = 200, body = StoredFiles)))]
 pub(crate) async fn get_inputs(
     State(app): State<App>,
     path: PathParameters,
     query: QueryParameters,
-) -> Result<Answer<InputFiles>, Refusal> {
+) -> Result<Answer<StoredFiles>, Refusal> {
     query.finish()?;
     let (task_manager, id): (TaskManagerId, _) = (path.get("id")?, AllocationId(path.get("allocation_id")?));
     let state = app.state();
@@ -63,10 +63,10 @@ pub(crate) async fn get_inputs(
     let upload = slot.and_then(|slot| state.jobs().get(&slot.job)?.uploads.get(&slot.work.as_ref()?.files?));
     let missing =
         || Refusal::new(ProblemCode::NotFound, format!("`{task_manager}` has no input files for `{id}`"));
-    let files = upload.ok_or_else(missing)?.files.iter().map(|file| InputFile {
+    let files = upload.ok_or_else(missing)?.files.iter().map(|file| StoredFile {
         path: file.path.clone(),
         content: file.content.to_vec(),
         executable: file.is_executable,
     });
-    Ok(Answer::read(state.revision(), InputFiles { files: files.collect() }))
+    Ok(Answer::read(state.revision(), StoredFiles { files: files.collect() }))
 }
