@@ -132,7 +132,9 @@ impl Candidates {
     }
 
     fn draw_allocation(&mut self, state: &State) -> Option<AllocationId> {
-        state.allocations().keys().next_back().copied().filter(|_| self.draw.percent(30))
+        // The process of a task exits, and a simulated candidate does not.
+        let lasting = state.allocations().iter().rfind(|(_, slot)| slot.task.is_none());
+        lasting.map(|(id, _)| *id).filter(|_| self.draw.percent(30))
     }
 
     fn receive(&mut self, number: usize, now_ms: u64, calls: &mut Calls, oracle: &mut Oracle) {
