@@ -8,14 +8,14 @@ use tokio::sync::oneshot;
 
 use super::types::{Raft, TypeConfig};
 
-/// What `find` finds in the state of the engine; nothing if the engine has ended.
+/// Runs `find` on openraft's state; `None` if openraft has stopped.
 pub(crate) async fn look<T: Send + 'static>(
     raft: &Raft,
     find: impl FnOnce(&RaftState<TypeConfig>) -> T + Send + 'static,
 ) -> Option<T> {
     let (answer, found) = oneshot::channel();
     let asked = raft.external_request(move |state| {
-        // Nobody waiting is not an error.
+        // The caller may have stopped waiting.
         let _ = answer.send(find(state));
     });
     asked.await.ok()?;

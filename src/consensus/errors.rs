@@ -12,7 +12,7 @@ use super::timing::TimingError;
 use crate::domain::RecoveryRefused;
 use crate::storage::StorageError;
 
-/// For a cluster in whose place a new one was begun, though it was well.
+/// Advice for undoing the mistaken recovery of a healthy cluster.
 const WAY_BACK: &str = "If that recovery was a mistake, keep this directory: stop the new server, remove the file `succeeded` from the directories of \
     the old servers, and start them again";
 
@@ -22,7 +22,7 @@ pub enum ProposeError {
     /// This node does not lead. Nothing was proposed.
     #[error("this node does not lead; nothing was proposed")]
     NotLeader {
-        /// Who leads, if it is known.
+        /// The leader, if known.
         leader: Option<Member>,
     },
     /// This node leads but a quorum has not answered it recently, or too much is under way. Nothing was
@@ -51,7 +51,7 @@ pub enum BarrierError {
     /// This node does not lead.
     #[error("this node does not lead")]
     NotLeader {
-        /// Who leads, if it is known.
+        /// The leader, if known.
         leader: Option<Member>,
     },
     /// This node may lead but a quorum did not confirm it in time.
@@ -68,7 +68,7 @@ pub enum MembershipError {
     /// Only the leader changes the membership. Nothing was changed.
     #[error("this node does not lead")]
     NotLeader {
-        /// Who leads, if it is known.
+        /// The leader, if known.
         leader: Option<Member>,
     },
     /// This node leads but a quorum has not answered it recently. Nothing was changed.
@@ -89,21 +89,21 @@ pub enum MembershipError {
     Stopped,
 }
 
-/// What stands against a change of the membership or of the leader.
+/// Why the cluster's state forbids a change of the membership or of the leader.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum MembershipConflict {
     /// Another change is under way.
     #[error("another change of the membership is under way; try again when it is done")]
     InProgress,
-    /// Nobody would be left to vote.
+    /// The change would remove the last voter.
     #[error("member {0} is the last voter; a cluster is never without one")]
     LastVoter(u64),
     /// The member has too much of the log to receive before it may vote.
     #[error("member {node_id} is {entries_behind} entries behind; promote it when it has caught up")]
     NotCaughtUp {
-        /// Which.
+        /// The lagging member.
         node_id: u64,
-        /// By how much.
+        /// Its lag in log entries.
         entries_behind: u64,
     },
     /// A member that does not answer gets no vote.
@@ -130,12 +130,12 @@ pub enum MembershipConflict {
         /// What is wrong.
         reason: String,
     },
-    /// The place of this member can not be had.
+    /// The member cannot be replaced.
     #[error("member {old_id} is not replaced: {reason}")]
     Place {
-        /// Who was to be replaced.
+        /// The member to replace.
         old_id: u64,
-        /// What stands against it.
+        /// The reason for the refusal.
         reason: String,
     },
     /// No one else can take over.
@@ -164,7 +164,7 @@ pub enum StartError {
          server has moved and runs nowhere else, add --moved. A copied directory is no new node: a new one joins with an empty directory (--join)"
     )]
     OtherAddress {
-        /// Which member.
+        /// The member's id.
         node_id: u64,
         /// Its peer address and that of its API.
         known: String,
@@ -175,28 +175,28 @@ pub enum StartError {
          more; replace the node (--join and --replace {node_id}, with an empty directory)"
     )]
     Outdated {
-        /// Which member.
+        /// The member's id.
         node_id: u64,
     },
-    /// The node was found to have applied other records than its cluster.
+    /// The node's applied records have diverged from its cluster's.
     #[error(
         "node {node_id} was found to have applied other records than its cluster, and takes no part any more; replace it (--join and \
          --replace {node_id}, with an empty directory), or recover from its directory if the others are the damaged ones"
     )]
     Differing {
-        /// Which member.
+        /// The member's id.
         node_id: u64,
     },
-    /// A new cluster was begun in the place of the one that the directory is of.
+    /// A recovery has superseded the directory's cluster.
     #[error(
         "a new cluster was begun in place of that of node {node_id}, and goes on with what it held: no server of the old one may serve \
          beside it. {WAY_BACK}"
     )]
     Succeeded {
-        /// Which member.
+        /// The member's id.
         node_id: u64,
     },
-    /// There is no data, and nothing that says how to get it.
+    /// The data directory is empty, and no bootstrap mode was given.
     #[error(
         "the data directory is empty; start with --initial-cluster to found a cluster or with --join to join one"
     )]
@@ -215,12 +215,12 @@ pub enum StartError {
     /// A peer does not take part in founding the cluster.
     #[error("{peer} does not take part in founding the cluster: {refusal}")]
     PeerRefuses {
-        /// Which.
+        /// The peer's address.
         peer: String,
-        /// Why.
+        /// The peer's reason.
         refusal: Refusal,
     },
-    /// The engine did not start.
+    /// openraft did not start.
     #[error("the consensus engine did not start: {0}")]
     Engine(String),
 }
@@ -231,15 +231,15 @@ pub enum RecoveryError {
     /// A directory can not be used.
     #[error("{}: {error}", path.display())]
     Directory {
-        /// Which.
+        /// The directory's path.
         path: PathBuf,
-        /// Why.
+        /// The storage error.
         error: StorageError,
     },
     /// A directory holds no member of a cluster.
     #[error("{}: there is no data of a member of a cluster; look whether the path is right", .0.display())]
     NoMember(PathBuf),
-    /// A new cluster was begun from these logs before.
+    /// A new cluster was already recovered from these logs.
     #[error(
         "{}: a new cluster was begun in place of this one before (restore epoch {restore_epoch}). What that has acknowledged since is in none of \
          the old logs, and would be lost: go on with it, or recover from its own directories", path.display()
@@ -247,13 +247,13 @@ pub enum RecoveryError {
     Succeeded {
         /// The directory that says so.
         path: PathBuf,
-        /// In which restore epoch.
+        /// The restore epoch of that recovery.
         restore_epoch: u64,
     },
     /// The directories are of several clusters.
     #[error("{} is of cluster {found}, the first directory of {first}", path.display())]
     OtherCluster {
-        /// Which directory.
+        /// The directory's path.
         path: PathBuf,
         /// Its cluster.
         found: Uuid,
@@ -267,7 +267,7 @@ pub enum RecoveryError {
     QuorumIsLeft {
         /// Voters whose directories were named.
         left: usize,
-        /// All of them.
+        /// The total number of voters.
         voters: usize,
     },
     /// The longest log that is left may lack what its node had acknowledged.
@@ -276,16 +276,16 @@ pub enum RecoveryError {
          named reaches further. Allocations, releases, jobs, requirements and settings that were acknowledged after that are missing", path.display()
     )]
     Incomplete {
-        /// Which directory.
+        /// The directory's path.
         path: PathBuf,
         /// Its node.
         node_id: u64,
         /// The last entry of its log.
         last_index: u64,
-        /// Why there may have been more.
+        /// The damage that may have removed later entries.
         damage: String,
     },
-    /// Damage has taken an entry from every directory that was named.
+    /// An entry is damaged or missing in every given directory.
     #[error(
         "a log goes on to {last_index}, but entry {missing_index} is whole in no directory that was named: allocations, releases, jobs, \
          requirements and settings that were acknowledged from there on are missing"
@@ -301,7 +301,7 @@ pub enum RecoveryError {
         "member {node_id} still answers at {api_addr}: end it for good first, or two clusters give out the same slots"
     )]
     StillRuns {
-        /// Which member.
+        /// The member's id.
         node_id: u64,
         /// Its API address.
         api_addr: String,
@@ -314,21 +314,21 @@ pub enum RecoveryError {
     OtherAnswers {
         /// Its cluster.
         found: Uuid,
-        /// Who was there.
+        /// The former member at that address.
         node_id: u64,
         /// The API address.
         api_addr: String,
     },
-    /// The new directory is taken.
+    /// The target directory already exists.
     #[error("{} exists; name a directory that does not", .0.display())]
     Taken(PathBuf),
     /// The log can not be read or applied.
     #[error("the log that is left can not be applied: {reason}")]
     Log {
-        /// Why.
+        /// The read or apply error.
         reason: String,
     },
-    /// The state can not begin anew.
+    /// The state cannot start a new restore epoch.
     #[error("the state can not begin anew: {0}")]
     State(#[from] RecoveryRefused),
 }
@@ -342,7 +342,7 @@ pub enum StopReason {
     /// Its disk failed.
     #[error("storage failed: {0}")]
     Storage(StorageError),
-    /// The engine failed.
+    /// openraft failed.
     #[error("the consensus engine failed: {0}")]
     Engine(String),
     /// It is no longer a member; its data directory has no further use.
@@ -350,7 +350,7 @@ pub enum StopReason {
         "the node was removed from the cluster; move its data directory away and join again under a new id"
     )]
     Removed,
-    /// Its data directory is older than what it has acknowledged: somebody has brought back an old copy.
+    /// Its data directory lacks acknowledged entries, because an old copy was restored.
     #[error(
         "the log ends at {last_index}, but this node had acknowledged entries up to {acknowledged_index}: its data directory is an \
          older copy. Replace the node (--join and --replace, with an empty directory)"
@@ -361,13 +361,13 @@ pub enum StopReason {
         /// The last entry that the leader has an acknowledgement for.
         acknowledged_index: u64,
     },
-    /// A new cluster was begun in the place of its own one.
+    /// A recovery has superseded its cluster.
     #[error(
         "a new cluster, {cluster_id}, was begun in place of this one by `slotkeeper recover`, and answers at {peer_addr}: no server of the old one may \
          serve beside it, so this one ends for good. {WAY_BACK}. Otherwise start this one with --join and an empty directory, to have it in the new cluster"
     )]
     Succeeded {
-        /// The new one.
+        /// The id of the new cluster.
         cluster_id: Uuid,
         /// Where it was found.
         peer_addr: String,

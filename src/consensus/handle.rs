@@ -34,8 +34,8 @@ use crate::domain::Applied;
 use crate::replica::Replica;
 use crate::storage::{LogStatistics, LogStorage, StorageError};
 
-/// For a member to report how far it is. Whoever looks at the cluster waits so long for a member that is
-/// stopped, and a health check has only a few seconds.
+/// Timeout for a member's report. Status requests wait this long for a stopped member, and a health check has
+/// only a few seconds.
 const REPORT_WITHIN: Duration = Duration::from_secs(1);
 
 /// A running node. Clones share it; when the last one is dropped, everything it runs is ended.
@@ -62,16 +62,16 @@ pub(crate) struct Shared {
     pub(crate) tasks: Mutex<JoinSet<()>>,
 }
 
-/// Ends the engine when it is dropped.
+/// Ends openraft when it is dropped.
 pub(crate) struct RaftGuard(pub(crate) Raft);
 
 impl Drop for RaftGuard {
     fn drop(&mut self) {
-        // The engine keeps itself alive, and nobody can wait for it here.
+        // openraft's task keeps itself alive, and `drop` cannot await its shutdown.
         let raft = self.0.clone();
         let shutdown = async move { drop(raft.shutdown().await) };
         match Handle::try_current() {
-            // To its end: whoever finds an engine that was left while it ended panics.
+            // Run the shutdown to completion: later calls into openraft panic after an abandoned one.
             Ok(runtime) => drop(runtime.spawn(shutdown)),
             Err(_) => drop(shutdown.now_or_never()),
         }
@@ -126,13 +126,12 @@ impl Consensus {
         self.shared.server.received().counts()
     }
 
-    /// Whom this node has refused to listen to, by the id that was claimed, and why: once each.
+    /// The refusals that this node has sent, one per claimed sender id and kind.
     pub fn refusals_given(&self) -> Vec<(u64, Refusal)> {
         self.shared.server.refusals()
     }
 
-    /// Why the disk failed, once it has: under the log, and under the snapshots. It is known there before
-    /// anything else hears of it.
+    /// Watches for disk failures of the log and of the snapshots. A failure appears here first.
     pub fn disk_failures(&self) -> [watch::Receiver<Option<StorageError>>; 2] {
         [self.shared.store.fatal(), self.shared.snapshot_failure.clone()]
     }
@@ -142,15 +141,15 @@ impl Consensus {
         self.shared.store.statistics()
     }
 
-    /// Asks every member how far it is; `None` for who does not answer in time.
+    /// Asks every member for its progress; `None` for a member that does not answer in time.
     pub async fn peer_reports(&self) -> Vec<(Member, Option<PeerReport>)> {
         let metrics = self.metrics();
         let nodes = metrics.membership_config.membership().nodes();
         join_all(nodes.map(|(id, address)| self.peer_report(*id, address.clone()))).await
     }
 
-    /// Asks every other voter what it has applied up to the revision that this node has; `None` for who does
-    /// not answer in time, or does not remember.
+    /// Asks every other voter for its chain hash up to this node's revision; `None` if the voter times out or
+    /// no longer has that hash.
     pub async fn chains_of_other_voters(&self) -> Vec<(u64, Option<AppliedChain>)> {
         let question = Request::Chain(self.shared.replica.revision());
         let chain = |answer| if let Some(Reply::Chain(chain)) = answer { chain } else { None };
@@ -158,12 +157,11 @@ impl Consensus {
         answers.into_iter().map(|(node_id, answer)| (node_id, chain(answer))).collect()
     }
 
-    /// The other voters that could lead now and say that their disks have room. On the leader only: nobody
-    /// else knows who could.
+    /// The other voters that are caught up and report free disk space. Only the leader knows their lag.
     pub async fn successors_with_room(&self) -> Vec<u64> {
         let answers = self.ask_other_voters(&Request::Room).await;
         let metrics = self.metrics();
-        // Who is far behind can not take over, and the try alone would cost an election.
+        // A lagging voter cannot take over, and the attempt would cost an election.
         let could_lead = |id| entries_behind(&metrics, id).is_some_and(|behind| behind <= BEHIND_MAX);
         let with_room = answers.into_iter().filter(|(_, answer)| matches!(answer, Some(Reply::Room(true))));
         with_room.map(|(node_id, _)| node_id).filter(|node_id| could_lead(*node_id)).collect()
@@ -204,7 +202,7 @@ impl Consensus {
     /// Adds the node at these addresses as a learner. On the leader only.
     ///
     /// # Errors
-    /// [`MembershipError`] says what stands against it.
+    /// [`MembershipError`] gives the reason.
     pub async fn add_member(&self, api_addr: &str, peer_addr: &str) -> Result<Member, MembershipError> {
         let (api_addr, peer_addr) = (api_addr.to_owned(), peer_addr.to_owned());
         self.change(|membership| async move { membership.add(&api_addr, &peer_addr).await }).await
@@ -213,7 +211,7 @@ impl Consensus {
     /// Gives a learner a vote. On the leader only.
     ///
     /// # Errors
-    /// [`MembershipError`] says what stands against it.
+    /// [`MembershipError`] gives the reason.
     pub async fn promote(&self, node_id: u64) -> Result<Member, MembershipError> {
         self.change(move |membership| async move { membership.promote(node_id).await }).await
     }
@@ -222,7 +220,7 @@ impl Consensus {
     /// change. On the leader only.
     ///
     /// # Errors
-    /// [`MembershipError`] says what stands against it.
+    /// [`MembershipError`] gives the reason.
     pub async fn replace(&self, node_id: u64, old_id: u64) -> Result<Member, MembershipError> {
         self.change(move |membership| async move { membership.replace(node_id, old_id).await }).await
     }
@@ -231,7 +229,7 @@ impl Consensus {
     /// refuses.
     ///
     /// # Errors
-    /// [`MembershipError`] says what stands against it.
+    /// [`MembershipError`] gives the reason.
     pub async fn remove(&self, node_id: u64) -> Result<Member, MembershipError> {
         self.change(move |membership| async move { membership.remove(node_id).await }).await
     }
@@ -239,7 +237,7 @@ impl Consensus {
     /// Makes another voter the leader, that one or the one with the longest log, and gives the new leader.
     ///
     /// # Errors
-    /// [`MembershipError`] says what stands against it.
+    /// [`MembershipError`] gives the reason.
     pub async fn transfer_leadership(&self, to: Option<u64>) -> Result<Member, MembershipError> {
         self.change(move |membership| async move { membership.transfer(to).await }).await
     }
@@ -253,13 +251,12 @@ impl Consensus {
         changed.await.unwrap_or(Err(MembershipError::Unknown))
     }
 
-    /// Waits until this node has applied everything that it may have applied before it was started: all of
-    /// the log that it was started with, but for a tail that a leader has replaced and that was therefore
-    /// never applied. Until then its state may be older than what it has shown to readers in an earlier life.
-    /// Needs a leader unless the log was empty; the caller brings the deadline.
+    /// Waits until this node has applied the log that it started with, except a tail that a leader has
+    /// replaced. Until then its state may be older than what it served before the restart. Needs a leader
+    /// unless the log was empty. The caller sets the deadline.
     ///
-    /// What a follower applied before it was on its own disk, and lost with the machine, is not known to the
-    /// log any more; only a linearizable read is safe from that.
+    /// A follower may have applied unflushed entries and lost them in a machine crash. Only a linearizable
+    /// read protects against that.
     ///
     /// # Errors
     /// [`BarrierError::Stopped`] if the node stops meanwhile.
@@ -291,14 +288,14 @@ impl Consensus {
         reason.clone().expect("the condition was that there is one")
     }
 
-    /// Hands leadership over if this node leads, then stops the engine, then closes the log.
+    /// Hands leadership over if this node leads, then stops openraft, then closes the log.
     pub async fn shutdown(self) {
         let shared = &self.shared;
         if self.status().is_leader() && self.status().voters().count() > 1 {
             let within = shared.membership.timing.lease() * 6;
             match timeout(within, self.transfer_leadership(None)).await {
                 Ok(Ok(leader)) => tracing::info!(%leader, "leadership was handed over"),
-                // When a whole cluster stops, there is nobody to take over.
+                // Expected when the whole cluster stops.
                 Ok(Err(error)) => tracing::info!(%error, "leadership was not handed over"),
                 Err(_) => tracing::warn!(?within, "leadership was not handed over in time"),
             }
@@ -309,8 +306,8 @@ impl Consensus {
             is_first
         });
         *self.minter() = None;
-        // Before the engine, which reports everything that it is still asked after its end as an error. Other
-        // nodes go on asking.
+        // Stop the tasks first: peers keep sending, and openraft reports every request after its shutdown as
+        // an error.
         let tasks = std::mem::take(&mut *shared.tasks.lock().unwrap_or_else(PoisonError::into_inner));
         shutdown_tasks(tasks).await;
         if shared.engine.0.shutdown().await.is_err() {

@@ -14,7 +14,7 @@ use super::types::NodeAddress;
 use crate::codec::{self, Format};
 use crate::storage::{DataDir, Identity, StorageError};
 
-/// What this room keeps in the identity file.
+/// The format of this module's part of the identity file.
 const DETAILS_FORMAT: Format = Format { magic: *b"SKid", version: 1 };
 
 /// How far a node has come on its way into a cluster. Append only.
@@ -38,7 +38,7 @@ struct Details {
     members: BTreeMap<u64, NodeAddress>,
 }
 
-/// Who this node is in its cluster.
+/// This node's cluster, id and join progress.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Standing {
     pub(crate) cluster_id: Uuid,
@@ -58,7 +58,7 @@ pub(crate) struct LocalNode {
 }
 
 impl LocalNode {
-    /// Reads who the node is.
+    /// Loads the node's identity.
     ///
     /// # Errors
     /// [`StorageError::Refused`] if the identity was written by another release.
@@ -112,8 +112,8 @@ impl LocalNode {
         HelloReply { address: self.address.clone(), standing }
     }
 
-    /// Whether the directory may take part, and the node was started where its cluster knows it. A copy of
-    /// its directory runs somewhere else.
+    /// Checks that the directory may still take part, and that the node runs at its known addresses. Other
+    /// addresses suggest a copied directory.
     pub(crate) fn check(&self) -> Result<(), StartError> {
         let Some(Standing { node_id, members, phase, .. }) = self.standing() else { return Ok(()) };
         if self.directory.successor_epoch()?.is_some() {
@@ -205,7 +205,7 @@ impl LocalNode {
     }
 }
 
-/// How far the node had come that saved this identity.
+/// The join phase stored in `identity`.
 pub(crate) fn phase_of(identity: &Identity) -> Result<JoinPhase, StorageError> {
     Ok(standing_of(identity)?.phase)
 }

@@ -9,7 +9,7 @@ use super::rpc::transport::{PeerListener, TcpTransport, Transport};
 use super::timing::Timing;
 use crate::storage::{DataDir, DiskStores, Stores};
 
-/// Entries after which a node takes a snapshot, if nobody says otherwise.
+/// Default number of entries between snapshots.
 pub const SNAPSHOT_INTERVAL_ENTRIES: u64 = 5_000;
 
 /// What a node is started with.
@@ -26,7 +26,7 @@ pub struct ConsensusOptions {
     pub listener: Box<dyn PeerListener>,
     /// What to do when the data directory is empty; ignored when it is not.
     pub bootstrap: Bootstrap,
-    /// How patient it is; the same on all nodes.
+    /// Its Raft timings, which should be equal on all nodes.
     pub timing: Timing,
     /// Entries after which it takes a snapshot; more of a large state, see `snapshot/policy.rs`.
     pub snapshot_interval_entries: u64,

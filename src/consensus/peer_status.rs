@@ -18,15 +18,14 @@ use crate::background;
 use crate::domain::{Revision, StateHash};
 use crate::replica::Replica;
 
-/// A large state takes longer to hash. The report then has the hash that was taken last: whoever asks waits
-/// for a second only.
+/// After this timeout the report uses the previous hash, because the requester waits only one second.
 const HASH_WITHIN: Duration = Duration::from_millis(300);
-/// How long no new pass is begun, in times of what the last one worked: one percent of one processor.
+/// Pause between hash passes, as a multiple of the last pass's CPU time: 1% of one CPU.
 const REST_PER_PASS: u32 = 100;
-/// A state that does not change for so long has nobody whom a pass could hold up.
+/// A state unchanged for this long is idle, so hashing delays no writes.
 const QUIET_AFTER: Duration = Duration::from_millis(50);
 
-/// What reports are made of.
+/// Builds this node's progress reports.
 #[derive(Debug)]
 pub(crate) struct PeerStatus {
     replica: Replica,
@@ -60,8 +59,7 @@ impl PeerStatus {
         }
     }
 
-    /// The last hash, if it is of the state as it is, or if another pass would come too soon for those who
-    /// change the state.
+    /// The cached hash, if it is current, or if the state is changing and another pass is not yet due.
     async fn last_that_will_do(&self) -> Option<(Revision, StateHash)> {
         let last = self.replica.last_state_hash()?;
         let mut revision = self.replica.watch();
@@ -77,7 +75,7 @@ impl PeerStatus {
     async fn take_hash(&self) -> io::Result<(Revision, StateHash)> {
         let (replica, rests_until) = (self.replica.clone(), Arc::clone(&self.rests_until));
         let mut hashing = pin!(background::aside(move |pace| {
-            // Asked for every little step, so it must not be a lock that the applying waits for.
+            // Checked at every step, so this must not take the state lock.
             let changes = replica.watch();
             let rest_beside_changes = || {
                 if changes.has_changed().unwrap_or_default() {
@@ -87,7 +85,7 @@ impl PeerStatus {
             let hash = replica.state_hash_aside(|| pace.step_aside(), &rest_beside_changes);
             let until = Instant::now() + pace.worked() * REST_PER_PASS;
             let mut known = rests_until.lock().unwrap_or_else(PoisonError::into_inner);
-            // Who waited for the hash of another pass has hardly worked.
+            // A caller that reused another pass's hash used little CPU, and must not shorten the pause.
             *known = (*known).max(Some(until));
             hash
         }));

@@ -26,7 +26,7 @@ use crate::domain::Applied;
 
 /// Bytes of one record: with a batch before it, it still fits into one message to a peer.
 pub const RECORD_BYTES_MAX: usize = 4 << 20;
-/// Proposals that the engine has not taken yet.
+/// Proposals that openraft has not taken yet.
 const WAITING_MAX: usize = 1_024;
 
 type Result<T> = std::result::Result<T, ProposeError>;
@@ -36,11 +36,11 @@ type Written = <OneshotOf<TypeConfig> as Oneshot>::Receiver<ClientWriteResult<Ty
 struct Proposal {
     payload: Bytes,
     responder: Responder,
-    /// Told if the engine has ended before it took the proposal.
+    /// Told if openraft has ended before it took the proposal.
     not_taken: oneshot::Sender<()>,
 }
 
-/// Where proposals go in.
+/// The queue of proposals.
 #[derive(Clone)]
 pub(crate) struct Proposals {
     raft: Raft,
@@ -49,7 +49,7 @@ pub(crate) struct Proposals {
 }
 
 impl Proposals {
-    /// A queue, and the task that empties it into the engine.
+    /// A queue, and the task that empties it into openraft.
     pub(crate) fn new(raft: Raft, within: Duration) -> (Self, impl Future<Output = ()>) {
         let (waiting, taken) = mpsc::channel(WAITING_MAX);
         (Self { raft: raft.clone(), waiting, within }, submit_in_order(raft, taken))
@@ -65,7 +65,7 @@ impl Proposals {
         let (raft, deadline) = (self.raft.clone(), Instant::now() + self.within);
         async move {
             queued?;
-            // Beyond the deadline, and when the engine ends with the proposal in its hands, nobody knows.
+            // After the deadline, or if openraft stops after accepting the proposal, the outcome is unknown.
             timeout_at(deadline, outcome(raft, written, was_not_taken))
                 .await
                 .unwrap_or(Err(ProposeError::Unknown))
@@ -86,17 +86,17 @@ impl Proposals {
     }
 }
 
-/// The engine takes a proposal within the call, so the loop keeps the order without waiting for any result.
+/// openraft takes a proposal within the call, so the loop keeps the order without waiting for any result.
 async fn submit_in_order(raft: Raft, mut waiting: mpsc::Receiver<Proposal>) {
     while let Some(Proposal { payload, responder, not_taken }) = waiting.recv().await {
         if raft.client_write_ff(Payload(payload), Some(responder)).await.is_err() {
-            // Nobody waiting is not an error.
+            // The caller may have stopped waiting.
             let _ = not_taken.send(());
         }
     }
 }
 
-/// Who waits is woken once, by the result.
+/// Awaits the result, waking the caller only once.
 async fn outcome(raft: Raft, written: Written, was_not_taken: oneshot::Receiver<()>) -> Result<Arc<Applied>> {
     match written.await {
         Ok(Ok(response)) => applied(response.data),

@@ -19,13 +19,13 @@ use super::proposals::leader;
 use super::rpc::client::Peers;
 use super::types::{Raft, TypeConfig};
 
-/// Questions that may wait for a round.
+/// Most callers that may wait for a barrier.
 const WAITING_MAX: usize = 65_536;
 
 type Result = std::result::Result<(), BarrierError>;
 type Question = oneshot::Sender<Result>;
 
-/// Where questions go in.
+/// The queue of read barrier requests.
 #[derive(Clone)]
 pub(crate) struct Barriers {
     waiting: mpsc::Sender<Question>,
@@ -63,7 +63,7 @@ async fn answer_in_rounds(
     while waiting.recv_many(&mut questions, WAITING_MAX).await > 0 {
         let passed = timeout(within, round(&raft, &peers)).await.unwrap_or(Err(BarrierError::NoQuorum));
         for question in questions.drain(..) {
-            // Nobody waiting is not an error.
+            // The caller may have stopped waiting.
             let _ = question.send(passed.clone());
         }
     }

@@ -47,13 +47,13 @@ use crate::background;
 use crate::replica::{self, Replica};
 use crate::storage::{LogStorage, OpenStores, StorageError, Stores};
 
-/// Between two requests of a joining node to be taken in.
+/// Interval between two requests of a joining node to be taken in.
 const JOIN_EVERY: Duration = Duration::from_secs(3);
-/// Between two looks for a change of the membership that was left unfinished.
+/// Interval between two looks for a change of the membership that was left unfinished.
 const FINISH_EVERY: Duration = Duration::from_secs(1);
 
 impl Consensus {
-    /// Starts the node. Returns when it has an identity and its engine runs, which for a new node means that
+    /// Starts the node. Returns when it has an identity and openraft runs, which for a new node means that
     /// the cluster is founded or has taken it in. Dropping the future ends everything that was begun.
     ///
     /// # Errors
@@ -154,7 +154,7 @@ fn initial_cluster(bootstrap: &Bootstrap) -> Option<Vec<String>> {
     }
 }
 
-/// The parts of a node whose engine runs.
+/// The parts of a node after openraft has started.
 struct Running {
     engine: RaftGuard,
     local: Arc<LocalNode>,
@@ -242,7 +242,7 @@ async fn open(local: &LocalNode, stores: Arc<dyn Stores>) -> Result<OpenStores, 
     Ok(opened.await.map_err(|error| StartError::Engine(error.to_string()))??)
 }
 
-/// Why the engine did not start. The disk's words are the better ones if it has failed.
+/// The startup error. A disk failure takes precedence over openraft's message.
 fn failed_start(
     error: String,
     store: &dyn LogStorage,
@@ -311,9 +311,9 @@ async fn watch_for_removal(mut removed: watch::Receiver<bool>, stop: Stop) {
     }
 }
 
-/// Notices that the disk or the engine failed. The disk's words are the better ones if both did.
+/// Stops the node when the disk or openraft fails. A disk failure takes precedence as the reason.
 async fn watch_health(raft: Raft, store: Arc<dyn LogStorage>, stop: Stop) {
-    // The other figures change with every entry. These seldom do, and are closed when the engine ends.
+    // Server metrics change rarely, unlike the full metrics, and their channel closes when openraft stops.
     let (mut server, mut fatal) = (raft.server_metrics(), store.fatal());
     loop {
         let disk = fatal.borrow_and_update().clone();

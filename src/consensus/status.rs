@@ -24,7 +24,7 @@ pub struct Member {
     pub api_addr: String,
     /// Where its peer port is reached.
     pub peer_addr: String,
-    /// The life of its data directory.
+    /// The random id of its data directory.
     pub incarnation: Uuid,
 }
 
@@ -52,7 +52,7 @@ pub enum Role {
     Candidate,
     /// It leads, as far as it knows.
     Leader,
-    /// Its engine has stopped; the process is about to end.
+    /// openraft has stopped; the process is about to end.
     Stopped,
 }
 
@@ -74,7 +74,7 @@ pub struct Status {
     pub cluster_id: Uuid,
     /// What it does.
     pub role: Role,
-    /// Who leads, if it knows.
+    /// The leader, if known.
     pub leader: Option<Member>,
     /// The term it is in.
     pub term: u64,
@@ -109,7 +109,7 @@ impl Status {
     }
 }
 
-/// The picture that the engine's figures give.
+/// Builds the status from openraft's metrics.
 pub(crate) fn status_of(cluster_id: Uuid, metrics: &Metrics) -> Status {
     let role = match (&metrics.running_state, metrics.state) {
         (Err(_), _) | (_, ServerState::Shutdown) => Role::Stopped,
@@ -146,13 +146,13 @@ pub(crate) fn status_of(cluster_id: Uuid, metrics: &Metrics) -> Status {
     }
 }
 
-/// Publishes the status whenever role, leader, term or membership change, and when the engine stops.
+/// Publishes the status whenever role, leader, term or membership change, and when openraft stops.
 pub(crate) async fn publish(raft: Raft, cluster_id: Uuid, status: watch::Sender<Status>) {
     let (mut server, all) = (raft.server_metrics(), raft.metrics());
     loop {
         let mut metrics: Metrics = all.borrow_watched().clone();
         {
-            // The other figures may be those of a moment before; these are the ones that have changed.
+            // The full metrics may lag behind the server metrics, which triggered this update.
             let server = server.borrow_watched();
             metrics.state = server.state;
             metrics.current_leader = server.current_leader;
@@ -165,7 +165,7 @@ pub(crate) async fn publish(raft: Raft, cluster_id: Uuid, status: watch::Sender<
             return;
         }
         if server.changed().await.is_err() {
-            // The engine has ended, in order or not.
+            // openraft has ended, in order or not.
             status.send_modify(|status| status.role = Role::Stopped);
             return;
         }

@@ -28,27 +28,27 @@ pub enum TimingError {
 /// How long nodes wait for each other. All in milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
-    /// Between two heartbeats of the leader.
+    /// Interval between two heartbeats of the leader.
     pub heartbeat_ms: u64,
     /// The least time without a leader before a follower stands for election, after the lease.
     pub election_min_ms: u64,
-    /// The most; also the leader's lease.
+    /// The largest election timeout; also the leader's lease.
     pub election_max_ms: u64,
-    /// For opening a connection to a peer.
+    /// Timeout for connecting to a peer.
     pub connect_timeout_ms: u64,
-    /// For a peer to answer while it owes an answer; a peer whose disk is slow is still waited for.
+    /// Timeout for a peer's response; long enough for a slow disk.
     pub answer_timeout_ms: u64,
-    /// Between two tries to reach a peer.
+    /// Interval between two tries to reach a peer.
     pub retry_ms: u64,
-    /// For a read barrier.
+    /// Timeout of a read barrier.
     pub barrier_timeout_ms: u64,
-    /// For a proposal; beyond it its outcome is unknown.
+    /// Timeout of a proposal, after which its outcome is unknown.
     pub proposal_timeout_ms: u64,
 }
 
 impl Timing {
-    /// One machine room: fail-over in some hundredths of a second when the leader's process ends, in about
-    /// six tenths when it only falls silent.
+    /// One data centre. Failover takes tens of milliseconds if the leader's process ends, and about 0.6 s if
+    /// it stops responding.
     pub const LAN: Self = Self {
         heartbeat_ms: 75,
         election_min_ms: 200,
@@ -144,13 +144,12 @@ impl FromStr for Timing {
     }
 }
 
-/// For so many leases a leader that no quorum answers in time falls silent: long enough for the others to
-/// elect another one. It takes nothing then; were it heard all the same, nobody would stand for election
-/// while its link is slow. The others need two leases and a tick of the engine; a link that is late by more
-/// at one time and by less at another makes the silence that much shorter for them.
+/// Leases for which a leader without a timely quorum stays silent. It accepts no writes then, and its late
+/// heartbeats would prevent an election. Followers need two leases and one openraft tick; the rest allows for
+/// varying link delay.
 const SILENT_LEASES: u64 = 5;
 
-/// The engine's configuration.
+/// openraft's configuration.
 ///
 /// # Errors
 /// [`TimingError::Inconsistent`] for figures that do not fit together.

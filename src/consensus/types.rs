@@ -21,7 +21,7 @@ use crate::domain::Applied;
 
 use super::adapter::state_machine::StateMachine;
 
-/// The choice of types for the engine.
+/// The choice of types for openraft.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TypeConfig;
 
@@ -35,8 +35,7 @@ impl RaftTypeConfig for TypeConfig {
     type Vote = openraft::Vote<Self::LeaderId>;
     type Payload = openraft::EntryPayload<Payload, u64, NodeAddress>;
     type Entry = openraft::Entry<<Self::LeaderId as RaftLeaderId>::Committed, Self::Payload>;
-    // The engine marks its own name of the runtime as deprecated in favour of one more crate that would have
-    // to be pinned beside it.
+    // openraft deprecates this alias in favour of another crate, which would have to be pinned too.
     #[allow(deprecated)]
     type AsyncRuntime = openraft::impls::TokioRuntime;
     type Responder<T>
@@ -50,7 +49,7 @@ impl RaftTypeConfig for TypeConfig {
     type ErrorSource = openraft::AnyError;
 }
 
-/// The engine over our state machine.
+/// openraft over our state machine.
 pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
 pub(crate) type Vote = alias::VoteOf<TypeConfig>;
 pub(crate) type Entry = alias::EntryOf<TypeConfig>;
@@ -73,7 +72,7 @@ pub struct NodeAddress {
     pub api_addr: String,
     /// Where other nodes reach its peer port, as `host:port`.
     pub peer_addr: String,
-    /// The life of its data directory: a wiped or copied directory has another one.
+    /// The random id of its data directory. A wiped directory gets a new one.
     pub incarnation: Uuid,
 }
 
@@ -83,7 +82,7 @@ impl fmt::Display for NodeAddress {
     }
 }
 
-/// A sealed record; the engine neither reads nor copies it.
+/// A sealed record; openraft neither reads nor copies it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Payload(pub Bytes);
@@ -94,6 +93,6 @@ impl fmt::Display for Payload {
     }
 }
 
-/// What applying an entry gave: nothing for the entries that the engine writes for itself.
+/// What applying an entry gave: nothing for the entries that openraft writes for itself.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Answer(pub Option<Arc<Applied>>);

@@ -32,7 +32,7 @@ pub struct LogAdapter {
 }
 
 impl LogAdapter {
-    /// Lets the engine use `store`.
+    /// Lets openraft use `store`.
     pub fn new(store: Arc<dyn LogStorage>) -> Self {
         Self { store }
     }
@@ -87,9 +87,8 @@ impl RaftLogStorage<TypeConfig> for LogAdapter {
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
         let hint = decoded::<Option<LogId>>(self.store.committed())?.flatten();
-        // A crash between two writes of one step can leave the hint on the disk and take the entry that it
-        // names. What is left of the log comes before that entry, so it is committed; the engine would not
-        // start over the rest.
+        // A crash within a step can persist the hint but lose the entry that it names, and openraft would
+        // refuse to start. The remaining log precedes that entry, so it is committed.
         let last = self.store.bounds().last.map(|(index, term)| log_id(term, index));
         Ok(hint.min(last))
     }
@@ -113,8 +112,8 @@ impl RaftLogStorage<TypeConfig> for LogAdapter {
         let (answer, mut refusal) = oneshot::channel();
         let done = Box::new(move |result| drop(answer.send(result)));
         self.store.purge_through(log_id.index, log_id.leader_id.term, Bytes::new(), done);
-        // The engine sends no heartbeat while it waits here. What comes later comes after it on the disk too,
-        // and a purge that a crash takes back leaves a longer log. Only a refusal is known at once.
+        // Do not wait for the disk: openraft sends no heartbeats meanwhile. Writes stay ordered, and a purge
+        // lost in a crash only leaves a longer log. Only a refusal is reported at once.
         refusal.try_recv().unwrap_or(Ok(())).map_err(io::Error::from)
     }
 }
@@ -123,7 +122,7 @@ impl LogAdapter {
     /// Submits a request and waits until it is durable.
     async fn durably(&self, submit: impl FnOnce(&dyn LogStorage, Done)) -> io::Result<()> {
         let (answer, result) = oneshot::channel();
-        // The engine may have stopped waiting.
+        // openraft may have stopped waiting.
         submit(self.store.as_ref(), Box::new(move |result| drop(answer.send(result))));
         result.await.unwrap_or(Err(StorageError::Closed)).map_err(io::Error::from)
     }

@@ -22,7 +22,7 @@ use crate::replica::{PreparedState, Replica, SnapshotView};
 use crate::storage::{NewBody, SnapshotId, SnapshotStorage};
 use crate::{background, codec};
 
-/// The replica of this node, and up to where the log has reached it.
+/// This node's replica and its last applied log position.
 pub struct StateMachine {
     replica: Replica,
     snapshots: Arc<SnapshotCatalog>,
@@ -33,8 +33,7 @@ pub struct StateMachine {
 /// The body of a snapshot: a sealed state.
 pub struct SnapshotBody {
     sealed: Sealed,
-    /// The state that it holds, if it was opened before the engine got it. It moves on when the snapshot is
-    /// installed, so that there is one of it.
+    /// The decoded state, if the receiver decoded it. Installation moves it, so it is in memory only once.
     prepared: Option<PreparedState>,
 }
 
@@ -45,7 +44,7 @@ enum Sealed {
 }
 
 impl SnapshotBody {
-    /// What is on the disk, and is read by who needs it.
+    /// A body on disk, read on demand.
     fn stored(snapshots: &Arc<SnapshotCatalog>) -> Self {
         Self { sealed: Sealed::OnDisk(Arc::clone(snapshots)), prepared: None }
     }
@@ -55,7 +54,7 @@ impl SnapshotBody {
         Self { sealed: Sealed::InMemory(sealed), prepared: None }
     }
 
-    /// Bytes that somebody has sent, and the state that they were found to hold.
+    /// A body received from the leader, with its decoded state.
     pub(crate) fn received(sealed: Bytes, prepared: PreparedState) -> Self {
         Self { sealed: Sealed::InMemory(sealed), prepared: Some(prepared) }
     }
@@ -73,7 +72,7 @@ impl SnapshotBody {
 }
 
 impl StateMachine {
-    /// A state machine that nothing has been applied to; the engine restores it from the newest snapshot and
+    /// A state machine that nothing has been applied to; openraft restores it from the newest snapshot and
     /// the log.
     pub fn new(replica: Replica, snapshots: Arc<dyn SnapshotStorage>) -> Self {
         let (last_applied, membership) = Default::default();
@@ -172,14 +171,14 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         if stored.is_some() || !self.snapshots.has_known_any() {
             return Ok(stored);
         }
-        // The engine would stop over it, and with it the only member that can help the one that asks.
+        // Without a snapshot openraft would stop this node, the only one that can update the lagging member.
         tracing::warn!(
             "the newest snapshot on the disk is not whole any more; what it held is in memory, and is written anew"
         );
         let unwritten = self.unwritten().await;
-        // Nothing is applied meanwhile, so it neither steps aside nor rests.
+        // Applying is blocked meanwhile, so write at full priority without pauses.
         in_background(move || unwritten.write(&|| ())).await?;
-        // A disk that spoils this one too ends the node, which would otherwise write one after the other.
+        // If this snapshot is corrupt too, the node stops instead of rewriting forever.
         self.stored_snapshot().await
     }
 }
@@ -206,7 +205,7 @@ impl Unwritten {
     }
 }
 
-/// Builds one snapshot, beside the applying; holds nothing once it is written.
+/// Builds one snapshot while entries are applied, then frees its copy of the state.
 pub struct SnapshotBuilder(Arc<Mutex<Option<Unwritten>>>);
 
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
@@ -239,7 +238,7 @@ fn write_once(unwritten: &Mutex<Option<Unwritten>>, rest: &dyn Fn()) -> io::Resu
     written
 }
 
-/// A snapshot of a state to which nothing was applied counts as one of the place before the log.
+/// The snapshot's id: term 0 and index 0 if no entry was applied.
 pub(crate) fn snapshot_id(last_log_id: Option<LogId>) -> SnapshotId {
     let LogId { leader_id, index } = last_log_id.unwrap_or_else(|| log_id(0, 0));
     SnapshotId { index, term: leader_id.term }

@@ -20,10 +20,10 @@ use crate::consensus::rpc::client::{Peers, Target};
 use crate::consensus::rpc::peer_streams::PeerStreams;
 use crate::consensus::types::{Metrics, Raft, Vote};
 
-/// Between two questions: whether the leader's process has ended, and whether this node may lead.
+/// Interval between probes of the leader's port, and between pre-votes.
 const ASK_EVERY: Duration = Duration::from_millis(10);
 
-/// Watches over the leader until the engine ends.
+/// Watches over the leader until openraft ends.
 pub(crate) async fn run(raft: Raft, peer_streams: PeerStreams, peers: Peers) {
     let mut losses = peer_streams.losses();
     loop {
@@ -52,8 +52,8 @@ async fn end_lease(raft: &Raft, peers: &Peers, lost: u64, vote: Vote) {
     while Instant::now() < over_at {
         if timeout_at(over_at, peers.has_ended(&leader, lost_at)).await == Ok(true) {
             tracing::info!(leader = lost, "nobody listens at the leader's address; its lease is over");
-            // The engine ends a lease where a leader hands over, which this one would do if it could; to
-            // whom, the votes decide.
+            // openraft ends a lease on a leadership transfer, so simulate one. The election picks the
+            // successor.
             let _ = raft.handle_transfer_leader(TransferLeaderRequest::new(vote, lost, None)).await;
             return;
         }
@@ -64,7 +64,7 @@ async fn end_lease(raft: &Raft, peers: &Peers, lost: u64, vote: Vote) {
     }
 }
 
-/// Asks for pre-votes in the place of the leader `lost`.
+/// Requests pre-votes to succeed the leader `lost`.
 async fn stand_for(raft: &Raft, peer_streams: &PeerStreams, peers: &Peers, lost: u64, vote: Vote) {
     let lease = peers.timing().lease();
     let distance = lease / 10 * rank(raft, lost);
@@ -78,16 +78,15 @@ async fn stand_for(raft: &Raft, peer_streams: &PeerStreams, peers: &Peers, lost:
     }
 }
 
-/// The vote that `lost` leads by, if this node follows it and may stand. The engine itself is asked: its
-/// metrics stay as they were while it writes its vote for itself to the disk, and whoever goes by them has it
-/// stand again, in another term, before that vote is counted.
+/// The vote of leader `lost`, if this node is its follower. Reads openraft's state, because the metrics are
+/// stale while a vote is being persisted. Using them would start another term before that vote is counted.
 async fn orphaned(raft: &Raft, lost: u64) -> Option<Vote> {
     let (role, vote) = engine_state::look(raft, |state| (state.server_state, *state.vote_ref())).await?;
     let follows = role == ServerState::Follower && vote.committed && vote.leader_id.voted_for == lost;
     follows.then_some(vote)
 }
 
-/// How many voters but `lost` stand before this one.
+/// The number of voters with a lower id, excluding `lost`.
 fn rank(raft: &Raft, lost: u64) -> u32 {
     let metrics: Metrics = raft.metrics().borrow_watched().clone();
     let membership = metrics.membership_config.membership();

@@ -15,8 +15,8 @@ use crate::consensus::types::Metrics;
 type Result<T> = std::result::Result<T, MembershipError>;
 
 impl Membership {
-    /// Makes another voter the leader: this one, or the one with the longest log. Gives the new leader. Who
-    /// leads already goes on: the request may be a retry.
+    /// Transfers leadership to `to`, or to the voter with the longest log, and returns the new leader. Naming
+    /// the current leader succeeds, because the request may be a retry.
     pub(crate) async fn transfer(&self, to: Option<u64>) -> Result<Member> {
         let _changing = self.begin_change().await?;
         self.ensure_leader()?;
@@ -31,7 +31,7 @@ impl Membership {
     pub(crate) async fn hand_over(&self, to: Option<u64>) -> Result<Member> {
         let successor = self.wait_for_successor(to).await?;
         self.raft.trigger().transfer_leader(successor).await.map_err(|_| MembershipError::Stopped)?;
-        // If the successor can not take over, its peers elect someone within this time.
+        // If the successor cannot take over, the voters elect a leader within this time.
         let within = self.timing.lease() * 5;
         let mut metrics = self.raft.metrics();
         let own = *self.raft.node_id();
@@ -48,8 +48,7 @@ impl Membership {
         })
     }
 
-    /// Who is to lead. A leader that was just elected has not heard of everybody yet, so it listens for a
-    /// moment before it says that there is nobody.
+    /// Picks the successor. Waits up to one lease, because a new leader has not heard from every voter yet.
     async fn wait_for_successor(&self, to: Option<u64>) -> Result<u64> {
         let (mut metrics, deadline) = (self.raft.metrics(), Instant::now() + self.timing.lease());
         loop {

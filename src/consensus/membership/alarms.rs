@@ -11,7 +11,8 @@ use crate::consensus::rpc::messages::{Reply, Request};
 use crate::domain::FeatureLevel;
 
 impl Consensus {
-    /// Offers this node's alarms, as codes and texts. The leader gets those of each other member that answers.
+    /// Offers this node's alarms, as codes and texts. The leader gets those of each other member that
+    /// answers.
     pub(crate) async fn exchange_alarms(
         &self,
         own: Vec<(String, String)>,

@@ -32,11 +32,11 @@ use crate::consensus::types::NodeAddress;
 /// Ids up to this one belong to first members; nodes that join get ids above it.
 pub const FIRST_MEMBERS_MAX: u64 = 100;
 
-/// Between two questions to a peer that is not ready.
+/// Interval between requests to a peer that is not ready.
 const ASK_EVERY: Duration = Duration::from_millis(100);
-/// For one question.
+/// Timeout of one request.
 const ASK_WITHIN: Duration = Duration::from_secs(2);
-/// Questions between two lines in the log.
+/// Failed requests between two log messages.
 const ASKS_PER_LINE: u32 = 50;
 
 /// Asks the cluster, through its API, to take this node in. It may be called again and again.
@@ -92,7 +92,7 @@ impl Bootstrapper<'_> {
         }
     }
 
-    /// Waits for all peers to be empty, then mints the cluster and writes it down.
+    /// Waits until all peers report empty directories, then generates and persists the cluster's identity.
     async fn found(&self, list: &[String]) -> Result<Standing, StartError> {
         let hellos = try_join_all(list[1..].iter().map(|peer| self.empty_peer(peer))).await?;
         let addresses = std::iter::once(self.local.address().clone()).chain(hellos);
@@ -131,7 +131,8 @@ impl Bootstrapper<'_> {
         }
     }
 
-    /// Waits to be adopted. A peer that is a member by then has been one before this directory was emptied.
+    /// Waits to be adopted. Fails if a peer is already a member: the cluster then predates this empty
+    /// directory.
     async fn wait_for_the_first(&self, list: &[String]) -> Result<Standing, StartError> {
         let others = list.iter().filter(|peer| **peer != self.local.address().peer_addr);
         let refused = try_join_all(others.map(|peer| self.refuse_if_member(peer)));
@@ -158,7 +159,7 @@ impl Bootstrapper<'_> {
         }
     }
 
-    /// Tells the other first members who they are, until each has written it down.
+    /// Sends the other initial members their identities, until each has persisted its own.
     pub(crate) async fn announce(&self, standing: &Standing) -> Result<(), StartError> {
         let others = standing.members.iter().filter(|(id, _)| **id != standing.node_id);
         try_join_all(others.map(|(id, address)| self.adopt(standing, (*id, address)))).await.map(drop)
@@ -200,7 +201,7 @@ impl Bootstrapper<'_> {
     }
 }
 
-/// Asks a node that is known by its address only who it is.
+/// Asks the node at `peer` for its identity.
 pub(crate) async fn hello(dialer: &Dialer, peer: &str, from: Endpoint) -> Result<HelloReply, CallError> {
     let addresses = Addresses { cluster_id: Uuid::nil(), from, to: Endpoint::default() };
     match ask_address(dialer, peer, (addresses, &Request::Hello), ASK_WITHIN).await? {

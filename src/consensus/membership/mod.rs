@@ -46,13 +46,13 @@ use crate::replica::Replica;
 
 /// How long a change waits for one that is about to end.
 const CHANGE_BEGINS_WITHIN: Duration = Duration::from_secs(2);
-/// For a new node to answer.
+/// Timeout for a new node's response.
 const NEW_NODE_WITHIN: Duration = Duration::from_secs(5);
-/// For a voter to show that it is there, before it or another one is removed.
+/// Timeout for pinging a member, as before a membership change.
 const VOTER_WITHIN: Duration = Duration::from_secs(2);
-/// For a learner to receive the log before it is given a vote.
+/// How long a promotion waits for the learner to catch up.
 const CATCH_UP_WITHIN: Duration = Duration::from_secs(10);
-/// Entries that a learner may be behind when it is given a vote, and a voter when it is to lead for its room.
+/// Largest lag, in entries, of a learner to promote, or of a voter chosen to lead for its free disk space.
 pub(crate) const BEHIND_MAX: u64 = 100;
 /// A removed node that can not be told so in this time learns it when it stands for election.
 const NOTICE_WITHIN: Duration = Duration::from_secs(5);
@@ -70,7 +70,7 @@ pub trait NodeIdMinter: Send + Sync {
     async fn mint(&self, peer_addr: &str, incarnation: Uuid) -> std::result::Result<u64, String>;
 }
 
-/// What a change needs.
+/// The shared context of membership changes.
 pub(crate) struct Membership {
     pub(crate) raft: Raft,
     pub(crate) peers: Peers,
@@ -84,8 +84,8 @@ pub(crate) struct Membership {
 }
 
 impl Membership {
-    /// Waits for a change that is about to end: a learner is listed a moment before the change that took it
-    /// in is done, and who sees it there may promote it at once.
+    /// Takes the change lock. Waits briefly, because a client may see a new learner and promote it just
+    /// before the change that added it ends.
     pub(crate) async fn begin_change(&self) -> Result<OwnedMutexGuard<()>> {
         let begun = timeout(CHANGE_BEGINS_WITHIN, Arc::clone(&self.changing).lock_owned()).await;
         begun.map_err(|_| MembershipConflict::InProgress.into())
@@ -126,8 +126,8 @@ impl Membership {
         Ok(Member::new(node_id, &address))
     }
 
-    /// Learners that nobody can reach any more, because a node with an empty directory has their address:
-    /// they were lost on their way to a vote. A voter is never dropped like this.
+    /// Learners whose address now belongs to the empty `newcomer`: they were lost before promotion. Never
+    /// includes a voter.
     fn displaced_learners(&self, newcomer: &HelloReply) -> BTreeSet<u64> {
         let metrics = self.metrics();
         let membership = metrics.membership_config.membership();
@@ -144,8 +144,7 @@ impl Membership {
         }
     }
 
-    /// The member that the newcomer already is; an error if it can not become one, while all but `displaced`
-    /// stay.
+    /// The member that `newcomer` already is, if any. Fails if it cannot join, even with `displaced` removed.
     fn known(&self, newcomer: &HelloReply, displaced: &BTreeSet<u64>) -> Result<Option<Member>> {
         let metrics = self.metrics();
         let address = &newcomer.address;
@@ -176,7 +175,7 @@ impl Membership {
         }
     }
 
-    /// Tells the newcomer who it is, and waits until it has written it down.
+    /// Sends the newcomer its identity, and waits until it is persisted.
     async fn adopt(&self, newcomer: &HelloReply, node_id: u64) -> Result<()> {
         let standing = self.local.standing().ok_or(MembershipError::Stopped)?;
         let metrics = self.metrics();
@@ -214,8 +213,7 @@ impl Membership {
         let address = membership.get_node(&node_id).ok_or(MembershipError::UnknownMember(node_id))?;
         if membership.voter_ids().all(|voter| voter != node_id) {
             self.wait_until_caught_up(node_id).await?;
-            // With a vote it counts for the quorum, also if it has died meanwhile, and then nobody could take
-            // the vote back.
+            // A dead voter counts towards the quorum size, which could make its own removal impossible.
             self.check_answers(node_id, address).await?;
             self.check_quorum_of(membership.voter_ids().chain([node_id]).collect()).await?;
         }
@@ -242,7 +240,7 @@ impl Membership {
         }
     }
 
-    /// Takes a node out for ever.
+    /// Removes a member permanently.
     pub(crate) async fn remove(&self, node_id: u64) -> Result<Member> {
         let _changing = self.begin_change().await?;
         self.ensure_leader()?;
@@ -280,8 +278,7 @@ impl Membership {
         self.greet(&target).await.map_err(|_| MembershipConflict::Silent(node_id).into())
     }
 
-    /// Asks a member whether it is there. Whoever has its address answers, also with another directory, and
-    /// is another node then.
+    /// Pings a member. Fails with `WrongIncarnation` if another node now has its address.
     pub(crate) async fn greet(&self, member: &Target) -> std::result::Result<(), CallError> {
         match self.peers.call(member, &Request::Hello, VOTER_WITHIN).await? {
             Reply::Hello(hello) if hello.address.incarnation == member.address.incarnation => Ok(()),
@@ -289,8 +286,7 @@ impl Membership {
         }
     }
 
-    /// Asks all who would be the voters whether they answer now, and refuses a change after which they would
-    /// be no quorum.
+    /// Pings the future voters `left`, and refuses the change unless a quorum of them answers.
     async fn check_quorum_of(&self, left: BTreeSet<u64>) -> Result<()> {
         let metrics = self.metrics();
         let membership = metrics.membership_config.membership();
@@ -307,7 +303,7 @@ impl Membership {
         Ok(())
     }
 
-    /// Tells a removed node that it is none of us any more, in the background.
+    /// Notifies a node of its removal, in the background.
     pub(crate) fn give_notice(&self, target: Target) {
         let peers = self.peers.clone();
         tokio::spawn(async move {

@@ -18,19 +18,18 @@ use crate::consensus::rpc::client::{Peers, Target};
 use crate::consensus::rpc::messages::Request;
 use crate::consensus::types::{Raft, TypeConfig, Vote};
 
-/// Between two rounds of questions; long enough for a cluster that is being founded.
+/// Interval between two rounds of questions; long enough for a cluster that is being founded.
 const ASK_EVERY: Duration = Duration::from_secs(3);
 
-/// Asks until the log of this node begins. Ends at once for who does not wait for the entries of a cluster
-/// that it founds.
+/// Probes until this node has a log entry. Returns at once unless the node is founding a cluster.
 pub(crate) async fn ask_whether_it_was_removed(raft: Raft, peers: Peers, standing: Standing) {
     if standing.phase != JoinPhase::Founding {
         return;
     }
     let others = standing.members.into_iter().filter(|(node_id, _)| *node_id != standing.node_id);
     let others: Vec<Target> = others.map(|(node_id, address)| Target { node_id, address }).collect();
-    // Nobody gives a vote for it, and asking for one changes nothing; but who knows that the sender was
-    // removed says so.
+    // A pre-vote for term 0 is never granted and changes nothing, but a peer that knows of the removal
+    // reports it.
     let question =
         Request::PreVote(VoteRequest::<TypeConfig>::new(Vote::new(0, standing.node_id), None).into());
     loop {

@@ -16,9 +16,8 @@ use crate::consensus::status::Member;
 use crate::consensus::types::NodeAddress;
 
 impl Membership {
-    /// Gives the learner `node_id` the vote of `old_id`, which is none any more from then on. The old one may
-    /// have been removed already: then its place is free as long as the number of voters is even. Who has the
-    /// place keeps it: the request may be a retry.
+    /// Promotes `node_id` and removes `old_id` in one change. If `old_id` is already removed, an even number
+    /// of voters counts as a vacancy. A retry succeeds.
     pub(crate) async fn replace(&self, node_id: u64, old_id: u64) -> Result<Member, MembershipError> {
         let _changing = self.begin_change().await?;
         self.ensure_leader()?;
@@ -43,7 +42,7 @@ impl Membership {
         Ok(Member::new(node_id, address))
     }
 
-    /// Whether the place of `old_id` can be had.
+    /// Checks that `old_id` may be replaced.
     async fn check_place(
         &self,
         voters: &BTreeSet<u64>,
@@ -77,8 +76,7 @@ impl Membership {
     }
 }
 
-/// Whether the member itself has answered, be it that it has no time; another directory at its address has
-/// not.
+/// Whether the member itself answered, even if busy or starting. Another incarnation does not count.
 fn is_there(answer: &Result<(), CallError>) -> bool {
     matches!(answer, Ok(_) | Err(CallError::Refused(Refusal::Busy | Refusal::NotReady)))
 }

@@ -23,7 +23,7 @@ use crate::consensus::rpc::messages::{Reply, Request};
 use crate::consensus::stop::{Stop, end};
 use crate::consensus::types::{Raft, TypeConfig};
 
-/// Looks into each of the `suspicions`, which name who has sent such a heartbeat, until this node ends.
+/// Checks for a rollback whenever `suspicions` names the sender of a heartbeat with a missing entry.
 pub(crate) async fn watch(
     mut suspicions: watch::Receiver<Option<u64>>,
     (raft, peers): (Raft, Peers),
@@ -49,7 +49,7 @@ async fn lost_entries(raft: &Raft, peers: &Peers, leader: u64) -> Option<StopRea
     let target = Target { node_id: leader, address: address? };
     let answered = peers.call(&target, &Request::Acknowledged, peers.timing().answer_timeout()).await;
     let Ok(Reply::Acknowledged(Some(acknowledged))) = answered else { return None };
-    // Asked after the leader has answered: whatever it knew of was in the log before.
+    // Read after the leader's answer, so every entry acknowledged by then must be in the log.
     let place = |state: &RaftState<TypeConfig>| {
         (state.vote_ref().leader_id.term, state.log_ids.last().map(|last| last.index))
     };

@@ -22,7 +22,7 @@ use crate::consensus::rpc::messages::{HelloReply, PeerStanding, Reply, Request};
 use crate::consensus::stop::{Stop, end};
 use crate::domain::ClusterId;
 
-/// Between two questions; refusals come with every heartbeat.
+/// Interval between requests; refusals come with every heartbeat.
 const ASK_EVERY: Duration = Duration::from_secs(1);
 
 /// Looks into refusals by nodes of other clusters until this node ends.

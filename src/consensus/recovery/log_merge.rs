@@ -14,9 +14,9 @@ use crate::storage::{LogEntry, Salvage, SalvagedEntry, Snapshot, StorageError};
 /// 5.4.1).
 pub(crate) type Place = (u64, u64);
 
-/// What a directory has.
+/// The log entries and snapshots of one directory.
 pub(crate) trait LogSource {
-    /// Where it is, for people.
+    /// The directory's name in messages.
     fn name(&self) -> String;
     fn remains(&self) -> &Salvage;
     /// Where its snapshots end, whole or not.
@@ -33,7 +33,7 @@ pub(crate) struct MergedLog {
     pub(crate) entries: Vec<LogEntry>,
     /// The last entry, or that of the snapshot.
     pub(crate) last: Place,
-    /// Why it does not go on as far as is known that one did.
+    /// The missing entry that ends this log early, if any.
     pub(crate) gap: Option<Gap>,
 }
 
@@ -45,16 +45,16 @@ pub(crate) struct Gap {
     pub(crate) last_index: u64,
 }
 
-/// The most up to date log that can be had, and what stood against a later end.
+/// The most up-to-date log that can be rebuilt, with the gap that limits it.
 ///
 /// # Errors
-/// What reading a snapshot comes to; [`StorageError::Refused`] if the logs are not of one cluster.
+/// Errors of reading a snapshot; [`StorageError::Refused`] if the logs conflict.
 pub(crate) fn join(left: &[impl LogSource]) -> Result<MergedLog, StorageError> {
     let entries = entries_of(left)?;
     let ends = left.iter().filter_map(|left| left.remains().last.map(|(index, term)| (term, index)));
     let end = ends.max();
-    // Where that can not be had, any entry or snapshot before it may be the best that is left. Entries behind
-    // it were cut off once.
+    // If that end is unreachable, try earlier entries and snapshots. Later ones were truncated, so try them
+    // last.
     let mut places: BTreeSet<Place> = entries.keys().copied().chain(end).collect();
     places.extend(left.iter().flat_map(LogSource::snapshots));
     let cut_off = end.map_or_else(BTreeSet::new, |(term, index)| places.split_off(&(term, index + 1)));
@@ -106,7 +106,7 @@ fn different(left: &[impl LogSource], (term, index): Place) -> StorageError {
 struct Walk<'a, L> {
     left: &'a [L],
     entries: HashMap<Place, SalvagedEntry>,
-    /// From where no way leads to a beginning.
+    /// Positions already visited, from which no snapshot or first entry is reachable.
     seen: BTreeSet<Place>,
 }
 
@@ -135,8 +135,8 @@ impl<L: LogSource> Walk<'_, L> {
         Ok(Ok(MergedLog { snapshot, entries, last: end, gap: None }))
     }
 
-    /// A leader only adds to its log, so before an entry of its term comes the one that it has put there, if
-    /// it has.
+    /// Returns `term` if it has an entry at `index`. A leader only appends, so that entry precedes its next
+    /// one.
     fn added_before(&self, term: u64, index: u64) -> Result<Option<u64>, StorageError> {
         let is_there = self.entries.contains_key(&(term, index)) || self.snapshot((term, index))?.is_some();
         Ok(is_there.then_some(term))
@@ -230,7 +230,7 @@ mod tests {
 
     #[test]
     fn the_more_up_to_date_log_wins_and_the_other_fills_only_what_both_have() {
-        // The second has entries of a leader of term 2 that nobody else heard of.
+        // Only the second log has entries of term 2.
         let left = [directory(&[1, 1, 3, 3], &[1]), directory(&[1, 1, 2, 2, 2], &[])];
         assert_eq!(joined(&left), (places(&[1, 1, 3, 3]), None));
         // Had they begun from other snapshots, nothing would show what came before the first entry of term 3.

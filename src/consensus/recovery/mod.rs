@@ -30,10 +30,10 @@ use super::errors::RecoveryError;
 use super::types::StoredMembership;
 use crate::storage::DataDir;
 
-/// What was done.
+/// The report of a recovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Recovery {
-    /// What was left; the log of the first one was taken.
+    /// The surviving directories. The first has the most up-to-date log.
     pub survivors: Vec<RecoverySource>,
     /// Directories that were named and hold no data.
     pub empty: Vec<PathBuf>,
@@ -41,8 +41,8 @@ pub struct Recovery {
     pub voters: BTreeMap<u64, String>,
     /// The former cluster.
     pub former_cluster_id: Uuid,
-    /// The restore epoch of the last cluster that was begun from the same logs before, if one was: what that
-    /// has acknowledged is lost.
+    /// The restore epoch of the last earlier recovery from these logs, if any. That cluster's writes are
+    /// lost.
     pub dropped_epoch: Option<u64>,
     /// The new one.
     pub cluster_id: Uuid,
@@ -83,7 +83,7 @@ pub fn recover(
     let (directories, survivors): (Vec<DataDir>, Vec<RecoverySource>) =
         opened.into_iter().map(|opened| (opened.directory, opened.survivor)).unzip();
     let silence = check_silence(&voters, former_cluster_id, probe);
-    // Nobody is told to start an old majority beside the cluster that has taken its place.
+    // Never advise starting an old majority beside the cluster that superseded it.
     if dropped_epoch.is_none() && !matches!(silence, Err(RecoveryError::OtherAnswers { .. })) {
         check_quorum(plan, &survivors, &voters)?;
     }
@@ -119,7 +119,7 @@ pub fn recover(
     })
 }
 
-/// Opens what was named, and names what holds nothing: a server that never got in leaves such a directory.
+/// Opens the source directories. Lists empty ones separately; a server that never joined leaves one.
 fn open_all(plan: &RecoveryPlan, fresh: &RandomSource) -> Result<(Vec<Opened>, Vec<PathBuf>), RecoveryError> {
     let (mut opened, mut empty) = (Vec::new(), Vec::new());
     for path in &plan.from {
@@ -128,7 +128,7 @@ fn open_all(plan: &RecoveryPlan, fresh: &RandomSource) -> Result<(Vec<Opened>, V
             result => opened.push(result?),
         }
     }
-    // Named without the others, it is taken for the one that is right.
+    // Trust a diverged node's snapshots only if all given directories are marked as diverged.
     if opened.iter().any(|opened| !opened.differs) {
         opened.iter_mut().filter(|opened| opened.differs).for_each(Opened::forget_snapshots);
     }
@@ -150,7 +150,7 @@ fn one_cluster(opened: &[Opened]) -> Result<Uuid, RecoveryError> {
     }
 }
 
-/// What their logs come to, if there is anything.
+/// Merges the logs. Fails if damage has left nothing usable.
 fn one_log(opened: &[Opened]) -> Result<MergedLog, RecoveryError> {
     let log = join(opened).map_err(|error| RecoveryError::Log { reason: error.to_string() })?;
     if log.gap.is_some() && log.snapshot.is_none() && log.entries.is_empty() {
@@ -161,7 +161,7 @@ fn one_log(opened: &[Opened]) -> Result<MergedLog, RecoveryError> {
     Ok(log)
 }
 
-/// How much a directory is worth: of two whose logs end alike the whole one is the better witness.
+/// Ranks a directory: by the end of its log, then intact before damaged.
 fn witness(survivor: &RecoverySource) -> impl Ord + use<> {
     (survivor.last_log, !survivor.may_lack_its_end, survivor.damage.is_none(), survivor.node_id)
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::domain::LogicalTime;
 
-/// What is to be done.
+/// The parameters of a recovery.
 #[derive(Debug, Clone)]
 pub struct RecoveryPlan {
     /// The data directories that are left.

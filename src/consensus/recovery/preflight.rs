@@ -12,21 +12,20 @@ use super::plan::RecoveryPlan;
 use super::source_dir::{Opened, RecoverySource};
 use crate::consensus::errors::RecoveryError;
 
-/// Who has answered at the API address of a former member.
+/// The server found at the API address of a former member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ProbeResult {
     /// A server of this cluster.
     ServerOf(Uuid),
-    /// One that does not say of which: it is starting, or its process stands still.
+    /// A server that reports no cluster, because it is starting or paused.
     Unnamed,
 }
 
-/// Who answers at this API address; `None` for nobody, or nothing that could be a server.
+/// Probes an API address; `None` if no possible server is there.
 pub type Probe<'a> = &'a dyn Fn(&str) -> Option<ProbeResult>;
 
-/// The restore epoch of the last cluster that was begun in the place of this one, if one was. Whether that
-/// has served can not be told from here: its directory may have been moved to another machine, and what it
-/// has acknowledged is in none of the old logs.
+/// Refuses a second recovery unless overridden, and returns the last one's restore epoch. That cluster may
+/// have served on another machine, and its writes are in none of the old logs.
 pub(crate) fn check_succession(plan: &RecoveryPlan, opened: &[Opened]) -> Result<Option<u64>, RecoveryError> {
     let begun = opened.iter().filter_map(|opened| Some((opened.successor_epoch?, &opened.survivor.path)));
     match begun.max() {
@@ -54,7 +53,7 @@ pub(crate) fn check_quorum(
     Ok(())
 }
 
-/// Refuses a log of which it is known, or not to be ruled out, that there was more.
+/// Refuses a log that is or may be incomplete.
 pub(crate) fn check_end(
     plan: &RecoveryPlan,
     survivors: &[RecoverySource],
@@ -77,9 +76,8 @@ pub(crate) fn check_end(
     }
 }
 
-/// Refuses while a server can be reached where a former member was. A former member may have a majority on
-/// the other side of a partition; a server of another cluster may be of the one that was begun in the place
-/// of this one, and that is told first.
+/// Refuses while a server answers at a former member's address. A former member may have a majority behind a
+/// partition. A server of another cluster may be a successor, and is reported first.
 pub(crate) fn check_silence(
     voters: &BTreeMap<u64, String>,
     former: Uuid,

@@ -22,10 +22,10 @@ use crate::storage::{
     StorageError,
 };
 
-/// A directory that is left, as it was found.
+/// A surviving data directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecoverySource {
-    /// Where.
+    /// The directory's path.
     pub path: PathBuf,
     /// Its node.
     pub node_id: u64,
@@ -33,22 +33,22 @@ pub struct RecoverySource {
     pub last_log: (u64, u64),
     /// The last entry that it knew to be committed, as far as it had written that down.
     pub committed_index: u64,
-    /// Why no server starts on it, if none does.
+    /// The reason, if any, that a server cannot start on the directory.
     pub damage: Option<String>,
     /// Whether its node may have acknowledged more than it has.
     pub may_lack_its_end: bool,
 }
 
-/// An open directory that is left.
+/// An opened source directory.
 pub(crate) struct Opened {
     pub(crate) directory: DataDir,
     pub(crate) survivor: RecoverySource,
     pub(crate) cluster_id: Uuid,
-    /// 0 where that is lost.
+    /// The term of its vote; 0 if the vote is lost.
     pub(crate) vote_term: u64,
     /// Whether its node was found to have applied other records than its cluster.
     pub(crate) differs: bool,
-    /// The restore epoch of the last cluster that was begun in the place of its own.
+    /// The restore epoch of the last recovery that superseded its cluster.
     pub(crate) successor_epoch: Option<u64>,
     remains: Salvage,
     snapshots: SnapshotStore,
@@ -56,7 +56,7 @@ pub(crate) struct Opened {
 }
 
 impl Opened {
-    /// Leaves its log, and takes away what its node has made of it.
+    /// Ignores this directory's snapshots, but keeps its log.
     pub(crate) fn forget_snapshots(&mut self) {
         self.snapshot_ids.clear();
     }
@@ -81,7 +81,7 @@ impl LogSource for Opened {
     }
 }
 
-/// What the log that is taken comes to.
+/// The result of replaying the merged log.
 pub(crate) struct Outcome {
     pub(crate) replica: Replica,
     pub(crate) membership: StoredMembership,
@@ -140,13 +140,13 @@ fn opened(directory: &DataDir, mut remains: Salvage, damage: Option<String>) -> 
     let identity = directory.identity().expect("the caller has looked whose directory it is");
     let snapshots = SnapshotStore::open(directory)?;
     let snapshot_ids: BTreeSet<SnapshotId> = snapshots.own()?.into_iter().collect();
-    // One that came from the leader may reach further than the log, which is cut only after it is there.
+    // A received snapshot may be ahead of the log, which is purged only after the snapshot is stored.
     let of_snapshots = snapshot_ids.iter().map(|id| (id.index, id.term));
     remains.last = remains.last.into_iter().chain(of_snapshots).max_by_key(|(index, term)| (*term, *index));
     let committed: Option<LogId> =
         remains.committed.as_ref().and_then(|bytes| codec::decode(bytes, bytes.len()).ok()).flatten();
     let phase = match phase_of(&identity) {
-        // An identity that was lost with its details can not say.
+        // The phase is unknown if the identity file was lost.
         Err(_) if damage.is_some() => JoinPhase::Member,
         phase => phase?,
     };
@@ -236,7 +236,7 @@ mod tests {
     use crate::consensus::recovery::target_dir::durably;
     use crate::storage::{Identity, LogEntry};
 
-    /// A member's directory, with an identity whose details nobody can read.
+    /// A member's directory whose identity has unreadable details.
     fn directory(home: &Path) -> DataDir {
         let directory = DataDir::open(home, DataDirOptions::new(Uuid::new_v4)).unwrap();
         let (cluster_id, incarnation) = (Uuid::new_v4(), directory.incarnation());

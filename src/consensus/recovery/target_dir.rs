@@ -24,15 +24,15 @@ use crate::storage::{DataDir, DataDirOptions, Done, LogOptions, LogStore, Snapsh
 /// The only member of the new cluster.
 const FIRST_NODE: u64 = 1;
 
-/// Where the new directory is until it is whole.
+/// The temporary path of the new directory.
 pub(crate) fn beside(into: &Path) -> PathBuf {
-    // Without the slash that a name may end with: behind it would be another place.
+    // Drop a trailing slash, or the suffix would name a subdirectory.
     let mut beside = PathBuf::from_iter(into.components()).into_os_string();
     beside.push(".recovering");
     PathBuf::from(beside)
 }
 
-/// Writes the new directory beside its name.
+/// Writes the new directory at its temporary path.
 pub(crate) fn write(
     plan: &RecoveryPlan,
     replica: &Replica,

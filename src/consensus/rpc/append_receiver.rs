@@ -28,11 +28,11 @@ use crate::replica::RECORD_FORMAT;
 
 /// Answers that are sent together if they are ready together.
 const BATCH_MAX: usize = 64;
-/// How long a leader waits to hear that only a later release can apply what it sends: its engine sends it
-/// again at once, and nothing but an upgrade helps. Less than the time in which an answer is due.
+/// Delay before refusing entries of a later release, because the leader resends at once and only an upgrade
+/// helps. Shorter than the answer timeout.
 const UPGRADE_WAIT: Duration = Duration::from_secs(1);
 
-/// Why entries do not reach the engine.
+/// Why entries do not reach openraft.
 #[derive(Debug, PartialEq, Eq)]
 enum Unfit {
     /// No leader can have sent them.
@@ -92,17 +92,16 @@ async fn refuse(context: &ReceiverContext, addresses: &Addresses, reason: &Unfit
     }
 }
 
-/// Hands all requests to the engine and its answers to the sender. Whether the stream goes on after them.
+/// Relays requests to openraft and responses to the sender. Returns whether the stream continues.
 async fn relay_all(
     raft: &Raft,
     mut requests: BoxStream<'static, AppendEntriesRequest<TypeConfig>>,
     answers: &mut SplitSink<Frames, Bytes>,
 ) -> Result<bool, ConnectionError> {
-    // An engine that has stopped says so at the first request.
+    // If openraft has stopped, the first request reports that.
     let known = engine_state::look(raft, |state| state.log_ids.last().map(|last| last.index)).await.flatten();
-    // What the log has already goes in alone: the engine puts a note about it off until earlier writes are
-    // done, and a request with newer entries would overtake the note, which the engine's own checks take for
-    // a fault.
+    // Submit requests without new entries one at a time. openraft defers their notification until earlier
+    // writes finish. Newer entries would overtake it and fail openraft's own checks.
     while let Some(request) = requests.next().await {
         let is_new = last_index(&request) > known;
         let input = stream::once(std::future::ready(request));
@@ -116,13 +115,13 @@ async fn relay_all(
     Ok(true)
 }
 
-/// Hands `input` to the engine and its answers to the sender. Whether the stream goes on after it.
+/// Relays `input` to openraft and responses to the sender. Returns whether the stream continues.
 async fn relay(
     raft: &Raft,
     input: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + 'static,
     answers: &mut SplitSink<Frames, Bytes>,
 ) -> Result<bool, ConnectionError> {
-    // The engine reads the input in a task of its own; it must not outlive this stream.
+    // openraft reads the input in a task of its own; it must not outlive this stream.
     let (_ended, end) = oneshot::channel::<()>();
     let mut batches = pin!(raft.stream_append(input.take_until(end)).ready_chunks(BATCH_MAX));
     while let Some(batch) = batches.next().await {
@@ -161,7 +160,7 @@ fn next_append(expected: &Addresses, message: &bytes::BytesMut) -> Option<Append
     }
 }
 
-/// Converts a request for the engine, if it passes [`check`].
+/// Converts a request for openraft, if it passes [`check`].
 fn admit(append: AppendRequest) -> Result<AppendEntriesRequest<TypeConfig>, Unfit> {
     let append =
         AppendEntriesRequest::try_from(append).map_err(|error| Unfit::Impossible(error.to_string()))?;
@@ -169,9 +168,8 @@ fn admit(append: AppendRequest) -> Result<AppendEntriesRequest<TypeConfig>, Unfi
     Ok(append)
 }
 
-/// Whether a leader can have sent this: each entry follows the one before it, in a term that can follow, and
-/// holds a whole envelope; and whether this release can read that. What is in the envelope is checked when it
-/// is applied.
+/// Checks for consecutive indexes, possible terms, and complete envelopes of a readable version. An
+/// envelope's content is checked when it is applied.
 fn check(append: &AppendEntriesRequest<TypeConfig>) -> Result<(), Unfit> {
     let mut before = append.prev_log_id;
     for entry in &append.entries {

@@ -23,10 +23,10 @@ use crate::consensus::types::TypeConfig;
 
 /// Requests that may be unanswered.
 const IN_FLIGHT_MAX: usize = 64;
-/// How long the news of what is committed waits for entries to go with. Under load they go together: a
-/// message, an answer and the threads that wake for them cost both sides more than the news.
+/// How long a commit-only update waits to piggyback on entries. Under load this saves both sides a message
+/// and its wake-ups.
 const NEWS_WAIT: Duration = Duration::from_millis(5);
-/// Answers of given-up heartbeats that a connection may owe and still be used.
+/// Most unanswered, abandoned heartbeats on a connection that is reused.
 const OWED_MAX: usize = 16;
 
 type Answer = Result<StreamAppendResult<TypeConfig>, CallError>;
@@ -37,7 +37,7 @@ struct Sent {
     has_entries: bool,
 }
 
-/// Requests in, answers out.
+/// Sends append requests to one peer and yields the responses.
 pub(crate) struct AppendStream<S> {
     peers: Peers,
     target: Target,
@@ -52,11 +52,12 @@ pub(crate) struct AppendStream<S> {
     in_flight: VecDeque<Sent>,
     /// Runs while an answer is owed.
     deadline: Pin<Box<Sleep>>,
-    /// What only says what is committed, and waits for entries to go with.
+    /// A commit-only update that waits to piggyback on entries.
     news: Option<AppendEntriesRequest<TypeConfig>>,
-    /// Runs while there are news.
+    /// The timer for sending `news` alone.
     news_wait: Pin<Box<Sleep>>,
-    /// Before anything was sent. Each heartbeat is a stream of its own.
+    /// When the stream was created. Each heartbeat has its own stream, so this is no later than its send
+    /// time.
     began_at: Instant,
 }
 
@@ -91,7 +92,7 @@ impl<S> AppendStream<S> {
         stream
     }
 
-    /// A heartbeat that was given up has been accepted after all: on a slow link each is.
+    /// Records the late acceptance of an abandoned heartbeat. On a slow link all are late.
     fn note_late_answer(&mut self) {
         if let Some(sent_at) = self.connection.as_mut().and_then(|connection| connection.accepted_late.take())
         {
@@ -104,8 +105,7 @@ impl<S> AppendStream<S> {
         self.deadline.as_mut().reset(at);
     }
 
-    /// Takes the answer to the oldest request. Nothing comes of it where the answer to a later one is to
-    /// stand for both.
+    /// Handles the response to the oldest request. Returns `None` if a later response will cover it.
     fn take_answer(&mut self, reply: Reply) -> Result<Option<AppendReply>, CallError> {
         let Reply::Append(reply) = self.peers.checked(&self.target, reply)? else {
             return Err(CallError::Unexpected);
@@ -120,10 +120,10 @@ impl<S> AppendStream<S> {
         Ok((!is_accepted || !self.would_pass_for_recent(&sent)).then_some(reply))
     }
 
-    /// The engine dates an answer by the newest request that ends at the same entry, and news of what is
-    /// committed do. An answer that is too late for a lease would give one that way: just long enough to
-    /// begin another session, so that a leader that can serve nobody is never silent and never replaced.
-    /// Where entries follow, the leader does serve, and what they wait for must not be held up.
+    /// Whether openraft would mistake this late response for a recent one. It dates a response by the newest
+    /// request that ends at the same entry, including commit-only updates. That would renew the lease just
+    /// long enough to start another session, so a leader that cannot serve would never be replaced. If
+    /// entries follow, the leader is serving and the response must not be delayed.
     fn would_pass_for_recent(&self, answered: &Sent) -> bool {
         let is_followed = self.news.is_some() || !self.in_flight.is_empty();
         is_followed
@@ -173,7 +173,7 @@ where
                         self.news_wait.as_mut().reset(Instant::now() + NEWS_WAIT);
                     }
                 }
-                // It says what is committed too, and newer.
+                // This request carries a newer commit position.
                 Poll::Ready(Some(request)) => {
                     self.news = None;
                     return Poll::Ready(Some(request));
@@ -189,7 +189,7 @@ where
         Poll::Ready(self.news.take())
     }
 
-    /// Whether a request only says what is committed, to a peer that has had another one on this stream.
+    /// Whether the request is a commit-only update, and not the first on this stream.
     fn can_wait(&self, request: &AppendEntriesRequest<TypeConfig>) -> bool {
         self.purpose == Purpose::Log && self.term != 0 && request.entries.is_empty()
     }

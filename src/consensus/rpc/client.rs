@@ -48,7 +48,7 @@ pub(crate) enum CallError {
     Unreachable {
         /// Where it was tried.
         address: String,
-        /// The system's words.
+        /// The system's message.
         reason: String,
     },
     /// The connection ended before the answer.
@@ -131,13 +131,12 @@ impl Peers {
         self.shared.removed.subscribe()
     }
 
-    /// The last member at whose address this node was refused because a node of another cluster is there.
-    /// Changes with each refusal.
+    /// The last member whose address answered with `WrongCluster`. Updated at each such refusal.
     pub(crate) fn estranged(&self) -> watch::Receiver<Option<Target>> {
         self.shared.estranged.subscribe()
     }
 
-    /// Who has followed this node, and when.
+    /// When each peer last confirmed this node's leadership.
     pub(crate) fn heartbeat_acks(&self) -> &HeartbeatAcks {
         &self.shared.heartbeat_acks
     }
@@ -155,7 +154,7 @@ impl Peers {
         Addresses { cluster_id: self.shared.cluster_id, from: self.shared.me, to }
     }
 
-    /// A kept connection, or a new one. Says which.
+    /// A pooled or new connection, and whether it was pooled.
     pub(crate) async fn connection(
         &self,
         target: &Target,
@@ -240,7 +239,7 @@ impl Peers {
         &self.shared.log_retention
     }
 
-    /// Takes notice of an answer to the leader of `term`; an answer that can not be is an error.
+    /// Records a response to the leader of `term`. Fails if the peer has lost acknowledged entries.
     pub(crate) fn acknowledged(
         &self,
         target: &Target,
@@ -275,15 +274,14 @@ impl Peers {
         }
         let (peer, address) = (target.node_id, &target.address);
         if refusal == Refusal::NotReady {
-            // So it is whenever a cluster is founded or a member starts; the peer's `/readyz` says what it
-            // waits for.
+            // Normal during bootstrap or a restart. The peer's `/readyz` says what it waits for.
             tracing::info!(peer, %address, "a peer is still starting");
         } else {
             tracing::warn!(peer, %address, %refusal, "a peer refuses this node");
         }
     }
 
-    /// The engine keeps a `Target` for as long as it replicates to it, also after the member has moved.
+    /// openraft keeps a `Target` for as long as it replicates to it, also after the member has moved.
     fn peer_addr(&self, target: &Target) -> String {
         self.shared.book.peer_addr(target.node_id).unwrap_or_else(|| target.address.peer_addr.clone())
     }

@@ -49,10 +49,9 @@ impl From<io::Error> for ConnectionError {
 /// A connection, from either side.
 pub(crate) struct Connection {
     pub(crate) frames: Frames,
-    /// When heartbeats were sent that nobody waits for any more, and that the other side still owes an answer
-    /// to.
+    /// Send times of abandoned heartbeats that are still unanswered.
     pub(crate) owed: VecDeque<Instant>,
-    /// When the newest of those was sent that the other side has accepted after all, until somebody takes it.
+    /// Send time of the newest abandoned heartbeat that the peer accepted, until the stream records it.
     pub(crate) accepted_late: Option<Instant>,
 }
 
@@ -85,7 +84,7 @@ impl Connection {
         open_reply(&self.frames.next().await.ok_or(ConnectionError::Closed)??)
     }
 
-    /// Takes in the answer to a heartbeat that nobody waits for any more.
+    /// Consumes the response to an abandoned heartbeat.
     pub(crate) fn settle(&mut self, message: &BytesMut) {
         let sent_at = self.owed.pop_front();
         if matches!(open_reply(message), Ok(Reply::Append(AppendReply::Matched(_)))) {

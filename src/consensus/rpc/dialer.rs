@@ -16,7 +16,7 @@ use crate::consensus::types::Raft;
 use crate::dns::NameCache;
 use crate::tls::ServerTls;
 
-/// Between two background lookups of every member.
+/// Interval between two background lookups of every member.
 const PREFETCH_EVERY: Duration = Duration::from_secs(10);
 /// How long [`Dialer::resolve`] waits for the first answer.
 const RESOLVE_WITHIN: Duration = Duration::from_secs(10);

@@ -18,7 +18,7 @@ impl PendingHandshake {
     }
 }
 
-/// The oldest first.
+/// Unidentified connections, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct HandshakeLimit(VecDeque<(Weak<()>, AbortHandle)>);
 

@@ -25,7 +25,7 @@ use crate::consensus::types::{LogId, Raft, TypeConfig};
 /// Why a heartbeat has no answer.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub(crate) enum Unanswered {
-    /// No leader sends this, or the engine has ended.
+    /// No leader sends this, or openraft has ended.
     #[error("{0}")]
     Failed(String),
     /// It names an entry that is not in the log.
@@ -33,7 +33,7 @@ pub(crate) enum Unanswered {
     Missing(LogId),
 }
 
-/// Hands a heartbeat to the engine and gives the answer to it, or why there is none.
+/// Hands a heartbeat to openraft and gives the answer to it, or why there is none.
 pub(crate) async fn answer(raft: &Raft, heartbeat: AppendRequest) -> Result<AppendReply, Unanswered> {
     if !heartbeat.entries.is_empty() {
         return Err(Unanswered::Failed("a heartbeat carries no entries".to_owned()));
@@ -43,8 +43,8 @@ pub(crate) async fn answer(raft: &Raft, heartbeat: AppendRequest) -> Result<Appe
     let (vote, matching) = (heartbeat.vote, heartbeat.prev_log_id);
     let mut answered = pin!(maybe_done(raft.append_entries(heartbeat)));
     let mut asked = pin!(engine_state::look(raft, |state| *state.vote_ref()));
-    // The engine takes both in the order in which they are first polled: once it tells its vote, it has
-    // looked at the heartbeat.
+    // openraft takes both in the order in which they are first polled: once it tells its vote, it has looked
+    // at the heartbeat.
     let vote_after = poll_fn(|context| {
         let _ = answered.as_mut().poll(context);
         asked.as_mut().poll(context)

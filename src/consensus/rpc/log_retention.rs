@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// The last entry that each of them has, or will have once its snapshot has arrived.
+/// Per member that is catching up: its last entry, counting the snapshot in transit.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LogRetention(Arc<Mutex<BTreeMap<u64, u64>>>);
 
@@ -17,14 +17,13 @@ impl LogRetention {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(node_id, index);
     }
 
-    /// It did not arrive.
+    /// Stops retaining the log for `node_id` after a failed transfer.
     pub(crate) fn failed(&self, node_id: u64) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&node_id);
     }
 
-    /// Up to where the log may go, of the entries up to `wanted`. `matched` says which entry each follower is
-    /// known to have; who is not there needs nothing, and neither does anybody who has come as far as
-    /// `wanted`.
+    /// The highest purgeable index, at most `wanted`. `matched` has each follower's match index. Followers
+    /// that are absent from it or have reached `wanted` need no retention.
     pub(crate) fn purgeable(&self, wanted: u64, matched: &BTreeMap<u64, Option<u64>>) -> u64 {
         let mut members = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         members.retain(|node_id, index| {

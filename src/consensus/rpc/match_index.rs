@@ -29,8 +29,7 @@ impl MatchIndexes {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&follower).copied()
     }
 
-    /// Takes notice of what `follower` has on its disk. An entry of an earlier term than the last, or before
-    /// the last, changes nothing.
+    /// Records an acknowledgement of `follower`, unless a later one is known.
     pub(crate) fn note(&self, follower: u64, acknowledgement: Acknowledgement) {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let last = known.entry(follower).or_insert(acknowledgement);
@@ -40,8 +39,8 @@ impl MatchIndexes {
         }
     }
 
-    /// Takes notice of an answer to the leader of `term`, and says whether it can be: nobody is without an
-    /// entry up to which it has acknowledged the log to the same leader.
+    /// Records a response to the leader of `term`. Returns false if the follower lacks an entry that it
+    /// acknowledged in that term.
     pub(crate) fn agrees_with(&self, follower: u64, term: u64, answer: &AppendReply) -> bool {
         match answer {
             AppendReply::Matched(Some(log_id)) => {

@@ -37,7 +37,7 @@ impl fmt::Display for Endpoint {
     }
 }
 
-/// Who speaks to whom, in which cluster.
+/// The cluster, sender and receiver of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Addresses {
     pub(crate) cluster_id: Uuid,
@@ -69,22 +69,21 @@ pub(crate) enum Request {
     SnapshotPiece(Bytes),
     /// All pieces were sent.
     SnapshotEnd(SnapshotEnd),
-    /// Who are you? Answered by anyone to anyone.
+    /// Asks for the receiver's identity. Answered regardless of membership.
     Hello,
     /// Become a member of this cluster.
     Adopt(Adoption),
-    /// How far are you, and with what state?
+    /// Asks for the receiver's progress and state hash.
     Report,
     /// The receiver is no longer a member; its id is never used again.
     Removed,
-    /// Is the leader still heard? Without entries, and answered before anything is written.
+    /// Confirms leadership. Carries no entries, and is answered without waiting for the disk.
     Heartbeat(AppendRequest),
-    /// What have you applied up to this revision? Costs nothing, where a report takes a hash of the whole
-    /// state.
+    /// Asks for the chain hash up to this revision. Cheap, whereas a report hashes the whole state.
     Chain(Revision),
-    /// What have I acknowledged to you as leader?
+    /// Asks the leader what the sender has acknowledged to it.
     Acknowledged,
-    /// Has your disk room for new writes?
+    /// Asks whether the receiver has disk space for new writes.
     Room,
     /// Which release do you run? Answered like `Hello`. The first release closes the connection instead.
     Release,
@@ -112,45 +111,45 @@ pub(crate) struct SnapshotEnd {
     pub(crate) body_checksum: u32,
 }
 
-/// The offer of a place in a cluster.
+/// Assigns a cluster and a node id to the receiver.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Adoption {
-    /// Which cluster.
+    /// The cluster's id.
     pub(crate) cluster_id: Uuid,
-    /// Under which id.
+    /// The receiver's new node id.
     pub(crate) node_id: u64,
-    /// Who is in it; when a cluster is founded, the receiver too.
+    /// The members; includes the receiver when a cluster is founded.
     pub(crate) members: BTreeMap<u64, NodeAddress>,
     /// Whether the cluster is being founded, rather than joined.
     pub(crate) is_founding: bool,
 }
 
-/// What comes back. Append only.
+/// The response to a request. Append only.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Reply {
-    /// Of an append, in the order of the requests.
+    /// Answers an append, in the order of the requests.
     Append(AppendReply),
-    /// Of a vote or a pre-vote.
+    /// Answers a vote or a pre-vote.
     Vote(VoteResponse),
-    /// Of a request to take over.
+    /// Answers a request to take over.
     TransferLeader(TransferReply),
-    /// Of a snapshot: the receiver's vote.
+    /// Answers a snapshot: the receiver's vote.
     Snapshot(Vote),
-    /// Of a hello.
+    /// Answers a hello.
     Hello(HelloReply),
-    /// Of an adoption or a notice.
+    /// Answers an adoption or a notice.
     Done,
-    /// Of a report.
+    /// Answers a report.
     Report(PeerReport),
     /// The request was not looked at.
     Refused(Refusal),
     /// The receiver could not answer.
     Failed(String),
-    /// Of a question for the chain; `None` if it is not remembered any more.
+    /// Answers a request for the chain; `None` if it is not remembered any more.
     Chain(Option<AppliedChain>),
-    /// Of a question for what was acknowledged; `None` if nothing was.
+    /// Answers a request for what was acknowledged; `None` if nothing was.
     Acknowledged(Option<Acknowledgement>),
-    /// Of a question for room: whether there is.
+    /// Whether the receiver has disk space for new writes.
     Room(bool),
     /// The release, and the incarnation of the data directory that it runs on.
     Release(Release, Uuid),
@@ -239,7 +238,7 @@ impl From<TransferReply> for TransferLeaderResponse<TypeConfig> {
     }
 }
 
-/// Who a node is.
+/// A node's identity.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HelloReply {
     /// Where it is reached, and which data directory it has.
@@ -255,14 +254,14 @@ pub(crate) enum PeerStanding {
     Empty,
     /// It has an id in a cluster that is being founded or that it is joining.
     Adopted {
-        /// Which cluster.
+        /// The cluster's id.
         cluster_id: Uuid,
         /// Its id.
         node_id: u64,
     },
     /// It has seen itself in the membership of a cluster.
     Member {
-        /// Which cluster.
+        /// The cluster's id.
         cluster_id: Uuid,
         /// Its id.
         node_id: u64,

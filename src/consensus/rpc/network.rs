@@ -34,13 +34,12 @@ use crate::consensus::types::{NodeAddress, Snapshot, TypeConfig, Vote};
 const REFUSED_SNAPSHOT_AGAIN: Duration = Duration::from_secs(5);
 /// A peer that was not ready, or to which the connection broke, may fail again at once.
 const FAILED_SNAPSHOT_AGAIN: Duration = Duration::from_secs(1);
-/// How often to see whether a peer that needs a snapshot is back, in pauses between two tries of anything
-/// else.
+/// Interval between probes of an unreachable peer that needs a snapshot, in retry intervals.
 const RETRIES_PER_LOOK: u32 = 5;
 
 type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
 
-/// Makes the engine's clients for a peer.
+/// Makes openraft's clients for a peer.
 pub(crate) struct NetworkFactory {
     peers: Peers,
 }
@@ -72,7 +71,7 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
     }
 }
 
-/// The engine's client for one peer and one purpose.
+/// openraft's client for one peer and one purpose.
 pub(crate) struct Network {
     peers: Peers,
     target: Target,
@@ -120,9 +119,8 @@ impl NetVote<TypeConfig> for Network {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
-        // All the time that the engine gives. Who votes follows the former leader no more, and if the answer
-        // is not waited for, the next try takes another term. A pre-vote gets less: where its answer is only
-        // just in time, that of a vote, which is written to a disk first, would be late.
+        // Use openraft's full timeout: a voter has left the former leader, and a retry costs another term. A
+        // pre-vote gets less time, because the real vote also needs a disk write.
         match self.call(&Request::Vote(rpc.into()), option.hard_ttl(), RPCTypes::Vote).await? {
             Reply::Vote(response) => Ok(response.into()),
             _ => Err(self.rpc_error(&CallError::Unexpected, RPCTypes::Vote)),
@@ -169,7 +167,7 @@ impl NetStreamAppend<TypeConfig> for Network {
             let (connection, _) = match opened {
                 Ok(opened) => opened,
                 Err(error) => {
-                    // The engine backs off only between requests of a stream, and this one never asks for a
+                    // openraft backs off only between requests of a stream, and this one never asks for a
                     // request.
                     tokio::time::sleep(self.peers.timing().retry()).await;
                     return Err(self.rpc_error(&error, RPCTypes::AppendEntries));
@@ -202,7 +200,7 @@ impl NetSnapshot<TypeConfig> for Network {
         let (term, holds) = (vote.leader_id.term, AppendReply::Matched(last.map(Into::into)));
         let log_retention = self.peers.log_retention().clone();
         log_retention.begins(self.target.node_id, last.map_or(0, |last| last.index));
-        // The engine tries again, with the one that is the newest then.
+        // openraft tries again, with the one that is the newest then.
         let body = snapshot.read(&meta).await.map_err(|error| {
             log_retention.failed(self.target.node_id);
             RPCError::from(NetworkError::new(&error))
@@ -274,7 +272,7 @@ mod tests {
                 tokio::time::sleep(late).await;
                 let granted =
                     Reply::Vote(VoteResponse::<TypeConfig>::new(vote.vote, vote.last_log_id, true).into());
-                // Who has asked may have given up.
+                // The candidate may have timed out.
                 let _ = voter.send(seal_reply(&granted)).await;
             });
             Ok(Box::new(near))

@@ -59,7 +59,7 @@ pub(crate) struct PeerStream {
 impl Drop for PeerStream {
     fn drop(&mut self) {
         if self.peer_streams.change(self.node_id, |count| count.saturating_sub(1)) == 0 {
-            // Nobody listening is not an error.
+            // There may be no subscribers.
             let _ = self.peer_streams.lost.send(self.node_id);
         }
     }

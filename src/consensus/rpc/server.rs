@@ -34,13 +34,12 @@ use crate::replica::Replica;
 use crate::storage::SpaceState;
 use crate::tls::{PeerCertificate, ServerTls};
 
-/// Connections to the peer port that may be open. Beyond it, one on which nobody has spoken as a member yet
-/// makes room.
+/// Limit of open peer connections. At the limit, the oldest one not identified as a member is closed.
 pub const PEER_CONNECTIONS_MAX: usize = 512;
 /// A connection whose first message does not come is closed.
 const FIRST_MESSAGE_WITHIN: Duration = Duration::from_secs(10);
 
-/// What answers on the peer port.
+/// The server on the peer port.
 pub(crate) struct Server {
     local: Arc<LocalNode>,
     context: Arc<ReceiverContext>,
@@ -82,7 +81,7 @@ impl Server {
         &self.book
     }
 
-    /// From now on the engine answers.
+    /// From now on openraft answers.
     pub(crate) fn attach(&self, raft: Raft) {
         assert!(self.raft.set(raft).is_ok(), "a server serves one engine");
     }
@@ -109,7 +108,7 @@ impl Server {
         self.removed.subscribe()
     }
 
-    /// Changes whenever a heartbeat names an entry that is not in the log; says who has sent it.
+    /// The sender of the last heartbeat that named an entry missing from the log.
     pub(crate) fn suspicions(&self) -> watch::Receiver<Option<u64>> {
         self.suspicions.subscribe()
     }
@@ -141,7 +140,7 @@ impl Server {
         }
     }
 
-    /// There is no room for a connection that is not even strange.
+    /// Serves one connection. Refuses it if `handshake` is `None`, which means that the limit is reached.
     async fn serve(
         self: Arc<Self>,
         stream: BoxedStream,
@@ -179,7 +178,7 @@ impl Server {
     ) -> Result<(), ConnectionError> {
         let mut is_first = true;
         let mut handshake = Some(handshake);
-        // A leader is heard for as long as its heartbeats have a connection.
+        // The leader counts as connected while its heartbeat connection is open.
         let mut peer_stream = None;
         loop {
             let next = if is_first {
@@ -262,8 +261,8 @@ impl Server {
         Reply::Failed(error.to_string())
     }
 
-    /// Whether the request is meant for this node and comes from where it says. Gives the engine for those
-    /// that need it.
+    /// Whether the request is meant for this node and comes from where it says. Gives openraft for those that
+    /// need it.
     fn admit(&self, addresses: &Addresses, request: &Request) -> Result<Option<Raft>, Refusal> {
         let me = self.local.endpoint();
         match request {
@@ -333,7 +332,7 @@ impl Server {
         }
     }
 
-    /// Whether new writes would have room here; not if that can not be told.
+    /// Whether the disk has space for new writes; false if it cannot be measured.
     async fn has_room(&self) -> bool {
         let directory = self.local.directory().clone();
         let measured = background::run(move || directory.space_state()).await;
@@ -363,10 +362,9 @@ fn check_sender(raft: &Raft, addresses: &Addresses, request: &Request) -> Result
         Request::Vote(vote) | Request::PreVote(vote) => vote.last_log_id.map(Into::into),
         _ => return Ok(()),
     };
-    // Who was made a voter later than what is known here to be committed has the entry that did it, and so a
-    // later last entry (in the order of the log: term, then index). Whose last entry is not later and who is
-    // no member now was one before. The index alone does not tell: what a deposed leader added to its log may
-    // reach further than what was committed since.
+    // A voter added after the commit known here has the entry that added it, so its last log id is later. A
+    // non-member with an earlier log id was therefore removed. Compare term and index, because a deposed
+    // leader's log may be longer than the committed one.
     let committed = &metrics.committed_membership_config;
     let is_member = committed.membership().get_node(&from.node_id).is_some();
     let known: Option<LogId> = metrics.local_committed.max(*committed.log_id());

@@ -22,17 +22,17 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for S {}
 /// A connection of any transport.
 pub type BoxedStream = Box<dyn ByteStream>;
 
-/// A connection on which nothing came for so long is asked by the kernel whether anybody is there.
+/// Idle time before the first TCP keepalive probe.
 const ASK_AFTER: Duration = Duration::from_secs(10);
-/// How long after that it is asked again.
+/// Interval between TCP keepalive probes.
 const ASK_AGAIN_AFTER: Duration = Duration::from_secs(5);
-/// A connection whose other side has confirmed nothing for so long is at an end.
+/// TCP user timeout: the connection closes after this long without an acknowledgement.
 const GONE_AFTER: Duration = Duration::from_secs(30);
 
 /// Opens connections and listens for them.
 #[async_trait]
 pub trait Transport: Send + Sync + fmt::Debug {
-    /// Connects to `address`. The caller brings the deadline.
+    /// Connects to `address`. The caller sets the deadline.
     async fn connect(&self, address: &str) -> io::Result<BoxedStream>;
 
     /// Listens on `address`; port 0 takes a free one.
@@ -55,8 +55,8 @@ pub trait PeerListener: Send {
     fn address(&self) -> io::Result<String>;
 }
 
-/// Nothing waits to be sent together, and a machine that is gone is noticed: it says no last word, and each
-/// connection that it had would be one fewer for the others.
+/// Disables Nagle's algorithm and enables keepalive. A dead machine never closes its connections, and they
+/// would count against the connection limit.
 fn set_up(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     #[cfg(target_os = "linux")]
@@ -79,8 +79,8 @@ impl Transport for TcpTransport {
     async fn connect(&self, address: &str) -> io::Result<BoxedStream> {
         let stream = TcpStream::connect(address).await?;
         if stream.local_addr()? == stream.peer_addr()? {
-            // Where nobody listens at a port that the kernel also gives out, it may connect the asker to
-            // itself, and the peer that comes back finds its port taken.
+            // Connecting to an unused ephemeral port can connect the socket to itself. The restarting peer
+            // would then find its port taken.
             return Err(io::ErrorKind::ConnectionRefused.into());
         }
         set_up(&stream)?;
@@ -117,8 +117,7 @@ mod tests {
 
     #[tokio::test]
     async fn who_asks_again_and_again_for_a_peer_that_is_gone_is_not_connected_to_itself() {
-        // The kernel gives its even ports out to connections, one after the other, and the odd ones to who
-        // listens at any.
+        // The kernel assigns even ports to connections in sequence, and odd ones to listeners on port 0.
         let any = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
         let address = SocketAddr::new(any.ip(), any.port() & !1).to_string();
         for _ in 0..15_000 {

@@ -23,7 +23,7 @@ pub(crate) struct SnapshotCatalog {
 
 struct Newest {
     meta: SnapshotMeta,
-    /// As far as is known.
+    /// False once the snapshot is found corrupt.
     is_whole: bool,
 }
 
@@ -32,7 +32,7 @@ impl SnapshotCatalog {
         Arc::new(Self { disk, newest: Mutex::default() })
     }
 
-    /// The disk has this snapshot, whole.
+    /// Records that this snapshot is intact on disk.
     pub(crate) fn note(&self, meta: &SnapshotMeta) {
         let mut newest = self.newest();
         if newest.as_ref().is_none_or(|newest| newest.meta.last_log_id <= meta.last_log_id) {
@@ -52,7 +52,7 @@ impl SnapshotCatalog {
 
     /// The newest whole snapshot on the disk, if it covers what the newest one did before this call. Blocks.
     pub(crate) fn read_newest(&self) -> io::Result<Option<(SnapshotMeta, Bytes)>> {
-        // Another one may be saved beside this, which takes nothing from the one that is read.
+        // A snapshot saved concurrently does not invalidate the one being read.
         let covered = self.newest().as_ref().and_then(|newest| newest.meta.last_log_id);
         if let Some(stored) = self.disk.newest(None)? {
             let meta: SnapshotMeta = codec::decode(&stored.meta, stored.meta.len())
@@ -71,7 +71,7 @@ impl SnapshotCatalog {
     /// The bytes of what was `described`. Blocks.
     ///
     /// # Errors
-    /// Also if it is damaged, or there is a newer one by now; who asks the state machine again gets another.
+    /// Also if the snapshot is damaged or superseded. The caller can ask the state machine for another.
     pub(crate) fn read(&self, described: &SnapshotMeta) -> io::Result<Bytes> {
         let found = self.read_newest()?.filter(|(meta, _)| meta.last_log_id == described.last_log_id);
         let gone =

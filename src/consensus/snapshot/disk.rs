@@ -26,7 +26,7 @@ impl SnapshotDisk {
         Self { snapshots, stop, failure, newest_bytes: Arc::default() }
     }
 
-    /// The first failure, known here before the engine can stop over it.
+    /// The first failure, known here before openraft can stop over it.
     pub(crate) fn failure(&self) -> watch::Receiver<Option<StorageError>> {
         self.failure.subscribe()
     }

@@ -19,24 +19,23 @@ use crate::consensus::types::Raft;
 use crate::replica::Replica;
 use crate::storage::LogStorage;
 
-/// Between two looks at a log that grows.
+/// Polling interval while the log grows.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
-/// So much more while it does not: then each look wakes a thread for nothing.
+/// Extra pause while the log is idle, to avoid useless wake-ups.
 const IDLE_PAUSE: Duration = Duration::from_millis(100);
-/// Looks after which a snapshot that was asked for is asked for again.
+/// Polls before a snapshot request is repeated.
 const LOOKS_MAX: u32 = 100;
-/// Bytes of entries behind the newest snapshot that call for another one, however few they are and however
-/// large it is. The entries between the two snapshots, in memory too, can be as many again, and sled keeps
-/// most of them a second time.
+/// Log bytes after the newest snapshot that force another one, whatever its cost. Memory may hold as much
+/// again between the two snapshots, and sled keeps a second copy of most entries.
 const LOG_BYTES_MAX: u64 = 24 << 20;
-/// The same for each slot that is held, where that is more. A snapshot costs in proportion to the slots: with
-/// a bound that does not grow with them, a large fleet would do nothing but write one after the other.
+/// Log bytes allowed per held slot, if the total exceeds `LOG_BYTES_MAX`. A snapshot's cost grows with the
+/// slots, so with a fixed limit a large fleet would write snapshots continuously.
 const LOG_BYTES_PER_SLOT: u64 = 64;
 /// Bytes of entries in memory beyond which a member that was sent a snapshot has to take a newer one.
 const KEPT_BYTES_MAX: u64 = 256 << 20;
 /// A member that has answered nothing for so long is down.
 const KEPT_WHILE_SILENT: Duration = Duration::from_secs(30);
-/// What it costs to go through an entry again, beside its bytes: as much as so many bytes of a snapshot.
+/// Fixed cost of replaying one entry, in equivalent snapshot bytes.
 const ENTRY_COST_BYTES: u64 = 1 << 10;
 
 /// What decides when a snapshot is taken.
@@ -45,11 +44,11 @@ pub(crate) struct SnapshotPolicy {
     pub(crate) store: Arc<dyn LogStorage>,
     /// Bytes of the newest snapshot.
     pub(crate) newest_bytes: Arc<AtomicU64>,
-    /// Entries behind the newest snapshot that call for another one at the earliest.
+    /// Minimum entries between snapshots, unless the byte limit is reached.
     pub(crate) entries_min: u64,
 }
 
-/// The entries behind the newest snapshot.
+/// The size of the log after the newest snapshot.
 #[derive(Debug, Clone, Copy)]
 struct Behind {
     entries: u64,
@@ -57,7 +56,7 @@ struct Behind {
 }
 
 impl SnapshotPolicy {
-    /// Asks for snapshots of `replica` until the engine ends, and keeps the log for those who are
+    /// Triggers snapshots and purges until openraft stops. Retains the log for the members in
     /// `log_retention`.
     pub(crate) async fn run(self, replica: Replica, log_retention: LogRetention) {
         let mut known = self.newest();
@@ -113,7 +112,7 @@ impl SnapshotPolicy {
         self.raft.metrics().borrow_watched().snapshot.map(|id| id.index)
     }
 
-    /// Up to where the log may go now that the snapshot after `wanted` is there.
+    /// The highest purgeable index, at most `wanted`, the index of the previous snapshot.
     fn purgeable(&self, wanted: u64, log_retention: &LogRetention, slots_held: u64) -> u64 {
         let in_memory = u64::try_from(self.store.statistics().mirror_bytes).unwrap_or(u64::MAX);
         let metrics = self.raft.metrics().borrow_watched().clone();
@@ -132,7 +131,7 @@ fn log_bytes_max(slots_held: u64) -> u64 {
     LOG_BYTES_MAX.max(slots_held.saturating_mul(LOG_BYTES_PER_SLOT))
 }
 
-/// Where the two stretches of the log are longer, as much is left beside them for a member that catches up.
+/// Limit of the retained log: two snapshot intervals, plus a fixed allowance for lagging members.
 fn kept_bytes_max(slots_held: u64) -> u64 {
     KEPT_BYTES_MAX + 2 * (log_bytes_max(slots_held) - LOG_BYTES_MAX)
 }
@@ -145,8 +144,7 @@ impl Behind {
         Self { entries: last.saturating_sub(newest), bytes }
     }
 
-    /// All members have the same log and would come to the same point at once. So each counts a little less
-    /// than there is, up to a fifth, by its own measure.
+    /// Discounts the size by up to a fifth, by node id, so that members do not all take a snapshot at once.
     fn as_counted_by(self, node_id: u64) -> Self {
         let counted = |amount: u64| amount - amount / 20 * (node_id % 5);
         Self { entries: counted(self.entries), bytes: counted(self.bytes) }

@@ -25,7 +25,7 @@ use crate::replica::{PreparedState, ReplicaError};
 
 /// A sender that is silent for so long has given up.
 const PIECE_WITHIN: Duration = Duration::from_secs(30);
-/// A sender is believed that so much will come: a state of some seven million slots.
+/// Most bytes reserved in advance for an announced snapshot: about seven million slots.
 const BELIEVED_BYTES_MAX: u64 = 1 << 30;
 
 /// A [`SnapshotBegin`] in openraft's types.
@@ -56,14 +56,14 @@ pub(crate) async fn receive(
         Ok(body) => body,
         Err(reason) => return Ok(Reply::Failed(reason)),
     };
-    // The engine installs the state that is decoded here, so it is in memory only once.
+    // openraft installs the state that is decoded here, so it is in memory only once.
     let (replica, sealed) = (context.replica.clone(), body.clone());
     let prepared = match background::run(move || replica.prepare(&sealed)).await {
         Ok(opened) => opened.and_then(|prepared| check_age(raft, &begin, revision, prepared)),
         Err(panicked) => return Ok(Reply::Failed(panicked.to_string())),
     };
     let body = match prepared {
-        // The engine puts it aside, on a thread that must not free a whole state.
+        // openraft will skip this snapshot. Free the state in the background, not on openraft's thread.
         Ok(prepared) if begin.meta.last_log_id <= committed(raft) => {
             drop(background::run(move || drop(prepared)));
             SnapshotBody::own(body)
@@ -102,8 +102,8 @@ fn committed(raft: &Raft) -> Option<LogId> {
     metrics.local_committed.max(metrics.last_applied)
 }
 
-/// The engine ends the process over a snapshot that its own sender's vote can not have made, or that
-/// contradicts what is committed; better not to show it one.
+/// Rejects a snapshot that is too large, is of a later term than the sender's vote, or contradicts the
+/// committed log. openraft would end the process on the last two.
 fn check(begin: &Announced, committed: Option<LogId>) -> Result<(), String> {
     if begin.body_bytes > LARGEST_DECODABLE_BYTES as u64 {
         return Err(format!("a snapshot of {} bytes is more than can be read", begin.body_bytes));
@@ -119,9 +119,8 @@ fn check(begin: &Announced, committed: Option<LogId>) -> Result<(), String> {
     }
 }
 
-/// A snapshot that reaches further than what is committed here can hold no state from before `revision`,
-/// which was applied when the snapshot began to arrive. One that does not reach further is put aside by the
-/// engine, whatever it holds.
+/// Rejects a snapshot that is ahead of the committed log but older than `revision`, the local revision when
+/// the transfer began. openraft skips snapshots that are not ahead.
 fn check_age(
     raft: &Raft,
     begin: &Announced,
@@ -158,11 +157,10 @@ fn refuse(
     Reply::Refused(refusal)
 }
 
-/// Addresses for what is announced, which take memory only as it arrives. A body that grows is copied into
-/// new pages each time it doubles.
+/// Reserves virtual memory for the body, to avoid a copy each time the buffer doubles.
 fn room_for(body_bytes: u64) -> Vec<u8> {
     let mut body = Vec::new();
-    // Where there are not as many it grows all the same; the announcement may be wrong.
+    // The announced size may be wrong. If reserving fails, the buffer grows on demand.
     let _ = body.try_reserve_exact(usize::try_from(body_bytes.min(BELIEVED_BYTES_MAX)).unwrap_or_default());
     body
 }

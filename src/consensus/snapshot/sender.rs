@@ -16,8 +16,8 @@ use crate::consensus::types::{SnapshotMeta, Vote};
 /// Bytes of one piece. Each has a time limit, and a slow link must be able to keep it.
 const PIECE_BYTES: usize = 128 << 10;
 
-/// How long the receiver may take to open, store and install a snapshot: this, and a second for each so many
-/// bytes. One that dies meanwhile closes the connection.
+/// Base timeout for installing a snapshot, plus one second per `BYTES_PER_SECOND_LEAST`. A receiver that dies
+/// meanwhile closes the connection.
 const INSTALLED_WITHIN: Duration = Duration::from_secs(60);
 const BYTES_PER_SECOND_LEAST: usize = 4 << 20;
 

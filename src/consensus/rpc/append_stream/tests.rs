@@ -27,7 +27,7 @@ fn append(before: u64, entries: u64, committed: u64) -> AppendEntriesRequest<Typ
 
 type Requests = mpsc::UnboundedSender<AppendEntriesRequest<TypeConfig>>;
 
-/// A stream that goes on by itself: where its requests go in, its other end, and what it tells the engine.
+/// A stream that goes on by itself: where its requests go in, its other end, and what it tells openraft.
 fn stream() -> (Requests, Connection, mpsc::UnboundedReceiver<Answer>) {
     let (near, far) = tokio::io::duplex(1 << 16);
     let (connection, follower) = (Connection::new(Box::new(near)), Connection::new(Box::new(far)));
