@@ -21,7 +21,7 @@ impl ChainHash {
         ChainHash::shortened(&hasher)
     }
 
-    /// What stands for everything up to an entry that this node never had, because a snapshot replaced it.
+    /// The chain's starting hash after a snapshot replaced entries that this node never had.
     pub(crate) fn restarted_at(index: u64, term: u64) -> ChainHash {
         let mut hasher = blake3::Hasher::new();
         hasher.update(b"purged").update(&index.to_le_bytes()).update(&term.to_le_bytes());

@@ -26,13 +26,13 @@ pub enum StorageError {
         path: PathBuf,
         /// The kind of refusal.
         kind: io::ErrorKind,
-        /// The operating system's words.
+        /// The operating system's message.
         message: String,
     },
-    /// The storage engine refused or panicked while the store was in use.
+    /// sled refused or panicked while the store was in use.
     #[error("the log engine failed: {reason}; the node stops, check the disk and restart it")]
     Engine {
-        /// The engine's words.
+        /// sled's message.
         reason: String,
     },
     /// One sync took longer than the limit: the disk hangs.
@@ -61,7 +61,7 @@ pub enum StorageError {
         /// Bytes that must stay free.
         floor_bytes: u64,
     },
-    /// The bytes are whole but were written by another release.
+    /// The bytes are intact but were written by another release.
     #[error("{path} was written by another release: {reason}")]
     OtherRelease {
         /// The file.
@@ -131,7 +131,7 @@ pub struct Quarantine {
 }
 
 impl Quarantine {
-    /// What to do next, for the person who reads the error.
+    /// The next step for the operator.
     pub fn advice(&self) -> &'static str {
         match self.damage {
             Damage::ForeignFile => {
@@ -171,38 +171,37 @@ pub enum Damage {
     /// The identity or incarnation file cannot be read.
     #[error("the identity of the directory is damaged")]
     IdentityDamaged,
-    /// The identity file is older than the one that the tip record has seen.
+    /// The identity file is older than the one that the checkpoint has seen.
     #[error("the identity of the directory is an old one")]
     IdentityStale,
     /// One of the files that name their directory names another one.
     #[error("a file of the directory belongs to another cluster or node")]
     ForeignFile,
-    /// The tip file is gone.
+    /// The checkpoint file is gone.
     #[error("the tip record is missing")]
     TipMissing,
-    /// Neither slot of the tip file can be read.
+    /// Neither slot of the checkpoint file can be read.
     #[error("the tip record is damaged")]
     TipDamaged,
-    /// The log has seen a newer tip record than the one in the file.
+    /// The log has seen a newer checkpoint than the one in the file.
     #[error("the tip record is older than the log")]
     TipStale,
-    /// The journal is gone.
+    /// The WAL is gone.
     #[error("the journal is missing")]
     JournalMissing,
-    /// The journal has another length than it was made with, its head cannot be read, or a frame in its
-    /// middle.
+    /// The WAL has another length than it was made with, its head cannot be read, or a frame in its middle.
     #[error("the journal is damaged")]
     JournalDamaged,
-    /// The file of the log engine is gone or empty although writes were acknowledged.
+    /// The file of sled is gone or empty although writes were acknowledged.
     #[error("the log is missing")]
     LogMissing,
-    /// The log engine could not open or read its file.
+    /// sled could not open or read its file.
     #[error("the log engine cannot read its file")]
     EngineUnopenable,
-    /// The engine moved a value into a file of its own, which is never synced.
+    /// sled moved a value into a file of its own, which is never synced.
     #[error("the log engine keeps values in unsynced files")]
     EngineBlobs,
-    /// The log is older than the tip record: acknowledged writes are gone.
+    /// The log is older than the checkpoint: acknowledged writes are gone.
     #[error("acknowledged writes are missing from the log")]
     LogStale,
     /// The acknowledged vote is gone or was replaced by an older one.
@@ -233,7 +232,7 @@ pub enum Damage {
         /// The damaged entry, or the first entry of the record in which the damage is.
         index: u64,
     },
-    /// An entry is whole but does not follow from the one before it.
+    /// An entry is intact but does not follow from the one before it.
     #[error("log entry {index} does not follow from the entry before it")]
     ChainBroken {
         /// The first entry that does not fit.

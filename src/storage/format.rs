@@ -14,17 +14,17 @@
 
 use crate::codec::Format;
 
-/// Who this directory belongs to.
+/// The directory's identity.
 pub(crate) const IDENTITY: Format = Format { magic: *b"SKid", version: 1 };
-/// The one life of this directory, minted before it has an identity.
+/// The directory's random id, generated before it has an identity.
 pub(crate) const INCARNATION: Format = Format { magic: *b"SKin", version: 1 };
-/// One slot of the tip record.
+/// One slot of the checkpoint.
 pub(crate) const TIP: Format = Format { magic: *b"SKtp", version: 1 };
-/// Whose journal it is.
+/// The WAL header, which names its owner.
 pub(crate) const JOURNAL_HEAD: Format = Format { magic: *b"SKjh", version: 1 };
 /// What one step added to the log.
 pub(crate) const JOURNAL_FRAME: Format = Format { magic: *b"SKjf", version: 1 };
-/// How far the journal was written.
+/// How far the WAL was written.
 pub(crate) const JOURNAL_END: Format = Format { magic: *b"SKje", version: 2 };
 /// A run of log entries under one key.
 pub(crate) const RECORD: Format = Format { magic: *b"SKlr", version: 1 };
@@ -34,13 +34,13 @@ pub(crate) const CHUNK: Format = Format { magic: *b"SKlc", version: 1 };
 pub(crate) const VOTE: Format = Format { magic: *b"SKvo", version: 1 };
 /// Up to where the log is purged.
 pub(crate) const PURGE_MARK: Format = Format { magic: *b"SKpu", version: 1 };
-/// Whose log it is.
+/// The log's owner.
 pub(crate) const LOG_OWNER: Format = Format { magic: *b"SKlo", version: 1 };
 /// What the last truncation kept.
 pub(crate) const TRUNCATION_MARK: Format = Format { magic: *b"SKtr", version: 1 };
 /// The head of a snapshot file.
 pub(crate) const SNAPSHOT: Format = Format { magic: *b"SKsn", version: 1 };
-/// That a new cluster was begun in place of the directory's own.
+/// The marker that a recovery superseded the directory's cluster.
 pub(crate) const SUCCESSION: Format = Format { magic: *b"SKsu", version: 1 };
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ mod log;
 mod snapshot;
 mod traits;
 
-/// What threads meet with. `tests/concurrency` includes the queue with a scheduler of its own in this place.
+/// Synchronization primitives. `tests/concurrency` replaces them to run the queue under its own scheduler.
 mod sync {
     pub(super) use std::sync::{Condvar, Mutex, MutexGuard};
 }

@@ -18,14 +18,14 @@ use crate::codec::{self, CodecError};
 use crate::storage::disk::Disk;
 use crate::storage::{Damage, StorageError, atomic_file, format};
 
-/// Who a data directory belongs to. Only `details` may change once it is saved.
+/// The owner of a data directory. Only `details` may change once it is saved.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
     /// The cluster; a restored cluster has a new one.
     pub cluster_id: Uuid,
     /// The node's id in consensus; never used again for another directory.
     pub node_id: u64,
-    /// The life of the directory, see [`crate::storage::DataDir::incarnation`].
+    /// The directory's random id, see [`crate::storage::DataDir::incarnation`].
     pub incarnation: Uuid,
     /// Bytes of the caller, opaque to storage.
     pub details: Vec<u8>,

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use crate::storage::StorageError;
 
-/// The lock of a directory, which ends with this, also where opening is given up after it was taken.
+/// A directory's lock. Released on drop, also when opening fails.
 pub(crate) struct Lock {
     pub(crate) file: File,
     path: PathBuf,
@@ -16,8 +16,7 @@ pub(crate) struct Lock {
 
 impl Drop for Lock {
     fn drop(&mut self) {
-        // Closing the file would do, were it not for a child process that has just been forked and holds a
-        // copy of it until it becomes another program.
+        // Closing is not enough: a forked child holds a copy of the descriptor until it calls `exec`.
         if let Err(error) = self.file.unlock() {
             tracing::warn!(%error, path = %self.path.display(), "the lock of the data directory was not let go");
         }

@@ -80,7 +80,7 @@ struct Shared {
     identity: Mutex<Option<Identity>>,
     /// The revision of the durable identity, 0 if there is none.
     identity_revision: Arc<AtomicU64>,
-    /// Last, so that nothing of the directory is in use when it is let go.
+    /// Declared last, so that the lock is released after the other fields are dropped.
     lock: Lock,
 }
 
@@ -89,7 +89,7 @@ impl DataDir {
     ///
     /// # Errors
     /// [`StorageError::Locked`], [`StorageError::NoSpace`], [`StorageError::Quarantine`] for data without an
-    /// identity, a damaged identity or one that is not the tip record's, [`StorageError::Io`].
+    /// identity, a damaged identity or one that is not the checkpoint's, [`StorageError::Io`].
     pub fn open(path: impl AsRef<Path>, options: DataDirOptions) -> Result<DataDir, StorageError> {
         let path = std::path::absolute(path.as_ref())
             .map_err(|error| StorageError::io("resolve", path.as_ref(), &error))?;
@@ -117,10 +117,10 @@ impl DataDir {
         Ok(DataDir { shared: Arc::new(shared) })
     }
 
-    /// Opens a directory to read what damage has left of it; whose it is, most of its files say.
+    /// Opens a damaged directory for salvage. The owner is the one that most of its files name.
     ///
     /// # Errors
-    /// As [`DataDir::open`], if none does.
+    /// As [`DataDir::open`], if no file names an owner.
     pub fn open_damaged(path: impl AsRef<Path>, options: DataDirOptions) -> Result<DataDir, StorageError> {
         let path = std::path::absolute(path.as_ref())
             .map_err(|error| StorageError::io("resolve", path.as_ref(), &error))?;
@@ -145,20 +145,20 @@ impl DataDir {
         &self.shared.path
     }
 
-    /// The life of this directory: minted when it was first opened, the same ever after.
+    /// The directory's random id, generated when it was first opened. It never changes.
     pub fn incarnation(&self) -> Uuid {
         self.shared.incarnation
     }
 
-    /// Who the directory belongs to, once that is known.
+    /// The directory's identity, once saved.
     pub fn identity(&self) -> Option<Identity> {
         self.shared.identity.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Stores who the directory belongs to; durable when this returns.
+    /// Saves the directory's identity; durable when this returns.
     ///
-    /// The first identity also creates the empty journal and tip record, so that a directory with an identity
-    /// and without one of them is known to be damaged. Later calls may only change `details`.
+    /// The first identity also creates the empty WAL and checkpoint, so that a directory with an identity and
+    /// without one of them is known to be damaged. Later calls may only change `details`.
     ///
     /// # Errors
     /// [`StorageError::Refused`] for another incarnation, cluster or node than before, [`StorageError::Io`].
@@ -170,7 +170,7 @@ impl DataDir {
         match known.as_ref() {
             None => {
                 let owner = Owner::of(identity);
-                // Whoever finds a tip must find a journal.
+                // Create the WAL first, so that a checkpoint never exists without it.
                 Wal::create(self.path(), self.shared.disk.as_ref(), owner)?;
                 CheckpointFile::create(self.path(), self.disk(), owner)?;
             }
@@ -187,7 +187,7 @@ impl DataDir {
         Ok(())
     }
 
-    /// Gives a finished directory the name `path` beside its own, durably, and lets go of it.
+    /// Durably renames the directory to its sibling `path`, and drops this handle.
     ///
     /// # Errors
     /// [`StorageError::Refused`] if something has that name, [`StorageError::Io`].
@@ -233,7 +233,7 @@ impl DataDir {
         Ok(self.space()?.state())
     }
 
-    /// The revision of the durable identity, for the tip record to repeat.
+    /// The revision of the durable identity, for the checkpoint to repeat.
     pub(crate) fn identity_revision(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.shared.identity_revision)
     }
@@ -263,8 +263,8 @@ fn refuse_without_space(options: &DataDirOptions, path: &Path) -> Result<(), Sto
     }
 }
 
-/// Refuses a directory whose identity or tip record came from another one; of the two it is the one that
-/// stands alone. Whose a damaged tip record is shows when the log is opened.
+/// Refuses an identity or checkpoint from another directory, naming the file that disagrees with the
+/// majority. A damaged checkpoint is detected when the log opens.
 fn refuse_foreign(identity: &Identity, path: &Path) -> Result<(), StorageError> {
     let said = Owner::of(identity);
     let found = checkpoint::remaining(path).map_or(said, |(owner, _, _)| owner);
@@ -288,8 +288,8 @@ fn incarnation_without_identity(options: &DataDirOptions, path: &Path) -> Result
     Ok(incarnation)
 }
 
-/// A file that only a node with an identity writes. The tip of a node that has acknowledged nothing does not
-/// count: it is written just before the identity, and a crash may fall between the two.
+/// A file that only a node with an identity writes. The checkpoint of a node that has acknowledged nothing
+/// does not count: it is written just before the identity, and a crash may fall between the two.
 fn first_data_file(directory: &Path) -> Result<Option<PathBuf>, StorageError> {
     let engine_file = directory.join("log").join("db");
     if engine_file.exists() {

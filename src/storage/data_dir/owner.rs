@@ -12,7 +12,7 @@ use uuid::Uuid;
 use super::identity::Identity;
 use crate::storage::{Damage, StorageError};
 
-/// A directory's cluster, node and life; the same for as long as it exists.
+/// A directory's cluster, node and incarnation, which never change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Owner {
     pub(super) cluster_id: Uuid,

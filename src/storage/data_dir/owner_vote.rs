@@ -8,8 +8,7 @@ use crate::storage::log::wal::Wal;
 use crate::storage::log::wal::checkpoint;
 use crate::storage::log::wal::end_marker::EndMarker;
 
-/// The identity of a damaged directory, as most of its files say; without its details where its own file is
-/// lost.
+/// The identity that most files of a damaged directory name. It has no details if the identity file is lost.
 pub(crate) fn identity_said_by_most(directory: &Path) -> Option<Identity> {
     let stored = identity::read_identity(directory).ok().flatten().map(|stored| stored.identity);
     let said = [
@@ -19,7 +18,7 @@ pub(crate) fn identity_said_by_most(directory: &Path) -> Option<Identity> {
         stored.as_ref().map(Owner::of),
     ];
     let said: Vec<Owner> = said.into_iter().flatten().collect();
-    // Of two that are named as often the later one counts.
+    // On a tie, the later one in the list wins.
     let owner = *said.iter().max_by_key(|owner| said.iter().filter(|other| other == owner).count())?;
     stored.filter(|identity| Owner::of(identity) == owner).or_else(|| {
         let Owner { cluster_id, node_id, incarnation } = owner;

@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use crate::codec;
 use crate::storage::{DataDir, StorageError, atomic_file, format};
 
-/// A person who knows that the new cluster never served may remove it.
+/// An operator may remove this file if the new cluster is known never to have served.
 const FILE_NAME: &str = "succeeded";
 
 impl DataDir {
@@ -20,7 +20,7 @@ impl DataDir {
         self.path().join(FILE_NAME)
     }
 
-    /// The restore epoch of the last cluster that was begun in place of this directory's own, if one was.
+    /// The restore epoch of the last recovery that superseded this directory's cluster, if any.
     ///
     /// # Errors
     /// [`StorageError::Io`], [`StorageError::Refused`] for a mark that can not be read.

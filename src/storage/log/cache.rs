@@ -17,10 +17,9 @@ const ENTRY_BYTES: usize = std::mem::size_of::<LogEntry>() + std::mem::size_of::
 pub(crate) struct LogCache {
     purged: Option<(u64, u64, Bytes)>,
     entries: VecDeque<LogEntry>,
-    /// For each entry the bytes up to its end, counted from the first entry that ever was here: so those of
-    /// any range are known at once.
+    /// Cumulative bytes at the end of each entry, including purged ones, to size any range in O(1).
     ends: VecDeque<usize>,
-    /// The end of the last entry that went at the front.
+    /// Cumulative bytes at the end of the last purged entry.
     purged_bytes: usize,
     vote: Option<Bytes>,
     committed: Option<Bytes>,
@@ -171,7 +170,7 @@ impl LogCache {
     }
 }
 
-/// Where each of `entries` ends whose first begins after `before` bytes.
+/// The cumulative end offsets of `entries`, starting from `before`.
 fn ends_of<'a>(
     entries: impl IntoIterator<Item = &'a LogEntry>,
     before: usize,

@@ -69,7 +69,7 @@ pub type Done = Box<dyn FnOnce(Result<(), StorageError>) + Send>;
 /// How a log store works.
 #[derive(Debug, Clone)]
 pub struct LogOptions {
-    /// Memory for the engine's pages.
+    /// Memory for sled's pages.
     pub cache_bytes: u64,
     /// A sync that takes longer is fatal.
     pub sync_limit: Duration,
@@ -82,7 +82,7 @@ pub struct LogOptions {
 impl Default for LogOptions {
     fn default() -> LogOptions {
         LogOptions {
-            // Reads are answered from the mirror; the engine needs only the pages that it writes.
+            // Reads are answered from the log cache; sled needs only the pages that it writes.
             cache_bytes: 16 << 20,
             sync_limit: Duration::from_secs(10),
             open_limit: Duration::from_secs(120),
@@ -248,12 +248,12 @@ impl LogStore {
         self.shared.queue.fatal()
     }
 
-    /// Figures since the log was opened.
+    /// Statistics since the log was opened.
     pub fn statistics(&self) -> LogStatistics {
         self.shared.queue.statistics()
     }
 
-    /// Finishes what was submitted, closes the engine and ends the threads. Other handles answer
+    /// Finishes what was submitted, closes sled and ends the threads. Other handles answer
     /// [`StorageError::Closed`] from now on; the directory stays locked until the last of them is dropped.
     /// Blocks.
     pub fn shutdown(self) {
@@ -290,7 +290,7 @@ struct Parts {
 }
 
 impl Parts {
-    /// Gives the engine what it lacks of the journal, and takes what is there then into the tip record.
+    /// Builds the writer: replays the WAL into sled, then writes a checkpoint.
     fn writer(
         self,
         (mut image, journaled): (Scan, Additions),
@@ -323,8 +323,7 @@ impl Parts {
     }
 }
 
-/// Checks what the engine's file holds against the tip record and whose log it is; gives it with what it
-/// lacks of the journal.
+/// Verifies sled's values against the checkpoint and the owner. Returns them and the WAL writes to replay.
 fn accept(
     values: Values,
     journaled: Additions,

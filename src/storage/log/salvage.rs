@@ -27,22 +27,22 @@ use crate::storage::{DataDir, LogEntry, LogStore, StorageError, format};
 /// What the magics of all stored formats begin with.
 const MAGIC_PREFIX: &[u8] = b"SK";
 
-/// An entry that is whole.
+/// An entry that is intact.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SalvagedEntry {
     /// The entry.
     pub entry: LogEntry,
     /// The term of the entry before it, where that is known.
     pub term_before: Option<u64>,
-    /// The hash of it and of all before it, and that of all before it, where they are known. Logs that have
-    /// begun alike have the same.
+    /// The chain hashes of this entry and of its predecessor, if known. They match across logs with the same
+    /// start.
     pub chain: Option<([u8; 16], [u8; 16])>,
 }
 
 /// What is left of a log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Salvage {
-    /// In no order. Some may have been cut off once, because another leader had others in their places.
+    /// Unordered. May include entries that were truncated and replaced by another leader's.
     pub entries: Vec<SalvagedEntry>,
     /// Index and term of the last entry that is known to have been there.
     pub last: Option<(u64, u64)>,
@@ -53,7 +53,7 @@ pub struct Salvage {
 }
 
 impl Salvage {
-    /// What a log that has opened holds; its files know more of it than it gives.
+    /// The entries of an open log, plus those that a raw scan of its files finds.
     ///
     /// # Errors
     /// [`StorageError::Io`], the fatal error of the log if there was one.
@@ -68,7 +68,7 @@ impl Salvage {
         Ok(Salvage { entries, last: bounds.last, may_lack_its_end: false, committed: log.committed() })
     }
 
-    /// What is whole in a directory whose log does not open.
+    /// What is intact in a directory whose log does not open.
     ///
     /// # Errors
     /// [`StorageError::Io`] if its files can not be read, [`StorageError::Refused`] if it has no identity.
@@ -92,7 +92,7 @@ impl Salvage {
         let before = acknowledged.and_then(|state| state.last);
         let recorded = recorded_end(reader.newest, acknowledged, log_owner == owner);
         let (frames, is_whole) = journaled(directory.path(), owner, counter)?;
-        // Without a tip record nothing says which frames are older than what the engine holds.
+        // Without a checkpoint nothing says which frames are older than what sled holds.
         let journaled = reader.take_frames(frames, (counter, before));
         Ok(Salvage {
             may_lack_its_end: acknowledged.is_none() || !is_whole || log_owner != owner,
@@ -103,7 +103,7 @@ impl Salvage {
     }
 }
 
-/// Where the log ends by the newest record of the engine and by the tip record.
+/// Where the log ends by the newest record of sled and by the checkpoint.
 fn recorded_end(
     (newest, end): (u64, Option<(u64, u64)>),
     acknowledged: Option<Checkpoint>,
@@ -112,7 +112,7 @@ fn recorded_end(
     let Some(state) = acknowledged else { return end };
     let said = state.last.map(|last| (last.index, last.term));
     match is_own {
-        // Another member counts its writes by itself.
+        // Another member's sequence numbers are not comparable.
         false => later(end, said),
         true if state.sequence >= newest => said,
         true => end,
@@ -133,7 +133,7 @@ fn read_file(path: &Path) -> Result<Bytes, StorageError> {
     }
 }
 
-/// The whole frames of the journal, and whether the last one is there that is known to have been written.
+/// The intact WAL frames, and whether they include the last one that the end marker names.
 fn journaled(directory: &Path, owner: Owner, tip_counter: u64) -> Result<(Frames, bool), StorageError> {
     let path = directory.join("journal");
     let journal = read_file(&path)?;
@@ -154,7 +154,7 @@ fn journaled(directory: &Path, owner: Owner, tip_counter: u64) -> Result<(Frames
 struct Reader {
     /// By index and term, which name an entry in every log of a cluster.
     entries: BTreeMap<(u64, u64), SalvagedEntry>,
-    /// The hash of the one before each entry of the engine.
+    /// The predecessor's hash for each entry in sled.
     previous: Vec<((u64, u64), ChainHash)>,
     positions: HashMap<ChainHash, Position>,
     /// By write sequence number, index and number.
@@ -162,12 +162,12 @@ struct Reader {
     /// The record that was written last, and where it ends.
     newest: (u64, Option<(u64, u64)>),
     committed: (u64, Option<Bytes>),
-    /// Whose log the engine says it is. That of another member has entries of the same cluster.
+    /// The owner recorded in sled. Another member's log still holds this cluster's entries.
     owner: Option<Owner>,
 }
 
 impl Reader {
-    /// Takes every value of the engine's file that is whole, and of a damaged one the entries that are.
+    /// Collects the intact values in sled's file, and the intact entries of damaged records.
     fn take_values(&mut self, content: &Bytes) {
         let mut large = Vec::new();
         let mut offset = 0;
@@ -219,7 +219,7 @@ impl Reader {
         }
     }
 
-    /// A record whose checksum is wrong may have whole entries, if its lengths are.
+    /// A record with a wrong checksum may hold intact entries if its length fields are undamaged.
     fn take_damaged(&mut self, value: &[u8]) {
         let body = value.get(ENVELOPE_BYTES..).unwrap_or_default();
         if !value.starts_with(&format::RECORD.magic) || body.len() > 2 * RECORD_CAP_BYTES {
@@ -269,7 +269,7 @@ impl Reader {
         }
     }
 
-    /// Finds the entry before each first one of a record by its hash.
+    /// Finds the predecessor of each record's first entry by its hash.
     fn link(&mut self) {
         for (place, previous) in std::mem::take(&mut self.previous) {
             let before = self.positions.get(&previous).filter(|before| before.index + 1 == place.0);
@@ -279,7 +279,7 @@ impl Reader {
         }
     }
 
-    /// Takes what the journal adds. Gives the last entry of the frames that no tip record has followed.
+    /// Takes what the WAL adds. Gives the last entry of the frames that no checkpoint has followed.
     fn take_frames(
         &mut self,
         frames: Frames,

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-/// Figures of a log store since it was opened.
+/// Statistics of a log store since it was opened.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LogStatistics {
-    /// Steps that became durable, in the journal or in the engine.
+    /// Steps that became durable, in the WAL or in sled.
     pub syncs: u64,
     /// Bytes of all values written.
     pub written_bytes: u64,
@@ -15,9 +15,9 @@ pub struct LogStatistics {
     pub longest_sync: Duration,
     /// Time of the latest step.
     pub latest_sync: Duration,
-    /// Memory of the mirror.
+    /// Memory of the log cache.
     pub mirror_bytes: usize,
-    /// Entries in the mirror.
+    /// Entries in the log cache.
     pub mirror_entries: usize,
     /// Requests not yet answered.
     pub queue_length: usize,

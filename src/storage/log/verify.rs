@@ -18,7 +18,7 @@ use super::wal::frames::Additions;
 use crate::storage::chain::ChainHash;
 use crate::storage::{Damage, StorageError};
 
-/// The tip state that belongs to an image.
+/// The checkpoint that describes a scan.
 pub(crate) fn tip_state_of(image: &Scan) -> Checkpoint {
     let purged =
         image.purged.as_ref().map(|mark| Position { index: mark.index, term: mark.term, chain: mark.chain });
@@ -31,7 +31,7 @@ pub(crate) fn tip_state_of(image: &Scan) -> Checkpoint {
     Checkpoint { sequence: image.sequence, vote, last, purged }
 }
 
-/// Accepts an image that holds at least what the tip record says.
+/// Accepts an image that holds at least what the checkpoint says.
 ///
 /// # Errors
 /// [`StorageError::Quarantine`] that names what is missing.
@@ -52,7 +52,7 @@ pub(crate) fn compare(image: &Scan, tip: &CheckpointFile) -> Result<(), StorageE
     }
 }
 
-/// The log is older than the tip. If entries are missing at its end, they are named.
+/// The log is older than the checkpoint. If entries are missing at its end, they are named.
 fn stale_log(image: &Scan, acknowledged: &Checkpoint) -> StorageError {
     let found = tip_state_of(image);
     let detail = format!(
@@ -138,8 +138,7 @@ fn was_cut_on_purpose(image: &Scan, acknowledged: &Checkpoint, last: Position) -
     })
 }
 
-/// What the engine lacks of what the journal adds to the tip state. It may have a part, because a crash can
-/// fall between any two of its writes.
+/// The WAL writes that sled lacks. sled may hold some already, because a crash can interrupt a batch.
 ///
 /// # Errors
 /// [`StorageError::Quarantine`] if the two do not belong together.
@@ -148,12 +147,11 @@ pub(crate) fn lacking(
     acknowledged: &Checkpoint,
     mut additions: Additions,
 ) -> Result<Additions, StorageError> {
-    // Whatever the engine has beyond the tip was written after the journal, so its hint is the newer one.
+    // Whatever sled has beyond the checkpoint was written after the WAL, so its hint is the newer one.
     if image.sequence > acknowledged.sequence {
         additions.committed = None;
     }
-    // The engine gets the last vote of a stretch first of all, so a vote after the tip is that one or a later
-    // one.
+    // The WAL's last vote is written to sled first, so a vote after the checkpoint is at least as new.
     if image.vote.as_ref().is_some_and(|record| record.stamp.sequence > acknowledged.sequence) {
         additions.vote = None;
     }

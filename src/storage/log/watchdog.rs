@@ -19,7 +19,7 @@ pub(crate) fn watch(queue: &Arc<Queue>, limit: Duration) {
         if seen.look(queue.step_began(), Instant::now()) > limit {
             let limit_ms = u64::try_from(limit.as_millis()).unwrap_or(u64::MAX);
             let error = StorageError::SyncTooSlow { limit_ms };
-            // What is told may be told to the very disk that hangs.
+            // Fail before logging, because the message may go to the hung disk.
             queue.fail(error.clone(), Vec::new());
             tracing::error!(%error, "the log has failed, nothing is acknowledged any more");
         }
@@ -41,7 +41,7 @@ impl SeenStep {
         SeenStep { gap_max, last_look: now, began: None, seen: Duration::ZERO }
     }
 
-    /// Looks at the step that began then, and gives how long it has been seen.
+    /// Observes the step that started at `began`, and returns its observed duration.
     fn look(&mut self, began: Option<Instant>, now: Instant) -> Duration {
         if began != self.began {
             (self.began, self.seen) = (began, Duration::ZERO);

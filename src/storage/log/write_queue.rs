@@ -30,7 +30,7 @@ pub(crate) enum Request {
     Barrier,
 }
 
-/// A request and whom to answer.
+/// A request and its callback.
 pub(crate) struct Queued {
     pub(crate) request: Request,
     pub(crate) done: Done,
@@ -93,12 +93,12 @@ impl Queue {
         self.fatal.subscribe()
     }
 
-    /// Reads the mirror.
+    /// Reads the log cache.
     pub(crate) fn read<T>(&self, read: impl FnOnce(&LogCache) -> T) -> T {
         read(&self.lock().cache)
     }
 
-    /// Reads the mirror unless the store has failed.
+    /// Reads the log cache unless the store has failed.
     pub(crate) fn read_checked<T>(
         &self,
         read: impl FnOnce(&LogCache) -> Result<T, StorageError>,
@@ -120,7 +120,7 @@ impl Queue {
         }
     }
 
-    /// Changes the mirror and queues the request that `change` makes; a refusal is answered at once.
+    /// Changes the log cache and queues the request that `change` makes; a refusal is answered at once.
     pub(crate) fn submit(
         &self,
         done: Done,
@@ -201,13 +201,13 @@ impl Queue {
         }
     }
 
-    /// Notes that the writer is at work that nobody waits for, but that must not hang either.
+    /// Marks the start of background maintenance, so that the watchdog covers it too.
     pub(crate) fn begin_upkeep(&self) {
         self.lock().began = Some(Instant::now());
     }
 
-    /// Latches the first fatal error and answers everybody who waits, now and later, with it. `rest` are
-    /// requests that the writer has taken and not begun.
+    /// Latches the first fatal error and fails all current and later requests with it. `rest` holds the
+    /// callbacks of requests that the writer has taken but not started.
     pub(crate) fn fail(&self, error: StorageError, rest: Vec<Done>) {
         let mut state = self.lock();
         let error = state.fatal.get_or_insert(error).clone();
@@ -215,7 +215,7 @@ impl Queue {
         let mut waiting = std::mem::take(&mut state.under_way);
         waiting.extend(rest);
         waiting.extend(std::mem::take(&mut state.queued).into_iter().map(|queued| queued.done));
-        // Before anybody can be refused for it: who stops over a refusal must find its reason.
+        // Publish first, so that a caller whose request fails can find the cause.
         self.fatal.send_if_modified(|known| {
             let is_first = known.is_none();
             known.get_or_insert(error.clone());

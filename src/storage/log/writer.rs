@@ -25,10 +25,9 @@ use crate::codec;
 use crate::storage::data_dir::owner::Owner;
 use crate::storage::{Damage, Done, LogEntry, StorageError, format};
 
-/// With so much in a step, what else is queued is for the next one. Until a step is synced, the engine moves
-/// what it had written before to the end of its file and takes the old place for something else, and the
-/// kernel may write that place before it notes that the file has grown: after some sixteen MiB of such moves
-/// a power cut would take what was acknowledged long ago.
+/// Size at which a step takes no more requests. Between syncs, sled moves old data to the end of its file and
+/// reuses the space. The kernel may overwrite that space before it persists the new file size, so after about
+/// 16 MiB of moves a power cut could lose acknowledged data.
 const STEP_BYTES_MAX: usize = 1 << 20;
 
 /// What the writer owns.
@@ -36,19 +35,18 @@ pub(crate) struct Writer {
     pub(crate) queue: Arc<Queue>,
     pub(crate) engine: SledStore,
     pub(crate) journal: Wal,
-    /// What is acknowledged and only in the journal.
+    /// What is acknowledged and only in the WAL.
     pub(crate) journaled: Additions,
     pub(crate) tip: CheckpointFile,
     pub(crate) log_index: LogIndex,
     /// Most keys removed between two steps.
     pub(crate) removals_per_step: usize,
-    /// Whether the engine was written since keys were removed last.
+    /// Whether sled was written since keys were removed last.
     pub(crate) has_written: bool,
 }
 
 impl Writer {
-    /// Removes what a crash has left in the engine, says whose log it is where nothing does, and gives the
-    /// engine what only the journal has.
+    /// Removes orphaned chunks, records the owner if it is missing, and replays the WAL into sled.
     pub(crate) fn begin(&mut self, strays: Vec<Key>, unclaimed: Option<Owner>) -> Result<(), StorageError> {
         self.remove(strays)?;
         if let Some(owner) = unclaimed {
@@ -126,7 +124,7 @@ impl Writer {
         self.queue.complete(written_bytes)
     }
 
-    /// Puts a step into the journal.
+    /// Puts a step into the WAL.
     fn add(&mut self, mut additions: Additions) -> Result<u64, StorageError> {
         if additions.is_empty() {
             return Ok(0);
@@ -140,7 +138,7 @@ impl Writer {
         Ok(written_bytes)
     }
 
-    /// Gives the engine what only the journal holds.
+    /// Writes a checkpoint if the WAL holds writes that sled lacks.
     pub(crate) fn settle(&mut self) -> Result<(), StorageError> {
         if self.journaled.is_empty() {
             return Ok(());
@@ -148,7 +146,7 @@ impl Writer {
         self.write_through(Vec::new()).map(drop)
     }
 
-    /// Gives the engine all that it lacks, and these requests.
+    /// Writes the WAL's content and `requests` to sled, syncs it, and writes a checkpoint.
     pub(crate) fn write_through(&mut self, requests: Vec<Request>) -> Result<u64, StorageError> {
         let Additions { vote, entries, .. } = std::mem::take(&mut self.journaled);
         let journaled = vote.map(Request::Vote).into_iter().chain([Request::Append(entries)]);
@@ -252,7 +250,7 @@ impl Writer {
             return Ok(());
         }
         self.remove(keys)?;
-        // As after each step: nothing piles up that a power cut could take apart.
+        // Sync as after a step, so that unsynced changes do not accumulate (see `STEP_BYTES_MAX`).
         self.engine.sync()
     }
 
@@ -271,7 +269,8 @@ fn added_bytes(request: &Request) -> Option<usize> {
     }
 }
 
-/// The requests of a step as one frame of the journal, or as they were if they do more than to add a little.
+/// Combines a step into one WAL frame. Returns the requests unchanged if they truncate, purge or are too
+/// large.
 fn additions_of(requests: Vec<Request>) -> Result<Additions, Vec<Request>> {
     let bytes: Option<usize> = requests.iter().map(added_bytes).sum();
     if bytes.is_none_or(|bytes| bytes > ADDITIONS_BYTES_MAX) {

@@ -24,11 +24,10 @@ use crate::storage::{Damage, StorageError, format};
 const TRAILER_BYTES: usize = 12;
 /// What is read at a time.
 const PIECE_BYTES: usize = 64 << 10;
-/// What is handed to the disk at a time: the syncs of the log wait behind it, for some two milliseconds a
-/// megabyte.
+/// Most bytes between two syncs. They delay the log's syncs by about 2 ms per megabyte.
 const UNSYNCED_BYTES_MAX: usize = 512 << 10;
 
-/// Whose snapshot it is and what it covers.
+/// The snapshot's owner and what it covers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SnapshotHead {
     pub(crate) cluster_id: Uuid,
@@ -37,7 +36,7 @@ pub(crate) struct SnapshotHead {
     pub(crate) meta: Vec<u8>,
 }
 
-/// The name under which a file is written until it is whole.
+/// The name under which a file is written until it is intact.
 pub(crate) fn unfinished_path(path: &Path) -> PathBuf {
     path.with_extension("tmp")
 }
@@ -130,7 +129,7 @@ impl SnapshotWriter {
     }
 }
 
-/// A file that was read back and lacks nothing but its name.
+/// A verified file that still has its temporary name.
 pub(crate) struct WholeFile(SnapshotWriter);
 
 impl WholeFile {
@@ -248,7 +247,7 @@ fn read_pieces(content: &mut impl Read, bytes: u64, mut take: impl FnMut(&[u8]))
     Ok(())
 }
 
-/// Holds the end of a file against what was read before it.
+/// Checks the trailer against the length and checksum that were read.
 fn check_trailer(
     trailer: [u8; TRAILER_BYTES],
     body_bytes: u64,
@@ -260,7 +259,7 @@ fn check_trailer(
     let found = u32::from_le_bytes(checksum.try_into().expect("the trailer ends with four bytes"));
     let expected = crc32c::crc32c_append(before, length);
     if found != expected {
-        // A file that was cut off ends in any bytes: they are no length that a message could name.
+        // A truncated file ends in arbitrary bytes, so do not report them as a length.
         return Err(CodecError::WrongChecksum { found, expected });
     }
     if written_bytes != body_bytes {

@@ -33,7 +33,7 @@ pub type WriteBody<'a> = dyn Fn(&mut dyn Write) -> io::Result<()> + 'a;
 pub struct NewBody<'a> {
     /// Writes it.
     pub write: &'a WriteBody<'a>,
-    /// Called after each piece that is read back, for who is in no hurry.
+    /// Called after each piece that is read back, so that background work can pause.
     pub rest: &'a dyn Fn(),
 }
 
@@ -134,7 +134,8 @@ impl SnapshotStore {
         self.save_body(id, meta, &NewBody { write: write_body, rest: &|| () })
     }
 
-    /// The same for who may be in no hurry.
+    /// Like [`SnapshotStore::save`], but calls `new.rest` while reading back, so that background work can
+    /// pause.
     ///
     /// # Errors
     /// As [`SnapshotStore::save`].
@@ -182,8 +183,7 @@ impl SnapshotStore {
         Ok(self.listed()?.into_iter().rev().map(|file| (file.id, file.path)).collect())
     }
 
-    /// Where the snapshots end that were made or received here, whole or not: all but whole ones of another
-    /// cluster.
+    /// The ids of all snapshots, including damaged ones, except intact snapshots of another cluster.
     ///
     /// # Errors
     /// [`StorageError::Io`].
@@ -295,7 +295,7 @@ impl SnapshotStore {
     }
 }
 
-/// A snapshot on its way in; dropped unfinished, it leaves nothing behind.
+/// A snapshot being written. Dropping it unfinished removes its file.
 pub struct IncomingSnapshot {
     store: SnapshotStore,
     id: SnapshotId,
@@ -335,7 +335,7 @@ impl IncomingSnapshot {
     fn publish(self, rest: &dyn Fn()) -> Result<SavedSnapshot, StorageError> {
         let IncomingSnapshot { store, id, writer } = self;
         let (body_bytes, body_checksum) = (writer.body_bytes(), writer.body_checksum());
-        // Reading back takes long, and a thread of low priority may do it: nobody may wait for that.
+        // Read back before taking the lock: it is slow, and this thread may have low priority.
         let file = writer.finish(rest)?;
         let _changing = store.changing();
         let path = file.publish()?;
@@ -344,7 +344,7 @@ impl IncomingSnapshot {
     }
 }
 
-/// The body of a snapshot as somebody writes it; keeps what the disk said.
+/// A `Write` adapter for a snapshot's body that keeps the original storage error.
 struct Body {
     incoming: IncomingSnapshot,
     failure: Option<StorageError>,

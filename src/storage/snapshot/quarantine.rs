@@ -13,7 +13,7 @@ use crate::storage::disk::sync_directory;
 const EXTENSION: &str = "damaged";
 const KEPT: usize = 2;
 
-/// Gives a damaged snapshot its other name; of those before it the oldest go.
+/// Renames a damaged snapshot, and removes the oldest damaged ones beyond `KEPT`.
 pub(crate) fn set_aside(disk: &dyn Disk, path: &Path) -> Result<(), StorageError> {
     let directory = path.parent().expect("a snapshot is in a directory");
     let aside = path.with_extension(EXTENSION);
@@ -24,7 +24,7 @@ pub(crate) fn set_aside(disk: &dyn Disk, path: &Path) -> Result<(), StorageError
     sync_directory(disk, directory)
 }
 
-/// Those that are there, oldest first.
+/// The quarantined files, oldest first.
 pub(crate) fn list(directory: &Path) -> Result<Vec<PathBuf>, StorageError> {
     let mut files = files_of(directory)?;
     files.retain(|path| path.extension().is_some_and(|extension| extension == EXTENSION));

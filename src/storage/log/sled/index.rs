@@ -19,11 +19,11 @@ use crate::storage::{LogEntry, StorageError, format};
 /// A value to store, in the order given.
 pub(crate) type Write = (Key, Bytes);
 
-/// The writer's view of the engine.
+/// The writer's view of sled.
 #[derive(Debug)]
 pub(crate) struct LogIndex {
     state: Checkpoint,
-    /// The counter of the last durable tip record.
+    /// The counter of the last durable checkpoint.
     tip_counter: u64,
     committed: Option<Bytes>,
     spans: VecDeque<RecordSpan>,
@@ -33,7 +33,7 @@ pub(crate) struct LogIndex {
     removable: VecDeque<Key>,
 }
 
-/// How a truncation changes the engine.
+/// How a truncation changes sled.
 #[derive(Debug)]
 pub(crate) struct Truncation {
     /// The record that holds entries on both sides of the cut, as it must be afterwards.
@@ -61,7 +61,7 @@ impl LogIndex {
         }
     }
 
-    /// What the tip record must say once the changes made so far are durable.
+    /// What the checkpoint must say once the changes made so far are durable.
     pub(crate) fn tip_state(&self) -> Checkpoint {
         self.state
     }
@@ -164,7 +164,7 @@ impl LogIndex {
         Some(Truncation { boundary, removed, mark })
     }
 
-    /// Up to `most` keys whose removal nobody waits for.
+    /// Takes up to `most` keys for background removal.
     pub(crate) fn take_removable(&mut self, most: usize) -> Vec<Key> {
         let count = self.removable.len().min(most);
         self.removable.drain(..count).collect()

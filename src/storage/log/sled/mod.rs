@@ -35,7 +35,7 @@ const SEGMENT_BYTES: usize = 8 << 20;
 const OPEN_THREAD: &str = "log-open";
 const ENGINE_THREADS: &str = "sled-io";
 
-/// How the engine is opened.
+/// How sled is opened.
 #[derive(Debug, Clone)]
 pub(crate) struct SledOptions {
     pub(crate) directory: PathBuf,
@@ -46,7 +46,7 @@ pub(crate) struct SledOptions {
     pub(crate) open_limit: Duration,
 }
 
-/// An open engine. All writes come from one thread.
+/// An open sled database. All writes come from one thread.
 pub(crate) struct SledStore {
     database: sled::Db,
     file: File,
@@ -59,7 +59,7 @@ pub(crate) struct SledStore {
 pub(crate) type Values = Vec<(Vec<u8>, Bytes)>;
 
 impl SledStore {
-    /// Opens or creates the engine and reads everything that it holds.
+    /// Opens or creates sled and reads everything that it holds.
     ///
     /// # Errors
     /// [`StorageError::Quarantine`] for whatever sled cannot or will not read, [`StorageError::Io`].
@@ -80,8 +80,8 @@ impl SledStore {
             .disk
             .sync_data(&file, &file_path)
             .map_err(|error| StorageError::io("sync", &file_path, &error))?;
-        // After a failed sync the kernel may keep for written what it could not write, and show it until it
-        // forgets it. What is read now comes from the disk.
+        // After a failed sync, the page cache may hold unwritten data marked as clean. Drop it to read from
+        // disk.
         #[cfg(target_os = "linux")]
         let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
         let blobs_path = options.directory.join("blobs");
@@ -142,20 +142,20 @@ impl SledStore {
         refuse_blobs(&self.blobs_path)
     }
 
-    /// Closes the engine where a panic cannot escape. Nothing depends on what closing still writes.
+    /// Closes sled where a panic cannot escape. Nothing depends on what closing still writes.
     pub(crate) fn close(self) {
         if let Err(panic) = panic::catch_unwind(AssertUnwindSafe(|| drop(self))) {
             tracing::warn!(reason = panic_text(panic.as_ref()), "the log engine panicked while closing");
         }
     }
 
-    /// Lets go of the engine without the writes and syncs that closing it would do.
+    /// Lets go of sled without the writes and syncs that closing it would do.
     pub(crate) fn abandon(self) {
         std::mem::forget(self.database);
     }
 }
 
-/// The engine keeps large pages in files of their own, which it never syncs: there must be none.
+/// sled keeps large pages in files of their own, which it never syncs: there must be none.
 fn refuse_blobs(directory: &Path) -> Result<(), StorageError> {
     let mut blobs = match fs::read_dir(directory) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
@@ -187,9 +187,8 @@ fn remove_unfinished_snapshots(options: &SledOptions) -> Result<(), StorageError
     Ok(())
 }
 
-/// A process that is killed while sled opens for the first time leaves settings that sled then never reads
-/// again, with an end that is missing or, after a power cut, zeros. They say nothing but how every build
-/// opens it, and sled writes them again where there are none.
+/// Removes a `conf` file that a kill or power cut left truncated or zeroed during the first open. sled cannot
+/// read it, but recreates a missing one, and the settings are equal in every build.
 fn remove_unfinished_settings(options: &SledOptions) -> Result<(), StorageError> {
     let path = options.directory.join("conf");
     let settings = match fs::read(&path) {
@@ -219,7 +218,7 @@ fn open_contained(options: &SledOptions) -> Result<(sled::Db, Values), StorageEr
         .name(OPEN_THREAD.to_owned())
         .spawn(move || {
             let outcome = panic::catch_unwind(AssertUnwindSafe(|| open_and_read(&config, &attempt)));
-            // Nobody listens any more if opening took too long.
+            // The receiver is gone if opening timed out.
             let _ = sender.send(outcome);
         })
         .map_err(|error| StorageError::io("start a thread for", &options.directory, &error))?;

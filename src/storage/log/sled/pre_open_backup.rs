@@ -27,8 +27,7 @@ pub(crate) struct PreOpenBackup {
 }
 
 impl PreOpenBackup {
-    /// Copies the file of the engine; nothing if there is none. What a start has left behind that was killed
-    /// is put back first.
+    /// Backs up sled's file; `None` if it does not exist. First restores a backup left by a killed start.
     ///
     /// # Errors
     /// [`StorageError::Io`], also if there is no room for a second one.
@@ -57,7 +56,7 @@ impl PreOpenBackup {
         self.disk.sync_directory(folder_of(&self.file))
     }
 
-    /// Gives the engine's file its former content, durably. The engine must not be used any more.
+    /// Gives sled's file its former content, durably. sled must not be used any more.
     pub(crate) fn put_back(&self) -> Result<(), StorageError> {
         let renamed = self.disk.rename(&self.copy, &self.file);
         renamed.map_err(|error| StorageError::io("rename", &self.copy, &error))?;
@@ -79,13 +78,13 @@ fn copy_of(file: &Path) -> PathBuf {
     file.with_extension("kept")
 }
 
-/// What copies take that a killed start has left; the next one replaces or removes them.
+/// Bytes of the backups left by a killed start. The next start replaces or removes them.
 pub(crate) fn left_bytes(log_directory: &Path) -> u64 {
     let copies = ["db.kept", "db.original"].map(|name| fs::metadata(log_directory.join(name)));
     copies.into_iter().flatten().map(|file| file.len()).sum()
 }
 
-/// Where the content of the engine's file is: in the copy, if a start was killed that had one.
+/// Where the content of sled's file is: in the copy, if a start was killed that had one.
 pub(crate) fn whole_or_copy(file: &Path) -> PathBuf {
     let copy = copy_of(file);
     if copy.exists() { copy } else { file.to_owned() }

@@ -13,7 +13,7 @@ use crate::storage::LogEntry;
 use crate::storage::chain::ChainHash;
 use crate::storage::format;
 
-/// Most payload bytes in one value of the engine.
+/// Most payload bytes in one value of sled.
 pub const RECORD_CAP_BYTES: usize = 48 << 10;
 
 /// What an entry adds to its payload in a record, at most.
@@ -22,9 +22,9 @@ const ENTRY_OVERHEAD_BYTES: usize = 48;
 /// When a value was written, and what else was known then.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Stamp {
-    /// Counts every value written to the engine, from 1.
+    /// Counts every value written to sled, from 1.
     pub(crate) sequence: u64,
-    /// The counter of the last tip record that was durable at that time.
+    /// The counter of the last checkpoint that was durable at that time.
     pub(crate) tip_counter: u64,
     /// The caller's newest hint about what is committed.
     pub(crate) committed: Option<Bytes>,
@@ -112,7 +112,7 @@ pub(crate) struct PurgeMark {
     pub(crate) opaque: Bytes,
 }
 
-/// What the last truncation cut off: the proof that a shorter log than the tip's is meant.
+/// Records the last truncation, to prove that a log shorter than the checkpoint is intended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TruncationMark {
     pub(crate) stamp: Stamp,
@@ -120,7 +120,7 @@ pub(crate) struct TruncationMark {
     pub(crate) cut_last: Option<(u64, ChainHash)>,
 }
 
-/// Where a value lies in the engine. Keys sort by kind, then index, a record before its chunks.
+/// Where a value lies in sled. Keys sort by kind, then index, a record before its chunks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Key {
     Vote,

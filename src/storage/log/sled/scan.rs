@@ -27,19 +27,19 @@ pub(crate) struct RecordSpan {
     pub(crate) chunks: u32,
 }
 
-/// Everything the engine holds.
+/// Everything sled holds.
 #[derive(Debug, Default)]
 pub(crate) struct Scan {
     /// The highest sequence number of any value.
     pub(crate) sequence: u64,
-    /// The highest counter of a tip record that any value was written after.
+    /// The highest counter of a checkpoint that any value was written after.
     pub(crate) tip_counter: u64,
     /// The hint beside the highest sequence number.
     pub(crate) committed: Option<Bytes>,
     pub(crate) vote: Option<VoteRecord>,
     pub(crate) purged: Option<PurgeMark>,
     pub(crate) truncation: Option<TruncationMark>,
-    /// Whose log it is; one of before 2026-12 does not say so.
+    /// The log's owner. Logs created before 2026-12 record none.
     pub(crate) owner: Option<Owner>,
     /// Entries above the purge mark, without a hole.
     pub(crate) entries: Vec<StoredEntry>,
@@ -47,8 +47,7 @@ pub(crate) struct Scan {
     pub(crate) spans: Vec<RecordSpan>,
     /// Keys that are not needed any more.
     pub(crate) leftovers: Vec<Key>,
-    /// Chunks of entries behind the last one, whose record a crash has left out. Entries that are to come
-    /// have the same keys.
+    /// Chunks after the last entry, orphaned by a crash. Future entries reuse their keys.
     pub(crate) strays: Vec<Key>,
 }
 
@@ -255,7 +254,7 @@ fn assemble(
     Ok(entry)
 }
 
-/// The entries of one record are whole and numbered from its key; gives the last number.
+/// The entries of one record are intact and numbered from its key; gives the last number.
 fn check_run(first: u64, entries: &[StoredEntry]) -> Result<u64, StorageError> {
     for (expected, entry) in (first..).zip(entries) {
         if entry.index != expected || !entry.is_whole() {

@@ -37,10 +37,10 @@ pub(crate) struct Position {
     pub(crate) chain: ChainHash,
 }
 
-/// What the engine holds, at least.
+/// What sled holds, at least.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct Checkpoint {
-    /// The sequence number of the last value that was written to the engine.
+    /// The sequence number of the last value that was written to sled.
     pub(crate) sequence: u64,
     /// The hash of the vote.
     pub(crate) vote: Option<ChainHash>,
@@ -60,7 +60,7 @@ struct Slot {
     state: Checkpoint,
 }
 
-/// Where the tip file is and what it must agree with.
+/// Where the checkpoint file is and what it must agree with.
 #[derive(Debug, Clone)]
 pub(crate) struct CheckpointHome {
     pub(crate) directory: PathBuf,
@@ -69,7 +69,7 @@ pub(crate) struct CheckpointHome {
     pub(crate) identity_revision: Arc<AtomicU64>,
 }
 
-/// The open tip file.
+/// The open checkpoint file.
 #[derive(Debug)]
 pub(crate) struct CheckpointFile {
     file: File,
@@ -84,8 +84,8 @@ impl CheckpointFile {
         directory.join("tip")
     }
 
-    /// Creates the file with an empty state, durable when this returns. It gets its name when it is whole, so
-    /// that a crash leaves none or one that is unused, and never one that looks damaged.
+    /// Creates the file with an empty state, durably and atomically, so a crash never leaves it looking
+    /// damaged.
     pub(crate) fn create(directory: &Path, disk: Arc<dyn Disk>, owner: Owner) -> Result<(), StorageError> {
         let path = CheckpointFile::path_in(directory);
         let beside = path.with_extension("tmp");
@@ -162,7 +162,7 @@ impl CheckpointFile {
     }
 }
 
-/// Whose file it is, the counter and the state of its newest slot that is whole, whatever else is damaged.
+/// The owner, counter and state in the newest intact slot, regardless of other damage.
 pub(crate) fn remaining(directory: &Path) -> Option<(Owner, u64, Checkpoint)> {
     let path = CheckpointFile::path_in(directory);
     let newest = File::open(&path).ok().and_then(|file| read_newest(&file, &path).ok())?;

@@ -21,10 +21,10 @@ use crate::storage::{Damage, StorageError, atomic_file, format};
 /// The file never grows: a power cut could leave it longer than what was written into it.
 const FILE_BYTES: usize = 128;
 
-/// A place in the journal.
+/// A place in the WAL.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct End {
-    /// The counter of the tip record after which the frames were written.
+    /// The counter of the checkpoint after which the frames were written.
     pub(crate) tip_counter: u64,
     /// How many were durable.
     pub(crate) frames: u64,
@@ -52,7 +52,7 @@ impl EndMarker {
         atomic_file::replace(disk, &EndMarker::path_in(directory), &sealed(owner, end))
     }
 
-    /// Whose file it is, if that can be read.
+    /// The file's owner, if that can be read.
     pub(crate) fn owner_in(directory: &Path) -> Option<Owner> {
         let content = atomic_file::read(&EndMarker::path_in(directory)).ok()??;
         decode(&content).ok()?.0
@@ -79,7 +79,7 @@ impl EndMarker {
     ///
     /// # Errors
     /// [`StorageError::Quarantine`] if it is missing, another directory's, or can not be read: a lost end of
-    /// the journal would not be seen.
+    /// the WAL would not be seen.
     pub(crate) fn read(directory: &Path, owner: Owner) -> Result<End, StorageError> {
         let path = EndMarker::path_in(directory);
         let refused = |found: String| {
@@ -98,9 +98,9 @@ impl EndMarker {
         Ok(end)
     }
 
-    /// Says that the journal is durable up to here.
+    /// Says that the WAL is durable up to here.
     pub(crate) fn note(&self, end: End) {
-        // What is not noted is seen as far as it was.
+        // A failed write leaves the earlier end, which is safe.
         let _ = self.file.write_at(&sealed(self.owner, end), 0);
     }
 }
@@ -115,7 +115,7 @@ fn sealed(owner: Owner, end: End) -> Vec<u8> {
 
 /// Version 1 does not say whose it is.
 fn decode(content: &[u8]) -> Result<(Option<Owner>, End), CodecError> {
-    // Zeros follow it, or what an earlier, longer one has left behind.
+    // The envelope is followed by zeros, or by the rest of an earlier, longer one.
     let length = codec::sealed_bytes(content).unwrap_or(usize::MAX).min(content.len());
     match codec::open_known(format::JOURNAL_END, &content[..length])? {
         (1, body) => Ok((None, codec::decode(body, body.len())?)),

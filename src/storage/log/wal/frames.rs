@@ -17,11 +17,9 @@ use crate::storage::{Damage, LogEntry, StorageError, format};
 
 /// A physical block: two frames never share one.
 pub(crate) const BLOCK_BYTES: usize = 4096;
-/// Written as a whole when the file is created, because a sync is cheapest where the file system has nothing
-/// to note.
+/// The file is written in full at creation, because a sync is cheapest without metadata changes.
 pub(crate) const FILE_BYTES: usize = 2 << 20;
-/// Both halves hold the same. So far apart are two copies: a lost end of the file would look like a torn
-/// frame if it took both.
+/// Distance between the two copies of a frame. Losing both with the file's tail would look like a torn write.
 pub(crate) const HALF_BYTES: usize = FILE_BYTES / 2;
 
 /// What a step adds to the log; the parts have no order among themselves, because they become durable
@@ -36,7 +34,7 @@ pub(crate) struct Additions {
 }
 
 impl Additions {
-    /// Whether there is anything that somebody waits for.
+    /// Whether there is neither a vote nor an entry. The committed hint does not count.
     pub(crate) fn is_empty(&self) -> bool {
         self.vote.is_none() && self.entries.is_empty()
     }
@@ -52,14 +50,14 @@ impl Additions {
 /// A frame as it is stored.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Frame<T> {
-    /// The counter of the tip record after which it was written.
+    /// The counter of the checkpoint after which it was written.
     pub(crate) tip_counter: u64,
-    /// Its place in the stretch, from 0.
+    /// Its number since that checkpoint, from 0.
     pub(crate) number: u64,
     pub(crate) additions: T,
 }
 
-/// What whole frames add, by the tip record after which they were written and their place after it.
+/// Intact frames, keyed by checkpoint counter and frame number.
 pub(crate) type Frames = BTreeMap<(u64, u64), Additions>;
 
 /// Filled up to whole blocks.
@@ -84,7 +82,7 @@ fn other_release(path: &Path, error: &CodecError) -> StorageError {
     StorageError::OtherRelease { path: path.to_owned(), reason: error.to_string() }
 }
 
-/// Whose file it is, from whichever copy of the head is whole.
+/// The file's owner, from whichever copy of the head is intact.
 pub(crate) fn owner_of(content: &[u8]) -> Result<Owner, CodecError> {
     let mut found = Err(CodecError::Malformed { reason: "no head was read".to_owned() });
     for offset in [0, HALF_BYTES] {
@@ -107,8 +105,7 @@ pub(crate) fn check_head(content: &[u8], owner: Owner, path: &Path) -> Result<()
     }
 }
 
-/// Every frame of which a copy is whole, those of earlier stretches included that nothing has been written
-/// over.
+/// Every frame with an intact copy, including those of earlier checkpoints that are not yet overwritten.
 pub(crate) fn whole_frames(content: &[u8], path: &Path) -> Result<Frames, StorageError> {
     let mut frames = Frames::new();
     let mut offset = 0;
@@ -116,7 +113,7 @@ pub(crate) fn whole_frames(content: &[u8], path: &Path) -> Result<Frames, Storag
         let body = match whole_at(content, offset, format::JOURNAL_FRAME) {
             Ok(body) => body,
             Err(error @ CodecError::NewerVersion { .. }) => return Err(other_release(path, &error)),
-            // What is left of an earlier stretch, a torn copy, or a damaged one.
+            // What is left of an earlier checkpoint interval, a torn copy, or a damaged one.
             Err(_) => {
                 offset += BLOCK_BYTES;
                 continue;
@@ -130,10 +127,10 @@ pub(crate) fn whole_frames(content: &[u8], path: &Path) -> Result<Frames, Storag
     Ok(frames)
 }
 
-/// What the frames after this tip record add.
+/// What the frames after this checkpoint add.
 ///
 /// # Errors
-/// [`StorageError::Quarantine`] if one of them is missing, or the file has seen a later tip record.
+/// [`StorageError::Quarantine`] if one of them is missing, or the file has seen a later checkpoint.
 pub(crate) fn additions_after(
     tip_counter: u64,
     frames: Frames,

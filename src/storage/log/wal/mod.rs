@@ -32,13 +32,13 @@ use crate::storage::data_dir::owner::Owner;
 use crate::storage::disk::Disk;
 use crate::storage::{Damage, LogEntry, StorageError, format};
 
-/// Most bytes of entries and vote in one frame; more goes to the engine at once, which then costs little for
-/// each.
+/// Most bytes of entries and vote in one frame. Larger steps go directly to sled, where their size amortizes
+/// the cost.
 pub(crate) const ADDITIONS_BYTES_MAX: usize = 64 << 10;
 /// Most bytes of one copy, with the envelope, the numbers of the frame and the hint.
 const COPY_BYTES_MAX: usize = ADDITIONS_BYTES_MAX + 2 * BLOCK_BYTES;
-/// A stretch is cut short where one of so many of its bytes belongs to an entry. Small entries fill a block
-/// each, and never come to that.
+/// A checkpoint is due early once entry bytes exceed the interval's size divided by this. Small entries use a
+/// block each and never reach that.
 const STRETCH_PER_ENTRY_BYTE: usize = 12;
 /// What an entry counts beside its payload.
 const ENTRY_BYTES: usize = 32;
@@ -48,7 +48,7 @@ pub(crate) fn bytes_of(entries: &[LogEntry]) -> usize {
     entries.iter().map(|entry| entry.payload.len() + ENTRY_BYTES).sum()
 }
 
-/// The open journal.
+/// The open WAL.
 #[derive(Debug)]
 pub(crate) struct Wal {
     file: File,
@@ -57,13 +57,13 @@ pub(crate) struct Wal {
     end: EndMarker,
     owner: Owner,
     tip_counter: u64,
-    /// Of the next frame.
+    /// The number of the next frame.
     number: u64,
     /// Where the next frame goes in each half.
     offset: usize,
-    /// Where this stretch is over, in each half.
+    /// Where this checkpoint interval is over, in each half.
     stretch_end: usize,
-    /// Of the entries in this stretch.
+    /// Bytes of the entries since the last checkpoint.
     entry_bytes: usize,
 }
 
@@ -72,7 +72,7 @@ impl Wal {
         directory.join("journal")
     }
 
-    /// Whose journal it is, if that can be read.
+    /// The WAL's owner, if that can be read.
     pub(crate) fn owner_in(directory: &Path) -> Option<Owner> {
         frames::owner_of(&fs::read(Wal::path_in(directory)).ok()?).ok()
     }
@@ -86,11 +86,11 @@ impl Wal {
         crate::storage::atomic_file::replace(disk, &Wal::path_in(directory), &half.repeat(2))
     }
 
-    /// Opens the file and gives what was added since the tip record with this counter.
+    /// Opens the file and gives what was added since the checkpoint with this counter.
     ///
     /// # Errors
     /// [`StorageError::Quarantine`] if the file is missing, damaged, of another directory, or newer than the
-    /// tip record.
+    /// checkpoint.
     pub(crate) fn open(
         directory: &Path,
         disk: Arc<dyn Disk>,
@@ -111,9 +111,8 @@ impl Wal {
             .write(true)
             .open(&path)
             .map_err(|error| StorageError::io("open", &path, &error))?;
-        // The kernel keeps what was written or read in one piece as one piece, and goes through all of it for
-        // each block that is written into it. Without that a step costs a fifth less. Where the advice is not
-        // taken, nothing is lost.
+        // The kernel caches a large read or write as one unit, and walks all of it for each block written.
+        // Dropping the cache makes a step a fifth cheaper. A failure is harmless.
         #[cfg(target_os = "linux")]
         let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
         let (number, offset, stretch_end, entry_bytes) = Default::default();
@@ -123,7 +122,8 @@ impl Wal {
         Ok((journal, additions))
     }
 
-    /// Begins the stretch after a durable tip record; the frames before it are not needed any more.
+    /// Begins the checkpoint interval after a durable checkpoint; the frames before it are not needed any
+    /// more.
     pub(crate) fn begin_after(&mut self, tip_counter: u64) {
         (self.tip_counter, self.number, self.offset, self.entry_bytes) = (tip_counter, 0, BLOCK_BYTES, 0);
         self.stretch_end = stretch_end(self.owner, tip_counter);
@@ -134,8 +134,8 @@ impl Wal {
         self.offset + COPY_BYTES_MAX <= self.stretch_end
     }
 
-    /// Whether it is time that the engine gets the frames: there is no room, or more of them would keep the
-    /// writer busy for milliseconds then.
+    /// Whether a checkpoint is due: the WAL is full, or more frames would make the checkpoint take
+    /// milliseconds.
     pub(crate) fn is_due(&self) -> bool {
         !self.has_room() || self.entry_bytes > self.stretch_end / STRETCH_PER_ENTRY_BYTE
     }
@@ -150,7 +150,7 @@ impl Wal {
         assert!(end <= HALF_BYTES, "the writer looks whether there is room");
         let path = &self.path;
         let failed = |operation| move |error: io::Error| StorageError::io(operation, path, &error);
-        // Two calls, so that one that did not do what it said harms one copy.
+        // Two calls, so that one faulty write damages only one copy.
         for offset in [self.offset, HALF_BYTES + self.offset] {
             self.disk.write_at(&self.file, path, offset as u64, &copy).map_err(failed("write"))?;
         }
@@ -163,9 +163,8 @@ impl Wal {
     }
 }
 
-/// Where the stretch after this tip record ends: somewhere in the second half of what there is. The writer
-/// stands still while the engine gets the frames, and all servers write the same: if they came to the end
-/// together, nobody would be left to acknowledge.
+/// The offset at which the next checkpoint is due: pseudo-random, in the second half of the usable space. A
+/// checkpoint blocks the writer, so servers must not all reach it together, or none could acknowledge.
 fn stretch_end(owner: Owner, tip_counter: u64) -> usize {
     let mut hasher = DefaultHasher::new();
     (owner, tip_counter).hash(&mut hasher);
@@ -198,7 +197,7 @@ mod tests {
         Additions { committed: None, vote: Some(Bytes::from(format!("vote {index}"))), entries: vec![entry] }
     }
 
-    /// A journal with three frames after tip record 5: of one block, of three and of one.
+    /// A WAL with three frames after checkpoint 5: of one block, of three and of one.
     fn written() -> (tempfile::TempDir, Wal, Additions) {
         let directory = tempfile::tempdir().unwrap();
         Wal::create(directory.path(), &RealDisk, owner(2)).unwrap();
