@@ -8,7 +8,7 @@ pub fn compress(bytes: &[u8]) -> Vec<u8> {
     lz4_flex::block::compress(bytes)
 }
 
-/// What [`compress`] was given in this process, which were `length` bytes.
+/// Reverses a [`compress`] of this process. `length` is the original size in bytes.
 ///
 /// # Panics
 /// If `compressed` comes from anywhere else.

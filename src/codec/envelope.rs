@@ -31,7 +31,7 @@ pub struct Format {
 pub fn seal<T: Serialize + ?Sized>(format: Format, value: &T) -> Result<Bytes, CodecError> {
     let mut sealed = vec![0; ENVELOPE_BYTES];
     encode_onto(&mut sealed, value)?;
-    // What is sealed is often kept for long.
+    // Sealed bytes are often long-lived.
     sealed.shrink_to_fit();
     Ok(closed(format, sealed))
 }
@@ -52,8 +52,7 @@ fn closed(format: Format, mut sealed: Vec<u8>) -> Bytes {
     sealed.into()
 }
 
-/// The header of a body of this length. `checksum` goes on over the body from the CRC32C of what is before
-/// it.
+/// Builds the header. `checksum` extends the CRC32C of the header fields over the body.
 pub(super) fn header(
     format: Format,
     body_bytes: u64,
@@ -78,8 +77,7 @@ pub fn open<T: DeserializeOwned>(format: Format, sealed: &[u8]) -> Result<T, Cod
     decode(body, body.len())
 }
 
-/// Whether what begins like an envelope of this magic is of a version up to `format.version`. Nothing else is
-/// looked at.
+/// Rejects an envelope of this magic that is newer than `format.version`. Checks nothing else.
 ///
 /// # Errors
 /// [`CodecError::NewerVersion`].

@@ -11,7 +11,7 @@ pub enum CodecError {
     /// The value has no encoded form, for example because one of its maps has an unknown length.
     #[error("the value cannot be encoded: {reason}")]
     Unencodable {
-        /// The encoder's own words.
+        /// The encoder's message.
         reason: String,
     },
     /// The input is longer than the caller allows, so it was not looked at.
@@ -25,7 +25,7 @@ pub enum CodecError {
     /// The bytes are not a value of the expected type.
     #[error("the bytes are not a value of the expected type: {reason}")]
     Malformed {
-        /// The decoder's own words.
+        /// The decoder's message.
         reason: String,
     },
     /// A value was read, but bytes are left behind it.

@@ -104,7 +104,7 @@ macro_rules! attributes {
         /// Writes the field, unless the level in use is lower and the field has its default.
         ///
         /// # Errors
-        /// Those of `serializer`.
+        /// Errors of `serializer`.
         pub fn serialize<T, S>(value: &T, serializer: S) -> Result<S::Ok, S::Error>
         where
             T: Serialize + Default + PartialEq,
@@ -121,7 +121,7 @@ macro_rules! attributes {
         /// Reads the field, or gives its default at a lower level.
         ///
         /// # Errors
-        /// Those of `deserializer`.
+        /// Errors of `deserializer`.
         pub fn deserialize<'de, T, D>(deserializer: D) -> Result<T, D::Error>
         where
             T: Deserialize<'de> + Default,
@@ -154,7 +154,7 @@ macro_rules! attributes {
             /// Writes the field, and notes that the value needs this level.
             ///
             /// # Errors
-            /// Those of `serializer`.
+            /// Errors of `serializer`.
             pub fn serialize<T: Serialize, S: Serializer>(
                 value: &T,
                 serializer: S,
@@ -166,7 +166,7 @@ macro_rules! attributes {
             /// Reads the field.
             ///
             /// # Errors
-            /// Those of `deserializer`; also at a lower level.
+            /// Errors of `deserializer`; also at a lower level.
             pub fn deserialize<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
                 deserializer: D,
             ) -> Result<T, D::Error> {

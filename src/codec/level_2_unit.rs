@@ -8,7 +8,7 @@ use super::level_2::variant;
 /// As [`variant::serialize`].
 ///
 /// # Errors
-/// Those of `serializer`.
+/// Errors of `serializer`.
 pub fn serialize<S: Serializer>(serializer: S) -> Result<S::Ok, S::Error> {
     variant::serialize(&(), serializer)
 }
@@ -16,7 +16,7 @@ pub fn serialize<S: Serializer>(serializer: S) -> Result<S::Ok, S::Error> {
 /// As [`variant::deserialize`].
 ///
 /// # Errors
-/// Those of `deserializer`; also at level 1.
+/// Errors of `deserializer`; also at level 1.
 pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<(), D::Error> {
     variant::deserialize(deserializer)
 }

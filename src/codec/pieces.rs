@@ -10,15 +10,14 @@ use super::Format;
 use super::envelope::header;
 use super::plain::encode_into;
 
-/// What is held at a time. Encoding it takes a tenth of a millisecond, which is as long as work goes on that
-/// lets others go first.
+/// Buffer size. Encoding it takes about 0.1 ms, the length of one run of throttled background work.
 const PIECE_BYTES: usize = 32 << 10;
 
-/// Seals a body that is too large to hold its bytes: they are written in pieces, and to know what the header
-/// says `write_body` is called twice. `rest` is called after each piece of either.
+/// Streams an envelope whose body is too large to buffer. Calls `write_body` twice: to compute the header,
+/// then to write. Calls `yield_now` after each piece of both passes.
 ///
 /// # Errors
-/// Those of `writer` and of `write_body`.
+/// Errors of `writer` and of `write_body`.
 pub fn seal_into(
     format: Format,
     write_body: &dyn Fn(&mut Pieces<'_>) -> io::Result<()>,
@@ -44,15 +43,14 @@ fn in_pieces(
     pieces.0.flush()
 }
 
-/// Takes the values of a body one after the other. Encoded one by one they are what they are as a tuple or a
-/// struct.
+/// Encodes the values of a body in sequence. The bytes equal those of a tuple or struct of these values.
 pub struct Pieces<'a>(BufWriter<Yielding<'a>>);
 
 impl Pieces<'_> {
     /// Adds `value`.
     ///
     /// # Errors
-    /// Those of the writer, and [`super::CodecError::Unencodable`] in the error if the type's own
+    /// Errors of the writer, and [`super::CodecError::Unencodable`] in the error if the type's own
     /// serialization refuses.
     pub fn encode<T: Serialize + ?Sized>(&mut self, value: &T) -> io::Result<()> {
         encode_into(&mut self.0, value)
@@ -61,13 +59,13 @@ impl Pieces<'_> {
     /// Adds values that are encoded already, as [`super::encode`] does it.
     ///
     /// # Errors
-    /// Those of the writer.
+    /// Errors of the writer.
     pub fn copy(&mut self, encoded: &[u8]) -> io::Result<()> {
         self.0.write_all(encoded)
     }
 }
 
-/// A writer that rests after each piece.
+/// A writer that calls `yield_now` after each piece.
 struct Yielding<'a> {
     writer: &'a mut dyn Write,
     yield_now: &'a dyn Fn(),
@@ -75,7 +73,7 @@ struct Yielding<'a> {
 
 impl Write for Yielding<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        // What is larger comes past the buffer.
+        // Larger writes bypass the buffer, so split them here.
         let piece = bytes.get(..PIECE_BYTES).unwrap_or(bytes);
         let written = self.writer.write(piece)?;
         (self.yield_now)();

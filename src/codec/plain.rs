@@ -18,14 +18,12 @@ use serde::de::DeserializeOwned;
 use super::CodecError;
 use super::level;
 
-/// The longest input that [`decode`] accepts, whatever limit its caller gives: 64 GiB, more than a server has
-/// memory for. What can be written must be readable: a state that no replica can read any more is lost with
-/// the log behind it.
+/// The longest input that [`decode`] accepts, whatever the caller's limit: 64 GiB, more than a server's
+/// memory. Every writable state must be readable, because the log before a snapshot is purged.
 pub const LARGEST_DECODABLE_BYTES: usize = 64 << 30;
 
-/// The decoder counts the width of an integer, not the bytes it takes in the input: for a `u128` sixteen, of
-/// which one byte may be there. With less, a value of such integers would not be readable; with this, a text
-/// or a byte string may be allocated at sixteen times the length of the input before it is found to be cut.
+/// bincode counts an integer's width against its limit, so one input byte can count as 16 (`u128`). A lower
+/// factor would reject valid input. The cost: a truncated string may allocate 16 times the input's length.
 const CLAIMED_PER_BYTE: usize = 16;
 const DECODER_CLAIM_LIMIT_BYTES: usize = LARGEST_DECODABLE_BYTES * CLAIMED_PER_BYTE;
 
@@ -51,7 +49,7 @@ pub fn encode_onto<T: Serialize + ?Sized>(bytes: &mut Vec<u8>, value: &T) -> Res
         .map_err(|error| CodecError::Unencodable { reason: error.to_string() })
 }
 
-/// A writer of which the compiler sees that it can not fail, and leaves out the check behind each integer.
+/// An infallible writer, so the compiler can drop the error check after each integer.
 struct Appending<'a>(&'a mut Vec<u8>);
 
 impl Writer for Appending<'_> {
@@ -74,7 +72,7 @@ pub fn encoded_bytes<T: Serialize + ?Sized>(value: &T) -> Result<usize, CodecErr
 /// Writes the bytes of `value` in many small pieces.
 ///
 /// # Errors
-/// Those of `writer`, and [`CodecError::Unencodable`] in the error if the type's own serialization refuses.
+/// Errors of `writer`, and [`CodecError::Unencodable`] in the error if the type's own serialization refuses.
 pub(super) fn encode_into<T: Serialize + ?Sized>(writer: &mut impl io::Write, value: &T) -> io::Result<()> {
     let encoded = level::checked(|| bincode::serde::encode_into_std_write(value, writer, options()));
     match encoded.map_err(io::Error::other)? {
@@ -93,7 +91,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8], limit_bytes: usize) -> Result<T
     decode_yielding(bytes, limit_bytes, || ())
 }
 
-/// The same for who is in no hurry, with `rest` after each of many small steps.
+/// Like [`decode`], for background work. Calls `yield_now` between small steps.
 ///
 /// # Errors
 /// As [`decode`].
@@ -118,15 +116,14 @@ pub fn decode_yielding<T: DeserializeOwned>(
 fn read_value<T: DeserializeOwned>(unread: Unread<'_, impl Fn()>) -> Result<(T, usize), DecodeError> {
     let bytes = unread.bytes;
     let mut decoder = DecoderImpl::new(unread, options(), ());
-    // The decoder's own limit is fixed when it is compiled. A text or a byte string is allocated at the
-    // length that it announces, so this input may announce no more than it could hold of the densest
-    // integers: the rest of the limit counts as used.
+    // bincode's limit is fixed at compile time, and it allocates strings at their declared length. Use up the
+    // part of the limit that an input of this size cannot need.
     decoder.claim_bytes_read(DECODER_CLAIM_LIMIT_BYTES - bytes.len() * CLAIMED_PER_BYTE)?;
     let BorrowCompat(value) = BorrowCompat::borrow_decode(&mut decoder)?;
     Ok((value, decoder.reader().bytes.len()))
 }
 
-/// Bytes of one small step.
+/// Bytes decoded between two calls of `yield_now`.
 const STEP_BYTES: usize = 32 << 10;
 
 /// What is still to be read.
@@ -166,7 +163,7 @@ impl<R: Fn()> Reader for Unread<'_, R> {
 impl<'a, R: Fn()> BorrowReader<'a> for Unread<'a, R> {
     #[inline]
     fn take_bytes(&mut self, length: usize) -> Result<&'a [u8], DecodeError> {
-        // Not `ok_or`: an error that is made for each byte is dropped for each, by a call.
+        // `ok_or` would build and drop an error for every byte, which costs a call.
         let Some((taken, left)) = self.bytes.split_at_checked(length) else {
             return Err(DecodeError::UnexpectedEnd { additional: length - self.bytes.len() });
         };
@@ -227,7 +224,7 @@ mod tests {
 
     #[test]
     fn what_is_longer_than_two_gibibytes_is_not_refused_for_its_length() {
-        // Memory that nobody touches, so the system never has to find it.
+        // These pages are never touched, so they use no physical memory.
         let bytes = vec![0_u8; (2 << 30) + 1];
         let all_is_left = Err(CodecError::TrailingBytes { trailing_bytes: bytes.len() as u64 });
         assert_eq!(decode::<()>(&bytes, bytes.len()), all_is_left);
@@ -235,8 +232,7 @@ mod tests {
 
     #[test]
     fn a_forged_length_claims_no_memory() {
-        // More than there is in the world, and more than this input can hold although the decoder may read as
-        // much.
+        // An impossible length, then lengths within the decoder's limit but too large for this input.
         for length in [i64::MAX as u64, 30 << 30, 1 << 20] {
             let forged = [&[253][..], &length.to_le_bytes()].concat();
             assert!(matches!(decode::<Vec<u64>>(&forged, 100), Err(CodecError::Malformed { .. })));
