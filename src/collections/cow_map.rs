@@ -56,7 +56,7 @@ impl<K: Ord + Clone, V: Clone> CowMap<K, V> {
         self.len
     }
 
-    /// Whether there are none.
+    /// Whether the collection is empty.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
@@ -90,12 +90,12 @@ impl<K: Ord + Clone, V: Clone> CowMap<K, V> {
         let Some(last) = last.filter(|chunk| chunk.last().is_some_and(|(last, _)| *last < key)) else {
             return self.insert_within(key, value);
         };
-        // Above all that are there, as ids that only grow: no search.
+        // Fast path without a search: the key is the largest, as with increasing ids.
         self.len += 1;
         if last.len() < CHUNK_MAX {
             Arc::make_mut(last).push((key, value));
         } else {
-            // Such keys fill their chunks instead of leaving halves behind.
+            // Start a new chunk, because a split would leave half-empty chunks.
             let mut chunk = Vec::with_capacity(CHUNK_MAX);
             chunk.push((key.clone(), value));
             self.chunks.push_back((key, Arc::new(chunk)));
@@ -134,7 +134,7 @@ impl<K: Ord + Clone, V: Clone> CowMap<K, V> {
         }
     }
 
-    /// Puts in all that `other` has. Where that is above all that is here, as a whole.
+    /// Moves all entries of `other` into this map. Moves whole chunks if its keys are all larger.
     pub fn append(&mut self, mut other: Self) {
         let is_above = match (self.last_key_value(), other.first_key_value()) {
             (Some((last, _)), Some((first, _))) => last < first,

@@ -27,7 +27,7 @@ impl<T: Ord + Clone> CowSet<T> {
         self.0.len()
     }
 
-    /// Whether there are none.
+    /// Whether the collection is empty.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

@@ -16,16 +16,15 @@ use std::sync::Arc;
 
 use hashbrown::HashTable;
 
-/// Entries of a bucket on average. One that is about to be split has twice as many, which a table of 512
-/// places holds.
+/// Average entries per bucket. A bucket about to split has twice as many, which fit a table of 512.
 const FILL: usize = 192;
 
-/// So much of a digest is kept. The other bits tell sixteen million places apart, four times the keys that a
-/// state may remember.
+/// Digest bits kept per entry. The other bits distinguish 16 million positions, four times the state's key
+/// limit.
 const DIGEST_BITS: u32 = 40;
 const PLACES: u64 = 1 << (u64::BITS - DIGEST_BITS);
 
-/// The end of a place, above the end of a digest.
+/// The low bits of a position, packed above the low bits of a digest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Entry(u64);
 
@@ -38,7 +37,7 @@ impl Entry {
         end_of(self.0)
     }
 
-    /// The places `among` these that it can stand for.
+    /// The positions in `among` that match this entry's truncated position.
     fn places(self, among: Range<u64>) -> impl Iterator<Item = u64> {
         let ahead = (self.0 >> DIGEST_BITS).wrapping_sub(among.start) % PLACES;
         let all = std::iter::successors(among.start.checked_add(ahead), |place| place.checked_add(PLACES));
@@ -53,8 +52,8 @@ fn end_of(digest: u64) -> u64 {
 /// Digests, each with the number of a place.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct DigestIndex {
-    /// Bucket `n` holds the digests that end with `n`; while their number is no power of two, the last ones
-    /// are halves of earlier ones.
+    /// Bucket `n` holds the digests whose low bits are `n`. Buckets past the last power of two were split
+    /// from earlier ones.
     buckets: Vec<Arc<HashTable<Entry>>>,
     len: usize,
 }
@@ -65,7 +64,7 @@ impl DigestIndex {
         self.len
     }
 
-    /// The places `among` these that are under `digest`, and seldom another one.
+    /// The positions in `among` stored under `digest`, with rare false positives.
     pub(crate) fn places(&self, digest: u64, among: Range<u64>) -> impl Iterator<Item = u64> {
         let bucket = bucket_of(digest, self.buckets.len()).and_then(|number| self.buckets.get(number));
         let entries = bucket.into_iter().flat_map(move |bucket| bucket.iter_hash(within_bucket(digest)));
@@ -73,7 +72,7 @@ impl DigestIndex {
         alike.flat_map(move |entry| entry.places(among.clone()))
     }
 
-    /// Whether anything is under `digest`, or under one that ends alike.
+    /// Whether `digest` may be present. False positives are possible.
     pub(crate) fn may_have(&self, digest: u64) -> bool {
         let bucket = bucket_of(digest, self.buckets.len()).and_then(|number| self.buckets.get(number));
         bucket
@@ -111,7 +110,7 @@ impl DigestIndex {
         self.buckets.get_mut(number).map(Arc::make_mut)
     }
 
-    /// One bucket more: it takes its half of the one that had its digests.
+    /// Adds a bucket by splitting its parent.
     fn split(&mut self) {
         let number = self.buckets.len();
         let mut taken = HashTable::new();
@@ -127,7 +126,7 @@ impl DigestIndex {
         self.buckets.push(Arc::new(taken));
     }
 
-    /// One bucket less: the last one goes back to where it came from.
+    /// Merges the last bucket back into its parent.
     fn join(&mut self) {
         let Some(last) = self.buckets.pop() else { return };
         let earlier = half_of(self.buckets.len());
@@ -142,8 +141,8 @@ fn put(bucket: &mut HashTable<Entry>, entry: Entry) {
     bucket.insert_unique(within_bucket(entry.digest()), entry, |entry| within_bucket(entry.digest()));
 }
 
-/// What a bucket finds a digest by. The table goes by the highest bits, which are not kept, and the lowest,
-/// which are the same for all of a bucket.
+/// The hash within a bucket. The table uses the highest and lowest bits, so rotate: a digest's highest bits
+/// are not stored, and its lowest are equal throughout a bucket.
 fn within_bucket(digest: u64) -> u64 {
     end_of(digest).rotate_right(DIGEST_BITS - 12)
 }
@@ -155,7 +154,7 @@ fn bucket_of(digest: u64, buckets: usize) -> Option<usize> {
     Some(if end < buckets { end } else { half_of(end) })
 }
 
-/// The bucket that holds the digests of bucket `number` while that is not there.
+/// The parent bucket, from which bucket `number` is split.
 fn half_of(number: usize) -> usize {
     number - number.checked_ilog2().map_or(0, |highest| 1 << highest)
 }

@@ -13,16 +13,15 @@ use smallvec::SmallVec;
 #[doc(hidden)]
 pub use self::LookupCache as Recurring;
 
-/// What was found so far.
+/// Cached lookup results, in order of first lookup.
 #[derive(Debug)]
 pub struct LookupCache<'a, K, V> {
     found: SmallVec<[(&'a K, V); 1]>,
-    /// Where each is in `found`; empty as long as each came after all that are less, so that `found` is in
-    /// order itself.
+    /// Index into `found`. Empty while keys arrive in ascending order, because `found` is then sorted.
     by_key: BTreeMap<&'a K, usize>,
-    /// What was asked for last.
+    /// The index of the last key looked up.
     last: usize,
-    /// Whether that was the same as the time before.
+    /// Whether the last two lookups had the same key.
     stays: bool,
 }
 
@@ -33,8 +32,8 @@ impl<K, V> Default for LookupCache<'_, K, V> {
 }
 
 impl<'a, K: Ord, V> LookupCache<'a, K, V> {
-    /// The answer for `key`, and its number in the order of the first questions. What `search` finds is taken
-    /// when a key comes for the first time; it may be asked again later.
+    /// Returns the key's number, in order of first lookup, and its cached value. Keeps the first result of
+    /// `search`, but may call it again for the same key.
     pub fn find(&mut self, key: &K, search: impl FnOnce() -> Option<(&'a K, V)>) -> Option<(usize, &mut V)> {
         let number = if !self.stays && self.is_above_all(key) {
             self.found.push(search()?);
@@ -49,7 +48,7 @@ impl<'a, K: Ord, V> LookupCache<'a, K, V> {
         self.found.get_mut(number).map(|(_, value)| (number, value))
     }
 
-    /// Whether keys have come in order so far, and `key` keeps that order: as on the first way round.
+    /// Whether all keys so far were ascending, and `key` is larger still.
     fn is_above_all(&self, key: &K) -> bool {
         self.by_key.is_empty() && self.found.last().is_none_or(|(last, _)| *last < key)
     }
@@ -81,7 +80,7 @@ impl<'a, K: Ord, V> LookupCache<'a, K, V> {
         guesses.into_iter().find(is_asked_for)
     }
 
-    /// All that was found, in the order of the first questions.
+    /// The cached entries, in order of first lookup.
     pub fn into_found(self) -> impl ExactSizeIterator<Item = (&'a K, V)> {
         self.found.into_iter()
     }

@@ -25,8 +25,7 @@ const PAGE_VALUES: usize = 64;
 /// With so many bytes a page is full too, however few its values are.
 const PAGE_BYTES: usize = 16 * 1024;
 
-/// Larger pages stay as they are: to compress one would hold up whoever fills it, by a millisecond for each
-/// half megabyte.
+/// Larger pages stay uncompressed, because compression delays the writer by 1 ms per half megabyte.
 const COMPRESSED_BYTES_MAX: usize = 128 * 1024;
 
 /// Values one after the other.
@@ -101,8 +100,7 @@ impl<M: Copy> Page<M> {
         self.ends.push((end, mark));
         let length = self.bytes.len() - start;
         if self.is_full() {
-            // Copies, because an allocator may leave a block that shrinks to more than half of it where and
-            // as large as it is.
+            // Copy instead of shrinking: an allocator may free nothing if a block shrinks by less than half.
             self.is_compressed = self.bytes.len() <= COMPRESSED_BYTES_MAX;
             let compressed = self.is_compressed.then(|| codec::compress(&self.bytes));
             self.bytes = compressed.as_ref().unwrap_or(&self.bytes).as_slice().to_vec();
@@ -131,7 +129,7 @@ impl<T: Serialize + DeserializeOwned, M: Copy> PackedQueue<T, M> {
         self.first..self.next
     }
 
-    /// Whether there are none.
+    /// Whether the collection is empty.
     pub fn is_empty(&self) -> bool {
         self.first == self.next
     }
@@ -190,7 +188,7 @@ impl<T: Serialize + DeserializeOwned, M: Copy> PackedQueue<T, M> {
         self.sampled(1, 0).map(|(number, _, value)| (number, value))
     }
 
-    /// The values of one page in `one_in`, with their numbers and marks; of another one for each `turn`.
+    /// The values of every `one_in`-th page, with their numbers and marks. `turn` selects the pages.
     pub fn sampled(&self, one_in: u64, turn: u64) -> impl Iterator<Item = (u64, M, T)> {
         let encoded = self.encoded_where(move |page| page % one_in == turn % one_in);
         encoded.map(|(number, mark, encoded)| (number, mark, decoded(encoded.bytes())))
@@ -208,7 +206,7 @@ impl<T: Serialize + DeserializeOwned, M: Copy> PackedQueue<T, M> {
         self.encoded_where(|_| true).map(|(_, _, encoded)| encoded)
     }
 
-    /// The same, all values of a page at once.
+    /// All encoded values in order, one page per item.
     pub fn encoded_pages(&self) -> impl Iterator<Item = Encoded<'_>> {
         self.pages.iter().filter_map(|page| {
             let first = page.range(page.place_of(self.first))?;
@@ -245,7 +243,7 @@ impl Encoded<'_> {
         self.page.get(self.range.clone()).expect("a value lies in its page")
     }
 
-    /// The same, to any serializer.
+    /// The encoded bytes, serializable as a byte string.
     pub fn as_byte_string(&self) -> ByteString<'_> {
         ByteString(self.bytes())
     }

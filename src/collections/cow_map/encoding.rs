@@ -44,7 +44,7 @@ where
 }
 
 impl<'de, K: Ord + Clone + Deserialize<'de>, V: Clone> CowMap<K, V> {
-    /// Reads a map, and keeps what `keep` makes of each value as soon as that is read.
+    /// Deserializes a map, converting each value with `keep` as it is read.
     pub(crate) fn deserialize_with<D: Deserializer<'de>, Read: Deserialize<'de>>(
         deserializer: D,
         keep: impl FnMut(Read) -> V,

@@ -8,10 +8,10 @@
 
 use super::CowMap;
 
-/// Entries that are looked at first: the last one and those behind it.
+/// Entries checked before a full search, starting at the previous position.
 const NEAR: usize = 4;
 
-/// Where an entry stands: in which chunk, and where there.
+/// A chunk index and an index within that chunk.
 pub(super) type Position = (usize, usize);
 
 /// Searches, each of which begins where the one before it ended.
@@ -35,7 +35,7 @@ impl<K: Ord + Clone, V: Clone> CowMap<K, V> {
         Finder { map: self, last: self.last_change }
     }
 
-    /// Has the next searches begin at `key`, which is about to be looked at several times.
+    /// Starts the next searches at `key`, before repeated lookups of it.
     pub fn turn_to(&mut self, key: &K) {
         self.last_change = self.position(key).unwrap_or_default();
     }
