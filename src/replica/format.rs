@@ -93,8 +93,8 @@ pub fn open(payload: &[u8]) -> Result<Record, ReplicaError> {
 /// What was written: the hash, the state, and what was encoded beside it.
 type Opened = ([u8; 32], State, SettingChanges, Option<FormerTimeout>);
 
-/// Writes a whole state, as [`Opened`] is read, in pieces: its bytes may be more than there is room for.
-/// `rest` is called after each, and again and again while the hash is taken.
+/// Streams the state in the layout of [`Opened`], because its bytes may not fit in memory. Calls `yield_now`
+/// between pieces and while hashing.
 ///
 /// # Errors
 /// Those of `writer`; also if a part of the state has no encoded form.
@@ -110,7 +110,7 @@ pub(super) fn seal_state(state: &State, writer: &mut dyn io::Write, yield_now: &
     codec::at_level(level, || codec::seal_into(state_format(level), &write_body, writer, yield_now))
 }
 
-/// The state that `body` holds, with its indexes rebuilt; `rest` is called after each of many small steps.
+/// Decodes the state and rebuilds its indexes. Calls `yield_now` between small steps.
 ///
 /// # Errors
 /// [`ReplicaError::State`] names what is wrong with the bytes; [`ReplicaError::StateHash`] says that they are

@@ -19,8 +19,7 @@ pub(super) struct Hashed {
 /// The last hash that was taken of this state.
 #[derive(Debug, Default)]
 struct LastHash {
-    /// Counts the passes, and the states that were put in place: what was begun before another one came is
-    /// not of it.
+    /// Counts passes and state replacements, so that the hash of a replaced state is not cached.
     begun: u64,
     hash: Option<(Revision, StateHash)>,
 }
@@ -51,12 +50,12 @@ impl Hashed {
         matches!(self.under_way.try_lock(), Err(TryLockError::WouldBlock))
     }
 
-    /// The last one of the state in force.
+    /// The cached hash of the current state.
     pub(super) fn last(&self) -> Option<(Revision, StateHash)> {
         self.locked().hash
     }
 
-    /// Another state is in force.
+    /// Clears the cache after the state is replaced.
     pub(super) fn forget(&self) {
         let mut last = self.locked();
         *last = LastHash { begun: last.begun + 1, hash: None };

@@ -111,7 +111,7 @@ impl Replica {
             applied
         };
         self.shared.revision.send_replace(applied.revision);
-        // Nobody listening is not an error.
+        // There may be no subscribers.
         let _ = self.shared.applied.send(Arc::clone(&applied));
         Ok(applied)
     }
@@ -126,7 +126,7 @@ impl Replica {
         *self.shared.revision.borrow()
     }
 
-    /// How many allocations live, for who must not wait while a record is applied.
+    /// The number of live allocations. Does not take the state lock.
     pub fn slots_held(&self) -> usize {
         self.shared.slots_held.load(Ordering::Relaxed)
     }
@@ -136,7 +136,7 @@ impl Replica {
         self.shared.revision.subscribe()
     }
 
-    /// Waits until at least `revision` records have been applied. The caller brings the deadline.
+    /// Waits until at least `revision` records have been applied. The caller sets the deadline.
     pub async fn wait_for(&self, revision: Revision) {
         let mut watch = self.watch();
         watch
@@ -180,7 +180,7 @@ impl Replica {
         SnapshotView { state: self.read().without_indexes() }
     }
 
-    /// Decodes and checks the state that `body` holds, beside the one in force.
+    /// Decodes and checks the state that `body` holds, beside the current one.
     ///
     /// # Errors
     /// What is wrong with the body.
@@ -188,7 +188,7 @@ impl Replica {
         self.prepare_yielding(body, &|| ())
     }
 
-    /// The same for who is in no hurry, with `rest` after each of many small steps.
+    /// Like [`Self::prepare`], for background work. Calls `yield_now` between small steps.
     ///
     /// # Errors
     /// What is wrong with the body.
@@ -202,13 +202,13 @@ impl Replica {
         self.prepare_yielding(body, yield_now)
     }
 
-    /// Puts a prepared state in the place of the one in force.
+    /// Puts a prepared state in place of the current one.
     ///
     /// # Errors
     /// [`ReplicaError::OlderSnapshot`]; the state stays as it was.
     pub fn replace(&self, prepared: PreparedState) -> Result<Revision, ReplicaError> {
         let (revision, slots_held) = (prepared.0.revision(), prepared.0.allocations().len());
-        // Freeing a whole state takes longer than anybody should wait for the lock.
+        // Freeing a state is slow, so drop the old one after releasing the lock.
         let _old = {
             let mut state = self.shared.state.write().expect("a panic while applying ends the process");
             if revision < state.revision() {
@@ -232,14 +232,14 @@ impl Replica {
         self.replace(self.prepare(body)?)
     }
 
-    /// The hash of the whole state and the revision it belongs to, taken after the call. Costs a pass over
-    /// the state, outside the lock; who asks while another one is under way waits for it.
+    /// The revision and hash of the state, computed after the call. Costs a full pass, outside the state
+    /// lock. Waits for a pass that is already running.
     pub fn state_hash(&self) -> (Revision, StateHash) {
         self.state_hash_aside(|| (), &|| ())
     }
 
-    /// The same; calls `copied` once nobody waits for this any more who applies or reads, and from then on
-    /// `rest` after each of many small steps.
+    /// Like [`Self::state_hash`]. Calls `copied` after releasing the state lock, and `yield_now` between
+    /// hashing steps.
     pub fn state_hash_aside(&self, copied: impl FnOnce(), yield_now: &dyn Fn()) -> (Revision, StateHash) {
         self.shared.hashed.take(|| {
             let view = self.snapshot();
@@ -248,7 +248,7 @@ impl Replica {
         })
     }
 
-    /// Whether somebody takes the hash of the state just now.
+    /// Whether a hash pass is running.
     pub fn is_hashing(&self) -> bool {
         self.shared.hashed.is_under_way()
     }
@@ -267,7 +267,7 @@ impl Replica {
     }
 }
 
-/// A state out of a snapshot that is checked and not yet in force.
+/// A verified state from a snapshot, not yet installed.
 #[derive(Debug)]
 pub struct PreparedState(State);
 
@@ -298,10 +298,10 @@ impl SnapshotView {
         self.state.revision()
     }
 
-    /// Writes the bytes that [`Replica::install`] takes, in pieces, with `rest` after each.
+    /// Streams the bytes that [`Replica::install`] takes. Calls `yield_now` after each piece.
     ///
     /// # Errors
-    /// Those of `writer`; also if a part of the state has no encoded form.
+    /// Errors of `writer`; also if a part of the state has no encoded form.
     pub fn write_to(&self, writer: &mut dyn io::Write, yield_now: &dyn Fn()) -> io::Result<()> {
         format::seal_state(&self.state, writer, yield_now)
     }
