@@ -36,8 +36,8 @@ impl Clock for SystemClock {
     }
 }
 
-/// The clocks of the machine, of which the monotonic one goes on while the machine is suspended: for leases
-/// that others watch. Timers stand still meanwhile, so whoever uses it has to look again and again.
+/// System clock whose monotonic reading includes suspended time, for leases that other machines track. Timers
+/// stop during a suspend, so the caller must poll.
 #[derive(Debug, Clone, Copy)]
 pub struct WakingClock {
     started: Instant,
@@ -74,7 +74,7 @@ pub fn thread_time() -> Duration {
     reading_of(rustix::time::ClockId::ThreadCPUTime)
 }
 
-/// Time since this thread first asked, which is the next best thing here.
+/// Fallback: elapsed time since this thread's first call.
 #[cfg(not(target_os = "linux"))]
 pub fn thread_time() -> Duration {
     thread_local!(static FIRST: Instant = SystemClock.now());

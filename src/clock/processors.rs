@@ -5,11 +5,11 @@ use std::fs;
 /// Times of all processors together, in ticks of the kernel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ProcessorTimes {
-    /// Idle or not.
+    /// Total time, idle or busy.
     pub all: u64,
-    /// In which they ran anything.
+    /// Time spent running any process.
     pub busy: u64,
-    /// In which they ran this process.
+    /// Time spent running this process.
     pub own: u64,
 }
 
@@ -39,7 +39,7 @@ impl ProcessorTimes {
     }
 }
 
-/// The words of `text` behind the first `skipped`.
+/// Parses `COUNT` numbers from `text`, after `skipped` words.
 fn numbers<const COUNT: usize>(text: &str, skipped: usize) -> Option<[u64; COUNT]> {
     let words = text.split_ascii_whitespace().skip(skipped).take(COUNT);
     words.map(|word| word.parse().ok()).collect::<Option<Vec<u64>>>()?.try_into().ok()
