@@ -19,13 +19,13 @@ pub struct RoundMetrics {
     pub proposed: Counter,
     /// Rounds whose outcome is not known, because leadership was lost after proposing.
     pub outcome_unknown: Counter,
-    /// Times the leader took its copy of the state anew within a session.
+    /// Times the leader refreshed its speculative copy of the state within a session.
     pub copies: Counter,
     /// Commands per round.
     pub commands: Histogram,
     /// From the first submission of a round to its answers, in seconds.
     pub duration_seconds: Histogram,
-    /// Of that, planning, in seconds.
+    /// Planning time of a round, in seconds.
     pub planning_seconds: Histogram,
     /// Requests that wait to be planned.
     pub queued: Gauge,
@@ -100,7 +100,7 @@ impl LeaseMetrics {
     }
 }
 
-/// Figures of the Raft engine, set when somebody reads them.
+/// Raft metrics, set at each scrape.
 #[derive(Debug, Clone)]
 pub struct ConsensusMetrics {
     /// The current term.
@@ -149,16 +149,16 @@ impl ConsensusMetrics {
     }
 }
 
-/// Figures of the writer of the log, set when somebody reads them.
+/// Metrics of the log writer, set at each scrape.
 #[derive(Debug, Clone)]
 pub struct StorageMetrics {
     /// Writes that were made durable since the log was opened.
     pub syncs: Gauge,
-    /// Bytes that were written since then.
+    /// Bytes written since the log was opened.
     pub written_bytes: Gauge,
-    /// Time that they took together, in seconds.
+    /// Total time of the log's writes, in seconds.
     pub sync_seconds: FloatGauge,
-    /// The longest of them, in seconds.
+    /// Time of the longest write, in seconds.
     pub longest_sync_seconds: FloatGauge,
     /// Memory of the part of the log that is held in memory.
     pub mirror_bytes: Gauge,
@@ -237,9 +237,9 @@ pub struct HttpMetrics {
     pub connections_told_to_go: Counter,
     /// Writes that were turned away because more came than could be served in time.
     pub turned_away: Counter,
-    /// Refusals that were told a little later, because their queues had just got many.
+    /// Refusals that were delayed because their queue had many in a short time.
     pub refusals_held: Counter,
-    /// Requests that were answered on the express lane.
+    /// Requests that were answered on the fast path.
     pub express: Counter,
     /// Requests that were forwarded to the leader.
     pub forwarded: Counter,
@@ -337,7 +337,7 @@ pub struct StateMetrics {
     task_managers: Family<ConditionLabels, Gauge>,
     /// Slots of TaskManagers that are not lost.
     pub slots_total: Gauge,
-    /// Of those, free.
+    /// Free slots of TaskManagers that are not lost.
     pub slots_free: Gauge,
     /// Living allocations.
     pub allocations: Gauge,
@@ -347,7 +347,7 @@ pub struct StateMetrics {
     pub slots_pending: Gauge,
     /// Idempotency keys that are remembered.
     pub idempotency_keys: Gauge,
-    /// What counts of them against `idempotency_keys_max`.
+    /// Usage counted against `idempotency_keys_max`. A long response counts as more than one key.
     pub idempotency_keys_counted: Gauge,
 }
 

@@ -18,12 +18,11 @@ use std::time::Duration;
 
 use super::metrics::Counter;
 
-/// Lines that wait. As many again may be on their way to the reader.
+/// Most queued lines. The writer thread may hold as many again.
 const LINES_MAX: usize = 32 * 1024;
 /// Bytes of the lines that wait, unless one alone is longer.
 const BYTES_MAX: usize = 4 << 20;
-/// How long the end of the process waits for a reader that stands still. A panic waits twice, and ends the
-/// process within a second.
+/// How long a flush waits for a stalled reader. A panic flushes twice, and still exits within a second.
 const LAST_LINES_DEADLINE: Duration = Duration::from_millis(400);
 
 static STANDARD_ERROR: Lines = Lines::new();
@@ -34,8 +33,8 @@ thread_local! {
     static IS_WRITER: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Lets a thread of its own write from now on. It calls `tell_lost` where lines are missing; what that says
-/// stands in their place.
+/// Starts the writer thread. It calls `tell_lost` with the number of dropped lines, to log a notice in their
+/// place.
 pub(super) fn start(tell_lost: fn(u64)) {
     let write = move || {
         IS_WRITER.set(true);
@@ -43,12 +42,12 @@ pub(super) fn start(tell_lost: fn(u64)) {
             STANDARD_ERROR.pass_on(&mut io::stderr(), tell_lost);
         }
     };
-    // Without such a thread, who says something writes it.
+    // If the thread cannot start, callers write their lines directly.
     let started = thread::Builder::new().name("log".to_owned()).spawn(write);
     HAS_WRITER.store(started.is_ok(), Ordering::Relaxed);
 }
 
-/// Says whole lines on standard error. In a process without a log they are written at once.
+/// Queues complete lines for standard error. Writes them directly if logging is not set up.
 pub fn say(lines: &[u8]) {
     if IS_WRITER.get() || !HAS_WRITER.load(Ordering::Relaxed) {
         // What can not be written is lost, never a panic: a full disk under the log must not end the service.
@@ -58,8 +57,7 @@ pub fn say(lines: &[u8]) {
     }
 }
 
-/// Waits until what was said is written, though not for a reader that stands still. For the last moment of a
-/// process.
+/// Waits briefly for the queued lines to be written. Call it just before the process exits.
 pub fn flush() {
     STANDARD_ERROR.is_written_within(LAST_LINES_DEADLINE);
 }
@@ -83,7 +81,7 @@ impl Write for Said {
     }
 }
 
-/// Between those who say something and the thread that writes.
+/// The queue between the logging threads and the writer thread.
 struct Lines {
     waiting: Mutex<Waiting>,
     changed: Condvar,
@@ -92,11 +90,11 @@ struct Lines {
 struct Waiting {
     lines: VecDeque<Vec<u8>>,
     bytes: usize,
-    /// How many were lost and are not told yet.
+    /// Dropped lines that are not reported yet.
     lost: u64,
     /// How many were ever added.
     added: u64,
-    /// How many of those are dealt with.
+    /// Lines written or dropped so far.
     done: u64,
 }
 

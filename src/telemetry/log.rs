@@ -21,8 +21,8 @@ pub use super::lines::{flush, say};
 /// What is let through unless the operator says otherwise: our own lines from `info`, the libraries' from
 /// `warn`.
 pub const DEFAULT_FILTER: &str = "warn,slotkeeper=info";
-/// The Raft engine repeats itself many times a second while a peer is away, and this program says what
-/// matters of it in its own lines. So it is let through only from `error`, unless the filter names it.
+/// openraft repeats messages many times a second while a peer is down, and Slotkeeper logs the important ones
+/// itself. So only openraft's errors are logged, unless the filter names it.
 const ENGINE_FILTER: (&str, &str) = ("openraft", "openraft=error");
 
 /// The crates that a filter may name.
@@ -85,8 +85,8 @@ pub enum LogError {
     AlreadySet,
 }
 
-/// Sets up the log of this process, in which panics are told too. Call [`flush`] before the process ends.
-/// `filter` is a list such as `info,slotkeeper::consensus=debug`; empty is [`DEFAULT_FILTER`].
+/// Sets up logging for this process, including panics. Call [`flush`] before the process ends. `filter` is a
+/// list such as `info,slotkeeper::consensus=debug`; empty is [`DEFAULT_FILTER`].
 ///
 /// # Errors
 /// A filter that does not parse, or a process that has a log already.
@@ -114,7 +114,7 @@ fn tell_lost(lines: u64) {
     tracing::warn!(lines, "here lines of the log are missing: who reads it was too slow");
 }
 
-/// Says what the hook of the standard library says, which would wait for the reader for ever.
+/// Prints a panic like the standard hook, which could block forever on a stalled reader.
 fn tell_panic(info: &PanicHookInfo<'_>) {
     let (thread, trace) = (thread::current(), Backtrace::capture());
     let mut text = format!("\nthread '{}' {info}\n", thread.name().unwrap_or("<unnamed>"));

@@ -28,20 +28,20 @@ pub type Histogram = prometheus_client::metrics::histogram::Histogram;
 /// The media type of [`Metrics::encode`].
 const TEXT_MEDIA_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// All figures of one node, grouped by the room that counts.
+/// All metrics of one node, grouped by the module that updates them.
 #[derive(Debug, Clone)]
 pub struct Metrics {
     /// Counted by the leader's round loop.
     pub rounds: RoundMetrics,
     /// Counted by the leader's leases.
     pub leases: LeaseMetrics,
-    /// Set from the Raft engine when somebody reads the figures.
+    /// Set from openraft at each scrape.
     pub consensus: ConsensusMetrics,
-    /// Set from the writer of the log when somebody reads the figures.
+    /// Set from the log writer at each scrape.
     pub storage: StorageMetrics,
     /// Counted by the HTTP server.
     pub http: HttpMetrics,
-    /// Set from the replicated state when somebody reads the figures.
+    /// Set from the replicated state at each scrape.
     pub state: StateMetrics,
     registry: Arc<Registry>,
 }
