@@ -28,25 +28,23 @@ pub(crate) fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
     }
 }
 
-/// What the kernel takes off from the priority of work aside: it gets a tenth of the time of a thread that
-/// serves when there is not enough for both, which keeps it going.
+/// Nice increment of background work. Under contention it still gets a tenth of a serving thread's CPU time.
 const ASIDE_NICE: i32 = 10;
-/// How long work aside goes on between two rests: whoever wakes up meanwhile waits as long, and a request
-/// wakes some ten threads.
+/// Shortest run between two pauses. A thread that wakes meanwhile may wait this long, and a request wakes
+/// about ten threads.
 const TURN_MIN: Duration = Duration::from_micros(100);
-/// Where it has to wait for a processor after a rest, its next turn takes a tenth of that time: there its
-/// priority holds it back, and short turns would take from it most of what that leaves.
+/// After waiting for a CPU, the work runs for a tenth of that wait. Its low priority already throttles it
+/// then, and short runs would starve it.
 const WAIT_PER_TURN: u32 = 10;
-/// How long work aside rests, in times of what it has worked.
+/// Length of a pause, as a multiple of the CPU time used before it.
 const REST_PER_WORK: u32 = 3;
-/// The same where it may take minutes: a twenty-fifth of a processor, as long as its turns are short.
+/// Pause factor for work that may take minutes: 4% of a CPU, while its runs are short.
 const LONG_REST_PER_WORK: u32 = 24;
-/// No turn and no rest is longer.
+/// Upper limit of a run and of a pause.
 const STRETCH_MAX: Duration = Duration::from_millis(5);
 
-/// Does `work` that nobody is in a hurry for: on a thread of its own. Work over a whole state takes seconds
-/// of processor time, and on a busy machine every request would wait for its turn beside it: so it calls
-/// [`Pace::step_aside`], as soon as it holds nothing that others wait for.
+/// Runs non-urgent `work` on its own thread. A pass over the whole state takes seconds of CPU time and would
+/// delay requests, so `work` should call [`Pace::step_aside`] once it holds no contended lock.
 ///
 /// # Errors
 /// If no thread can be started, or the work panicked.
@@ -64,36 +62,33 @@ pub(crate) async fn aside<T: Send + 'static>(
     done.await.map_err(io::Error::other)
 }
 
-/// Lets work aside rest now and then: the kernel lets even a thread of low priority finish its few
-/// milliseconds before those that wake up meanwhile get the processor, and a request passes through many
-/// threads.
+/// Throttles background work with pauses. Low priority is not enough: the kernel lets a thread finish its
+/// time slice of a few milliseconds, and a request passes through many threads.
 pub(crate) struct Pace {
-    /// The turn that the work is at; `None` where nothing runs beside it.
+    /// The current run; `None` on a single-threaded runtime.
     turn: Option<Cell<Turn>>,
 }
 
-/// What is done between two rests.
+/// One run of work between two pauses.
 #[derive(Clone, Copy)]
 struct Turn {
-    /// It can not be over before.
+    /// The earliest end of the run.
     lasts_until: Instant,
-    /// What the thread had worked before.
+    /// The thread's CPU time at the start of the run.
     worked_before: Duration,
     length: Duration,
 }
 
 impl Turn {
-    /// One that begins now, after it waited so long for a processor.
+    /// Starts a run, after the thread `waited` for a CPU.
     fn after(waited: Duration) -> Self {
         let length = turn_after(waited);
         Self { lasts_until: SystemClock.now() + length, worked_before: thread_time(), length }
     }
 
-    /// What was worked in it, if it is over. Time in which others had the processor is no work: the turn
-    /// lasts longer by as much.
+    /// The CPU time of this run, if it is over. Time spent descheduled extends the run.
     fn worked(&mut self) -> Option<Duration> {
-        // Looking at this clock costs next to nothing, and it is never behind the other one, which asks the
-        // kernel.
+        // The monotonic clock is cheap and never slower than the CPU clock, which needs a system call.
         let now = SystemClock.now();
         if now < self.lasts_until {
             return None;
@@ -105,9 +100,8 @@ impl Turn {
 }
 
 impl Pace {
-    /// Leaves the processors to those that serve from now on. Who holds a lock has to be as quick as those
-    /// that wait for it: with a tenth of the time, a copy of five milliseconds held up every request for
-    /// fifty.
+    /// Lowers this thread's priority. Release contended locks first: at low priority, a 5 ms copy under a
+    /// lock would block every request for 50 ms.
     pub(crate) fn step_aside(&self) {
         #[cfg(target_os = "linux")]
         if self.turn.is_some() {
@@ -115,19 +109,18 @@ impl Pace {
         }
     }
 
-    /// How long the work has gone on so far, without its rests. Nothing where nothing runs beside it: virtual
-    /// clocks stand still meanwhile.
+    /// CPU time used so far. Zero on a single-threaded runtime, where virtual time does not advance during
+    /// work.
     pub(crate) fn worked(&self) -> Duration {
         self.turn.as_ref().map_or(Duration::ZERO, |_| thread_time())
     }
 
-    /// Rests for some times as long as the work went on since the last rest, if that was long enough. It may
-    /// be called for every little step.
+    /// Pauses in proportion to the current run, if that run is over. Cheap enough to call at every step.
     pub(crate) fn rest(&self) {
         self.rest_for(REST_PER_WORK);
     }
 
-    /// The same with much longer rests, for work whose end nobody waits for.
+    /// Like `rest`, with much longer pauses, for work that no caller waits for.
     pub(crate) fn rest_long(&self) {
         self.rest_for(LONG_REST_PER_WORK);
     }
