@@ -22,18 +22,18 @@ use crate::domain::ids::{
 /// The longest `wait` of an allocation request, in milliseconds.
 pub const ALLOCATION_WAIT_MS_MAX: u64 = 60_000;
 
-/// Whether less than all will do.
+/// Whether fewer slots than requested are acceptable.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum AllocationMode {
     /// All slots or none.
     #[default]
     AllOrNothing,
-    /// As many as there are, also none.
+    /// As many slots as are available, possibly none.
     BestEffort,
 }
 
-/// What ranks TaskManagers; it never refuses one.
+/// Preferences that rank TaskManagers. They never exclude one.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(remote = "Self")]
 #[serde(default, deny_unknown_fields)]
@@ -65,29 +65,29 @@ pub struct SlotRequest {
     /// How many slots, at least 1.
     #[schema(minimum = 1, maximum = 10_000)]
     pub slots: u32,
-    /// What each must have; missing, null or all zeros is the default slot of the TaskManager.
+    /// The resources of each slot; missing, null or all zeros is the default slot of the TaskManager.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub profile: Option<Profile>,
-    /// Whether less will do.
+    /// Whether fewer slots than requested are acceptable.
     #[serde(default)]
     pub mode: AllocationMode,
     /// How long to wait for slots, at most `60s`.
     #[serde(default)]
     #[schema(value_type = String, default = "0s", example = "5s")]
     pub wait: DurationText,
-    /// All of these must hold.
+    /// Placement constraints, all of which must hold.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[serde(deserialize_with = "super::constraints::list")]
     #[schema(value_type = Vec<super::constraints::ConstraintOrSelector>)]
     pub constraints: Vec<Constraint>,
-    /// What ranks.
+    /// Placement preferences.
     #[serde(default)]
     pub prefer: Preference,
     /// The strategy; missing is that of the job's queue, or else of the settings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub strategy: Option<StrategyName>,
-    /// The job leader that asks. Another one than the job's is refused.
+    /// The calling job master. The request is refused if the job has a different one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub job_master_id: Option<JobMasterId>,
@@ -148,30 +148,30 @@ impl Fallback for AllocationState {
     "address": "10.0.0.1:6122", "slot_index": 0, "profile": {"cpu_cores": 1}, "fencing_token": 1, "state": "active"
 }))]
 pub struct Allocation {
-    /// Which.
+    /// The allocation's id.
     #[schema(value_type = uuid::Uuid)]
     pub allocation_id: AllocationId,
-    /// Who holds it.
+    /// The job that holds the slot.
     #[schema(value_type = String)]
     pub job_id: JobId,
-    /// Where.
+    /// The TaskManager of the slot.
     #[schema(value_type = String)]
     pub task_manager_id: TaskManagerId,
     /// Where jobs reach the TaskManager.
     #[schema(value_type = String)]
     pub address: Arc<str>,
-    /// Which slot there.
+    /// The slot's index on the TaskManager.
     pub slot_index: u32,
-    /// What the slot has.
+    /// The slot's resources.
     #[serde(deserialize_with = "tolerant::profile")]
     pub profile: Profile,
-    /// What the holder shows; a TaskManager refuses lower ones for the same slot.
+    /// The grant's fencing token. A TaskManager refuses lower ones for the same slot.
     #[schema(value_type = u64)]
     pub fencing_token: FencingToken,
     /// Whether it is confirmed.
     #[serde(deserialize_with = "tolerant::value")]
     pub state: AllocationState,
-    /// The requirement line that it serves, if any.
+    /// The requirement that it serves, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub requirement: Option<RequirementName>,
@@ -202,32 +202,32 @@ pub struct Allocation {
 /// An allocation that ended, as long as it is remembered.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct EndedAllocation {
-    /// Which.
+    /// The allocation's id.
     #[schema(value_type = uuid::Uuid)]
     pub allocation_id: AllocationId,
-    /// Who held it.
+    /// The job that held the slot.
     #[schema(value_type = String)]
     pub job_id: JobId,
-    /// Where.
+    /// The TaskManager of the slot.
     #[schema(value_type = String)]
     pub task_manager_id: TaskManagerId,
-    /// Which slot there.
+    /// The slot's index on the TaskManager.
     pub slot_index: u32,
-    /// What the holder showed.
+    /// The grant's fencing token.
     #[schema(value_type = u64)]
     pub fencing_token: FencingToken,
     /// Always `ended`.
     #[serde(deserialize_with = "tolerant::value")]
     pub state: Ended,
-    /// Why, for example `released` or `task_manager_lost`.
+    /// Why it ended, for example `released` or `task_manager_lost`.
     pub reason: String,
-    /// What the TaskManager said, where it could not start the slot.
+    /// The TaskManager's message, if it could not start the work.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason_detail: Option<String>,
-    /// When.
+    /// When it ended.
     #[schema(value_type = String, format = DateTime)]
     pub ended_at: Timestamp,
-    /// In which revision.
+    /// The revision in which it ended.
     #[schema(value_type = u64)]
     pub ended_in_revision: Revision,
     /// The exact reason where `reason` is only the nearest: `exited`, `preempted`, `gang_incomplete`,
@@ -243,7 +243,7 @@ pub struct EndedAllocation {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Ended {
-    /// It is over.
+    /// The allocation has ended.
     Ended,
 }
 
@@ -257,13 +257,13 @@ impl Fallback for Ended {
 pub enum AllocationDetails {
     // Tried first: `state` does not tell the two apart for a tolerant reader, and only this one has
     // `ended_at`.
-    /// It is over.
+    /// The allocation has ended.
     Ended(EndedAllocation),
     /// It is held.
     Living(Allocation),
 }
 
-/// The answer to an [`SlotRequest`].
+/// The answer to a [`SlotRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AllocationsGranted {
     /// The slots.
@@ -282,7 +282,7 @@ pub struct AllocationsGranted {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Release {
-    /// Which, at most 10,000.
+    /// The allocations to release, at most 10,000.
     #[schema(value_type = Vec<uuid::Uuid>)]
     pub allocation_ids: Vec<AllocationId>,
 }
@@ -290,10 +290,10 @@ pub struct Release {
 /// The answer to a [`Release`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Released {
-    /// These were held, or had been.
+    /// The allocations that are released, now or earlier.
     #[schema(value_type = Vec<uuid::Uuid>)]
     pub released: Vec<AllocationId>,
-    /// These the job never held.
+    /// The ids that the job never held.
     #[schema(value_type = Vec<uuid::Uuid>)]
     pub unknown: Vec<AllocationId>,
     /// The revision of the release.

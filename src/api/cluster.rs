@@ -31,7 +31,7 @@ pub enum MemberState {
     Follower,
     /// It asks for votes.
     Candidate,
-    /// It learns.
+    /// It receives the log without a vote.
     Learner,
     /// It did not answer in time.
     Unreachable,
@@ -47,9 +47,9 @@ impl Fallback for MemberState {
 pub struct Member {
     /// Its id, never used again.
     pub node_id: u64,
-    /// Where its API is.
+    /// Its API address.
     pub api_addr: String,
-    /// Where it speaks Raft.
+    /// Its peer (Raft) address.
     pub peer_addr: String,
     /// Whether it votes.
     #[serde(deserialize_with = "tolerant::value")]
@@ -84,10 +84,10 @@ pub struct StateHash {
 /// The cluster as the answering node sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Cluster {
-    /// Which cluster; null before the first leader.
+    /// The cluster's id; null before the first leader.
     #[schema(value_type = Option<uuid::Uuid>)]
     pub cluster_id: Option<ClusterId>,
-    /// Who leads, if that is known.
+    /// The leader's node id, if known.
     pub leader_id: Option<u64>,
     /// The term.
     pub term: u64,
@@ -125,9 +125,9 @@ pub struct UpgradeFinalized {
 #[serde(deny_unknown_fields)]
 #[schema(example = json!({"api_addr": "10.0.0.4:7400", "peer_addr": "10.0.0.4:7401"}))]
 pub struct AddMember {
-    /// Where its API is.
+    /// Its API address.
     pub api_addr: String,
-    /// Where it speaks Raft.
+    /// Its peer (Raft) address.
     pub peer_addr: String,
 }
 
@@ -136,8 +136,8 @@ pub struct AddMember {
 #[serde(default, deny_unknown_fields)]
 #[schema(example = json!({"replace": 2}))]
 pub struct PromoteMember {
-    /// Whose vote it gets: a member that does not answer, and that is removed by the same change. Missing is
-    /// a vote more.
+    /// An unreachable member to replace, which the same change removes. If missing, the cluster gains a
+    /// voter.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replace: Option<u64>,
 }
@@ -147,9 +147,9 @@ pub struct PromoteMember {
 pub struct MemberChanged {
     /// Its id.
     pub node_id: u64,
-    /// Where its API is.
+    /// Its API address.
     pub api_addr: String,
-    /// Where it speaks Raft.
+    /// Its peer (Raft) address.
     pub peer_addr: String,
     /// Whether it votes; null if it is no member any more.
     #[serde(default, deserialize_with = "tolerant::optional_value")]
@@ -161,7 +161,7 @@ pub struct MemberChanged {
 #[serde(default, deny_unknown_fields)]
 #[schema(example = json!({"to": 2}))]
 pub struct TransferLeadership {
-    /// To which voter; missing is the one that is furthest.
+    /// The new leader's node id; by default the most up-to-date voter.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<u64>,
 }
@@ -171,20 +171,20 @@ pub struct TransferLeadership {
 pub struct LeadershipTransferred {
     /// The new leader.
     pub leader_id: u64,
-    /// Where its API is.
+    /// Its API address.
     pub api_addr: String,
 }
 
 /// Whether a node is fit to serve.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Readiness {
-    /// Whether it is.
+    /// Whether the node is ready.
     pub ready: bool,
-    /// Why not; empty if it is.
+    /// Why the node is not ready; empty if it is.
     pub reasons: Vec<String>,
     /// The answering node.
     pub node_id: u64,
-    /// Who leads, if that is known.
+    /// The leader's node id, if known.
     pub leader_id: Option<u64>,
     /// The applied revision.
     #[schema(value_type = u64)]

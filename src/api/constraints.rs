@@ -48,10 +48,10 @@ pub enum Constraint {
         label: Name,
         /// How it is compared.
         op: LabelOperator,
-        /// With what.
+        /// The values to compare with.
         values: Vec<String>,
     },
-    /// At most so many allocations of the job (or requirement line) per value of the label.
+    /// At most so many allocations of the job (or requirement) per value of the label.
     SpreadBy {
         /// The label's key.
         spread_by: Name,
@@ -75,7 +75,8 @@ pub struct ConstraintMembers {
     /// How the label is compared.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub op: Option<LabelOperator>,
-    /// With what: one value for `=` and `!=`, at least one for `in` and `not_in`, none for the others.
+    /// The values to compare with: one value for `=` and `!=`, at least one for `in` and `not_in`, none for
+    /// the others.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub values: Option<Vec<String>>,
     /// The label whose values share `max_per`.
@@ -108,7 +109,7 @@ pub enum ConstraintError {
     /// `exists` and `not_exists` compare with nothing.
     #[error("`exists` and `not_exists` take no `values`")]
     NoValues,
-    /// A spread of none allows nothing at all.
+    /// `max_per` is 0, which would allow no allocation.
     #[error("`max_per` is at least 1")]
     MaxPer,
 }

@@ -106,7 +106,7 @@ impl PutRecord {
         Self { term, value: value.into(), if_version: None }
     }
 
-    /// The same write, only if the record has `version`.
+    /// Makes the write conditional on the record's `version`.
     #[must_use]
     pub fn if_version(self, version: u64) -> Self {
         Self { if_version: Some(version), ..self }

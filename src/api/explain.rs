@@ -25,7 +25,7 @@ pub struct JobExplanation {
     pub missing: u64,
     /// Why they are missing.
     pub causes: Vec<MissingSlots>,
-    /// Allocations that have notice in its favour.
+    /// Allocations that are being preempted for this job.
     #[schema(value_type = Vec<uuid::Uuid>)]
     pub preempting: Vec<AllocationId>,
     /// With preemption set to `observe`: the allocations that would get notice.
@@ -42,7 +42,7 @@ pub struct MissingSlots {
     /// The requirement; null for a waiting request.
     #[schema(value_type = Option<String>)]
     pub requirement: Option<RequirementName>,
-    /// How many.
+    /// The number of slots.
     pub slots: u32,
     /// `never_fits`, `no_capacity`, `queue_limit`, `queue_stopped`, `reserved`, `gang`, `preempting`,
     /// `backoff`, `waiting_for_workers` or `ready`.

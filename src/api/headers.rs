@@ -6,7 +6,7 @@ pub const REVISION: &str = "slotkeeper-revision";
 pub const LEADER: &str = "slotkeeper-leader";
 /// In answers: the node that answered.
 pub const NODE: &str = "slotkeeper-node";
-/// In answers: `true` if this is the first answer to the idempotency key given again.
+/// In answers: `true` if this replays the stored response of the idempotency key.
 pub const REPLAYED: &str = "slotkeeper-replayed";
 /// In requests: `never` asks for 307 instead of forwarding.
 pub const FORWARD: &str = "slotkeeper-forward";
@@ -17,5 +17,5 @@ pub const FORWARDED_BY: &str = "slotkeeper-forwarded-by";
 /// In forwarded requests: the cluster of the node that forwarded. A node of another cluster does not serve
 /// them.
 pub const FORWARDED_IN: &str = "slotkeeper-forwarded-in";
-/// In writes: 1 to 128 visible ASCII characters, the same for every try of one write.
+/// In writes: 1 to 128 visible ASCII characters, the same forevery try of one write.
 pub const IDEMPOTENCY_KEY: &str = "idempotency-key";

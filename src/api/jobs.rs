@@ -11,34 +11,33 @@ use crate::domain::ids::{Epoch, JobId, JobMasterId, QueueName, RequirementVersio
 /// The queue of a job that names none.
 pub const DEFAULT_QUEUE: &str = "default";
 
-/// Puts a job: creates it, or replaces its configuration as a whole: what is missing here has its default
-/// afterwards.
+/// Creates a job, or replaces its whole configuration. Missing members are reset to their defaults.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 #[schema(example = json!({"queue": "default", "priority": 10, "job_master_id": "jm-1", "lease": "30s"}))]
 pub struct PutJob {
-    /// Who pays; missing is `default`.
+    /// The queue that the job is charged to; missing is `default`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub queue: Option<QueueName>,
     /// Higher goes first.
     pub priority: i32,
-    /// The job leader that may speak for the job. Every put names it anew.
+    /// The job master that may act for the job. Every put replaces it.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub job_master_id: Option<JobMasterId>,
-    /// How long the job lives without a heartbeat; missing or null is for ever.
+    /// How long the job lives without a heartbeat; missing or null is forever.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub lease: Option<DurationText>,
 }
 
-/// A job leader is alive.
+/// Renews a job's lease.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(example = json!({"job_master_id": "jm-1"}))]
 pub struct JobHeartbeat {
-    /// Which job leader.
+    /// The calling job master.
     #[schema(value_type = String)]
     pub job_master_id: JobMasterId,
 }
@@ -46,10 +45,10 @@ pub struct JobHeartbeat {
 /// The answer to a [`JobHeartbeat`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct JobHeartbeatAnswer {
-    /// Which job.
+    /// The job's id.
     #[schema(value_type = String)]
     pub job_id: JobId,
-    /// How long the job lives without another heartbeat; null is for ever.
+    /// How long the job lives without another heartbeat; null is forever.
     pub lease_ms: Option<u64>,
 }
 
@@ -57,7 +56,7 @@ pub struct JobHeartbeatAnswer {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum JobState {
-    /// It may.
+    /// The job may hold slots.
     Running,
     /// It ended and holds nothing.
     Finished,
@@ -74,17 +73,17 @@ impl Fallback for JobState {
 pub enum JobEndReason {
     /// It was deleted.
     Deleted,
-    /// Its leader's lease ran out.
+    /// Its lease expired.
     LeaseExpired,
 }
 
 /// One job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Job {
-    /// Which.
+    /// The job's id.
     #[schema(value_type = String)]
     pub job_id: JobId,
-    /// Who pays.
+    /// The queue that the job is charged to.
     #[schema(value_type = String)]
     pub queue: QueueName,
     /// Higher goes first.
@@ -100,12 +99,12 @@ pub struct Job {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, format = DateTime)]
     pub finished_at: Option<Timestamp>,
-    /// The job leader that may speak for it.
+    /// The job master that may act for it.
     #[schema(value_type = Option<String>)]
     pub job_master_id: Option<JobMasterId>,
-    /// How long it lives without a heartbeat; null is for ever.
+    /// How long it lives without a heartbeat; null is forever.
     pub lease_ms: Option<u64>,
-    /// The number of this declaration of the job.
+    /// The number of the job's last change.
     #[schema(value_type = u64)]
     pub epoch: Epoch,
     /// The version of its requirements; 0 before the first declaration.
@@ -128,7 +127,7 @@ pub struct Job {
 /// A job ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct JobDeleted {
-    /// Which.
+    /// The job's id.
     #[schema(value_type = String)]
     pub job_id: JobId,
     /// The revision of its end.
@@ -153,7 +152,7 @@ pub struct PatchJob {
     #[serde(deserialize_with = "super::settings::given", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub job_master_id: Option<Option<JobMasterId>>,
-    /// How long the job lives without a heartbeat; null is for ever.
+    /// How long the job lives without a heartbeat; null is forever.
     #[serde(deserialize_with = "super::settings::given", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub lease: Option<Option<DurationText>>,

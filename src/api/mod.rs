@@ -40,7 +40,7 @@ mod tolerant;
 pub mod units;
 pub mod usage;
 
-/// The ids that the shapes are made of, for users of the shapes.
+/// The id types that the API types use.
 pub use crate::domain::ids;
 pub use objects::Object;
 pub(crate) use objects::unique_map;

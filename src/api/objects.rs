@@ -73,8 +73,8 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for ObjectVisitor<T> {
     }
 }
 
-/// A shape whose derived reader is kept beside the trait (`#[serde(remote = "Self")]`), so that the trait can
-/// be strict.
+/// A type whose derived deserializer is an inherent function (`#[serde(remote = "Self")]`), so that its
+/// `Deserialize` can be strict.
 pub(super) trait Members<'de>: Sized {
     /// Reads the members of an object.
     fn from_members<A: MapAccess<'de>>(access: A) -> Result<Self, A::Error>;
@@ -94,12 +94,12 @@ impl<'de, T: Members<'de>> Visitor<'de> for MembersVisitor<T> {
     }
 }
 
-/// Makes shapes with `#[serde(remote = "Self")]` read from objects only, wherever they stand in a request.
+/// Makes types with `#[serde(remote = "Self")]` read from objects only, wherever they stand in a request.
 macro_rules! object_only {
     ($($shape:ty)*) => {$(
         impl<'de> super::objects::Members<'de> for $shape {
             fn from_members<A: serde::de::MapAccess<'de>>(access: A) -> Result<Self, A::Error> {
-                // The reader that the derive has put beside the trait.
+                // Calls the derived inherent function, not the trait method.
                 <$shape>::deserialize(serde::de::value::MapAccessDeserializer::new(access))
             }
         }

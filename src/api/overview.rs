@@ -14,11 +14,11 @@ pub struct TaskManagerCounts {
     pub active: u64,
     /// Taking no new slots.
     pub cordoned: u64,
-    /// On the way out.
+    /// Waiting for their allocations to end.
     pub draining: u64,
     /// Empty after a drain.
     pub drained: u64,
-    /// Given up.
+    /// With an expired lease.
     pub lost: u64,
 }
 
@@ -29,17 +29,17 @@ pub struct Overview {
     pub task_managers: TaskManagerCounts,
     /// Slots of TaskManagers that are not lost.
     pub slots_total: u64,
-    /// Of those, free.
+    /// The free slots among `slots_total`.
     pub slots_free: u64,
-    /// Of those, held by jobs.
+    /// The slots among `slots_total` that jobs hold.
     pub slots_allocated: u64,
     /// Running jobs.
     pub jobs: u64,
     /// Finished jobs that are still listed.
     pub jobs_finished: u64,
-    /// Requirement lines that lack slots.
+    /// Requirements that lack slots.
     pub pending_requirements: u64,
-    /// Slots that requirement lines lack.
+    /// Slots that requirements lack.
     pub pending_slots: u64,
     /// Queues.
     pub queues: u64,
@@ -51,11 +51,11 @@ pub struct Overview {
     pub alarms: Vec<Alarm>,
 }
 
-/// Something that needs a person.
+/// A condition that needs an operator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Alarm {
-    /// What it is: for example `mass_loss`, `disk_full` or `member_unreachable`.
+    /// The kind of alarm, for example `mass_loss`, `disk_full` or `member_unreachable`.
     pub code: String,
-    /// What is the matter and what ends it, for people.
+    /// The problem and its remedy, in words.
     pub detail: String,
 }

@@ -19,35 +19,35 @@ use crate::domain::ids::{JobId, JobMasterId, Revision, StrategyName, TaskManager
 #[schema(as = PlanRequest)]
 #[non_exhaustive]
 pub struct DryRun {
-    /// Which job would ask.
+    /// The job that would make the request.
     #[schema(value_type = String)]
     pub job_id: JobId,
     /// How many slots, at least 1.
     #[schema(minimum = 1, maximum = 10_000)]
     pub slots: u32,
-    /// What each must have; missing, null or all zeros is the default slot of the TaskManager.
+    /// The resources of each slot; missing, null or all zeros is the default slot of the TaskManager.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub profile: Option<Profile>,
-    /// Whether less will do.
+    /// Whether fewer slots than requested are acceptable.
     #[serde(default)]
     pub mode: AllocationMode,
-    /// Taken and not used: a plan never waits.
+    /// Accepted and ignored: a dry run never waits.
     #[serde(default)]
     #[schema(value_type = String, default = "0s")]
     pub wait: DurationText,
-    /// All of these must hold.
+    /// Placement constraints, all of which must hold.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[serde(deserialize_with = "super::constraints::list")]
     #[schema(value_type = Vec<super::constraints::ConstraintOrSelector>)]
     pub constraints: Vec<Constraint>,
-    /// What ranks.
+    /// Placement preferences.
     #[serde(default)]
     pub prefer: Preference,
     /// The strategy; missing is that of the job's queue, or else of the settings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub strategy: Option<StrategyName>,
-    /// The job leader that would ask.
+    /// The job master that would ask.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub job_master_id: Option<JobMasterId>,
@@ -117,7 +117,7 @@ impl Fallback for PlanDecision {
 /// Where one slot would go.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PlannedSlot {
-    /// On which TaskManager.
+    /// The TaskManager of the slot.
     #[schema(value_type = String)]
     pub task_manager_id: TaskManagerId,
     /// What the slot would have.
@@ -135,7 +135,7 @@ pub struct Plan {
     pub placements: Vec<PlannedSlot>,
     /// How many would be missing.
     pub missing: u32,
-    /// Why, counted over the TaskManagers that were looked at.
+    /// Why slots would be missing, counted over the examined TaskManagers.
     pub reasons: Vec<RefusalReasonCount>,
     /// The strategy that decided.
     #[schema(value_type = String)]

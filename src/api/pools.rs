@@ -239,10 +239,10 @@ pub struct WorkerCounts {
 /// A failure in the provider's own words.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PoolFailure {
-    /// When.
+    /// The time of the failure.
     #[schema(value_type = String, format = DateTime)]
     pub at: Timestamp,
-    /// Why.
+    /// The provider's message.
     pub cause: String,
 }
 

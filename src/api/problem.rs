@@ -59,7 +59,7 @@ macro_rules! problem_codes {
                 }
             }
 
-            /// Whether the very same request can succeed later; writes with the same idempotency key.
+            /// Whether the same request can succeed later. A write must keep its idempotency key.
             pub fn retryable(self) -> bool {
                 match self {
                     $(Self::$variant => $retryable,)*
@@ -79,7 +79,7 @@ macro_rules! problem_codes {
 }
 
 problem_codes! {
-    /// The request can not be read or breaks a bound.
+    /// The request cannot be read or breaks a bound.
     InvalidRequest = "invalid_request", 400, false, "The request is not valid";
     /// No token, or one that is unknown, revoked or expired.
     Unauthenticated = "unauthenticated", 401, false, "The request has no valid token";
@@ -113,30 +113,30 @@ problem_codes! {
     StaleEpoch = "stale_epoch", 409, false, "The registration has been replaced";
     /// Late message of an older declaration.
     StaleVersion = "stale_version", 409, false, "A newer declaration stands";
-    /// One version, two declarations.
+    /// The version is already in use with different requirements.
     VersionReused = "version_reused", 409, false, "The version stands with other lines";
     /// A job has one batch, or requirements of its own.
     BatchConflict = "batch_conflict", 409, false, "The job has another batch or requirements";
-    /// Late message of an older job leader.
+    /// Late message of an older job master.
     StaleJobMaster = "stale_job_master", 409, false, "Another job master speaks for the job";
     /// A write of a former holder of an election.
     StaleTerm = "stale_term", 409, false, "The term does not hold the election";
-    /// A conditional write of a record.
+    /// A conditional write found a different version of the record.
     VersionMismatch = "version_mismatch", 409, false, "The record has another version";
     /// A campaign from an allocation that has ended.
     AllocationEnded = "allocation_ended", 409, false, "The allocation has ended";
     /// A displaced agent registers again.
     TaskManagerIdInUse = "task_manager_id_in_use", 409, false, "Another living agent has this id";
 
-/// A job with slots can not change its queue.
+/// A job with slots cannot change its queue.
     JobHoldsSlots = "job_holds_slots", 409, false, "The job holds slots";
     /// Not enough slots now.
     InsufficientResources = "insufficient_resources", 409, false, "There are not enough slots";
-    /// A queue with jobs can not go.
+    /// A queue with jobs cannot be deleted.
     QueueInUse = "queue_in_use", 409, false, "The queue still has jobs";
     /// A ceiling below what is held.
     QueueAboveMaximum = "queue_above_maximum", 409, false, "The queue holds more than this maximum";
-    /// The default queue stays.
+    /// The default queue cannot be deleted.
     QueueProtected = "queue_protected", 409, false, "The queue can not be deleted";
     /// The bootstrap works once.
     AlreadyBootstrapped = "already_bootstrapped", 409, false, "The first admin token exists already";
@@ -144,7 +144,7 @@ problem_codes! {
     LimitReached = "limit_reached", 409, false, "A limit of the cluster is reached";
     /// A change of membership that would be unsafe or is in the way of another.
     MembershipConflict = "membership_conflict", 409, true, "The membership can not change like this now";
-    /// A member was to lose its place and keeps it.
+    /// The member cannot be replaced.
     PlaceTaken = "place_taken", 409, false, "The place of this member can not be had";
     /// The request needs a higher feature level.
     UpgradeNotFinalized = "upgrade_not_finalized", 409, false, "The upgrade of the cluster is not finalized";
@@ -160,7 +160,7 @@ problem_codes! {
     OutputRemoved = "output_removed", 410, false, "The output is no longer kept";
     /// More bytes than the limit.
     BodyTooLarge = "body_too_large", 413, false, "The request is too large";
-    /// One key, two requests.
+    /// The idempotency key was used for a different request.
     IdempotencyKeyReused = "idempotency_key_reused", 422, false, "The idempotency key was used for another request";
     /// The key's sequence has reached a higher number.
     IdempotencyKeySuperseded = "idempotency_key_superseded", 422, false, "A later key of the sequence has been used";
@@ -172,7 +172,7 @@ problem_codes! {
     IdempotencyTableFull = "idempotency_table_full", 429, true, "No more idempotency keys can be remembered now";
     /// A bug: the server failed.
     InternalError = "internal_error", 500, false, "The server failed";
-    /// Nobody leads, or the leader has no quorum.
+    /// There is no leader, or the leader has no quorum.
     NoLeader = "no_leader", 503, true, "The cluster has no leader";
     /// The leader changed before anything was decided.
     LeadershipLost = "leadership_lost", 503, true, "The leader changed before this was decided";
@@ -217,7 +217,7 @@ impl fmt::Display for ProblemCode {
 pub struct LeaderHint {
     /// Its id.
     pub node_id: u64,
-    /// Where its API is.
+    /// Its API address.
     #[schema(example = "127.0.0.1:7400")]
     pub api_addr: String,
 }
@@ -233,7 +233,7 @@ pub struct Problem {
     /// URL path of the page about the code.
     #[serde(rename = "type")]
     pub page: String,
-    /// One line for people, the same for every problem of this code.
+    /// One line for people, the same forevery problem of this code.
     pub title: String,
     /// The HTTP status.
     pub status: u16,
@@ -241,18 +241,18 @@ pub struct Problem {
     pub detail: String,
     /// The stable code.
     pub code: ProblemCode,
-    /// Whether the very same request can succeed later; writes with the same idempotency key.
+    /// Whether the same request can succeed later. A write must keep its idempotency key.
     pub retryable: bool,
     /// How long to wait before trying again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_after_ms: Option<u64>,
-    /// Who leads, where it helps.
+    /// The leader, if that helps the client.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader: Option<LeaderHint>,
     /// The field of the request that is wrong, as a path such as `requirements[0].min`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub field: Option<String>,
-    /// Why not, counted over the TaskManagers that were looked at.
+    /// The reasons for the refusal, counted over the examined TaskManagers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reasons: Option<Vec<RefusalReasonCount>>,
 }

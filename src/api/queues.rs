@@ -15,10 +15,10 @@ use crate::domain::ids::{QueueName, Revision, StrategyName};
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum QueueState {
-    /// It does.
+    /// The queue takes new grants.
     #[default]
     Running,
-    /// It does not; what is granted stays.
+    /// The queue takes no new grants, and keeps the existing ones.
     Stopped,
 }
 
@@ -134,7 +134,7 @@ pub struct Queue {
 /// A queue is gone.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct QueueDeleted {
-    /// Which.
+    /// The queue's name.
     #[schema(value_type = String)]
     pub name: QueueName,
     /// The revision of the change.
@@ -172,7 +172,7 @@ pub struct ResourceSeconds {
     pub cpu_cores: u64,
     /// MiB-seconds of all four kinds of memory.
     pub memory_mib: u64,
-    /// The same for each named resource.
+    /// Unit-seconds of each extended resource.
     #[schema(value_type = BTreeMap<String, u64>)]
     pub extended_resources: BTreeMap<Name, u64>,
 }

@@ -10,8 +10,8 @@ use utoipa::ToSchema;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(example = json!({"reason": "no_free_slot", "task_managers": 3}))]
 pub struct RefusalReasonCount {
-    /// Why: `no_free_slot`, `not_enough_free`, `too_small`, `constraint`, `spread`, `not_accepting`, `lost`,
-    /// `queue_maximum`, `queue_stopped`, `not_enough_in_all`, `recent_start_failures`, `unhealthy`,
+    /// The reason: `no_free_slot`, `not_enough_free`, `too_small`, `constraint`, `spread`, `not_accepting`,
+    /// `lost`, `queue_maximum`, `queue_stopped`, `not_enough_in_all`, `recent_start_failures`, `unhealthy`,
     /// `no_launcher`, `exclusive`, `reserved`, `kept_for_queues`.
     pub reason: String,
     /// How many TaskManagers.

@@ -13,7 +13,7 @@ use super::tolerant;
 use super::units::DurationText;
 use crate::domain::ids::{JobId, JobMasterId, RequirementName, RequirementVersion, StrategyName};
 
-/// One line of what a job wants.
+/// One requirement of a job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(remote = "Self")]
 #[serde(deny_unknown_fields)]
@@ -21,25 +21,25 @@ use crate::domain::ids::{JobId, JobMasterId, RequirementName, RequirementVersion
 #[schema(as = Requirement)]
 #[non_exhaustive]
 pub struct RequirementSpec {
-    /// The line's name, unique in the declaration.
+    /// The requirement's name, unique in the declaration.
     #[schema(value_type = String)]
     pub name: RequirementName,
     /// What each slot must have; missing, null or all zeros is the default slot of the TaskManager.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub profile: Option<Profile>,
-    /// Below this many the line gets all of them at once or none; at most `desired`.
+    /// The minimum number of slots, granted all at once or not at all; at most `desired`.
     #[serde(default)]
     #[schema(maximum = 10_000)]
     pub min: u32,
-    /// As many as it can use.
+    /// The number of slots that the job wants.
     #[schema(maximum = 100_000)]
     pub desired: u32,
-    /// All of these must hold.
+    /// Placement constraints, all of which must hold.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[serde(deserialize_with = "super::constraints::list")]
     #[schema(value_type = Vec<super::constraints::ConstraintOrSelector>)]
     pub constraints: Vec<Constraint>,
-    /// What ranks.
+    /// Placement preferences.
     #[serde(default)]
     pub prefer: Preference,
     /// The strategy; missing is that of the job's queue, or else of the settings.
@@ -76,50 +76,50 @@ pub struct RequirementSpec {
 
 object_only! { RequirementSpec }
 
-/// A declaration: all lines at once, under a version that only grows.
+/// All requirements of a job, replaced together under an increasing version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(example = json!({"version": 1, "requirements": [{"name": "workers", "min": 2, "desired": 4}]}))]
 #[schema(as = PutRequirements)]
 #[non_exhaustive]
 pub struct Declaration {
-    /// Higher than that of the last declaration; the same version with the same lines is answered alike.
+    /// Higher than the last declaration's. Repeating a version with the same requirements is accepted.
     #[schema(value_type = u64)]
     pub version: RequirementVersion,
-    /// All lines, at most 256; empty clears.
+    /// All requirements, at most 256. An empty list clears them.
     pub requirements: Vec<RequirementSpec>,
-    /// The job leader that declares. Another one than the job's is refused.
+    /// The calling job master. The request is refused if the job has a different one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub job_master_id: Option<JobMasterId>,
 }
 
-/// A requirement line and what serves it.
+/// A requirement with its granted and pending slots.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RequirementStatus {
-    /// Which line.
+    /// The requirement's name.
     #[schema(value_type = String)]
     pub name: RequirementName,
     /// What each slot must have; null is the default slot of the TaskManager.
     #[serde(default, deserialize_with = "tolerant::optional_profile")]
     pub profile: Option<Profile>,
-    /// The least that is useful.
+    /// The minimum number of slots.
     pub min: u32,
-    /// As many as it can use.
+    /// The number of slots that the job wants.
     pub desired: u32,
     /// Slots that it has.
     pub granted: u32,
     /// Slots that it lacks.
     pub pending: u32,
-    /// Why it lacks them, as of now; empty if it lacks none, and in the answer to a declaration, which is
-    /// given before anything is placed for it.
+    /// Why slots are pending now. Empty if none is, and in the response to a declaration, which precedes
+    /// placement.
     pub reasons: Vec<RefusalReasonCount>,
-    /// All of these must hold.
+    /// Placement constraints, all of which must hold.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<ConstraintMembers>)]
     #[serde(deserialize_with = "tolerant::constraints")]
     pub constraints: Vec<Constraint>,
-    /// What ranks; missing if nothing does.
+    /// Placement preferences; missing if there are none.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "tolerant::preference")]
     pub prefer: Option<Preference>,
     /// The strategy; missing is that of the job's queue, or else of the settings.
@@ -162,16 +162,16 @@ pub struct RequirementStatus {
     pub detail: Option<String>,
 }
 
-/// What a job wants and what it has of it.
+/// A job's requirements with their granted and pending slots.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Requirements {
-    /// Which job.
+    /// The job's id.
     #[schema(value_type = String)]
     pub job_id: JobId,
-    /// The version that stands; 0 before the first declaration.
+    /// The current version; 0 before the first declaration.
     #[schema(value_type = u64)]
     pub version: RequirementVersion,
-    /// Its lines, by name.
+    /// Its requirements, by name.
     pub requirements: Vec<RequirementStatus>,
 }
 

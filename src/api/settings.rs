@@ -24,11 +24,11 @@ pub struct SettingValues {
     /// What a new leader adds to the first full timeout of every lease.
     #[schema(value_type = String)]
     pub lease_grace: DurationText,
-    /// Lost TaskManagers declared in one second at most.
+    /// The most TaskManagers that are declared lost in one second.
     pub expiries_per_second_max: u32,
     /// If more than this share of all TaskManagers is due at once, none is declared lost. Percent.
     pub mass_loss_share_percent: u32,
-    /// How long a grant may stay unconfirmed; null is for ever.
+    /// How long a grant may stay unconfirmed; null is forever.
     #[schema(value_type = Option<String>)]
     pub confirm_timeout: Option<DurationText>,
     /// How long lost TaskManagers and finished jobs stay listed.
@@ -37,7 +37,8 @@ pub struct SettingValues {
     /// How long the answer to an idempotency key is kept.
     #[schema(value_type = String)]
     pub idempotency_retention: DurationText,
-    /// Answers kept at once; when as many are younger than the retention, writes with a new key are refused.
+    /// The most stored responses. While that many are within the retention, writes with a new key are
+    /// refused.
     pub idempotency_keys_max: u64,
     /// Whether the scheduler takes slots back for a guarantee or a higher priority.
     #[serde(default, deserialize_with = "super::tolerant::value")]
@@ -73,18 +74,18 @@ pub struct SettingValues {
 /// All settings, with their defaults and ranges.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Settings {
-    /// What holds.
+    /// The current values.
     #[serde(flatten)]
     pub values: SettingValues,
     /// The revision of the last change of any setting; 0 if nothing was ever changed.
     #[schema(value_type = u64)]
     pub changed_in_revision: Revision,
     /// The revision of the last change of each setting, by setting; 0 if it was never changed. Empty in
-    /// answers of servers that do not tell.
+    /// answers of servers that do not report it.
     #[serde(default)]
     #[schema(value_type = BTreeMap<String, u64>)]
     pub changed_in_revisions: BTreeMap<String, Revision>,
-    /// What holds where nothing was changed.
+    /// The default values.
     pub defaults: SettingValues,
     /// What is allowed, in words, by setting.
     pub ranges: BTreeMap<String, String>,
@@ -179,12 +180,12 @@ where
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum PreemptionMode {
-    /// It does not.
+    /// The scheduler never preempts.
     #[default]
     Off,
     /// It only reports what it would take.
     Observe,
-    /// It does.
+    /// The scheduler preempts.
     On,
 }
 
@@ -197,7 +198,7 @@ impl super::tolerant::Fallback for PreemptionMode {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum ReclaimMode {
-    /// Jobs whose priority is not above the asker's.
+    /// Jobs whose priority is not above that of the waiting job.
     #[default]
     LowerPriority,
     /// All jobs.

@@ -29,10 +29,10 @@ pub const LONG_POLL_WAIT_MS_MAX: u64 = 60_000;
 #[schema(as = RegisterTaskManager)]
 #[non_exhaustive]
 pub struct Registration {
-    /// Which: 1 to 128 of `A-Z a-z 0-9 . _ -`, and not `.` or `..`.
+    /// The TaskManager's id: 1 to 128 of `A-Z a-z 0-9 . _ -`, and not `.` or `..`.
     #[schema(value_type = String)]
     pub task_manager_id: TaskManagerId,
-    /// Which process of it, chosen anew at each start.
+    /// Identifies this run of its process; new at each start.
     #[schema(value_type = String)]
     pub session_id: TaskManagerSession,
     /// Where jobs reach it, at most 512 bytes.
@@ -44,13 +44,13 @@ pub struct Registration {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(minimum = 1, maximum = 1024)]
     pub slots: Option<u32>,
-    /// All there is; slots are cut from it as they are asked for.
+    /// Its total resources, from which slots are allocated on request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub total_profile: Option<Profile>,
-    /// What a default slot has; missing is an equal share of `total_profile`, or nothing said.
+    /// The resources of a default slot; if missing, an equal share of `total_profile`, or else unspecified.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slot_profile: Option<Profile>,
-    /// What it is like, for constraints and preferences.
+    /// Its labels, for constraints and preferences.
     #[serde(default, deserialize_with = "unique_map", skip_serializing_if = "BTreeMap::is_empty")]
     #[schema(value_type = BTreeMap<String, String>)]
     pub labels: BTreeMap<Name, String>,
@@ -72,7 +72,7 @@ pub struct Registration {
     /// Whether it limits the CPU and memory of launched processes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub enforces_limits: Option<bool>,
-    /// The work that it takes over from its earlier processes.
+    /// The work that this process takes over from earlier ones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resumes: Option<Resumes>,
     /// The time between SIGTERM and SIGKILL, by launcher. Work is stopped this long before an announced loss.
@@ -102,7 +102,7 @@ object_only! { Resumes }
 /// The answer to a registration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TaskManagerRegistered {
-    /// Which.
+    /// The TaskManager's id.
     #[schema(value_type = String)]
     pub task_manager_id: TaskManagerId,
     /// The number of this registration; all later calls carry it.
@@ -110,28 +110,28 @@ pub struct TaskManagerRegistered {
     pub epoch: Epoch,
     /// How often to send a heartbeat.
     pub heartbeat_interval_ms: u64,
-    /// How long silence is forgiven.
+    /// How long the lease lasts without a heartbeat.
     pub heartbeat_timeout_ms: u64,
-    /// The newest version that `allocations` holds as a whole; the first heartbeat or look may bring more.
+    /// The newest generation that `allocations` fully covers. The first heartbeat or poll may bring more.
     #[schema(value_type = u64)]
     pub generation: Generation,
-    /// What it should hold.
+    /// The allocations that it should hold.
     pub allocations: Vec<Allocation>,
 }
 
-/// A TaskManager is alive.
+/// Renews a TaskManager's lease.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(example = json!({"epoch": 7, "generation": 12, "held": []}))]
 pub struct Heartbeat {
-    /// The registration.
+    /// The epoch of the registration.
     #[schema(value_type = u64)]
     pub epoch: Epoch,
     /// The version of the allocations that it has seen last.
     #[schema(value_type = u64)]
     pub generation: Generation,
-    /// Everything that occupies its slots, if it says so; at most 10,000. What it has confirmed and leaves
-    /// out of two heartbeats in a row is released; one without this list says nothing.
+    /// All allocations that occupy its slots, at most 10,000. A confirmed allocation that two heartbeats in a
+    /// row omit is released. A heartbeat without this list does not count.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<Vec<uuid::Uuid>>)]
     pub held: Option<Vec<AllocationId>>,
@@ -145,8 +145,8 @@ pub struct HeartbeatAnswer {
     pub generation: Generation,
     /// How long, counted from sending the heartbeat, the TaskManager may go on without another answer.
     pub deadline_ms: u64,
-    /// What it should hold; missing if the generation is the one that it named and it holds no more than it
-    /// should.
+    /// The allocations that it should hold; missing if the generation is the one that it named and it holds
+    /// no more than it should.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allocations: Option<Vec<Allocation>>,
 }
@@ -154,13 +154,13 @@ pub struct HeartbeatAnswer {
 /// What a TaskManager should hold.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AssignedAllocations {
-    /// The registration.
+    /// The epoch of the registration.
     #[schema(value_type = u64)]
     pub epoch: Epoch,
     /// The version of `allocations`.
     #[schema(value_type = u64)]
     pub generation: Generation,
-    /// What it should hold.
+    /// The allocations that it should hold.
     pub allocations: Vec<Allocation>,
 }
 
@@ -168,12 +168,13 @@ pub struct AssignedAllocations {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum FailureCause {
-    /// It could not start it: ends with reason `start_failed`.
+    /// The work did not start. The allocation ends with reason `start_failed`.
     #[default]
     StartFailed,
-    /// Its own deadline passed, so it stopped it: ends with reason `task_manager_fenced`.
+    /// The TaskManager stopped the work at its lease deadline. The allocation ends with reason
+    /// `task_manager_fenced`.
     LeaseExpired,
-    /// It is leaving: ends with reason `task_manager_left`.
+    /// The TaskManager is leaving. The allocation ends with reason `task_manager_left`.
     Leaving,
 }
 
@@ -188,32 +189,32 @@ impl FailureCause {
 #[serde(remote = "Self")]
 #[serde(deny_unknown_fields)]
 pub struct FailedAllocation {
-    /// Which.
+    /// The allocation's id.
     #[schema(value_type = uuid::Uuid)]
     pub allocation_id: AllocationId,
-    /// Why, in words; cut after 256 bytes.
+    /// The error message; cut after 256 bytes.
     pub reason: String,
-    /// Why, as a kind.
+    /// The kind of failure.
     #[serde(default, skip_serializing_if = "FailureCause::is_default")]
     pub cause: FailureCause,
 }
 
 object_only! { FailedAllocation }
 
-/// A TaskManager says what it has started and what it does not run.
+/// A TaskManager's report of started, failed and exited work.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = Confirm)]
 #[non_exhaustive]
 pub struct StatusReport {
-    /// The registration.
+    /// The epoch of the registration.
     #[schema(value_type = u64)]
     pub epoch: Epoch,
-    /// What runs. With `failed` at most 10,000.
+    /// The allocations that run; at most 10,000 together with `failed`.
     #[serde(default)]
     #[schema(value_type = Vec<uuid::Uuid>)]
     pub allocation_ids: Vec<AllocationId>,
-    /// What does not; it is released, and placed elsewhere if it served a declared requirement.
+    /// The allocations that do not run. Each is released, and placed elsewhere if it served a requirement.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failed: Vec<FailedAllocation>,
     /// Launched processes that have ended. Their allocations end.
@@ -224,11 +225,11 @@ pub struct StatusReport {
 /// The answer to a [`StatusReport`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Confirmed {
-    /// Now active, also those that were before.
+    /// How many reported allocations are active, including those that already were.
     pub active: u32,
-    /// Ended because they do not run.
+    /// How many allocations ended because they do not run.
     pub failed: u32,
-    /// Not held by the TaskManager.
+    /// How many reported allocations the TaskManager does not hold.
     pub unknown: u32,
     /// The revision of the confirmation.
     #[schema(value_type = u64)]
@@ -275,7 +276,7 @@ impl TaskManagerState {
 /// One TaskManager.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TaskManager {
-    /// Which.
+    /// The TaskManager's id.
     #[schema(value_type = String)]
     pub task_manager_id: TaskManagerId,
     /// The process that registered.
@@ -292,7 +293,7 @@ pub struct TaskManager {
     /// Whether it takes new slots.
     #[serde(deserialize_with = "tolerant::value")]
     pub state: TaskManagerState,
-    /// When a drain releases the rest.
+    /// When a drain releases any remaining allocation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, format = DateTime)]
     pub drain_deadline: Option<Timestamp>,
@@ -302,21 +303,21 @@ pub struct TaskManager {
     pub lost_since: Option<Timestamp>,
     /// Slots; where they are cut from a total, how many default slots are held or still fit.
     pub slots_total: u64,
-    /// Of those, free; 0 where it is lost.
+    /// The free slots among `slots_total`; 0 where it is lost.
     pub slots_free: u64,
-    /// All there is.
+    /// Its total resources.
     #[serde(deserialize_with = "tolerant::profile")]
     pub total_profile: Profile,
-    /// What of it is free.
+    /// Its free resources.
     #[serde(deserialize_with = "tolerant::profile")]
     pub free_profile: Profile,
-    /// What a default slot has.
+    /// The resources of a default slot.
     #[serde(deserialize_with = "tolerant::profile")]
     pub slot_profile: Profile,
-    /// What it is like.
+    /// Its labels, for constraints and preferences.
     #[schema(value_type = BTreeMap<String, String>)]
     pub labels: BTreeMap<Name, String>,
-    /// What it should hold.
+    /// The allocations that it should hold.
     pub allocations: Vec<Allocation>,
     /// How long ago it was heard; missing where it is lost or the answering node does not lead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -371,7 +372,7 @@ pub struct TaskManager {
 #[serde(default, deny_unknown_fields)]
 #[schema(example = json!({"deadline": "10m"}))]
 pub struct Drain {
-    /// After how long the rest is released; missing waits for ever.
+    /// After how long any remaining allocation is released; missing waits forever.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub deadline: Option<DurationText>,
@@ -380,7 +381,7 @@ pub struct Drain {
 /// A change of a TaskManager is done.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TaskManagerChanged {
-    /// Which.
+    /// The TaskManager's id.
     #[schema(value_type = String)]
     pub task_manager_id: TaskManagerId,
     /// The revision of the change.
@@ -407,7 +408,7 @@ pub struct KeptCordon {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum TaskManagerHealth {
-    /// It is.
+    /// The TaskManager can get new slots.
     #[default]
     Healthy,
     /// It has been silent for three fifths of the heartbeat timeout.
@@ -467,7 +468,7 @@ pub struct StuckSlot {
 #[serde(deny_unknown_fields)]
 #[schema(example = json!({"epoch": 7, "slots": []}))]
 pub struct StuckSlots {
-    /// The registration.
+    /// The epoch of the registration.
     #[schema(value_type = u64)]
     pub epoch: Epoch,
     /// Replaces the last list; at most 1,024.

@@ -204,7 +204,7 @@ pub struct TokenCreated {
     /// The text for `Authorization: Bearer`.
     #[schema(value_type = String)]
     pub token: Secret,
-    /// The rest.
+    /// The token's id, role and limits.
     #[serde(flatten)]
     pub details: TokenDetails,
 }

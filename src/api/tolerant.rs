@@ -31,7 +31,7 @@ pub(super) fn value<'de, D: Deserializer<'de>, T: Fallback>(deserializer: D) -> 
     Ok(known(&String::deserialize(deserializer)?).unwrap_or(T::FALLBACK))
 }
 
-/// The same for an enum that may be null.
+/// Like `value`, for an enum that may be null.
 pub(super) fn optional_value<'de, D: Deserializer<'de>, T: Fallback>(
     deserializer: D,
 ) -> Result<Option<T>, D::Error> {
@@ -87,7 +87,7 @@ pub(super) fn profile<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Prof
     ProfileReader::deserialize(deserializer)
 }
 
-/// The same for a profile that may be null.
+/// Like `profile`, for a profile that may be null.
 pub(super) fn optional_profile<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<Profile>, D::Error> {

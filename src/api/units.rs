@@ -89,8 +89,8 @@ impl Visitor<'_> for CpuCoresVisitor {
         }
     }
 
-    /// A decimal with three places is the only one that reads as the quotient of its thousandths and 1000:
-    /// both are the float nearest to the same number. So no amount is ever rounded to another one.
+    /// Accepts a float only if it equals its thousandths divided by 1000. That holds just for decimals with
+    /// at most three places, where both are the nearest float to one number. So no amount is rounded.
     fn visit_f64<E: de::Error>(self, cores: f64) -> Result<CpuCores, E> {
         let millis = (cores * 1000.0).round();
         let exact = cores >= 0.0 && cores <= CPU_CORES_MAX as f64 && millis / 1000.0 == cores;
@@ -204,7 +204,7 @@ impl DurationText {
 
 fn milliseconds(text: &str) -> Result<u64, &'static str> {
     const FORM: &str = "write a number and a unit, such as `500ms`, `10s`, `5min`, `1h30m` or `PT30S`";
-    // The second is in most allocation requests.
+    // A shortcut, because most allocation requests contain `0s`.
     if matches!(text, "0" | "0s") {
         return Ok(0);
     }
@@ -229,7 +229,7 @@ fn milliseconds(text: &str) -> Result<u64, &'static str> {
 }
 
 impl fmt::Display for DurationText {
-    /// The largest unit that says it exactly.
+    /// Uses the largest unit that represents the value exactly.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.ms == 0 {
             return f.write_str("0s");

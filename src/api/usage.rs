@@ -12,7 +12,7 @@ use super::units::CpuCores;
 #[serde(deny_unknown_fields)]
 #[schema(example = json!({"epoch": 7, "slots": []}))]
 pub struct UsageReport {
-    /// The registration.
+    /// The epoch of the registration.
     #[schema(value_type = u64)]
     pub epoch: Epoch,
     /// Each replaces the last report on its allocation.

@@ -57,7 +57,7 @@ pub fn duration() -> String {
     in_any_case(&format!("^ *(0|({number} *({}) *)+|{iso}) *$", TIME_UNITS.join("|")))
 }
 
-/// JSON Schema has no flag for it.
+/// JSON Schema has no flag for case-insensitive patterns.
 fn in_any_case(pattern: &str) -> String {
     let both = |letter: char| match letter {
         'a'..='z' => format!("[{letter}{}]", letter.to_ascii_uppercase()),
