@@ -25,14 +25,14 @@ use crate::leader::{Intent, Leader, Leadership, Submission, SubmitError};
 use crate::replica::Replica;
 use crate::telemetry::Metrics;
 
-/// The rooms behind the server.
+/// The services that the handlers use.
 #[derive(Clone)]
 pub struct Services {
     /// Takes writes; answers `NotLeader` on the other nodes.
     pub leader: Leader,
     /// The applied state.
     pub replica: Replica,
-    /// Who leads, and the members.
+    /// Leadership and membership.
     pub cluster: Arc<dyn ClusterView>,
     /// Where requests are counted.
     pub metrics: Metrics,
@@ -127,7 +127,7 @@ impl App {
         }
         let node_id = self.services.cluster.node_id();
         if node_id != 0 {
-            // Somebody else may have noted the same id just before.
+            // Another request may have stored the same id already.
             let _ = self.node_id.set(node_id);
         }
         node_id
@@ -138,23 +138,23 @@ impl App {
         if self.cluster_id.get().is_none()
             && let Some(cluster_id) = self.services.cluster.picture().cluster_id
         {
-            // As with the node's id.
+            // Another request may have stored the same id already.
             let _ = self.cluster_id.set(cluster_id);
         }
         self.cluster_id.get().copied()
     }
 
-    /// The id of the node that leads, if this node knows and hears it: a leader that has died is not named.
+    /// The leader's id, if this node has heard from it recently.
     pub(crate) fn leader_id(&self) -> Option<u64> {
         self.last_leader_id().filter(|_| self.services.cluster.hears_leader())
     }
 
-    /// The id of the node that leads as far as anybody has told this node, heard or not.
+    /// The id of the last known leader, even if it is silent now.
     pub(crate) fn last_leader_id(&self) -> Option<u64> {
         self.leadership.borrow().leader.as_ref().map(|leader| leader.node_id)
     }
 
-    /// Whether this node leads, as far as anybody has told it.
+    /// Whether this node is the last known leader.
     pub(crate) fn leads(&self) -> bool {
         self.last_leader_id() == Some(self.node_id())
     }
@@ -172,7 +172,7 @@ impl App {
         Err(Refusal::invalid(field, format!("`{unknown}` is not known here; known are {known}")))
     }
 
-    /// Hands a write to the leader's rounds and waits for what comes of it.
+    /// Submits a write to the leader and waits for its outcome.
     pub(crate) async fn submit(&self, key: Option<RequestKey>, intent: Intent) -> Result<Written, Refusal> {
         let Outcome { result, revision, replayed } = self.outcome_of(key, intent, None).await?;
         match Arc::unwrap_or_clone(result) {
@@ -181,7 +181,7 @@ impl App {
         }
     }
 
-    /// The same for who needs no reply of its own, and looks at a rejection itself.
+    /// Like `submit`, but returns the raw outcome. The caller handles a rejection.
     pub(crate) async fn outcome_of(
         &self,
         key: Option<RequestKey>,
@@ -192,7 +192,7 @@ impl App {
         let waits = matches!(&intent, Intent::Allocate(request) if request.wait_ms > 0);
         let submitted = self.services.leader.hand_in_since(Submission { key, intent }, waiting_since)?;
         let outcome = if waits {
-            // In a box, so that the many that do not wait take no memory for it.
+            // Boxed, so that the many requests that do not wait need no memory for this future.
             Box::pin(self.admission.count(in_progress, submitted)).await
         } else {
             let outcome = submitted.await;
@@ -207,8 +207,7 @@ impl App {
 }
 
 impl App {
-    /// Waits before a job is told that there are not enough slots, if its queue was told so again and again
-    /// just now.
+    /// Delays a refusal for lack of slots if the job's queue has just had many of them.
     pub(crate) async fn hold_refusal(&self, job: &JobId) {
         let queue = self.state().jobs().get(job).map(|job| job.queue.clone());
         let held = queue.and_then(|queue| self.throttle.refused(queue, self.services.clock.now()));
@@ -218,7 +217,7 @@ impl App {
         }
     }
 
-    /// Turns away what asks for more where more is asked for than can be done.
+    /// Under overload, sheds a write that adds demand.
     fn admit(&self, intent: &Intent) -> Result<InProgress<'_>, Refusal> {
         if !intent.asks_for_more() {
             return Ok(self.admission.enter());
@@ -228,8 +227,7 @@ impl App {
         })
     }
 
-    /// After how many milliseconds a write that asks for more is to come again, if there is no room for one
-    /// at `now`.
+    /// The retry delay in milliseconds, if a write that adds demand must be shed at `now`.
     pub(crate) fn turn_away(&self, now: Instant) -> Option<u64> {
         self.admission.turn_away(now).map(|retry_after| self.turned_away_for_ms(retry_after))
     }

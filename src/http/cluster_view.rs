@@ -13,8 +13,8 @@ use crate::consensus::Release;
 use crate::domain::{ClusterId, Revision, StateHash};
 use crate::leader::{LeaderAddress, Leadership};
 
-/// How long ago a leader may have been heard, or a leader its quorum, and still count as there: above any gap
-/// between two heartbeats, below the two seconds in which `/readyz` must say no.
+/// The longest silence of a leader, or of its quorum, that still counts as contact. It exceeds any gap
+/// between heartbeats, and is below the two seconds within which `/readyz` must fail.
 pub const CONTACT_AGE_MAX: Duration = Duration::from_millis(1_500);
 
 /// A node of the cluster.
@@ -33,12 +33,12 @@ pub struct ClusterMember {
 /// The cluster as this node sees it, without asking anyone.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClusterPicture {
-    /// Which cluster; `None` before this node belongs to one.
+    /// The cluster's id; `None` before this node belongs to one.
     pub cluster_id: Option<ClusterId>,
     /// The term.
     pub term: u64,
-    /// Who leads in that term, if this node knows and has heard of it within [`CONTACT_AGE_MAX`]; read
-    /// together with the term, so that the two belong together.
+    /// The leader of `term`, if this node has heard from it within [`CONTACT_AGE_MAX`]. It is read together
+    /// with the term, so the two are consistent.
     pub leader_id: Option<u64>,
     /// Whether this node stands for election.
     pub is_candidate: bool,
@@ -46,7 +46,7 @@ pub struct ClusterPicture {
     pub members: Vec<ClusterMember>,
 }
 
-/// Figures of this node's engine and log, for its metrics.
+/// Statistics of this node's openraft instance and log, for its metrics.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClusterFigures {
     /// Index of the last log entry.
@@ -61,11 +61,11 @@ pub struct ClusterFigures {
     pub needs_upgrade: bool,
     /// Writes of the log that were made durable.
     pub log_syncs: u64,
-    /// Bytes of these.
+    /// Bytes of all durable log writes.
     pub log_written_bytes: u64,
-    /// Time of these together.
+    /// Total time of all durable log writes.
     pub log_sync_time: Duration,
-    /// Time of the longest of these.
+    /// Time of the longest durable log write.
     pub log_longest_sync: Duration,
     /// Memory of the part of the log that is held in memory.
     pub log_mirror_bytes: u64,
@@ -73,7 +73,7 @@ pub struct ClusterFigures {
     pub log_queue_length: u64,
 }
 
-/// How far a member is.
+/// A member's replication progress.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberReport {
     /// Index of the last entry that it has applied.
@@ -106,16 +106,16 @@ pub enum MembershipFailure {
     /// This node does not lead. Nothing was changed.
     #[error("this node does not lead")]
     NotLeader {
-        /// Who leads, if it is known.
+        /// The leader, if known.
         leader: Option<LeaderAddress>,
     },
     /// No member has this id.
     #[error("no member has the id {0}")]
     UnknownMember(u64),
-    /// The change would be unsafe, or is in the way of another one. With the reason.
+    /// The change is unsafe or conflicts with another one. Holds the reason.
     #[error("{0}")]
     Conflict(String),
-    /// The member that was to be replaced keeps its place. With the reason.
+    /// The member cannot be replaced. Holds the reason.
     #[error("{0}")]
     PlaceTaken(String),
     /// It may or may not take effect.
@@ -132,11 +132,11 @@ pub trait ClusterView: Send + Sync + 'static {
     /// This node; 0 before it has an id.
     fn node_id(&self) -> u64;
 
-    /// Follows who leads.
+    /// Subscribes to leadership changes.
     fn leadership(&self) -> watch::Receiver<Leadership>;
 
     /// Whether the node that `leadership` names was heard within [`CONTACT_AGE_MAX`], or, if it is this node,
-    /// its quorum was. Cheap: asked for every answer.
+    /// its quorum was. Cheap: asked forevery answer.
     fn hears_leader(&self) -> bool;
 
     /// What this node knows now.
@@ -147,13 +147,13 @@ pub trait ClusterView: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// Figures for the metrics; all zero where nobody knows them.
+    /// Statistics for the metrics; all zero by default.
     fn figures(&self) -> ClusterFigures {
         ClusterFigures::default()
     }
 
-    /// Waits until this node has applied again what it had applied before it was started; the caller brings
-    /// the deadline.
+    /// Waits until this node has applied again what it had applied before it was started; the caller sets the
+    /// deadline.
     ///
     /// # Errors
     /// `Stopped` if the node stops meanwhile.
@@ -166,7 +166,7 @@ pub trait ClusterView: Send + Sync + 'static {
     /// See [`BarrierFailure`].
     async fn read_barrier(&self) -> Result<(), BarrierFailure>;
 
-    /// Asks every member how far it is, for a bounded time; who does not answer is left out.
+    /// Asks every member for its progress, with a time limit. Omits members that do not answer.
     async fn reports(&self) -> BTreeMap<u64, MemberReport>;
 
     /// Adds a learner.
@@ -181,7 +181,7 @@ pub trait ClusterView: Send + Sync + 'static {
     /// See [`MembershipFailure`].
     async fn promote(&self, node_id: u64, replace: Option<u64>) -> Result<ClusterMember, MembershipFailure>;
 
-    /// Removes a member and gives who it was.
+    /// Removes a member and returns it.
     ///
     /// # Errors
     /// See [`MembershipFailure`].

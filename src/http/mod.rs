@@ -23,8 +23,8 @@ mod router;
 mod routes;
 mod server;
 
-/// What threads meet with. `tests/concurrency` includes `server/close_signal.rs` with a scheduler of its own
-/// in this place.
+/// Synchronization primitives. `tests/concurrency` includes `server/close_signal.rs` and replaces these with
+/// its own scheduler's.
 mod sync {
     pub(super) use std::sync::atomic::AtomicU8;
     pub(super) use std::sync::{Mutex, MutexGuard};

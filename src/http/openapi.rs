@@ -82,7 +82,7 @@ fn complete(operation: &mut Operation, route: &Route) {
             parameter("consistency", ParameterIn::Query, text(), CONSISTENCY),
             parameter("min_revision", ParameterIn::Query, number(), MIN_REVISION),
         ]),
-        // What changes the cluster itself is no part of the state, which remembers the answers.
+        // Cluster changes bypass the state, which stores the responses to idempotency keys.
         Place::Leader if route.path.starts_with("/v1/cluster/") => {}
         Place::Leader => {
             parameters.push(parameter("Idempotency-Key", ParameterIn::Header, text(), IDEMPOTENCY_KEY));

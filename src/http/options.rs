@@ -8,8 +8,8 @@ pub struct HttpOptions {
     /// Connections at once. Beyond it idle ones make room, or the new one is closed without an answer.
     /// Default 32,768: a TaskManager holds two.
     pub connections_max: usize,
-    /// Connections at once from one IP address. Beyond it: the same among those of the address. Default
-    /// 32,768, because workers behind one address share it.
+    /// Connections at once from one IP address. Beyond it: idle ones of that address make room, or the new
+    /// one is closed. Default 32,768, because workers behind one address share it.
     pub connections_per_address_max: usize,
     /// How long the head of a request may take. Beyond it: the connection is closed. Default 5 s.
     pub header_timeout: Duration,
@@ -30,8 +30,8 @@ pub struct HttpOptions {
     /// How long a request may take on this node, beside what it asked to wait. Beyond it: 504 for a write,
     /// 503 for a read. Default 15 s.
     pub request_timeout: Duration,
-    /// How long a write may be in progress on the leader while more comes than it can do; what would wait
-    /// longer is turned away with 429. Default 25 ms; a third of a heartbeat interval in a server.
+    /// The target latency of a write on an overloaded leader. Writes that would wait longer get 429. Default
+    /// 25 ms; a server uses a third of its heartbeat interval.
     pub in_progress_target: Duration,
     /// How long a request waits for a leader to appear. Beyond it: 503 `no_leader`. Default 1 s, which covers
     /// a fail-over.

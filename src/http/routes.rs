@@ -92,8 +92,8 @@ pub(crate) fn find<'a>(routes: &'a [Route], method: &Method, path: &str) -> Opti
     routes.iter().find(|route| route.path == path && route.method == method)
 }
 
-/// Whether a read of `path` is about the replicas themselves, each with how far it is, rather than about what
-/// they hold. People need it most where nobody leads.
+/// Whether `path` reports on the replicas and their progress rather than on the state. Operators need it most
+/// when there is no leader.
 pub(crate) fn is_about_replicas(path: &str) -> bool {
     path == "/v1/cluster"
 }

@@ -26,7 +26,7 @@ use crate::http::request::trace::TraceId;
 use crate::telemetry::Counter;
 
 const WRITE_EVERY: Duration = Duration::from_millis(20);
-/// Lines beyond it are lost and counted.
+/// Limit of the unwritten lines. Further lines are dropped and counted.
 const WAITING_BYTES_MAX: usize = 32 << 20;
 const FILE_BYTES: usize = 32 << 20;
 const FILES_KEPT: usize = 3;

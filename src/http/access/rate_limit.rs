@@ -13,7 +13,7 @@ const BURST: Duration = Duration::from_secs(1);
 pub(super) struct RateLimits(Mutex<HashMap<TokenId, Instant>>);
 
 impl RateLimits {
-    /// Counts one request, or says how long the caller has to wait.
+    /// Counts one request, or returns how long the caller must wait.
     pub(super) fn take(&self, token: TokenId, per_second: u32, now: Instant) -> Result<(), Duration> {
         let mut used = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if used.len() == used.capacity() && !used.contains_key(&token) {

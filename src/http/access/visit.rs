@@ -59,7 +59,7 @@ pub(crate) enum Denied {
     Refused(Refusal),
     /// Refused by this replica's state, which may lack the newest writes.
     ByState(Refusal),
-    /// It needs a step that waits.
+    /// The decision needs a step that waits.
     NotYet,
 }
 

@@ -10,11 +10,11 @@ use crate::domain::Revision;
 use crate::http::response::Rendered;
 use crate::http::response::error;
 
-/// A head has hardly more.
+/// Capacity reserved for a response head; few are longer.
 const HEAD_BYTES: usize = 256;
 /// `Thu, 01 Jan 1970 00:00:00 GMT`.
 const DATE_BYTES: usize = 29;
-/// The last second that such a date can say; a clock may be that wrong.
+/// The last second that an HTTP date can express. A faulty clock may exceed it.
 const DATE_SECONDS_MAX: u64 = 253_402_300_799;
 
 /// What this node adds to each answer.
@@ -28,19 +28,19 @@ pub(super) struct NodeFacts {
     pub(super) is_last: bool,
 }
 
-/// Answers that go out in one piece.
+/// Responses that are sent in one write.
 #[derive(Debug)]
 pub(super) struct Piece {
     pub(super) bytes: Vec<u8>,
-    /// How many of them turn a request away for want of room.
+    /// How many of the responses are overload refusals.
     pub(super) turned_away: u64,
     node: NodeFacts,
-    /// What the last of those says, and where it stands.
+    /// The values of the last overload refusal, and its range in `bytes`.
     last_refusal: Option<((u64, NodeFacts), Range<usize>)>,
 }
 
 impl Piece {
-    /// Begins with nothing, in the place of what is in `bytes`.
+    /// Creates an empty batch that reuses the buffer `bytes`.
     pub(super) fn new(mut bytes: Vec<u8>, node: NodeFacts) -> Self {
         bytes.clear();
         Self { bytes, turned_away: 0, node, last_refusal: None }
@@ -51,7 +51,7 @@ impl Piece {
         match answered {
             Answered::TurnedAway { retry_after_ms } => self.turn_away(*retry_after_ms, is_last),
             Answered::Served(served) => {
-                // What another answer says of an earlier one must not be older than that.
+                // A later response must not report an older revision than this one.
                 let revision = served.answer.facts.revision.unwrap_or_default();
                 self.node.revision = self.node.revision.max(revision);
                 write(&mut self.bytes, &served.answer, NodeFacts { is_last, ..self.node });
@@ -59,8 +59,8 @@ impl Piece {
         }
     }
 
-    /// Under an overload there are nine of these for each request that is served, and nearly all say the
-    /// same. So the last one is copied if it does.
+    /// Adds an overload refusal, by copying the last one if it is equal. Under overload there are nine
+    /// refusals for each served request, and nearly all are equal.
     fn turn_away(&mut self, retry_after_ms: u64, is_last: bool) {
         self.turned_away += 1;
         let node = NodeFacts { is_last, ..self.node };
@@ -76,11 +76,11 @@ impl Piece {
     }
 }
 
-/// Writes `answer` behind what is in `out`.
+/// Appends `answer` to `out`.
 fn write(out: &mut Vec<u8>, answer: &Rendered, facts: NodeFacts) {
     let (status, reason) = (answer.status.as_u16(), answer.status.canonical_reason().unwrap_or_default());
     let (revision, length) = (answer.facts.revision.unwrap_or(facts.revision), answer.body.len());
-    // At once: from nothing, the buffer would grow in eight steps.
+    // Reserve once: an empty buffer would grow in eight steps.
     out.reserve(HEAD_BYTES + answer.body.len());
     let mut head = Head(out);
     head.text("HTTP/1.1 ").number(status.into()).text(" ").text(reason);

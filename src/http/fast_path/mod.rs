@@ -31,21 +31,21 @@ use super::server::close_signal::CloseLevel;
 use super::server::connection::{Activity, Serving};
 use super::server::socket::Socket;
 
-/// What thirty clients of a gateway ask together fits, and is answered in one piece: a read and a write cost
-/// more than all between them.
+/// Fits the pipelined requests of thirty clients behind a gateway, which are then answered in one write. The
+/// read and the write cost more than the processing between them.
 const READ_BYTES: usize = 8 * 1024;
-/// With so much read and not answered, nothing more is read.
+/// Reading pauses at this many bytes of unanswered requests.
 const UNANSWERED_BYTES_MAX: usize = 2 * request::REQUEST_BYTES_MAX;
-/// With so much to send, further answers wait.
+/// A batch of responses is sent once it reaches this size.
 const ANSWERS_BYTES: usize = 64 * 1024;
-/// How long the rest of a request that has begun may take here. The ordinary way is patient and tells the
-/// client what is wrong.
+/// How long to wait for the rest of a partial request. Then hyper takes over, which waits longer and reports
+/// errors to the client.
 const REST_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long a client may take to close its end after the last answer.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Serves a connection for as long as only express requests come; gives it back for the ordinary way, or
-/// nothing if it has ended.
+/// Serves a connection while all its requests suit the fast path. Returns the stream for hyper, or `None` if
+/// the connection has ended.
 pub(crate) async fn serve(
     app: &App,
     stream: ActivityStream<Socket>,
@@ -82,41 +82,40 @@ struct FastPath<'a> {
     app: &'a App,
     activity: &'a Arc<Activity>,
     stream: ActivityStream<Socket>,
-    /// What was read and is not answered: first the requests under way, then what has not begun.
+    /// The bytes of unanswered requests: first those in flight, then those not yet started.
     unanswered: BytesMut,
     /// Bytes of the requests under way.
     begun_bytes: usize,
     under_way: Queue<'a>,
-    /// While requests are under way.
+    /// Marks the connection as busy while requests are in flight.
     serving: Option<Serving>,
-    /// Until when the rest of the request that has begun to come has to be here.
+    /// The deadline for the rest of a partial request.
     rest_until: Option<Instant>,
-    /// Whether the client has ever sent a request without waiting for the answer to the one before. The
-    /// ordinary way would serve one after the other.
+    /// Whether the client has ever pipelined a request. hyper would serve such requests one at a time.
     sends_on: bool,
-    /// Whether such a client has closed its end.
+    /// Whether a pipelining client has closed its sending side.
     has_ended: bool,
-    /// The last answers.
+    /// The buffer of the latest responses.
     answers: Vec<u8>,
 }
 
-/// What stands behind the requests under way.
+/// What follows the in-flight requests in the read buffer.
 #[derive(Debug, PartialEq, Eq)]
 enum Behind {
     /// Nothing, or a part of a request.
     Unfinished,
-    /// What may begin when something is answered.
+    /// A request that must wait for earlier responses.
     Waiting,
-    /// What is for the ordinary way.
+    /// A request for hyper.
     Other,
 }
 
-/// How a connection goes on.
+/// The next step of a connection.
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
     GoOn,
     Ordinary,
-    /// It ends because this server says so.
+    /// The server closes the connection gracefully.
     Leave,
     End,
 }
@@ -130,7 +129,7 @@ impl FastPath<'_> {
         let is_alone = !self.sends_on && self.begun_bytes == self.unanswered.len();
         let has_room = self.unanswered.len() < UNANSWERED_BYTES_MAX;
         let may_read = behind == Behind::Unfinished && has_room && !self.has_ended;
-        // Who waits for the answer sends nothing meanwhile, and to see it go away takes no room.
+        // A client that does not pipeline sends nothing now, and one byte suffices to detect a disconnect.
         let read_bytes = if self.sends_on { READ_BYTES } else { 1 };
         let first = tokio::select! {
             biased;
@@ -141,7 +140,7 @@ impl FastPath<'_> {
                 self.stream.read_buf(&mut self.unanswered).await
             }, if may_read => return match read {
                 Ok(1..) => Step::GoOn,
-                // Who sends on may close its end and still read.
+                // A pipelining client may close its sending side and still read.
                 Ok(0) if !is_alone => {
                     self.has_ended = true;
                     Step::GoOn
@@ -152,9 +151,9 @@ impl FastPath<'_> {
         self.answer(first).await
     }
 
-    /// Begins what has come whole, in the order in which it came.
+    /// Starts the complete requests in the buffer, in order.
     async fn begin(&mut self) -> Behind {
-        // What is here together came at one moment, and under one leader.
+        // Requests that were read together share one arrival time and one leadership check.
         let mut arrival = None;
         loop {
             if !self.under_way.is_empty() && self.activity.close_level() > CloseLevel::None {
@@ -191,7 +190,7 @@ impl FastPath<'_> {
         }
     }
 
-    /// Sends `first` and the answers behind it that are there too, in one piece.
+    /// Sends `first` and the ready responses that follow it in one write.
     async fn answer(&mut self, first: Answer) -> Step {
         let (mut next, mut step, mut answered_bytes) = (Some(first), Step::GoOn, 0);
         let mut piece = Piece::new(std::mem::take(&mut self.answers), node_facts(self.app));
@@ -226,9 +225,9 @@ impl FastPath<'_> {
         poll_fn(|context| Poll::Ready(self.under_way.next_that_is_there(context))).await
     }
 
-    /// Reads on behind the last answer until the client has seen it: what nobody reads makes the kernel break
-    /// the connection, and answers that are still on their way are lost with it (RFC 9112, 9.6). Where the
-    /// last one was given long ago, none is.
+    /// Lingering close: discards input until the client closes. Unread input makes the kernel reset the
+    /// connection, which loses responses in transit (RFC 9112, 9.6). A long idle connection has none in
+    /// transit, so it closes at once.
     async fn take_leave(&mut self) {
         let activity = self.activity;
         let patience = LEAVE_TIMEOUT.saturating_sub(activity.idle_for().unwrap_or_default());
@@ -245,8 +244,7 @@ impl FastPath<'_> {
         }
     }
 
-    /// Reads more while nothing is under way. With a request that has begun to come, whatever comes in
-    /// between is for the ordinary way to judge.
+    /// Reads while no request is in flight. If a partial request is interrupted, hyper takes over.
     async fn receive(&mut self) -> Step {
         if self.unanswered.is_empty() {
             let activity = self.activity;
@@ -267,11 +265,10 @@ impl FastPath<'_> {
         }
     }
 
-    /// Reads what is there and says how much; nothing at the end of the stream, or if it is broken.
+    /// Returns the number of bytes read; 0 at the end of the stream or after an error.
     async fn read(&mut self) -> usize {
         if self.unanswered.is_empty() {
-            // While nothing is asked, a connection keeps hardly any memory; the next one to be served finds
-            // it warm.
+            // An idle connection frees its buffers, so that the next one reuses memory that is still cached.
             (self.unanswered, self.answers) = Default::default();
             self.stream.roused().await;
         }
@@ -279,13 +276,13 @@ impl FastPath<'_> {
         self.stream.read_buf(&mut self.unanswered).await.unwrap_or(0)
     }
 
-    /// Who sends on has more to say, and each look for the rest of it is a system call. The others may be
-    /// many, and slow.
+    /// The size of a read. A pipelining client gets a larger one, which saves system calls. Other clients may
+    /// be many and slow, so they get less memory.
     fn read_bytes(&self) -> usize {
         if self.sends_on { READ_BYTES } else { READ_BYTES / 4 }
     }
 
-    /// Sends the answers and says whether the client has taken them.
+    /// Sends the responses and returns whether the write succeeded.
     async fn send(&mut self) -> bool {
         tokio::select! {
             biased;

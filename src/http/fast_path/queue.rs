@@ -12,25 +12,25 @@ use std::task::{Context, Poll};
 
 use super::serving::Answered;
 
-/// What becomes of a request.
+/// The future of a request's response.
 pub(super) type Answering<'a> = Pin<Box<dyn Future<Output = Answered> + Send + 'a>>;
 
-/// An answer with the bytes that its request has.
+/// A response with the length of its request in bytes.
 pub(super) type Answer = (usize, Answered);
 
-/// The requests that have begun and are not answered yet, each with its bytes. They are no more than fit into
-/// the buffer of a connection, so all are looked at whenever one may have gone on.
+/// The in-flight requests, each with its length in bytes. The connection's buffer bounds their number, so
+/// every wake-up polls all of them.
 #[derive(Default)]
 pub(super) struct Queue<'a>(VecDeque<(usize, Progress<'a>)>);
 
-/// How far a request is.
+/// The state of one request.
 enum Progress<'a> {
     UnderWay(Answering<'a>),
     Answered(Answered),
 }
 
 impl Progress<'_> {
-    /// Lets the request go on, and says whether its answer is there.
+    /// Polls the request and returns whether its response is ready.
     fn poll_is_answered(&mut self, context: &mut Context<'_>) -> bool {
         if let Self::UnderWay(answering) = self
             && let Poll::Ready(answered) = answering.as_mut().poll(context)
@@ -46,17 +46,17 @@ impl<'a> Queue<'a> {
         self.0.is_empty()
     }
 
-    /// A request that is answered already stands behind the others.
+    /// Appends a request whose response is ready.
     pub(super) fn push_answered(&mut self, (bytes, answered): Answer) {
         self.0.push_back((bytes, Progress::Answered(answered)));
     }
 
-    /// So does one of `bytes` that has begun.
+    /// Appends a running request of length `bytes`.
     pub(super) fn push_begun(&mut self, bytes: usize, answering: Answering<'a>) {
         self.0.push_back((bytes, Progress::UnderWay(answering)));
     }
 
-    /// The next answer, as soon as it is there; nothing if there is no request. Who stops waiting loses none.
+    /// Waits for the next response; `None` if the queue is empty. Cancelling the call loses no response.
     pub(super) async fn next(&mut self) -> Option<Answer> {
         poll_fn(|context| match self.next_that_is_there(context) {
             None if !self.is_empty() => self.poll_from(1, context),
@@ -65,7 +65,7 @@ impl<'a> Queue<'a> {
         .await
     }
 
-    /// The next answer if it is there now; those behind it are not looked at.
+    /// The next response, if it is ready. Does not poll later requests.
     pub(super) fn next_that_is_there(&mut self, context: &mut Context<'_>) -> Option<Answer> {
         match self.0.pop_front_if(|(_, first)| first.poll_is_answered(context))? {
             (bytes, Progress::Answered(answered)) => Some((bytes, answered)),
@@ -73,13 +73,13 @@ impl<'a> Queue<'a> {
         }
     }
 
-    /// Lets the requests under way go on while the client takes its answers, and never ends: they have places
-    /// among those that are served, and who reads nothing would keep them from all others.
+    /// Polls the in-flight requests while responses are written; never returns. They count towards the
+    /// admission limit, so a client that does not read would otherwise block other clients.
     pub(super) async fn go_on(&mut self) -> Infallible {
         poll_fn(|context| self.poll_from(0, context)).await
     }
 
-    /// Lets all go on from this place on; never ready.
+    /// Polls all requests from index `first`; always returns `Pending`.
     fn poll_from<T>(&mut self, first: usize, context: &mut Context<'_>) -> Poll<T> {
         for (_, request) in self.0.range_mut(first..) {
             request.poll_is_answered(context);

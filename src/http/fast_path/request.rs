@@ -10,7 +10,7 @@ use super::super::options::HttpOptions;
 use crate::api::headers::IDEMPOTENCY_KEY;
 use crate::http::request::trace::TraceId;
 
-/// Bytes of a request that is small.
+/// The largest request that the fast path accepts.
 pub(super) const REQUEST_BYTES_MAX: usize = 8 * 1024;
 const HEADERS_MAX: usize = 32;
 /// Headers that hyper or the router act on, beside those that start with `slotkeeper-`. Both ignore all
@@ -18,7 +18,7 @@ const HEADERS_MAX: usize = 32;
 const ROUTER_HEADERS: [&str; 5] =
     ["transfer-encoding", "content-encoding", "expect", "origin", "sec-fetch-site"];
 
-/// What is asked, with the parts of the path as they stand there.
+/// The route, with its raw path parameters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Target<'a> {
     Allocate { job: &'a str },
@@ -27,13 +27,13 @@ pub(super) enum Target<'a> {
     Heartbeat { task_manager: &'a str },
 }
 
-/// A request for the express lane.
+/// A request for the fast path.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Request<'a> {
     pub(super) method: &'a str,
     pub(super) path: &'a str,
     pub(super) target: Target<'a>,
-    /// The idempotency key as it stands there.
+    /// The raw idempotency key.
     pub(super) key: Option<&'a [u8]>,
     pub(super) authorization: Option<&'a [u8]>,
     pub(super) trace: Option<TraceId>,
@@ -42,16 +42,16 @@ pub(super) struct Request<'a> {
     pub(super) length: usize,
 }
 
-/// What some bytes begin with.
+/// The result of parsing the start of a buffer.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Begun<'a> {
     Whole(Request<'a>),
-    /// It may become a request for the express lane.
+    /// It may become a request for the fast path.
     Unfinished,
     Other,
 }
 
-/// Reads what `bytes` begin with.
+/// Parses the request at the start of `bytes`.
 pub(super) fn read<'a>(bytes: &'a [u8], options: &HttpOptions) -> Begun<'a> {
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut head = httparse::Request::new(&mut headers);
@@ -62,7 +62,7 @@ pub(super) fn read<'a>(bytes: &'a [u8], options: &HttpOptions) -> Begun<'a> {
     }
 }
 
-/// Anything else is the ordinary way's from its first bytes on.
+/// Whether `bytes` can be the start of a fast-path request. Anything else goes to hyper at once.
 fn may_become_one(bytes: &[u8]) -> bool {
     let begins_like = |start: &[u8]| bytes.iter().zip(start).all(|(given, wanted)| given == wanted);
     bytes.len() < REQUEST_BYTES_MAX && (begins_like(b"POST /v1/") || begins_like(b"DELETE /v1/jobs/"))
@@ -133,7 +133,7 @@ struct Facts<'a> {
 }
 
 impl<'a> Facts<'a> {
-    /// Nothing if a header is for the router, comes twice and may not, or is missing and must not.
+    /// `None` if a header needs the router, is wrongly repeated, or is required and missing.
     fn of(headers: &[Header<'a>]) -> Option<Self> {
         let (mut length, mut key, mut hosts) = (None, None, 0);
         let (mut authorization, mut trace) = (None, None);

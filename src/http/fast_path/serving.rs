@@ -29,15 +29,14 @@ use crate::http::request::trace::{self, TraceId};
 use crate::http::response::Rendered;
 use crate::http::response::error::{self, Refusal};
 
-/// An answer that lists more slots, of some 300 bytes each, is a long one, and is only made when those before
-/// it are taken: of who sends on and reads nothing there are as many answers in memory as requests fit into
-/// the buffer.
+/// A response with more slots, of about 300 bytes each, is built only after the earlier ones are sent.
+/// Otherwise a client that pipelines and never reads would hold one in memory for each buffered request.
 const SLOTS_BESIDE_OTHERS_MAX: usize = 100;
 
-/// What came of a request.
+/// The outcome of a request.
 #[derive(Debug)]
 pub(super) enum Answered {
-    /// There is no room for it now.
+    /// Shed because of overload.
     TurnedAway {
         retry_after_ms: u64,
     },
@@ -72,8 +71,8 @@ impl Answered {
     }
 }
 
-/// The answer to a request that asks for more where there is no room for it. That is seen before anything of
-/// it is understood, because there are the more of these the less the server can afford them.
+/// Under overload, refuses a request that adds demand. It does so before parsing the body, because refusals
+/// are most frequent when the server has the least time.
 pub(super) fn turn_away(app: &App, request: &Request<'_>, arrived: Instant) -> Option<Answered> {
     let asks_for_more = matches!(request.target, Target::Allocate { .. });
     if !asks_for_more {
@@ -82,18 +81,18 @@ pub(super) fn turn_away(app: &App, request: &Request<'_>, arrived: Instant) -> O
     Some(Answered::TurnedAway { retry_after_ms: app.turn_away(arrived)? })
 }
 
-/// Counts so many requests that [`turn_away`] has answered.
+/// Counts requests that [`turn_away`] has refused.
 pub(super) fn count_turned_away(app: &App, count: u64) {
     let (metrics, asked) = (&app.services.metrics.http, Target::Allocate { job: "" });
     metrics.express.inc_by(count);
     metrics.observe_at_once((asked.method(), asked.route()), StatusCode::TOO_MANY_REQUESTS.as_u16(), count);
 }
 
-/// Takes `request` on, where this node leads; `is_alone` if the client has taken the answers to all before
-/// it. What serves it holds none of its bytes.
+/// Starts `request` on the leader. `is_alone` means that all earlier responses are sent. The returned future
+/// does not borrow the request's bytes.
 ///
 /// # Errors
-/// With nothing done: it is for the ordinary way, or has to wait until it is alone.
+/// The request needs hyper, or must wait until it is alone. Nothing was executed.
 pub(super) fn take_on<'a>(
     app: &'a App,
     request: &Request<'_>,
@@ -119,10 +118,10 @@ pub(super) fn take_on<'a>(
     if let Ok((_, Key(key))) = &mut call {
         shares::charge_key(app, visit.actor(), key);
     }
-    // In a box, which is gone while the connection is idle: it is many times as large as all else there.
+    // Boxed, so that an idle connection does not hold this future, which is by far its largest part.
     Ok(Box::pin(async move {
         let _in_flight = dispatch::count_in_flight(app);
-        // Pinned where they are made: each is too large to be moved from hand to hand.
+        // Pinned in place, because these futures are too large to move cheaply.
         let handling = pin!(handle(app, call));
         let served = pin!(tokio::time::timeout(app.options.request_timeout, handling));
         let handled = match panics::contain(served).await {
@@ -131,7 +130,7 @@ pub(super) fn take_on<'a>(
         };
         let answer = handled.unwrap_or_else(Rendered::from);
         let elapsed = app.services.clock.now().saturating_duration_since(arrived);
-        // Who has waited for a leader for as long as anybody does is told so, and does not wait again.
+        // A request that has used up `leader_wait` gets the refusal and does not wait again.
         let is_for_next_leader = answer.undecided && elapsed < app.options.leader_wait;
         visit.end(answer.status.as_u16(), answer.facts.revision.map(|revision| revision.0), answer.undecided);
         Answered::Served(Served { answer, is_for_next_leader, method, route, elapsed, trace })
@@ -185,8 +184,8 @@ impl Call {
         Ok((call, Key(key)))
     }
 
-    /// Not if it may wait long, which the ordinary way is made for, or if its answer may be long and others
-    /// come first.
+    /// Leaves a request that may wait long to hyper. Defers one whose response may be large until it is
+    /// alone.
     fn may_begin(&self, app: &App, target: Target<'_>, is_alone: bool) -> Result<(), Behind> {
         let slots = match (self, target) {
             (Self::Allocate(_, request), _) if request.wait.ms > 0 => return Err(Behind::Other),
@@ -219,14 +218,14 @@ async fn handle(app: &App, call: Result<(Call, Key), Refusal>) -> Result<Rendere
         Call::ReleaseOne(path) => {
             job_allocations::release_allocation(app, path, QueryParameters::default(), key).await?.into()
         }
-        // In a box, or each request would take as much memory as a heartbeat does.
+        // Boxed, or every request's future would be as large as a heartbeat's.
         Call::Heartbeat(path, request) => {
             Box::pin(heartbeats::heartbeat_task_manager(app, path, JsonBody(request))).await?.into()
         }
     })
 }
 
-/// How many slots a heartbeat may be told to hold.
+/// How many slots the response to a heartbeat may list.
 fn slots_held_by(app: &App, task_manager: &str) -> usize {
     let Ok(id) = task_manager.parse::<TaskManagerId>() else { return 0 };
     app.state().task_managers().get(&id).map_or(0, |known| known.slots.len())

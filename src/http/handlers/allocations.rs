@@ -99,7 +99,7 @@ impl Filter {
     ) -> Option<Page<AllocationDetails>> {
         self.state.filter(|wanted| *wanted == ListedState::Ended)?;
         let all: Vec<_> = state.ended_allocations().iter().collect();
-        // A cursor that is forgotten was older than all that remain.
+        // If the cursor's allocation is no longer stored, it was older than all that remain.
         let end = match page.after_allocation().0 {
             Bound::Excluded(cursor) => all.iter().rposition(|ended| ended.id == cursor).unwrap_or(0),
             _ => all.len(),
@@ -154,7 +154,7 @@ pub(crate) async fn list_allocations(
     let range = page.after_allocation();
     let body = match &filter.task_manager {
         Some(id) => {
-            // The TaskManager knows its allocations, so that nothing else is looked at.
+            // Use the TaskManager's own set of allocations, to avoid a full scan.
             let held = state.task_managers().get(id).map(|task_manager| &task_manager.slots);
             let held: BTreeSet<_> = held.into_iter().flat_map(|slots| slots.allocations().copied()).collect();
             page.fill(held.range(range).map(|id| (*id, ())), |id, ()| filter.show(&state, *id))

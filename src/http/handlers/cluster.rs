@@ -28,7 +28,7 @@ pub(crate) async fn get_authorities(
     Ok(Answer::read(app.services.replica.revision(), ClusterAuthorities { pem }))
 }
 
-/// The members and how far each is. Asks every member, so it takes as long as the slowest, up to a bound.
+/// Lists the members and their progress. Waits for the slowest member, up to a time limit.
 #[utoipa::path(get, path = "/v1/cluster", tag = "Cluster", responses((status = 200, body = Cluster)))]
 pub(crate) async fn get_cluster(
     State(app): State<App>,

@@ -51,8 +51,7 @@ const CONTACT_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Even an idle leader writes a record every 30 s. A replica that applies none for this long follows a leader
 /// without a quorum.
 const STANDSTILL_MAX: Duration = Duration::from_secs(60);
-/// The pause of a stream that has caught up. It keeps a busy cluster from waking every stream for every
-/// round.
+/// The pause of a stream that has caught up. It keeps a busy cluster from waking every stream forevery round.
 const BATCH_INTERVAL: Duration = Duration::from_millis(10);
 /// The pause grows with the number of a tenant's streams, so that many take little time from other tenants.
 const PAUSE_PER_STREAM: Duration = Duration::from_micros(250);

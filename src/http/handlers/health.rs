@@ -16,7 +16,7 @@ routes! {
     readyz: Here, Public;
 }
 
-/// The process lives.
+/// Liveness probe: succeeds while the process runs.
 #[utoipa::path(get, path = "/livez", tag = "Node", responses((status = 200, description = "It lives")))]
 pub(crate) async fn livez() -> &'static str {
     "ok\n"

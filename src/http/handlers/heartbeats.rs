@@ -31,12 +31,12 @@ routes! {
     put_stuck_slots: Leader, Worker;
 }
 
-/// A TaskManager is alive.
+/// Renews a TaskManager's lease.
 ///
 /// Answered only by a leader that has proved its leadership after the heartbeat arrived. 404
-/// `unknown_task_manager` or 409 `stale_epoch`: register again. A TaskManager that says what it holds is told
-/// the whole list if it holds more, and what it had confirmed and leaves out of two heartbeats in a row is
-/// released with reason `not_held`; what served a declared requirement is placed elsewhere.
+/// `unknown_task_manager` or 409 `stale_epoch`: register again. If `held` lists more than the TaskManager
+/// should hold, the response has the full list. A confirmed allocation that two heartbeats in a row omit from
+/// `held` is released with reason `not_held`. If it served a requirement, it is placed elsewhere.
 #[utoipa::path(post, path = "/v1/task-managers/{id}/heartbeat", tag = "TaskManagers", request_body = Heartbeat,
     params(("id" = String, Path, description = "The TaskManager")),
     responses((status = 200, body = HeartbeatAnswer)))]
@@ -63,7 +63,7 @@ pub(crate) async fn heartbeat_task_manager(
     Ok(Answer::read(answer.revision, body))
 }
 
-/// What a TaskManager should hold.
+/// Lists the allocations that a TaskManager should hold.
 ///
 /// With `generation` and `wait` a long poll: it answers when the generation differs, or when the wait is
 /// over.
@@ -121,11 +121,10 @@ fn assigned(app: &App, id: &TaskManagerId) -> Result<Answer<AssignedAllocations>
     Ok(Answer::read(state.revision(), body))
 }
 
-/// A TaskManager says what it has started and what it does not run.
+/// Reports which allocations a TaskManager has started and which have failed.
 ///
-/// A failed one is released with reason `start_failed`. What served a declared requirement is placed
-/// elsewhere; what a job had asked for by itself is the job's to ask for again, and does not come back to
-/// this TaskManager for a while.
+/// A failed allocation is released with reason `start_failed`. If it served a requirement, it is placed
+/// elsewhere. Otherwise the job must request it again, and placement avoids this TaskManager for a while.
 #[utoipa::path(post, path = "/v1/task-managers/{id}/confirm", tag = "TaskManagers", request_body = StatusReport,
     params(("id" = String, Path, description = "The TaskManager")), responses((status = 200, body = Confirmed)))]
 pub(crate) async fn confirm_allocations(

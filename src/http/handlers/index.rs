@@ -18,16 +18,16 @@ routes! {
     get_index: Here, Any;
 }
 
-/// Where to go from here.
+/// Links to the main endpoints.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 pub(crate) struct Index {
     name: &'static str,
     version: &'static str,
-    /// Paths worth a visit.
+    /// The paths of the main endpoints.
     links: Vec<&'static str>,
 }
 
-/// Where to go from here.
+/// Links to the main endpoints.
 #[utoipa::path(get, path = "/", tag = "Node", responses((status = 200, body = Index),
     (status = 303, description = "With `Accept: text/html`: to the dashboard")))]
 pub(crate) async fn get_index(headers: HeaderMap) -> Response {

@@ -29,8 +29,8 @@ routes! {
 /// Asks for slots.
 ///
 /// All of them or none, unless `mode` is `best_effort`. With `wait`, the request waits for capacity; a change
-/// of the leader ends the wait with a retryable 503. Not enough and the wait over: 409
-/// `insufficient_resources` with reasons.
+/// of the leader ends the wait with a retryable 503. If slots are still missing after the wait, the response
+/// is 409 `insufficient_resources` with reasons.
 #[utoipa::path(post, path = "/v1/jobs/{job_id}/allocations", tag = "Allocations", request_body = SlotRequest,
     params(("job_id" = String, Path, description = "The job")),
     responses((status = 200, body = AllocationsGranted)))]
@@ -59,7 +59,7 @@ pub(crate) async fn allocate(
     if refusal.code() == ProblemCode::InsufficientResources {
         app.hold_refusal(&job).await;
     }
-    // A wait that a change of the leader ended is not begun again behind the client's back.
+    // If a leader change ended the wait, tell the client rather than restart the wait.
     Err(if waits { refusal.after_wait() } else { refusal })
 }
 
@@ -108,7 +108,7 @@ pub(crate) async fn list_job_allocations(
     Ok(Answer::read(state.revision(), body))
 }
 
-/// Gives one slot back. Again: 200. Never existed: 404.
+/// Releases one slot. A repeated release gets 200, and an allocation that never existed 404.
 #[utoipa::path(delete, path = "/v1/jobs/{job_id}/allocations/{allocation_id}", tag = "Allocations", params(
         ("job_id" = String, Path, description = "The job"),
         ("allocation_id" = uuid::Uuid, Path, description = "The allocation"),
@@ -130,7 +130,7 @@ pub(crate) async fn release_allocation(
     Ok(answer)
 }
 
-/// Gives slots back. What the job never held is named in the answer.
+/// Releases slots. The response lists the ids that the job never held.
 #[utoipa::path(post, path = "/v1/jobs/{job_id}/release", tag = "Allocations", request_body = Release,
     params(("job_id" = String, Path, description = "The job"),
         ("job_master_id" = Option<String>, Query, description = "Refuse with `stale_job_master` unless this is the job's master")), responses((status = 200, body = Released)))]

@@ -30,7 +30,7 @@ routes! {
 /// The shortest lease of a job: below it the network alone would end jobs.
 const LEASE_MS_MIN: u64 = 100;
 
-/// Puts a job: creates it (201), or changes queue, priority, job leader and lease of a running one (200).
+/// Puts a job: creates it (201), or changes queue, priority, job master and lease of a running one (200).
 #[utoipa::path(put, path = "/v1/jobs/{job_id}", tag = "Jobs", request_body = PutJob,
     params(("job_id" = String, Path, description = "The job"),
         ("job_master_id" = Option<String>, Query, description = "Refuse with `stale_job_master` unless this is the job's master")),
@@ -176,7 +176,7 @@ pub(crate) async fn delete_job(
     Ok(Answer::written(written.revision, written.replayed, body))
 }
 
-/// A job leader is alive. A job with a lease and no heartbeat ends after it.
+/// Renews a job's lease. A job ends when its lease expires.
 #[utoipa::path(post, path = "/v1/jobs/{job_id}/heartbeat", tag = "Jobs", request_body = JobHeartbeat,
     params(("job_id" = String, Path, description = "The job")),
     responses((status = 200, body = JobHeartbeatAnswer)))]

@@ -17,21 +17,21 @@ use crate::domain::election::ElectionName;
 use crate::domain::{Applied, Event, Revision, TaskManagerId};
 use crate::replica::Replica;
 
-/// How often to look for revisions that came without a record, as a snapshot from the leader brings them.
+/// How often to check for revisions that arrived by snapshot, and so without a record.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What a poll waits for changes of.
+/// The object that a poll watches.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Topic {
     TaskManager(TaskManagerId),
     Election(ElectionName),
 }
 
-/// All that wait. Clones share them.
+/// The registry of waiting polls. Clones share it.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LongPolls {
     waiting: Arc<Mutex<BTreeMap<Topic, Waiting>>>,
-    /// Told when somebody waits where nobody did.
+    /// Notified when the first poll registers.
     first: Arc<Notify>,
 }
 
@@ -41,7 +41,7 @@ struct Waiting {
     polls: usize,
 }
 
-/// One that waits, until it is dropped.
+/// One poll's registration. Dropping it unregisters the poll.
 #[derive(Debug)]
 pub(crate) struct LongPoll {
     polls: LongPolls,
@@ -85,14 +85,14 @@ impl LongPolls {
         LongPoll { polls: self.clone(), topic, notify: Arc::clone(&entry.notify) }
     }
 
-    /// Wakes whom `replica`'s changes concern. Runs until it is dropped. While nobody waits, it hears of no
-    /// change: to be woken by each would cost a follower, which nobody asks, a tenth of its processor time.
+    /// Wakes the polls that `replica`'s changes affect, until dropped. It subscribes only while polls wait:
+    /// waking forevery change would cost a follower without polls a tenth of its CPU time.
     pub(crate) async fn follow(self, replica: Replica) {
         loop {
             self.first.notified().await;
             let applied = replica.subscribe();
             let seen = replica.revision();
-            // Whoever looked at the state before we listened looks again.
+            // Polls that read the state before this subscription must read it again.
             self.wake_all();
             if self.follow_while_somebody_waits(&replica, applied, seen).await.is_err() {
                 return;

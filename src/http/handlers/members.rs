@@ -86,7 +86,7 @@ pub(crate) async fn transfer_leadership(
     Ok(Answer::read(app.services.replica.revision(), body))
 }
 
-/// Waits until the session in force is one of `node_id`: from then on it decides.
+/// Waits until the current leadership session belongs to `node_id`.
 async fn session_of(app: &App, node_id: u64) {
     let mut applied = app.services.replica.watch();
     loop {

@@ -20,7 +20,7 @@ routes! {
     explain_job: Read, Job;
 }
 
-/// What would be decided now, without doing it.
+/// Dry run: shows what the leader would decide now.
 #[utoipa::path(post, path = "/v1/plan", tag = "Allocations", request_body = DryRun,
     responses((status = 200, body = Plan)))]
 pub(crate) async fn plan(

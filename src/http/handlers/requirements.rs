@@ -23,12 +23,11 @@ routes! {
     get_requirements: Read, Job;
 }
 
-/// Declares what a job wants: all lines at once, under a version that only grows.
+/// Replaces all requirements of a job, under an increasing version.
 ///
-/// The counts in the answer are those of the moment at which the declaration was taken, before anything is
-/// placed for it, so the same key gives the same answer for ever, and `reasons` are empty; a `GET` tells what
-/// has come of it. What is pending is worked on for as long as the declaration stands. A lower version: 409
-/// `stale_version`.
+/// The response has the counts from before any placement and empty `reasons`, so the same idempotency key
+/// always gives the same response. `GET` shows the progress. The scheduler tries to place pending slots until
+/// the declaration is replaced. A lower version gets 409 `stale_version`.
 #[utoipa::path(put, path = "/v1/jobs/{job_id}/requirements", tag = "Requirements", request_body = Declaration,
     params(("job_id" = String, Path, description = "The job")), responses((status = 200, body = Requirements)))]
 pub(crate) async fn put_requirements(
@@ -52,7 +51,7 @@ pub(crate) async fn put_requirements(
     Ok(Answer::written(written.revision, written.replayed, body))
 }
 
-/// What a job wants and what it has of it.
+/// Shows a job's requirements with their granted and pending slots.
 #[utoipa::path(get, path = "/v1/jobs/{job_id}/requirements", tag = "Requirements",
     params(("job_id" = String, Path, description = "The job")), responses((status = 200, body = Requirements)))]
 pub(crate) async fn get_requirements(
@@ -66,8 +65,8 @@ pub(crate) async fn get_requirements(
     Ok(Answer::read(revision, body))
 }
 
-/// The lines of a request with the counts of the reply to it, which is remembered under the request's key;
-/// nothing here may come from the state, which goes on.
+/// Combines the request's requirements with the reply's counts. It must not read the state, because a replay
+/// under the same idempotency key must give the same response.
 fn taken_lines(lines: &[Requirement], counts: &[domain::RequirementStatus]) -> Vec<RequirementStatus> {
     let by_name: BTreeMap<_, _> = lines.iter().map(|line| (&line.name, line)).collect();
     let taken = counts.iter().filter_map(|counts| {

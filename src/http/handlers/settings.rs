@@ -42,7 +42,7 @@ pub(crate) async fn patch_settings(
 ) -> Result<Answer<Settings>, Refusal> {
     app.check_strategy("strategy", request.strategy.as_ref())?;
     let patch = convert::settings_patch(request);
-    // A leader that has just begun may not have applied the settings that stand.
+    // A new leader may not have applied the latest settings yet.
     app.services.cluster.read_barrier().await?;
     refuse_early(&app, key.as_ref(), &patch)?;
     let written = app.submit(key, Intent::Command(Command::ChangeSettings(patch))).await?;
@@ -53,8 +53,8 @@ pub(crate) async fn patch_settings(
     Ok(Answer::written(written.revision, written.replayed, body))
 }
 
-/// What is out of range now is refused before it costs an entry of the log, unless it has an answer already.
-/// Applying checks again.
+/// Refuses an out-of-range value before it costs a log entry, unless the key has a stored response. `apply`
+/// checks again.
 fn refuse_early(app: &App, key: Option<&RequestKey>, patch: &SettingsPatch) -> Result<(), Refusal> {
     let state = app.state();
     if key.is_some_and(|key| state.replay(key).is_some()) {

@@ -69,9 +69,8 @@ pub(crate) async fn register_task_manager(
     Ok(Answer::written(written.revision, written.replayed, body).created(created))
 }
 
-/// The version before. The list of a registration is made in the middle of a round, and what is granted later
-/// in the same round has the same version, so the one before is named: the first heartbeat or look brings the
-/// whole list.
+/// The previous generation. A registration lists its allocations in mid-round, and later grants of that round
+/// share its generation. Reporting the previous one makes the first heartbeat or poll fetch the full list.
 fn before(generation: Generation) -> Generation {
     Generation(generation.0.saturating_sub(1))
 }
@@ -170,8 +169,8 @@ pub(crate) async fn get_task_manager(
     Ok(Answer::read(revision, body))
 }
 
-/// Says how long ago the last heartbeat came. The leases are locked for it, which must never be asked for
-/// while the state is: the leader locks them first and then the state.
+/// Sets the age of the last heartbeat. It locks the leases, so the caller must not hold the state lock: the
+/// leader locks the leases first and the state second.
 fn tell_heartbeat(app: &App, shown: &mut TaskManager) {
     shown.last_heartbeat_ago_ms = app.services.leader.last_heartbeat_ago_ms(&shown.task_manager_id);
     let mut stopping: std::collections::BTreeSet<_> =
@@ -182,7 +181,7 @@ fn tell_heartbeat(app: &App, shown: &mut TaskManager) {
     shown.slots_stopping = stopping.len() as u64;
 }
 
-/// A TaskManager as answers show it, but for its last heartbeat.
+/// The API form of a TaskManager, without its last heartbeat.
 fn shown(state: &domain::State, id: &TaskManagerId, task_manager: &domain::TaskManager) -> TaskManager {
     let (drain_deadline, lost_since) = match task_manager.condition {
         Condition::Draining { deadline } => (deadline.map(render::timestamp), None),
@@ -243,9 +242,8 @@ fn shown(state: &domain::State, id: &TaskManagerId, task_manager: &domain::TaskM
 
 /// Deregisters a TaskManager. What it held is released with reason `task_manager_left`.
 ///
-/// A TaskManager that leaves names its `epoch`, so that it never deregisters a successor of the same id:
-/// another one than the current is 409 `stale_epoch`. Without it, as an operator does, whatever is registered
-/// goes.
+/// A TaskManager that leaves names its `epoch`, so that it never deregisters a successor of the same id. Any
+/// epoch but the current one gets 409 `stale_epoch`. Without `epoch`, the current registration is removed.
 #[utoipa::path(delete, path = "/v1/task-managers/{id}", tag = "TaskManagers",
     params(("id" = String, Path, description = "The TaskManager"),
         ("epoch" = Option<u64>, Query, description = "Only this registration")),
@@ -266,7 +264,7 @@ pub(crate) async fn delete_task_manager(
     change(&app, key, id, command).await
 }
 
-/// No new slots on a TaskManager; what it has stays.
+/// Stops new grants on a TaskManager and keeps its allocations.
 #[utoipa::path(post, path = "/v1/task-managers/{id}/cordon", tag = "TaskManagers",
     params(("id" = String, Path, description = "The TaskManager")),
     responses((status = 200, body = TaskManagerChanged)))]
@@ -280,7 +278,8 @@ pub(crate) async fn cordon_task_manager(
     change(&app, key, id.clone(), Command::Cordon { id }).await
 }
 
-/// New slots on a TaskManager again. Also ends a drain, and drops the kept cordon of an absent TaskManager.
+/// Allows new grants on a TaskManager again. Also ends a drain, and drops the kept cordon of an absent
+/// TaskManager.
 #[utoipa::path(post, path = "/v1/task-managers/{id}/uncordon", tag = "TaskManagers",
     params(("id" = String, Path, description = "The TaskManager")),
     responses((status = 200, body = TaskManagerChanged)))]
@@ -294,7 +293,7 @@ pub(crate) async fn uncordon_task_manager(
     change(&app, key, id.clone(), Command::Uncordon { id }).await
 }
 
-/// No new slots on a TaskManager, and an end to the old ones: at the deadline at the latest.
+/// Stops new grants on a TaskManager and lets its allocations end, at the latest at the deadline.
 #[utoipa::path(post, path = "/v1/task-managers/{id}/drain", tag = "TaskManagers", request_body = Drain,
     params(("id" = String, Path, description = "The TaskManager")),
     responses((status = 200, body = TaskManagerChanged)))]

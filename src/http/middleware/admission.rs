@@ -15,25 +15,25 @@ use std::time::{Duration, Instant};
 use crate::clock::Clock;
 use crate::http::sync::{Mutex, MutexGuard};
 
-/// How often the limit follows what ends.
+/// How often the limit adapts to the completion rate.
 pub(crate) const WINDOW: Duration = Duration::from_millis(100);
-/// Writes that may be in progress while nobody has to be turned away.
+/// The limit of writes in progress while none is shed.
 pub(crate) const LIMIT_AT_FIRST: u64 = 1_024;
 const LIMIT_MAX: u64 = 1 << 20;
-/// After so long without a write, what could end in time before it says nothing of now.
+/// After this long without a write, the measured completion rate is out of date.
 const SILENCE: Duration = Duration::from_secs(1);
-/// What is reckoned to end in a second at least. Where each write takes much longer than the target, by the
-/// way that it has to go, fewer in progress would mean that fewer end, and so on down.
+/// Floor of the assumed completion rate. If network latency alone exceeds the target, a lower limit lowers
+/// the rate, which would lower the limit again.
 pub(crate) const ENDED_PER_SECOND_MIN: u64 = 8_000;
-/// For so many writes that end, one may be turned away: each takes about a quarter of the time of a write
-/// that is served.
+/// Retries are spaced to one for this many completed writes. Shedding a write costs about a quarter as much
+/// as serving it.
 const ENDED_PER_TURNED_AWAY: u64 = 8;
-/// Times the target after which a write that may wait is taken to wait.
+/// After this multiple of the target latency, a write that may wait for capacity is assumed to do so.
 pub(crate) const WAITS_AFTER_TARGETS: u32 = 4;
 pub(crate) const RETRY_AFTER_MIN: Duration = Duration::from_millis(500);
 pub(crate) const RETRY_AFTER_MAX: Duration = Duration::from_secs(10);
 
-/// Who is let in.
+/// The adaptive limit of concurrent writes.
 #[derive(Debug)]
 pub(crate) struct Admission {
     clock: Arc<dyn Clock>,
@@ -48,9 +48,9 @@ struct Counts {
     window_began: Instant,
     ended: u64,
     turned_away: u64,
-    /// When the next one that is turned away is to come again.
+    /// The retry time given to the last shed write.
     next_return: Instant,
-    /// Between two of those.
+    /// The interval between the retry times of shed writes.
     return_spacing: Duration,
 }
 
@@ -69,12 +69,12 @@ impl Drop for InProgress<'_> {
 }
 
 impl Admission {
-    /// Nobody is in yet.
+    /// Starts with the default limit.
     pub(crate) fn new(clock: Arc<dyn Clock>, target: Duration) -> Self {
         Self::with_limit(clock, target, LIMIT_AT_FIRST)
     }
 
-    /// The same with room for `limit` writes until it is known how many end.
+    /// Starts with `limit`, which holds until the completion rate is measured.
     pub(crate) fn with_limit(clock: Arc<dyn Clock>, target: Duration, limit: u64) -> Self {
         let now = clock.now();
         let counts = Counts {
@@ -89,13 +89,13 @@ impl Admission {
         Self { clock, target, counts: Mutex::new(counts) }
     }
 
-    /// Counts a write in that is never turned away.
+    /// Counts a write that is never shed.
     pub(crate) fn enter(&self) -> InProgress<'_> {
         self.counts().in_progress += 1;
         InProgress(self)
     }
 
-    /// Counts a write in if there is room; if not, says after how long it is to come again.
+    /// Counts a write, or returns its retry delay if the limit is reached.
     pub(crate) fn admit(&self) -> Result<InProgress<'_>, Duration> {
         let now = self.clock.now();
         let mut counts = self.counts();
@@ -104,14 +104,13 @@ impl Admission {
         Ok(InProgress(self))
     }
 
-    /// Says after how long a write is to come again if there is no room for it at `now`, and nothing if there
-    /// is: what is surely turned away need not be understood first.
+    /// Returns a retry delay if the limit is reached at `now`, so that the caller can shed a write unparsed.
     pub(crate) fn turn_away(&self, now: Instant) -> Option<Duration> {
         self.counts().room(now, self.target).err()
     }
 
-    /// Gives what `write` gives. One that is not done after some times the target waits for something else
-    /// than its turn, for capacity, and is no longer counted.
+    /// Awaits `write`. After several target latencies it is assumed to wait for capacity, and no longer
+    /// counts.
     pub(crate) async fn count<T>(&self, in_progress: InProgress<'_>, write: impl Future<Output = T>) -> T {
         let mut write = pin!(write);
         if let Ok(done) = tokio::time::timeout(WAITS_AFTER_TARGETS * self.target, &mut write).await {
@@ -132,9 +131,9 @@ impl Admission {
 }
 
 impl Counts {
-    /// Whether there is room for one more; if not, after how long it is to come again.
+    /// Fails with a retry delay if the limit is reached.
     fn room(&mut self, now: Instant, target: Duration) -> Result<(), Duration> {
-        // Window by window the limit would grow back only after the next crowd has come.
+        // Reset after a quiet period: gradual growth would be too slow for the next burst.
         if self.in_progress == 0 && now.saturating_duration_since(self.window_began) >= SILENCE {
             self.limit = self.limit.max(LIMIT_AT_FIRST);
         }
@@ -142,9 +141,9 @@ impl Counts {
         if self.in_progress < self.limit { Ok(()) } else { Err(self.turn_away(now)) }
     }
 
-    /// At the end of a window: the limit is what can end in time if somebody had to be turned away, and grows
-    /// back if nobody had. It does so, too, if half of the places are free again: a crowd has come and is
-    /// served, and what ended is what there was to do, not what can be done.
+    /// Adapts the limit at the end of a window. If writes were shed, it becomes the number that complete
+    /// within the target. Otherwise it grows back. It also grows if under half of it is in use: a burst is
+    /// over, and the completions measured the demand and not the capacity.
     fn follow(&mut self, now: Instant, target: Duration) {
         let elapsed = now.saturating_duration_since(self.window_began);
         if elapsed < WINDOW {
@@ -169,13 +168,13 @@ impl Counts {
     }
 }
 
-/// How many of `ended` fall into `part`, if they end evenly in the `whole`.
+/// Scales `ended` completions in the period `whole` to the period `part`.
 pub(crate) fn share_of(ended: u64, part: Duration, whole: Duration) -> u64 {
     let share = u128::from(ended) * part.as_micros() / whole.as_micros().max(1);
     u64::try_from(share).unwrap_or(LIMIT_MAX)
 }
 
-/// Between two that are turned away if `ended` writes end in `elapsed`.
+/// The interval between retries, if `ended` writes complete in `elapsed`.
 fn spacing(ended: u64, elapsed: Duration) -> Duration {
     let per_refusal = elapsed.as_nanos() * u128::from(ENDED_PER_TURNED_AWAY) / u128::from(ended.max(1));
     Duration::from_nanos(u64::try_from(per_refusal).unwrap_or(u64::MAX))

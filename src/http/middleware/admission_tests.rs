@@ -14,7 +14,7 @@ fn admission() -> (Arc<ManualClock>, Admission) {
     (Arc::clone(&clock), Admission::new(clock, TARGET))
 }
 
-/// Enters for as long as there is room.
+/// Admits writes up to the limit.
 fn fill(admission: &Admission) -> Vec<InProgress<'_>> {
     std::iter::from_fn(|| admission.admit().ok()).take(1 << 20).collect()
 }

@@ -16,7 +16,7 @@ use crate::http::response::error::Refusal;
 /// How fresh a read is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Freshness {
-    /// Whether this replica's applied state will do.
+    /// Whether the client accepts a stale read.
     pub(crate) is_stale_enough: bool,
     /// The least revision.
     pub(crate) min_revision: Option<Revision>,
@@ -58,8 +58,8 @@ pub(crate) fn freshness(uri: &Uri) -> Result<Freshness, Refusal> {
 /// Waits until this replica has applied again what it had applied before it was restarted.
 ///
 /// # Errors
-/// `no_leader` after the time of the options: without a leader a restarted node does not know how much of its
-/// log holds.
+/// `no_leader` after the configured wait: without a leader a restarted node does not know how much of its log
+/// is committed.
 pub(crate) async fn wait_for_recovery(app: &App) -> Result<(), Refusal> {
     if app.has_recovered.get().is_some() {
         return Ok(());
@@ -71,7 +71,7 @@ pub(crate) async fn wait_for_recovery(app: &App) -> Result<(), Refusal> {
         )
     };
     recovered.await.map_err(|_| behind())??;
-    // Others may have noted it just before.
+    // Another request may have set it already.
     let _ = app.has_recovered.set(());
     Ok(())
 }
@@ -85,7 +85,7 @@ pub(crate) fn has_recovered(app: &App) -> bool {
 /// Waits until this replica has applied `min_revision`.
 ///
 /// # Errors
-/// `revision_timeout` after the time of the options.
+/// `revision_timeout` after `HttpOptions::revision_wait`.
 pub(crate) async fn wait_for_revision(app: &App, min_revision: Option<Revision>) -> Result<(), Refusal> {
     let Some(wanted) = min_revision.filter(|wanted| app.services.replica.revision() < *wanted) else {
         return Ok(());

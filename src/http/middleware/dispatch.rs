@@ -36,7 +36,7 @@ use crate::http::response::{LEADER, NODE, REVISION, Undecided};
 use crate::http::routes::{self, Place, Route};
 use crate::leader::{LeaderAddress, Leadership};
 
-/// How long to wait before asking again whether this node can serve, where no change announces itself.
+/// How often to recheck whether this node can serve, for changes that send no notification.
 const SETTLE_PAUSE: Duration = Duration::from_millis(10);
 
 /// Serves one request: the outermost layer of the router.
@@ -77,14 +77,14 @@ pub(crate) async fn dispatch(
     response
 }
 
-/// What a client is told whose request panicked.
+/// The response to a request whose handler panicked.
 pub(crate) fn panicked(app: &App, method: &'static str, route: Option<&str>) -> Refusal {
     app.services.metrics.http.panics.inc();
     tracing::error!(method, route, "a handler panicked");
     Refusal::new(ProblemCode::InternalError, "the server failed; its log says more")
 }
 
-/// Counts a request in until the guard is dropped, also if the client goes away.
+/// Counts a request as in flight until the guard is dropped, which includes a client's disconnect.
 pub(crate) fn count_in_flight(app: &App) -> impl Drop {
     struct InFlight<'a>(&'a crate::telemetry::Gauge);
 
@@ -168,7 +168,7 @@ async fn serve(
     next: Next,
 ) -> Response {
     if head_limits::is_exceeded(&request, &app.options) {
-        // The same answer as the HTTP parser's.
+        // Respond as the HTTP parser does at its own limit.
         return (StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, [(header::CONNECTION, "close")])
             .into_response();
     }
@@ -224,8 +224,8 @@ async fn prepare(app: &App, request: Request, (place, target): (Place, Target)) 
     Ok(Exchange { head, target, body, place, freshness, timeout })
 }
 
-/// Refuses what a replica of another cluster has sent on. After a recovery a server that was left behind may
-/// still know the address of a leader, at which one of the new cluster listens.
+/// Refuses a request forwarded from another cluster. After a recovery, a server of the old cluster may still
+/// forward to an address that the new cluster now uses.
 fn refuse_other_clusters(app: &App, head: &request::Parts) -> Result<(), Refusal> {
     let Some(sent_in) = head.headers.get(FORWARDED_IN) else { return Ok(()) };
     if app.cluster_id().is_none_or(|own| *sent_in == *own.to_string()) {
@@ -234,7 +234,7 @@ fn refuse_other_clusters(app: &App, head: &request::Parts) -> Result<(), Refusal
     Err(Refusal::no_leader("a server of another cluster has sent this on").undecided())
 }
 
-/// Refuses what two readers may take to be for two hosts (RFC 9112, section 3.2).
+/// Refuses a request whose host is ambiguous (RFC 9112, section 3.2).
 fn refuse_unclear_host(request: &Request) -> Result<(), Refusal> {
     let hosts = request.headers().get_all(header::HOST).iter().count();
     if request.version() != Version::HTTP_11 || hosts == 1 {
@@ -290,7 +290,7 @@ fn timed_out(is_write: bool) -> Refusal {
     if is_write { error::outcome_unknown() } else { Refusal::no_leader("the read took too long") }
 }
 
-/// Has a request served by whoever leads, waiting a moment for a leader to appear.
+/// Serves a request on the leader, locally or by forwarding. Waits briefly if there is no leader.
 async fn serve_by_leader(app: &App, exchange: &Exchange, next: Next) -> Response {
     let mut leadership = app.leadership.clone();
     let own_id = app.node_id();
@@ -320,7 +320,7 @@ fn no_leader_known() -> Refusal {
     Refusal::no_leader("no node is known to lead").undecided()
 }
 
-/// What came of trying a request once.
+/// The outcome of one attempt.
 enum Attempt {
     /// This is the answer.
     Served(Response),
@@ -343,7 +343,7 @@ async fn wait_for_change(app: &App, leadership: &mut watch::Receiver<Leadership>
     if left.is_zero() || app.stopping.is_cancelled() {
         return false;
     }
-    // A node that is stopping tells no changes any more; the pause goes on then.
+    // The result does not matter: the caller checks the leadership again.
     let _ = tokio::time::timeout(left.min(SETTLE_PAUSE), leadership.changed()).await;
     true
 }
@@ -387,9 +387,8 @@ async fn send_on(app: &App, exchange: &Exchange, leader: &LeaderAddress, own_id:
     }
 }
 
-/// Has `leader` answer, unless this server stops meanwhile and another one can be asked: as with the long
-/// polls that it answers itself, nobody is kept waiting then. What has come of a write, only its answer
-/// tells.
+/// Forwards to `leader`. If this server stops meanwhile, a read ends at
+/// once, as local long polls do. A write keeps waiting, because only its response tells the outcome.
 async fn forward(app: &App, exchange: &Exchange, leader: &LeaderAddress, own_id: u64) -> Option<Forwarded> {
     app.services.metrics.http.forwarded.inc();
     let outgoing = Outgoing {
@@ -419,7 +418,7 @@ fn redirect(scheme: &str, head: &request::Parts, leader: &LeaderAddress) -> Resp
     response
 }
 
-/// The answer to a path that nobody serves.
+/// The response to an unknown path.
 pub(crate) async fn not_found(request: Request) -> Refusal {
     let path: String = request.uri().path().chars().take(200).collect();
     Refusal::new(ProblemCode::NotFound, format!("there is nothing at `{path}`"))

@@ -38,10 +38,10 @@ pub(crate) const UNDECIDED: HeaderName = HeaderName::from_static("slotkeeper-und
 /// How long a leader that has been replaced may still answer what was sent to it.
 const REPLACED_LEADER_GRACE: Duration = Duration::from_millis(250);
 
-/// What is answered by the leader that it replaces.
+/// The route that the old leader answers after it is replaced.
 const HAND_OVER: &str = "/v1/cluster/transfer-leadership";
 
-/// Headers that belong to one connection and are not sent on.
+/// Hop-by-hop headers, which are not forwarded.
 const HOP_HEADERS: [HeaderName; 10] = [
     HeaderName::from_static("keep-alive"),
     HeaderName::from_static("proxy-connection"),
@@ -55,7 +55,7 @@ const HOP_HEADERS: [HeaderName; 10] = [
     header::CONTENT_LENGTH,
 ];
 
-/// What came of sending a request on.
+/// The outcome of forwarding a request.
 pub(crate) enum Forwarded {
     /// The other node answered.
     Answered(Response<Body>),
@@ -67,7 +67,7 @@ pub(crate) enum Forwarded {
     Lost(String),
 }
 
-/// What is sent on.
+/// A request to forward.
 pub(crate) struct Outgoing<'a> {
     pub(crate) head: &'a request::Parts,
     pub(crate) body: Bytes,
@@ -140,7 +140,7 @@ impl Forwarder {
         Self::over(options, Connector { plain, tls: None })
     }
 
-    /// The same with TLS, if the server connects with it.
+    /// Enables TLS, if the server connects with it.
     pub(crate) fn with_tls(self, options: &HttpOptions, tls: Option<Arc<ServerTls>>) -> Self {
         Self::over(options, Connector { tls: tls.filter(|tls| tls.connects_securely()), ..self.connector })
     }
@@ -199,7 +199,7 @@ fn rebuilt(
         .body(Full::new(outgoing.body.clone()))?;
     let headers = request.headers_mut();
     copy_headers(&outgoing.head.headers, headers);
-    // It was held against the host that the client asked, which is not the leader's.
+    // This node has checked `Origin` against its own host; it would not match the leader's.
     headers.remove(header::ORIGIN);
     headers.insert(FORWARDED_BY, HeaderValue::from(outgoing.node_id));
     if let Some(cluster_id) = outgoing.cluster_id {
@@ -213,7 +213,7 @@ fn passed_back(method: &Method, response: Response<hyper::body::Incoming>) -> Re
     let mut passed = Response::new(Body::new(body));
     *passed.status_mut() = head.status;
     copy_headers(&head.headers, passed.headers_mut());
-    // Without a body nothing else says how long it would be.
+    // A response without a body has its length only in this header.
     if let Some(length) = head.headers.get(header::CONTENT_LENGTH).filter(|_| method == Method::HEAD) {
         passed.headers_mut().insert(header::CONTENT_LENGTH, length.clone());
     }
@@ -239,7 +239,7 @@ async fn replaced(leader: u64, leadership: &mut watch::Receiver<Leadership>) {
     let is_other =
         |leadership: &Leadership| leadership.leader.as_ref().is_some_and(|other| other.node_id != leader);
     if leadership.wait_for(is_other).await.is_err() {
-        // Nobody tells any more who leads; the other branches decide.
+        // The leadership channel is closed, so leave the outcome to the caller's other branches.
         std::future::pending::<()>().await;
     }
     tokio::time::sleep(REPLACED_LEADER_GRACE).await;

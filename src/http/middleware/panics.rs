@@ -34,13 +34,13 @@ pub async fn contain<T>(serving: impl Future<Output = T>) -> Result<T, Panicked>
     std::future::poll_fn(move |context| contain_now(|| serving.as_mut().poll(context))?.map(Ok)).await
 }
 
-/// The same for a part of the work that does not wait.
+/// Like `contain`, for synchronous work.
 pub(crate) fn contain_now<T>(work: impl FnOnce() -> T) -> Result<T, Panicked> {
     let _mark = Mark { outer: IS_CONTAINED.replace(true) };
     catch_unwind(AssertUnwindSafe(work)).map_err(|_| Panicked)
 }
 
-/// Puts the mark back when the poll ends in any way.
+/// Restores `IS_CONTAINED` when the poll ends, also after a panic.
 struct Mark {
     outer: bool,
 }

@@ -25,12 +25,12 @@ struct Window {
 }
 
 impl RefusalThrottle {
-    /// Nobody was refused yet.
+    /// Starts an empty window.
     pub(crate) fn new(now: Instant) -> Self {
         Self(Mutex::new(Window { began: now, refused: BTreeMap::new() }))
     }
 
-    /// Counts a refusal of a queue; says how long it is to be held, if it is.
+    /// Counts a refusal for `queue`, and returns its delay, if any.
     pub(crate) fn refused(&self, queue: QueueName, now: Instant) -> Option<Duration> {
         let mut window = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if now.saturating_duration_since(window.began) >= WINDOW {

@@ -38,7 +38,7 @@ pub(crate) async fn read(head: &Parts, body: Body, options: &HttpOptions) -> Res
     }
 }
 
-/// What is small may become anything when it is decompressed.
+/// Refuses compressed bodies, because a small one can expand to any size.
 fn refuse_codings(headers: &HeaderMap) -> Result<(), Refusal> {
     let is_plain = |coding: &HeaderValue| coding.as_bytes().eq_ignore_ascii_case(b"identity");
     if headers.get_all(header::CONTENT_ENCODING).iter().all(is_plain) {

@@ -106,7 +106,7 @@ pub(crate) fn registration(request: Registration, level: FeatureLevel) -> Result
     check_labels("labels", &request.labels)?;
     let offer = offer(request.slots, request.slot_profile.as_ref(), request.total_profile.as_ref())?;
     check_count("launchers", request.launchers.len(), limits::LAUNCHERS_MAX)?;
-    // Level 1 can not store the count, and must still take the registration.
+    // Level 1 cannot store the count, and must still take the registration.
     let default_slots = request.slots.filter(|slots| {
         level >= FeatureLevel::TWO
             && matches!(&offer, Offer::Dynamic { total, slot_profile } if total.times(slot_profile) > *slots)
@@ -186,9 +186,8 @@ fn check_share(total: &ResourceProfile, slot_profile: &ResourceProfile, slots: u
     }
 }
 
-/// What each slot must have. A profile of nothing asks for no more than a default slot has, and is taken for
-/// none: cut to its size, slots of a dynamic TaskManager would cost nothing, and one job could have all of
-/// them.
+/// The requested profile of each slot. An all-zero profile means the default slot. Otherwise such slots would
+/// cost nothing on a dynamic TaskManager, and one job could take them all.
 fn wanted(field: &str, given: Option<&Profile>) -> Result<Option<ResourceProfile>, Refusal> {
     let wanted = given.map(|given| profile(field, given)).transpose()?;
     Ok(wanted.filter(|wanted| !wanted.is_zero()))
@@ -303,7 +302,7 @@ pub(crate) fn batch(request: BatchRequest) -> Result<domain::BatchSpec, Refusal>
     Ok(domain::BatchSpec { requirement, tasks, retries: request.retries })
 }
 
-/// Where to place; `within` is the path of the object that says so.
+/// The placement rules; `within` is the path of their object in the request.
 fn rules(
     within: &str,
     constraints: Vec<Constraint>,

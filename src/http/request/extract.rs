@@ -45,7 +45,7 @@ pub(crate) fn parse_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Refusal
     if let Ok(Object(value)) = serde_json::from_slice(text) {
         return Ok(value);
     }
-    // Only what is refused is read again, now following where in the body it is.
+    // Parse again with path tracking, which only invalid input needs.
     let mut deserializer = serde_json::Deserializer::from_slice(text);
     let Object(value) = serde_path_to_error::deserialize(&mut deserializer).map_err(|error| {
         let path = error.path().to_string();
@@ -55,8 +55,7 @@ pub(crate) fn parse_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Refusal
     Ok(value)
 }
 
-/// What a request with this body is read as, for `fuzz/`. A refusal must be one that tells the caller what is
-/// wrong.
+/// Parses a request body, for `fuzz/`. A refusal must tell the caller what is wrong.
 #[cfg(fuzzing)]
 pub fn read_body<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     let refusal = match parse_json(bytes) {
@@ -78,7 +77,7 @@ fn json_refusal(path: &str, error: &serde_json::Error) -> Refusal {
     let named = ["unknown field `", "missing field `", "duplicate field `"]
         .iter()
         .find_map(|prefix| message.strip_prefix(prefix)?.split('`').next())
-        // A member without a name is none that could be named.
+        // An empty name cannot identify a field.
         .filter(|name| !name.is_empty());
     let field = match named {
         Some(name) if parent.ends_with(name) => parent.to_owned(),
@@ -128,7 +127,7 @@ impl PathParameters {
     }
 }
 
-/// The query, taken apart by name; what nobody takes is refused.
+/// The query parameters. `finish` refuses those that the handler has not taken.
 #[derive(Debug, Default)]
 pub struct QueryParameters(Vec<(String, String)>);
 
@@ -179,7 +178,7 @@ impl QueryParameters {
         text.map(|text| read(&text).map_err(|problem| Refusal::invalid(name, problem))).transpose()
     }
 
-    /// Refuses what nobody took.
+    /// Refuses any parameter that the handler has not taken.
     pub(crate) fn finish(self) -> Result<(), Refusal> {
         match self.0.first() {
             None => Ok(()),

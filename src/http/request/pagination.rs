@@ -15,7 +15,7 @@ use crate::api::Page;
 use crate::api::pages::{PAGE_LIMIT_DEFAULT, PAGE_LIMIT_MAX};
 use crate::http::response::error::Refusal;
 
-/// Items that one page looks at at most.
+/// The most items that one page examines.
 const LOOKED_AT_MAX: usize = 10_000;
 
 /// Which page is asked for.
@@ -50,8 +50,8 @@ where
     }
 
     /// Makes the page of `entries`, which come in the order of their keys from [`Self::range`]. `show` gives
-    /// the item of an entry, or `None` if a filter leaves it out; with it comes what the item counts for
-    /// beside itself, so that a page of large items gets shorter.
+    /// the item of an entry, or `None` if a filter leaves it out. It also returns the item's extra weight, so
+    /// that a page of large items gets shorter.
     pub(crate) fn fill<I: Display, V, T>(
         &self,
         entries: impl Iterator<Item = (I, V)>,

@@ -16,11 +16,10 @@ use crate::domain::{ElectionRejection, RefusalCount, Rejection, Revision, TokenR
 use crate::http::cluster_view::{BarrierFailure, MembershipFailure};
 use crate::leader::{HeartbeatError, LeaderAddress, SubmitError};
 
-/// When a client should try again, where nobody knows better.
+/// The default retry delay.
 const RETRY_AFTER_MS: u64 = 200;
-/// The same for a write whose outcome is open. After a change of the leader that is one of each that was
-/// under way, and the next leader knows by its key whether it is done; where nobody leads yet, a server waits
-/// with the client.
+/// The retry delay of a write with an unknown outcome, as all in-flight writes have after a leader change. It
+/// is short: the next leader deduplicates by key, and a server without a leader holds the retry.
 const UNKNOWN_RETRY_AFTER_MS: u64 = 10;
 
 /// A refused request.
@@ -49,19 +48,19 @@ impl Refusal {
         &self.problem.detail
     }
 
-    /// Nobody is known to lead.
+    /// No leader is known.
     pub(crate) fn no_leader(detail: impl Into<String>) -> Self {
         Problem::new(ProblemCode::NoLeader, detail).with_retry_after_ms(RETRY_AFTER_MS).into()
     }
 
-    /// This refusal as one behind which nothing was decided because this node does not lead.
+    /// Marks that nothing was decided, because this node is not the leader.
     #[must_use]
     pub(crate) fn undecided(mut self) -> Self {
         self.undecided = true;
         self
     }
 
-    /// This refusal of a request that waited: a wait that a change of the leader ended is over.
+    /// Marks the refusal of a request that waited, so that a leader change does not restart the wait.
     #[must_use]
     pub(crate) fn after_wait(mut self) -> Self {
         self.undecided &= self.problem.code != ProblemCode::LeadershipLost;
@@ -197,7 +196,7 @@ impl From<MembershipFailure> for Refusal {
     }
 }
 
-/// What [`SubmitError::Overloaded`] becomes. There may be a hundred thousand of them in a second, which
+/// The response to [`SubmitError::Overloaded`]. There may be a hundred thousand of them in a second, which
 /// differ in one number only.
 pub(crate) fn overloaded(retry_after_ms: u64) -> Rendered {
     static AROUND_IT: LazyLock<[Vec<u8>; 2]> = LazyLock::new(|| {

@@ -25,21 +25,21 @@ pub(crate) const LEADER: HeaderName = HeaderName::from_static(headers::LEADER);
 pub(crate) const NODE: HeaderName = HeaderName::from_static(headers::NODE);
 pub(crate) const REPLAYED: HeaderName = HeaderName::from_static(headers::REPLAYED);
 
-/// What an answer says about itself beside its body.
+/// The metadata of a response.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct AnswerFacts {
     /// The revision that the body reflects.
     pub(crate) revision: Option<Revision>,
-    /// Whether this is the first answer to an idempotency key given again.
+    /// Whether this replays the stored response of an idempotency key.
     pub(crate) replayed: bool,
 }
 
-/// Marks an answer behind which nothing was decided because this node does not lead: it may be asked again
-/// elsewhere.
+/// Marks a response for which nothing was decided, because this node is not the leader. The request may be
+/// repeated on another node.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Undecided;
 
-/// An answer or a refusal as it goes out: through the HTTP library, or as the bytes that `express` writes.
+/// A serialized response, for hyper or the fast path.
 #[derive(Debug)]
 pub(crate) struct Rendered {
     pub(crate) status: StatusCode,
@@ -90,7 +90,7 @@ impl IntoResponse for Rendered {
     }
 }
 
-/// What most answers take in JSON.
+/// A buffer size that fits most JSON bodies.
 const BODY_BYTES: usize = 128;
 
 /// A JSON answer.
@@ -127,7 +127,7 @@ impl<T> Answer<T> {
         self.facts.replayed
     }
 
-    /// What is answered.
+    /// The response body.
     pub(crate) fn body(&self) -> &T {
         &self.body
     }

@@ -306,8 +306,8 @@ fn setting_values(settings: &domain::Settings) -> SettingValues {
     }
 }
 
-/// The ranges of the settings, in the words of `domain::Settings::patched`, which checks them. That of the
-/// strategy is what is registered.
+/// The ranges of the settings, in the words of `domain::Settings::patched`, which checks them. The strategy's
+/// range is the list of registered strategies.
 const SETTING_RANGES: [(&str, &str); 10] = [
     ("keep_for", "at most 30 days"),
     ("heartbeat_interval", "50ms to 1m"),

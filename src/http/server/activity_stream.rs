@@ -11,10 +11,10 @@ use tokio_util::either::Either;
 use super::connection::Activity;
 use super::socket::Socket;
 
-/// A stream whose bytes are noticed.
+/// A stream that records its activity.
 #[derive(Debug)]
 pub(crate) struct ActivityStream<S> {
-    /// Bytes that were read and noticed, and are to be read again.
+    /// Bytes that were already read and recorded, and that the next read returns again.
     unread: Vec<u8>,
     stream: S,
     activity: Arc<Activity>,
@@ -26,7 +26,7 @@ impl<S> ActivityStream<S> {
         Self { unread: Vec::new(), stream, activity, is_flushing: false }
     }
 
-    /// The stream with `unread` before what it still brings.
+    /// Prepends `unread` to the stream's input.
     #[must_use]
     pub(crate) fn with_unread(self, unread: Vec<u8>) -> Self {
         Self { unread, ..self }
@@ -42,7 +42,7 @@ impl<S> ActivityStream<S> {
 }
 
 impl ActivityStream<Socket> {
-    /// Resolves when there is likely something to read, without a look that costs a system call.
+    /// Resolves when the stream is probably readable. It makes no system call.
     pub(crate) async fn roused(&self) {
         match &self.stream {
             Either::Left(plain) => drop(plain.readable().await),

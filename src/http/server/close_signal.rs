@@ -9,18 +9,18 @@ use std::task::Poll;
 
 use crate::http::sync::{AtomicU8, AtomicWaker};
 
-/// What a connection is told.
+/// How urgently a connection must close.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum CloseLevel {
-    /// To go on.
+    /// Stay open.
     None,
-    /// To end as soon as no request is on it.
+    /// Close once no request is in flight.
     Drain,
-    /// To end with what is on it.
+    /// Close at once, and drop the requests in flight.
     Abort,
 }
 
-/// The last word to a connection, and the task of the connection, which hears it.
+/// A connection's close level, and the waker of its task.
 #[derive(Debug, Default)]
 pub(crate) struct CloseSignal {
     /// A [`CloseLevel`].
@@ -42,10 +42,10 @@ impl CloseSignal {
         }
     }
 
-    /// Resolves when more than `known` is told. Only one task may wait for this.
+    /// Resolves when the close level exceeds `known`. Only the connection's task may wait for this.
     pub(crate) async fn more_than(&self, known: CloseLevel) -> CloseLevel {
         future::poll_fn(|context| {
-            // The order matters: what is told after the look wakes the task that is known by then.
+            // Register before reading the level, so that a later raise wakes this task.
             self.waker.register(context.waker());
             let close_level = self.close_level();
             if close_level > known { Poll::Ready(close_level) } else { Poll::Pending }

@@ -55,15 +55,15 @@ pub(crate) struct Activity {
     /// Whether frames may come without a request: HTTP/2 after the first request.
     is_framed: AtomicBool,
     has_served: AtomicBool,
-    /// When the head of a request began to arrive that is not whole yet.
+    /// When an incomplete request head began to arrive.
     head_began: Moment,
     /// When a byte moved or a request ended.
     last_moved: Moment,
     /// When the connection began or a request ended.
     last_served: Moment,
-    /// Since when the socket takes nothing.
+    /// Since when writes to the socket have been blocked.
     write_blocked: Moment,
-    /// Answers on their way.
+    /// The responses that are not fully written.
     write_tracker: WriteTracker,
     signal: CloseSignal,
 }
@@ -83,7 +83,7 @@ impl Activity {
             write_tracker: WriteTracker::default(),
             signal: CloseSignal::default(),
         };
-        // A client that never sends a byte is slow with its first head.
+        // The header timeout also covers a client that never sends a byte.
         activity.head_began.set(0);
         activity.last_moved.set(0);
         activity.last_served.set(0);
@@ -118,7 +118,7 @@ impl Activity {
         self.write_blocked.set_if_never(self.now_ms());
     }
 
-    /// The answers on their way.
+    /// The responses that are not fully written.
     pub(crate) fn write_tracker(&self) -> &WriteTracker {
         &self.write_tracker
     }
@@ -136,8 +136,8 @@ impl Activity {
         self.has_served.load(Ordering::Relaxed)
     }
 
-    /// For how long no request has been served, if none is and no answer waits to be taken. What a client
-    /// sends that is no request does not count: bytes that drip in, or pings.
+    /// The time since the last request; `None` while a request or response is pending. Partial requests and
+    /// pings do not reset it.
     pub(crate) fn idle_for(&self) -> Option<Duration> {
         self.is_idle().then(|| self.last_served.age(self.now_ms()))
     }
@@ -149,17 +149,17 @@ impl Activity {
             && self.write_tracker.is_empty()
     }
 
-    /// Has the connection end as soon as no request is on it.
+    /// Tells the connection to close once no request is in flight.
     pub(crate) fn tell_to_go(&self) {
         self.signal.raise(CloseLevel::Drain);
     }
 
-    /// What the connection was told last.
+    /// The current close level.
     pub(crate) fn close_level(&self) -> CloseLevel {
         self.signal.close_level()
     }
 
-    /// Resolves when the connection is told more than `known`. Only its one task may wait for this.
+    /// Resolves when the close level exceeds `known`. Only the connection's task may wait for this.
     pub(crate) async fn told_more_than(&self, known: CloseLevel) -> CloseLevel {
         self.signal.more_than(known).await
     }

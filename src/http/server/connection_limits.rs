@@ -12,17 +12,17 @@ use std::time::{Duration, Instant};
 use super::connection::Activity;
 use crate::http::options::HttpOptions;
 
-/// How often all connections are looked at.
+/// How often the timeouts of all connections are checked.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
-/// How many overdue ones are closed at once, and how soon the next: a crowd that came at one moment is
-/// overdue at one moment, and closing ten thousand connections takes a processor most of a second.
+/// Overdue connections are closed in batches. Those that opened together expire together, and closing ten
+/// thousand takes most of a CPU second.
 const CLOSED_AT_ONCE: usize = 100;
 const CLOSE_INTERVAL: Duration = Duration::from_millis(50);
 /// A connection that was used more recently than this is in use.
 const IDLE_FOR: Duration = Duration::from_secs(1);
-/// How many make room at once, because looking for them takes a look at all.
+/// Idle connections evicted at once, because finding them scans all connections.
 const MAKE_ROOM: usize = 128;
-/// How long nobody is looked for after nobody was found.
+/// The pause after a scan that found no idle connection.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(100);
 
 /// All connections.
@@ -33,7 +33,7 @@ pub(crate) struct ConnectionLimiter(Arc<Mutex<Table>>);
 struct Table {
     next: u64,
     all: BTreeMap<u64, Entry>,
-    /// Of all, those that were told to go and are not gone yet. They take nobody's place.
+    /// Connections that were told to close and are still open. They do not count towards the limit.
     leaving: usize,
     by_address: BTreeMap<IpAddr, usize>,
     look_again_at: Option<Instant>,
@@ -49,11 +49,11 @@ struct Entry {
 /// Whether a connection is let in.
 #[derive(Debug)]
 pub(crate) enum Admitted {
-    /// It is.
+    /// Admitted.
     Welcome(ConnectionPermit),
-    /// It is, and so many idle ones were told to go.
+    /// Admitted after evicting this many idle connections.
     InPlaceOf(ConnectionPermit, usize),
-    /// Everybody else is busy.
+    /// Refused, because no connection is idle.
     Full,
 }
 
@@ -76,7 +76,7 @@ impl ConnectionLimiter {
         Admitted::InPlaceOf(self.enter(&mut book, address, activity), told_to_go)
     }
 
-    /// Closes what is overdue, until this is dropped. One look at all costs less than a timer for each.
+    /// Closes overdue connections until dropped. One scan costs less than a timer for each.
     pub(crate) async fn close_the_overdue(&self, options: &HttpOptions) {
         loop {
             let is_done = self.close_some_overdue(options) < CLOSED_AT_ONCE;
@@ -84,14 +84,14 @@ impl ConnectionLimiter {
         }
     }
 
-    /// Closes what is overdue, though not too much at once; says how much.
+    /// Closes one batch of overdue connections and returns their number.
     fn close_some_overdue(&self, options: &HttpOptions) -> usize {
         let book = self.book();
         let closed = book.all.values().filter(|entry| entry.activity.close_if_overdue(options));
         closed.take(CLOSED_AT_ONCE).count()
     }
 
-    /// Tells everybody to go: the server stops.
+    /// Tells all connections to close, at shutdown.
     pub(crate) fn tell_all_to_go(&self) {
         self.book().all.values().for_each(|entry| entry.activity.tell_to_go());
     }
@@ -118,8 +118,7 @@ impl Table {
         self.by_address.get(&address).is_some_and(|here| *here >= options.connections_per_address_max)
     }
 
-    /// Tells those to go on whose connections nothing was asked for longest; of the same address if that is
-    /// full.
+    /// Evicts the longest-idle connections; only those of `address` if it is at its own limit.
     fn make_room(&mut self, address: IpAddr, (now, options): (Instant, &HttpOptions)) -> usize {
         if self.look_again_at.is_some_and(|at| now < at) {
             return 0;
@@ -161,7 +160,7 @@ impl Table {
     }
 }
 
-/// One connection, counted in unless it was told to go.
+/// Counts one connection towards the limits, until it is told to close.
 #[derive(Debug)]
 pub(crate) struct ConnectionPermit {
     limiter: ConnectionLimiter,

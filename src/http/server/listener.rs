@@ -43,7 +43,7 @@ pub async fn serve(
     serve_with(listener, services, (options, Arc::default()), stopping).await;
 }
 
-/// The same as [`serve`], with TLS and tokens.
+/// Like [`serve`], with TLS and tokens.
 pub(crate) async fn serve_with(
     listener: TcpListener,
     services: Services,
@@ -54,7 +54,7 @@ pub(crate) async fn serve_with(
     let server = Server { router: router::router(app.clone()), app, limiter: ConnectionLimiter::default() };
     let mut connections = JoinSet::new();
     let overdue = (server.limiter.clone(), server.app.options.clone());
-    // Ends with this set.
+    // Dropping this set aborts the background tasks.
     let mut upkeep = JoinSet::new();
     upkeep.spawn(server.app.long_polls.clone().follow(server.app.services.replica.clone()));
     upkeep.spawn(crate::http::handlers::alarms::exchange(server.app.clone()));
@@ -109,7 +109,7 @@ impl Server {
                 return;
             }
         };
-        // Answers are small and whole; waiting for more of them would only delay.
+        // Responses are small and complete, so Nagle's algorithm would only delay them.
         let _ = stream.set_nodelay(true);
         let (app, router) = (self.app.clone(), self.router.clone());
         connections.spawn(async move {
@@ -132,7 +132,7 @@ async fn serve_connection(app: &App, router: Router, stream: TcpStream, activity
         Ok(socket) => ActivityStream::new(socket, Arc::clone(&activity)),
         Err(error) => return tracing::debug!(%error, "a connection failed"),
     };
-    // In boxes, so that a connection only takes what the way takes that it goes.
+    // Both futures are boxed, so that a connection needs memory only for the path that it uses.
     if let Some(stream) = Box::pin(fast_path::serve(app, stream, &activity)).await {
         Box::pin(serve_ordinarily(app, router, stream, activity)).await;
     }
@@ -149,15 +149,15 @@ async fn serve_ordinarily(
         async move {
             let answered = router.oneshot(request.map(Body::new)).await;
             let answered = answered.map(|answer| answer.map(|body| Answer::new(body, activity)));
-            // The answer is on its way by now: a connection that is idle in between could be told to go
-            // without it.
+            // Drop only once the response is tracked, or the connection could look idle and be closed without
+            // it.
             drop(serving);
             answered
         }
     });
     let mut builder = builder(&app.options);
     if activity.has_served() {
-        // It has spoken HTTP/1.1 on the express lane.
+        // It has spoken HTTP/1.1 on the fast path.
         builder = builder.http1_only();
     }
     let connection = builder.serve_connection(TokioIo::new(stream), service);

@@ -31,7 +31,7 @@ use crate::http::response::{Answer, NODE};
 use crate::telemetry::Metrics;
 use crate::tls::ServerTls;
 
-/// A start that takes less is waited for: clients would only come again.
+/// Requests wait this long for the startup, because refused clients would only retry.
 const PATIENCE: Duration = Duration::from_secs(1);
 /// Connections at once; each has one request. Beyond it: the oldest one is closed.
 const CONNECTIONS_MAX: usize = 256;
@@ -47,8 +47,8 @@ pub async fn serve_startup(
     serve_startup_with(listener, metrics, reason, (options, &Security::default())).await
 }
 
-/// The same as [`serve_startup`], with TLS. No token can be checked yet, so a server that requires one shows
-/// no metrics.
+/// Like [`serve_startup`], with TLS. No token can be checked yet, so a server that requires one shows no
+/// metrics.
 pub(crate) async fn serve_startup_with(
     listener: &TcpListener,
     metrics: &Metrics,

@@ -18,16 +18,16 @@ use hyper::body::{Frame, SizeHint};
 
 use super::connection::Activity;
 
-/// The answers that are on their way over one connection, and their pieces.
+/// The pending responses and chunks of one connection.
 #[derive(Debug, Default)]
 pub(crate) struct WriteTracker(Mutex<Table>);
 
 #[derive(Debug, Default)]
 struct Table {
     next: u64,
-    /// Answers that may have more pieces.
+    /// Responses that may have more chunks.
     unfinished: usize,
-    /// When a byte of each last moved, in milliseconds since the connection began.
+    /// When each chunk last made progress, in milliseconds since the connection began.
     moved_at_ms: BTreeMap<u64, u64>,
 }
 
@@ -37,7 +37,7 @@ impl WriteTracker {
         book.unfinished == 0 && book.moved_at_ms.is_empty()
     }
 
-    /// For how long nothing has moved of the piece that waits longest; zero if none is on its way.
+    /// The longest time for which a pending chunk has made no progress; zero if there is none.
     pub(crate) fn stalled_for(&self, now_ms: u64) -> Duration {
         let since_ms = self.book().moved_at_ms.values().min().copied();
         Duration::from_millis(since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms)))
