@@ -57,7 +57,7 @@ impl Client {
         self.call(Request::new(Method::Post, target).with_body(request)?.waiting(wait)).await
     }
 
-    /// Gives one slot back. Again is no error.
+    /// Releases one slot. Repeating the call is not an error.
     ///
     /// # Errors
     /// See [`ClientError`]; `unknown_allocation` if it never existed.
@@ -66,7 +66,7 @@ impl Client {
         self.call(Request::new(Method::Delete, target)).await
     }
 
-    /// Gives slots back; what the job never held is named in the answer.
+    /// Releases slots. The response lists the ids that the job never held.
     ///
     /// # Errors
     /// See [`ClientError`].

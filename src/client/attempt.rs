@@ -20,7 +20,7 @@ use crate::api::{Problem, headers};
 /// The largest answer that is read. Beyond it the try counts as broken.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
-/// What the headers of an answer tell.
+/// The metadata in a response's headers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Told {
     pub(super) revision: Option<u64>,
@@ -28,7 +28,7 @@ pub(super) struct Told {
     pub(super) node: Option<u64>,
 }
 
-/// An answer as it came.
+/// An unparsed response.
 #[derive(Debug)]
 pub(super) struct Exchanged {
     pub(super) status: u16,
@@ -43,9 +43,9 @@ pub(super) enum Verdict {
     Answered { status: u16, body: Bytes, told: Told },
     /// A refusal that another try would not change.
     Refused { problem: Box<Problem>, told: Told },
-    /// Something that another try may change.
+    /// A retryable failure.
     Again(Trouble),
-    /// Ask this address.
+    /// A redirect to this address.
     Elsewhere { address: String },
     /// Not an answer of the API.
     Unreadable(Failure),
@@ -59,7 +59,7 @@ pub(super) struct Trouble {
     pub(super) retry_after: Option<Duration>,
     /// Whether the request may have been carried out.
     pub(super) may_be_done: bool,
-    /// Whether it is the server or the way to it that fails, so that another server may serve at once.
+    /// Whether the server or the network failed, so that another server can be tried at once.
     pub(super) server_failed: bool,
 }
 
@@ -181,7 +181,7 @@ impl Streaming {
         self.next_or_end(server, timeout).await?.ok_or_else(ended)
     }
 
-    /// The same, with `None` at the end of the body.
+    /// Like `next_chunk`, but returns `None` at the end of the body.
     pub(super) async fn next_or_end(
         &mut self,
         server: &str,
@@ -262,16 +262,15 @@ fn judge(server: &str, status: u16, headers: &HeaderMap, body: Bytes) -> Verdict
 
 fn named_problem(server: &str, status: u16, headers: &HeaderMap, problem: Problem) -> Verdict {
     let problem = Box::new(problem);
-    // A retryable conflict (too few slots, a membership change under way) is the caller's to repeat: under
-    // the same key it may be the remembered answer for ever.
+    // A retryable conflict (too few slots, a membership change under way) is the caller's to repeat: a retry
+    // with the same key might only replay the stored refusal.
     if !problem.retryable || !matches!(status, 408 | 429 | 500..) {
         return Verdict::Refused { problem, told: told_by(headers) };
     }
     let retry_after = problem.retry_after_ms.map(Duration::from_millis).or_else(|| retry_after_of(headers));
     Verdict::Again(Trouble {
         retry_after,
-        // These say that the request was not taken; everything else that is retryable may come too late to
-        // know.
+        // These statuses mean that the request was not executed. After any other, it may have been.
         may_be_done: !matches!(status, 408 | 429 | 503),
         server_failed: false,
         failure: Failure::Problem { server: server.to_owned(), problem },

@@ -22,7 +22,7 @@ use super::request::{Method, Request};
 use super::servers::{ServerIndex, Servers};
 use crate::api::ProblemCode;
 
-/// Redirections that one call follows; more would be a circle.
+/// The most redirects that one call follows; more indicate a loop.
 const REDIRECTIONS_MAX: u32 = 3;
 
 /// A try that would have less time than this is not begun: it could hardly be answered, and would only make
@@ -65,7 +65,7 @@ impl Client {
         Self::with_credentials(options, deps, Credentials::default())
     }
 
-    /// The same for a secured cluster.
+    /// Like [`Self::new`], for a secured cluster.
     ///
     /// # Errors
     /// As for [`Self::new`].
@@ -96,20 +96,20 @@ impl Client {
         Ok(Self { shared: Arc::new(shared), options: Arc::new(options), key: None, stale_reads: false })
     }
 
-    /// The same client with another deadline for each call (beyond the wait that a call asks for).
+    /// Returns a clone with another deadline for each call (beyond the wait that a call asks for).
     #[must_use]
     pub fn with_deadline(&self, deadline: Duration) -> Self {
         let options = ClientOptions::clone(&self.options).with_deadline(deadline);
         Self { options: Arc::new(options), ..self.clone() }
     }
 
-    /// The same client, with a deadline that is not longer than `limit`.
+    /// Returns a clone whose deadline is at most `limit`.
     #[must_use]
     pub fn with_deadline_at_most(&self, limit: Duration) -> Self {
         self.with_deadline(self.options.deadline.min(limit))
     }
 
-    /// The same client with other limits for each call as a whole and for each of its tries.
+    /// Returns a clone with other limits for each call as a whole and for each of its tries.
     #[must_use]
     pub fn with_limits(&self, deadline: Duration, try_timeout: Duration) -> Self {
         let mut options = ClientOptions::clone(&self.options).with_deadline(deadline);
@@ -117,14 +117,14 @@ impl Client {
         Self { options: Arc::new(options), ..self.clone() }
     }
 
-    /// The same client with this idempotency key for its writes, in place of a new one for each. For
+    /// Returns a clone with this idempotency key for its writes, in place of a new one for each. For
     /// repeating one call whose outcome was not known; a second, different write under it is refused.
     #[must_use]
     pub fn with_idempotency_key(&self, key: &str) -> Self {
         Self { key: Some(Arc::from(key)), ..self.clone() }
     }
 
-    /// The same client, reading what the answering replica has applied so far instead of the latest state.
+    /// Returns a clone that reads the answering replica's applied state, which may be stale.
     #[must_use]
     pub fn with_stale_reads(&self) -> Self {
         Self { stale_reads: true, ..self.clone() }
@@ -197,8 +197,7 @@ impl Client {
         }
     }
 
-    /// Makes one try at the server that calls start at, and gives its address and its answer, whatever that
-    /// is.
+    /// Makes one attempt at the preferred server. Returns its address and its response, whatever the status.
     pub(super) async fn single_exchange(&self, request: &Request) -> (String, Result<Exchanged, Trouble>) {
         let address = {
             let servers = self.servers();
@@ -250,7 +249,7 @@ impl Client {
 struct Tries<'client> {
     client: &'client Client,
     key: Option<String>,
-    /// No more keys can be remembered, and the request can do without.
+    /// Whether the key was dropped, because the cluster's key table is full and the request is repeatable.
     is_key_dropped: bool,
     ends_at: Instant,
     try_timeout: Duration,
@@ -293,7 +292,7 @@ impl<'client> Tries<'client> {
         self.key.as_deref().filter(|_| !self.is_key_dropped)
     }
 
-    /// Whether the next try goes without a key, because the cluster can not remember one more.
+    /// Whether the next try goes without a key, because the cluster cannot remember one more.
     fn drops_key(&mut self, trouble: &Trouble) -> bool {
         let is_full = trouble.failure.code() == Some(ProblemCode::IdempotencyTableFull);
         is_full && !std::mem::replace(&mut self.is_key_dropped, true)
@@ -315,8 +314,8 @@ impl<'client> Tries<'client> {
         self.may_be_done |= trouble.may_be_done;
         self.failed_servers += usize::from(trouble.server_failed);
         if trouble.failure.code() == Some(ProblemCode::NoLeader) {
-            // Servers wait for a leader before they say this. Cut short, the next would say nothing, and the
-            // outcome of a write that nobody took would be unknown.
+            // Servers wait for a leader before they send this refusal. A shorter attempt would time out, and
+            // leave the outcome unknown for a write that no server accepted.
             let waited = self.client.now().saturating_duration_since(self.began_at);
             self.time_least = self.time_least.max(waited + TRY_TIME_LEAST);
         }
@@ -333,7 +332,7 @@ impl<'client> Tries<'client> {
         if enough_time { Ok(pause) } else { Err(self.given_up(trouble.failure)) }
     }
 
-    /// A problem that a server named says more than a server that can not be reached, whichever came last.
+    /// A problem that a server named says more than a server that cannot be reached, whichever came last.
     fn given_up(&mut self, last: Failure) -> ClientError {
         let tries = self.made;
         let last = if last.code().is_some() { last } else { self.named.take().unwrap_or(last) };

@@ -10,8 +10,8 @@ use crate::api::cluster::{
     TransferLeadership, UpgradeFinalized,
 };
 
-/// For so long the leader waits for a learner to catch up, and somewhat longer. Asked again meanwhile, it
-/// would refuse because of itself.
+/// Slightly longer than the leader waits for a learner to catch up. An earlier retry would conflict with the
+/// first attempt.
 const PROMOTION_WAIT: Duration = Duration::from_secs(13);
 
 impl Client {
@@ -45,8 +45,7 @@ impl Client {
         self.promote(node_id, PromoteMember::default()).await
     }
 
-    /// Makes a learner a voter in the place of member `old_id`, which does not answer and is removed for
-    /// ever.
+    /// Makes a learner a voter in the place of member `old_id`, which does not answer and is removed forever.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -68,7 +67,7 @@ impl Client {
         self.call(Request::new(Method::Delete, target)).await
     }
 
-    /// Hands leadership over, to node `to` or to the voter that is furthest; answers when the new leader
+    /// Hands leadership over, to node `to` or to the most up-to-date voter; answers when the new leader
     /// serves.
     ///
     /// # Errors

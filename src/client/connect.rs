@@ -1,4 +1,4 @@
-//! A client in one line.
+//! `Client::connect`, which takes its credentials from the environment.
 
 use std::time::Instant;
 

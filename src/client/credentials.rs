@@ -69,14 +69,13 @@ impl Credentials {
         Ok(credentials)
     }
 
-    /// The same with this token.
+    /// Sets the token.
     #[must_use]
     pub fn with_token(self, token: Secret) -> Self {
         Self { token: Some(Arc::new(Mutex::new(token))), token_file: None, ..self }
     }
 
-    /// The same with the token in this file. The file is read for each request, so a new token needs no
-    /// restart.
+    /// Uses the token in this file. The file is read for each request, so a new token needs no restart.
     ///
     /// # Errors
     /// The file holds no token now.
@@ -84,7 +83,7 @@ impl Credentials {
         Ok(Self { token_file: Some(path.to_owned()), ..self.with_token(read_token(path)?) })
     }
 
-    /// The same, trusting only these CAs. An address without a scheme then means `https`.
+    /// Trusts only these CAs. An address without a scheme then means `https`.
     #[must_use]
     pub fn with_authorities(self, authorities: Authorities) -> Self {
         Self { authorities: Some(authorities), ..self }

@@ -24,7 +24,7 @@ pub enum ClientError {
     /// The time was over before an answer came, and a try may have been carried out.
     #[error("the outcome is not known ({tries} tries)")]
     OutcomeUnknown {
-        /// The same request under this key gives the first answer, or is carried out for the first time.
+        /// The idempotency key. A retry with it replays the first response, or executes the request once.
         key: String,
         /// How many tries were made.
         tries: u32,
@@ -35,7 +35,7 @@ pub enum ClientError {
     /// A server answered with something that is not the API.
     #[error("the answer can not be understood")]
     Unreadable(#[source] Failure),
-    /// The request can not be put into HTTP; nothing was sent.
+    /// The request cannot be put into HTTP; nothing was sent.
     #[error("the request can not be sent: {0}")]
     Unsendable(String),
 }
@@ -50,7 +50,7 @@ impl ClientError {
     }
 }
 
-/// What came of one try.
+/// Why one attempt failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Failure {
     /// No connection: the request was not sent.
@@ -58,7 +58,7 @@ pub enum Failure {
     Connect {
         /// The server's address.
         server: String,
-        /// What the network said.
+        /// The network error.
         problem: String,
     },
     /// No answer in time.
@@ -72,10 +72,10 @@ pub enum Failure {
     Broken {
         /// The server's address.
         server: String,
-        /// What the network said.
+        /// The network error.
         problem: String,
     },
-    /// The server said that it can not serve the request now.
+    /// The server said that it cannot serve the request now.
     #[error("`{server}` answered: {problem}")]
     Problem {
         /// The server's address.
@@ -104,7 +104,7 @@ pub enum Failure {
 }
 
 impl ClientError {
-    /// What stands behind it, in one line for a log; empty if it says all itself.
+    /// The underlying cause as one log line; empty if there is none.
     pub fn cause(&self) -> String {
         std::error::Error::source(self).map(ToString::to_string).unwrap_or_default()
     }

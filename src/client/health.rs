@@ -6,8 +6,7 @@ use super::request::{Method, Request, Target};
 use crate::api::cluster::Readiness;
 
 impl Client {
-    /// Whether the server that calls start at (with one server: that one) is ready, in its own words. Asks
-    /// once.
+    /// Asks the preferred server once whether it is ready.
     ///
     /// # Errors
     /// [`ClientError::Unavailable`] if it does not answer, [`ClientError::Unreadable`] if it is no server of

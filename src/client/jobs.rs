@@ -30,7 +30,7 @@ impl Client {
         self.call(Request::new(Method::Put, target).with_body(job)?).await
     }
 
-    /// Tells that the leader of a job is alive. Heartbeats have no key: two do no more than one.
+    /// Renews a job's lease. Heartbeats are idempotent, so they carry no key.
     ///
     /// # Errors
     /// See [`ClientError`].

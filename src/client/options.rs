@@ -53,8 +53,8 @@ impl ClientOptions {
         }
     }
 
-    /// The same with another limit for a call as a whole. A single try gets its share of it, so that one
-    /// server that stands still leaves time for the others.
+    /// Sets the deadline of a call. Each attempt gets a share, so that a hung server leaves time for the
+    /// others.
     #[must_use]
     pub fn with_deadline(mut self, deadline: Duration) -> Self {
         self.deadline = deadline;

@@ -54,7 +54,7 @@ pub struct PipelinedConnection {
     asked: mpsc::UnboundedSender<Asked>,
 }
 
-/// An answer as it came.
+/// An unparsed response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PipelinedAnswer {
     /// The status of HTTP.
@@ -63,7 +63,7 @@ pub struct PipelinedAnswer {
     pub body: Vec<u8>,
 }
 
-/// A request on its way out, and who waits for its answer.
+/// An outgoing request, and the channel for its response.
 #[derive(Debug)]
 struct Asked {
     bytes: Vec<u8>,
@@ -79,7 +79,7 @@ impl PipelinedConnection {
         Self::open_with(server, &Credentials::default(), limit).await
     }
 
-    /// The same for a secured cluster.
+    /// Like [`Self::open`], for a secured cluster.
     ///
     /// # Errors
     /// [`Failure::Connect`].
@@ -138,7 +138,7 @@ impl PipelinedConnection {
         limit: Duration,
     ) -> Result<PipelinedAnswer, Failure> {
         let (answer, answered) = oneshot::channel();
-        // If the connection has ended, nobody answers.
+        // If the connection has ended, the response channel closes and reports that.
         let _ = self.asked.send(Asked { bytes: self.bytes_of(request), answer });
         match tokio::time::timeout(limit, answered).await {
             Err(_) => Err(Failure::Timeout { server: self.server.to_string() }),
@@ -171,8 +171,8 @@ impl PipelinedConnection {
     }
 }
 
-/// Carries requests and answers until the connection breaks or nobody can ask any more. Whoever still waits
-/// then hears that it has ended.
+/// Sends requests and delivers responses until the connection breaks or all handles are dropped. Callers that
+/// still wait then get an error.
 async fn carry(stream: impl AsyncRead + AsyncWrite, mut waiting: mpsc::UnboundedReceiver<Asked>) {
     let (mut reader, mut writer) = tokio::io::split(stream);
     let (mut outgoing, mut incoming, mut unanswered) = (Vec::new(), Vec::new(), VecDeque::new());
@@ -180,7 +180,7 @@ async fn carry(stream: impl AsyncRead + AsyncWrite, mut waiting: mpsc::Unbounded
     loop {
         incoming.reserve(READ_BYTES);
         tokio::select! {
-            // Answers first: those who get them ask again, and their requests go out together.
+            // Responses first: their callers send new requests, which then share one write.
             biased;
             read = reader.read_buf(&mut incoming) => {
                 if !matches!(read, Ok(1..)) || hand_out(&mut incoming, &mut unanswered).is_none() {
@@ -194,7 +194,7 @@ async fn carry(stream: impl AsyncRead + AsyncWrite, mut waiting: mpsc::Unbounded
                 Ok(count) => (sent, is_flushed) = (sent + count, count == 0),
                 Err(_) => return,
             },
-            // Also while the server takes nothing: that nobody asks any more shows here only.
+            // Receive even while writes are blocked: only this branch detects that all handles are dropped.
             count = waiting.recv_many(&mut taken, TAKEN_MAX) => {
                 if count == 0 {
                     return;
@@ -210,7 +210,7 @@ async fn carry(stream: impl AsyncRead + AsyncWrite, mut waiting: mpsc::Unbounded
     }
 }
 
-/// Gives every whole answer to who has waited longest; nothing if something else has come.
+/// Delivers each complete response to the oldest waiting caller. Returns `None` on unexpected input.
 fn hand_out(
     incoming: &mut Vec<u8>,
     unanswered: &mut VecDeque<oneshot::Sender<PipelinedAnswer>>,
@@ -219,7 +219,7 @@ fn hand_out(
     while let Some(head) = read_head(&incoming[taken..]).ok()? {
         let body = taken + head.head_bytes;
         let Some(body) = incoming.get(body..body + head.body_bytes) else { break };
-        // Who does not wait any more does not need it.
+        // The caller may have stopped waiting.
         let _ = unanswered.pop_front()?.send(PipelinedAnswer { status: head.status, body: body.to_vec() });
         taken += head.head_bytes + head.body_bytes;
     }

@@ -38,8 +38,7 @@ pub(super) struct Request {
     pub(super) wait: Duration,
     /// Whether the answer is remembered under a key; false for reads and heartbeats.
     pub(super) keyed: bool,
-    /// Whether it does no harm to carry it out twice, so that it can do without its key where no more can be
-    /// remembered.
+    /// Whether executing it twice is harmless, so that it can drop its key when the key table is full.
     pub(super) repeatable: bool,
 }
 
@@ -56,26 +55,26 @@ impl Request {
         }
     }
 
-    /// The same with a JSON body.
+    /// Sets a JSON body.
     pub(super) fn with_body(mut self, body: &impl Serialize) -> Result<Self, ClientError> {
         let bytes = serde_json::to_vec(body).map_err(|error| ClientError::Unsendable(error.to_string()))?;
         self.body = Some(Bytes::from(bytes));
         Ok(self)
     }
 
-    /// The same, knowing that the server may wait so long before it answers.
+    /// Sets how long the server may wait before it responds.
     pub(super) fn waiting(mut self, wait: Duration) -> Self {
         self.wait = wait;
         self
     }
 
-    /// The same, knowing that carrying it out twice does no more than once.
+    /// Marks the request as safe to execute twice.
     pub(super) fn repeatable(mut self) -> Self {
         self.repeatable = true;
         self
     }
 
-    /// The same without an idempotency key: a write that may be made twice.
+    /// Sends no idempotency key, so the write may be executed twice.
     pub(super) fn unkeyed(mut self) -> Self {
         self.keyed = false;
         self

@@ -9,7 +9,7 @@ impl Client {
     /// Declares all that a job wants; replaces the last declaration.
     ///
     /// # Errors
-    /// See [`ClientError`]; `stale_version` if a higher version stands.
+    /// See [`ClientError`]; `stale_version` if the current version is higher.
     pub async fn declare(
         &self,
         job_id: &str,
@@ -19,7 +19,7 @@ impl Client {
         self.call(Request::new(Method::Put, target).with_body(requirements)?).await
     }
 
-    /// What a job wants and what it has of it.
+    /// A job's requirements with their granted and pending slots.
     ///
     /// # Errors
     /// See [`ClientError`].

@@ -15,7 +15,7 @@ pub(super) struct Servers {
     preferred: ServerIndex,
 }
 
-/// Addresses kept beyond the configured ones; a redirection beyond it is followed by nobody.
+/// The most addresses learned from redirects. Redirects to further addresses are not followed.
 const LEARNED_MAX: usize = 16;
 
 impl Servers {
@@ -43,9 +43,8 @@ impl Servers {
         (server + 1) % self.addresses.len()
     }
 
-    /// Takes what an answer of `server` told: the node that answered and the leader. A follower passes the
-    /// leader's answer on as it is, so a server may seem to be the leader and is not; that costs a hop, so
-    /// such a server is as good a start as any that serves.
+    /// Records the node and the leader that a response of `server` named. A follower relays the leader's
+    /// response unchanged, so it may be mistaken for the leader. That costs only a hop.
     pub(super) fn answered(&mut self, server: ServerIndex, node: Option<u64>, leader: Option<u64>) {
         if node.is_some() {
             self.nodes[server] = node;

@@ -37,7 +37,7 @@ impl Client {
         self.call(Request::new(Method::Post, target).with_body(registration)?.repeatable()).await
     }
 
-    /// Tells that a TaskManager is alive. Heartbeats have no key: two do no more than one.
+    /// Renews a TaskManager's lease. Heartbeats are idempotent, so they carry no key.
     ///
     /// # Errors
     /// See [`ClientError`]; `unknown_task_manager` and `stale_epoch` ask for a new registration.

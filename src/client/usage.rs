@@ -6,7 +6,7 @@ use super::request::{Method, Request, Target};
 use crate::api::usage::{JobUsage, UsageReport, UsageTaken};
 
 impl Client {
-    /// Reports what a TaskManager has measured. Has no key: two reports do no more than one.
+    /// Reports what a TaskManager has measured. Reports are idempotent, so they carry no key.
     ///
     /// # Errors
     /// See [`ClientError`]; a server of the first release answers `not_found`.

@@ -81,7 +81,7 @@ async fn a_lane_that_nobody_uses_any_more_is_closed_also_where_the_server_takes_
     let asked = lane.exchange(post(&vec![b' '; 32 << 20]), Duration::from_millis(100)).await;
     assert!(matches!(asked, Err(Failure::Timeout { .. })));
     drop(lane);
-    // The beginning of an answer, which says nothing to who still listens.
+    // A partial response, which a client that is still reading cannot act on.
     let until_closed = async {
         while server.write_all(b"H").await.is_ok() {
             tokio::time::sleep(Duration::from_millis(10)).await;

@@ -31,7 +31,7 @@ fn client(servers: &[&ScriptedServer]) -> Client {
     Client::new(options, deps()).unwrap()
 }
 
-/// Gives each of `replies` once, in order, and the last one for ever.
+/// Gives each of `replies` once, in order, and the last one forever.
 fn in_turn(replies: Vec<Reply>) -> impl Fn(&Asked) -> Reply + Send + Sync {
     let next = AtomicUsize::new(0);
     move |_| {

@@ -43,7 +43,7 @@ impl Asked {
 pub enum Reply {
     /// A status and a JSON body.
     Json(u16, Value),
-    /// The same with headers.
+    /// A status, a JSON body and headers.
     WithHeaders(u16, Value, Vec<(&'static str, String)>),
     /// A status and a body that is not JSON.
     Text(u16, &'static str),
