@@ -73,7 +73,7 @@ impl Autoscaling {
     }
 
     async fn lead(self: &Arc<Self>) {
-        // A cluster without pools is not disturbed.
+        // Stay idle until the cluster has a pool.
         while self.replica.read().pools().mark().is_none() {
             tokio::time::sleep(PAUSE * 2).await;
         }

@@ -29,8 +29,8 @@ pub(crate) enum BackupError {
 
 /// Make the first server of a new cluster from a backup
 ///
-/// The new cluster has a new id, and its fencing tokens and election terms are above all that the old one gave. Stop the old
-/// cluster first. The other servers join with --join.
+/// The new cluster has a new id, and its fencing tokens and election terms are above all that the old one
+/// gave. Stop the old cluster first. The other servers join with --join.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct RestoreOptions {
     /// Backup file

@@ -29,15 +29,15 @@ const WORKER_THREADS: std::ops::RangeInclusive<u32> = 1..=1024;
 /// Why a configuration is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
-    /// The file can not be used.
+    /// The file cannot be used.
     #[error("the configuration file {}: {problem}", path.display())]
     File {
-        /// Which file.
+        /// The file's path.
         path: PathBuf,
         /// What is wrong, with the line where there is one.
         problem: String,
     },
-    /// An option is missing or can not be what it is.
+    /// An option is missing or invalid.
     #[error("{option}: {problem}")]
     Option {
         /// The option as a flag.
@@ -51,7 +51,7 @@ fn refused(option: &'static str, problem: impl Into<String>) -> ConfigError {
     ConfigError::Option { option, problem: problem.into() }
 }
 
-/// An address to listen on and the one to tell others.
+/// A listen address and its advertised address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Endpoint {
     /// `HOST:PORT` to bind.
@@ -61,7 +61,7 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    /// The address to tell others when the listener is bound to `port`.
+    /// The advertised address, once the listener is bound to `port`.
     pub fn advertised_on(&self, port: u16) -> String {
         match host_and_port(&self.advertise) {
             Ok((host, 0)) => format!("{host}:{port}"),
@@ -70,14 +70,14 @@ impl Endpoint {
     }
 }
 
-/// How the server comes to its cluster when its data directory is empty.
+/// How a server with an empty data directory finds its cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ClusterStart {
     /// It forms one with these peers.
     InitialCluster(Vec<String>),
     /// It joins the cluster of this API address as a learner.
     Join(String),
-    /// It must not be empty.
+    /// The data directory must already belong to a cluster.
     Existing,
 }
 
@@ -96,9 +96,9 @@ pub struct ServerConfig {
     pub replace: Option<u64>,
     /// Raft timings.
     pub profile: ProfileOption,
-    /// How lines of the log look.
+    /// The log format.
     pub log_format: LogFormat,
-    /// What the log lets through; empty is the default.
+    /// The log filter; empty means the default.
     pub log_filter: String,
     /// Free space that the disk must have, in bytes; `None` is the larger of 512 MiB and four times the data.
     pub free_space_floor_bytes: Option<u64>,
@@ -130,10 +130,10 @@ impl ServerConfig {
             .map_err(|error| in_file(&flags, &error).unwrap_or(error))
     }
 
-    /// Checks `options`, which hold all places already.
+    /// Validates `options`, already merged from flags, the environment and the file.
     ///
     /// # Errors
-    /// The first option that is missing or can not be what it is.
+    /// The first option that is missing or invalid.
     pub fn from_options(options: ServerOptions) -> Result<Self, ConfigError> {
         let data_dir = options
             .data_dir

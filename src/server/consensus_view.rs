@@ -26,10 +26,10 @@ use crate::http::{
 };
 use crate::leader::{LeaderAddress, Leadership, Log};
 
-/// How often a node looks whether it has heard the leader or its quorum.
+/// How often a node checks its contact with the leader or the quorum.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Consensus, as a cluster to look at.
+/// Implements `ClusterView` on top of consensus.
 pub(super) struct ConsensusView {
     consensus: Consensus,
     log: Arc<dyn Log>,
@@ -40,9 +40,9 @@ pub(super) struct ConsensusView {
 /// What this node hears of its leader.
 #[derive(Debug, Default)]
 struct Contact {
-    /// When this node last heard the leader, or that there is another one.
+    /// When this node last heard from the leader, or learned of a new one.
     heard: Mutex<Option<Instant>>,
-    /// Whether that was lately; on a leader: whether its quorum was heard lately.
+    /// Whether the leader was heard recently; on a leader, whether its quorum was.
     hears_leader: AtomicBool,
     members: MemberWatch,
 }
@@ -54,7 +54,7 @@ impl Contact {
         let heard_age = heard.map(|heard| now.saturating_duration_since(heard));
         match status.role {
             Role::Leader if status.voters().count() == 1 => Some(Duration::ZERO),
-            // Nobody has answered a leader that was elected just now, but then a quorum has voted for it.
+            // A new leader has no responses yet, but its election counts as contact with a quorum.
             Role::Leader => status.quorum_contact_age.or(heard_age),
             Role::Stopped => None,
             Role::Learner | Role::Follower | Role::Candidate => heard_age,
@@ -67,7 +67,7 @@ fn is_lately(age: Option<Duration>) -> bool {
 }
 
 impl ConsensusView {
-    /// Looks at `consensus` from now on, until the returned task is dropped.
+    /// Watches `consensus` until the returned task is dropped.
     pub(super) fn new(
         consensus: Consensus,
         log: Arc<dyn Log>,
@@ -79,9 +79,8 @@ impl ConsensusView {
     }
 }
 
-/// Notes when the leader was heard: by the requests that only a leader sends, and by the news that this node
-/// was elected. Whom a node names that was started just now, be it itself, is what it remembers of its former
-/// life.
+/// Records contact with the leader: a request that only a leader sends, or this node's own election. The
+/// leader that a restarted node remembers does not count, even if it is this node.
 async fn listen(
     consensus: Consensus,
     mut leadership: watch::Receiver<Leadership>,
@@ -95,7 +94,7 @@ async fn listen(
         let led_term = tokio::select! {
             changed = leadership.changed() => match changed {
                 Ok(()) => leadership.borrow_and_update().term,
-                // Nobody tells any more: the node is ending.
+                // The channel closes when the node shuts down.
                 Err(_) => return contact.hears_leader.store(false, Ordering::Relaxed),
             },
             _ = looks.tick() => None,

@@ -36,7 +36,7 @@ use crate::server::Extensions;
 
 /// Replicas of a development cluster.
 const SERVERS: u16 = 3;
-/// What the log lets through unless it is said: only what needs a person, because the terminal is for trying out.
+/// The default log filter. It shows only problems, to keep the terminal readable.
 const QUIET_FILTER: &str = "error,slotkeeper=warn";
 /// How long the cluster may take to serve.
 const READY_DEADLINE: Duration = Duration::from_secs(30);
@@ -47,7 +47,8 @@ pub struct DevOptions {
     /// Data directory of all servers [default: a temporary one, removed on exit]
     #[arg(long, env = "SLOTKEEPER_DATA_DIR", value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// API port of the first server; with 0, or if a port is taken, free ports are used. A reused data directory keeps its ports
+    /// API port of the first server; with 0, or if a port is taken, free ports are used. A reused data
+    /// directory keeps its ports
     #[arg(long, value_name = "PORT", default_value_t = 7400)]
     pub port: u16,
     /// Number of TaskManagers
@@ -64,7 +65,7 @@ pub struct DevOptions {
     pub log: String,
 }
 
-/// What there is to try.
+/// The description of a running development cluster.
 #[derive(Debug, Clone)]
 pub struct DevCluster {
     /// The servers.
@@ -77,15 +78,17 @@ pub struct DevCluster {
     pub is_temporary: bool,
 }
 
-/// Runs a cluster until it is asked to stop or a replica can not go on. Blocks. Calls `ready` once the cluster serves.
+/// Runs a cluster until it is asked to stop or a replica cannot go on. Blocks. Calls `ready` once the cluster
+/// serves.
 ///
 /// # Errors
-/// Why it did not start or did not go on; [`ServerError::exit_status`] is the status to exit with.
+/// Why it did not start or had to stop; [`ServerError::exit_status`] is the status to exit with.
 pub fn run(options: DevOptions, ready: impl FnOnce(&DevCluster)) -> Result<(), ServerError> {
     run_with(options, None, &[], Extensions::default(), ready)
 }
 
-/// The same as [`run`], with TaskManagers that can launch the Flink in `flink_home`, and the caller's strategies and providers.
+/// Like [`run`], with TaskManagers that can launch the Flink in `flink_home`, and the caller's strategies and
+/// providers.
 pub(crate) fn run_with(
     options: DevOptions,
     flink_home: Option<&Path>,
@@ -131,7 +134,7 @@ impl Dev {
     /// Starts a cluster of three servers in the runtime of the caller; it serves when this returns.
     ///
     /// # Errors
-    /// Why it does not.
+    /// The cluster did not start.
     pub async fn start(options: &DevOptions) -> Result<Self, ServerError> {
         Self::start_with(options, None, &[], Extensions::default()).await
     }
@@ -181,13 +184,13 @@ impl Dev {
                 }
         tokio::select! {
             () = self.stop() => {}
-            // Asked again: the rest is cut off.
+            // A second signal aborts the shutdown.
             _ = signals.next() => {}
         }
         Ok(())
     }
 
-    /// Executes `dev kill` and `dev restart` until a server can not go on.
+    /// Executes `dev kill` and `dev restart` until a server cannot go on.
     async fn serve(&mut self, control: &Control) -> ServerError {
         loop {
             let (request, caller) = tokio::select! {
@@ -198,7 +201,7 @@ impl Dev {
         }
     }
 
-    /// What there is.
+    /// The cluster's servers, TaskManagers and data directory.
     pub fn cluster(&self) -> &DevCluster {
         &self.cluster
     }

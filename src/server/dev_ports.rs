@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::exit::ServerError;
 
-/// Where the addresses are written down, in the folder of all servers.
+/// The file that stores the addresses, in the cluster's data directory.
 const FILE_NAME: &str = "addresses.toml";
 
 /// The addresses of one server.
@@ -28,11 +28,11 @@ struct AddressFile {
     server: Vec<DevServer>,
 }
 
-/// The addresses of `count` servers whose folders lie in `folder`: those written down there, or else the
-/// usual ones from `first_port` on, or else free ones. They are written down for the next time.
+/// The addresses of `count` servers: those stored in `folder`, or else the default ports from `first_port`,
+/// or else free ports. Stores them for the next start.
 ///
 /// # Errors
-/// `Unavailable` if the addresses can not be read, written or had.
+/// `Unavailable` if the addresses cannot be read, written or bound.
 pub(super) fn addresses(folder: &Path, count: u16, first_port: u16) -> Result<Vec<DevServer>, ServerError> {
     let path = folder.join(FILE_NAME);
     let refused = |problem: String| ServerError::Unavailable(format!("{}: {problem}", path.display()));
@@ -52,7 +52,7 @@ pub(super) fn addresses(folder: &Path, count: u16, first_port: u16) -> Result<Ve
     }
 }
 
-/// Half of the addresses, or none, would keep a whole cluster from starting again.
+/// Writes the file atomically, because a partial file would keep the cluster from restarting.
 fn write_whole(folder: &Path, path: &Path, text: &str) -> io::Result<()> {
     let mut file = tempfile::NamedTempFile::new_in(folder)?;
     file.write_all(text.as_bytes())?;
@@ -61,8 +61,8 @@ fn write_whole(folder: &Path, path: &Path, text: &str) -> io::Result<()> {
     std::fs::File::open(folder)?.sync_all()
 }
 
-/// The usual ports, if there are such and all of them are free: API and peer port of the first server, then
-/// ten further on those of the next.
+/// The default ports, if all are valid and free. Each server's API and peer ports are ten above those of the
+/// previous one.
 fn usual(count: u16, first_port: u16) -> Option<Vec<DevServer>> {
     if first_port == 0 {
         return None;
@@ -77,12 +77,12 @@ fn usual(count: u16, first_port: u16) -> Option<Vec<DevServer>> {
     all_free.then(|| ports.into_iter().map(|(api, peer)| server(api, peer)).collect())
 }
 
-/// Ports below those that systems give to outgoing connections: one of these would be taken by a connection
-/// of somebody else sooner or later, and a cluster that starts again needs the ports that it had.
+/// Ports below the ephemeral range. A restarted cluster needs its old ports, and an outgoing connection could
+/// take an ephemeral one.
 const FREE_PORTS: std::ops::Range<u16> = 20_000..32_000;
 
-/// Free ports, from a place on that differs from process to process. All are held until the last is found, so
-/// that no two are the same.
+/// Finds free ports, from an offset that differs by process. All stay bound until the last is found, so they
+/// are distinct.
 fn free(count: u16) -> io::Result<Vec<DevServer>> {
     let span = u32::from(FREE_PORTS.end - FREE_PORTS.start);
     let from =

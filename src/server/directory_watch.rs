@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use crate::storage::{DataDir, StorageError};
 
-/// How often it is looked for.
+/// How often the directory is checked.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// Looks in a row that may fail for another reason than that it is gone: a file system that does not answer
-/// for a moment is no loss.
+/// Consecutive checks that may fail with an error other than a missing directory. A brief file system outage
+/// is not a loss.
 const FAILED_LOOKS_MAX: u32 = 10;
 
-/// Looks until the directory is gone, and says so.
+/// Returns an error once the directory is gone.
 pub(super) async fn lost(data_dir: DataDir) -> StorageError {
     let mut failed_looks = 0;
     loop {

@@ -12,12 +12,12 @@ use crate::replica::Replica;
 /// How often replicas are compared.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What this replica knows of another one.
+/// The result of comparing with one other replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Opinion {
-    /// Both have applied the same up to the revision that it reported.
+    /// The chain hashes match at the reported revision.
     Same,
-    /// They have not.
+    /// The chain hashes differ.
     Other,
     /// It did not answer, or one of the two does not remember that revision.
     None,
@@ -27,13 +27,13 @@ enum Opinion {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Finding {
     Agreement,
-    /// Some contradict, but no majority: a person has to look.
+    /// Some voters disagree, but no majority. An operator must investigate.
     Dissent,
     /// A majority of the voters contradicts.
     Outvoted,
 }
 
-/// Compares until a majority contradicts this replica, and gives the sentence that says so.
+/// Compares until a majority contradicts this replica, and returns the error message.
 pub(super) async fn outvoted(consensus: Consensus, replica: Replica) -> String {
     loop {
         tokio::time::sleep(COMPARE_INTERVAL).await;

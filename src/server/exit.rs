@@ -36,10 +36,10 @@ pub const DIVERGENCE: u8 = 76;
 /// See [`ServerError::Release`].
 pub const RELEASE: u8 = 77;
 
-/// Why a server did not start, or did not go on.
+/// Why a server did not start, or had to stop.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
-    /// The configuration can not be used.
+    /// The configuration cannot be used.
     #[error("{0}")]
     Config(#[from] ConfigError),
     /// Something outside of this server is missing.
@@ -51,13 +51,13 @@ pub enum ServerError {
     /// The disk refused or lost something.
     #[error("{0}")]
     Storage(String),
-    /// The data directory can not be trusted or is not this server's.
+    /// The data directory cannot be trusted or is not this server's.
     #[error("{0}")]
     Quarantine(String),
     /// This replica's state differs from the cluster's.
     #[error("{0}")]
     Divergence(String),
-    /// The data was written by a release that this one can not read.
+    /// The data was written by a release that this one cannot read.
     #[error("{0}")]
     Release(String),
 }

@@ -10,15 +10,15 @@ use std::time::Duration;
 use crate::api::headers::NODE;
 use crate::consensus::ProbeResult;
 
-/// How long a member may take to take a connection, if it runs.
+/// The connect timeout of a probe.
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
-/// How long it may be silent before it says which cluster it is of; it asks the other members first.
+/// The response timeout of a probe. It is long because the server first asks the other members.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
-/// More than a description of a cluster has.
+/// Larger than any cluster description.
 const ANSWER_BYTES_MAX: u64 = 1 << 20;
 
-/// The server that listens at the address: it says so, or it takes a connection and says nothing, as a
-/// process that is stopped does. Somebody else who has the address now answers something else. Blocks.
+/// Detects a server at the address. A silent connection counts as one, because a paused process behaves that
+/// way. A response from another program does not. Blocks.
 pub(super) fn probe(api_addr: &str) -> Option<ProbeResult> {
     let mut addresses = api_addr.to_socket_addrs().into_iter().flatten();
     let mut stream =

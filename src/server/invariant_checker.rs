@@ -12,16 +12,15 @@ use crate::replica::Replica;
 
 /// The least time between two checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
-/// Between the checks of members that were started together. For some tenths of a second after a check has
-/// begun, whoever applies copies most of what it changes: not all of them shall have less time for requests
-/// at once.
+/// The offset between the checks of members that started together. For some tenths of a second after a check
+/// begins, `apply` must copy most of what it changes. Members should not all slow down at once.
 const STAGGER: Duration = Duration::from_secs(1);
-/// After much work for a check, the pause is this many times as long: one percent of one processor.
+/// The pause is at least this multiple of a check's cost, which limits checks to 1% of a core.
 const PAUSE_PER_COST: u32 = 100;
-/// Violations that are named.
+/// The most violations that a message lists.
 const NAMED_MAX: usize = 5;
 
-/// Checks until an invariant is broken, and gives the sentence that says so.
+/// Checks until an invariant is broken, and returns the error message.
 pub(super) async fn broken(replica: Replica, node_id: u64) -> String {
     let mut earlier: Option<State> = None;
     let mut pause = first_pause(node_id);
@@ -48,8 +47,8 @@ pub(super) async fn broken(replica: Replica, node_id: u64) -> String {
     }
 }
 
-/// Copies the state in force and checks the copy, after `copied` and with rests; freeing the earlier one is a
-/// part of the cost.
+/// Copies the current state, calls `copied`, and checks the copy with pauses. The cost includes freeing the
+/// earlier copy.
 fn check(
     replica: &Replica,
     earlier: Option<State>,
@@ -70,7 +69,7 @@ fn pause_after(cost: Duration) -> Duration {
     CHECK_INTERVAL.max(cost * PAUSE_PER_COST)
 }
 
-/// What is broken in `state`, or on the way to it from a state that was in force earlier.
+/// The violations in `state`, or in the transition from `earlier`.
 fn violations(state: Checked<'_>, earlier: Option<&State>) -> Option<String> {
     let mut found = state.violations();
     if let Some(earlier) = earlier {
@@ -98,7 +97,7 @@ mod tests {
         state
     }
 
-    /// A state whose default queue is charged for a slot that nobody holds.
+    /// A state whose default queue is charged for a slot that no job holds.
     fn unsound() -> State {
         let mut json = serde_json::to_value(begun()).unwrap();
         json["queues"]["default"]["used"]["slots"] = 1.into();

@@ -19,13 +19,13 @@ use crate::client::Credentials;
 use crate::client::{Client, ClientDeps, ClientOptions};
 use crate::consensus::{Bootstrap, RequestMembership};
 
-/// A start that takes longer has a word in the log.
+/// A start that takes longer logs what it waits for.
 const FIRST_WORD_AFTER: Duration = Duration::from_secs(2);
-/// Until the next one. What the cluster answers has lines of its own.
+/// The interval between later messages. The cluster's responses are logged separately.
 const NEXT_WORD_AFTER: Duration = Duration::from_secs(60);
 
-/// The request to the cluster at `server` to take in the node at these addresses, API first, in the place
-/// `replace`.
+/// Builds the join request to the cluster at `server`, with this node's API and peer addresses. `replace` is
+/// the member to replace.
 ///
 /// # Errors
 /// `server` is not an address.
@@ -52,8 +52,7 @@ pub(super) fn request(
     }))
 }
 
-/// The same bootstrap; why the cluster does not take this server in yet becomes the `reason` that people are
-/// told.
+/// Wraps `bootstrap`, so that it publishes in `reason` why the cluster has not accepted this server yet.
 pub(super) fn telling(bootstrap: Bootstrap, reason: watch::Sender<String>) -> Bootstrap {
     let Bootstrap::Join(request) = bootstrap else { return bootstrap };
     Bootstrap::Join(Arc::new(move || {
@@ -70,8 +69,7 @@ pub(super) fn telling(bootstrap: Bootstrap, reason: watch::Sender<String>) -> Bo
     }))
 }
 
-/// Says in the log what the start waits for, soon and then rarely, until it is dropped. `reason` is a
-/// sentence for the operator, as it is at that moment.
+/// Logs the current `reason` for the wait, first soon and then rarely, until dropped.
 pub(super) async fn log_waiting(reason: watch::Receiver<String>) -> Infallible {
     let mut pause = FIRST_WORD_AFTER;
     loop {

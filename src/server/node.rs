@@ -56,7 +56,7 @@ impl Listeners {
     /// Takes the ports of `config`.
     ///
     /// # Errors
-    /// `Unavailable`, with the address that can not be had.
+    /// `Unavailable`, with the address that cannot be bound.
     pub async fn bind(config: &ServerConfig, transport: &dyn Transport) -> Result<Self, ServerError> {
         let refused = |address: &str, error: std::io::Error| {
             ServerError::Unavailable(format!("can not listen on {address}: {error}"))
@@ -69,11 +69,11 @@ impl Listeners {
     }
 }
 
-/// Clients that may wait to be taken in: after a fail-over a whole fleet comes at once, and who finds no
-/// place waits a second for the next try. The kernel's own limit (`net.core.somaxconn`) may be lower.
+/// The listen backlog. After a failover the whole fleet connects at once, and a dropped connection attempt is
+/// retried only after a second. The kernel's limit (`net.core.somaxconn`) may be lower.
 const BACKLOG: u32 = 16_384;
 
-/// Listens at the first address of this name that can be had.
+/// Listens at the first address of this name that can be bound.
 async fn listen(address: &str) -> std::io::Result<TcpListener> {
     let mut refused = std::io::Error::other("the name has no address");
     for address in lookup_host(address).await? {
@@ -87,15 +87,13 @@ async fn listen(address: &str) -> std::io::Result<TcpListener> {
 
 fn listen_at(address: SocketAddr) -> std::io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-    // As every listener of the runtime: a server that was killed is not kept from its port by its old
-    // connections.
+    // Like tokio's own listeners: old connections must not keep a restarted server from binding its port.
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
     socket.listen(BACKLOG)
 }
 
-/// A running node. Dropping it ends its tasks without any order, a moment later; [`Node::stop`] stops it in
-/// order.
+/// A running node. Dropping it aborts its tasks shortly afterwards; [`Node::stop`] stops it gracefully.
 pub struct Node {
     api_addr: String,
     peer_addr: String,
@@ -107,14 +105,14 @@ pub struct Node {
     stopping: CancellationToken,
     serving: JoinHandle<()>,
     stop_deadline: Duration,
-    /// Ended with the node.
+    /// Background checks, aborted when the node is dropped.
     _watching: JoinSet<()>,
     autoscaling: JoinSet<()>,
     _cut_off: CutOff,
 }
 
-/// Ends the tasks that share the node's parts when the node is dropped; after an orderly stop there is
-/// nothing left to end. Whoever holds a part holds the data directory and the peer port.
+/// Ends the tasks that share the node's components when the node is dropped. They would otherwise keep the
+/// data directory and the peer port. After a graceful stop none is left.
 struct CutOff {
     stopping: CancellationToken,
     leader: Leader,
@@ -142,7 +140,7 @@ impl Node {
         Self::start_with(config, listeners, deps, Extensions::default()).await
     }
 
-    /// The same as [`Node::start`], with the caller's strategies and providers.
+    /// Like [`Node::start`], with the caller's strategies and providers.
     ///
     /// # Errors
     /// As for [`Node::start`].
@@ -247,7 +245,7 @@ impl Node {
         self.leader.is_serving()
     }
 
-    /// Waits until the node can not go on, and says why.
+    /// Waits for a fatal error of the node and returns it.
     pub async fn failed(&self) -> ServerError {
         let node_id = self.consensus.status().node_id;
         tokio::select! {
@@ -255,7 +253,7 @@ impl Node {
             fault = self.leader.fault() => fault.into(),
             error = directory_watch::lost(self.data_dir.clone()) => error.into(),
             reason = divergence_check::outvoted(self.consensus.clone(), self.replica.clone()) => {
-                // A supervisor that starts it again whatever the status is must not give it a vote each time.
+                // Record the divergence, so that an automatic restart does not let this replica vote again.
                 if let Err(error) = self.consensus.note_differing().await {
                     tracing::error!(%error, "the data directory does not remember that this replica differs");
                 }
@@ -321,7 +319,7 @@ fn bootstrap(
     })
 }
 
-/// Starts consensus; whoever asks meanwhile, and the log, is told why nothing is served yet.
+/// Starts consensus. Meanwhile, responses and the log explain why the server is not serving yet.
 async fn start_consensus(
     (mut options, has_moved): (ConsensusOptions, bool),
     replica: &Replica,
@@ -338,7 +336,7 @@ async fn start_consensus(
     }
 }
 
-/// What stands between a starting server and its cluster.
+/// Describes what a starting server waits for.
 fn waits_for(start: &ClusterStart, data_dir: &DataDir) -> String {
     if data_dir.identity().is_some() {
         return "this server is starting: it opens its data".to_owned();
@@ -365,16 +363,15 @@ fn timing(profile: ProfileOption) -> Timing {
 
 fn http_options(config: &ServerConfig) -> HttpOptions {
     let connections_max = open_files::connections_that_fit(config.connections_max) as usize;
-    // The way to the other servers and back is shorter than a heartbeat interval, or the profile does not
-    // fit.
+    // With a suitable profile, a round trip between servers is shorter than a heartbeat interval.
     let in_progress_target = Duration::from_millis(timing(config.profile).heartbeat_ms) / 3;
     let (connections_per_address_max, defaults) = (connections_max, HttpOptions::default());
     HttpOptions {
         connections_max,
         connections_per_address_max,
         in_progress_target,
-        // The leader says itself that an outcome is unknown, and what is open when a server stops gets half
-        // of the time.
+        // Leave the leader time to report an unknown outcome itself. At shutdown, open requests get half of
+        // the stop deadline.
         request_timeout: defaults.request_timeout.max(config.submission_deadline + Duration::from_secs(5)),
         shutdown_grace: config.stop_deadline / 2,
         ..defaults
@@ -423,7 +420,7 @@ mod tests {
     async fn hundreds_of_clients_may_wait_at_once_to_be_taken_in() {
         let listener = listen("localhost:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        // Nobody takes them in meanwhile.
+        // The listener accepts none of them meanwhile.
         let waiting = (0..400).map(|_| TcpStream::connect_timeout(&address, Duration::from_millis(500)));
         let waiting: Vec<TcpStream> = waiting.map(Result::unwrap).collect();
         assert_eq!(waiting.len(), 400);

@@ -7,13 +7,12 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::consensus::PEER_CONNECTIONS_MAX;
 
-/// Files that connections of clients never take: the log, snapshots, listeners, calls that are sent on, and
-/// whatever the peer port takes.
+/// Descriptors reserved for the log, snapshots, listeners, forwarded requests and peer connections.
 const RESERVED: u64 = 256 + PEER_CONNECTIONS_MAX as u64;
 
-/// Connections of clients where nobody says how many there are to be; a TaskManager holds two.
+/// The default limit of client connections; a TaskManager holds two.
 const CONNECTIONS_MAX: u32 = 32_768;
-/// Where nobody has said it, the limit matters if it leaves room for fewer than these.
+/// Without a configured maximum, the file limit is reported only if it allows fewer connections than this.
 const FEW: u32 = 1_024;
 
 /// How many of the `wanted` connections of clients this process can hold; raises its limit of open files

@@ -14,7 +14,7 @@ use super::config::ConfigError;
 use super::text_file;
 use super::values::{self, ByteSizeText, DurationText};
 
-/// How lines of the log look.
+/// The log format.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormatOption {
@@ -38,7 +38,7 @@ pub enum ProfileOption {
     Slow,
 }
 
-/// Every option; `None` where a place does not say.
+/// All options; `None` where the source does not set one.
 #[derive(Debug, Clone, Default, PartialEq, clap::Args, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ServerOptions {
@@ -81,7 +81,8 @@ pub struct ServerOptions {
     /// Log filter, for example `info,slotkeeper::leader=debug`
     #[arg(long, env = "SLOTKEEPER_LOG", value_name = "FILTER")]
     pub log: Option<String>,
-    /// Free disk space below which this server refuses to start or to take new writes [default: 512MiB, or four times the data]
+    /// Free disk space below which this server refuses to start or to take new writes [default: 512MiB, or
+    /// four times the data]
     #[arg(long, env = "SLOTKEEPER_FREE_SPACE_FLOOR", value_name = "SIZE")]
     pub free_space_floor: Option<ByteSizeText>,
     /// Maximum number of requests queued for the leader [default: 8192]
@@ -111,14 +112,14 @@ impl ServerOptions {
     /// The options of the file at `path`.
     ///
     /// # Errors
-    /// A file that can not be read, is not TOML, has an unknown key or a value of a wrong form; with its line.
+    /// A file that cannot be read, is not TOML, has an unknown key or a value of a wrong form; with its line.
     pub fn from_file(path: &Path) -> Result<Self, ConfigError> {
         let others = [&super::security::KEYS[..], &[super::extensions::PROVIDERS]].concat();
         let options = text_file::read(path).and_then(|text| text_file::from_toml_without(&text, &others));
         options.map_err(|problem| ConfigError::File { path: path.to_owned(), problem })
     }
 
-    /// These options, and those of `weaker` where these do not say.
+    /// Fills unset options from `weaker`.
     #[must_use]
     pub fn over(self, weaker: Self) -> Self {
         Self {
@@ -145,7 +146,7 @@ impl ServerOptions {
         }
     }
 
-    /// The options of these flags (which hold the environment already) over those of the file that they name.
+    /// Fills the options that flags and the environment leave unset from the configuration file.
     ///
     /// # Errors
     /// As [`ServerOptions::from_file`].

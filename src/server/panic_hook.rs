@@ -25,16 +25,16 @@ static DISKS: Mutex<Vec<watch::Receiver<Option<StorageError>>>> = Mutex::new(Vec
 /// Whether the process has begun to end.
 static IS_ENDING: AtomicBool = AtomicBool::new(false);
 
-/// Lets what the process ends for be the reason of panics that follow: several tasks of the engine may find
-/// it stopped at once.
+/// Marks the process as exiting, so that later panics keep its exit status. Several openraft tasks may panic
+/// when they find Raft stopped.
 pub(super) fn process_ends() {
     IS_ENDING.store(true, Ordering::Relaxed);
 }
 
-/// Lets a failure of this disk be the reason of panics that follow it.
+/// Registers a disk, so that a panic after its failure is reported as that failure.
 pub(super) fn watch_disk(failure: watch::Receiver<Option<StorageError>>) {
     let mut disks = DISKS.lock().unwrap_or_else(PoisonError::into_inner);
-    // Nodes that have ended have nothing more to say.
+    // Forget nodes that ended without a disk failure.
     disks.retain(|disk| disk.has_changed().is_ok() || disk.borrow().is_some());
     disks.push(failure);
 }
@@ -94,7 +94,7 @@ pub fn install() {
     }));
 }
 
-/// Ends the process once its last lines are read, or will not be.
+/// Flushes the log for a bounded time, then exits.
 fn end(status: u8) -> ! {
     log::flush();
     std::process::exit(i32::from(status));
@@ -116,8 +116,8 @@ mod tests {
 
     /// Tells a process of this test which task has to panic.
     const FAIL_POINT: &str = "SLOTKEEPER_FAIL_POINT";
-    /// The modules of a server's own tasks: the round loop, the engine's core, its clock, and what applies
-    /// entries.
+    /// The modules of a server's own tasks: the round loop, openraft's core, its clock, and the task that
+    /// applies entries.
     const TASKS: [&str; 4] = [
         "slotkeeper::leader::round::supervisor",
         "openraft::core::raft_core",
@@ -125,7 +125,7 @@ mod tests {
         "openraft::core::sm::worker",
     ];
 
-    /// Lets a task panic where it says something for the log, so that the program needs no switch for it.
+    /// Makes a task panic when it logs, so that the product needs no fail point of its own.
     struct FailPoint(String);
 
     impl<S: tracing::Subscriber> Layer<S> for FailPoint {
@@ -134,7 +134,7 @@ mod tests {
         }
     }
 
-    /// A whole server, alone in its cluster, until it can not go on.
+    /// A whole server, alone in its cluster, until it cannot go on.
     async fn serve() -> ServerError {
         let api = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let peer = TcpTransport.listen("127.0.0.1:0").await.unwrap();

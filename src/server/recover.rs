@@ -21,8 +21,9 @@ pub use self::RecoverySource as Survivor;
 
 /// Build a new cluster from the surviving data directories after the permanent loss of a majority
 ///
-/// Takes the longest log, fills its damaged entries from the other directories, and writes a new data directory with a new cluster id,
-/// one voter and a higher restore epoch for fencing tokens. Stop all servers of the old cluster first.
+/// Takes the longest log, fills its damaged entries from the other directories, and writes a new data
+/// directory with a new cluster id, one voter and a higher restore epoch for fencing tokens. Stop all servers
+/// of the old cluster first.
 #[derive(Debug, Clone, clap::Args)]
 pub struct RecoverOptions {
     /// Surviving data directory; repeatable

@@ -20,28 +20,28 @@ use crate::api::cluster::{AddMember, Member, MemberChanged, MemberRole, MemberSt
 use crate::client::Credentials;
 use crate::client::{Client, ClientDeps, ClientError, ClientOptions};
 
-/// Between two tries.
+/// The pause between attempts.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// The place of a lost member.
+/// The lost member to replace.
 #[derive(Debug, Clone)]
 pub(super) struct Place {
     old_id: u64,
-    /// Whether this server has removed a voter from it, which nobody else has then. The number of voters does
-    /// not tell: where two are lost, two places may be free at once.
+    /// Whether this server removed the old voter, and so owns the vacancy. The voter count cannot tell,
+    /// because two lost members may leave two vacancies.
     is_vacated: Arc<AtomicBool>,
     /// How many voters there were when this server asked for the removal.
     voters_before: Arc<AtomicUsize>,
 }
 
 impl Place {
-    /// The place of member `old_id`, which may still have it.
+    /// Targets member `old_id`, which may not be removed yet.
     pub(super) fn of(old_id: u64) -> Self {
         Self { old_id, is_vacated: Arc::default(), voters_before: Arc::default() }
     }
 }
 
-/// Who takes whose place.
+/// The replacement of a lost member by this server.
 pub(super) struct Replacement {
     client: Client,
     new_id: u64,
@@ -49,10 +49,10 @@ pub(super) struct Replacement {
 }
 
 impl Replacement {
-    /// The server at `api_addr`, member `new_id`, takes this place.
+    /// Prepares member `new_id` at `api_addr` to replace the old member.
     ///
     /// # Errors
-    /// The two are the same.
+    /// The two ids are equal, or `api_addr` is invalid.
     pub(super) fn new(
         api_addr: &str,
         (deps, credentials): (&NodeDeps, &Credentials),
@@ -78,7 +78,7 @@ impl Replacement {
         }
     }
 
-    /// Works until the place is taken.
+    /// Retries until the replacement succeeds or is refused for good.
     pub(super) async fn run(self) {
         let (mut known, old_id) = (String::new(), self.place.old_id);
         while let Err(error) = self.take_place().await {
@@ -98,7 +98,7 @@ impl Replacement {
     }
 }
 
-/// An error with what stands behind it.
+/// Formats an error with its cause.
 pub(super) fn sentence(error: &ClientError) -> String {
     let cause = error.cause();
     if cause.is_empty() { error.to_string() } else { format!("{error}: {cause}") }
@@ -116,8 +116,8 @@ pub(super) async fn make_way(client: &Client, place: &Place, new: &AddMember) ->
     };
     let voters = members.iter().filter(|member| member.role == MemberRole::Voter).count();
     let Some(old) = members.into_iter().find(has_address) else {
-        // Where one voter is missing since this server asked, only the answer was lost. Otherwise somebody
-        // else has the place.
+        // If one voter is missing since this server asked, its removal succeeded and the response was lost.
+        // Otherwise another server has replaced the member.
         if voters + 1 == place.voters_before.load(Ordering::Relaxed) {
             place.is_vacated.store(true, Ordering::Relaxed);
         }

@@ -20,15 +20,15 @@ use crate::server::Extensions;
 /// How long threads that are in the kernel may hold up the end of the process.
 pub(super) const THREADS_DEADLINE: std::time::Duration = std::time::Duration::from_secs(1);
 
-/// Runs a server until it is asked to stop or can not go on. Blocks; call it once, from the main thread.
+/// Runs a server until it is asked to stop or cannot go on. Blocks; call it once, from the main thread.
 ///
 /// # Errors
-/// Why it did not start or did not go on; [`ServerError::exit_status`] is the status to exit with.
+/// Why it did not start or had to stop; [`ServerError::exit_status`] is the status to exit with.
 pub fn run(options: ServerOptions) -> Result<(), ServerError> {
     run_with(options, Extensions::default())
 }
 
-/// The same as [`run`], with the caller's strategies and providers.
+/// Like [`run`], with the caller's strategies and providers.
 ///
 /// # Errors
 /// As for [`run`].
@@ -59,7 +59,7 @@ pub(super) fn system_deps() -> NodeDeps {
     }
 }
 
-/// Threads of the node itself: its engine and its rounds are a few tasks, each of which is busy at times.
+/// Threads for openraft and the leader's rounds, which are a few tasks that are each busy at times.
 fn node_threads() -> u32 {
     processors().min(4)
 }

@@ -32,15 +32,18 @@ pub(super) const KEYS: [&str; 10] = [
     "tls_mode",
 ];
 
-/// Tokens and TLS, as flags, variables and keys like those of [`ServerOptions`](super::ServerOptions). The default is an open server.
+/// Tokens and TLS, as flags, variables and keys like those of [`ServerOptions`](super::ServerOptions). The
+/// default is an open server.
 #[derive(Debug, Clone, Default, PartialEq, Eq, clap::Args, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct SecurityOptions {
-    /// Whether requests need a token; `permissive` checks those that are sent [default: required with --admin-token-file, otherwise off]
+    /// Whether requests need a token; `permissive` checks those that are sent [default: required with
+    /// --admin-token-file, otherwise off]
     #[arg(long, env = "SLOTKEEPER_AUTH", value_name = "MODE", value_parser = one_of::<AuthMode>(["off", "permissive", "required"]))]
     pub auth: Option<AuthMode>,
-    /// File whose text, 32 to 256 random characters, is an admin token on this server; it turns the bootstrap off
+    /// File whose text, 32 to 256 random characters, is an admin token on this server; it turns the bootstrap
+    /// off
     #[arg(long, env = "SLOTKEEPER_ADMIN_TOKEN_FILE", value_name = "FILE")]
     #[serde(deserialize_with = "values::optional_path")]
     pub admin_token_file: Option<PathBuf>,
@@ -48,7 +51,8 @@ pub struct SecurityOptions {
     #[arg(long, env = "SLOTKEEPER_JOIN_TOKEN_FILE", value_name = "FILE")]
     #[serde(deserialize_with = "values::optional_path")]
     pub join_token_file: Option<PathBuf>,
-    /// Audit log: a file, `-` for standard output, or `off` [default: audit.log in the data directory, unless --auth is off]
+    /// Audit log: a file, `-` for standard output, or `off` [default: audit.log in the data directory, unless
+    /// --auth is off]
     #[arg(long, env = "SLOTKEEPER_AUDIT_LOG", value_name = "FILE")]
     #[serde(deserialize_with = "values::optional_path")]
     pub audit_log: Option<PathBuf>,
@@ -72,7 +76,8 @@ pub struct SecurityOptions {
     #[arg(long, env = "SLOTKEEPER_TLS_PUBLIC_KEY", value_name = "FILE")]
     #[serde(deserialize_with = "values::optional_path")]
     pub tls_public_key: Option<PathBuf>,
-    /// Step of a change-over to TLS: `allow` accepts it, `prefer` also connects with it, `require` refuses plain text [default: require]
+    /// Step of a change-over to TLS: `allow` accepts it, `prefer` also connects with it, `require` refuses
+    /// plain text [default: require]
     #[arg(long, env = "SLOTKEEPER_TLS_MODE", value_name = "MODE", value_parser = one_of::<TlsMode>(["allow", "prefer", "require"]))]
     pub tls_mode: Option<TlsMode>,
 }
@@ -89,7 +94,7 @@ fn refused<E: ToString>(option: &'static str) -> impl Fn(E) -> ConfigError {
 }
 
 impl SecurityOptions {
-    /// These options, and those of the configuration file where these do not say.
+    /// Fills unset options from the configuration file.
     pub(super) fn with_file(self, path: Option<&Path>) -> Result<Self, ConfigError> {
         let Some(path) = path else { return Ok(self) };
         let file = text_file::read(path).and_then(|text| text_file::from_toml::<Self>(&text));
@@ -156,7 +161,7 @@ impl SecurityOptions {
         ServerTls::load(files, self.tls_mode.unwrap_or_default()).map(Some).map_err(refused("TLS"))
     }
 
-    /// The same as [`Self::load`], with the audit log open and the alarms logged. The data directory must exist.
+    /// Like [`Self::load`], with the audit log open and the alarms logged. The data directory must exist.
     pub(super) fn start(
         &self,
         config: &ServerConfig,
@@ -187,7 +192,8 @@ impl SecurityOptions {
         }
     }
 
-    /// Reads the files again and again. It polls, because Kubernetes and cert-manager replace files without a signal.
+    /// Reloads the files periodically. It polls, because Kubernetes and cert-manager replace files without a
+    /// signal.
     pub(super) async fn reload(self, security: Arc<Security>) {
         let mut known = Ok(());
         // A pipe can be read only once.

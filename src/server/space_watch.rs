@@ -11,10 +11,10 @@ use crate::consensus::Consensus;
 use crate::leader::Leader;
 use crate::storage::{DataDir, Space, SpaceState};
 
-/// How often the room is measured.
+/// How often free space is measured.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
-/// Looks between two hand-overs. Where all disks are about at the floor, room comes and goes, and leadership
-/// must not go with it each time: a new leader gives every lease its full time again.
+/// Measurements between two leadership transfers. When all disks are near the floor, leadership must not
+/// flap, because each new leader restarts every lease.
 const LOOKS_BETWEEN_HAND_OVERS: u32 = 30;
 
 /// Measures until it is dropped.

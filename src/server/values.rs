@@ -122,7 +122,7 @@ pub fn host_and_port(address: &str) -> Result<(&str, u16), String> {
     if host.is_empty() || strange { Err(refusal()) } else { Ok((host, port)) }
 }
 
-/// Whether a listener on `host` listens on every interface, so that the address says nothing to others.
+/// Whether a listener on `host` listens on every interface, so that the address cannot be advertised.
 pub fn is_wildcard(host: &str) -> bool {
     host == "0" || host.trim_matches(['[', ']']).parse().is_ok_and(|address: IpAddr| address.is_unspecified())
 }

@@ -48,7 +48,7 @@ impl Replicas {
         Ok(Self { servers: try_join_all(starting).await?, deps: deps.clone(), extensions })
     }
 
-    /// Waits until a running server can not go on.
+    /// Waits until a running server cannot go on.
     pub(super) async fn failed(&self) -> ServerError {
         let running: Vec<_> =
             self.servers.iter().filter_map(|server| Some(Box::pin(server.node.as_ref()?.failed()))).collect();
