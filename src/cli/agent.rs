@@ -45,7 +45,8 @@ pub(super) struct AgentVerb {
     /// How many slots [default: 1, or as many as fit into the total profile]
     #[arg(long, env = "SLOTKEEPER_SLOTS", value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=1024))]
     slots: Option<u32>,
-    /// The resources that slots are cut from, for example `cpu=4,heap=4GiB`; `auto` is all cores and four fifths of the memory
+    /// The resources that slots are cut from, for example `cpu=4,heap=4GiB`; `auto` is all cores and four
+    /// fifths of the memory
     #[arg(long, env = "SLOTKEEPER_TOTAL_PROFILE", value_name = "PROFILE", value_parser = total_profile)]
     total_profile: Option<Profile>,
     /// What a default slot has [default: an equal share of the total profile]
@@ -54,7 +55,7 @@ pub(super) struct AgentVerb {
     /// Offer the CPU of the total profile this many times, 1 to 10. Memory is never overcommitted
     #[arg(long, env = "SLOTKEEPER_CPU_OVERCOMMIT", value_name = "FACTOR", value_parser = Factor::parse, default_value = "1")]
     cpu_overcommit: Factor,
-    /// What the TaskManager is like, for constraints; may come several times
+    /// Label for placement constraints; may be repeated
     #[arg(
         long = "label",
         env = "SLOTKEEPER_LABELS",
@@ -62,16 +63,16 @@ pub(super) struct AgentVerb {
         value_parser = values::labels
     )]
     pub(super) labels: Vec<values::Labels>,
-    /// Keep the TaskManager for this queue and those below it; may come several times [default: all queues]
+    /// Keep the TaskManager for this queue and those below it; may be repeated [default: all queues]
     #[arg(long = "queue", env = "SLOTKEEPER_QUEUES", value_name = "QUEUE", value_delimiter = ',')]
     queues: Vec<QueueName>,
-    /// The ids of its devices of one kind, for example `gpu=0,1`; may come several times
+    /// The ids of its devices of one kind, for example `gpu=0,1`; may be repeated
     #[arg(long = "device", env = "SLOTKEEPER_OFFERED_DEVICES", value_name = "KIND=ID,...", value_delimiter = ';', value_parser = devices::offered)]
     devices: Vec<devices::Offered>,
     /// Command that starts the work of a slot; its exit status tells whether it did
     #[arg(long, env = "SLOTKEEPER_ON_START", value_name = "COMMAND")]
     on_start: Option<String>,
-    /// Command that stops the work of a slot; the slot is free once it has ended well
+    /// Command that stops the work of a slot; the slot is free once it has succeeded
     #[arg(long, env = "SLOTKEEPER_ON_STOP", value_name = "COMMAND")]
     on_stop: Option<String>,
     /// How long a command may take before it is killed
@@ -83,7 +84,7 @@ pub(super) struct AgentVerb {
         default_value = "30s"
     )]
     hook_timeout: DurationText,
-    /// How long the work may take to stop when the agent ends, before it deregisters all the same
+    /// How long the work may take to stop when the agent ends, before it deregisters anyway
     #[arg(
         long,
         env = "SLOTKEEPER_STOP_DEADLINE",
@@ -98,19 +99,23 @@ pub(super) struct AgentVerb {
     /// Socket of `slotkeeper supervisor --listen`, which then runs launched work outside this agent's service
     #[arg(long, env = "SLOTKEEPER_SUPERVISOR_SOCKET", value_name = "PATH")]
     supervisor_socket: Option<PathBuf>,
-    /// Flink installation that this agent offers to `slotkeeper flink up`; without a profile, it offers the whole machine
+    /// Flink installation that this agent offers to `slotkeeper flink up`; without a profile, it offers the
+    /// whole machine
     #[arg(long, env = "SLOTKEEPER_FLINK_HOME", value_name = "DIR")]
     flink_home: Option<PathBuf>,
-    /// File with a tenant token that the Flink processes of its queues use [default: a token for each process]
+    /// File with a tenant token that the Flink processes of its queues use [default: a token for each
+    /// process]
     #[arg(long, env = "SLOTKEEPER_FLINK_TOKEN_FILE", value_name = "FILE")]
     flink_token_file: Option<PathBuf>,
-    /// Directory for the output and the files of launched processes [default: ~/.local/state/slotkeeper/agent-ID]
+    /// Directory for the output and the files of launched processes [default:
+    /// ~/.local/state/slotkeeper/agent-ID]
     #[arg(long, env = "SLOTKEEPER_WORK_DIR", value_name = "DIR")]
     work_dir: Option<PathBuf>,
     /// User of the processes of launchers that name none, as a name or UID:GID [default: the agent's own]
     #[arg(long, env = "SLOTKEEPER_WORK_USER", value_name = "USER")]
     pub(super) work_user: Option<String>,
-    /// Size at which the stdout or stderr file of a launched process is rotated; at least 1KiB [default: 10MiB]
+    /// Size at which the stdout or stderr file of a launched process is rotated; at least 1KiB [default:
+    /// 10MiB]
     #[arg(long, env = "SLOTKEEPER_OUTPUT_FILE_SIZE", value_name = "SIZE", value_parser = file_size)]
     output_file_size: Option<MemorySize>,
     /// How many rotated files to keep for each of stdout and stderr; at most 100 [default: 3]
@@ -125,16 +130,17 @@ pub(super) struct AgentVerb {
     /// Whether the CPU and memory of launched processes are limited
     #[arg(long, env = "SLOTKEEPER_ISOLATION", value_enum, value_name = "MODE", default_value_t = Isolation::Auto)]
     isolation: Isolation,
-    /// Fetch the cluster's CAs at this interval, and trust them in place of SLOTKEEPER_TLS_CA_PEM; pools set it
+    /// Fetch the cluster's CAs at this interval, and trust them in place of SLOTKEEPER_TLS_CA_PEM; pools set
+    /// it
     #[arg(long, env = "SLOTKEEPER_REFRESH_CA", value_name = "DURATION", value_parser = agent_ca::interval)]
     refresh_ca: Option<Duration>,
     /// Unix socket that shows the current view as one line of JSON
     #[arg(long, env = "SLOTKEEPER_SOCKET", value_name = "PATH")]
     socket: Option<PathBuf>,
-    /// How lines of the log look: human or json
+    /// Log format: human or json
     #[arg(long, env = "SLOTKEEPER_LOG_FORMAT", value_name = "FORMAT", default_value = "human")]
     log_format: LogFormat,
-    /// What the log lets through, for example `info,slotkeeper::agent=debug`
+    /// Log filter, for example `info,slotkeeper::agent=debug`
     #[arg(long, env = "SLOTKEEPER_LOG", value_name = "FILTER", default_value = "")]
     log: String,
 }

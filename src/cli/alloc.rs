@@ -58,7 +58,7 @@ pub(super) struct Alloc {
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "Placement")]
 pub(super) struct Rules {
-    /// A condition that must hold, for example `zone=a,disk=ssd` or `zone in (a,b)`; may come several times
+    /// A condition that must hold, for example `zone=a,disk=ssd` or `zone in (a,b)`; may be repeated
     #[arg(long = "constraint", value_name = "CONDITION", value_parser = values::conditions)]
     constraints: Vec<values::Conditions>,
     /// At most COUNT allocations of the job per value of the label [COUNT: 1]

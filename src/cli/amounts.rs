@@ -74,7 +74,7 @@ pub(super) fn cores(cpu: CpuCores) -> String {
     format!("{whole}.{rest:03}").trim_end_matches('0').to_owned()
 }
 
-/// The largest unit that says it exactly.
+/// Uses the largest unit that represents the value exactly.
 fn memory(size: MemorySize) -> String {
     let units = [("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)];
     let exact = units.into_iter().find(|(_, shift)| size.bytes > 0 && size.bytes.is_multiple_of(1 << shift));

@@ -34,7 +34,8 @@ fn flatten(name: &str, value: Value, row: &mut Map<String, Value>) {
     }
 }
 
-/// A value of `schema` with its members, and `null` for each plain one. `named` has the schemas that it names.
+/// A value of `schema` with its members, and `null` for each plain one. `named` has the schemas that it
+/// names.
 fn outline(schema: &Value, named: &Map<String, Value>) -> Value {
     if let Some(other) = schema["$ref"].as_str().and_then(|path| named.get(path.rsplit('/').next()?)) {
         return outline(other, named);

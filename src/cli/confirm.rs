@@ -10,17 +10,17 @@ use super::failure::Failure;
 enum Answers<'input> {
     /// The question is answered by `--yes`.
     Yes,
-    /// A person sits there.
+    /// An interactive terminal.
     Person(&'input mut dyn BufRead),
-    /// Nobody could answer.
+    /// There is no terminal to ask on.
     Nobody,
 }
 
 impl Context {
-    /// Asks whether to go on; returns well only if so.
+    /// Asks for confirmation, and returns `Ok` only if it is given.
     ///
     /// # Errors
-    /// If the answer is not yes, or nobody can answer and `--yes` is not given.
+    /// If the answer is not yes, or there is no terminal and `--yes` is not given.
     pub(super) fn confirm(&self, question: &str) -> Result<(), Failure> {
         let mut input = std::io::stdin().lock();
         let answers = if self.yes {

@@ -77,7 +77,7 @@ pub(super) struct Context {
 
 impl Context {
     /// # Errors
-    /// If a server's address is not one.
+    /// If a server's address is invalid.
     pub(super) fn new(options: GlobalOptions) -> Result<Self, Failure> {
         let deadline = Duration::from_millis(options.timeout.map_or(10_000, |timeout| timeout.ms));
         let credentials =
@@ -107,12 +107,12 @@ impl Context {
     }
 }
 
-/// How long a look at what one server knows may take.
+/// The timeout of a stale read from one server.
 const STALE_LIMIT: Duration = Duration::from_secs(1);
 
 impl Context {
-    /// What the server that knows most says, where nobody can be asked what is. All are asked at once, each for itself; one that waits to be
-    /// taken in knows no member yet.
+    /// Reads from all servers in parallel when no leader answers, and returns the best-informed response. A
+    /// server that waits to join knows no members yet.
     pub(super) async fn stale<T>(
         &self,
         ask: impl AsyncFn(Client) -> Result<T, ClientError>,
@@ -132,7 +132,7 @@ impl Context {
 /// A client of these servers.
 ///
 /// # Errors
-/// If an address is not one.
+/// If an address is invalid.
 pub(super) fn client_of(
     servers: Vec<String>,
     deadline: Duration,

@@ -71,7 +71,7 @@ fn line(event: &Event) -> String {
     let named = named.into_iter().filter_map(|(name, value)| Some(format!("{name}={}", value?)));
     let details = event.details.iter().map(|(name, value)| match value {
         Value::String(word) if word.bytes().all(|byte| byte.is_ascii_graphic()) => format!("{name}={word}"),
-        // Quoted, so that a hook's message can not break the line or control the terminal.
+        // Quoted, so that a hook's message cannot break the line or control the terminal.
         Value::String(text) => format!("{name}={text:?}"),
         other => format!("{name}={other}"),
     });

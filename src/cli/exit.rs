@@ -5,15 +5,15 @@ use std::process::ExitCode;
 /// How a run ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Exit {
-    /// It is done.
+    /// Success.
     Done,
-    /// The cluster said no.
+    /// The cluster refused the request.
     Refused,
-    /// The command line can not be meant.
+    /// The command line is invalid.
     Usage,
-    /// Nobody could be asked, or it is not known whether it was done.
+    /// No server was available, or the outcome is unknown.
     Unavailable,
-    /// The program itself is wrong.
+    /// A bug in this program.
     Bug,
 }
 

@@ -23,7 +23,7 @@ impl Failure {
         Self { exit, message: message.into(), causes: Vec::new(), hint: None }
     }
 
-    /// A command line that can not be meant.
+    /// The command line is invalid.
     pub(super) fn usage(message: impl Into<String>) -> Self {
         Self::new(Exit::Usage, message)
     }
@@ -34,7 +34,7 @@ impl Failure {
         self
     }
 
-    /// Of a verb whose request follows from what stands when it is run: its key does not fit the next one.
+    /// The failure of a command whose request depends on the current state, so a rerun cannot reuse its key.
     pub(super) fn of_what_stands(error: ClientError) -> Self {
         let is_open = matches!(error, ClientError::OutcomeUnknown { .. });
         let failure = Self::from(error);
@@ -93,7 +93,7 @@ fn unavailable_hint(last: &TryFailure) -> &'static str {
 }
 
 fn refused(problem: &Problem) -> Failure {
-    // A server that failed has not refused: whether it did its part is not known.
+    // A server error is not a refusal: the outcome is unknown.
     let exit = if problem.status >= 500 { Exit::Unavailable } else { Exit::Refused };
     let mut causes = Vec::new();
     if let Some(field) = &problem.field {

@@ -29,7 +29,8 @@ pub(super) async fn run(context: &Context) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A server of the first release does not have the endpoint, so the others are asked: a newer one names the old members.
+/// A server of the first release does not have the endpoint, so the others are asked: a newer one names the
+/// old members.
 async fn finalize(context: &Context) -> Result<UpgradeFinalized, Failure> {
     match context.client.finalize_upgrade().await {
         Err(error) if error.code() == Some(ProblemCode::NotFound) => {}

@@ -28,7 +28,8 @@ pub(super) struct LaunchOptions {
     /// Revoke each slot after this time; work with a limit may backfill reserved slots
     #[arg(long, value_name = "DURATION", value_parser = DurationText::parse)]
     pub(super) max_duration: Option<DurationText>,
-    /// Keep the work this long beyond the lease of an agent that cannot reach the servers [default: the setting keep_for]
+    /// Keep the work this long beyond the lease of an agent that cannot reach the servers [default: the
+    /// setting keep_for]
     #[arg(long, value_name = "DURATION", value_parser = DurationText::parse)]
     keep_for: Option<DurationText>,
     /// End the allocation of a lost agent at once, although its work may run for `--keep-for`

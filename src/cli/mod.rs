@@ -83,7 +83,7 @@ pub fn main() -> ExitCode {
     main_with(Extensions::default())
 }
 
-/// The same as [`main`], with the caller's strategies (a `Registry`), or strategies and providers.
+/// Like [`main`], with the caller's strategies (a `Registry`), or strategies and providers.
 pub fn main_with(extensions: impl Into<Extensions>) -> ExitCode {
     let line = match Line::try_parse() {
         Ok(line) => line,
@@ -111,7 +111,7 @@ fn run(line: Line, extensions: Extensions) -> Result<ExitCode, Failure> {
     let printer = Printer::new(line.global.output);
     let done = |result: Result<(), Failure>| result.map(|()| Exit::Done.into());
     let line = match line.verb {
-        // These bring threads and a log of their own.
+        // These commands set up their own runtime and logging.
         Verb::Server(options) => return Ok(server::run_server(*options, extensions, &printer)),
         Verb::Dev(dev) if dev.request.is_none() => return Ok(server::run_dev(*dev, extensions, &printer)),
         Verb::Sim(options) => return done(sim::run(&options, &extensions.strategies, printer)),

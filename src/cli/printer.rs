@@ -16,7 +16,7 @@ use crate::telemetry::log;
 /// Whether a stream's CSV header is printed.
 static HAS_HEADER: AtomicBool = AtomicBool::new(false);
 
-/// How data looks.
+/// The output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Output {
     /// For people.
@@ -31,11 +31,11 @@ pub(super) enum Output {
     Wide,
 }
 
-/// Prints data and talk.
+/// Prints data and diagnostics.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Printer {
     output: Output,
-    /// Whether data comes again and again.
+    /// Whether the output repeats, as with `--watch`.
     repeats: bool,
 }
 
@@ -44,7 +44,7 @@ impl Printer {
         Self { output, repeats: false }
     }
 
-    /// The same printer for data that comes again and again: JSON takes one line each time, a table a fresh screen.
+    /// A printer for repeated output: each JSON value takes one line, and each table a fresh screen.
     pub(super) fn repeating(self) -> Self {
         Self { repeats: true, ..self }
     }
@@ -121,7 +121,7 @@ impl Printer {
         tokio::task::spawn_blocking(write).await?
     }
 
-    /// Says something about the data; scripts do not see it.
+    /// Prints a note on standard error.
     pub(super) fn talk(&self, text: &str) {
         write_err(&format!("{text}\n"));
     }
@@ -149,14 +149,14 @@ impl Printer {
         if let Some(hint) = &failure.hint {
             text.push_str(&format!("hint: {hint}\n"));
         }
-        // In a process with a log it follows the last lines there, and does not wait for who reads them
-        // either.
+        // Write through the log, if there is one: the text follows its last lines, and a slow reader cannot
+        // block it.
         log::say(text.as_bytes());
     }
 
     /// Prints what the parser of the command line has to say (help, version, or what is wrong).
     pub(super) fn parsed(&self, error: &clap::Error) {
-        // A closed pipe is the reader's wish.
+        // The reader may have closed the pipe, which needs no message.
         let _ = error.print();
     }
 }
@@ -206,7 +206,7 @@ fn as_yaml<T: Serialize + ?Sized>(value: &T) -> String {
 
 fn write_out(text: &str) -> bool {
     let mut out = io::stdout().lock();
-    // A reader that has closed the pipe has seen enough.
+    // The reader may have closed the pipe, which needs no message.
     out.write_all(text.as_bytes()).and_then(|()| out.flush()).is_ok()
 }
 

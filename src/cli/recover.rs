@@ -160,7 +160,7 @@ fn lost_voters(recovery: &Recovery) -> impl Iterator<Item = (&u64, &String)> {
     recovery.voters.iter().filter(move |(id, _)| recovery.survivors.iter().all(|left| left.node_id != **id))
 }
 
-/// What a person has to reckon with, in plain sentences.
+/// Describes the data that the recovery may have lost.
 fn may_be_missing(recovery: &Recovery) -> Vec<String> {
     let mut lines = known_to_be_missing(recovery);
     let is_any_lost = lost_voters(recovery).next().is_some();
@@ -195,7 +195,7 @@ fn may_be_missing(recovery: &Recovery) -> Vec<String> {
     lines
 }
 
-/// What is gone, whatever the lost members had.
+/// Describes the data that is certainly lost.
 fn known_to_be_missing(recovery: &Recovery) -> Vec<String> {
     let (last_index, longest) = (recovery.last_log_index, recovery.survivors[0].last_log.1);
     let mut lines = Vec::new();
@@ -225,7 +225,7 @@ mod tests {
     use super::*;
     use crate::server::recover::RecoverySource;
 
-    /// Of three voters, with the directories of these.
+    /// A recovery of three voters, of which those in `left` survive.
     fn recovery(left: &[u64], dropped_epoch: Option<u64>) -> Recovery {
         let survivor = |node_id: &u64| RecoverySource {
             path: "left".into(),

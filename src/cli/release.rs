@@ -50,7 +50,8 @@ pub(super) async fn run(release: &Release, context: &Context) -> Result<(), Fail
     ))
 }
 
-/// Releases in pieces, because a request has a limit. The pieces depend on the current state, so an earlier run's key is not reused.
+/// Releases in pieces, because a request has a limit. The pieces depend on the current state, so an earlier
+/// run's key is not reused.
 async fn release_all(job: &str, master: Option<&str>, context: &Context) -> Result<Released, Failure> {
     context.confirm(&format!("Release all slots that job `{job}` holds?"))?;
     let client = context.client_of(context.servers.clone())?;

@@ -23,7 +23,8 @@ use crate::api::{Problem, ProblemCode};
 use crate::client::{Client, ClientError};
 use crate::server::signals::StopSignals;
 
-/// The longest wait of one request. Ctrl-C lets the request finish, because an abandoned one might still be granted.
+/// The longest wait of one request. Ctrl-C lets the request finish, because an abandoned one might still be
+/// granted.
 const WAIT_STEP: Duration = Duration::from_secs(2);
 const UPLOAD_INTERVAL: Duration = Duration::from_secs(120);
 const POLL_PAUSE_MIN: Duration = Duration::from_millis(20);

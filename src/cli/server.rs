@@ -72,7 +72,8 @@ pub(super) struct ServerVerb {
     options: ServerOptions,
     #[command(flatten)]
     security: SecurityOptions,
-    /// Start at new addresses; if other servers have moved too, --initial-cluster lists all new peer addresses
+    /// Start at new addresses; if other servers have moved too, --initial-cluster lists all new peer
+    /// addresses
     #[arg(long, env = "SLOTKEEPER_MOVED")]
     moved: bool,
 }
@@ -123,7 +124,7 @@ fn ended(ended: Result<(), ServerError>, printer: &Printer) -> ExitCode {
     }
 }
 
-/// What `dev` tells a script.
+/// The machine-readable output of `dev`.
 #[derive(Serialize)]
 struct Ready<'a> {
     servers: Vec<&'a str>,

@@ -65,7 +65,8 @@ pub(super) struct Sim {
     /// The placement strategy
     #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
     strategy: Vec<String>,
-    /// A setting of the scheduler, for example `preemption=off,on` or `strategy_parameters.KEY=1`; may be repeated
+    /// A setting of the scheduler, for example `preemption=off,on` or `strategy_parameters.KEY=1`; may be
+    /// repeated
     #[arg(long, value_name = "SETTING=VALUE,...", value_parser = setting)]
     set: Vec<(String, Vec<String>)>,
     /// Also write an HTML report with plots

@@ -20,9 +20,10 @@ use crate::api::cluster::{Cluster, Member, Readiness};
 use crate::api::overview::Overview;
 use crate::client::{Client, ClientError};
 
-/// For all questions together: a health check must end before its supervisor loses patience.
+/// The limit of all requests together, so that a health check ends before its caller's timeout.
 const TIME_LIMIT: Duration = Duration::from_secs(3);
-/// Longer than a server waits for a leader to appear, and short enough for the next server when one is frozen.
+/// Longer than a server waits for a leader to appear, and short enough for the next server when one is
+/// frozen.
 const TRY_LIMIT: Duration = Duration::from_millis(1_300);
 
 /// Show a summary of the cluster; exit with 0 only if it has a leader and the answering server is ready
@@ -37,10 +38,10 @@ pub(super) struct Status {
 
 #[derive(Serialize)]
 struct Shown {
-    /// Not known where the server that was asked for it does not answer.
+    /// `None` if the server did not answer the readiness request.
     ready: Option<Readiness>,
     cluster: Cluster,
-    /// Not known where no leader has said how far the state goes since the server was started.
+    /// `None` if the server has not heard from a leader since it started.
     overview: Option<Overview>,
 }
 
@@ -75,12 +76,12 @@ fn within(client: &Client, limit: Duration) -> Client {
     client.with_limits(limit, TRY_LIMIT)
 }
 
-/// A client for a look at the cluster that is over as soon as one at its status.
+/// A client with the short time limits of `status`.
 pub(super) fn client_for_a_look(context: &Context) -> Client {
     within(&context.client, TIME_LIMIT.min(context.deadline))
 }
 
-/// All that is shown, within `limit`; a question has what the ones before it have left.
+/// Fetches everything that is shown. The requests share `limit`.
 async fn look(client: &Client, limit: Duration) -> Result<Shown, ClientError> {
     let until = Instant::now() + limit;
     let rest = || within(client, until.saturating_duration_since(Instant::now()));
@@ -90,13 +91,13 @@ async fn look(client: &Client, limit: Duration) -> Result<Shown, ClientError> {
     Ok(Shown { ready: Some(ready), cluster, overview: Some(overview) })
 }
 
-/// What one server knows, which is only its members where it was started and has heard no leader since.
+/// One server's own view. If it has heard no leader since it started, it knows only the members.
 async fn look_without_leader(client: Client) -> Result<Shown, ClientError> {
     let (cluster, ready, overview) = tokio::join!(client.cluster(), client.readiness(), client.overview());
     Ok(Shown { ready: ready.ok(), cluster: cluster?, overview: overview.ok() })
 }
 
-/// Shows what a server has applied, because nobody could say what is, and fails with `error` all the same.
+/// Shows a server's applied state because no leader answered, and still fails with `error`.
 async fn stale(context: &Context, error: ClientError) -> Result<(), Failure> {
     if let Some(shown) = context.stale(look_without_leader, |shown| &shown.cluster).await {
         context

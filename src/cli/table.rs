@@ -42,7 +42,7 @@ impl Details {
         self
     }
 
-    /// The same if there is a value.
+    /// Adds a row if there is a value.
     #[must_use]
     pub(super) fn with_some(self, name: &str, value: Option<impl ToString>) -> Self {
         match value {

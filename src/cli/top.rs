@@ -85,7 +85,7 @@ async fn rows(client: &Client, tab: usize) -> Result<Vec<(u64, [String; 5])>, Cl
     Ok(rows)
 }
 
-/// Reads only the tab that is shown, so that a large fleet costs nothing while the jobs are.
+/// Reads only the tab that is shown, so that a large fleet costs nothing on the jobs tab.
 async fn refresh(
     client: Client,
     mut tab: watch::Receiver<usize>,

@@ -24,7 +24,8 @@ pub(super) struct WatchOption {
     watch: Option<DurationText>,
 }
 
-/// Shows something once, or until Ctrl-C. While it is watched, servers that can not be reached are only mentioned.
+/// Shows something once, or until Ctrl-C. While it is watched, servers that cannot be reached are only
+/// mentioned.
 pub(super) async fn show<Shown>(
     context: &Context,
     option: WatchOption,

@@ -17,7 +17,7 @@ const CONNECT_LIMIT: Duration = Duration::from_secs(1);
 /// The pause after a failure of the network, so that a dead leader is not asked in a tight loop.
 pub(super) const FAILURE_PAUSE: Duration = Duration::from_millis(5);
 
-/// Why a request was not done.
+/// A failed request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Miss {
     pub(super) code: String,
@@ -66,7 +66,7 @@ impl Connection {
         Ok(open.lane.insert(lane).clone())
     }
 
-    /// Has the next request open a new one in the place of `lane`.
+    /// Discards `lane`, so that the next request opens a new connection.
     async fn give_up(&self, lane: &PipelinedConnection) {
         self.open.lock().await.lane.take_if(|known| known.is(lane));
     }
@@ -98,7 +98,7 @@ impl Caller {
     /// Sends `request` once and gives the body of a successful answer.
     ///
     /// # Errors
-    /// Whatever else came of it.
+    /// Any other response, or a network failure.
     pub(super) async fn call(&mut self, request: PipelinedRequest<'_>) -> Result<&[u8], Miss> {
         let lane = self.connect().await?;
         match lane.exchange(request, self.limit).await {

@@ -32,8 +32,7 @@ const RETRIES_MAX: u32 = 100;
 pub(super) struct Registered {
     pub(super) id: String,
     epoch: u64,
-    /// The version of its allocations that it was told last; as with a real one, only a newer list is sent to
-    /// it.
+    /// The last generation that it received. As for a real TaskManager, the leader sends only a newer list.
     generation: u64,
     timeout: Duration,
 }
@@ -68,7 +67,7 @@ impl Fleet {
     /// Registers all TaskManagers and begins to keep them alive.
     ///
     /// # Errors
-    /// Why one can not be registered.
+    /// Why one cannot be registered.
     pub(super) async fn start(
         run: &str,
         leader: &LeaderView,
@@ -116,11 +115,11 @@ type Told = tokio::sync::oneshot::Sender<Result<(), Miss>>;
 
 impl Part {
     async fn run(self, told: Told) {
-        // Each keeps itself alive, as real ones do: a heartbeat may take as long as a proof of leadership,
-        // and one after the other they would be late.
+        // Each TaskManager has its own heartbeat task. A heartbeat may wait for a read barrier, so sequential
+        // ones would be late.
         let mut kept = JoinSet::new();
         let registered = self.register_all(&mut kept).await;
-        // Nobody waits any more if another part has failed.
+        // The receiver is gone if another part has failed.
         let _ = told.send(registered);
         while kept.join_next().await.is_some() {}
     }
@@ -137,7 +136,7 @@ impl Part {
         Ok(())
     }
 
-    /// Registers, again after a failure.
+    /// Registers a TaskManager, with retries.
     async fn insist(&self, caller: &mut Caller, number: u32) -> Result<Registered, Miss> {
         let mut failures = 0;
         loop {
@@ -183,7 +182,7 @@ async fn keep(mut caller: Caller, mut task_manager: Registered) {
                 }
                 task_manager.timeout / 3
             }
-            // Nothing that a heartbeat could change.
+            // The registration is gone, so further heartbeats are useless.
             Err(miss) if matches!(miss.code.as_str(), "unknown_task_manager" | "stale_epoch") => return,
             Err(miss) => miss.pause.max(RETRY_PAUSE),
         };

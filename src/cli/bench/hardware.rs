@@ -2,13 +2,13 @@
 
 use serde::Serialize;
 
-/// The machine of the load generator; with a cluster elsewhere the servers' machines are others.
+/// The load generator's machine, which need not be that of the servers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(super) struct Hardware {
     pub(super) cores: usize,
     pub(super) cpu: String,
     pub(super) kernel: String,
-    /// Programs that wanted a core in the last minute, before the run.
+    /// The one-minute load average before the run.
     pub(super) load_average: String,
 }
 

@@ -12,9 +12,9 @@ use tokio::task::JoinSet;
 use crate::cli::failure::Failure;
 use crate::client::{Client, ClientError, Credentials};
 
-/// How often to look unasked.
+/// The interval of periodic lookups.
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
-/// The least between two looks.
+/// The minimum pause between lookups.
 const LOOK_PAUSE: Duration = Duration::from_millis(10);
 
 /// The leader's address as it is known now.
@@ -36,13 +36,13 @@ impl LeaderView {
         self.address.has_changed().unwrap_or(false)
     }
 
-    /// Asks for a look.
+    /// Triggers a lookup.
     pub(super) fn look(&self) {
         self.wanted.notify_one();
     }
 }
 
-/// Looks until it is dropped.
+/// Tracks the leader until dropped.
 #[derive(Debug)]
 pub(super) struct LeaderWatch {
     pub(super) view: LeaderView,
@@ -50,10 +50,10 @@ pub(super) struct LeaderWatch {
 }
 
 impl LeaderWatch {
-    /// Starts looking.
+    /// Starts tracking the leader.
     ///
     /// # Errors
-    /// If nobody tells who leads.
+    /// The first lookup failed.
     pub(super) async fn start(client: Client) -> Result<Self, Failure> {
         let (leader_id, found) = leader(&client).await?;
         let (address, view) = watch::channel(found);
@@ -88,13 +88,12 @@ async fn look(
     }
 }
 
-/// Asked of one server. A look at the whole cluster has each of them hash its state, which would be measured
-/// too.
+/// Asks only one server. A cluster query makes every member hash its state, which would distort the results.
 async fn still_leads(client: &Client, leader_id: Option<u64>) -> bool {
     client.readiness().await.is_ok_and(|told| told.ready && told.leader_id == leader_id)
 }
 
-/// Who leads and its address, or that of any member while nobody leads: it passes requests on.
+/// The leader's id and address. Without a leader, the address of any member, which forwards requests.
 async fn leader(client: &Client) -> Result<(Option<u64>, String), ClientError> {
     let cluster = client.cluster().await?;
     let leading = cluster.members.iter().find(|member| Some(member.node_id) == cluster.leader_id);

@@ -25,7 +25,7 @@ use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
 use crate::clock::{Clock as _, SystemClock};
 
-/// When what happens.
+/// The schedule of a run.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Window {
     /// When the first request is sent.
@@ -56,7 +56,7 @@ impl Load {
     /// Runs all clients until the end and gives what they counted.
     ///
     /// # Errors
-    /// If a thread can not be started.
+    /// If a thread cannot be started.
     pub(super) async fn run(self: &Arc<Self>) -> Result<Tally, Failure> {
         let threads = self.options.threads;
         let mut running = Vec::new();
@@ -66,7 +66,7 @@ impl Load {
             let (load, (told, ended)) = (Arc::clone(self), tokio::sync::oneshot::channel());
             std::thread::Builder::new()
                 .name(format!("bench-{thread}"))
-                // Nobody waits for it any more where another one has failed.
+                // The receiver is gone if another thread has failed.
                 .spawn(move || drop(told.send(run_thread(&load, own))))
                 .map_err(|error| {
                     Failure::new(Exit::Unavailable, format!("no thread to send from: {error}"))
@@ -88,14 +88,14 @@ impl Load {
         u64::try_from((lasts.as_nanos() * u128::from(rate)).div_ceil(1_000_000_000)).ok()
     }
 
-    /// When request `ticket` is due; in the closed loop as soon as somebody can send it.
+    /// When request `ticket` is due; in the closed loop as soon as a client can send it.
     fn due_at(&self, ticket: u64) -> Option<Instant> {
         let rate = self.options.rate?;
         let since_ns = u128::from(ticket) * 1_000_000_000 / u128::from(rate);
         Some(self.window.starts + Duration::from_nanos(u64::try_from(since_ns).unwrap_or(u64::MAX)))
     }
 
-    /// Counts what came of a request that was sent at `sent`, and was due at `due` in the open loop.
+    /// Records the outcome of a request that was sent at `sent`, and was due at `due` in the open loop.
     fn count(
         &self,
         tally: &mut Tally,
@@ -104,9 +104,8 @@ impl Load {
     ) {
         let now = SystemClock.now();
         tally.requests += 1;
-        // By the end of a request, not by when it was due: an open loop beyond the capacity is behind by ever
-        // more. A refusal of the warm-up that keeps its client away beyond it is why that one is missing in
-        // the figures.
+        // Count by completion time, because an overloaded open loop falls ever further behind its schedule. A
+        // warm-up refusal counts if its pause outlasts the warm-up, because it explains the idle client.
         let stays_away = called.as_ref().err().and_then(|miss| self.pause_after(miss)).unwrap_or_default();
         if now + stays_away < self.window.counts {
             return;
@@ -127,8 +126,7 @@ impl Load {
         }
     }
 
-    /// Who is refused stays away for as long as it is asked to, as every good client does; in the open loop
-    /// the others ask in its place.
+    /// A refused client pauses as long as the server asks. In the open loop, other clients send its requests.
     fn pause_after(&self, miss: &Miss) -> Option<Duration> {
         let is_refusal = miss.pause > FAILURE_PAUSE;
         (!(self.options.impatient && is_refusal)).then_some(miss.pause)
@@ -176,7 +174,7 @@ async fn run_client(
 ) {
     let mut script = Script::new(&load.run, number, &load.options, &load.fleet);
     let mut target = String::new();
-    // A connection that can not be made now is made by the first request, which says so.
+    // After a failure, the first request connects again and reports any error.
     let _ = caller.connect().await;
     tokio::time::sleep_until(load.window.starts.into()).await;
     while !load.has_ended(SystemClock.now()) {

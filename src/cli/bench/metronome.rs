@@ -15,10 +15,10 @@ use tokio::sync::{Notify, oneshot};
 
 use crate::clock::{Clock as _, SystemClock};
 
-/// The least time between two beats. Each takes the processor from the servers, where they share it.
+/// The minimum time between ticks. Each takes CPU time from servers on the same machine.
 const BEAT: Duration = Duration::from_micros(500);
 
-/// Those who wait, the earliest first.
+/// The waiting clients, earliest first.
 #[derive(Debug, Default)]
 pub(super) struct Metronome {
     waiting: RefCell<VecDeque<(Instant, oneshot::Sender<()>)>>,
@@ -33,11 +33,11 @@ impl Metronome {
             self.has_come.notify_one();
         }
         self.waiting.borrow_mut().push_back((due, wake));
-        // The sender goes only by sending.
+        // The sender is never dropped without sending.
         let _ = woken.await;
     }
 
-    /// Beats until it is dropped; gives why it can not.
+    /// Ticks until dropped. Returns only if the timer fails.
     pub(super) async fn run(&self) -> io::Error {
         let timer = match Timer::new() {
             Ok(timer) => timer,
@@ -54,7 +54,7 @@ impl Metronome {
         }
     }
 
-    /// Gives how long it is until the next one is, if anybody waits.
+    /// Wakes the clients that are due, and returns the time until the next one, if any.
     fn wake_who_is_due(&self) -> Option<Duration> {
         let (now, mut waiting) = (SystemClock.now(), self.waiting.borrow_mut());
         while let Some((_, wake)) = waiting.pop_front_if(|(due, _)| *due <= now) {
@@ -73,8 +73,8 @@ impl Timer {
         use rustix::time::{TimerfdClockId, TimerfdFlags, timerfd_create};
         let timer =
             timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC)?;
-        // It is unsound for what may change its descriptor, which an `OwnedFd` never does; what takes its
-        // place is `unsafe`.
+        // This call is unsound only if the descriptor can change, which that of an `OwnedFd` cannot. Its
+        // replacement is `unsafe`.
         #[allow(deprecated)]
         tokio::io::unix::AsyncFd::new(timer).map(Self)
     }
@@ -83,7 +83,7 @@ impl Timer {
         use rustix::time::{Itimerspec, TimerfdTimerFlags, Timespec, timerfd_settime};
         let it_value = Timespec::try_from(duration).map_err(io::Error::other)?;
         let once = Itimerspec { it_interval: Timespec::default(), it_value };
-        // Setting it forgets that it has run out before.
+        // Setting the timer clears earlier expirations.
         timerfd_settime(&self.0, TimerfdTimerFlags::empty(), &once)?;
         self.0.readable().await?.clear_ready();
         Ok(())

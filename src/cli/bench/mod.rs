@@ -45,7 +45,7 @@ use crate::clock::{Clock as _, SystemClock};
 use crate::server::open_files;
 use crate::server::signals::StopSignals;
 
-/// How often the progress is told.
+/// How often progress is printed.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// For connecting, before the first request is due.
 const CONNECT_PAUSE: Duration = Duration::from_millis(100);
@@ -65,8 +65,8 @@ pub(super) async fn run(options: &BenchOptions, context: &Context) -> Result<(),
     measured
 }
 
-/// Nothing keeps the slots of a run from other jobs, nor its jobs from other slots: constraints would change
-/// what is measured.
+/// Asks for confirmation if the cluster is in use. A run is not isolated from other jobs and TaskManagers,
+/// because constraints would change what it measures.
 async fn ask_if_in_use(context: &Context) -> Result<(), Failure> {
     if context.yes {
         return Ok(());
@@ -118,7 +118,7 @@ fn stopped() -> Failure {
     Failure::new(Exit::Unavailable, "asked to stop before the end")
 }
 
-/// Brings the TaskManagers and jobs, and takes the slots that are to be taken before.
+/// Creates the TaskManagers and jobs, and allocates the slots of `--fill`.
 async fn set_up(
     run: &str,
     options: &BenchOptions,

@@ -39,9 +39,9 @@ pub(super) struct Report {
     /// Whether a signal ended it before `--duration` was over.
     interrupted: bool,
     operations: Vec<OperationReport>,
-    /// Requests that were not done, by code.
+    /// Failed requests, by code.
     errors: BTreeMap<String, u64>,
-    /// How long those took from when they were sent.
+    /// The latency of failed requests, from when they were sent.
     #[serde(skip_serializing_if = "Option::is_none")]
     error_latency_ms: Option<Latency>,
     /// Requests of the open loop that were due and never sent, those of the warm-up included.
@@ -54,7 +54,7 @@ pub(super) struct Report {
     generator_cpu_us_per_request: Option<f64>,
 }
 
-/// What was asked for.
+/// The options of the run.
 #[derive(Debug, Serialize)]
 struct Configuration {
     workload: &'static str,
@@ -80,9 +80,9 @@ struct OperationReport {
     /// Slots given or taken back per second.
     #[serde(skip_serializing_if = "Option::is_none")]
     slots_per_second: Option<f64>,
-    /// Of successes; in the open loop from when they were due.
+    /// The latency of successes; in the open loop, from when they were due.
     latency_ms: Latency,
-    /// In the open loop: from when they were sent.
+    /// In the open loop: the latency from when a request was sent, rather than due.
     #[serde(skip_serializing_if = "Option::is_none")]
     service_ms: Option<Latency>,
 }
@@ -274,7 +274,7 @@ fn latency(latencies_us: &Histogram<u64>) -> Latency {
     }
 }
 
-/// Three digits behind the point: more than any measurement here has.
+/// Rounds to three decimals, which exceeds the precision of any measurement here.
 fn rounded(value: f64) -> f64 {
     (value * 1e3).round() / 1e3
 }

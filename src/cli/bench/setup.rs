@@ -24,11 +24,11 @@ use crate::telemetry::log::{self, LogFormat};
 
 /// Requests at once while setting up and removing.
 const AT_ONCE: usize = 32;
-/// Slots of one request that fills.
+/// The most slots of one `--fill` request.
 const FILL_CHUNK: u32 = 1_000;
-/// Of those, at once.
+/// Concurrent `--fill` requests.
 const FILL_AT_ONCE: usize = 4;
-/// How long one of them may take.
+/// The timeout of one `--fill` request.
 const FILL_LIMIT: Duration = Duration::from_secs(30);
 
 /// Starts three replicas in this process on a temporary folder.
@@ -54,7 +54,7 @@ pub(super) async fn embedded_cluster() -> Result<Dev, Failure> {
 /// A client of the embedded cluster.
 ///
 /// # Errors
-/// If it has addresses that are none.
+/// An address is invalid.
 pub(super) fn client_of_cluster(cluster: &Dev, deadline: Duration) -> Result<Client, Failure> {
     let servers = cluster.cluster().servers.iter().map(|server| server.api_addr.clone());
     client_of(servers.collect(), deadline, Credentials::default())
@@ -78,7 +78,7 @@ fn fill_job(run: &str, turn: u32, options: &BenchOptions) -> String {
 /// Puts the jobs of the run.
 ///
 /// # Errors
-/// Why one can not be put.
+/// Why one cannot be put.
 pub(super) async fn put_jobs(run: &str, client: &Client, options: &BenchOptions) -> Result<(), Failure> {
     stream::iter(all_jobs(run, options))
         .map(|job| async move { client.put_job(&job, &PutJob::default()).await.map(drop) })
@@ -88,10 +88,10 @@ pub(super) async fn put_jobs(run: &str, client: &Client, options: &BenchOptions)
         .map_err(Failure::from)
 }
 
-/// Takes the slots that are to be taken before.
+/// Allocates the slots of `--fill`.
 ///
 /// # Errors
-/// Why they can not be had.
+/// An allocation failed.
 pub(super) async fn fill(
     run: &str,
     (client, leader): (&Client, &LeaderView),
@@ -121,13 +121,12 @@ fn fill_chunks(options: &BenchOptions) -> u32 {
     options.fill.div_ceil(fill_chunk(options))
 }
 
-/// How many slots one request of those that fill asks for.
+/// The slots of one `--fill` request.
 fn fill_slots(chunk: u32, options: &BenchOptions) -> u32 {
     fill_chunk(options).min(options.fill - chunk * fill_chunk(options))
 }
 
-/// The same, and the cluster remembers no answer: the client of this crate always sends keys, so this does
-/// not use it.
+/// Like `fill`, without idempotency keys. It bypasses `Client`, which always sends them.
 async fn fill_without_keys(run: &str, leader: &LeaderView, options: &BenchOptions) -> Result<(), Failure> {
     stream::iter(0..FILL_AT_ONCE)
         .map(|lane| {
@@ -170,7 +169,7 @@ pub(super) async fn remove(run: &str, client: &Client, options: &BenchOptions) -
     Ok(())
 }
 
-/// What is not there needs no removing.
+/// Treats an object that does not exist as removed.
 fn gone(removed: Result<(), ClientError>) -> Result<(), ClientError> {
     match removed {
         Err(error)

@@ -34,10 +34,10 @@ impl Operation {
 #[derive(Debug, Default)]
 pub(super) struct Tally {
     pub(super) latencies_us: BTreeMap<Operation, Histogram<u64>>,
-    /// The same from when a request was sent, in the open loop, where it may be due before.
+    /// In the open loop: the latency from when a request was sent, rather than due.
     pub(super) service_us: BTreeMap<Operation, Histogram<u64>>,
     pub(super) misses: BTreeMap<String, u64>,
-    /// How long misses took from when they were sent.
+    /// The latency of failed requests, from when they were sent.
     pub(super) miss_latencies_us: Option<Histogram<u64>>,
     /// Processor time of the thread, if the system tells it.
     pub(super) cpu: Option<Duration>,

@@ -178,7 +178,7 @@ fn turn(fleet: &[Registered], ticket: u64) -> &Registered {
 pub(super) fn jobs(options: &BenchOptions) -> u32 {
     match options.workload {
         Workload::Allocate => options.jobs,
-        // A version belongs to one declarer.
+        // Two clients of one job would conflict over the declaration's version.
         Workload::Requirements => options.clients,
         Workload::Heartbeats => 0,
     }

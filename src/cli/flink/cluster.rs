@@ -268,8 +268,8 @@ fn unless<T>(absent: ProblemCode, answer: Result<T, ClientError>) -> Result<Opti
     }
 }
 
-/// A leader record is a session id and an address. The id's upper half is the term, which tells a dead leader's
-/// record from a current one.
+/// A leader record is a session id and an address. The id's upper half is the term, which tells a dead
+/// leader's record from a current one.
 fn address_in_term(records: &[Record], component: &str, term: u64) -> Option<String> {
     let record = records.iter().find(|record| record.key.strip_prefix("leader.") == Some(component))?;
     let (session, address) = record.value.split_once(' ')?;

@@ -8,7 +8,8 @@ use crate::agent::flink::FlinkHome;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 
-/// Build the plug-in into a Flink installation's lib/, for standalone clusters, clients and machines without a JDK
+/// Build the plug-in into a Flink installation's lib/, for standalone clusters, clients and machines without
+/// a JDK
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct Install {
     /// Flink's home directory

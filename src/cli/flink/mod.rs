@@ -1,7 +1,7 @@
 //! `slotkeeper flink`: starts, lists and ends Apache Flink clusters.
 //!
-//! A cluster NAME is two jobs, `flink.NAME.jobmanagers` and `flink.NAME.taskmanagers`, and the election `flink.NAME`.
-//! `up` declares the first job. The plug-in in `flink/` maintains the second and the election.
+//! A cluster NAME is two jobs, `flink.NAME.jobmanagers` and `flink.NAME.taskmanagers`, and the election
+//! `flink.NAME`. `up` declares the first job. The plug-in in `flink/` maintains the second and the election.
 
 mod cluster;
 mod down;

@@ -31,13 +31,15 @@ pub(in crate::cli) struct Up {
     /// Number of JobManagers; the second is a standby on another agent
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=2))]
     pub(super) jobmanagers: u32,
-    /// Directory that all machines share, as an absolute path or a URI [default: high-availability.storageDir of the agents' Flink]
+    /// Directory that all machines share, as an absolute path or a URI [default: high-availability.storageDir
+    /// of the agents' Flink]
     #[arg(long, value_name = "DIR", value_parser = location)]
     storage_dir: Option<String>,
     /// Queue that the cluster's processes are charged to [default: a tenant's only queue, or else `default`]
     #[arg(long)]
     pub(super) queue: Option<QueueName>,
-    /// Launcher of the cluster's processes [default: `flink`, or else the only `flink-*` that the queue may use]
+    /// Launcher of the cluster's processes [default: `flink`, or else the only `flink-*` that the queue may
+    /// use]
     #[arg(long, value_name = "NAME", value_parser = Name::new)]
     pub(super) launcher: Option<Name>,
     /// Priority of the TaskManagers; the JobManagers get the next higher one
@@ -66,7 +68,8 @@ pub(in crate::cli) struct Up {
     /// Flink option for all processes of the cluster; may be repeated
     #[arg(short = 'D', value_name = "KEY=VALUE", value_parser = flink_option)]
     options: Vec<String>,
-    /// Jar of an application, as a path that all machines share or a URI; the cluster ends with the application
+    /// Jar of an application, as a path that all machines share or a URI; the cluster ends with the
+    /// application
     #[arg(long, value_name = "JAR", value_parser = location)]
     jar: Option<String>,
     /// Main class of the application [default: the one in the jar's manifest]

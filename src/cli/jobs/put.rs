@@ -105,7 +105,8 @@ fn request(put: &Put) -> Result<(PutJob, Source), Failure> {
     Ok((PutJob { queue, priority, job_master_id, lease }, source))
 }
 
-/// A put resets what it does not name. A change of priority must not remove the job master or the lease unnoticed.
+/// A put resets what it does not name. A change of priority must not remove the job master or the lease
+/// unnoticed.
 fn confirm_loss(job: &Job, request: &PutJob, context: &Context) -> Result<(), Failure> {
     let master = job.job_master_id.as_ref().filter(|_| request.job_master_id.is_none());
     let lease = job.lease_ms.filter(|_| request.lease.is_none());

@@ -22,8 +22,8 @@ struct NoMember {
     role: Option<()>,
 }
 
-/// Looks first. The answer can be lost, most of all when a leader is removed and ends; the next try then finds no such member, and its
-/// id is never used again.
+/// Checks the membership first. The response can be lost, especially when the leader removes itself, and the
+/// retry then finds no such member. Ids are never reused, so that means success.
 pub(super) async fn run(remove: &Remove, context: &Context) -> Result<(), Failure> {
     context.confirm(&format!("Remove node {} from the cluster?", remove.node_id))?;
     let members = context.client.cluster().await?.members;

@@ -57,7 +57,7 @@ struct Fields {
     /// A provider of the servers' configuration file; `dev` has `local`
     #[arg(long, value_name = "NAME", value_parser = Name::new)]
     provider: Option<Name>,
-    /// Keep the workers for this queue and those below it; may come several times
+    /// Keep the workers for this queue and those below it; may be repeated
     #[arg(long = "queue", value_name = "QUEUE", value_delimiter = ',')]
     queues: Vec<QueueName>,
     /// Workers that run without demand; 0 at first
@@ -78,7 +78,7 @@ struct Fields {
     /// Add a label to each worker; the value `{worker_id}` stands for its id
     #[arg(long = "label", value_name = "KEY=VALUE", value_delimiter = ',', value_parser = values::label)]
     labels: Vec<(String, String)>,
-    /// The ids of each worker's devices of one kind, for example `gpu=0,1`; may come several times
+    /// The ids of each worker's devices of one kind, for example `gpu=0,1`; may be repeated
     #[arg(long = "device", value_name = "KIND=ID,...", value_parser = devices::offered)]
     devices: Vec<devices::Offered>,
     /// Add the labels of agents with this Flink, such as 2.3.0, so that Flink clusters start workers here

@@ -18,7 +18,8 @@ use crate::cli::values::document;
 /// Create, replace and delete queues from a file, all or nothing
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct Apply {
-    /// JSON or YAML: `queues` maps names to configurations, `delete` lists names; or the output of `list`; `-` is standard input
+    /// JSON or YAML: `queues` maps names to configurations, `delete` lists names; or the output of `list`;
+    /// `-` is standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
     /// Validate and show the difference, but change nothing

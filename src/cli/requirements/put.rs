@@ -20,7 +20,7 @@ use crate::cli::values;
 use crate::cli::values::document::{self, Printed, PutBack};
 use crate::cli::values::source::Source;
 
-/// What says how the only line is; a file says it for each of its own.
+/// The flags that describe a single requirement. A file sets these for each of its requirements.
 const ONE_LINE: [&str; 18] = [
     "max_parallel",
     "ready_after",
@@ -42,35 +42,37 @@ const ONE_LINE: [&str; 18] = [
     "keep_for",
 ];
 
-/// Declares all that a job wants; replaces what it declared before
+/// Declare all of a job's requirements, replacing the previous ones
 #[derive(Debug, clap::Args)]
 #[command(group(clap::ArgGroup::new("lines").required(true).args(["file", "name"])))]
 pub(in crate::cli) struct Put {
     /// Job id
     #[arg(value_name = "JOB")]
     job: String,
-    /// JSON or YAML: a list of requirements, the body of the API, or the output of `get`; `-` is standard input
+    /// JSON or YAML: a list of requirements, the body of the API, or the output of `get`; `-` is standard
+    /// input
     #[arg(long, short, value_name = "FILE", conflicts_with_all = ONE_LINE)]
     file: Option<PathBuf>,
-    /// The name of the only line
+    /// Name of the requirement
     #[arg(long, requires = "desired")]
     name: Option<RequirementName>,
-    /// As many slots as it can use
+    /// Number of slots that the job wants
     #[arg(long, value_name = "COUNT")]
     desired: Option<u32>,
-    /// Below this many it gets all of them at once or none
+    /// Minimum number of slots, granted all at once or not at all
     #[arg(long, value_name = "COUNT", default_value_t = 0)]
     min: u32,
     /// What each slot must have, for example `cpu=1,heap=1GiB` [default: the default slot]
     #[arg(long, value_name = "PROFILE", value_parser = values::profile)]
     profile: Option<Profile>,
-    /// The version of the declaration [default: the one that stands, plus 1]
+    /// The version of the declaration [default: the current one plus 1]
     #[arg(long, value_name = "NUMBER")]
     version: Option<u64>,
-    /// Speak as this job master
+    /// Act as this job master
     #[arg(long, value_name = "ID")]
     job_master_id: Option<JobMasterId>,
-    /// On a drain, a notice, a defrag or an edit, replace this many slots at a time [default with --ready-after: 1]
+    /// On a drain, a notice, a defrag or an edit, replace this many slots at a time [default with
+    /// --ready-after: 1]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=1000))]
     max_parallel: Option<u32>,
     /// End a moved slot when its replacement has run this long [default with --max-parallel: 10s]
@@ -149,14 +151,13 @@ pub(super) async fn run(put: &Put, context: &Context) -> Result<(), Failure> {
     let failed =
         |error| source.failure(error, if is_given { Failure::from } else { Failure::of_what_stands });
     let declared = context.client.declare(&put.job, &request).await.map_err(failed)?;
-    // That answer is of the moment of declaring; a person wants to see what has come of it. It is declared
-    // either way.
+    // The response predates placement, so read the current counts. The declaration holds even if this fails.
     let stands = context.client.requirements(&put.job).await.unwrap_or(declared);
     show(context, &stands);
     Ok(())
 }
 
-/// A declaration is absolute; lines that it no longer has lose their slots.
+/// Asks for confirmation, because requirements that the new declaration omits lose their slots.
 fn confirm_loss(context: &Context, stands: &Requirements, next: &[RequirementSpec]) -> Result<(), Failure> {
     for held in stands.requirements.iter().filter(|line| line.granted > 0) {
         let Some(new) = next.iter().find(|new| new.name == held.name) else { continue };

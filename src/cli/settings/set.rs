@@ -13,13 +13,14 @@ use crate::cli::values;
 use crate::cli::values::document::{self, Printed, PutBack};
 use crate::cli::values::source::Source;
 
-/// The only setting that there may be none of.
+/// The only setting that can be switched off.
 const MAY_BE_OFF: &str = "confirm_timeout";
 
 /// Changes settings; what is not named stays as it is
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct Set {
-    /// For example `heartbeat_timeout=10s`; `none` switches `confirm_timeout` off; `strategy_parameters=a=1,b=2` replaces all parameters
+    /// For example `heartbeat_timeout=10s`; `none` switches `confirm_timeout` off;
+    /// `strategy_parameters=a=1,b=2` replaces all parameters
     #[arg(value_name = "SETTING=VALUE", required_unless_present = "file", value_parser = setting)]
     changes: Vec<(String, String)>,
     /// JSON or YAML: the body of the API, or the output of `get`; `-` is standard input
