@@ -105,7 +105,7 @@ pub struct IndexEntry {
     pub standing: Availability,
     /// What it offers and how much of it is taken.
     pub shape: Shared<EquivalenceClass>,
-    /// What it is like.
+    /// The TaskManager's labels.
     pub labels: Shared<Labels>,
 }
 
@@ -125,7 +125,7 @@ pub struct Capacity {
     history: History,
 }
 
-/// What the index remembers of its own changes, for whoever remembers an answer that it gave.
+/// Change counters, by which callers invalidate cached results.
 #[derive(Debug, Clone, Default)]
 struct History {
     changes: u64,
@@ -181,8 +181,7 @@ impl Capacity {
         self.seats.insert(id.clone(), seat);
     }
 
-    /// Takes in what changed about a TaskManager; the same as [`Capacity::insert`], and cheaper where only
-    /// what is taken of it changed, as with every slot that is given or given back.
+    /// Like [`Capacity::insert`], but cheaper if only the usage changed, as after a grant or a release.
     pub fn update(&mut self, id: &TaskManagerId, task_manager: &TaskManager) {
         let standing = Availability::of(task_manager);
         let is_as_before = |seat: &IndexEntry| {
@@ -198,8 +197,7 @@ impl Capacity {
         }
     }
 
-    /// Takes in that slots of a known TaskManager were taken or given back, and that nothing else about it
-    /// changed: moves it to where what is taken of it puts it.
+    /// Re-indexes a known TaskManager after slots were taken or released. Nothing else may have changed.
     pub fn update_slots(&mut self, id: &TaskManagerId, task_manager: &TaskManager) {
         let mut reseating = self.reseating();
         reseating.update(id, task_manager);
@@ -317,8 +315,8 @@ impl Capacity {
         self.history.changes
     }
 
-    /// Grows with every change that may make room where there was none: while it stands still, what found no
-    /// place before finds none now. As local as [`Capacity::changes`].
+    /// Counts the changes that may create room. While it is unchanged, demand that did not fit still does
+    /// not. Local to this copy, like [`Capacity::changes`].
     pub fn growth(&self) -> u64 {
         self.history.growth
     }

@@ -85,9 +85,8 @@ impl Remembered {
         Outcome { result: Arc::new(Err(rejection)), revision: self.revision, replayed: false }
     }
 
-    /// How many keys it counts for: one, and one more for every eight items that the answer lists. How large
-    /// these are does not count, and can not in logs that earlier releases apply: see
-    /// [`IdempotencyTable::has_memory`].
+    /// How many keys the answer counts as: one, plus one for every eight items in it. Item size cannot count,
+    /// because earlier releases apply the same log; see [`IdempotencyTable::has_memory`].
     fn weight(&self) -> u64 {
         let items = match &*self.result {
             Ok(Reply::TaskManagerRegistered { allocations, .. }) => allocations.len(),
@@ -115,8 +114,8 @@ impl From<&IdempotencyKey> for KeyDigest {
     }
 }
 
-/// What has to be known of an answer to forget it. It lies beside the bytes of the answer: a round forgets a
-/// thousand answers, each of which may list ten thousand slots.
+/// The data needed to evict an answer without decoding it. A round evicts a thousand answers, each of which
+/// may list ten thousand slots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Forgettable {
     at: LogicalTime,
@@ -181,8 +180,8 @@ impl IdempotencyTable {
         self.answers.encoded_pages()
     }
 
-    /// A clone in which no key is found. New keys fall all over the index, so that a clone with it has one of
-    /// its own within a second.
+    /// A clone without the key index, so lookups find nothing. New keys spread over the whole index, so a
+    /// shared one would be copied within a second.
     pub(super) fn without_index(&self) -> Self {
         Self {
             answers: self.answers.clone(),
@@ -208,7 +207,7 @@ impl IdempotencyTable {
         self.replay_under(KeyDigest::from(&request.key), request)
     }
 
-    /// The same for who has the digest of its key.
+    /// Like [`Self::replay`], with the key's digest already computed.
     pub(super) fn replay_under(&self, digest: KeyDigest, request: &RequestKey) -> Option<Outcome> {
         // A key of a sequence is among the plain ones if it was answered below feature level 3.
         match self.find(digest, &request.key) {
@@ -258,9 +257,8 @@ impl IdempotencyTable {
         places.filter_map(|place| self.answers.get(place)).find(|remembered| remembered.request.key == *key)
     }
 
-    /// Brings into the processor's cache where keys that are about to be asked for would stand. Each is in a
-    /// place of its own in memory; in a row like this they are fetched side by side, and between two commands
-    /// one after the other.
+    /// Prefetches the index entries of these keys into the CPU cache. In one loop the cache misses overlap;
+    /// between commands they would be sequential.
     pub(super) fn fetch(&self, digests: impl Iterator<Item = KeyDigest>) {
         let found = digests.filter(|digest| self.by_key.may_have(digest.0));
         std::hint::black_box(found.count());
@@ -292,7 +290,7 @@ impl IdempotencyTable {
         self.remember_under(KeyDigest::from(&remembered.request.key), remembered);
     }
 
-    /// The same for who has the digest of that key.
+    /// Like `remember`, with the key's digest already computed.
     pub(super) fn remember_under(&mut self, digest: KeyDigest, remembered: Remembered) {
         if let Some(place) = remembered.sequence() {
             return self.sequences.remember(place, &remembered);
@@ -306,8 +304,8 @@ impl IdempotencyTable {
 }
 
 impl IdempotencyTable {
-    /// Whether what is kept beside the answers agrees with them; names the first thing that does not. Of many
-    /// answers only some are looked at, by `round` others each time, with `rest` after each.
+    /// Checks the derived data against the answers, and returns the first mismatch. In a large table it
+    /// checks a sample that `round` selects. Calls `rest` after each answer.
     pub(super) fn check(&self, round: u64, rest: &dyn Fn()) -> Result<(), String> {
         let (mut weight, mut places) = (0_u64, 0);
         let looked_at_one_in = if self.plain_len() <= ANSWERS_LOOKED_AT { 1 } else { LOOKED_AT_ONE_IN };

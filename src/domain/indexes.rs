@@ -21,7 +21,7 @@ use crate::collections::cow_set::CowSet;
 #[doc(hidden)]
 pub use self::PendingRequirement as PendingLine;
 
-/// A requirement line with slots missing. Its order is the order in which lines are served: higher priority
+/// A requirement with slots missing. Its order is the order in which requirements are served: higher priority
 /// first, then the longer wait.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PendingRequirement {
@@ -31,14 +31,14 @@ pub struct PendingRequirement {
     pub pending_since: LogicalTime,
     /// The revision that goes with it.
     pub pending_in: Revision,
-    /// Whose line.
+    /// The job.
     pub job: JobId,
-    /// Which line.
+    /// The requirement.
     pub requirement: RequirementName,
 }
 
 impl PendingRequirement {
-    /// The entry of a line of a job.
+    /// The entry of a requirement of a job.
     pub fn of(id: &JobId, job: &Job, line: &RequirementState) -> Self {
         Self {
             priority: Reverse(job.priority),
@@ -89,7 +89,7 @@ impl Indexes {
         &self.capacity
     }
 
-    /// All requirement lines with slots missing, in the order in which they are to be served.
+    /// All requirements with slots missing, in the order in which they are to be served.
     pub fn pending(&self) -> &BTreeSet<PendingRequirement> {
         &self.pending
     }
@@ -151,7 +151,7 @@ impl Indexes {
         Self::rebuilt_yielding(state, &|| ())
     }
 
-    /// The same for who is in no hurry, with `rest` after each of many small steps.
+    /// Like `rebuilt`, but calls `rest` between small steps so that the caller can yield.
     pub(super) fn rebuilt_yielding(state: &State, rest: &dyn Fn()) -> Self {
         let mut indexes = Self::default();
         for (id, task_manager) in &state.task_managers {

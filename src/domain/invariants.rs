@@ -252,7 +252,7 @@ fn all() -> impl Iterator<Item = &'static Invariant> {
     INVARIANTS.iter().chain(LATER_INVARIANTS)
 }
 
-/// A state that is checked, by somebody who may be in no hurry.
+/// A state to check, with a callback that lets the caller yield.
 #[derive(Clone, Copy)]
 pub struct Checked<'a> {
     /// The state.
@@ -270,12 +270,12 @@ impl Deref for Checked<'_> {
 }
 
 impl State {
-    /// All that [`Checked::violations`] finds, without rests.
+    /// The result of [`Checked::violations`], without yielding.
     pub fn violations(&self) -> Vec<Violation> {
         Checked { state: self, rest: &|| () }.violations()
     }
 
-    /// All that [`Checked::violations_since`] finds, without rests.
+    /// The result of [`Checked::violations_since`], without yielding.
     pub fn violations_since(&self, previous: &State) -> Vec<Violation> {
         Checked { state: self, rest: &|| () }.violations_since(previous)
     }
@@ -300,7 +300,7 @@ impl Checked<'_> {
         all().filter_map(found).collect()
     }
 
-    /// All `items`, with a rest before each.
+    /// Iterates over `items`, and calls `rest` before each.
     fn each<I: IntoIterator>(&self, items: I) -> impl Iterator<Item = I::Item> {
         let rest = self.rest;
         items.into_iter().inspect(move |_| rest())

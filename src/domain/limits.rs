@@ -21,11 +21,11 @@ pub const SLOTS_PER_TASK_MANAGER_MAX: u32 = 1024;
 pub const SLOTS_PER_REQUEST_MAX: u32 = 10_000;
 /// Allocation ids in one release, confirmation or heartbeat. Beyond it: `invalid_request`.
 pub const ALLOCATIONS_PER_REQUEST_MAX: usize = 10_000;
-/// Lines of one declaration. Beyond it: `invalid_request`.
+/// Requirements of one declaration. Beyond it: `invalid_request`.
 pub const REQUIREMENTS_PER_JOB_MAX: usize = 256;
-/// Desired slots of one requirement line. Beyond it: `invalid_request`.
+/// Desired slots of one requirement. Beyond it: `invalid_request`.
 pub const DESIRED_SLOTS_MAX: u32 = 100_000;
-/// Constraints of one request or requirement line. Beyond it: `invalid_request`.
+/// Constraints of one request or requirement. Beyond it: `invalid_request`.
 pub const CONSTRAINTS_MAX: usize = 32;
 /// Values of one constraint, and entries of one preference. Beyond it: `invalid_request`.
 pub const CONSTRAINT_VALUES_MAX: usize = 256;
@@ -64,7 +64,7 @@ pub const LAUNCHERS_MAX: usize = 64;
 pub const LAUNCH_ITEMS_MAX: usize = 1024;
 /// Bytes of the arguments and environment of one launch. Beyond it: `invalid_request`.
 pub const LAUNCH_BYTES_MAX: usize = 64 << 10;
-/// The same summed over the slots of one request or requirement; each slot stores a copy. Beyond it:
+/// Launch bytes summed over the slots of one request or requirement; each slot stores a copy. Beyond it:
 /// `invalid_request`.
 pub const LAUNCH_BYTES_TOTAL_MAX: usize = 16 << 20;
 /// Bytes of standard error that are kept with an exit. Beyond it the start is cut.

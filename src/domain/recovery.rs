@@ -15,8 +15,7 @@ use super::outcome::ChainHash;
 use super::state::State;
 use crate::codec::FeatureLevel;
 
-/// By how much counters jump: no cluster mints or applies so much between two looks of its members at each
-/// other.
+/// How far counters skip ahead: more than a cluster can issue or apply between two contacts of its members.
 pub const RECOVERY_GAP: u64 = 1 << 32;
 /// The bits of a fencing token below the restore epoch.
 const TOKEN_BITS: u32 = 48;
@@ -26,8 +25,8 @@ const TOKENS_PER_MS: u64 = 32;
 /// The last moment that makes a difference, in the year 2109. It leaves half of the tokens of its restore
 /// epoch.
 const LAST_MOMENT_MS: u64 = (1 << 42) - 1;
-/// How the second half of the id begins of a cluster that took the place of another one. That of a founded
-/// one is random, but for its first two bits, which are 10 in every UUID of version 4 and 01 here.
+/// The prefix of the second half of a successor cluster's id. It starts with the bits 01. A founded cluster
+/// has a random version 4 UUID, which has 10 there.
 const SUCCESSOR: u64 = 0x5107;
 
 /// Why a state can not begin anew.
@@ -65,9 +64,8 @@ impl ClusterId {
     }
 }
 
-/// The token after which the new cluster counts on: above those of all former ones by the restore epoch, and
-/// above those of any other one that was begun earlier in the same epoch, from a directory that did not know
-/// of it, by the moment.
+/// The token from which the new cluster counts. The restore epoch puts it above all tokens of former
+/// clusters. The start time puts it above those of an earlier, independent recovery in the same epoch.
 fn last_token_before(restore_epoch: u64, begun_at: LogicalTime) -> u64 {
     (restore_epoch << TOKEN_BITS) + begun_at.0.min(LAST_MOMENT_MS) * TOKENS_PER_MS
 }

@@ -172,10 +172,9 @@ impl State {
         Self { indexes: self.indexes.clone(), ..self.without_indexes() }
     }
 
-    /// Puts this [successor](State::successor) in the place of `copy`, and `copy` here, if both have come to
-    /// the same revision from the same state; tells whether it did. The index of keys stays where it is: new
-    /// keys fall all over it, so that one which is shared is copied as a whole within a second, by whoever
-    /// applies.
+    /// Swaps this [successor](State::successor) with `copy` if their revisions and chain hashes match, and
+    /// returns whether it did. The key index stays in place: new keys spread over all of it, so `apply` would
+    /// copy a shared index within a second.
     pub fn take_place_of(&mut self, copy: &mut Self) -> bool {
         let is_equal = (self.revision, self.chain) == (copy.revision, copy.chain)
             && self.idempotency.take_index_of(&mut copy.idempotency);
@@ -287,13 +286,13 @@ impl State {
         &self.setting_changes
     }
 
-    /// The heartbeat timeout before it was lowered the last time, if it was ever; also when nobody counts on
-    /// it any more.
+    /// The heartbeat timeout from before it was last lowered, if ever. It is kept even when no lease relies
+    /// on it.
     pub fn former_timeout(&self) -> Option<FormerTimeout> {
         self.former_timeout
     }
 
-    /// The longest time that any TaskManager may have been told to go on for and may not have used up.
+    /// The longest timeout on which a TaskManager may still rely.
     pub fn promised_timeout_ms(&self) -> u64 {
         let former = self.former_timeout.filter(|former| self.now <= former.until);
         former.map_or(0, |former| former.timeout_ms).max(self.settings.heartbeat_timeout_ms)
@@ -351,7 +350,7 @@ impl State {
         self.rebuild_indexes_yielding(&|| ());
     }
 
-    /// The same for who is in no hurry, with `rest` after each of many small steps.
+    /// Like [`Self::rebuild_indexes`], but calls `yield_now` between small steps.
     pub fn rebuild_indexes_yielding(&mut self, yield_now: &dyn Fn()) {
         self.indexes = Indexes::rebuilt_yielding(self, yield_now);
     }

@@ -12,7 +12,8 @@ use super::hash::ValueHasher;
 use super::state::State;
 use crate::codec::at_level;
 
-/// Of a whole state, so many that the hash works on several blocks at once, which is several times as fast.
+/// The buffer size for a whole state. It lets the hash process blocks in parallel, which is several times
+/// faster.
 const STATE_BUFFER_BYTES: usize = 64 << 10;
 
 /// Hash of everything that a state encodes; what is derived (`Indexes`) is not in it.
@@ -31,7 +32,7 @@ impl State {
         self.hash_yielding(&|| ())
     }
 
-    /// The same for who is in no hurry, with `rest` after each of many small steps.
+    /// Like [`Self::hash`], but calls `yield_now` between small steps.
     pub fn hash_yielding(&self, yield_now: &dyn Fn()) -> StateHash {
         self.hash_with(&self.idempotency.bytes(), yield_now)
     }

@@ -45,13 +45,13 @@ impl Transaction<'_> {
         Ok(Reply::Allocated { allocations, missing, reasons: reasons.clone() })
     }
 
-    /// Ends what the job holds among `allocations`. What ended before counts as released, so that a retry
-    /// without a key gets the same answer; also what is so old that its end is forgotten.
+    /// Ends those of `allocations` that the job holds. Allocations that ended earlier count as released, even
+    /// if their record is gone, so a retry without a key gets the same answer.
     pub(super) fn release(&mut self, id: &JobId, allocations: &[AllocationId]) -> Result<Reply, Rejection> {
         check_length("allocation_ids", allocations.len(), limits::ALLOCATIONS_PER_REQUEST_MAX)?;
         let job = self.state.jobs.get(id).ok_or_else(|| Rejection::UnknownJob(id.clone()))?;
         let mut held = Vec::new();
-        // The answer is remembered, so it takes no more room than it fills.
+        // The answer is stored, so avoid spare capacity.
         let (mut released, mut unknown) = (Vec::with_capacity(allocations.len()), Vec::new());
         let mut seen = BTreeSet::new();
         for allocation in allocations.iter().filter(|allocation| seen.insert(**allocation)) {

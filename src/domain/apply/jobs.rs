@@ -80,9 +80,8 @@ impl Transaction<'_> {
         Ok(Reply::JobPut { created, job: Box::new(summary) })
     }
 
-    /// The record after a put: what the put says, on top of what a running job already has. Of one that has
-    /// ended only the version is kept: what its old leader still sends must not pass for a declaration of the
-    /// new one.
+    /// The job's record after a put, merged with that of a running job. A finished job keeps only its
+    /// version, so that late declarations of its old job master are refused.
     fn job_put(&self, put: JobPut<'_>, epoch: Epoch, known: Option<Arc<Job>>) -> Job {
         let requirements_version = known.as_ref().map(|known| known.requirements_version).unwrap_or_default();
         let mut job = known.filter(|known| known.is_running()).map_or_else(
@@ -140,7 +139,7 @@ impl Transaction<'_> {
         }
     }
 
-    /// Deleting what is finished already is done already.
+    /// Deleting a finished job succeeds and changes nothing.
     pub(super) fn delete_job(&mut self, id: &JobId) -> Result<Reply, Rejection> {
         let job = self.state.jobs.get(id).ok_or_else(|| Rejection::UnknownJob(id.clone()))?;
         if job.is_running() {
@@ -168,7 +167,7 @@ impl Transaction<'_> {
         }
         let record = self.state.jobs.get_mut(id).expect("only a known job is finished");
         let held: Vec<_> = record.allocations.iter().copied().collect();
-        // Without its lines the job waits for nothing while its slots end.
+        // Clear the requirements first, so that they do not become pending while the slots end.
         self.state.indexes.remove_job(id, record);
         let job = Arc::make_mut(record);
         job.requirements.clear();
@@ -191,7 +190,7 @@ impl Transaction<'_> {
         self.events.push(Event::JobForgotten { id: id.clone() });
     }
 
-    /// A running job, if `speaker` may speak for it; who does not say who it is may.
+    /// Returns a running job, if `speaker` may act as its job master. `None` is always allowed.
     pub(super) fn job_of(&self, id: &JobId, speaker: Option<&JobMasterId>) -> Result<&Job, Rejection> {
         let job = self.state.jobs.finder().find(id).map(|(_, job)| job).filter(|job| job.is_running());
         let job = job.ok_or_else(|| Rejection::UnknownJob(id.clone()))?;

@@ -20,8 +20,7 @@ use crate::domain::state::State;
 use crate::domain::task_manager::TaskManager;
 use crate::domain::{Charging, DeviceDemand, DeviceRoom, DeviceShare, JobId, WorkSpec};
 
-/// A list that lasts for one command. Most commands are for one slot, and need no memory of their own for it
-/// then.
+/// A list for one command. Most commands have one slot, which needs no heap allocation.
 pub(super) type MostlyOne<T> = SmallVec<[T; 1]>;
 
 /// Slots that passed every check.
@@ -49,13 +48,13 @@ pub(super) struct PlannedSlot {
 
 /// A TaskManager that gives slots.
 pub(super) struct PlannedPlace {
-    /// Its name as the state holds it: one out of a record is a copy of its own, which would live as long as
+    /// The id as the state shares it. The id in a log record is a separate copy, which would live as long as
     /// the slot.
     pub(super) id: TaskManagerId,
     pub(super) address: Arc<str>,
     /// What is free there once all planned slots are taken.
     pub(super) free: ResourceProfile,
-    /// The same for its devices.
+    /// What is free on its devices once all planned slots are taken.
     pub(super) device_room: DeviceRoom,
     /// What it costs, if it is charged whole. That is nothing if the job has it already.
     pub(super) whole_charge: Option<Usage>,
@@ -182,13 +181,13 @@ impl<'a> Place<'a> {
         }
     }
 
-    /// Takes the devices of one more slot on paper.
+    /// Plans the devices of one more slot, without changing the state.
     fn plan_devices(&mut self, demand: &DeviceDemand) -> Result<Arc<Vec<DeviceShare>>, StaleDecision> {
         let shares = self.device_room.take(demand, self.task_manager.status.devices());
         shares.map(Arc::new).ok_or(StaleDecision::Resources)
     }
 
-    /// Takes one more slot on paper, and returns its index.
+    /// Plans one more slot, without changing the state, and returns its index.
     fn plan_slot(&mut self) -> Result<u32, StaleDecision> {
         if self.slots == self.slots_max {
             return Err(self.refusal());

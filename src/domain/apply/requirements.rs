@@ -224,7 +224,8 @@ fn declares(job: &Job, lines: &[Requirement]) -> bool {
     job.requirements.len() == lines.len() && lines.iter().all(is_present)
 }
 
-/// Whether slots of the one line serve the other too. Preferences and strategy only rank, so they may differ.
+/// Whether slots of one requirement also serve the other. Preferences and strategy only rank, so they may
+/// differ.
 fn is_same_slot(left: &Requirement, right: &Requirement) -> bool {
     left.profile == right.profile
         && left.rules.constraints == right.rules.constraints
@@ -267,7 +268,7 @@ fn satisfies<'a>(
     is_kept
 }
 
-/// A declared line with the slots and the age that it keeps.
+/// A declared requirement with the slots and the age that it keeps.
 fn declared(
     line: &Requirement,
     present: Option<RequirementState>,

@@ -9,9 +9,9 @@ use crate::domain::limits;
 use crate::domain::outcome::{Rejection, Reply};
 use crate::domain::settings::{FormerTimeout, Settings, SettingsPatch};
 
-/// How long after the stamp of a round that lowers the timeout a leader may still promise the former one: it
-/// decides the round, waits for its outcome, and ends its session if none comes. No round takes as long to
-/// decide as to wait for.
+/// How long a leader may still promise the former timeout after the timestamp of the round that lowers it.
+/// This covers deciding the round and waiting for its outcome; without an outcome the session ends. Deciding
+/// is always shorter than that wait.
 const PROMISED_AFTER_STAMP_MS: u64 = 2 * limits::PROPOSAL_TIMEOUT_MAX_MS;
 
 impl Transaction<'_> {

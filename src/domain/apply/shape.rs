@@ -71,7 +71,7 @@ pub(super) fn check_offer(offer: &Offer) -> Result<(), Rejection> {
     }
 }
 
-/// Refuses a requirement line that nobody can have meant.
+/// Refuses an invalid requirement.
 pub(super) fn check_requirement(line: &Requirement) -> Result<(), Rejection> {
     if line.min > line.desired {
         return Err(invalid("requirements.min", "at most `desired`"));

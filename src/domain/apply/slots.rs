@@ -202,7 +202,7 @@ self.remove_allocation_token(id);        self.state.indexes.remove_allocation(id
         allocation
     }
 
-    /// Gives back what slots of one job and one requirement line cost.
+    /// Gives back what slots of one job and one requirement cost.
     fn credit(&mut self, ended: &[Ended]) {
         let Some((_, first)) = ended.first() else { return };
         let is_charged = |allocation: &&Arc<Allocation>| {
@@ -335,8 +335,8 @@ self.remove_allocation_token(id);        self.state.indexes.remove_allocation(id
         job.queue.clone()
     }
 
-    /// Changes the slots or moves of a requirement, if the job still has it. A requirement that waited before
-    /// keeps its place in line.
+    /// Changes the slots or moves of a requirement, if the job still has it. A requirement that was already
+    /// waiting keeps its place in the order.
     pub(super) fn change_requirement(
         &mut self,
         id: &JobId,
@@ -398,7 +398,8 @@ fn is_drained(record: &TaskManager) -> bool {
         && !record.status.reports_held
 }
 
-/// Sets the age of a line that lacks slots from now on; a line that lacks none keeps its last age.
+/// Sets the age of a requirement that lacks slots from now on; a requirement that lacks none keeps its last
+/// age.
 pub(super) fn wait_from(line: &mut RequirementState, now: LogicalTime, revision: Revision) {
     if line.pending() > 0 {
         line.pending_since = now;

@@ -81,7 +81,7 @@ impl Groups {
         self.remove_all(std::slice::from_ref(member), shape, labels);
     }
 
-    /// The same for many that have the same shape and labels.
+    /// Removes several TaskManagers that have the same class and labels.
     pub(super) fn remove_all(
         &mut self,
         removed: &[Placement],

@@ -19,7 +19,7 @@ pub(in super::super) struct Reindexing<'a> {
     row: Option<Row>,
 }
 
-/// TaskManagers that were alike and are alike again. Their seats say so already, their groups and the totals
+/// TaskManagers that move together between two groups. Their entries are updated; the groups and totals are
 /// not yet.
 struct Row {
     standing: Availability,

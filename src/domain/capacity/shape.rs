@@ -224,7 +224,7 @@ impl EquivalenceClass {
         self.with_more(profile, count, self.devices.clone())
     }
 
-    /// The same for slots that each have `devices` as well.
+    /// Like [`Self::with_slots`], for slots that each also have `devices`.
     #[must_use]
     pub fn with_device_slots(
         &self,
@@ -282,7 +282,7 @@ fn dominant_share(total: &ResourceProfile, free: &ResourceProfile) -> Load {
         .unwrap_or_default()
 }
 
-/// `used` of `total` in parts per million; nothing of nothing is nothing.
+/// `used` of `total` in parts per million; zero if `total` is zero.
 fn share(used: u64, total: u64) -> Load {
     let parts = (u128::from(used) * u128::from(WHOLE)).checked_div(u128::from(total)).unwrap_or(0);
     Load(u32::try_from(parts).unwrap_or(WHOLE).min(WHOLE))

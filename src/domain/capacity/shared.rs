@@ -81,7 +81,7 @@ impl<T: Ord + Clone> Interned<T> {
         shared
     }
 
-    /// One user less; the last one takes the value along.
+    /// Removes one user, and drops the value with the last.
     pub(super) fn release(&mut self, value: &Shared<T>) {
         let Some(users) = Arc::make_mut(&mut self.0).get_mut(value) else { return };
         *users -= 1;

@@ -80,14 +80,14 @@ impl IdempotencyTable {
     }
 }
 
-/// Decodes each answer; who writes a whole state takes them as they are [encoded](IdempotencyTable::encoded).
+/// Decodes each answer. Writing a whole state uses the [encoded](IdempotencyTable::encoded) form instead.
 impl Serialize for IdempotencyTable {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         (level_3::Field(&self.sequences), self.values()).serialize(serializer)
     }
 }
 
-/// The same answers, each as a string of bytes.
+/// Serializes the stored answers as byte strings.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::domain) struct EncodedAnswers<'a>(&'a IdempotencyTable);
 
@@ -100,7 +100,7 @@ impl Serialize for EncodedAnswers<'_> {
     }
 }
 
-/// The same answers as values.
+/// Serializes the stored answers as decoded values.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::domain) struct Values<'a>(&'a IdempotencyTable);
 

@@ -39,8 +39,8 @@ fn second() -> AllocationId {
     AllocationId::minted(CLUSTER, 2)
 }
 
-/// One TaskManager of three slots; one job with an imperative allocation in slot 0 and a line with one in
-/// slot 1.
+/// One TaskManager of three slots; one job with an imperative allocation in slot 0 and a requirement with one
+/// in slot 1.
 fn sound() -> State {
     let mut state = State::new();
     state.apply(&Record::Begin(SessionStart { cluster: CLUSTER, node_id: 1, at: LogicalTime(1_000) }));

@@ -46,9 +46,8 @@ pub enum Record {
     },
 }
 
-/// A round that counts only on the state that it was decided on. Many rounds are proposed before the first is
-/// answered, and one of them may not be taken into the log; those that were decided on top of it must then do
-/// nothing either.
+/// A round that applies only to the state that it was decided on. Rounds are pipelined, and the log may drop
+/// one; the rounds decided on top of it must then have no effect.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct RoundAfter {
     /// The revision of that state. If the state has another one, all commands are refused with
@@ -110,7 +109,7 @@ pub enum AllocationMode {
 /// Where one slot goes.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Placement {
-    /// On which TaskManager.
+    /// The TaskManager.
     pub task_manager: TaskManagerId,
     /// In which of its registrations.
     pub epoch: Epoch,
@@ -119,7 +118,7 @@ pub struct Placement {
 /// A decided allocation request.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Allocate {
-    /// For which job.
+    /// The job.
     pub job: JobId,
     /// The job leader that asks, if it said so; another one than the job's is refused.
     pub job_master_id: Option<JobMasterId>,
@@ -144,24 +143,24 @@ pub struct Allocate {
 /// A decided declaration of requirements.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct PutRequirements {
-    /// Of which job.
+    /// The job.
     pub job: JobId,
     /// The job leader that declares, if it said so.
     pub job_master_id: Option<JobMasterId>,
     /// Version of the declaration.
     pub version: RequirementVersion,
-    /// All lines; empty clears.
+    /// All requirements; empty clears.
     pub requirements: Vec<Requirement>,
 }
 
-/// Slots for one requirement line.
+/// Slots for one requirement.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Fulfil {
-    /// Of which job.
+    /// The job.
     pub job: JobId,
     /// For which version; another one than the job's is refused.
     pub version: RequirementVersion,
-    /// For which line.
+    /// The requirement.
     pub requirement: RequirementName,
     /// The decision.
     pub placements: Vec<Placement>,
@@ -183,7 +182,7 @@ pub enum JobWrite {
 pub enum Command {
     /// A TaskManager registers, or registers again.
     RegisterTaskManager {
-        /// Which.
+        /// The TaskManager.
         id: TaskManagerId,
         /// Which process of it.
         session: TaskManagerSession,
@@ -191,7 +190,7 @@ pub enum Command {
         address: Arc<str>,
         /// What it offers.
         offer: Offer,
-        /// What it is like.
+        /// The TaskManager's labels.
         labels: Labels,
         /// What it can do beside its offer.
         #[serde(with = "level_2")]
@@ -202,38 +201,38 @@ pub enum Command {
     },
     /// A TaskManager leaves.
     DeregisterTaskManager {
-        /// Which.
+        /// The TaskManager.
         id: TaskManagerId,
     },
     /// The verdict that a TaskManager is lost.
     ExpireTaskManager {
-        /// Which.
+        /// The TaskManager.
         id: TaskManagerId,
         /// In which registration it was judged; refused if it has registered again.
         epoch: Epoch,
     },
     /// No new slots.
     Cordon {
-        /// Which.
+        /// The TaskManager.
         id: TaskManagerId,
     },
     /// New slots again; also ends a drain.
     Uncordon {
-        /// Which.
+        /// The TaskManager.
         id: TaskManagerId,
     },
     /// No new slots, and an end to the old ones.
     Drain {
-        /// Which.
+        /// The TaskManager.
         id: TaskManagerId,
         /// After how long the rest is released; `None` waits for ever.
         deadline_ms: Option<u64>,
     },
     /// A TaskManager says what it has started and what it could not start.
     Confirm {
-        /// Which.
+        /// The TaskManager.
         id: TaskManagerId,
-        /// In which registration.
+        /// The epoch of the registration.
         epoch: Epoch,
         /// What runs.
         started: Vec<AllocationId>,
@@ -242,9 +241,9 @@ pub enum Command {
     },
     /// A job is put.
     PutJob {
-        /// Which.
+        /// The job.
         id: JobId,
-        /// Who pays.
+        /// The queue that the job is charged to.
         queue: QueueName,
         /// Higher goes first.
         priority: i32,
@@ -255,12 +254,12 @@ pub enum Command {
     },
     /// A job ends.
     DeleteJob {
-        /// Which.
+        /// The job.
         id: JobId,
     },
     /// The verdict that a job's lease ran out.
     ExpireJob {
-        /// Which.
+        /// The job.
         id: JobId,
         /// In which declaration it was judged.
         epoch: Epoch,
@@ -269,7 +268,7 @@ pub enum Command {
     Allocate(Allocate),
     /// A job gives slots back. Unknown ids are named in the answer.
     Release {
-        /// Which job.
+        /// The job.
         job: JobId,
         /// Which slots.
         allocations: Vec<AllocationId>,
@@ -280,7 +279,7 @@ pub enum Command {
     Fulfil(Fulfil),
     /// A queue is put.
     PutQueue {
-        /// Which.
+        /// The queue.
         name: QueueName,
         /// The hard ceiling; refused if the queue already holds more.
         maximum: ResourceLimit,
@@ -289,10 +288,11 @@ pub enum Command {
     },
     /// A queue goes; refused while it has jobs.
     DeleteQueue {
-        /// Which.
+        /// The queue.
         name: QueueName,
     },
-    /// Settings change. Of logs before `ChangeSettings`; notes a change even if there is none.
+    /// Changes settings; found in logs from before `ChangeSettings`. Records a change even if no value
+    /// differs.
     PatchSettings(SettingsPatch),
     /// Ends what is due by the state's own clock: drains, unconfirmed grants, tombstones.
     ExpireDue,
@@ -305,7 +305,7 @@ pub enum Command {
     },
     /// A TaskManager leaves by itself. What has registered under its id meanwhile stays.
     LeaveTaskManager {
-        /// Which.
+        /// The TaskManager.
         id: TaskManagerId,
         /// Which registration of it.
         epoch: Epoch,
@@ -313,9 +313,9 @@ pub enum Command {
     /// A TaskManager says what it has started, what it does not run and why. Takes the place of `Confirm`,
     /// which old logs hold.
     Report {
-        /// Which.
+        /// The TaskManager.
         id: TaskManagerId,
-        /// In which registration.
+        /// The epoch of the registration.
         epoch: Epoch,
         /// What runs.
         started: Vec<AllocationId>,
@@ -328,7 +328,7 @@ pub enum Command {
     /// The verdict that a TaskManager does not hold what it had confirmed, or has stopped what was taken off
     /// its list. What has ended meanwhile is left alone.
     EndNotHeld {
-        /// Which.
+        /// The TaskManager.
         id: TaskManagerId,
         /// In which registration it was judged.
         epoch: Epoch,
@@ -406,7 +406,7 @@ pub enum Command {
         allocations: Vec<AllocationId>,
         /// The job that gets the freed capacity.
         for_job: JobId,
-        /// Why.
+        /// Why the slots are revoked.
         cause: RevocationCause,
         /// The time until they end; at 0 they end in this command.
         grace_ms: u64,
@@ -432,8 +432,8 @@ pub enum Command {
 }
 
 impl Command {
-    /// Whether it only ends things: it makes room, its entry in the log is small, and done twice it is done
-    /// once. Served also where a disk or the table of keys is full.
+    /// Whether the command only ends things. Such a command frees room, is small and is idempotent, so it is
+    /// served even when the disk or the idempotency table is full.
     pub fn is_release(&self) -> bool {
         if let Self::Election(command) = self {
             return command.is_release();

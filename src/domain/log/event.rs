@@ -26,91 +26,91 @@ pub enum Event {
     },
     /// A TaskManager registered.
     TaskManagerRegistered {
-        /// Which.
+        /// The TaskManager.
         id: TaskManagerId,
         /// Under which number.
         epoch: Epoch,
     },
     /// A TaskManager's condition changed.
     TaskManagerChanged {
-        /// Which.
+        /// The TaskManager.
         id: TaskManagerId,
-        /// To what.
+        /// The new condition.
         condition: Condition,
     },
     /// A TaskManager is no longer known.
     TaskManagerRemoved {
-        /// Which.
+        /// The TaskManager.
         id: TaskManagerId,
     },
     /// A job was put.
     JobPut {
-        /// Which.
+        /// The job.
         id: JobId,
     },
     /// A job ended.
     JobFinished {
-        /// Which.
+        /// The job.
         id: JobId,
-        /// Why.
+        /// Why the job ended.
         reason: JobEnd,
     },
     /// A finished job is no longer listed.
     JobForgotten {
-        /// Which.
+        /// The job.
         id: JobId,
     },
     /// A slot was granted.
     AllocationGranted {
-        /// Which.
+        /// The allocation.
         id: AllocationId,
-        /// To whom.
+        /// The job.
         job: JobId,
-        /// Where.
+        /// The TaskManager.
         task_manager: TaskManagerId,
-        /// Which slot there.
+        /// The index of the slot.
         slot_index: u32,
-        /// What the holder shows.
+        /// The fencing token of the grant.
         fencing_token: FencingToken,
     },
     /// A TaskManager confirmed an allocation.
     AllocationActive {
-        /// Which.
+        /// The allocation.
         id: AllocationId,
     },
     /// An allocation ended.
     AllocationEnded {
-        /// Which.
+        /// The allocation.
         id: AllocationId,
-        /// Whose.
+        /// The job.
         job: JobId,
-        /// Where.
+        /// The TaskManager.
         task_manager: TaskManagerId,
-        /// Why.
+        /// Why the allocation ended.
         reason: EndReason,
     },
     /// A job declared requirements.
     RequirementsPut {
-        /// Which job.
+        /// The job.
         job: JobId,
         /// Their version.
         version: RequirementVersion,
     },
     /// A queue was put.
     QueuePut {
-        /// Which.
+        /// The queue.
         name: QueueName,
     },
-    /// A queue went.
+    /// A queue was deleted.
     QueueDeleted {
-        /// Which.
+        /// The queue.
         name: QueueName,
     },
     /// Settings changed.
     SettingsChanged,
     /// A node id was minted.
     NodeIdMinted {
-        /// Which.
+        /// The node id.
         node_id: u64,
     },
     /// An upgrade was finalized.

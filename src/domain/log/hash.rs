@@ -12,8 +12,7 @@ use serde::{Serialize, ser};
 /// Hashes any number of values, one after the other.
 #[derive(Debug, Clone)]
 pub(in crate::domain) struct ValueHasher<R = fn()> {
-    /// What the buffer did not hold went in here. Most rounds are small and never need it, which spares them
-    /// its 2 KB.
+    /// Created when the buffer first overflows. Most rounds are small, and save its 2 KB.
     hasher: Option<Box<blake3::Hasher>>,
     buffer: Vec<u8>,
     buffer_max: usize,
@@ -58,8 +57,8 @@ impl<R: Fn()> ValueHasher<R> {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// Adds a whole value, or an item of a list or a map. Only these come in any number, so the buffer is
-    /// looked at behind them alone.
+    /// Adds a whole value, or an item of a list or map. Only their number is unbounded, so the buffer's size
+    /// is checked only here.
     #[inline]
     fn item<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Unhashable> {
         value.serialize(&mut *self)?;
@@ -69,7 +68,7 @@ impl<R: Fn()> ValueHasher<R> {
         Ok(())
     }
 
-    /// Hashes whole pieces only: the hash takes many blocks at once only behind a whole number of as many.
+    /// Hashes only whole pieces, because BLAKE3 processes blocks in parallel only at aligned offsets.
     #[cold]
     fn hash_pieces(&mut self) {
         let pieces = self.buffer.chunks_exact(self.buffer_max);
@@ -88,8 +87,7 @@ impl<R: Fn()> ValueHasher<R> {
     }
 }
 
-/// Why a value can not be hashed; no type of the domain gives a reason. It holds nothing, because each field
-/// of each value returns one or none.
+/// A hashing error, which no domain type causes. It is empty, because every hashed field returns a result.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("a float, a list of unknown length, or a type that refuses")]
 pub(in crate::domain) struct Unhashable;

@@ -52,23 +52,23 @@ pub struct Outcome {
 /// A granted slot, as the job sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
-    /// Which.
+    /// The allocation.
     pub id: AllocationId,
-    /// For whom.
+    /// The job.
     pub job: JobId,
-    /// Where.
+    /// The TaskManager.
     pub task_manager: TaskManagerId,
     /// Where jobs reach it.
     pub address: Arc<str>,
-    /// Which slot there.
+    /// The index of the slot.
     pub slot_index: u32,
     /// What it has.
     pub profile: Arc<ResourceProfile>,
-    /// What the holder shows.
+    /// The fencing token of the grant.
     pub fencing_token: FencingToken,
     /// Whether it is confirmed.
     pub phase: AllocationPhase,
-    /// The line it serves.
+    /// The requirement it serves.
     pub requirement: Option<RequirementName>,
     /// The terms of the grant.
     #[serde(with = "level_2")]
@@ -118,10 +118,10 @@ impl Grant {
     }
 }
 
-/// A requirement line, as the job sees it.
+/// A requirement, as the job sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequirementStatus {
-    /// Which line.
+    /// The requirement.
     pub name: RequirementName,
     /// Slots it has.
     pub granted: u32,
@@ -163,7 +163,7 @@ pub enum Reply {
     },
     /// Slots are granted.
     Allocated {
-        /// Which.
+        /// The granted slots.
         allocations: Vec<Grant>,
         /// How many of those asked for are missing (best effort only).
         missing: u32,
@@ -181,12 +181,12 @@ pub enum Reply {
     RequirementsPut {
         /// Its version.
         version: RequirementVersion,
-        /// Its lines.
+        /// Its requirements.
         requirements: Vec<RequirementStatus>,
     },
     /// Slots were granted to a declaration.
     Fulfilled {
-        /// Which.
+        /// The new allocations.
         allocations: Vec<AllocationId>,
     },
     /// A queue is put.
@@ -244,7 +244,7 @@ pub enum RefusalReason {
     QueueStopped,
     /// It would do, but not all slots that were asked for found a place.
     NotEnoughInAll,
-    /// It would do, but work of this job, or of everybody, failed to start there a moment ago.
+    /// It has room, but is blocked for this job or for all jobs after recent failed starts.
     StartFailures,
     /// It is suspect or flapping.
     #[serde(with = "crate::codec::level_2_unit")]
@@ -291,9 +291,9 @@ impl RefusalReason {
 /// at.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RefusalCount {
-    /// Why.
+    /// The reason for the refusal.
     pub reason: RefusalReason,
-    /// How many.
+    /// The number of TaskManagers.
     pub task_managers: u32,
 }
 
@@ -358,10 +358,10 @@ pub enum Rejection {
     StaleVersion {
         /// What was given.
         given: RequirementVersion,
-        /// What stands.
+        /// The current version.
         current: RequirementVersion,
     },
-    /// The version stands with other lines.
+    /// The version was already declared with different requirements.
     #[error("version {0} stands with other lines; a change needs a higher version")]
     VersionReused(RequirementVersion),
     /// The job never held the allocation.
@@ -378,7 +378,7 @@ pub enum Rejection {
     /// A setting is out of its range.
     #[error(transparent)]
     InvalidSetting(SettingError),
-    /// The command can not be meant (wrong shape); the edges refuse it before it gets here.
+    /// The command is malformed. The API normally refuses it earlier.
     #[error("{field}: {problem}")]
     InvalidCommand {
         /// The field, as the API names it.

@@ -14,7 +14,7 @@ use crate::domain::token::{Token, TokenHash, TokenId};
 pub enum TokenCommand {
     /// Creates a token. The same token again changes nothing.
     Create(Arc<Token>),
-    /// The same, unless another token was ever created.
+    /// Creates the first token. Refused if another token was ever created.
     Bootstrap(Arc<Token>),
     /// Creates the token of a pool's worker. It ends with the worker.
     CreateForWorker(Arc<Token>),

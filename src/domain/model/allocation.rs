@@ -28,19 +28,19 @@ pub enum AllocationPhase {
 /// A living allocation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Allocation {
-    /// Who holds it.
+    /// The job.
     pub job: JobId,
-    /// Where.
+    /// The TaskManager.
     pub task_manager: TaskManagerId,
-    /// Which slot there.
+    /// The index of the slot.
     pub slot_index: u32,
     /// What the slot has and is charged, the amounts of its devices included.
     pub profile: Arc<ResourceProfile>,
-    /// What the holder shows.
+    /// The fencing token of the grant.
     pub fencing_token: FencingToken,
     /// Whether it is confirmed.
     pub phase: AllocationPhase,
-    /// The requirement line it serves; `None` for an imperative allocation.
+    /// The requirement it serves; `None` for an imperative allocation.
     pub requirement: Option<RequirementName>,
     /// When it was granted.
     pub granted_at: LogicalTime,
@@ -129,7 +129,7 @@ pub struct Revocation {
     pub at: LogicalTime,
     /// The job that gets the freed capacity.
     pub for_job: JobId,
-    /// Why.
+    /// Why the slot is revoked.
     pub cause: RevocationCause,
 }
 
@@ -171,7 +171,7 @@ pub enum EndReason {
     NotHeld,
     /// The launched process ended.
     Exited {
-        /// How.
+        /// How the process ended.
         #[serde(with = "level_2::variant")]
         exit: Arc<Exit>,
         /// The requirement that it served, which is placed again with back-off.
@@ -214,16 +214,16 @@ impl FailureCause {
 /// An allocation that a TaskManager does not run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailedWork {
-    /// Which.
+    /// The allocation.
     pub allocation: AllocationId,
-    /// Why.
+    /// Why the work does not run.
     pub cause: FailureCause,
     /// What the TaskManager says of it.
     pub detail: Arc<str>,
 }
 
 impl EndReason {
-    /// Whether the place is to blame, so that the next grant is better made elsewhere for a while.
+    /// Whether the TaskManager may be at fault, so that the next grants should avoid it for a while.
     pub fn speaks_against_the_place(&self) -> bool {
         matches!(self, Self::StartFailed(_) | Self::ConfirmTimeout | Self::NotHeld | Self::TaskManagerLeft)
     }
@@ -273,19 +273,19 @@ impl EndReason {
 /// What is remembered of an allocation that ended; bounded by `limits::ENDED_ALLOCATIONS_MAX`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndedAllocation {
-    /// Which.
+    /// The allocation.
     pub id: AllocationId,
-    /// Who held it.
+    /// The job.
     pub job: JobId,
-    /// Where.
+    /// The TaskManager.
     pub task_manager: TaskManagerId,
-    /// Which slot there.
+    /// The index of the slot.
     pub slot_index: u32,
-    /// What the holder showed.
+    /// The fencing token of the grant.
     pub fencing_token: FencingToken,
     /// Why it ended.
     pub reason: EndReason,
-    /// When.
+    /// When the allocation ended.
     pub ended_at: LogicalTime,
     /// In which revision.
     pub ended_in: Revision,

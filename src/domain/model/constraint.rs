@@ -41,8 +41,8 @@ pub enum Constraint {
         /// With what.
         values: Vec<String>,
     },
-    /// At most so many allocations of the same job (or requirement line) on TaskManagers that share a value
-    /// of `label`. TaskManagers without the label do not qualify.
+    /// At most so many allocations of the same job (or requirement) on TaskManagers that share a value of
+    /// `label`. TaskManagers without the label do not qualify.
     SpreadBy {
         /// The label's key.
         label: Name,

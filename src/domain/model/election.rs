@@ -1,4 +1,4 @@
-//! Elections: who holds each, in which term, and the records that only the holder may write.
+//! Elections: their holders, their terms, and the records that only a holder may write.
 //!
 //! - The term changes whenever the holder does, also to none. Terms come from one counter, so they never
 //!   repeat.
@@ -239,8 +239,8 @@ impl Elections {
         self.last_term
     }
 
-    /// Moves every election to a new term above `floor`, and so revokes every lease. After a recovery the
-    /// state does not know who held an election last.
+    /// Moves every election to a new term above `floor`, which revokes every lease. After a recovery the last
+    /// holders are unknown.
     pub(in crate::domain) fn restart_above(&mut self, floor: Term, revision: Revision) {
         (self.last_term, self.deleted_in) = (self.last_term.max(floor), revision);
         for name in self.by_name.keys().cloned().collect::<Vec<_>>() {

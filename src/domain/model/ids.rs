@@ -264,7 +264,7 @@ name_type! {
     PoolName
 }
 name_type! {
-    /// One line of what a job wants, named by the job.
+    /// The name of a requirement, chosen by the job.
     RequirementName
 }
 name_type! {
@@ -314,8 +314,8 @@ counter_type! {
     Generation
 }
 counter_type! {
-    /// Number of a grant. Whoever uses a slot shows it, and a TaskManager refuses lower ones. The upper 16
-    /// bits hold the restore epoch of the cluster, so that a restored cluster never repeats a token.
+    /// The number of a grant. A slot's user presents it, and a TaskManager refuses lower ones. The upper 16
+    /// bits hold the cluster's restore epoch, so that a restored cluster never repeats a token.
     FencingToken
 }
 counter_type! {
@@ -436,7 +436,7 @@ impl IdempotencyKey {
         self.0.split_once(' ').map_or(&*self.0, |(key, _)| key)
     }
 
-    /// The same key, counting towards the share of `tenant`.
+    /// Returns this key, charged to the share of `tenant`.
     pub(crate) fn charged_to(&self, tenant: &QueueName) -> Self {
         Self([self.as_str(), tenant.as_str()].join(" ").into())
     }

@@ -23,7 +23,7 @@ impl<T> Default for Pool<T> {
 }
 
 impl<T: Ord + Clone> Pool<T> {
-    /// Puts the value that is equal and was seen first in the place of `value`.
+    /// Replaces `value` with the first equal value seen.
     fn share(&mut self, value: &mut T) {
         match self.0.get(value) {
             Some(known) => *value = known.clone(),
@@ -34,8 +34,8 @@ impl<T: Ord + Clone> Pool<T> {
     }
 }
 
-/// Reads the allocations of a state. Each gives up its own copies before the next is read, which then finds
-/// their memory free.
+/// Decodes the allocations of a state. Each is interned before the next is read, so that its memory is
+/// reused.
 pub(in crate::domain) fn allocations<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<CowMap<AllocationId, Arc<Allocation>>, D::Error> {

@@ -23,13 +23,13 @@ use crate::collections::cow_set::CowSet;
 /// Whether a job may hold slots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JobPhase {
-    /// It may.
+    /// The job may hold slots.
     Running,
     /// It ended and holds nothing.
     Finished {
-        /// When.
+        /// When the job ended.
         at: LogicalTime,
-        /// Why.
+        /// Why the job ended.
         reason: JobEnd,
     },
 }
@@ -43,32 +43,32 @@ pub enum JobEnd {
     LeaseExpired,
 }
 
-/// One line of what a job wants.
+/// A named set of equal slots that a job wants.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Requirement {
-    /// The line's name, unique in the declaration.
+    /// The requirement's name, unique in the declaration.
     pub name: RequirementName,
     /// What each slot must have; `None` is the default slot of the TaskManager.
     pub profile: Option<ResourceProfile>,
-    /// Below this many the line gets all of them at once or none.
+    /// The minimum number of slots, granted all at once or not at all.
     pub min: u32,
     /// As many as it can use; at least `min`.
     pub desired: u32,
-    /// Where.
+    /// The placement rules.
     pub rules: PlacementRules,
     /// The terms of each grant.
     #[serde(with = "level_2")]
     pub work: Option<Arc<WorkSpec>>,
 }
 
-/// A requirement line and what serves it.
+/// A requirement and what serves it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequirementState {
     /// What is wanted.
     pub requirement: Requirement,
     /// What serves it.
     pub granted: CowSet<AllocationId>,
-    /// Since when the line stands with slots missing; orders lines of equal priority.
+    /// Since when the requirement has lacked slots. Orders requirements of equal priority.
     pub pending_since: LogicalTime,
     /// The revision that goes with `pending_since`; breaks ties.
     pub pending_in: Revision,
@@ -96,7 +96,7 @@ impl RequirementState {
 /// One job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Job {
-    /// Who pays.
+    /// The queue that the job is charged to.
     pub queue: QueueName,
     /// Higher goes first.
     pub priority: i32,

@@ -13,10 +13,10 @@ use crate::codec::{level_2, level_3};
 /// Whether a queue takes new grants.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum QueuePhase {
-    /// It does.
+    /// The queue takes new grants.
     #[default]
     Running,
-    /// It does not; what is granted stays.
+    /// The queue takes no new grants; existing ones stay.
     Stopped,
 }
 

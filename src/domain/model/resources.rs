@@ -70,8 +70,8 @@ impl Extended {
     }
 }
 
-/// Leaves out zeros, also those that whoever wrote a record may have put in: what is free on a TaskManager
-/// would no longer equal its total less its allocations.
+/// Drops zero amounts, also those in a decoded record. With them, a TaskManager's free resources would not
+/// equal its total minus its allocations.
 impl From<BTreeMap<Name, u64>> for Extended {
     fn from(mut amounts: BTreeMap<Name, u64>) -> Self {
         amounts.retain(|_, amount| *amount != 0);

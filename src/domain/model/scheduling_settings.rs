@@ -10,12 +10,12 @@ use crate::codec::level_3;
 /// Whether the scheduler takes slots back.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Preemption {
-    /// It does not.
+    /// The scheduler does not preempt.
     #[default]
     Off,
     /// It only reports what it would take.
     Observe,
-    /// It does.
+    /// The scheduler preempts.
     On,
 }
 

@@ -12,7 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::ids::AllocationId;
 use crate::domain::limits;
 
-/// Who holds which slot index.
+/// The allocation in each taken slot, by index.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TakenSlots {
     /// By index, up to the highest that is taken.
@@ -45,7 +45,7 @@ impl TakenSlots {
         self.slots.iter().flatten()
     }
 
-    /// Gives slot `index` to `id`; gives back who had it.
+    /// Assigns slot `index` to `id`, and returns its previous allocation.
     ///
     /// # Panics
     /// If no TaskManager may have so many slots.

@@ -20,14 +20,14 @@ use crate::domain::limits;
 pub enum Offer {
     /// So many equal slots. A request takes a whole slot; it fits if its profile fits within `slot_profile`.
     Static {
-        /// How many.
+        /// The number of slots.
         slots: u32,
         /// What each has; zero if the TaskManager does not say.
         slot_profile: ResourceProfile,
     },
     /// Slots are cut from `total` as requests ask for them (Flink's fine-grained resource management).
     Dynamic {
-        /// All there is.
+        /// The total resources.
         total: ResourceProfile,
         /// What a request without a profile gets.
         slot_profile: ResourceProfile,
@@ -50,7 +50,7 @@ impl Offer {
         }
     }
 
-    /// All there is; `None` beyond 64 bits, which no registered offer is.
+    /// The total resources; `None` if they overflow 64 bits, which no registered offer does.
     pub fn total(&self) -> Option<ResourceProfile> {
         match self {
             Self::Static { slots, slot_profile } => slot_profile.checked_mul(u64::from(*slots)),
@@ -91,7 +91,7 @@ pub struct TaskManager {
     pub address: Arc<str>,
     /// What it offers.
     pub offer: Offer,
-    /// What it is like.
+    /// The TaskManager's labels.
     pub labels: Labels,
     /// Whether it takes new slots.
     pub condition: Condition,
@@ -100,7 +100,7 @@ pub struct TaskManager {
     pub returns_as: Option<Condition>,
     /// Version of `slots`: the revision of the last change.
     pub generation: Generation,
-    /// Who holds which slot index.
+    /// The allocation in each taken slot, by index.
     pub slots: TakenSlots,
     /// What is free: the total less all allocations (dynamic), or the free slots' profiles (static).
     pub free: ResourceProfile,
