@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use crate::domain::TaskManagerId;
 use crate::telemetry::LeaseMetrics;
 
-/// Something that needs a person.
+/// A condition that needs an operator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Alarm {
     /// So many TaskManagers are silent at once that none is declared lost: the fault may be on our side. It

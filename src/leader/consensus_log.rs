@@ -24,7 +24,7 @@ pub struct ConsensusLog {
 }
 
 impl ConsensusLog {
-    /// Follows `consensus` from now on, until its engine ends.
+    /// Follows `consensus` until openraft stops.
     pub fn new(consensus: Consensus) -> Arc<Self> {
         let mut status = consensus.watch_status();
         let (published, leadership) = watch::channel(leadership_of(&status.borrow_and_update()));
@@ -38,7 +38,7 @@ impl ConsensusLog {
                 });
             }
             published.send_replace(Leadership::default());
-            // The last value stays readable for as long as anyone looks.
+            // Keeps the last value readable until all receivers are dropped.
             published.closed().await;
         });
         Arc::new(Self { consensus, leadership })

@@ -19,10 +19,10 @@ use crate::replica::Replica;
 use crate::scheduler::Registry;
 use crate::telemetry::Metrics;
 
-/// What the leader stands on.
+/// The injected dependencies of the leader.
 #[derive(Clone)]
 pub struct LeaderDeps {
-    /// The gate to the log.
+    /// The replicated log.
     pub log: Arc<dyn Log>,
     /// This node's applied state.
     pub replica: Replica,
@@ -30,7 +30,7 @@ pub struct LeaderDeps {
     pub clock: Arc<dyn Clock>,
     /// How placements are chosen.
     pub strategies: Registry,
-    /// Where it counts.
+    /// The node's metrics.
     pub metrics: Metrics,
 }
 
@@ -55,8 +55,8 @@ pub struct LeaderOptions {
     pub lease_check_interval: Duration,
     /// The least time between two read barriers; longer than zero.
     pub barrier_spacing: Duration,
-    /// Commands and what they change, together, after which the leader takes its copy of the state anew, so
-    /// that both share what is old; with a large state it is more, see `Speculation::is_stale`.
+    /// The number of commands plus changes after which the leader refreshes its copy of the state, to share
+    /// memory with the replica again. A large state allows more; see `Speculation::is_stale`.
     pub copy_changes_max: u64,
 }
 

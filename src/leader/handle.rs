@@ -62,7 +62,7 @@ pub struct LeaderTask {
 }
 
 impl LeaderTask {
-    /// Waits until the round loop has ended and everybody who waited is answered.
+    /// Waits until the round loop has ended and all waiting callers are answered.
     pub async fn ended(self) {
         // A panic of the loop has ended the process through the panic hook.
         let _ = self.task.await;
@@ -144,8 +144,8 @@ impl Leader {
         Ok(pending.wait(patience))
     }
 
-    /// The refusal of a new key for which the applied state has no room. Until keys have aged every client
-    /// gets it, and none need wait for a round for that.
+    /// Refuses a new key if the applied state has no room for it. All clients get this refusal until keys
+    /// expire, so it needs no round.
     fn refusal_of_key(&self, submission: &Submission) -> Option<Outcome> {
         if !self.shared.lacks_room_for_keys.load(Ordering::Relaxed) || submission.intent.is_release() {
             return None;
@@ -326,7 +326,7 @@ impl Leader {
     }
 
     /// How long ago the last heartbeat of `id` arrived at this node; `None` if none did in this session.
-    /// Locks the leases: whoever holds the state's lock must let go of it first.
+    /// Locks the leases, so the caller must not hold the state lock.
     pub fn last_heartbeat_ago_ms(&self, id: &TaskManagerId) -> Option<u64> {
         let session = self.shared.session().ok()?;
         let silence = session.leases.silent_for(id, self.shared.deps.clock.now())?;
@@ -343,7 +343,7 @@ impl Leader {
         self.inbox.work.max_capacity() - self.inbox.work.capacity()
     }
 
-    /// What needs a person.
+    /// The alarms that are raised.
     pub fn alarms(&self) -> Vec<Alarm> {
         let is_disk_full = self.is_serving() && self.shared.is_disk_full.load(Ordering::Relaxed);
         self.shared.alarms.raised().into_iter().chain(is_disk_full.then_some(Alarm::DiskFull)).collect()
@@ -369,9 +369,8 @@ impl Leader {
         let _ = session.wait_for(Option::is_some).await;
     }
 
-    /// Why a declared line of `job` that lacks slots in `state` lacks them, counted over the TaskManagers
-    /// that were looked at. What is avoided because work failed to start there a moment ago only the node
-    /// that leads knows; elsewhere it seems to have room.
+    /// Why a requirement of `job` lacks slots in `state`, counted over the TaskManagers considered. Only the
+    /// leader knows the blocklist of failed starts; on other nodes blocked TaskManagers appear to have room.
     pub fn explain(
         &self,
         state: &State,
@@ -381,8 +380,8 @@ impl Leader {
         explain_requirement(state, self.strategies(), avoidance, job, line)
     }
 
-    /// Where nothing is placed now because work failed to start there. Waits for the planner: whoever holds
-    /// the state's lock must let go of it first.
+    /// Returns the blocklist of failed starts. Waits for the planner, so the caller must not hold the state
+    /// lock.
     pub fn avoidance(&self) -> Blocklist {
         let session = self.shared.session();
         session.map(|session| session.start_failures().avoidance().clone()).unwrap_or_default()
@@ -393,7 +392,7 @@ impl Leader {
         &self.shared.deps.strategies
     }
 
-    /// Resolves when this node has found something that it must not live with.
+    /// Resolves when this node detects a fatal fault.
     pub async fn fault(&self) -> LeaderFault {
         let mut fault = self.shared.fault.subscribe();
         let found = fault.wait_for(Option::is_some).await.map(|found| found.clone());
@@ -407,7 +406,7 @@ impl Leader {
         self.shared.deps.metrics.storage.is_disk_full.set(i64::from(is_full));
     }
 
-    /// This handle without its share in what is behind it, for what lives below the leader.
+    /// A weak handle, for components that the leader itself keeps alive.
     pub(crate) fn downgrade(&self) -> WeakLeader {
         WeakLeader {
             shared: Arc::downgrade(&self.shared),
@@ -416,7 +415,7 @@ impl Leader {
         }
     }
 
-    /// Ends the round loop: everybody who waits is answered, nothing more is accepted.
+    /// Ends the round loop. Waiting callers are answered, and new submissions are refused.
     pub fn stop(&self) {
         self.stop.cancel();
     }
@@ -434,7 +433,7 @@ impl Leader {
         if self.stop.is_cancelled() {
             return Err(SubmitError::Stopped);
         }
-        // Let go of before it is asked for again, which hangs behind a writer that waits.
+        // Release the borrow before the next one, which would deadlock behind a waiting writer.
         let leads = self.shared.leadership.borrow().term.is_some();
         if leads { Ok(()) } else { Err(self.shared.not_serving()) }
     }

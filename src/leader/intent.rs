@@ -58,7 +58,7 @@ pub enum SubmitError {
     /// Another node leads.
     #[error("this node does not lead; node {} at {} does", leader.node_id, leader.api_addr)]
     NotLeader {
-        /// Who leads.
+        /// The current leader.
         leader: LeaderAddress,
     },
     /// No node is known to lead, or this one leads and has lost its quorum.

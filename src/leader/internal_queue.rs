@@ -12,7 +12,7 @@ use super::round::submission::{Answer, Queued, RETRY_AFTER_MS, Work, reply_to};
 use crate::clock::Clock;
 use crate::domain::Command;
 
-/// Commands that may be under way on the lane.
+/// The capacity of the internal queue.
 pub(crate) const DUTIES_MAX: usize = 1024;
 
 /// Where duties submit their commands.

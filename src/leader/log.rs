@@ -36,17 +36,17 @@ pub enum ProposalError {
 #[error("{0}")]
 pub struct BarrierFailed(pub String);
 
-/// Who leads, as this node knows.
+/// This node's view of the leadership.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Leadership {
     /// The term that this node leads in; `None` if it does not lead. Two stretches of leadership never share
     /// a term.
     pub term: Option<u64>,
-    /// Who leads, this node included; `None` if nobody is known to.
+    /// The leader, which may be this node; `None` if it is unknown.
     pub leader: Option<LeaderAddress>,
 }
 
-/// Who this node is.
+/// The identity of this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NodeIdentity {
     /// The cluster.
@@ -55,7 +55,7 @@ pub struct NodeIdentity {
     pub node_id: u64,
 }
 
-/// The gate to the replicated log.
+/// The leader's interface to the replicated log.
 pub trait Log: Send + Sync + 'static {
     /// Puts `payload` into the log. The order of the calls is the order in the log, whenever the futures are
     /// polled; each resolves after the payload is committed and applied on this node.
@@ -65,10 +65,10 @@ pub trait Log: Send + Sync + 'static {
     /// acknowledged before that moment.
     fn read_barrier(&self) -> BoxFuture<'static, Result<(), BarrierFailed>>;
 
-    /// Follows who leads.
+    /// Subscribes to changes of the leadership.
     fn leadership(&self) -> watch::Receiver<Leadership>;
 
-    /// Who this node is; `None` until it belongs to a cluster.
+    /// This node's identity; `None` until it belongs to a cluster.
     fn identity(&self) -> Option<NodeIdentity>;
 
     /// The highest feature level that every member confirms now. The first leader founds the cluster at it.

@@ -65,7 +65,7 @@ pub(crate) enum SessionEnd {
     Fault,
 }
 
-/// Notices when nobody looked at the clock for longer than [`GAP_MAX`].
+/// Detects a gap of more than [`GAP_MAX`] between two clock readings.
 #[derive(Debug)]
 pub(crate) struct Watchdog {
     clock: Arc<dyn Clock>,

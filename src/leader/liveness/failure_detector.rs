@@ -24,11 +24,11 @@ const MASS_LOSS_MIN: usize = 3;
 /// A refused agent tries again within 10 s.
 const REPLACEMENT_COUNTS_FOR: Duration = Duration::from_secs(15);
 
-/// A look that comes later than this many intervals after the one before says that the process stood still.
-/// What was sent to it meanwhile is heard within as many looks.
+/// A gap of more than this many intervals between checks means that the process was paused. Messages sent
+/// during the pause are read within as many checks.
 const LATE_LOOKS: u32 = 3;
 
-/// Who was judged, in which epoch.
+/// The holder and epoch of an expired lease.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     TaskManager(TaskManagerId, Epoch),
@@ -51,7 +51,7 @@ impl Verdict {
     }
 }
 
-/// What the judge remembers between two looks.
+/// The detector's state between two checks.
 #[derive(Debug, Default)]
 pub(crate) struct FailureDetector {
     task_managers: RateLimit,
@@ -61,7 +61,8 @@ pub(crate) struct FailureDetector {
 }
 
 impl FailureDetector {
-    /// Who is lost at `now`, and the alarm if too many are silent. The judged are marked in `held`.
+    /// Returns the holders that are lost at `now`, and marks them in `held`. Returns an alarm if too many are
+    /// silent.
     pub(crate) fn judge(
         &mut self,
         held: &mut Held,
@@ -89,8 +90,8 @@ impl FailureDetector {
     }
 }
 
-/// Those that fell silent together come due over one interval. So all count that must have missed a
-/// heartbeat, as soon as the first of them is due; one that reports in time has more than two intervals left.
+/// TaskManagers that fall silent together become due over one interval. So once the first is due, all that
+/// have missed a heartbeat count. One that reports in time has more than two intervals left.
 fn mass_loss(held: &Held, settings: &Settings, now: Instant) -> Option<Alarm> {
     if !held.task_managers.is_any_due(now) {
         return None;
@@ -106,13 +107,13 @@ fn mass_loss(held: &Held, settings: &Settings, now: Instant) -> Option<Alarm> {
     is_mass.then_some(Alarm::MassLoss { silent, task_managers })
 }
 
-/// Tells whether the process has listened lately.
+/// Detects recent pauses of this process.
 #[derive(Debug)]
 pub(crate) struct Attention {
-    /// Between two looks.
+    /// The time between two checks.
     interval: Duration,
     last: Instant,
-    /// Looks that have to be in time before anybody is judged.
+    /// Checks that must still run on time before a lease may expire.
     looks_missing: u32,
 }
 
@@ -121,7 +122,7 @@ impl Attention {
         Self { interval, last: now, looks_missing: 0 }
     }
 
-    /// Whether nobody's message can have been missed at `now`, the moment of a look.
+    /// Records a check at `now`. Returns true if no pause can have left a heartbeat unread.
     pub(crate) fn is_undivided(&mut self, now: Instant) -> bool {
         let since = now.saturating_duration_since(std::mem::replace(&mut self.last, now));
         let is_late = since > self.interval * LATE_LOOKS;

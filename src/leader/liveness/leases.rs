@@ -40,12 +40,11 @@ pub(crate) enum Renewal {
 /// The leases of one kind of holder.
 #[derive(Debug)]
 pub(crate) struct Leases<Holder> {
-    /// Never gone through, so its order shows nowhere. A search by name would be a miss of the cache at each
-    /// step.
+    /// Never iterated, so its order has no effect. A tree lookup would miss the CPU cache at each step.
     leases: HashMap<Holder, Lease>,
     /// Leases that are not judged, by due time.
     by_due: BTreeSet<(Instant, Holder)>,
-    /// Until when nobody is judged, whatever the leases say.
+    /// No lease expires before this time.
     spared_until: Option<Instant>,
 }
 
@@ -97,7 +96,7 @@ impl<Holder: Ord + Hash + Clone> Leases<Holder> {
         Renewal::Renewed
     }
 
-    /// Lets nobody be due before `until`.
+    /// Suspends all expiries until `until`.
     pub(crate) fn spare_all(&mut self, until: Instant) {
         self.spared_until = self.spared_until.max(Some(until));
     }

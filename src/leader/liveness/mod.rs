@@ -31,9 +31,9 @@ use crate::replica::Replica;
 /// A TaskManager's report that it lives.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Heartbeat {
-    /// Which.
+    /// The TaskManager.
     pub id: TaskManagerId,
-    /// In which registration.
+    /// The epoch of the registration.
     pub epoch: Epoch,
     /// The last version of its allocations that it has seen.
     pub generation: Generation,
@@ -110,14 +110,13 @@ impl Held {
         }
     }
 
-    /// Takes in the timeout that was in force before `now`. The answer to a registration tells the timeout of
-    /// its own moment, so that one which has been raised since the registration may be told for a lease that
-    /// is shorter.
+    /// Records the timeout in force before `now`. A registration's answer names the timeout at the time of
+    /// the answer, which after a raise may be longer than the tracked lease.
     pub(crate) fn note_timeout(&mut self, timeout: Duration, now: Instant) {
         if timeout > self.timeout {
             self.task_managers.spare_all(now + timeout);
-            // Who raises it has TaskManagers that are not heard, and the job masters may be behind the same
-            // network.
+            // An operator raises the timeout when heartbeats do not arrive, and the job masters may be on the
+            // same network.
             self.jobs.spare_all(now + timeout);
         }
         self.timeout = timeout;
@@ -144,8 +143,8 @@ fn lease_of(job: &Job) -> Option<Duration> {
 }
 
 impl LeaseTracker {
-    /// Leases for everybody in `state`, with full time and grace from `now`; also for those who were told a
-    /// longer time than the one in force by a leader before.
+    /// Starts a full lease plus grace from `now` for every holder in `state`. Honours a longer timeout that
+    /// an earlier leader promised.
     pub(crate) fn begin(replica: Replica, state: &State, now: Instant) -> Self {
         let grace = Duration::from_millis(state.settings().lease_grace_ms);
         let promised = Duration::from_millis(state.promised_timeout_ms());

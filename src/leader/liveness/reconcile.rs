@@ -48,7 +48,7 @@ struct Mismatch {
     left_out: BTreeSet<AllocationId>,
 }
 
-/// Who left something out of the last heartbeat that said what is held.
+/// The TaskManagers whose last list of held slots omitted an allocation.
 #[derive(Debug, Default)]
 pub(crate) struct Reconciler(BTreeMap<TaskManagerId, Mismatch>);
 

@@ -103,8 +103,7 @@ impl BatchBuilder {
         let options = &self.shared.options;
         let limits = RoundLimits { bytes: options.round_bytes_max, commands: options.round_commands_max };
         let mut draft = Draft::new(self.stamp(), limits);
-        // Releases may fill every round for as long as they come; who found no room in the last one has to
-        // find some in this.
+        // A stream of releases could fill every round, so leave room for the scheduler's remaining work.
         let leaves_room = self.scheduler.has_work();
         for _ in 0..limits.commands {
             if leaves_room && draft.has_its_share_of_commands() {
@@ -132,7 +131,7 @@ impl BatchBuilder {
         stamp
     }
 
-    /// Ends the round. Gives back those who wait for a round in which nothing was decided.
+    /// Ends the round. If nothing was decided, returns its waiting callers.
     pub(crate) fn seal(&mut self, draft: Draft) -> Result<SealedRound, Vec<Awaiting>> {
         self.speculation.seal(draft)
     }

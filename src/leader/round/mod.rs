@@ -70,7 +70,7 @@ impl SessionLoop {
         Self { shared, session, deciding, proposed: Proposed::new(), watchdog, pace: Pace::default() }
     }
 
-    /// Serves until the session ends, and answers everybody who waited in it.
+    /// Serves until the session ends, and then answers all waiting callers.
     pub(crate) async fn run(mut self, inbox: &mut Inbox, stop: &CancellationToken) -> SessionEnd {
         let end = self.serve(inbox, stop).await;
         self.session.end.cancel();
@@ -170,7 +170,7 @@ impl SessionLoop {
         let replica = self.shared.deps.replica.clone();
         // With a large state this takes longer than a timer of Raft may wait.
         let copying = background::run(move || replica.read().successor());
-        // It is not done only where the runtime ends; the old copy is as good.
+        // This fails only at runtime shutdown, and the old copy is still valid.
         let Ok(mut state) = copying.await else { return };
         if self.deciding.speculation.renew(&mut state) {
             self.shared.deps.metrics.rounds.copies.inc();
@@ -207,8 +207,8 @@ impl SessionLoop {
         self.proposed.push_back((ProposedRound { decided: sealed.decided, started }, result));
     }
 
-    /// Lets those who wait for answers that are known already wait for the rounds in flight, which the
-    /// answers may rest on; without such rounds the answers are as good as applied.
+    /// Delays known answers until the rounds in flight are applied, because they may depend on those rounds.
+    /// With no round in flight, answers at once.
     fn carry(&mut self, riders: Vec<Awaiting>) {
         if let Some((last, _)) = self.proposed.back_mut() {
             last.decided.awaiting.extend(riders);
@@ -223,7 +223,7 @@ impl SessionLoop {
     }
 }
 
-/// Takes the oldest round once its result is there; never without one. Who stops waiting loses none.
+/// Removes the oldest round once it has a result. Never resolves if there is no round. Cancel-safe.
 async fn oldest_settled(proposed: &mut Proposed) -> (ProposedRound, RoundResult) {
     let Some((_, result)) = proposed.front_mut() else { return future::pending().await };
     let result = result.await;

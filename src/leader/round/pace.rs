@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The pause that one command earns: four thousand commands a second are where rounds begin to grow.
+/// The pause per command. Rounds begin to grow at 4,000 commands a second.
 const PAUSE_OF_A_COMMAND: Duration = Duration::from_micros(250);
 /// Longer pauses would be felt, and save little more.
 const PAUSE_MAX: Duration = Duration::from_millis(2);
@@ -26,8 +26,8 @@ pub(crate) struct Pace {
 }
 
 impl Pace {
-    /// A round with so many commands has taken `deciding` until now, in which company has come as it does in
-    /// a pause.
+    /// Records a round of `commands`. The time `deciding` counts towards the pause, because submissions
+    /// arrived during it too.
     pub(crate) fn note(&mut self, commands: usize, deciding: Duration) {
         let earned = PAUSE_OF_A_COMMAND * u32::try_from(commands).unwrap_or(u32::MAX).min(16);
         self.next_at =

@@ -39,7 +39,7 @@ pub(crate) enum Source {
     Given(Outcome),
 }
 
-/// Who waits for a round, and for what of it.
+/// A caller that waits for a round, and the source of its answer.
 #[derive(Debug)]
 pub(crate) struct Awaiting {
     pub(crate) source: Source,
@@ -92,7 +92,7 @@ pub(crate) struct SealedRound {
     pub(crate) decided: Decided,
 }
 
-/// What a round must give when it is applied, and who waits for it.
+/// The expected result of applying a round, and its waiting callers.
 #[derive(Debug)]
 pub(crate) struct Decided {
     pub(crate) revision: Revision,
@@ -107,8 +107,8 @@ impl Draft {
         Self { at, limits, progress: None, commands: Vec::new(), bytes: 0, awaiting: Vec::new() }
     }
 
-    /// Whether `measured` still goes into this round. One that takes more than half of what a round should
-    /// may end it, so that it waits for no round with few others, which may never come.
+    /// Whether `measured` fits into this round. A command above half the usual round size may be added last,
+    /// because a nearly empty round may never come.
     pub(crate) fn has_room(&self, measured: &Measured) -> bool {
         let is_within = self.bytes + measured.bytes <= self.limits.bytes;
         let is_last = measured.bytes > self.limits.bytes / 2 && self.bytes <= self.limits.bytes;
@@ -166,18 +166,17 @@ impl Speculation {
         Self { state, session, changes: 0 }
     }
 
-    /// Whether so much was decided on the copy that it shares little with the applied state any more. Taking
-    /// it anew costs time in proportion to the state, so a large state waits for a sixteenth of its entries:
-    /// the cost of a command stays the same, and what is kept twice stays small beside what is kept.
+    /// Whether the copy has changed so much that it shares little memory with the applied state. A refresh is
+    /// linear in the state's size, so a large state waits for changes worth a sixteenth of its entries. That
+    /// keeps the cost per command constant and the duplicated memory small.
     pub(crate) fn is_stale(&self, changes_max: u64) -> bool {
         let entries = self.state.allocations().len() + self.state.idempotency().len();
         self.changes >= changes_max.max(u64::try_from(entries).unwrap_or(u64::MAX) / 16)
     }
 
-    /// Takes the copy anew: swaps it with `applied`, a successor of the applied state, and tells whether it
-    /// did. It does not if `applied` is not where the copy is: somebody else's round was applied then, the
-    /// session is over, and whatever is proposed next will show it. The one of the two that is not needed
-    /// takes time to free.
+    /// Swaps the copy with `applied`, a successor of the applied state, and returns whether it did. If the
+    /// two differ, another leader's round was applied, and the next proposal will show that the session is
+    /// over. The state left in `applied` is slow to drop.
     pub(crate) fn renew(&mut self, applied: &mut State) -> bool {
         let is_where_the_copy_is = applied.take_place_of(&mut self.state);
         if is_where_the_copy_is {
@@ -259,7 +258,7 @@ impl Speculation {
     /// Ends the round.
     ///
     /// # Errors
-    /// Gives back those who wait for a round in which nothing was decided.
+    /// Nothing was decided. The error holds the round's waiting callers.
     pub(crate) fn seal(&mut self, draft: Draft) -> Result<SealedRound, Vec<Awaiting>> {
         let Some(progress) = draft.progress else {
             return Err(draft.awaiting);

@@ -46,7 +46,7 @@ impl Claim {
     }
 }
 
-/// The loop's end: who waits for an answer.
+/// The round loop's end of the channel to a waiting caller.
 #[derive(Debug)]
 pub(crate) struct ReplyChannel {
     claim: Claim,
@@ -59,7 +59,7 @@ impl ReplyChannel {
         !self.answer.is_closed() && self.claim.settle(CLAIMED)
     }
 
-    /// Whether nobody waits any more.
+    /// Whether the caller has stopped waiting.
     pub(crate) fn has_gone(&self) -> bool {
         self.answer.is_closed() || self.claim.0.load(Ordering::Acquire) == ABANDONED
     }
@@ -112,7 +112,7 @@ pub(crate) struct Queued {
     pub(crate) submission: Submission,
     pub(crate) reply_to: ReplyChannel,
     pub(crate) arrived: Instant,
-    /// The place in line of a request that goes on with an earlier wait.
+    /// The place in the order, for a request that continues an earlier wait.
     pub(crate) waiting_since: Option<crate::domain::Revision>,
 }
 

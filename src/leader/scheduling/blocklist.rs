@@ -19,23 +19,22 @@ use crate::scheduler::Blocklist;
 const FIRST_REST: Duration = Duration::from_secs(1);
 /// How long a failure keeps one job away at most.
 const JOB_REST_MAX: Duration = Duration::from_secs(300);
-/// How long failures keep everybody away at most. Shorter, because jobs that are broken themselves can bring
-/// it about.
+/// The longest block for all jobs. It is shorter than one job's, because faulty jobs can cause it.
 const COMMON_REST_MAX: Duration = Duration::from_secs(30);
-/// So many jobs must have failed since the last start that succeeded for everybody to stay away.
+/// How many jobs must fail since the last successful start to block a TaskManager for all jobs.
 const FAILING_JOBS_MIN: usize = 3;
-/// How long failures count after the rest that followed them.
+/// How long failures count after their block has ended.
 const MEMORY: Duration = Duration::from_secs(600);
 /// Failures that are remembered at most; beyond it the one that would be forgotten first is.
 const REMEMBERED_MAX: usize = 65_536;
 
-/// Who stays away from which TaskManager: one job, or everybody.
+/// A TaskManager and the job that it is blocked for; `None` is all jobs.
 type Subject = (TaskManagerId, Option<JobId>);
 
 #[derive(Debug)]
 struct Failures {
     count: u32,
-    /// When the rest ends, or when the failures are forgotten.
+    /// When the block ends, or when the failures are forgotten.
     until: Instant,
     is_resting: bool,
 }
@@ -54,7 +53,7 @@ pub(crate) struct StartFailures {
 }
 
 impl StartFailures {
-    /// Whom to keep away from where now.
+    /// The current blocklist.
     pub(crate) fn avoidance(&self) -> &Blocklist {
         &self.avoidance
     }
@@ -64,7 +63,7 @@ impl StartFailures {
         self.by_date.first().map(|(date, _)| *date)
     }
 
-    /// Ends the rests that are over at `now`, and forgets what was long ago.
+    /// Ends the blocks that are over at `now`, and forgets old failures.
     pub(crate) fn pass_time(&mut self, now: Instant) {
         while self.next_date().is_some_and(|date| date <= now) {
             let (_, subject) = self.by_date.pop_first().expect("it was just seen");
@@ -114,7 +113,7 @@ impl StartFailures {
         }
     }
 
-    /// Whether somebody was allowed back since this was asked last.
+    /// Whether a block was lifted since the last call.
     pub(crate) fn take_allowed(&mut self) -> bool {
         std::mem::take(&mut self.has_allowed)
     }
@@ -147,7 +146,7 @@ impl StartFailures {
         }
     }
 
-    /// Begins a rest. A failure during a rest is of a grant from before it and does not count.
+    /// Starts a block. A failure during a block belongs to an earlier grant, and does not count.
     fn rest(&mut self, subject: Subject, most: Duration, now: Instant) {
         let known = self.failures.get(&subject);
         if known.is_some_and(|known| known.is_resting) {
