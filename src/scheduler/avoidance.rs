@@ -38,7 +38,7 @@ pub(super) struct Avoided<'a> {
 }
 
 impl Blocklist {
-    /// Keeps `job`, or everybody, away from a TaskManager.
+    /// Blocks a TaskManager for `job`, or for all jobs if it is `None`.
     pub fn avoid(&mut self, task_manager: &TaskManagerId, job: Option<&JobId>) {
         self.changes += 1;
         match job {
@@ -62,7 +62,7 @@ impl Blocklist {
         }
     }
 
-    /// The TaskManagers that `job` avoids and that not everybody avoids, if there are any.
+    /// The TaskManagers that are blocked specifically for `job`, if any.
     pub fn by(&self, job: &JobId) -> Option<&BTreeSet<TaskManagerId>> {
         self.by_job.get(job)
     }

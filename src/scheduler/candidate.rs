@@ -8,7 +8,7 @@ use crate::domain::{Labels, Offer, Placement, ResourceProfile, TaskManagerId};
 pub enum BatchHint {
     /// That depends: it is asked for each.
     PerSlot,
-    /// The same TaskManager until it takes no more.
+    /// The chosen TaskManager, until it takes no more.
     Fill,
     /// Every other candidate that offers the same and has as much taken of it, once each, by labels and name.
     RoundRobin,
@@ -47,12 +47,12 @@ impl<'v> Candidate<'v> {
         self.shape
     }
 
-    /// Who.
+    /// The TaskManager's id.
     pub fn id(&self) -> &'v TaskManagerId {
         &self.member.task_manager
     }
 
-    /// What it is like.
+    /// The TaskManager's labels.
     pub fn labels(&self) -> &'v Labels {
         self.labels
     }

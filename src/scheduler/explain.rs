@@ -30,8 +30,7 @@ pub(super) fn reasons(trial: &PlacementContext<'_>, is_given_up: bool) -> Vec<Re
         count_groups(trial, trial.capacity.open(), &mut tally);
         count_groups(trial, trial.capacity.full(), &mut tally);
     }
-    // The groups show everyone as the state has them; those that differ by name or by what they got are put
-    // right.
+    // The groups reflect the state. Correct the counts for TaskManagers that are named or that got slots.
     let taken = trial.taken();
     for (id, seat) in individuals(trial) {
         let in_group = of_group(trial, &seat.shape, &seat.labels);

@@ -195,7 +195,7 @@ pub struct PendingDemand<'a> {
     pub job: &'a JobId,
     /// What each slot must have; `None` is the default slot.
     pub profile: Option<&'a ResourceProfile>,
-    /// How many.
+    /// The number of slots.
     pub slots: u32,
 }
 

@@ -15,9 +15,9 @@ use crate::domain::AllocationMode;
 /// Whether a plan says why slots are missing, which costs a look at every kind of TaskManager.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Explains {
-    /// It does not: the request goes on waiting then.
+    /// No explanation, because the request goes on waiting.
     Nothing,
-    /// It does.
+    /// The plan explains a refusal.
     Refusals,
 }
 
@@ -72,9 +72,9 @@ pub(super) fn plan(
     }
 }
 
-/// Places slots until `slots` are placed or nobody takes one: the one TaskManager that is asked for, or else
-/// the preferred ones by name, then those with the most preferred labels, then the rest. Returns false if
-/// advice or the strategy has left slots without a place on purpose.
+/// Places up to `slots` slots, until no TaskManager takes one. Uses the required TaskManager, or else those
+/// preferred by name, then those with the most preferred labels, then the rest. Returns false if advice or
+/// the strategy has left slots unplaced on purpose.
 fn run(trial: &mut PlacementContext<'_>, strategy: &dyn Strategy, slots: u32) -> bool {
     let (mut left, mut is_declined) = (slots, false);
     let advice = trial.need.part.advice;

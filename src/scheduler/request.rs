@@ -21,7 +21,7 @@ pub struct SlotRequest {
     pub profile: Option<ResourceProfile>,
     /// Whether fewer will do once the wait is over.
     pub mode: AllocationMode,
-    /// Where.
+    /// The placement rules.
     pub rules: PlacementRules,
     /// How long it may wait for all of its slots.
     pub wait_ms: u64,
@@ -65,7 +65,7 @@ impl SlotRequest {
 /// A request without wait and terms, for [`plan_allocation`](super::plan_allocation).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AllocationRequest {
-    /// For which job.
+    /// The job.
     pub job: JobId,
     /// The job leader that asks, if it said so. The planner does not look at it; `apply` checks it.
     pub job_master_id: Option<JobMasterId>,
@@ -75,7 +75,7 @@ pub struct AllocationRequest {
     pub profile: Option<ResourceProfile>,
     /// Whether less will do.
     pub mode: AllocationMode,
-    /// Where.
+    /// The placement rules.
     pub rules: PlacementRules,
 }
 

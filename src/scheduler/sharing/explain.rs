@@ -37,9 +37,9 @@ pub struct Explanation {
 pub struct MissingSlots {
     /// `None` for a waiting request.
     pub requirement: Option<RequirementName>,
-    /// How many.
+    /// The number of slots.
     pub slots: u32,
-    /// Why.
+    /// Why the slots are missing.
     pub cause: Cause,
     /// The cause in words, with amounts.
     pub detail: String,

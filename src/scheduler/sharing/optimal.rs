@@ -30,14 +30,14 @@ enum Line {
     Requirement(JobId, RequirementName),
 }
 
-/// The TaskManager of each slot, by line.
+/// The TaskManager of each slot, by request or requirement.
 type Places = BTreeMap<Line, Vec<TaskManagerId>>;
 
 /// The answer to a [`Question`].
 #[derive(Debug, Clone, Default)]
 pub struct Advice {
     question: u64,
-    /// For each line: the slots that it held at the question, and where its next ones go.
+    /// For each request or requirement: the slots that it held at the question, and where its next ones go.
     lines: BTreeMap<Line, (usize, Vec<TaskManagerId>)>,
 }
 

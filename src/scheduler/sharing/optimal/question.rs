@@ -33,7 +33,7 @@ pub struct Question {
     pub(super) now: LogicalTime,
 }
 
-/// All that one line lacks.
+/// All that one request or requirement lacks.
 struct Want<'a> {
     line: Line,
     part: Part<'a>,
@@ -43,7 +43,7 @@ struct Want<'a> {
     had: &'a [TaskManagerId],
 }
 
-/// A line in the programme.
+/// A request or requirement in the programme.
 struct Unknown<'a> {
     want: &'a Want<'a>,
     job: &'a Job,
@@ -231,7 +231,7 @@ impl Question {
         Some(places)
     }
 
-    /// Adds the lines of one demand; `None` if they need too many classes.
+    /// Adds the parts of one demand; `None` if they need too many classes.
     fn add<'a>(&self, packing: &mut Packing<'a>, demand: &'a Waiting<'a>) -> Option<Vec<Unknown<'a>>> {
         let classes: Vec<_> =
             demand.wants.iter().map(|want| packing.class_of(want.part)).collect::<Option<_>>()?;
@@ -270,7 +270,7 @@ impl Question {
     }
 }
 
-/// The lines of a demand. A gang brings the growth that follows it.
+/// The parts of a demand. A gang includes the growth that follows it.
 fn wants<'a>(state: &'a State, demand: &'a Demand, job: &'a Job, before: &'a Places) -> Vec<Want<'a>> {
     let want =
         |line: Line, part, min| Want { had: before.get(&line).map_or(&[], Vec::as_slice), line, part, min };
