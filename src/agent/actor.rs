@@ -28,10 +28,10 @@ use super::work::Work;
 use crate::api::allocations::Allocation;
 use crate::api::task_managers::{HeartbeatAnswer, TaskManagerRegistered};
 
-/// The longest time between two looks at the lease. The clock may be stopped and moved by others (a suspended
-/// machine, a test), so the deadline is not left to one long timer.
+/// The longest time between two lease checks. The clock can stop or jump (a suspended machine, a test), so
+/// one long timer is not enough.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
-/// How long the news that this TaskManager leaves may take to reach the cluster.
+/// The timeout of the deregistration call.
 const DEREGISTER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long before the end of `leave_deadline` launched processes lose the rest of their grace.
@@ -89,11 +89,11 @@ struct Leaving {
 /// What a leaving agent waits for, in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum LeavingStep {
-    /// Its work to stop. It keeps its registration meanwhile, so that nobody else gets what still runs.
+    /// Waits for its work to stop. The agent stays registered, so that slots in use are not granted again.
     Stopping,
-    /// The cluster to take the news.
+    /// Waits for the cluster to accept the deregistration.
     Deregistering,
-    /// Nothing.
+    /// The agent has left.
     Gone,
 }
 
@@ -221,8 +221,8 @@ impl Actor {
 
     fn heartbeat_answered(&mut self, asked: Registration, answer: &HeartbeatAnswer) -> Vec<Effect> {
         if answer.generation.0 < asked.generation {
-            // The answer was given after the question came, by a proved leader: the state itself has gone
-            // back, as after a restore. Only a registration says what holds now.
+            // A confirmed leader answered after the request arrived, so the state itself has gone back, as
+            // after a restore. Only a new registration gives the current assignments.
             warn!(
                 had = asked.generation,
                 told = answer.generation.0,

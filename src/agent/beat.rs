@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// Most of the interval passes between two heartbeats.
 const USUAL_PERCENT: u32 = 90;
-/// An answer that takes more than this part of the interval was waited for.
+/// An answer counts as delayed if it takes longer than the interval divided by this number.
 const WAITED_PARTS: u32 = 10;
 /// Heartbeats for which a lease has time, as the settings of the cluster promise.
 const HEARTBEATS_OF_A_LEASE: u32 = 3;

@@ -150,16 +150,16 @@ impl CommandHooks {
     }
 }
 
-/// The program that a command calls, if that is all it does and the name is plain. What comes of anything
-/// else only the shell can tell.
+/// The program of a command that is a single call with a plain name. Only the shell can resolve other
+/// commands.
 fn program_of(command: &str) -> Option<&str> {
     let program = command.split_whitespace().next()?;
     let is_plain = program.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._/+-".contains(&byte));
     (is_plain && !command.contains(['&', '|', ';', '(', '\n'])).then_some(program)
 }
 
-/// Kills the process group of a command unless it has ended well: then what it left running is the work
-/// itself.
+/// Kills a command's process group unless the command succeeded. After a success, the remaining processes are
+/// the work itself.
 struct KillOnDrop {
     group: Option<rustix::process::Pid>,
 }
@@ -178,7 +178,7 @@ impl KillOnDrop {
 impl Drop for KillOnDrop {
     fn drop(&mut self) {
         if let Some(group) = self.group {
-            // An error means that nobody of the group is left, which is what is wanted.
+            // An error means that the group has no process left, which is the goal.
             let _ = rustix::process::kill_process_group(group, rustix::process::Signal::KILL);
         }
     }

@@ -40,10 +40,10 @@ pub fn new_session_id(random: impl Fn() -> u64) -> String {
     format!("{:016x}{:016x}", random(), random())
 }
 
-/// What an agent does not have of its own.
+/// The injected dependencies of an agent.
 #[derive(Clone)]
 pub struct Surroundings {
-    /// The way to the cluster.
+    /// The client for the cluster's API.
     pub client: Client,
     /// The clock that leases are measured with.
     pub clock: Arc<dyn Clock>,

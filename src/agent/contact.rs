@@ -176,7 +176,7 @@ impl Contact {
             match client.heartbeat(self.id(), &heartbeat).await {
                 Ok(answer) => {
                     let took = self.surroundings.clock.now().saturating_duration_since(sent_at);
-                    // Somebody may have changed the settings since the registration.
+                    // The settings may have changed since the registration.
                     let lease = Duration::from_millis(answer.deadline_ms);
                     beat.answered(lease, took, outage.lasts);
                     client = heartbeat_client(&self.surroundings.client, lease);
@@ -203,7 +203,7 @@ impl Contact {
             let mut moved = self.position.clone();
             let answer = tokio::select! {
                 answer = poll => answer,
-                // A heartbeat brought the news, or the registration went: the question is out of date.
+                // A heartbeat brought the change, or the registration ended, so this poll is out of date.
                 _ = moved.wait_for(|position| position.registration != Some(registration)) => continue,
             };
             let news = match answer {

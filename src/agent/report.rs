@@ -25,9 +25,9 @@ pub struct Report {
 /// Why work that the cluster wants does not run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GivenUp {
-    /// As a kind.
+    /// The kind of failure.
     pub cause: FailureCause,
-    /// In words.
+    /// The failure message.
     pub reason: String,
 }
 

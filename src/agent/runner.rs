@@ -97,7 +97,7 @@ impl Runner {
     }
 }
 
-/// What came of a hook. One that panics has failed: its slot would wait for its end for ever.
+/// Runs a hook and turns a panic into a failure. Otherwise the slot would wait for ever.
 async fn contained(hook: impl Future<Output = Result<(), HookFailure>>) -> Result<(), String> {
     match AssertUnwindSafe(hook).catch_unwind().await {
         Ok(result) => result.map_err(|failure| failure.to_string()),

@@ -38,7 +38,7 @@ pub enum Effect {
     StopAgain(Arc<Work>, StopReason),
 }
 
-/// What came of a list of allocations that the cluster told.
+/// The result of applying an assignment list from the cluster.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Told {
     /// It is what should be held now; do this.
@@ -60,7 +60,7 @@ pub enum Phase {
     Stopping {
         /// What is being stopped.
         work: Arc<Work>,
-        /// Why.
+        /// Why the work is stopped.
         reason: StopReason,
         /// The message of the first stop that failed.
         failure: Option<String>,
@@ -132,8 +132,8 @@ impl Slots {
         self.given_up.extend(adopted.expired.into_iter().map(|id| (id, lease_expired())));
     }
 
-    /// A registration was answered with what this TaskManager should hold under it. The answer is the word of
-    /// the replicated state, so it is taken whatever its generation is.
+    /// Applies the assignments in the answer to a registration. They are authoritative, so any generation is
+    /// accepted.
     pub fn registered(&mut self, registration: Registration, allocations: Vec<Work>) -> Vec<Effect> {
         self.acknowledged = Report::default();
         self.registration = Some(registration);
@@ -189,7 +189,7 @@ impl Slots {
     /// The start of a piece of work came to an end.
     pub fn start_finished(&mut self, id: Uuid, result: Result<(), String>) -> Vec<Effect> {
         let Some(slot) = self.slots.values_mut().find(|slot| is_starting(&slot.phase, id)) else {
-            // It was broken off meanwhile; the stop that follows has the say.
+            // The start was cancelled meanwhile; the stop that follows decides the result.
             return Vec::new();
         };
         let Phase::Starting(work) = slot.phase.clone() else { unreachable!("it was found by this phase") };
@@ -325,8 +325,8 @@ impl Slots {
             .filter_map(|work| self.desired.get(&work.allocation_id))
             .filter(|work| !work.confirmed && !self.acknowledged.started.contains(&work.allocation_id))
             .map(|work| work.allocation_id);
-        // What is told to have failed or stopped may run elsewhere at once; a start that took too long may go
-        // on behind its command.
+        // Work reported as failed or stopped may run elsewhere at once, but a start that timed out may have
+        // left processes running.
         let occupying = self.occupying();
         let is_new = |id: &Uuid| !self.acknowledged.failed.contains_key(id);
         let failed = self.given_up.iter().filter(|(id, _)| is_new(id) && !occupying.contains(id));

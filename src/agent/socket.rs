@@ -64,7 +64,7 @@ impl ViewSocket {
 
 impl Drop for ViewSocket {
     fn drop(&mut self) {
-        // It may be gone already; then somebody else removed it.
+        // Another process may have removed the file already.
         let _ = std::fs::remove_file(&self.path);
     }
 }

@@ -21,7 +21,7 @@ pub enum AgentState {
     /// Its lease ran out: only work within its `keep_for` runs, until a heartbeat or a registration is
     /// answered.
     Fenced,
-    /// It ends.
+    /// The agent is shutting down.
     Leaving,
 }
 
@@ -44,13 +44,13 @@ pub enum SlotState {
 /// One slot that was used at least once.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct SlotView {
-    /// Which.
+    /// The index of the slot.
     pub slot_index: u32,
     /// What happens in it.
     pub state: SlotState,
     /// What occupies it.
     pub allocation_id: Option<Uuid>,
-    /// Whose that is.
+    /// The job of that allocation.
     pub job_id: Option<String>,
     /// Its fencing token.
     pub fencing_token: Option<u64>,

@@ -22,13 +22,13 @@ const HIDES_GPUS: &str = "hides_gpus";
 /// One allocation that this TaskManager should run.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Work {
-    /// Which allocation.
+    /// The allocation.
     pub allocation_id: Uuid,
-    /// Whose.
+    /// The job.
     pub job_id: String,
-    /// In which slot.
+    /// The index of the slot.
     pub slot_index: u32,
-    /// What the holder of the slot shows; a slot refuses every lower one.
+    /// The fencing token of the grant. The slot refuses lower ones.
     pub fencing_token: u64,
     /// What the slot has.
     pub profile: Profile,
@@ -152,7 +152,7 @@ pub enum StopReason {
     Withdrawn,
     /// The start hook failed; this clears away what it may have left.
     StartFailed,
-    /// No heartbeat was answered in time, so the cluster may give the slot to somebody else.
+    /// No heartbeat was answered in time, so the cluster may grant the slot again.
     LeaseExpired,
     /// The TaskManager ends.
     Leaving,

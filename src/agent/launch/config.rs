@@ -160,7 +160,7 @@ impl LaunchConfig {
         }
     }
 
-    /// The same configuration with one more launcher.
+    /// Adds a launcher.
     #[must_use]
     pub fn with(mut self, name: Name, launcher: Launcher) -> Self {
         self.launchers.insert(name, launcher);
