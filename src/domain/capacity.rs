@@ -149,7 +149,7 @@ impl PartialEq for Capacity {
 impl Eq for Capacity {}
 
 impl Capacity {
-    /// Takes in a TaskManager, known or new, as it is now.
+    /// Adds a TaskManager to the index, or updates its entry.
     pub fn insert(&mut self, id: &TaskManagerId, task_manager: &TaskManager) {
         let earlier = self.take_out(id);
         let offer = self.offers.take(&task_manager.offer);
@@ -208,7 +208,7 @@ impl Capacity {
         if shape.has_free_slot() { &mut self.open } else { &mut self.full }
     }
 
-    /// Forgets a TaskManager, if it is known. Should it come back, that is growth, whatever it was before.
+    /// Removes a TaskManager, if it is known. Adding it again always counts as growth.
     pub fn remove(&mut self, id: &TaskManagerId) {
         self.take_out(id);
     }

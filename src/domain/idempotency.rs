@@ -58,7 +58,7 @@ impl Keeping {
     }
 }
 
-/// How many answers a check looks at; of more it looks at one page in [`LOOKED_AT_ONE_IN`].
+/// Up to this many answers are all checked. Above it, one page in [`LOOKED_AT_ONE_IN`] is.
 const ANSWERS_LOOKED_AT: usize = 4_096;
 const LOOKED_AT_ONE_IN: u64 = 16;
 
@@ -216,8 +216,8 @@ impl IdempotencyTable {
         }
     }
 
-    /// What is shown beside `Settings::idempotency_keys_max`: the weight or, if the answers take more than
-    /// that, how many keys their memory is for.
+    /// The figure shown against `Settings::idempotency_keys_max`: the weight, or the memory use expressed in
+    /// keys if that is larger.
     pub fn counted(&self) -> u64 {
         self.weight().max(self.memory_weight())
     }
@@ -241,8 +241,8 @@ impl IdempotencyTable {
         oldest.into_iter().flatten().any(|at| Keeping::RetentionAtAnyRate.end(at, settings) < now)
     }
 
-    /// Whether there is memory for the answer to a new key. Only a leader may go by it: `apply` has to do the
-    /// same as in releases that did not ask.
+    /// Whether there is memory for the answer to a new key. Only the leader may use this: `apply` must behave
+    /// as in releases without this check.
     pub fn has_memory(&self, settings: &Settings) -> bool {
         self.memory_weight() < settings.idempotency_keys_max
     }

@@ -158,8 +158,8 @@ impl State {
         }
     }
 
-    /// Only what [`State::violations_since`] asks of an earlier state. The rest is soon shared with no other
-    /// copy.
+    /// Keeps only what [`State::violations_since`] needs of an earlier state. The rest would soon be unshared
+    /// memory.
     #[must_use]
     pub fn into_earlier(self) -> Self {
         let (ended, idempotency, indexes) = Default::default();

@@ -71,7 +71,7 @@ impl RoundInProgress {
     }
 }
 
-/// One command at work: the state, and where its events go.
+/// The context of one command: the state and the event buffer.
 struct Transaction<'a> {
     state: &'a mut State,
     revision: Revision,
@@ -214,7 +214,7 @@ fn digest_of(keyed: &KeyedCommand) -> Option<KeyDigest> {
 
 /// Old keys that one round forgets at most; more wait for the next round, so that no round stalls.
 const FORGOTTEN_PER_ROUND_MAX: usize = 1024;
-/// Old keys that one new key pushes out at most; two, so that the table shrinks towards what is young.
+/// The most expired keys that one new key evicts. With two, the table shrinks while it has expired keys.
 const FORGOTTEN_PER_KEY_MAX: usize = 2;
 
 impl Transaction<'_> {

@@ -13,7 +13,7 @@ use crate::domain::resources::ResourceProfile;
 use crate::domain::task_manager::Offer;
 use crate::domain::{Device, DeviceDemand, WorkSpec};
 
-/// The refusal of a command of the wrong shape.
+/// The rejection of a malformed command.
 pub(in crate::domain) fn invalid(field: &str, problem: &str) -> Rejection {
     Rejection::InvalidCommand { field: field.to_owned(), problem: problem.to_owned() }
 }

@@ -31,7 +31,7 @@ type Ended = (AllocationId, Arc<Allocation>);
 type Taken = (usize, u32, AllocationId);
 
 impl Transaction<'_> {
-    /// Takes planned slots for a job, in order, and gives what `answer` makes of each.
+    /// Takes planned slots for a job, in order, and returns the result of `answer` for each.
     pub(super) fn take_slots<T>(
         &mut self,
         job: &JobId,
@@ -138,8 +138,8 @@ impl Transaction<'_> {
         }
     }
 
-    /// Writes down on each TaskManager what was taken of it. Each gives a slot, and `taken` is in their
-    /// order.
+    /// Records the taken slots on each TaskManager. Every place has at least one, and `taken` is sorted by
+    /// place.
     fn fill(&mut self, places: &[PlannedPlace], taken: &[Taken], owner: Option<&JobId>) {
         let generation = self.generation();
         let mut reseating = self.state.indexes.capacity.reseating();
@@ -176,7 +176,7 @@ impl Transaction<'_> {
             left.job == right.job && left.requirement == right.requirement
         };
         ended.chunk_by(is_same_line).for_each(|ended| self.credit(ended));
-        // A TaskManager moves within the index with the last slot that it gets back here.
+        // Re-index each TaskManager only once, with its last freed slot.
         let mut later = BTreeSet::new();
         let mut is_last: Vec<bool> =
             ended.iter().rev().map(|(_, allocation)| later.insert(&allocation.task_manager)).collect();

@@ -56,7 +56,7 @@ impl Reindexing<'_> {
         }
     }
 
-    /// Makes the index whole again.
+    /// Completes the pending moves, so that the index is consistent again.
     pub(in super::super) fn finish(self) {
         if let Some(row) = self.row {
             self.capacity.move_row(row);

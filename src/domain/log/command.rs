@@ -97,7 +97,7 @@ pub struct RequestKey {
     pub fingerprint: [u8; 16],
 }
 
-/// Whether less than all will do.
+/// Whether a partial grant is acceptable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AllocationMode {
     /// All slots or none.
@@ -126,7 +126,7 @@ pub struct Allocate {
     pub slots: u32,
     /// What each must have; `None` is the default slot of the TaskManager.
     pub profile: Option<ResourceProfile>,
-    /// Whether less will do.
+    /// Whether a partial grant is acceptable.
     pub mode: AllocationMode,
     /// The decision: empty refuses under `AllOrNothing`.
     pub placements: Vec<Placement>,
@@ -286,7 +286,7 @@ pub enum Command {
         /// Whether it takes new grants.
         phase: QueuePhase,
     },
-    /// A queue goes; refused while it has jobs.
+    /// Deletes a queue; refused while it has jobs.
     DeleteQueue {
         /// The queue.
         name: QueueName,

@@ -38,7 +38,7 @@ pub struct Applied {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChainHash(pub [u8; 32]);
 
-/// What came of one command.
+/// The outcome of one command.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Outcome {
     /// The answer. Shared, because the idempotency table keeps it too.
@@ -132,7 +132,7 @@ pub struct RequirementStatus {
 /// An answer.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Reply {
-    /// Nothing to tell but that it is done.
+    /// Success, without further data.
     Done,
     /// A TaskManager is registered.
     TaskManagerRegistered {
@@ -177,7 +177,7 @@ pub enum Reply {
         /// These the job never held.
         unknown: Vec<AllocationId>,
     },
-    /// A declaration stands.
+    /// A declaration was accepted.
     RequirementsPut {
         /// Its version.
         version: RequirementVersion,
@@ -207,7 +207,7 @@ pub enum Reply {
     NodeId(u64),
     /// Settings are changed, or were so already.
     SettingsChanged {
-        /// What holds.
+        /// The settings in force.
         settings: Box<Settings>,
         /// When each was changed last.
         changes: Box<SettingChanges>,
@@ -218,7 +218,7 @@ pub enum Reply {
     PoolPut(#[serde(with = "level_2::variant")] bool),
 }
 
-// Answers are remembered by the hundred thousand, and nearly all of them are small.
+// Hundreds of thousands of answers are stored, so the type must stay small.
 const _: () = assert!(size_of::<Result<Reply, Rejection>>() <= 64, "what is large in an answer is boxed");
 
 /// Why one TaskManager does not serve a request.
@@ -338,7 +338,7 @@ pub enum Rejection {
     /// The queue holds more than the new maximum.
     #[error("queue `{0}` holds more than the maximum asked for")]
     QueueAboveMaximum(QueueName),
-    /// The default queue can not go.
+    /// The default queue cannot be deleted.
     #[error("the queue `{0}` can not be deleted")]
     QueueProtected(QueueName),
     /// Not enough slots.
@@ -370,9 +370,9 @@ pub enum Rejection {
     /// A bound of the state is reached.
     #[error("the limit of {limit} {what} is reached")]
     LimitReached {
-        /// Of what.
+        /// What is limited.
         what: String,
-        /// How many.
+        /// The limit.
         limit: u64,
     },
     /// A setting is out of its range.

@@ -118,8 +118,7 @@ impl Name {
             return Err(NameError::TooLong { length: text.len() });
         }
         let is_allowed = |byte: u8| alphabet.has(byte);
-        // Without a branch for each byte, which the processor would guess wrong again and again in a name of
-        // letters and digits.
+        // Branch-free, because a mix of letters and digits would cause many branch mispredictions.
         let is_name = text.bytes().fold(true, |is_name, byte| is_name & is_allowed(byte));
         let refused = || text.chars().find(|character| !u8::try_from(*character).is_ok_and(is_allowed));
         match (!is_name).then(refused).flatten() {
@@ -333,7 +332,7 @@ counter_type! {
 pub struct LogicalTime(pub u64);
 
 impl LogicalTime {
-    /// This time plus `milliseconds`, or the end of time.
+    /// This time plus `milliseconds`, saturating.
     #[must_use]
     pub fn after(self, milliseconds: u64) -> Self {
         Self(self.0.saturating_add(milliseconds))

@@ -127,7 +127,7 @@ impl ResourceProfile {
             && (self.extended.is_empty() || self.extended.fits_within(&capacity.extended))
     }
 
-    /// How many times `part` fits into this profile; without end if it costs nothing.
+    /// How many times `part` fits into this profile; unlimited if `part` is zero.
     pub fn times(&self, part: &Self) -> u32 {
         let plain = self.plain().into_iter().zip(part.plain());
         let extended = part.extended().iter().map(|(name, wanted)| (self.extended.amount(name), *wanted));

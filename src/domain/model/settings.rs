@@ -68,7 +68,7 @@ impl Default for Settings {
     }
 }
 
-/// A longer heartbeat timeout of before, which TaskManagers may still count on.
+/// An earlier, longer heartbeat timeout, on which TaskManagers may still rely.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FormerTimeout {
     /// How long they were told to go on.

@@ -24,7 +24,7 @@ pub struct TakenSlots {
 }
 
 impl TakenSlots {
-    /// How many.
+    /// The number of taken slots.
     pub fn len(&self) -> usize {
         self.len
     }
