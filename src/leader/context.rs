@@ -89,7 +89,7 @@ pub(crate) struct Shared {
     pub(crate) alarms: Alarms,
     /// Whether clients' writes are refused because the disk is full.
     pub(crate) is_disk_full: AtomicBool,
-    /// Whether the last round left no room for a key. A hint: the state has the last word.
+    /// Whether the last round left no room for a key. Only a hint; the state decides.
     pub(crate) lacks_room_for_keys: AtomicBool,
     pub(crate) fault: watch::Sender<Option<LeaderFault>>,
     /// The providers of this node's configuration.

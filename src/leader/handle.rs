@@ -39,7 +39,7 @@ pub struct Leader {
     stop: CancellationToken,
 }
 
-/// A [`Leader`] that does not keep alive what is behind it.
+/// A weak reference to a [`Leader`].
 #[derive(Clone)]
 pub(crate) struct WeakLeader {
     shared: Weak<Shared>,
@@ -69,10 +69,10 @@ impl LeaderTask {
     }
 }
 
-/// Why a heartbeat was not answered with "go on".
+/// Why a heartbeat did not renew the lease.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum HeartbeatError {
-    /// The sender is not, or no longer, what it says it is: it has to register again.
+    /// The sender's registration is not in force, so it must register again.
     #[error(transparent)]
     Refused(#[from] Rejection),
     /// This node can not tell now.
@@ -103,7 +103,7 @@ impl Leader {
         (Self { shared, inbox: ends, stop }, LeaderTask { task })
     }
 
-    /// Has `submission` decided, committed and applied, and gives what came of it.
+    /// Decides, commits and applies `submission`, and returns its outcome.
     ///
     /// # Errors
     /// [`SubmitError`] says what it means each time.
@@ -111,8 +111,8 @@ impl Leader {
         self.hand_in(submission)?.await
     }
 
-    /// [`Self::submit`] in two steps: `submission` is queued at once, and what waits for its outcome holds
-    /// nothing of it.
+    /// [`Self::submit`] in two steps: queues `submission` at once, and returns a future that does not retain
+    /// it.
     ///
     /// # Errors
     /// Why it was not queued.

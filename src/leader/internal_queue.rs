@@ -15,7 +15,7 @@ use crate::domain::Command;
 /// The capacity of the internal queue.
 pub(crate) const DUTIES_MAX: usize = 1024;
 
-/// Where duties submit their commands.
+/// The queue for the leader's own commands.
 #[derive(Debug, Clone)]
 pub(crate) struct InternalQueue {
     pub(crate) lane: mpsc::Sender<Work>,

@@ -131,7 +131,7 @@ impl Attention {
     }
 }
 
-/// Judges until the session ends.
+/// Runs the failure detector until the session ends.
 pub(crate) async fn run(shared: Arc<Shared>, session: Arc<Session>, internal_queue: InternalQueue) {
     let mut judge = FailureDetector::default();
     let mut marking: Option<tokio::task::JoinHandle<()>> = None;
@@ -145,7 +145,7 @@ pub(crate) async fn run(shared: Arc<Shared>, session: Arc<Session>, internal_que
             () = session.end.cancelled() => break,
             _ = ticks.tick() => {}
         }
-        // Before the clock, so that they were in force then.
+        // Read before the clock, so that these settings were in force by that time.
         let settings = shared.deps.replica.read().settings().clone();
         let now = match watchdog.look() {
             Ok(now) => now,

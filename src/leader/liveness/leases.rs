@@ -149,7 +149,7 @@ impl<Holder: Ord + Hash + Clone> Leases<Holder> {
         self.renew(holder, epoch, arrived, timeout);
     }
 
-    /// The verdict on `epoch` did not become true; the lease stands and is due at once.
+    /// The expiry of `epoch` did not take effect. The lease remains, and is due at once.
     pub(crate) fn acquit(&mut self, holder: &Holder, epoch: Epoch) {
         if let Some(lease) =
             self.leases.get_mut(holder).filter(|lease| lease.epoch == epoch && lease.is_judged)

@@ -248,13 +248,13 @@ impl LeaseTracker {
         self.held().jobs.get(id).is_some_and(|lease| lease.epoch == epoch && lease.is_judged)
     }
 
-    /// The verdict on a TaskManager did not become true.
+    /// The expiry of a TaskManager did not take effect.
     pub(crate) fn acquit_task_manager(&self, id: &TaskManagerId, epoch: Epoch) {
         self.held().task_managers.acquit(id, epoch);
         self.verdict_known.notify_waiters();
     }
 
-    /// The verdict on a job did not become true.
+    /// The expiry of a job did not take effect.
     pub(crate) fn acquit_job(&self, id: &JobId, epoch: Epoch) {
         self.held().jobs.acquit(id, epoch);
         self.verdict_known.notify_waiters();

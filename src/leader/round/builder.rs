@@ -230,7 +230,7 @@ impl BatchBuilder {
         Err(Box::new(Queued { submission, reply_to, arrived, waiting_since }))
     }
 
-    /// Serves a key that was answered before or that waits already; gives back the asker of any other.
+    /// Serves a key that is answered or already waiting. For any other key, returns the reply channel.
     fn answer_known_key(
         &mut self,
         draft: &mut Draft,
@@ -283,7 +283,7 @@ impl BatchBuilder {
         self.waiting.insert(ticket, Waiting { key, askers: vec![reply_to], deadline });
     }
 
-    /// Whether a duty's command still says what is so. A verdict that a registration has overtaken does not.
+    /// Whether an internal command is still valid. An expiry that a registration has overtaken is not.
     fn is_current(&self, command: &Command) -> bool {
         match command {
             Command::ExpireTaskManager { id, epoch } => self.session.leases.verdict_stands(id, *epoch),
@@ -311,8 +311,8 @@ impl BatchBuilder {
         }
     }
 
-    /// The answer to a registration tells how long it is good for, also when it is given again: it is a sign
-    /// of life while the registration is the one in force.
+    /// The answer to a registration promises a lease, also when it is replayed. So it renews the lease while
+    /// that registration is in force.
     fn note_registration(&self, id: &TaskManagerId, outcome: &Outcome) {
         if let Err(Rejection::TaskManagerIdInUse(_)) = &*outcome.result {
             self.shared.alarms.note_duplicate_id(id, self.shared.deps.clock.now());

@@ -15,7 +15,7 @@ use crate::leader::internal_queue::DUTIES_MAX;
 pub(crate) struct Inbox {
     work: mpsc::Receiver<Work>,
     internal_queue: mpsc::Receiver<Work>,
-    /// What was taken from a lane and put back, the next first.
+    /// Work that was taken from a queue and put back, the next first.
     carried: VecDeque<Work>,
 }
 
@@ -27,7 +27,7 @@ pub(crate) struct InboxReceivers {
 }
 
 impl Inbox {
-    /// Lanes on which `queue_length` pieces of clients' work may wait.
+    /// Creates both queues. The clients' queue holds `queue_length` items.
     pub(crate) fn new(queue_length: usize) -> (Self, InboxReceivers) {
         let (work_end, work) = mpsc::channel(queue_length);
         let (duties_end, internal_queue) = mpsc::channel(DUTIES_MAX);
@@ -37,7 +37,7 @@ impl Inbox {
         )
     }
 
-    /// Waits until there is something to take; never resolves once both lanes are closed and empty.
+    /// Waits for work. Never resolves once both queues are closed and empty.
     pub(crate) async fn arrival(&mut self) {
         if !self.carried.is_empty() {
             return;

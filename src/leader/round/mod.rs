@@ -99,7 +99,7 @@ impl SessionLoop {
                 return end;
             }
             let (has_slot, until_date) = (self.has_slot(), self.deciding.until_next_date());
-            // With a place for a round, work is only left because the next one is not due.
+            // If another round could be proposed, work remains only because of the batching delay.
             let pause =
                 (has_slot && self.deciding.has_work(inbox)).then(|| self.pace.pause().unwrap_or_default());
             let wake = tokio::select! {
@@ -161,8 +161,8 @@ impl SessionLoop {
         self.deciding.speculation.is_stale(self.shared.options.copy_changes_max)
     }
 
-    /// Takes the copy of the state anew where it is time to. Every round must be answered: then the applied
-    /// state is where the copy is.
+    /// Refreshes the copy of the state if it is stale. No round may be in flight, so that the copy equals the
+    /// applied state.
     async fn renew_copy(&mut self) {
         if !self.proposed.is_empty() || !self.is_copy_stale() {
             return;

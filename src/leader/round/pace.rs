@@ -16,7 +16,7 @@ use tokio::time::Instant;
 const PAUSE_OF_A_COMMAND: Duration = Duration::from_micros(250);
 /// Longer pauses would be felt, and save little more.
 const PAUSE_MAX: Duration = Duration::from_millis(2);
-/// Less than this is no pause, because a timer would make more of it.
+/// Shorter pauses are skipped, because the timer would round them up.
 const PAUSE_MIN: Duration = Duration::from_micros(500);
 
 /// Remembers the last round.

@@ -146,7 +146,7 @@ impl Draft {
         self.commands.len() >= self.limits.commands.div_ceil(2) || self.bytes >= self.limits.bytes / 4
     }
 
-    /// Lets `asker` wait for this round with an answer that is known already.
+    /// Makes the caller wait for this round, with an answer that is already known.
     pub(crate) fn attach_to_batch(&mut self, reply_to: ReplyChannel, outcome: Outcome) {
         if !reply_to.claim() {
             return;
@@ -190,10 +190,9 @@ impl Speculation {
         &self.state
     }
 
-    /// Applies the command to the copy and puts it into the round; `askers` wait for its outcome. Where there
-    /// is no room for the answer to another key, it is refused, or not remembered if it only ends things.
-    /// `apply` would do the same with too many keys, but a refusal that is not remembered needs no log, and
-    /// there are as many of them as clients ask.
+    /// Applies the command to the copy and adds it to the round; `askers` wait for its outcome. If the
+    /// idempotency table is full, the command is refused, or runs without its key if it only ends things.
+    /// `apply` would do the same, but refusing here keeps an unbounded number of refusals out of the log.
     pub(crate) fn decide(
         &mut self,
         draft: &mut Draft,

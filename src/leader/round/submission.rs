@@ -37,7 +37,7 @@ impl Claim {
         }
     }
 
-    /// What it means that the loop let go of a submission without an answer.
+    /// The error for a submission that the loop dropped without an answer.
     fn without_answer(&self) -> SubmitError {
         match self.0.load(Ordering::Acquire) {
             CLAIMED => SubmitError::OutcomeUnknown,

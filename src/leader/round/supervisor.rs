@@ -205,7 +205,7 @@ async fn beginning_time(shared: &Shared, last_applied: &LastApplied) -> Result<L
     if let Some(now) = recorded() {
         return Ok(now);
     }
-    // Nothing is applied here; that nothing is in the log either has to be made sure of.
+    // Nothing is applied yet. The barrier confirms that no record is committed either.
     shared.deps.log.read_barrier().await.map_err(|error| OpenFailure::NotProposed(error.to_string()))?;
     Ok(recorded().unwrap_or_else(|| LogicalTime(shared.deps.clock.wall_ms())))
 }

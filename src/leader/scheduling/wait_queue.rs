@@ -47,7 +47,7 @@ impl WaitQueue {
         self.entries.len()
     }
 
-    /// Lets `asker` wait with the request that already waits under `key`.
+    /// Attaches the caller to the request that already waits under `key`.
     pub(crate) fn attach(&mut self, key: &RequestKey, reply_to: ReplyChannel) -> Attached {
         let Some(waiting) = self.by_key.get(&key.key).and_then(|ticket| self.entries.get_mut(ticket)) else {
             return Attached::NotWaiting(reply_to);
