@@ -73,7 +73,7 @@ pub struct AllocationRequest {
     pub slots: u32,
     /// What each must have; `None` is the default slot of the TaskManager.
     pub profile: Option<ResourceProfile>,
-    /// Whether less will do.
+    /// Whether a partial grant is acceptable.
     pub mode: AllocationMode,
     /// The placement rules.
     pub rules: PlacementRules,

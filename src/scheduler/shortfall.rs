@@ -157,7 +157,7 @@ fn short_resource(part: &Part<'_>, available: &[ResourceProfile], what: &str) ->
     if short.is_empty() { short } else { format!(" ({short})") }
 }
 
-/// The same for devices. With `is_unused`, it counts what the TaskManagers offer.
+/// Like `short_resource`, for devices. With `is_unused`, it counts what the TaskManagers offer.
 fn short_device(part: &Part<'_>, capacity: &Capacity, is_unused: bool) -> String {
     let devices = |millis: u32| crate::domain::Resource::Plain(0).format(millis.into());
     let short = part.devices().into_iter().flat_map(|demand| &demand.0).filter_map(|(kind, wanted)| {

@@ -144,9 +144,8 @@ impl<'v> View<'v> {
         self.trial.last()
     }
 
-    /// One candidate of every group of TaskManagers that differ in nothing but their names and labels: the
-    /// first by labels and name. Ordered by load, then offer and what is taken of it; the walk costs what is
-    /// taken of it.
+    /// One candidate from each group of TaskManagers that differ only in names and labels: the first by
+    /// labels and name. Ordered by load, then offer and usage. The iterator is lazy.
     pub fn candidates(&self, order: Order) -> impl Iterator<Item = Candidate<'v>> + use<'v> {
         let settled = Directed { candidates: self.trial.settled(), order }.peekable();
         let moved = Directed { candidates: self.trial.moved(), order }.peekable();

@@ -41,9 +41,9 @@ pub struct PlacementContext<'a> {
     window: Option<(Shared<EquivalenceClass>, Shared<EquivalenceClass>)>,
     /// Per group of the index, its first member that may still be a candidate.
     passed: BTreeMap<Shared<EquivalenceClass>, (Shared<Labels>, Placement)>,
-    /// Whom this request gave slots.
+    /// The TaskManagers on which this request has placed slots.
     pub(super) touched: BTreeSet<Placement>,
-    /// Those of them that take another.
+    /// The members of `touched` that can take another slot.
     moved: Groups,
     placed: Vec<Placement>,
     last: Option<Place>,
@@ -74,7 +74,7 @@ impl<'a> PlacementContext<'a> {
         }
     }
 
-    /// The same trial with nothing placed.
+    /// A copy of this trial with nothing placed.
     pub(super) fn restarted(&self) -> Self {
         let mut need = Filter::new(self.need.part, self.need.state);
         need.search_steps = self.need.search_steps;
@@ -91,7 +91,7 @@ impl<'a> PlacementContext<'a> {
         self.placed
     }
 
-    /// What those who got slots look like with them.
+    /// The class of each TaskManager that got slots, with those slots included.
     pub(super) fn taken(&self) -> BTreeMap<&TaskManagerId, EquivalenceClass> {
         let mut counts = LookupCache::default();
         for Placement { task_manager: id, .. } in &self.placed {

@@ -5,7 +5,7 @@
 
 use super::super::strategy::{BatchHint, Candidate, Order, Strategy, View};
 
-/// Spreads.
+/// Spreads slots over the least loaded TaskManagers.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct LeastUtilization;
 

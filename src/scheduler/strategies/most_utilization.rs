@@ -4,7 +4,7 @@
 
 use super::super::strategy::{BatchHint, Candidate, Order, Strategy, View};
 
-/// Packs.
+/// Packs slots onto the most loaded TaskManagers.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct MostUtilization;
 
@@ -22,7 +22,7 @@ impl Strategy for MostUtilization {
     }
 
     fn batch_hint(&self) -> BatchHint {
-        // With one slot more it is the most loaded all the more.
+        // After one more slot, the chosen TaskManager is still the most loaded.
         BatchHint::Fill
     }
 

@@ -46,9 +46,9 @@ impl PlacementContext<'_> {
         self.give(Place { member, shape, labels: seat.labels.clone() }, slots)
     }
 
-    /// Gives at least one slot and at most `slots`, the first to `place`: a candidate out of a walk over this
-    /// trial as it is. The others go where a strategy of this habit would put them. Says how many were given;
-    /// with the last one that the request wants, the trial is good for [`PlacementContext::placed`] only.
+    /// Places from one to `slots` slots, and returns how many. The first goes to `place`, which must be a
+    /// current candidate; the others follow the batch hint. After the request's last slot, only
+    /// [`PlacementContext::placed`] is valid.
     pub(in super::super) fn place(&mut self, place: Place, batch_hint: BatchHint, slots: u32) -> u32 {
         let given = match batch_hint {
             _ if slots == 1 => self.give_last(&place),
@@ -62,7 +62,8 @@ impl PlacementContext<'_> {
         given
     }
 
-    /// Nobody chooses from this trial again, so nothing is noted for that. Most requests are for one slot.
+    /// Places the last slot without updating the candidates, because no choice follows. Most requests are for
+    /// one slot.
     fn give_last(&mut self, place: &Place) -> u32 {
         u32::from(self.charge(&place.member, &place.labels, &place.shape, true))
     }
@@ -115,15 +116,15 @@ impl PlacementContext<'_> {
         true
     }
 
-    /// Gives one slot to each candidate of the shape of `first`, in order. With its slot each has the same
-    /// new shape, so they stay together: who got slots before moves there as a whole group.
+    /// Places one slot on each candidate in the class of `first`, in order. All reach the same new class, so
+    /// those that got slots earlier move as one group.
     fn go_round(&mut self, first: &Place, slots: u32) -> u32 {
         let shape = &first.shape;
         let mut row = self.row(shape, slots);
         row.retain(|found| self.charge(&found.member, &found.labels, shape, true));
         let given = u32::try_from(row.len()).unwrap_or(u32::MAX);
         if given == slots {
-            // Nobody chooses from this trial again.
+            // No further choice follows, so the candidates need no update.
             return given;
         }
         let next = Shared::new(self.with_slots(shape, 1));
