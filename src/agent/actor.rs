@@ -298,7 +298,7 @@ impl Actor {
         self.state.slots.leave()
     }
 
-    /// Deregisters as soon as the work has stopped, or may not take longer.
+    /// Deregisters once the work has stopped or the deadline has passed.
     fn go_on_leaving(&mut self) {
         let stopping = self.state.leaving.as_mut().filter(|leaving| leaving.step == LeavingStep::Stopping);
         let Some(leaving) = stopping else { return };

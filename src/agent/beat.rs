@@ -11,7 +11,7 @@ use std::time::Duration;
 const USUAL_PERCENT: u32 = 90;
 /// An answer counts as delayed if it takes longer than the interval divided by this number.
 const WAITED_PARTS: u32 = 10;
-/// Heartbeats for which a lease has time, as the settings of the cluster promise.
+/// The number of heartbeats that fit into a lease, as the cluster's settings guarantee.
 const HEARTBEATS_OF_A_LEASE: u32 = 3;
 
 /// When the next heartbeat is due.

@@ -24,8 +24,8 @@ const STDERR_BYTES_MAX: usize = 190;
 /// How long a failed command's stderr may stay open. Only a process that left its group keeps it open.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Ends as a shell does that is to run the program `$1`: with 127 if it is not there, with 126 if it is no
-/// file that may be run.
+/// A script that checks the program `$1`. Like a shell, it exits with 127 if the program is missing, and with
+/// 126 if it is not executable.
 const LOOK_FOR_PROGRAM: &str = "case $1 in \
     */*) test -e \"$1\" || exit 127; test -f \"$1\" && test -x \"$1\" || exit 126 ;; \
     *) command -v \"$1\" > /dev/null || exit 127 ;; esac";
@@ -65,7 +65,7 @@ impl CommandHooks {
     /// be clean again.
     ///
     /// # Errors
-    /// Names one that the shell does not find or can not run, and a command that is empty.
+    /// A command is empty, or its program is missing or not executable.
     pub async fn check(&self) -> Result<(), HookFailure> {
         for (hook, command) in [("on-start", &self.on_start), ("on-stop", &self.on_stop)] {
             let Some(command) = command else { continue };

@@ -68,7 +68,7 @@ impl Contact {
             if !taken || !self.keep_alive(epoch, interval, timeout).await {
                 return;
             }
-            // A cluster that forgets a registration at once is asked again at a bearable rate.
+            // Limits the rate of registrations if the cluster forgets each one at once.
             self.rest(PAUSE).await;
         }
     }
@@ -221,7 +221,8 @@ impl Contact {
             if !self.tell(news).await {
                 return;
             }
-            // What the loop refuses (an older generation) would be answered again at once.
+            // If the event loop refuses the list (an older generation), the next poll would return it again
+            // at once.
             let taken = self.position.wait_for(|position| position.registration != Some(registration));
             let _ = tokio::time::timeout(PAUSE, taken).await;
         }
@@ -373,7 +374,7 @@ pub(super) fn disowns(error: &ClientError) -> bool {
     )
 }
 
-/// Logs the first failure of a row and its end, not every repetition.
+/// Logs only the first failure of an outage, and the recovery.
 #[derive(Default)]
 struct Outage {
     lasts: bool,

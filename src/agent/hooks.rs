@@ -15,15 +15,16 @@ pub struct HookFailure(pub String);
 /// Starts and stops the work of slots.
 #[async_trait]
 pub trait Hooks: Send + Sync {
-    /// Starts `work`; the slot counts as running when this returns well. Dropping the future breaks the start
-    /// off.
+    /// Starts `work`; the slot counts as running once this returns `Ok`. Dropping the future cancels the
+    /// start.
     ///
     /// # Errors
     /// If the work could not be started; the allocation is reported as failed and `stop` is called to clear
     /// away.
     async fn start(&self, work: &Work) -> Result<(), HookFailure>;
 
-    /// Stops `work`; its slot is clean when this returns well. Called again, after a pause, when it fails.
+    /// Stops `work`; its slot is clean once this returns `Ok`. After a failure it is called again, after a
+    /// pause.
     ///
     /// # Errors
     /// If the work may still run; the slot takes nothing new then.

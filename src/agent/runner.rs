@@ -26,7 +26,7 @@ pub(super) struct Runner {
     messages: mpsc::Sender<Message>,
     stop_retry_pause: Duration,
     starts: BTreeMap<Uuid, JoinHandle<()>>,
-    /// Dropped with the runner, which breaks off every stop that is under way.
+    /// Dropped with the runner, which cancels all running stops.
     stops: JoinSet<()>,
 }
 
@@ -84,7 +84,7 @@ impl Runner {
         self.stops.spawn(async move {
             if let Some(start) = start {
                 start.abort();
-                // The error says that it was broken off.
+                // An error only means that the start was cancelled.
                 let _ = start.await;
             }
             tokio::time::sleep(pause).await;

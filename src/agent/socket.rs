@@ -53,7 +53,7 @@ impl ViewSocket {
                     tokio::spawn(tokio::time::timeout(WRITE_TIMEOUT, write(stream, document)));
                 }
                 Err(error) => {
-                    // For example too many open files: not for ever, so not a reason to end.
+                    // Errors such as too many open files are temporary, so keep serving.
                     warn!(%error, "a connection to the local socket was not taken");
                     tokio::time::sleep(WRITE_TIMEOUT).await;
                 }

@@ -9,7 +9,7 @@ use super::slots::{Phase, Slots};
 use super::work::StopReason;
 use crate::api::resources::Profile;
 
-/// Where an agent stands.
+/// The state of an agent's registration.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AgentState {
@@ -71,7 +71,7 @@ pub struct AgentView {
     pub session_id: String,
     /// Where jobs reach it.
     pub address: String,
-    /// Where it stands.
+    /// The agent's state.
     pub state: AgentState,
     /// The number of its registration.
     pub epoch: Option<u64>,
