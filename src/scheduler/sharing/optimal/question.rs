@@ -2,7 +2,7 @@
 //!
 //! 1. Rehearse the pass with the heuristic.
 //! 2. Solve for the most that can be granted if every request and requirement keeps what it got.
-//! 3. Rehearse the pass with that solution. It becomes advice only if none of them gets less, and one gets more.
+//! 3. Rehearse the pass with that solution. It becomes advice only if none gets less, and one gets more.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
