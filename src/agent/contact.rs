@@ -68,7 +68,7 @@ impl Contact {
             if !taken || !self.keep_alive(epoch, interval, timeout).await {
                 return;
             }
-            // A cluster that forgets a registration at once is asked again at a bearable rate.
+            // Limits the rate of registrations if the cluster forgets each one at once.
             self.rest(PAUSE).await;
         }
     }
@@ -176,7 +176,7 @@ impl Contact {
             match client.heartbeat(self.id(), &heartbeat).await {
                 Ok(answer) => {
                     let took = self.surroundings.clock.now().saturating_duration_since(sent_at);
-                    // Somebody may have changed the settings since the registration.
+                    // The settings may have changed since the registration.
                     let lease = Duration::from_millis(answer.deadline_ms);
                     beat.answered(lease, took, outage.lasts);
                     client = heartbeat_client(&self.surroundings.client, lease);
@@ -203,7 +203,7 @@ impl Contact {
             let mut moved = self.position.clone();
             let answer = tokio::select! {
                 answer = poll => answer,
-                // A heartbeat brought the news, or the registration went: the question is out of date.
+                // A heartbeat brought the change, or the registration ended, so this poll is out of date.
                 _ = moved.wait_for(|position| position.registration != Some(registration)) => continue,
             };
             let news = match answer {
@@ -221,7 +221,8 @@ impl Contact {
             if !self.tell(news).await {
                 return;
             }
-            // What the loop refuses (an older generation) would be answered again at once.
+            // If the event loop refuses the list (an older generation), the next poll would return it again
+            // at once.
             let taken = self.position.wait_for(|position| position.registration != Some(registration));
             let _ = tokio::time::timeout(PAUSE, taken).await;
         }
@@ -373,7 +374,7 @@ pub(super) fn disowns(error: &ClientError) -> bool {
     )
 }
 
-/// Logs the first failure of a row and its end, not every repetition.
+/// Logs only the first failure of an outage, and the recovery.
 #[derive(Default)]
 struct Outage {
     lasts: bool,

@@ -26,7 +26,7 @@ pub(super) struct Runner {
     messages: mpsc::Sender<Message>,
     stop_retry_pause: Duration,
     starts: BTreeMap<Uuid, JoinHandle<()>>,
-    /// Dropped with the runner, which breaks off every stop that is under way.
+    /// Dropped with the runner, which cancels all running stops.
     stops: JoinSet<()>,
 }
 
@@ -84,7 +84,7 @@ impl Runner {
         self.stops.spawn(async move {
             if let Some(start) = start {
                 start.abort();
-                // The error says that it was broken off.
+                // An error only means that the start was cancelled.
                 let _ = start.await;
             }
             tokio::time::sleep(pause).await;
@@ -97,7 +97,7 @@ impl Runner {
     }
 }
 
-/// What came of a hook. One that panics has failed: its slot would wait for its end for ever.
+/// Runs a hook and turns a panic into a failure. Otherwise the slot would wait for ever.
 async fn contained(hook: impl Future<Output = Result<(), HookFailure>>) -> Result<(), String> {
     match AssertUnwindSafe(hook).catch_unwind().await {
         Ok(result) => result.map_err(|failure| failure.to_string()),

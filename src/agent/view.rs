@@ -9,7 +9,7 @@ use super::slots::{Phase, Slots};
 use super::work::StopReason;
 use crate::api::resources::Profile;
 
-/// Where an agent stands.
+/// The state of an agent's registration.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AgentState {
@@ -21,7 +21,7 @@ pub enum AgentState {
     /// Its lease ran out: only work within its `keep_for` runs, until a heartbeat or a registration is
     /// answered.
     Fenced,
-    /// It ends.
+    /// The agent is shutting down.
     Leaving,
 }
 
@@ -44,13 +44,13 @@ pub enum SlotState {
 /// One slot that was used at least once.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct SlotView {
-    /// Which.
+    /// The index of the slot.
     pub slot_index: u32,
     /// What happens in it.
     pub state: SlotState,
     /// What occupies it.
     pub allocation_id: Option<Uuid>,
-    /// Whose that is.
+    /// The job of that allocation.
     pub job_id: Option<String>,
     /// Its fencing token.
     pub fencing_token: Option<u64>,
@@ -71,7 +71,7 @@ pub struct AgentView {
     pub session_id: String,
     /// Where jobs reach it.
     pub address: String,
-    /// Where it stands.
+    /// The agent's state.
     pub state: AgentState,
     /// The number of its registration.
     pub epoch: Option<u64>,

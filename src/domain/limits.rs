@@ -21,11 +21,11 @@ pub const SLOTS_PER_TASK_MANAGER_MAX: u32 = 1024;
 pub const SLOTS_PER_REQUEST_MAX: u32 = 10_000;
 /// Allocation ids in one release, confirmation or heartbeat. Beyond it: `invalid_request`.
 pub const ALLOCATIONS_PER_REQUEST_MAX: usize = 10_000;
-/// Lines of one declaration. Beyond it: `invalid_request`.
+/// Requirements of one declaration. Beyond it: `invalid_request`.
 pub const REQUIREMENTS_PER_JOB_MAX: usize = 256;
-/// Desired slots of one requirement line. Beyond it: `invalid_request`.
+/// Desired slots of one requirement. Beyond it: `invalid_request`.
 pub const DESIRED_SLOTS_MAX: u32 = 100_000;
-/// Constraints of one request or requirement line. Beyond it: `invalid_request`.
+/// Constraints of one request or requirement. Beyond it: `invalid_request`.
 pub const CONSTRAINTS_MAX: usize = 32;
 /// Values of one constraint, and entries of one preference. Beyond it: `invalid_request`.
 pub const CONSTRAINT_VALUES_MAX: usize = 256;
@@ -45,8 +45,8 @@ pub const REASON_BYTES_MAX: usize = 256;
 pub const COMMANDS_PER_BATCH_MAX: usize = 1024;
 /// Things that one `ExpireDue` command ends. Beyond it: the next command.
 pub const EXPIRED_PER_COMMAND_MAX: usize = 1024;
-/// How far logical time may step forward in one entry, in milliseconds: one bad stamp can not expire the
-/// world. Leaders keep within it by themselves (`leader/state_clock.rs`).
+/// The largest step of logical time in one entry, in milliseconds, so that one bad timestamp cannot expire
+/// everything. Leaders stay within it (`leader/state_clock.rs`).
 pub const TIME_STEP_MAX_MS: u64 = 60_000;
 /// How long a leader may wait for the outcome of a proposal, in milliseconds, before its session ends. Beyond
 /// it the timing of consensus is refused.
@@ -64,7 +64,7 @@ pub const LAUNCHERS_MAX: usize = 64;
 pub const LAUNCH_ITEMS_MAX: usize = 1024;
 /// Bytes of the arguments and environment of one launch. Beyond it: `invalid_request`.
 pub const LAUNCH_BYTES_MAX: usize = 64 << 10;
-/// The same summed over the slots of one request or requirement; each slot stores a copy. Beyond it:
+/// Launch bytes summed over the slots of one request or requirement; each slot stores a copy. Beyond it:
 /// `invalid_request`.
 pub const LAUNCH_BYTES_TOTAL_MAX: usize = 16 << 20;
 /// Bytes of standard error that are kept with an exit. Beyond it the start is cut.

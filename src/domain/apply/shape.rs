@@ -13,7 +13,7 @@ use crate::domain::resources::ResourceProfile;
 use crate::domain::task_manager::Offer;
 use crate::domain::{Device, DeviceDemand, WorkSpec};
 
-/// The refusal of a command of the wrong shape.
+/// The rejection of a malformed command.
 pub(in crate::domain) fn invalid(field: &str, problem: &str) -> Rejection {
     Rejection::InvalidCommand { field: field.to_owned(), problem: problem.to_owned() }
 }
@@ -71,7 +71,7 @@ pub(super) fn check_offer(offer: &Offer) -> Result<(), Rejection> {
     }
 }
 
-/// Refuses a requirement line that nobody can have meant.
+/// Refuses an invalid requirement.
 pub(super) fn check_requirement(line: &Requirement) -> Result<(), Rejection> {
     if line.min > line.desired {
         return Err(invalid("requirements.min", "at most `desired`"));

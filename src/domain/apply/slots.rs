@@ -31,7 +31,7 @@ type Ended = (AllocationId, Arc<Allocation>);
 type Taken = (usize, u32, AllocationId);
 
 impl Transaction<'_> {
-    /// Takes planned slots for a job, in order, and gives what `answer` makes of each.
+    /// Takes planned slots for a job, in order, and returns the result of `answer` for each.
     pub(super) fn take_slots<T>(
         &mut self,
         job: &JobId,
@@ -138,8 +138,8 @@ impl Transaction<'_> {
         }
     }
 
-    /// Writes down on each TaskManager what was taken of it. Each gives a slot, and `taken` is in their
-    /// order.
+    /// Records the taken slots on each TaskManager. Every place has at least one, and `taken` is sorted by
+    /// place.
     fn fill(&mut self, places: &[PlannedPlace], taken: &[Taken], owner: Option<&JobId>) {
         let generation = self.generation();
         let mut reseating = self.state.indexes.capacity.reseating();
@@ -176,7 +176,7 @@ impl Transaction<'_> {
             left.job == right.job && left.requirement == right.requirement
         };
         ended.chunk_by(is_same_line).for_each(|ended| self.credit(ended));
-        // A TaskManager moves within the index with the last slot that it gets back here.
+        // Re-index each TaskManager only once, with its last freed slot.
         let mut later = BTreeSet::new();
         let mut is_last: Vec<bool> =
             ended.iter().rev().map(|(_, allocation)| later.insert(&allocation.task_manager)).collect();
@@ -203,7 +203,7 @@ impl Transaction<'_> {
         allocation
     }
 
-    /// Gives back what slots of one job and one requirement line cost.
+    /// Gives back what slots of one job and one requirement cost.
     fn credit(&mut self, ended: &[Ended]) {
         let Some((_, first)) = ended.first() else { return };
         let is_charged = |allocation: &&Arc<Allocation>| {
@@ -336,8 +336,8 @@ impl Transaction<'_> {
         job.queue.clone()
     }
 
-    /// Changes the slots or moves of a requirement, if the job still has it. A requirement that waited before
-    /// keeps its place in line.
+    /// Changes the slots or moves of a requirement, if the job still has it. A requirement that was already
+    /// waiting keeps its place in the order.
     pub(super) fn change_requirement(
         &mut self,
         id: &JobId,
@@ -399,7 +399,8 @@ fn is_drained(record: &TaskManager) -> bool {
         && !record.status.reports_held
 }
 
-/// Sets the age of a line that lacks slots from now on; a line that lacks none keeps its last age.
+/// Sets the age of a requirement that lacks slots from now on; a requirement that lacks none keeps its last
+/// age.
 pub(super) fn wait_from(line: &mut RequirementState, now: LogicalTime, revision: Revision) {
     if line.pending() > 0 {
         line.pending_since = now;

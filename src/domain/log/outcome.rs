@@ -38,7 +38,7 @@ pub struct Applied {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChainHash(pub [u8; 32]);
 
-/// What came of one command.
+/// The outcome of one command.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Outcome {
     /// The answer. Shared, because the idempotency table keeps it too.
@@ -52,23 +52,23 @@ pub struct Outcome {
 /// A granted slot, as the job sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
-    /// Which.
+    /// The allocation.
     pub id: AllocationId,
-    /// For whom.
+    /// The job.
     pub job: JobId,
-    /// Where.
+    /// The TaskManager.
     pub task_manager: TaskManagerId,
     /// Where jobs reach it.
     pub address: Arc<str>,
-    /// Which slot there.
+    /// The index of the slot.
     pub slot_index: u32,
     /// What it has.
     pub profile: Arc<ResourceProfile>,
-    /// What the holder shows.
+    /// The fencing token of the grant.
     pub fencing_token: FencingToken,
     /// Whether it is confirmed.
     pub phase: AllocationPhase,
-    /// The line it serves.
+    /// The requirement it serves.
     pub requirement: Option<RequirementName>,
     /// The terms of the grant.
     #[serde(with = "level_2")]
@@ -118,10 +118,10 @@ impl Grant {
     }
 }
 
-/// A requirement line, as the job sees it.
+/// A requirement, as the job sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequirementStatus {
-    /// Which line.
+    /// The requirement.
     pub name: RequirementName,
     /// Slots it has.
     pub granted: u32,
@@ -132,7 +132,7 @@ pub struct RequirementStatus {
 /// An answer.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Reply {
-    /// Nothing to tell but that it is done.
+    /// Success, without further data.
     Done,
     /// A TaskManager is registered.
     TaskManagerRegistered {
@@ -163,7 +163,7 @@ pub enum Reply {
     },
     /// Slots are granted.
     Allocated {
-        /// Which.
+        /// The granted slots.
         allocations: Vec<Grant>,
         /// How many of those asked for are missing (best effort only).
         missing: u32,
@@ -177,16 +177,16 @@ pub enum Reply {
         /// These the job never held.
         unknown: Vec<AllocationId>,
     },
-    /// A declaration stands.
+    /// A declaration was accepted.
     RequirementsPut {
         /// Its version.
         version: RequirementVersion,
-        /// Its lines.
+        /// Its requirements.
         requirements: Vec<RequirementStatus>,
     },
     /// Slots were granted to a declaration.
     Fulfilled {
-        /// Which.
+        /// The new allocations.
         allocations: Vec<AllocationId>,
     },
     /// A queue is put.
@@ -207,7 +207,7 @@ pub enum Reply {
     NodeId(u64),
     /// Settings are changed, or were so already.
     SettingsChanged {
-        /// What holds.
+        /// The settings in force.
         settings: Box<Settings>,
         /// When each was changed last.
         changes: Box<SettingChanges>,
@@ -218,7 +218,7 @@ pub enum Reply {
     PoolPut(#[serde(with = "level_2::variant")] bool),
 }
 
-// Answers are remembered by the hundred thousand, and nearly all of them are small.
+// Hundreds of thousands of answers are stored, so the type must stay small.
 const _: () = assert!(size_of::<Result<Reply, Rejection>>() <= 64, "what is large in an answer is boxed");
 
 /// Why one TaskManager does not serve a request.
@@ -244,7 +244,7 @@ pub enum RefusalReason {
     QueueStopped,
     /// It would do, but not all slots that were asked for found a place.
     NotEnoughInAll,
-    /// It would do, but work of this job, or of everybody, failed to start there a moment ago.
+    /// It has room, but is blocked for this job or for all jobs after recent failed starts.
     StartFailures,
     /// It is suspect or flapping.
     #[serde(with = "crate::codec::level_2_unit")]
@@ -291,9 +291,9 @@ impl RefusalReason {
 /// at.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RefusalCount {
-    /// Why.
+    /// The reason for the refusal.
     pub reason: RefusalReason,
-    /// How many.
+    /// The number of TaskManagers.
     pub task_managers: u32,
 }
 
@@ -338,7 +338,7 @@ pub enum Rejection {
     /// The queue holds more than the new maximum.
     #[error("queue `{0}` holds more than the maximum asked for")]
     QueueAboveMaximum(QueueName),
-    /// The default queue can not go.
+    /// The default queue cannot be deleted.
     #[error("the queue `{0}` can not be deleted")]
     QueueProtected(QueueName),
     /// Not enough slots.
@@ -358,10 +358,10 @@ pub enum Rejection {
     StaleVersion {
         /// What was given.
         given: RequirementVersion,
-        /// What stands.
+        /// The current version.
         current: RequirementVersion,
     },
-    /// The version stands with other lines.
+    /// The version was already declared with different requirements.
     #[error("version {0} stands with other lines; a change needs a higher version")]
     VersionReused(RequirementVersion),
     /// The job never held the allocation.
@@ -370,15 +370,15 @@ pub enum Rejection {
     /// A bound of the state is reached.
     #[error("the limit of {limit} {what} is reached")]
     LimitReached {
-        /// Of what.
+        /// What is limited.
         what: String,
-        /// How many.
+        /// The limit.
         limit: u64,
     },
     /// A setting is out of its range.
     #[error(transparent)]
     InvalidSetting(SettingError),
-    /// The command can not be meant (wrong shape); the edges refuse it before it gets here.
+    /// The command is malformed. The API normally refuses it earlier.
     #[error("{field}: {problem}")]
     InvalidCommand {
         /// The field, as the API names it.

@@ -118,8 +118,7 @@ impl Name {
             return Err(NameError::TooLong { length: text.len() });
         }
         let is_allowed = |byte: u8| alphabet.has(byte);
-        // Without a branch for each byte, which the processor would guess wrong again and again in a name of
-        // letters and digits.
+        // Branch-free, because a mix of letters and digits would cause many branch mispredictions.
         let is_name = text.bytes().fold(true, |is_name, byte| is_name & is_allowed(byte));
         let refused = || text.chars().find(|character| !u8::try_from(*character).is_ok_and(is_allowed));
         match (!is_name).then(refused).flatten() {
@@ -264,7 +263,7 @@ name_type! {
     PoolName
 }
 name_type! {
-    /// One line of what a job wants, named by the job.
+    /// The name of a requirement, chosen by the job.
     RequirementName
 }
 name_type! {
@@ -314,8 +313,8 @@ counter_type! {
     Generation
 }
 counter_type! {
-    /// Number of a grant. Whoever uses a slot shows it, and a TaskManager refuses lower ones. The upper 16
-    /// bits hold the restore epoch of the cluster, so that a restored cluster never repeats a token.
+    /// The number of a grant. A slot's user presents it, and a TaskManager refuses lower ones. The upper 16
+    /// bits hold the cluster's restore epoch, so that a restored cluster never repeats a token.
     FencingToken
 }
 counter_type! {
@@ -333,7 +332,7 @@ counter_type! {
 pub struct LogicalTime(pub u64);
 
 impl LogicalTime {
-    /// This time plus `milliseconds`, or the end of time.
+    /// This time plus `milliseconds`, saturating.
     #[must_use]
     pub fn after(self, milliseconds: u64) -> Self {
         Self(self.0.saturating_add(milliseconds))
@@ -436,7 +435,7 @@ impl IdempotencyKey {
         self.0.split_once(' ').map_or(&*self.0, |(key, _)| key)
     }
 
-    /// The same key, counting towards the share of `tenant`.
+    /// Returns this key, charged to the share of `tenant`.
     pub(crate) fn charged_to(&self, tenant: &QueueName) -> Self {
         Self([self.as_str(), tenant.as_str()].join(" ").into())
     }

@@ -70,8 +70,8 @@ impl Extended {
     }
 }
 
-/// Leaves out zeros, also those that whoever wrote a record may have put in: what is free on a TaskManager
-/// would no longer equal its total less its allocations.
+/// Drops zero amounts, also those in a decoded record. With them, a TaskManager's free resources would not
+/// equal its total minus its allocations.
 impl From<BTreeMap<Name, u64>> for Extended {
     fn from(mut amounts: BTreeMap<Name, u64>) -> Self {
         amounts.retain(|_, amount| *amount != 0);
@@ -127,7 +127,7 @@ impl ResourceProfile {
             && (self.extended.is_empty() || self.extended.fits_within(&capacity.extended))
     }
 
-    /// How many times `part` fits into this profile; without end if it costs nothing.
+    /// How many times `part` fits into this profile; unlimited if `part` is zero.
     pub fn times(&self, part: &Self) -> u32 {
         let plain = self.plain().into_iter().zip(part.plain());
         let extended = part.extended().iter().map(|(name, wanted)| (self.extended.amount(name), *wanted));
