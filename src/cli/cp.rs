@@ -71,6 +71,10 @@ async fn find(verb: &Cp, context: &Context) -> Result<ProcessReader, Failure> {
     let task = verb.task.or_else(|| listed.items.last()?.task.map(|_| 0));
     let process =
         choice::newest(&listed.items, task).pop().ok_or_else(|| choice::nothing(job, task, &listed))?;
+    choice::check_is_last(job, process, &listed, context).await?;
+    if let Some(first) = process.task.filter(|first| verb.task.is_none() && first.count > 1) {
+        context.printer.talk(&format!("this is task 0 of {}; `--task` chooses another", first.count));
+    }
     if let Some(failure) = choice::unreachable(&listed.unreachable) {
         context.printer.talk(&format!("warning: {}; a later attempt may be there", failure.message));
     }

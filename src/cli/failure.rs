@@ -119,6 +119,9 @@ fn refused(problem: &Problem) -> Failure {
         ProblemCode::StaleVersion | ProblemCode::VersionReused => {
             Some("without `--version` the next version is taken")
         }
+        ProblemCode::QueueInUse => Some(
+            "`slotkeeper jobs list --queue QUEUE` shows its jobs; an ended batch counts until its job is deleted",
+        ),
         ProblemCode::JobHoldsSlots => Some("release its slots first"),
         _ => None,
     };

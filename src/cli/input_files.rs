@@ -26,6 +26,10 @@ fn add(source: &Path, target: &Path, files: &mut Vec<InputFile>) -> Result<(), F
         let entries = fs::read_dir(source).map_err(unreadable)?.map(|entry| Ok(entry?.file_name()));
         let mut names: Vec<_> = entries.collect::<io::Result<_>>().map_err(unreadable)?;
         names.sort();
+        // Only files travel, and a script may count on this directory.
+        if let Some(path) = target.join(".keep").to_str().filter(|_| names.is_empty()) {
+            files.push(InputFile::new(path, []));
+        }
         return names.iter().try_for_each(|name| add(&source.join(name), &target.join(name), files));
     }
     if !metadata.is_file() {

@@ -91,6 +91,15 @@ impl Client {
         }
     }
 
+    pub(crate) async fn has_task_succeeded(&self, job_id: &str, index: u32) -> Result<bool, ClientError> {
+        let before = index.checked_sub(1).map(|before| before.to_string());
+        let target = Target::new(&["v1", "jobs", job_id, "batch", "tasks"])?
+            .query("limit", "1")
+            .query_if("cursor", before.as_deref());
+        let page: Page<BatchTask> = self.call(Request::new(Method::Get, target)).await?;
+        Ok(page.items.iter().any(|task| task.status == BatchStatus::Succeeded))
+    }
+
     /// Stores input files. Returns the `files_id`, which a batch or a request must name within 10 minutes.
     ///
     /// # Errors

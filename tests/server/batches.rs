@@ -119,3 +119,27 @@ fn a_file_describes_a_batch_and_its_faults_are_named_with_their_line() {
     site.expect("wait job typo --for completed", 1, "is cancelled");
     end(site.dev);
 }
+
+#[test]
+fn neither_an_earlier_attempt_nor_a_run_passes_for_the_result_of_a_task() {
+    let site = Site::start("1");
+    let (copy, script) = (
+        format!("cp job:out {}", site.dir.path().join("log").display()),
+        "echo $SLOTKEEPER_ATTEMPT >out; [ $SLOTKEEPER_ATTEMPT = 2 ] || { echo started >$0/log; exec sleep 600; }",
+    );
+    site.launch("submit job --tasks 0 --priority 1", "", 1);
+    site.launch("submit job --priority 2", script, 0);
+    eventually("the first attempt runs", || site.log() == ["started"]);
+    site.expect("pools put a --provider local --max 1 --idle-timeout 1h", 0, "");
+    site.expect("task-managers drain tm-1 --deadline 1s --yes", 0, "");
+    site.expect("wait job job --for completed", 0, "1 of 1");
+    site.launch("run job", "echo wrong >out", 0);
+    site.expect(&copy, 0, "");
+    assert_eq!(site.log(), ["2"]);
+    site.expect("pools set a --idle-timeout 1s", 0, "");
+    eventually("the worker has gone", || {
+        ask(&site.servers, &["--timeout", "120s", "workers", "list"]) == json!([])
+    });
+    site.expect(&copy, 3, "only attempt 1");
+    end(site.dev);
+}

@@ -7,7 +7,7 @@ pub(super) mod wait;
 use super::allocations::{exit_text, stderr_text};
 use super::context::Context;
 use super::failure::Failure;
-use super::table::{Details, Table};
+use super::table::{Details, Table, printable};
 use crate::api::batches::{Batch, BatchProgress, BatchStatus, FailedAttempt};
 
 /// Stop the tasks of a batch, and keep the job with its output
@@ -53,6 +53,16 @@ pub(super) async fn tasks(Tasks { id, status }: &Tasks, context: &Context) -> Re
         table.render()
     });
     Ok(())
+}
+
+/// Such a batch waits for a machine that may come later. More often the launcher or the size is a mistake.
+async fn warn_if_never_fits(id: &str, context: &Context) {
+    let causes = context.client.explain_job(id).await.map(|explained| explained.causes).unwrap_or_default();
+    for cause in causes.iter().filter(|cause| cause.cause == "never_fits") {
+        context
+            .printer
+            .talk(&format!("warning: no task can start on this fleet: {}", printable(&cause.detail)));
+    }
 }
 
 /// `16 of 20 tasks succeeded, 4 running`.

@@ -14,9 +14,10 @@ use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
 use crate::cli::launch_options::LaunchOptions;
 use crate::cli::new_job::NewJob;
-use crate::cli::table::printable;
+
 use crate::cli::values::source::Source;
 use crate::cli::{input_files, values};
+use crate::client::ClientError;
 
 const KEEP_FOR: DurationText = DurationText { ms: 600_000 };
 
@@ -127,16 +128,24 @@ pub(in crate::cli) async fn run(submit: &Submit, context: &Context) -> Result<()
         }
         client.submit_batch(id, &request).await
     };
-    let batch = submitted.await.map_err(|error| source.failure(error, Failure::from))?;
+    let submitted = submitted.await;
+    // An empty job would keep its queue and priority from the corrected command.
+    if is_new
+        && context.idempotency_key.is_none()
+        && matches!(submitted, Err(ClientError::Refused(_)))
+        && client
+            .job(id)
+            .await
+            .is_ok_and(|job| job.batch.is_none() && job.slots_allocated + job.slots_pending == 0)
+    {
+        let _ = client.delete_job(id).await;
+    }
+    let batch = submitted.map_err(|error| source.failure(error, Failure::from))?;
     let sentence = format!("job {id} is submitted; `slotkeeper wait job {id} --for completed` waits for it");
     context.printer.done(&batch, &sentence);
-    // The batch waits for a machine that may come later. More often the launcher or the size is a mistake.
-    if let Ok(explained) = client.explain_job(id).await {
-        for cause in explained.causes.iter().filter(|cause| cause.cause == "never_fits") {
-            context
-                .printer
-                .talk(&format!("warning: no task can start on this fleet: {}", printable(&cause.detail)));
-        }
+    super::warn_if_never_fits(id, context).await;
+    if client.launchers(job.queue.as_ref()).await.is_ok_and(|offers| offers.pools > 0) {
+        context.printer.talk("note: a worker of a pool loses its logs and files when it stops; write results to shared storage");
     }
     Ok(())
 }

@@ -12,6 +12,9 @@ use crate::cli::printer::progress_bar;
 const FAILURES_SHOWN: usize = 5;
 
 pub(in crate::cli) async fn run(id: &str, context: &Context) -> Result<(), Failure> {
+    if context.client.batch(id).await?.progress.status == BatchStatus::Waiting {
+        super::warn_if_never_fits(id, context).await;
+    }
     let (bar, mut last) = (progress_bar(), None);
     let ended = context.client.wait_for_batch(id, |batch| {
         bar.set_length(batch.progress.tasks.into());
@@ -50,7 +53,7 @@ async fn failure(batch: &Batch, context: &Context) -> Failure {
         .take(FAILURES_SHOWN)
         .collect();
     failure.causes.extend(shown.iter().copied().map(failure_text));
-    let task = shown.first().map(|ended| ended.task).or(failed.first().map(|task| task.index));
+    let task = shown.iter().find(|ended| ended.cause != "start_failed").map(|ended| ended.task);
     failure.hint = task.map(|task| format!("see `slotkeeper jobs tasks {id} --status failed` and `slotkeeper logs {id} --task {task} --stderr`"));
     failure
 }

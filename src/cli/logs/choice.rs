@@ -52,6 +52,33 @@ pub(in crate::cli) fn newest(listed: &[Process], task: Option<u32>) -> Vec<&Proc
     tasks.range(..count).map(|(_, process)| *process).chain(others).collect()
 }
 
+/// Refuses an attempt that did not succeed although its task did. The later attempt is then out of reach.
+pub(in crate::cli) async fn check_is_last(
+    job: &str,
+    process: &Process,
+    listed: &Processes,
+    context: &Context,
+) -> Result<(), Failure> {
+    let Some(task) = process.task.filter(|task| task.batch && !process.running) else { return Ok(()) };
+    let (client, id) = (&context.client, process.allocation_id);
+    let batch = client.batch(job).await?;
+    // Each source keeps only recent ends.
+    let has_failed = batch
+        .failures
+        .iter()
+        .any(|failed| failed.attempt >= task.attempt && (batch.gang || failed.task == task.index))
+        || matches!(client.allocation(&id.to_string()).await, Ok(AllocationDetails::Ended(end)) if end.exit.as_ref().is_none_or(|exit| exit.code != Some(0)));
+    if !has_failed || !client.has_task_succeeded(job, task.index).await? {
+        return Ok(());
+    }
+    let message =
+        format!("no agent has the successful attempt of task {}, only attempt {}", task.index, task.attempt);
+    let mut failure = Failure::new(Exit::Unavailable, message);
+    failure.causes.extend(unreachable(&listed.unreachable).map(|outage| outage.message));
+    Err(failure
+        .with_hint(format!("to read the earlier attempt, give its allocation in place of the job: {id}")))
+}
+
 pub(in crate::cli) fn unreachable(agents: &[TaskManagerId]) -> Option<Failure> {
     let more = if agents.len() > 1 { format!(" and {} more", agents.len() - 1) } else { String::new() };
     let message = format!(
@@ -60,7 +87,7 @@ pub(in crate::cli) fn unreachable(agents: &[TaskManagerId]) -> Option<Failure> {
     );
     Some(
         Failure::new(Exit::Unavailable, message)
-            .with_hint("logs and files stay on that machine; its agent must run, at 0.3.0 or later"),
+            .with_hint("logs and files stay on that machine; its agent must run, at 0.3.0 or later. A stopped worker of a pool has lost them"),
     )
 }
 
@@ -71,7 +98,7 @@ pub(in crate::cli) fn nothing(job: &str, task: Option<u32>, listed: &Processes) 
         Failure::new(Exit::Refused, format!("no agent has a process of {what}")).with_hint(if listed.may_start {
             "it may not have started yet; `slotkeeper logs --follow` waits for it"
         } else {
-            "none has started, or its files were removed beyond the agent's `ended_kept` or `ended_kept_size`"
+            "there is no such task, none has started, or the agent has removed its files (`ended_kept`, `ended_kept_size`)"
         })
     })
 }

@@ -76,6 +76,9 @@ pub(super) async fn run(verb: &Logs, context: &Context) -> Result<(), Failure> {
                 if chosen.is_empty() {
                     return Err(choice::nothing(&verb.subject, verb.task, &listed));
                 }
+                if let [only] = chosen[..] {
+                    choice::check_is_last(&verb.subject, only, &listed, context).await?;
+                }
                 for process in &chosen {
                     session.print(verb.of(process, chosen.len() > 1, context)).await;
                 }

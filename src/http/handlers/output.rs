@@ -80,6 +80,10 @@ pub(crate) async fn list_processes(
     let state = app.state();
     // A work directory can also hold what another cluster has launched.
     page.items.retain(|process| state.was_ever_allocated(process.allocation_id));
+    // The processes of a `run` in the same job would pass for later attempts.
+    if state.jobs().get(&question.job_id).is_some_and(|job| job.batch.is_some()) {
+        page.items.retain(|process| process.task.is_some_and(|task| task.batch));
+    }
     if page.unreachable.iter().any(|agent| job::is_present(&state, agent)) {
         page.complete_up_to = after;
     }
