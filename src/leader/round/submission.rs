@@ -133,6 +133,7 @@ pub(crate) struct Moving {
 
 /// What the round loop is given to do.
 #[derive(Debug)]
+#[allow(clippy::large_enum_variant, reason = "nearly all work is a submission, which a box would slow")]
 pub(crate) enum Work {
     Submit(Queued),
     Move(Box<Moving>),
