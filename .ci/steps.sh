@@ -155,6 +155,9 @@ step_deploy() {
   tests/deploy/lint chart
 }
 
+# The shares that no test fills. It asserts no time.
+step_shares() { benches/tenants --seconds 1 records elections; }
+
 step_host() { tests/host/run; }
 
 step_dashboard() { tests/ui/run; }

@@ -94,6 +94,18 @@ fn a_failed_task_is_retried_with_backoff_and_keeps_its_cause() {
         (BatchPhase::Failed, BatchPhase::Succeeded, Some("exit status 4"))
     );
     assert_eq!(ledger.state.due_at(), Some(ledger.state.now().after(30 * 86_400_000)));
+    // The ledger's checks would take long for each minute of a month.
+    let mut state = ledger.state.clone();
+    let minutes = (1..50_000).find(|_| {
+        let commands = vec![KeyedCommand { key: None, command: Command::ExpireDue }];
+        state.apply(&Record::Round(Batch {
+            session: state.session(),
+            at: state.now().after(60_000),
+            commands,
+        }));
+        !state.jobs().get(&job("job")).unwrap().is_running()
+    });
+    assert_eq!((minutes, state.violations()), (Some(30 * 24 * 60), vec![]));
 }
 
 #[test]

@@ -151,20 +151,19 @@ fn results_of_a_batch_stay_until_the_budget_is_reached_or_the_job_is_deleted() {
     let mebibytes =
         |count: u32| finished(&site, &format!("echo log; head -c {count}M /dev/urandom > result"));
     let exists = |id: &String| site.path(&format!("work/{id}")).exists();
-    let tasks = [mebibytes(2), mebibytes(2), mebibytes(6)];
+    let script = format!(
+        "echo log; echo $SLOTKEEPER_ALLOCATION_ID >>{:?}; head -c $((SLOTKEEPER_TASK_INDEX < 2 ? 2 : 6))M /dev/urandom >result",
+        site.path("ids")
+    );
+    site.ask(&["submit", "job", "--tasks", "3", "--parallel", "1", "--launcher", "sh", "--", &script]);
+    site.ask(&["wait", "job", "job", "--for", "completed"]);
+    let tasks = [0, 1, 2].map(|index| site.read("ids").lines().nth(index).unwrap().to_owned());
     until("the large result is removed", || !site.path(&format!("work/{}/work", tasks[2])).exists());
     drop(agent);
-    // The next agent finds the directories as a batch leaves them.
-    for (index, id) in tasks.iter().enumerate() {
-        let name = format!("work/{id}/ended");
-        let mut record: Value = serde_json::from_str(&site.read(&name)).unwrap();
-        record["allocation"]["task"] = json!({"index": index + 1, "count": 4, "attempt": 1, "batch": true});
-        fs::write(site.path(&name), record.to_string()).unwrap();
-    }
     let restarted = || site.agent(&["env", "SLOTKEEPER_ENDED_KEPT=1"]);
     let agent = restarted();
-    assert_eq!(printed(cli(&site, "logs job")), "[1] log\n[2] log\n[3] log\n");
-    assert_fails(&site, "cp job:result . --task 3", 1, "disk budget");
+    assert_eq!(printed(cli(&site, "logs job")), "[0] log\n[1] log\n[2] log\n");
+    assert_fails(&site, "cp job:result . --task 2", 1, "disk budget");
     let others = [mebibytes(0), mebibytes(2)];
     until("the oldest task is removed", || !site.read("work/removed.jsonl").is_empty());
     assert_eq!(
@@ -173,13 +172,13 @@ fn results_of_a_batch_stay_until_the_budget_is_reached_or_the_job_is_deleted() {
     );
     drop(agent);
     let _agent = restarted();
-    assert_fails(&site, "logs job --task 1", 1, "disk budget");
+    assert_fails(&site, "logs job --task 0", 1, "disk budget");
     assert_fails(&site, &format!("logs {}", others[0]), 1, "beyond `ended_kept`");
-    assert_fails(&site, "cp job:result . --task 2", 0, "2.00 MiB");
+    assert_fails(&site, "cp job:result . --task 1", 0, "2.00 MiB");
     printed(cli(&site, "jobs delete job --yes"));
     assert_fails(
         &site,
-        "cp job:result . --task 2",
+        "cp job:result . --task 1",
         1,
         "was deleted, and its output with it (output_removed)",
     );
