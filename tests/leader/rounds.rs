@@ -79,7 +79,8 @@ async fn requests_of_one_round_see_the_slots_of_each_other() {
     rig.job("job", 0).await;
     rig.log.hold();
     let answers: Vec<_> = (0..5).map(|_| rig.send(allocate("job", 1, 0))).collect();
-    rig.until_held(1).await;
+    // On a slow machine the pass runs out of time, and a second round answers the rest.
+    eventually("a round is held", || rig.log.held() > 0).await;
     rig.log.release();
     let (mut slots, mut refused) = (Vec::new(), 0);
     for answer in answers {
