@@ -10,8 +10,8 @@ mod moves;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::moves::{MOVES_MAX, Move, Rearrangement};
-use super::avoidance::Blocklist;
-use super::need::{Filter, Part};
+use super::blocklist::Blocklist;
+use super::filter::{Filter, Part};
 use super::packing::{BINS_MAX, Bin, Departure, Packing, is_shared};
 use super::programme::{Solution, Solver};
 use super::shortfall::tightest_limit;
@@ -137,17 +137,19 @@ fn short_requirements<'a>(
 /// The least loaded TaskManagers. Without a gang, empty ones are left out: a move there would free none.
 fn bins<'a>(state: &'a State, gang: &[(&RequirementName, Part<'a>)]) -> Vec<Bin<'a>> {
     let capacity = state.indexes().capacity();
-    let seats = state.task_managers().keys().filter(|id| is_shared(state, id));
-    let mut seats: Vec<_> = seats.filter_map(|id| Some((id, capacity.seat(id)?))).collect();
-    seats.retain(|(_, seat)| !gang.is_empty() || seat.shape.slots_used() > 0);
-    seats.sort_by_key(|(id, seat)| (seat.shape.load(), *id));
-    let needs: Vec<_> = gang.iter().map(|(_, part)| Filter::new(*part, state)).collect();
-    let suitable = seats.iter().filter(|(id, seat)| {
-        needs.iter().any(|need| need.holds(id, &seat.labels) && need.part.fits(&seat.shape.emptied()) > 0)
+    let entries = state.task_managers().keys().filter(|id| is_shared(state, id));
+    let mut entries: Vec<_> = entries.filter_map(|id| Some((id, capacity.seat(id)?))).collect();
+    entries.retain(|(_, entry)| !gang.is_empty() || entry.shape.slots_used() > 0);
+    entries.sort_by_key(|(id, entry)| (entry.shape.load(), *id));
+    let filters: Vec<_> = gang.iter().map(|(_, part)| Filter::new(*part, state)).collect();
+    let suitable = entries.iter().filter(|(id, entry)| {
+        filters
+            .iter()
+            .any(|filter| filter.holds(id, &entry.labels) && filter.part.fits(&entry.shape.emptied()) > 0)
     });
     let mut seen = BTreeSet::new();
-    let chosen = suitable.take(BINS_MAX / 2).chain(&seats).filter(|(id, _)| seen.insert(*id));
-    chosen.take(BINS_MAX).map(|(id, seat)| Bin::new(id, seat)).collect()
+    let chosen = suitable.take(BINS_MAX / 2).chain(&entries).filter(|(id, _)| seen.insert(*id));
+    chosen.take(BINS_MAX).map(|(id, entry)| Bin::new(id, entry)).collect()
 }
 
 /// The requirement that would get another slot for this allocation at once.

@@ -12,7 +12,7 @@ mod space;
 use std::collections::{BTreeMap, BTreeSet};
 
 use self::space::Space;
-use super::trial::PlacementContext;
+use super::context::PlacementContext;
 use crate::domain::capacity::EquivalenceClass;
 use crate::domain::{Placement, Usage, check};
 
@@ -34,15 +34,17 @@ pub(super) enum Found {
     OutOfBudget,
 }
 
-/// Searches for the parts of `trials`, which are of one job and have placed nothing.
-pub(super) fn search(trials: &[PlacementContext<'_>]) -> Found {
-    let Some(steps) = trials.first().map(|trial| trial.need.search_steps) else { return Found::Nothing };
+/// Searches for the parts of `contexts`, which are of one job and have placed nothing.
+pub(super) fn search(contexts: &[PlacementContext<'_>]) -> Found {
+    let Some(steps) = contexts.first().map(|context| context.filter.search_steps) else {
+        return Found::Nothing;
+    };
     if steps == 0 {
         return Found::OutOfBudget;
     }
-    let Some(space) = Space::of(trials) else { return Found::Nothing };
-    let left = trials.iter().map(|trial| trial.need.part.slots).collect();
-    Search { trials, space, left, counted: BTreeMap::new(), path: Vec::new(), failed: BTreeSet::new() }
+    let Some(space) = Space::of(contexts) else { return Found::Nothing };
+    let left = contexts.iter().map(|context| context.filter.part.slots).collect();
+    Search { contexts, space, left, counted: BTreeMap::new(), path: Vec::new(), failed: BTreeSet::new() }
         .run(steps)
 }
 
@@ -65,7 +67,7 @@ struct Choice {
 type Subproblem = (usize, Vec<u32>, Vec<(usize, u32)>, Vec<u64>);
 
 struct Search<'t, 'a> {
-    trials: &'t [PlacementContext<'a>],
+    contexts: &'t [PlacementContext<'a>],
     space: Space<'t>,
     /// The slots of each part that have no place.
     left: Vec<u32>,
@@ -95,25 +97,26 @@ impl Search<'_, '_> {
 
     /// The TaskManager and the part of the next choice.
     fn position(&self) -> (usize, usize) {
-        (self.path.len() / self.trials.len(), self.path.len() % self.trials.len())
+        (self.path.len() / self.contexts.len(), self.path.len() % self.contexts.len())
     }
 
     fn used(&self) -> &Usage {
-        self.path.last().map_or(&self.trials[0].queue.used, |choice| &choice.after.used)
+        self.path.last().map_or(&self.contexts[0].queue.used, |choice| &choice.after.used)
     }
 
     fn subproblem(&self) -> Subproblem {
         let (bin, _) = self.position();
         let open = self.counted.iter().filter(|(counter, _)| self.space.counters[**counter].last_bin >= bin);
-        let limited = self.trials[0].queue.maximum.iter().map(|(resource, _)| self.used().amount(&resource));
+        let limited =
+            self.contexts[0].queue.maximum.iter().map(|(resource, _)| self.used().amount(&resource));
         (bin, self.left.clone(), open.map(|(counter, slots)| (*counter, *slots)).collect(), limited.collect())
     }
 
     /// Takes as many slots as fit at the next position, up to `most`.
     fn choose(&mut self, most: u32) {
         let (bin, index) = self.position();
-        let (bin, trial) = (&self.space.bins[bin], &self.trials[index]);
-        let (cell, part) = (&bin.cells[index], &trial.need.part);
+        let (bin, context) = (&self.space.bins[bin], &self.contexts[index]);
+        let (cell, part) = (&bin.cells[index], &context.filter.part);
         let mut after = match self.path.last().filter(|_| index > 0) {
             Some(earlier) => earlier.after.clone(),
             None => {
@@ -129,7 +132,7 @@ impl Search<'_, '_> {
         let (mut slots, before) = (0, after.used.clone());
         while slots < most
             && let Some(cost) = part.cost_on(&after.shape, slots + 1)
-            && let Ok(used) = check::queue_admits_cost(trial.queue, &before, &cost)
+            && let Ok(used) = check::queue_admits_cost(context.queue, &before, &cost)
         {
             (slots, after.used) = (slots + 1, used);
         }
@@ -152,7 +155,7 @@ impl Search<'_, '_> {
                 self.counted.entry(*counter).and_modify(|counted| *counted -= slots);
             }
             self.counted.retain(|_, counted| *counted > 0);
-            if slots > 0 && !(part + 1 == self.trials.len() && self.space.last_part_fills) {
+            if slots > 0 && !(part + 1 == self.contexts.len() && self.space.last_part_fills) {
                 self.choose(slots - 1);
                 return true;
             }
@@ -164,8 +167,8 @@ impl Search<'_, '_> {
     }
 
     fn placements(&self) -> Vec<Vec<Placement>> {
-        let mut placed = vec![Vec::new(); self.trials.len()];
-        for (bin, choices) in self.space.bins.iter().zip(self.path.chunks(self.trials.len())) {
+        let mut placed = vec![Vec::new(); self.contexts.len()];
+        for (bin, choices) in self.space.bins.iter().zip(self.path.chunks(self.contexts.len())) {
             for (placements, choice) in placed.iter_mut().zip(choices) {
                 placements.extend((0..choice.slots).map(|_| bin.member.clone()));
             }

@@ -11,79 +11,79 @@ use std::collections::BTreeMap;
 use crate::domain::capacity::{Availability, EquivalenceClass, Groups, IndexEntry};
 use crate::domain::{Labels, RefusalCount, RefusalReason, TaskManagerId};
 
-use super::trial::PlacementContext;
+use super::context::PlacementContext;
 
-/// Counts the reasons of a trial that can not go on.
+/// Counts the reasons why no further slot can be placed.
 ///
 /// `is_given_up`: the slots it placed will not be granted, because all were asked for and some are missing.
-pub(super) fn reasons(trial: &PlacementContext<'_>, is_given_up: bool) -> Vec<RefusalCount> {
+pub(super) fn reasons(context: &PlacementContext<'_>, is_given_up: bool) -> Vec<RefusalCount> {
     let mut tally = Tally::default();
     let not_accepting = [Availability::Cordoned, Availability::Draining, Availability::Drained];
-    tally.add(RefusalReason::Lost, trial.capacity.totals(Availability::Lost).task_managers);
-    tally.add(RefusalReason::Unhealthy, trial.capacity.totals(Availability::Unhealthy).task_managers);
+    tally.add(RefusalReason::Lost, context.capacity.totals(Availability::Lost).task_managers);
+    tally.add(RefusalReason::Unhealthy, context.capacity.totals(Availability::Unhealthy).task_managers);
     for standing in not_accepting {
-        tally.add(RefusalReason::NotAccepting, trial.capacity.totals(standing).task_managers);
+        tally.add(RefusalReason::NotAccepting, context.capacity.totals(standing).task_managers);
     }
-    if let Some(summary) = trial.need.part.summary {
-        summary.iter().for_each(|each| tally.add(of_group(trial, each.shape, each.labels), each.count));
+    if let Some(summary) = context.filter.part.summary {
+        summary.iter().for_each(|each| tally.add(of_group(context, each.shape, each.labels), each.count));
     } else {
-        count_groups(trial, trial.capacity.open(), &mut tally);
-        count_groups(trial, trial.capacity.full(), &mut tally);
+        count_groups(context, context.capacity.open(), &mut tally);
+        count_groups(context, context.capacity.full(), &mut tally);
     }
     // The groups reflect the state. Correct the counts for TaskManagers that are named or that got slots.
-    let taken = trial.taken();
-    for (id, seat) in individuals(trial) {
-        let in_group = of_group(trial, &seat.shape, &seat.labels);
-        tally.move_one(in_group, of_task_manager(trial, (id, seat), taken.get(id), is_given_up));
+    let taken = context.taken();
+    for (id, entry) in individuals(context) {
+        let in_group = of_group(context, &entry.shape, &entry.labels);
+        tally.move_one(in_group, of_task_manager(context, (id, entry), taken.get(id), is_given_up));
     }
     tally.counts()
 }
 
 /// Accepting TaskManagers that can not be judged by their group.
 fn individuals<'t>(
-    trial: &'t PlacementContext<'_>,
+    context: &'t PlacementContext<'_>,
 ) -> impl Iterator<Item = (&'t TaskManagerId, &'t IndexEntry)> {
-    let touched = || trial.touched.iter().map(|touched| &touched.task_manager);
-    let named = trial.need.only();
-    let named = named.filter(|id| !touched().any(|touched| touched == *id) && !trial.avoided.contains(id));
-    let ids = touched().filter(|id| !trial.avoided.contains(id)).chain(named).chain(trial.avoided.iter());
-    ids.filter_map(|id| Some((id, trial.capacity.seat(id)?)))
-        .filter(|(_, seat)| seat.standing == Availability::Active)
+    let touched = || context.touched.iter().map(|touched| &touched.task_manager);
+    let named = context.filter.only();
+    let named = named.filter(|id| !touched().any(|touched| touched == *id) && !context.avoided.contains(id));
+    let ids = touched().filter(|id| !context.avoided.contains(id)).chain(named).chain(context.avoided.iter());
+    ids.filter_map(|id| Some((id, context.capacity.seat(id)?)))
+        .filter(|(_, entry)| entry.standing == Availability::Active)
 }
 
-fn count_groups(trial: &PlacementContext<'_>, groups: &Groups, tally: &mut Tally) {
-    let is_by_labels = trial.need.asks_for_labels();
+fn count_groups(context: &PlacementContext<'_>, groups: &Groups, tally: &mut Tally) {
+    let is_by_labels = context.filter.asks_for_labels();
     for (shape, group) in groups.iter() {
         if is_by_labels {
             for (labels, ids) in group.by_labels() {
                 let count = u32::try_from(ids.len()).unwrap_or(u32::MAX);
-                tally.add(of_group(trial, shape, labels), count);
+                tally.add(of_group(context, shape, labels), count);
             }
         } else if let Some((labels, _)) = group.by_labels().next() {
-            tally.add(of_group(trial, shape, labels), group.len());
+            tally.add(of_group(context, shape, labels), group.len());
         }
     }
 }
 
 /// The reason of TaskManagers that got nothing and that no constraint names.
-fn of_group(trial: &PlacementContext<'_>, shape: &EquivalenceClass, labels: &Labels) -> RefusalReason {
-    if trial.need.only().is_some() || !trial.need.labels_hold(labels) {
+fn of_group(context: &PlacementContext<'_>, shape: &EquivalenceClass, labels: &Labels) -> RefusalReason {
+    if context.filter.only().is_some() || !context.filter.labels_hold(labels) {
         return RefusalReason::Constraint;
     }
-    trial.refusal(shape, labels).unwrap_or(RefusalReason::NotEnoughInAll)
+    context.refusal(shape, labels).unwrap_or(RefusalReason::NotEnoughInAll)
 }
 
 /// The reason of one TaskManager; `taken` is what it looks like with the slots that it got.
 fn of_task_manager(
-    trial: &PlacementContext<'_>,
-    (id, seat): (&TaskManagerId, &IndexEntry),
+    context: &PlacementContext<'_>,
+    (id, entry): (&TaskManagerId, &IndexEntry),
     taken: Option<&EquivalenceClass>,
     is_given_up: bool,
 ) -> RefusalReason {
-    if !trial.need.holds(id, &seat.labels) {
+    if !context.filter.holds(id, &entry.labels) {
         return RefusalReason::Constraint;
     }
-    let reason = trial.refusal(taken.unwrap_or(&seat.shape), &seat.labels);
+    let reason = context.refusal(taken.unwrap_or(&entry.shape), &entry.labels);
     match reason.unwrap_or(RefusalReason::NotEnoughInAll) {
         // It refuses because of slots that it will not hold after all.
         RefusalReason::NoFreeSlot | RefusalReason::NotEnoughFree | RefusalReason::Spread
@@ -92,11 +92,11 @@ fn of_task_manager(
             RefusalReason::NotEnoughInAll
         }
         RefusalReason::QueueMaximum | RefusalReason::QueueStopped | RefusalReason::NotEnoughInAll
-            if trial.avoided.is_blocked(id) =>
+            if context.avoided.is_blocked(id) =>
         {
             RefusalReason::StartFailures
         }
-        RefusalReason::NotEnoughInAll if trial.avoided.contains(id) => RefusalReason::Reserved,
+        RefusalReason::NotEnoughInAll if context.avoided.contains(id) => RefusalReason::Reserved,
         reason => reason,
     }
 }

@@ -1,8 +1,8 @@
 //! Placement on a [`Forecast`], under the limits that the job's queues would have then.
 
 use super::exact::Placed;
-use super::gang::{Placer, by_task_manager};
-use super::need::Part;
+use super::filter::Part;
+use super::placer::{Placer, by_task_manager};
 use crate::domain::{AllocationId, Forecast, State};
 
 /// Allocations that are revoked together.

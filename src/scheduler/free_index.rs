@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::need::Part;
+use super::filter::Part;
 use crate::domain::capacity::{Availability, Capacity, EquivalenceClass, Shared};
 use crate::domain::devices::WHOLE_DEVICE;
 use crate::domain::{Constraint, DeviceRoom, JobId, Labels, Name, Resource, TaskManagerId};
@@ -18,7 +18,8 @@ const INDEXES_MAX: usize = 8;
 /// How far the TaskManagers that have enough of a resource are counted, to find the scarcest.
 const COUNTED_MAX: usize = 512;
 
-/// A TaskManager that stands for `count`. With a count of 0 it only shows the most that is free of a resource.
+/// A TaskManager that stands for `count`. With a count of 0 it only shows the most that is free of a
+/// resource.
 #[derive(Debug)]
 pub(super) struct Representative<'a> {
     pub(super) shape: &'a EquivalenceClass,
@@ -73,16 +74,16 @@ impl FreeIndex {
                     self.types.remove(&key);
                 }
             }
-            if let Some(seat) = capacity.seat(&id).filter(|seat| seat.standing == Availability::Active) {
+            if let Some(entry) = capacity.seat(&id).filter(|entry| entry.standing == Availability::Active) {
                 self.last_number += 1;
                 for (dimension, ordered) in self
                     .types
-                    .entry(type_of(&seat.shape, &seat.labels, names))
+                    .entry(type_of(&entry.shape, &entry.labels, names))
                     .or_insert_with_key(dimensions_of)
                 {
-                    ordered.insert((dimension.free(&seat.shape), self.last_number), seat.shape.clone());
+                    ordered.insert((dimension.free(&entry.shape), self.last_number), entry.shape.clone());
                 }
-                self.listed.insert(id, (self.last_number, seat.shape.clone(), seat.labels.clone()));
+                self.listed.insert(id, (self.last_number, entry.shape.clone(), entry.labels.clone()));
             }
         }
     }

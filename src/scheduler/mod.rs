@@ -5,26 +5,27 @@
 //! - Decisions are deterministic: no clock, I/O, randomness or iteration in hash order.
 //! - Only decisions are replicated, so the algorithms may change between releases.
 //!
-//! `sharing` has the [`Scheduler`]: the order, reservations and preemption. `gang` and `planner` place its
-//! demand: they compile the constraints (`need`) and place slots tentatively (`trial`). A `Strategy` from the
-//! `registry` picks each TaskManager. `explain` counts the reasons for a refusal, and `shortfall` puts them
-//! in words. `forecast` places on assumed changes. `exact` searches when the greedy pass fails.
+//! `sharing` has the [`Scheduler`]: the order, reservations and preemption. `placer` and `planner` place its
+//! demand: they compile the constraints (`filter`) and place slots tentatively (`context`). A `Strategy` from
+//! the `registry` picks each TaskManager. `explain` counts the reasons for a refusal, and `shortfall` puts
+//! them in words. `forecast` places on assumed changes. `exact` searches when the greedy pass fails.
 //! `sharing/optimal` and `defrag` state an integer `programme` through `packing`.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types, clippy::iter_over_hash_type, missing_docs)]
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]
 
-mod avoidance;
+mod blocklist;
 mod candidate;
 mod compatibility;
+mod context;
 mod defrag;
 mod exact;
 mod explain;
+mod filter;
 mod forecast;
 mod free_index;
-mod gang;
-mod need;
 mod packing;
+mod placer;
 mod planner;
 mod programme;
 mod registry;
@@ -34,17 +35,16 @@ mod shortfall;
 mod strategies;
 mod strategy;
 mod supply;
-mod trial;
 mod workload;
 
-pub use avoidance::Blocklist;
+pub use blocklist::Blocklist;
 #[allow(deprecated)]
 pub use compatibility::Habit;
 pub use compatibility::planner::{Planner, plan_allocation};
 pub use compatibility::requirements::{RequirementCursor, WalkBudget, explain_requirement};
 pub use defrag::{DefragGoal, Defragmentation, MOVES_MAX, Move, Rearrangement, defragment};
-pub(crate) use need::Part;
-pub use need::PendingDemand;
+pub(crate) use filter::Part;
+pub use filter::PendingDemand;
 pub use planner::Explains;
 pub use programme::{Programme, Row, Solution, Solver, Variable};
 pub use registry::Registry;

@@ -8,8 +8,8 @@ mod shares;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::avoidance::Blocklist;
-use super::need::{Filter, Part};
+use super::blocklist::Blocklist;
+use super::filter::{Filter, Part};
 use super::programme::{Programme, Solution, Solver};
 use crate::domain::capacity::{EquivalenceClass, IndexEntry};
 use crate::domain::{
@@ -59,9 +59,9 @@ pub(super) struct Packing<'a> {
 }
 
 impl<'a> Bin<'a> {
-    pub(super) fn new(id: &'a TaskManagerId, seat: &'a IndexEntry) -> Self {
-        let shape = (*seat.shape).clone();
-        Self { id, shape, labels: &seat.labels, empty: None, arrivals: Vec::new(), departures: Vec::new() }
+    pub(super) fn new(id: &'a TaskManagerId, entry: &'a IndexEntry) -> Self {
+        let shape = (*entry.shape).clone();
+        Self { id, shape, labels: &entry.labels, empty: None, arrivals: Vec::new(), departures: Vec::new() }
     }
 
     /// The fewest departures after which `slots` slots of `each` can fit, if `fitting` fit now.
@@ -164,15 +164,15 @@ impl<'a> Packing<'a> {
 
     fn add_arrivals(&mut self, class: usize) {
         let part = self.classes[class];
-        let need = Filter::new(part, self.state);
+        let filter = Filter::new(part, self.state);
         let mut spreads: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for bin in &mut self.bins {
             let room =
                 part.fits(&bin.after_departures(|departure| departure.allocations.len())).min(part.slots);
-            if room > 0 && need.holds(bin.id, bin.labels) && !self.blocklist.blocks(part.job, bin.id) {
+            if room > 0 && filter.holds(bin.id, bin.labels) && !self.blocklist.blocks(part.job, bin.id) {
                 bin.arrivals.push(Arrival { class, variable: self.programme.variable(0.0, room) });
             }
-            for (rule, (value, room)) in need.spread_room(bin.labels).enumerate() {
+            for (rule, (value, room)) in filter.spread_room(bin.labels).enumerate() {
                 spreads.entry((rule, value, room)).or_default().extend(net_arrivals(bin, class));
             }
         }

@@ -5,11 +5,11 @@
 //! - A request is refused without a placement attempt if counting shows that it cannot fit.
 //! - Where early choices can cost later slots, an exact search follows a greedy pass that falls short.
 
+use super::context::PlacementContext;
 use super::exact::{self, Found};
 use super::explain;
 use super::request::Plan;
 use super::strategy::{Strategy, View};
-use super::trial::PlacementContext;
 use crate::domain::AllocationMode;
 
 /// Whether a plan says why slots are missing, which costs a look at every kind of TaskManager.
@@ -21,25 +21,25 @@ pub enum Explains {
     Refusals,
 }
 
-/// Runs a trial to its end.
+/// Places slots until all are placed or no further one fits.
 pub(super) fn plan(
-    mut trial: PlacementContext<'_>,
+    mut context: PlacementContext<'_>,
     strategy: &dyn Strategy,
     (slots, mode): (u32, AllocationMode),
     explains: Explains,
 ) -> Plan {
     let is_gang = mode == AllocationMode::AllOrNothing;
     let is_hopeless = if is_gang {
-        !trial.queue_admits_all(slots) || trial.slots_possible(slots) < slots
+        !context.queue_admits_all(slots) || context.slots_possible(slots) < slots
     } else {
-        trial.need.part.summary.is_some() && trial.slots_possible(1) == 0
+        context.filter.part.summary.is_some() && context.slots_possible(1) == 0
     };
-    let may_search = !is_hopeless && run(&mut trial, strategy, slots);
-    let placed = u32::try_from(trial.placed().len()).unwrap_or(u32::MAX);
+    let may_search = !is_hopeless && run(&mut context, strategy, slots);
+    let placed = u32::try_from(context.placed().len()).unwrap_or(u32::MAX);
     let missing = slots.saturating_sub(placed);
-    let considered = trial.capacity.task_managers();
-    let is_stuck = may_search && missing > 0 && placed > 0 && trial.choices_interact();
-    let is_out_of_budget = match is_stuck.then(|| exact::search(&[trial.restarted()])) {
+    let considered = context.capacity.task_managers();
+    let is_stuck = may_search && missing > 0 && placed > 0 && context.choices_interact();
+    let is_out_of_budget = match is_stuck.then(|| exact::search(&[context.restarted()])) {
         Some(Found::Placed(placed)) => {
             return Plan {
                 placements: placed.into_iter().flat_map(|(_, placements)| placements).collect(),
@@ -51,7 +51,7 @@ pub(super) fn plan(
     };
     let is_given_up = is_gang && missing > 0;
     let is_explained = missing > 0 && explains == Explains::Refusals;
-    let reasons = if is_explained { explain::reasons(&trial, is_given_up) } else { Vec::new() };
+    let reasons = if is_explained { explain::reasons(&context, is_given_up) } else { Vec::new() };
     if is_given_up {
         return Plan {
             placements: Vec::new(),
@@ -63,7 +63,7 @@ pub(super) fn plan(
         };
     }
     Plan {
-        placements: trial.into_placed(),
+        placements: context.into_placed(),
         missing,
         reasons,
         considered,
@@ -75,42 +75,42 @@ pub(super) fn plan(
 /// Places up to `slots` slots, until no TaskManager takes one. Uses the required TaskManager, or else those
 /// preferred by name, then those with the most preferred labels, then the rest. Returns false if advice or
 /// the strategy has left slots unplaced on purpose.
-fn run(trial: &mut PlacementContext<'_>, strategy: &dyn Strategy, slots: u32) -> bool {
+fn run(context: &mut PlacementContext<'_>, strategy: &dyn Strategy, slots: u32) -> bool {
     let (mut left, mut is_declined) = (slots, false);
-    let advice = trial.need.part.advice;
+    let advice = context.filter.part.advice;
     if !advice.is_empty() {
         for run in advice.chunk_by(|left, right| left == right) {
-            left -= trial.fill(&run[0], left.min(u32::try_from(run.len()).unwrap_or(u32::MAX)));
+            left -= context.fill(&run[0], left.min(u32::try_from(run.len()).unwrap_or(u32::MAX)));
         }
         return false;
     }
-    if let Some(only) = trial.need.only() {
-        trial.fill(only, left);
+    if let Some(only) = context.filter.only() {
+        context.fill(only, left);
         return true;
     }
-    for preferred in trial.need.part.near.iter().chain(trial.need.preferred()) {
-        left -= trial.fill(preferred, left);
+    for preferred in context.filter.part.near.iter().chain(context.filter.preferred()) {
+        left -= context.fill(preferred, left);
     }
-    for rank in trial.need.ranks(trial.capacity) {
+    for rank in context.filter.ranks(context.capacity) {
         if left == 0 {
             return true;
         }
-        trial.set_rank(rank);
+        context.set_rank(rank);
         while left > 0 {
-            let choice = strategy.choose(&View::new(trial, left)).map(|candidate| candidate.to_place());
+            let choice = strategy.choose(&View::new(context, left)).map(|candidate| candidate.to_place());
             let Some(place) = choice else {
-                is_declined |= trial.all().next().is_some();
+                is_declined |= context.all().next().is_some();
                 break;
             };
-            left -= trial.place(place, strategy.batch_hint(), left);
+            left -= context.place(place, strategy.batch_hint(), left);
         }
     }
-    for (id, spare) in trial.avoided.reserved.iter().copied().flatten() {
+    for (id, spare) in context.avoided.reserved.iter().copied().flatten() {
         if left == 0 {
             return true;
         }
-        if spare.as_ref().is_some_and(|spare| trial.need.part.fits(spare) > 0) {
-            left -= trial.fill(id, left);
+        if spare.as_ref().is_some_and(|spare| context.filter.part.fits(spare) > 0) {
+            left -= context.fill(id, left);
         }
     }
     !is_declined

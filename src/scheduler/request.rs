@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::need::Part;
+use super::filter::Part;
 use crate::domain::{
     Allocate, AllocationMode, Job, JobId, JobMasterId, Placement, PlacementRules, RefusalCount,
     ResourceProfile, State, WorkSpec,

@@ -3,8 +3,8 @@
 
 use std::fmt::Write as _;
 
-use super::gang::Placer;
-use super::need::Part;
+use super::filter::Part;
+use super::placer::Placer;
 use crate::domain::capacity::{Capacity, EquivalenceClass};
 use crate::domain::check::effective_profile;
 use crate::domain::devices::{DeviceDemand, DeviceRoom};
@@ -21,7 +21,7 @@ pub(super) fn describe(placer: &Placer<'_>, job: &Job, part: &Part<'_>, reasons:
     };
     // The usual refusal of one slot needs no second walk over the fleet.
     let is_full = part.slots == 1 && !reasons.is_empty() && reasons.iter().all(has_no_room);
-    let free = if is_full { 0 } else { placer.trial(*part).slots_possible(u32::MAX) };
+    let free = if is_full { 0 } else { placer.context(*part).slots_possible(u32::MAX) };
     let mut text = format!("wants {}, {free} {} free", part.slots, if free == 1 { "is" } else { "are" });
     if placer.capacity.task_managers() == 0 {
         text.push_str("; no TaskManager is registered");

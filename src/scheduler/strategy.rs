@@ -11,8 +11,8 @@ use std::cmp::Ordering;
 use std::iter::Peekable;
 
 pub use super::candidate::{BatchHint, Candidate};
-use super::need::PendingDemand;
-use super::trial::{PlacementContext, Score};
+use super::context::{PlacementContext, Score};
+use super::filter::PendingDemand;
 use super::workload::Estimate;
 use crate::domain::{Allocation, DeviceDemand, JobId, Labels, ResourceProfile};
 
@@ -57,13 +57,13 @@ pub enum Order {
 /// What a strategy sees.
 #[derive(Debug, Clone, Copy)]
 pub struct View<'v> {
-    trial: &'v PlacementContext<'v>,
+    context: &'v PlacementContext<'v>,
     slots_left: u32,
 }
 
 impl<'v> View<'v> {
-    pub(super) fn new(trial: &'v PlacementContext<'v>, slots_left: u32) -> Self {
-        Self { trial, slots_left }
+    pub(super) fn new(context: &'v PlacementContext<'v>, slots_left: u32) -> Self {
+        Self { context, slots_left }
     }
 
     /// How many slots of the request have no place yet; at least one.
@@ -73,38 +73,38 @@ impl<'v> View<'v> {
 
     /// What the slot must have; `None` is the default slot of the TaskManager.
     pub fn wanted(&self) -> Option<&'v ResourceProfile> {
-        self.trial.need.wanted
+        self.context.filter.wanted
     }
 
     /// The devices that the slot must have, if any.
     pub fn devices(&self) -> Option<&'v DeviceDemand> {
-        self.trial.need.part.devices()
+        self.context.filter.part.devices()
     }
 
     pub(super) fn lowest(&self, score: &impl Score) -> Option<Candidate<'v>> {
-        self.trial.lowest(score, self.slots_left)
+        self.context.lowest(score, self.slots_left)
     }
 
     pub(super) fn score(&self, score: &impl Score, candidate: Candidate<'_>) -> Option<i64> {
-        self.trial.score(score, candidate)
+        self.context.score(score, candidate)
     }
 
     /// What recent arrivals say about later demand. Outside a [`Scheduler`](super::Scheduler) there were
     /// none.
     pub(super) fn estimate(&self) -> &'v Estimate {
         static NOTHING: std::sync::LazyLock<Estimate> = std::sync::LazyLock::new(Estimate::default);
-        let need = &self.trial.need;
-        need.waiting.map_or(&NOTHING, |waiting| waiting.workload().estimate(need.state))
+        let filter = &self.context.filter;
+        filter.waiting.map_or(&NOTHING, |waiting| waiting.workload().estimate(filter.state))
     }
 
     /// The job that asks.
     pub fn job_id(&self) -> &'v JobId {
-        self.trial.need.part.job
+        self.context.filter.part.job
     }
 
     /// The allocations that the job held before this request, each with the labels of its TaskManager.
     pub fn job_slots(&self) -> impl Iterator<Item = (&'v Allocation, &'v Labels)> + use<'v> {
-        let state = self.trial.need.state;
+        let state = self.context.filter.state;
         let held = state.jobs().get(self.job_id()).into_iter().flat_map(|job| job.allocations.iter());
         held.filter_map(move |id| {
             let allocation = state.allocations().get(id)?;
@@ -114,8 +114,8 @@ impl<'v> View<'v> {
 
     /// The labels of the TaskManager of each slot that this request has got so far.
     pub fn placed(&self) -> impl Iterator<Item = &'v Labels> + use<'v> {
-        let capacity = self.trial.capacity;
-        self.trial
+        let capacity = self.context.capacity;
+        self.context
             .placed()
             .iter()
             .filter_map(move |placement| Some(&*capacity.seat(&placement.task_manager)?.labels))
@@ -123,32 +123,32 @@ impl<'v> View<'v> {
 
     /// All waiting demand, this request included. Empty outside a [`Scheduler`](super::Scheduler).
     pub fn pending(&self) -> impl Iterator<Item = PendingDemand<'v>> + use<'v> {
-        let state = self.trial.need.state;
-        self.trial.need.waiting.into_iter().flat_map(move |waiting| waiting.demands(state))
+        let state = self.context.filter.state;
+        self.context.filter.waiting.into_iter().flat_map(move |waiting| waiting.demands(state))
     }
 
     /// One of the settings' `strategy_parameters`.
     pub fn parameter(&self, name: &str) -> Option<&'v str> {
-        let parameters = &self.trial.need.state.settings().scheduling.strategy_parameters;
+        let parameters = &self.context.filter.state.settings().scheduling.strategy_parameters;
         parameters.iter().find(|(key, _)| key.as_str() == name).map(|(_, value)| value.as_str())
     }
 
     /// Every candidate, for a strategy that chooses by labels or names. It costs time in proportion to the
     /// fleet, and does not go with [`BatchHint::RoundRobin`].
     pub fn all_candidates(&self) -> impl Iterator<Item = Candidate<'v>> + use<'v> {
-        self.trial.all()
+        self.context.all()
     }
 
     /// The TaskManager that got the last slot of this request, if it takes another.
     pub fn last(&self) -> Option<Candidate<'v>> {
-        self.trial.last()
+        self.context.last()
     }
 
     /// One candidate from each group of TaskManagers that differ only in names and labels: the first by
     /// labels and name. Ordered by load, then offer and usage. The iterator is lazy.
     pub fn candidates(&self, order: Order) -> impl Iterator<Item = Candidate<'v>> + use<'v> {
-        let settled = Directed { candidates: self.trial.settled(), order }.peekable();
-        let moved = Directed { candidates: self.trial.moved(), order }.peekable();
+        let settled = Directed { candidates: self.context.settled(), order }.peekable();
+        let moved = Directed { candidates: self.context.moved(), order }.peekable();
         Merged { settled, moved, order }
     }
 }

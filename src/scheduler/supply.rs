@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::avoidance::Reserved;
+use super::blocklist::Reserved;
 use super::exact::Placed;
-use super::gang::{Placer, hosts};
-use super::need::Part;
+use super::filter::Part;
+use super::placer::{Placer, hosts};
 use crate::domain::capacity::{Capacity, EquivalenceClass};
 use crate::domain::pool::{Pool, Template, WorkerPhase};
 use crate::domain::{Constraint, LogicalTime, Name, PoolName, State, TaskManagerId};
@@ -145,7 +145,7 @@ impl Placer<'_> {
         };
         let uses_devices = parts.iter().any(|part| part.devices().is_some());
         let is_idle =
-            |id: &TaskManagerId| self.capacity.seat(id).is_some_and(|seat| seat.shape.slots_used() == 0);
+            |id: &TaskManagerId| self.capacity.seat(id).is_some_and(|entry| entry.shape.slots_used() == 0);
         loop {
             let wasted = hosts(&placed).filter_map(|id| {
                 price(id).filter(|(_, has_devices)| is_idle(id) || (*has_devices && !uses_devices))

@@ -7,9 +7,9 @@ use crate::domain::{
     AllocationMode, Constraint, Job, PlacementRules, Queue, QueueName, QueuePhase, Rejection, ResourceLimit,
     ResourceProfile, SessionNumber, State,
 };
-use crate::scheduler::need::{Filter, Part};
+use crate::scheduler::context::PlacementContext;
+use crate::scheduler::filter::{Filter, Part};
 use crate::scheduler::planner::plan;
-use crate::scheduler::trial::PlacementContext;
 use crate::scheduler::{AllocationRequest, Blocklist, Explains, Plan, Registry, Strategy};
 
 /// Refusals that are kept at most.
@@ -21,7 +21,7 @@ const REFUSALS_MAX: usize = 16;
 pub struct Planner {
     registry: Registry,
     refusals: VecDeque<Refusal>,
-    /// Of which session and which change of the index and of the avoidance the refusals are.
+    /// Of which session and which change of the index and of the blocklist the refusals are.
     as_of: (SessionNumber, u64, u64),
 }
 
@@ -59,14 +59,14 @@ impl Planner {
         &mut self,
         state: &State,
         request: &AllocationRequest,
-        avoidance: &Blocklist,
+        blocklist: &Blocklist,
         explains: Explains,
     ) -> Result<Plan, Rejection> {
         let subject = Subject::of(state, request, &self.registry)?;
-        if avoidance.by(&request.job).is_some() {
-            return Ok(subject.plan(state, request, avoidance, explains));
+        if blocklist.by(&request.job).is_some() {
+            return Ok(subject.plan(state, request, blocklist, explains));
         }
-        let as_of = (state.session(), state.indexes().capacity().changes(), avoidance.changes());
+        let as_of = (state.session(), state.indexes().capacity().changes(), blocklist.changes());
         if self.as_of != as_of {
             self.refusals.clear();
             self.as_of = as_of;
@@ -76,7 +76,7 @@ impl Planner {
         {
             return Ok(refusal.plan.clone());
         }
-        let plan = subject.plan(state, request, avoidance, explains);
+        let plan = subject.plan(state, request, blocklist, explains);
         let is_spread =
             request.rules.constraints.iter().any(|rule| matches!(rule, Constraint::SpreadBy { .. }));
         if plan.placements.is_empty() && !is_spread {
@@ -116,7 +116,7 @@ impl Refusal {
     }
 }
 
-/// Plans `request` against `state` as it is, away from what `avoidance` names.
+/// Plans `request` against `state` as it is, away from what `blocklist` names.
 ///
 /// # Errors
 /// `UnknownJob`, `UnknownQueue`, or `InvalidCommand` for a strategy that is not known. That there are not
@@ -125,12 +125,12 @@ pub fn plan_allocation(
     state: &State,
     request: &AllocationRequest,
     registry: &Registry,
-    avoidance: &Blocklist,
+    blocklist: &Blocklist,
 ) -> Result<Plan, Rejection> {
-    Ok(Subject::of(state, request, registry)?.plan(state, request, avoidance, Explains::Refusals))
+    Ok(Subject::of(state, request, registry)?.plan(state, request, blocklist, Explains::Refusals))
 }
 
-/// Whom a request is about, and who decides it.
+/// The subject of a request, and the strategy that places it.
 struct Subject<'a> {
     job: &'a Job,
     queue: Cow<'a, Queue>,
@@ -152,17 +152,17 @@ impl<'a> Subject<'a> {
         &self,
         state: &State,
         request: &AllocationRequest,
-        avoidance: &Blocklist,
+        blocklist: &Blocklist,
         explains: Explains,
     ) -> Plan {
         let AllocationRequest { job, profile, rules, slots, .. } = request;
         let part = Part::new(state, (job, self.job), profile.as_ref(), rules, None, *slots);
-        let trial = PlacementContext::new(
+        let context = PlacementContext::new(
             state.indexes().capacity(),
             Filter::new(part, state),
             &self.queue,
-            avoidance.of(job),
+            blocklist.of(job),
         );
-        plan(trial, self.strategy, (request.slots, request.mode), explains)
+        plan(context, self.strategy, (request.slots, request.mode), explains)
     }
 }

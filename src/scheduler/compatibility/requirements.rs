@@ -20,12 +20,12 @@ use crate::domain::{
     ResourceProfile, SessionNumber, State,
 };
 
-use crate::scheduler::avoidance::Blocklist;
-use crate::scheduler::need::{Filter, Part};
+use crate::scheduler::blocklist::Blocklist;
+use crate::scheduler::context::PlacementContext;
+use crate::scheduler::filter::{Filter, Part};
 use crate::scheduler::planner::{Explains, plan};
 use crate::scheduler::registry::Registry;
 use crate::scheduler::request::Plan;
-use crate::scheduler::trial::PlacementContext;
 
 /// Lines that are only passed, because they lack nothing of what is being given, cost as much together as one
 /// that is looked at.
@@ -108,9 +108,8 @@ impl RequirementCursor {
         true
     }
 
-    /// Gives the rest of the round to those behind where a change had the walk begin again; false if there
-    /// are none, or if they are held. Where something changes in every round, nobody would look at them
-    /// otherwise.
+    /// Continues at the position that the walk had reached before a change restarted it. Otherwise a change
+    /// in every round would starve the later requirements. Returns false if there are none, or they are held.
     pub fn turn_to_those_behind(&mut self) -> bool {
         let is_let = |behind: &mut Position| self.floor.is_none() || behind.priority <= self.floor;
         let Some(behind) = self.behind.take_if(is_let) else { return false };
@@ -120,14 +119,13 @@ impl RequirementCursor {
         true
     }
 
-    /// Lets lines below `priority` wait until it is called again; `None`: nobody has to.
+    /// Holds back the requirements below `priority` until the next call. `None` holds back none.
     pub fn hold_below(&mut self, priority: Option<i32>) {
         self.floor = priority.map(Reverse);
     }
 
-    /// Says that lines may be served that could not be before: room has grown, a queue or a declaration has
-    /// changed. The walk begins at the top again, or lower priorities would get what suits a higher one that
-    /// it has passed.
+    /// Restarts the walk after capacity, a queue or a declaration has changed. Otherwise a lower priority
+    /// could get slots that suit a requirement which the walk has passed.
     pub fn note_change(&mut self) {
         let reached = std::mem::take(&mut self.at);
         self.behind = self.behind.take().max(Some(reached));
@@ -140,16 +138,16 @@ impl RequirementCursor {
         self.is_finished
     }
 
-    /// Whether there is nobody left for now: the walk is finished, or held at lines of lower priority. That
-    /// those behind are held says nothing of the lines before them.
+    /// Whether no requirement is left for now: the walk is finished, or it is held at a lower priority and
+    /// has skipped no earlier requirement.
     pub fn is_through(&self) -> bool {
         self.is_finished || (self.is_held && self.front.is_none())
     }
 
     /// The next line that can be served, with where; `None` at the end of the budget or of the lines. Apply
     /// it to `state` before asking again.
-    pub fn next(&mut self, state: &State, registry: &Registry, avoidance: &Blocklist) -> Option<Fulfil> {
-        let by = Judgement { registry, avoidance };
+    pub fn next(&mut self, state: &State, registry: &Registry, blocklist: &Blocklist) -> Option<Fulfil> {
+        let by = Judgement { registry, blocklist };
         self.hopeless.keep_up(state);
         if state.indexes().capacity().open().is_empty() {
             // Nothing can be served before something changes, and then the walk begins at the top.
@@ -262,11 +260,11 @@ impl RequirementCursor {
     }
 }
 
-/// Who chooses a place, and where nobody is placed.
+/// The strategy that chooses TaskManagers, and the blocklist that excludes some.
 #[derive(Clone, Copy)]
 struct Judgement<'a> {
     registry: &'a Registry,
-    avoidance: &'a Blocklist,
+    blocklist: &'a Blocklist,
 }
 
 fn plan_line(
@@ -284,9 +282,9 @@ fn plan_line(
     let queue = state.quota_of(state.jobs().get(job)?)?;
     let rules = &line.requirement.rules;
     let strategy = by.registry.of_queue(rules.strategy.as_ref(), &queue, state.settings());
-    let need = Filter::new(Part::of_requirement(state, job, line, slots), state);
+    let filter = Filter::new(Part::of_requirement(state, job, line, slots), state);
     Some(plan(
-        PlacementContext::new(state.indexes().capacity(), need, &queue, by.avoidance.of(job)),
+        PlacementContext::new(state.indexes().capacity(), filter, &queue, by.blocklist.of(job)),
         strategy,
         (slots, mode),
         explains,
@@ -298,11 +296,11 @@ fn plan_line(
 pub fn explain_requirement(
     state: &State,
     registry: &Registry,
-    avoidance: &Blocklist,
+    blocklist: &Blocklist,
     job: &JobId,
     requirement: &RequirementName,
 ) -> Vec<RefusalCount> {
-    let by = Judgement { registry, avoidance };
+    let by = Judgement { registry, blocklist };
     let reasons = || {
         let line = state.jobs().get(job)?.requirements.get(requirement)?;
         let (phase, slots) = RequirementCursor::lacks(line)?;

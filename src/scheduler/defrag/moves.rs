@@ -6,9 +6,9 @@ use crate::domain::{
     AllocationId, Command, FeatureLevel, Fulfil, JobId, KeyedCommand, MoveCommand, MoveStep, Rejection,
     RequirementName, RevocationCause, State, TaskManagerId,
 };
-use crate::scheduler::avoidance::Blocklist;
-use crate::scheduler::need::{Filter, Part};
-use crate::scheduler::trial::PlacementContext;
+use crate::scheduler::blocklist::Blocklist;
+use crate::scheduler::context::PlacementContext;
+use crate::scheduler::filter::{Filter, Part};
 
 /// The most moves of one plan.
 pub const MOVES_MAX: u32 = 200;
@@ -145,7 +145,7 @@ impl Rearrangement {
     }
 }
 
-/// `apply` checks no constraints, so the slots go through a trial.
+/// `apply` checks no constraints, so the slots go through a context.
 fn fulfil(
     state: &State,
     blocklist: &Blocklist,
@@ -162,14 +162,14 @@ fn fulfil(
         .get(name)
         .ok_or_else(|| invalid("grants", format!("job `{id}` has no requirement `{name}`")))?;
     let quota = state.quota_of(job).ok_or_else(|| Rejection::UnknownQueue(job.queue.clone()))?;
-    let need = Filter::new(Part::of_requirement(state, id, line, line.pending()), state);
-    let mut trial = PlacementContext::new(state.indexes().capacity(), need, &quota, blocklist.of(id));
-    if let Some(full) = places.iter().find(|place| trial.fill(place, 1) == 0) {
+    let filter = Filter::new(Part::of_requirement(state, id, line, line.pending()), state);
+    let mut context = PlacementContext::new(state.indexes().capacity(), filter, &quota, blocklist.of(id));
+    if let Some(full) = places.iter().find(|place| context.fill(place, 1) == 0) {
         return Err(invalid(
             "moves",
             format!("TaskManager `{full}` takes no slot of requirement `{name}` of job `{id}` now"),
         ));
     }
     let (job, version) = (id.clone(), job.requirements_version);
-    Ok(Fulfil { job, version, requirement: name.clone(), placements: trial.into_placed() })
+    Ok(Fulfil { job, version, requirement: name.clone(), placements: context.into_placed() })
 }

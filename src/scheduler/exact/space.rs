@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::domain::capacity::EquivalenceClass;
 use crate::domain::{Labels, Placement, Resource, ResourceProfile, check};
-use crate::scheduler::avoidance::spare_of;
-use crate::scheduler::trial::PlacementContext;
+use crate::scheduler::blocklist::spare_of;
+use crate::scheduler::context::PlacementContext;
 
 /// A TaskManager that can take a slot of some part.
 pub(super) struct Bin<'t> {
@@ -64,26 +64,26 @@ struct Bound {
 
 impl<'t> Space<'t> {
     /// `None` if counting shows that there is no placement.
-    pub(super) fn of(trials: &'t [PlacementContext<'_>]) -> Option<Self> {
-        let (first, last) = (trials.first()?, trials.last()?);
-        if !queue_may_admit(trials) {
+    pub(super) fn of(contexts: &'t [PlacementContext<'_>]) -> Option<Self> {
+        let (first, last) = (contexts.first()?, contexts.last()?);
+        if !queue_may_admit(contexts) {
             return None;
         }
-        let last_part_fills = last.need.spread_rules() <= 1 && !costs_vary(last);
+        let last_part_fills = last.filter.spread_rules() <= 1 && !costs_vary(last);
         let mut space = Self { last_part_fills, ..Self::default() };
-        let names_one = trials.iter().any(|trial| trial.need.only().is_some());
+        let names_one = contexts.iter().any(|context| context.filter.only().is_some());
         for (shape, group) in first.capacity.open().iter() {
             for (labels, members) in group.by_labels() {
                 for member in members.keys() {
-                    let is_kept = space.consider(trials, member, shape, labels);
+                    let is_kept = space.consider(contexts, member, shape, labels);
                     if !is_kept && !names_one && !first.avoided.contains(&member.task_manager) {
                         break;
                     }
                 }
             }
         }
-        space.add_bounds(trials);
-        space.spreads_allow(trials).then_some(space)
+        space.add_bounds(contexts);
+        space.spreads_allow(contexts).then_some(space)
     }
 
     /// Whether the TaskManagers from `bin` on pass the bounds for these slots of each part.
@@ -98,27 +98,30 @@ impl<'t> Space<'t> {
     /// Keeps a TaskManager if some part needs it; says whether it did.
     fn consider(
         &mut self,
-        trials: &'t [PlacementContext<'_>],
+        contexts: &'t [PlacementContext<'_>],
         member: &'t Placement,
         shape: &'t EquivalenceClass,
         labels: &'t Labels,
     ) -> bool {
         let id = &member.task_manager;
-        let slots: u32 = trials.iter().map(|trial| trial.need.part.slots).sum();
-        let (mut cells, mut is_needed) = (Vec::with_capacity(trials.len()), false);
-        for (part, trial) in trials.iter().enumerate() {
-            let need = &trial.need;
-            let admits = need.holds(id, labels) && need.spread_allows(labels);
-            let room =
-                if admits { need.part.fits(shape).min(trial.avoided.allowance(id, &need.part)) } else { 0 };
+        let slots: u32 = contexts.iter().map(|context| context.filter.part.slots).sum();
+        let (mut cells, mut is_needed) = (Vec::with_capacity(contexts.len()), false);
+        for (part, context) in contexts.iter().enumerate() {
+            let filter = &context.filter;
+            let admits = filter.holds(id, labels) && filter.spread_allows(labels);
+            let room = if admits {
+                filter.part.fits(shape).min(context.avoided.allowance(id, &filter.part))
+            } else {
+                0
+            };
             if room == 0 {
                 cells.push(Cell::default());
                 continue;
             }
-            let spreads = need.spread_room(labels).enumerate();
+            let spreads = filter.spread_room(labels).enumerate();
             let counters: Vec<_> =
                 spreads.map(|(rule, (value, room))| self.counter((part, rule), value, room)).collect();
-            let cost = need.part.cost_on(shape, 1).filter(|_| !trial.queue.maximum.is_empty());
+            let cost = filter.part.cost_on(shape, 1).filter(|_| !context.queue.maximum.is_empty());
             let cost = cost.map(|cost| (cost.slots, cost.profile));
             let kept = self.kept.entry((part, counters.clone(), cost)).or_default();
             is_needed |= *kept < slots;
@@ -133,7 +136,7 @@ impl<'t> Space<'t> {
                         (self.bins.len(), counter.offered.saturating_add(cell.room));
                 }
             }
-            let spare = spare_of(trials[0].avoided.reserved, id).and_then(Option::as_ref);
+            let spare = spare_of(contexts[0].avoided.reserved, id).and_then(Option::as_ref);
             self.bins.push(Bin { member, shape, spare, cells });
         }
         is_needed
@@ -146,16 +149,16 @@ impl<'t> Space<'t> {
         })
     }
 
-    fn spreads_allow(&self, trials: &[PlacementContext<'_>]) -> bool {
+    fn spreads_allow(&self, contexts: &[PlacementContext<'_>]) -> bool {
         let mut allowed: BTreeMap<(usize, usize), u64> = BTreeMap::new();
         for counter in &self.counters {
             *allowed.entry(counter.rule).or_default() += u64::from(counter.room.min(counter.offered));
         }
-        allowed.iter().all(|((part, _), allowed)| *allowed >= u64::from(trials[*part].need.part.slots))
+        allowed.iter().all(|((part, _), allowed)| *allowed >= u64::from(contexts[*part].filter.part.slots))
     }
 
     /// One bound for the room of each part, and one for each resource.
-    fn add_bounds(&mut self, trials: &[PlacementContext<'_>]) {
+    fn add_bounds(&mut self, contexts: &[PlacementContext<'_>]) {
         let bound = |takes: Vec<u64>, has: &dyn Fn(&Bin<'_>) -> u64| {
             let mut from = vec![0; self.bins.len() + 1];
             for (index, bin) in self.bins.iter().enumerate().rev() {
@@ -163,57 +166,60 @@ impl<'t> Space<'t> {
             }
             Bound { takes, from }
         };
-        for part in 0..trials.len() {
-            let takes = (0..trials.len()).map(|other| u64::from(other == part)).collect();
+        for part in 0..contexts.len() {
+            let takes = (0..contexts.len()).map(|other| u64::from(other == part)).collect();
             self.bounds.push(bound(takes, &|bin| bin.cells[part].room.into()));
         }
-        let wanted = trials.iter().filter_map(|trial| trial.need.wanted).flat_map(ResourceProfile::amounts);
-        let devices = trials.iter().flat_map(|trial| trial.need.device_charge.amounts());
+        let wanted =
+            contexts.iter().filter_map(|context| context.filter.wanted).flat_map(ResourceProfile::amounts);
+        let devices = contexts.iter().flat_map(|context| context.filter.device_charge.amounts());
         let resources: BTreeSet<_> =
             wanted.chain(devices).map(|(resource, _)| resource).chain([Resource::Slots]).collect();
         for resource in resources {
-            let takes = trials.iter().map(|trial| trial.need.part.least_amount(&resource)).collect();
+            let takes = contexts.iter().map(|context| context.filter.part.least_amount(&resource)).collect();
             self.bounds.push(bound(takes, &|bin| bin.shape.free_amount(&resource)));
         }
     }
 }
 
 /// What a slot costs on each kind of TaskManager that can give one.
-fn costs(trial: &PlacementContext<'_>) -> impl Iterator<Item = ResourceProfile> {
-    trial.capacity.offers().filter_map(|offer| {
-        let wanted = trial.need.part.charging.completed(offer, trial.need.wanted);
+fn costs(context: &PlacementContext<'_>) -> impl Iterator<Item = ResourceProfile> {
+    context.capacity.offers().filter_map(|offer| {
+        let wanted = context.filter.part.charging.completed(offer, context.filter.wanted);
         check::effective_profile(offer, wanted.as_deref()).ok().cloned()
     })
 }
 
 /// Whether the choice of a TaskManager matters to a limit of the queue.
-fn costs_vary(trial: &PlacementContext<'_>) -> bool {
-    trial.queue.maximum.iter().any(|(resource, _)| {
-        let mut amounts = costs(trial).map(|cost| cost.amount(&resource));
+fn costs_vary(context: &PlacementContext<'_>) -> bool {
+    context.queue.maximum.iter().any(|(resource, _)| {
+        let mut amounts = costs(context).map(|cost| cost.amount(&resource));
         amounts.next().is_some_and(|first| amounts.any(|other| other != first))
-            || trial.may_use_whole_workers()
+            || context.may_use_whole_workers()
     })
 }
 
 /// Whether the queue admits all parts at their lowest costs.
-fn queue_may_admit(trials: &[PlacementContext<'_>]) -> bool {
-    let queue = trials[0].queue;
+fn queue_may_admit(contexts: &[PlacementContext<'_>]) -> bool {
+    let queue = contexts[0].queue;
     let is_within = |(resource, limit): (Resource, u64)| {
-        let least = trials.iter().map(|trial| {
-            let each = costs(trial).map(|cost| cost.amount(&resource)).min().unwrap_or(0);
-            each.max(trial.need.part.least_amount(&resource)).saturating_mul(trial.need.part.slots.into())
+        let least = contexts.iter().map(|context| {
+            let each = costs(context).map(|cost| cost.amount(&resource)).min().unwrap_or(0);
+            each.max(context.filter.part.least_amount(&resource))
+                .saturating_mul(context.filter.part.slots.into())
         });
         least.fold(queue.used.amount(&resource), u64::saturating_add) <= limit
     };
     queue.phase == crate::domain::QueuePhase::Running
-        && (queue.maximum.iter().all(is_within) || trials.iter().any(PlacementContext::may_use_whole_workers))
+        && (queue.maximum.iter().all(is_within)
+            || contexts.iter().any(PlacementContext::may_use_whole_workers))
 }
 
 impl PlacementContext<'_> {
     /// Whether an early choice can cost this one part a later slot. If not, the greedy pass is exact.
     pub(in crate::scheduler) fn choices_interact(&self) -> bool {
-        self.need.part.slots > 1
-            && self.need.only().is_none()
-            && (self.need.spread_rules() > 1 || costs_vary(self))
+        self.filter.part.slots > 1
+            && self.filter.only().is_none()
+            && (self.filter.spread_rules() > 1 || costs_vary(self))
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use crate::domain::capacity::IndexEntry;
 use crate::domain::{Constraint, Name, Offer, QueueName, TaskManagerId};
-use crate::scheduler::need::Part;
+use crate::scheduler::filter::Part;
 
 /// For each part: its constraints, and the extended resources and kinds of devices that it names.
 /// Then the nearest of its queues that something is kept for, so that each team can reserve its own machines.
@@ -31,14 +31,14 @@ impl Affinity {
     }
 
     /// False only if no slot of the demand can ever go to this TaskManager.
-    pub(super) fn admits(&self, id: &TaskManagerId, seat: &IndexEntry) -> bool {
+    pub(super) fn admits(&self, id: &TaskManagerId, entry: &IndexEntry) -> bool {
         let (Offer::Static { slot_profile: offered, .. } | Offer::Dynamic { total: offered, .. }) =
-            &**seat.shape.offer();
+            &**entry.shape.offer();
         let has = |name: &Name| {
-            offered.extended().contains_key(name) || !seat.shape.devices().free_of(name).is_empty()
+            offered.extended().contains_key(name) || !entry.shape.devices().free_of(name).is_empty()
         };
         self.0.iter().any(|(constraints, names)| {
-            constraints.iter().all(|rule| rule.admits(id, &seat.labels)) && names.iter().all(has)
+            constraints.iter().all(|rule| rule.admits(id, &entry.labels)) && names.iter().all(has)
         })
     }
 }

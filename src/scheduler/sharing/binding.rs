@@ -9,7 +9,7 @@ use super::pass::Inputs;
 use super::reservation::Scope;
 use crate::domain::quota::LimitKind;
 use crate::domain::{Job, Queue, QueueName, Resource, State};
-use crate::scheduler::avoidance::Reserved;
+use crate::scheduler::blocklist::Reserved;
 use crate::scheduler::shortfall;
 
 /// The reservations that bind one demand.
@@ -47,7 +47,8 @@ impl Scheduler {
                 continue;
             }
             let binds = if is_slots && (own_slots.is_some() || reservation.is_claim) {
-                // On a TaskManager that both use, the newer reservation counts the older one's slots as taken.
+                // On a TaskManager that both use, the newer reservation counts the older one's slots as
+                // taken.
                 reservation.is_claim
                     && own_slots.is_none_or(|own| !own.keys().any(|id| reservation.reserved.contains_key(id)))
             } else if is_claimant {

@@ -15,9 +15,9 @@ use crate::domain::quota::LimitKind;
 use crate::domain::{
     Job, LogicalTime, Queue, QueueName, QueuePhase, Resource, State, TaskManager, TaskManagerId,
 };
-use crate::scheduler::avoidance::Reserved;
-use crate::scheduler::gang::Placer;
-use crate::scheduler::need::Part;
+use crate::scheduler::blocklist::Reserved;
+use crate::scheduler::filter::Part;
+use crate::scheduler::placer::Placer;
 use crate::scheduler::shortfall::{least_cost, tightest_limit};
 use crate::scheduler::supply::Supply;
 
@@ -81,8 +81,8 @@ impl Scheduler {
         });
     }
 
-    /// Whether the demand may fit if no other job held anything, and the pools were at their maximums. Needs the
-    /// empty fleet.
+    /// Whether the demand may fit if no other job held anything, and the pools were at their maximums. Needs
+    /// the empty fleet.
     pub(super) fn is_feasible(&self, inputs: Inputs<'_>, demand: &Demand, job: &Job) -> bool {
         let Inputs { state, now, .. } = inputs;
         let parts = demand.whole_parts(state, job);
@@ -114,7 +114,8 @@ impl Scheduler {
         let demand = self.backlog.get(ticket).expect("it was just tried").clone();
         let job = state.jobs().get(&demand.job).expect("a listed job runs");
         let restarts_at = self.restarts.delayed_until(&demand, job, now);
-        // A gang with members on a draining TaskManager can restart another one, and yet be too large for the rest.
+        // A gang with members on a draining TaskManager can restart another one, and yet be too large for the
+        // rest.
         let is_restarting = restarts_at.is_some() && self.claim_of(ticket).is_some();
         if !is_restarting
             && demand.progress.feasible_in != Some(self.fleet_version)

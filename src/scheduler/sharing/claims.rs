@@ -13,9 +13,9 @@ use super::preemption::victims_for;
 use super::reservation::{Reservation, Scope, reserve_slots};
 use crate::domain::pool::WorkerPhase;
 use crate::domain::{Forecast, Job, LogicalTime, Queue, State, TaskManagerId};
-use crate::scheduler::avoidance::{Reserved, spare_of};
-use crate::scheduler::gang::{Placer, hosts};
-use crate::scheduler::need::Part;
+use crate::scheduler::blocklist::{Reserved, spare_of};
+use crate::scheduler::filter::Part;
+use crate::scheduler::placer::{Placer, hosts};
 use crate::scheduler::supply::Supply;
 
 /// Claims on own slots, and on workers, at a time. Each adds to the cost of every try.

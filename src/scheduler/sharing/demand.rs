@@ -8,7 +8,7 @@ use super::affinity::Affinity;
 use crate::domain::{
     Job, JobId, LogicalTime, QueueName, RequirementName, ResourceProfile, Revision, State, Usage,
 };
-use crate::scheduler::need::Part;
+use crate::scheduler::filter::Part;
 use crate::scheduler::request::SlotRequest;
 
 /// Names a demand while it waits.

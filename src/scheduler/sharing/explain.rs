@@ -10,10 +10,10 @@ use crate::domain::{
     AllocationId, AllocationMode, Job, JobId, LogicalTime, Preemption, Queue, QueuePhase, Reclaim,
     RefusalCount, Rejection, RequirementName, State,
 };
-use crate::scheduler::avoidance::Blocklist;
+use crate::scheduler::blocklist::Blocklist;
 use crate::scheduler::exact::OUT_OF_BUDGET;
-use crate::scheduler::gang::Placer;
-use crate::scheduler::need::Part;
+use crate::scheduler::filter::Part;
+use crate::scheduler::placer::Placer;
 use crate::scheduler::planner::Explains;
 use crate::scheduler::shortfall::{describe, least_cost, tightest_limit};
 

@@ -1,4 +1,5 @@
-//! Which queues must give slots back to an asker. Both sides are judged by the resources that the asker lacks.
+//! Which queues must give slots back to an asker. Both sides are judged by the resources that the asker
+//! lacks.
 //!
 //! The asker stays within its guarantee of each such resource. A borrower is above its guarantee of one of
 //! them, so it cannot take the slots back. A guarantee that names none of them counts as a whole.
@@ -6,7 +7,7 @@
 use super::tree::{Tree, dominant_share, guarantee_ratio};
 use crate::domain::capacity::EquivalenceClass;
 use crate::domain::{Device, Queue, QueueName, Resource, State, Usage};
-use crate::scheduler::need::Part;
+use crate::scheduler::filter::Part;
 
 /// The resources that `usage` has.
 pub(super) fn resources_of(usage: &Usage) -> impl Iterator<Item = Resource> {
@@ -68,7 +69,8 @@ impl<'a> Shortage<'a> {
         ratio.unwrap_or(f64::INFINITY)
     }
 
-    /// The least used/guaranteed on the borrower's side of the tree, after each queue has lost what `ended` says.
+    /// The least used/guaranteed on the borrower's side of the tree, after each queue has lost what `ended`
+    /// says.
     pub(super) fn excess(&self, other: &QueueName, ended: impl Fn(&QueueName) -> Usage) -> f64 {
         let ratio = |(name, queue): (_, &Queue)| {
             self.ratio(other, name, &queue.used.checked_sub(&ended(name)).unwrap_or_default())
@@ -87,7 +89,8 @@ impl<'a> Shortage<'a> {
                 .or_else(|| self.own_ratio(other, |resource| self.cost.amount(resource) > 0));
             own.is_some_and(|ratio| ratio <= 1.0) && self.excess(other, |_| Usage::default()) > 1.0
         };
-        // Ranked from the root down, so that a subtree above its guarantee gives before a sibling of the asker.
+        // Ranked from the root down, so that a subtree above its guarantee gives before a sibling of the
+        // asker.
         let rank = |other: &'l QueueName| {
             let mut path: Vec<_> = self
                 .state

@@ -12,8 +12,8 @@ use crate::domain::{
     AllocationId, AllocationPhase, Command, Condition, Forecast, JobId, LogicalTime, MoveCommand, MoveStep,
     Queue, RequirementState, SlotMove, State, limits,
 };
+use crate::scheduler::filter::Part;
 use crate::scheduler::forecast::assume_ended;
-use crate::scheduler::need::Part;
 
 /// How often a move without a replacement looks for room.
 const RETRY_MS: u64 = 1_000;

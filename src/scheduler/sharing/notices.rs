@@ -10,9 +10,9 @@ use super::{ABSENCE_MAX_MS, Decision, Scheduler};
 use crate::domain::{
     AllocationId, Command, FeatureLevel, Forecast, JobId, LogicalTime, Queue, State, TaskManagerId,
 };
-use crate::scheduler::avoidance::Reserved;
+use crate::scheduler::blocklist::Reserved;
 use crate::scheduler::forecast::{Unit, assume_ended, assume_granted};
-use crate::scheduler::gang::slot_count;
+use crate::scheduler::placer::slot_count;
 
 pub(super) fn hosts_of(state: &State, slots: impl Iterator<Item = AllocationId>) -> BTreeSet<TaskManagerId> {
     slots.filter_map(|id| Some(state.allocations().get(&id)?.task_manager.clone())).collect()

@@ -14,8 +14,8 @@ use super::Scheduler;
 use super::demand::{Demand, Kind, Ticket};
 use super::pass::Inputs;
 use crate::domain::{Job, JobId, LogicalTime, RequirementName, State, TaskManagerId};
-use crate::scheduler::avoidance::Blocklist;
-use crate::scheduler::need::Part;
+use crate::scheduler::blocklist::Blocklist;
+use crate::scheduler::filter::Part;
 use crate::scheduler::strategies::Optimal;
 
 /// How long the pass waits for advice.

@@ -10,8 +10,8 @@ use crate::domain::{
     AllocationId, AllocationMode, Constraint, CowSet, DeviceDemand, Forecast, Job, JobId, LogicalTime, Name,
     QueueName, ResourceProfile, State,
 };
-use crate::scheduler::avoidance::Blocklist;
-use crate::scheduler::need::Part;
+use crate::scheduler::blocklist::Blocklist;
+use crate::scheduler::filter::Part;
 
 /// Demands of one queue in one outlook. The rest is seen when these are served.
 const DEMANDS_PER_QUEUE_MAX: usize = 1_000;

@@ -9,10 +9,10 @@ use crate::domain::{
     Allocate, AllocationMode, Command, FeatureLevel, Fulfil, Job, LogicalTime, Placement, Queue, QueuePhase,
     RefusalCount, RefusalReason, Rejection, State,
 };
-use crate::scheduler::avoidance::{Blocklist, Reserved};
+use crate::scheduler::blocklist::{Blocklist, Reserved};
 use crate::scheduler::exact::{OUT_OF_BUDGET, STEPS_MAX};
-use crate::scheduler::gang::Placer;
-use crate::scheduler::need::{Part, PendingDemand, Waiting};
+use crate::scheduler::filter::{Part, PendingDemand, Waiting};
+use crate::scheduler::placer::Placer;
 use crate::scheduler::planner::Explains;
 use crate::scheduler::request::{Plan, SlotRequest};
 use crate::scheduler::shortfall;
@@ -129,10 +129,10 @@ impl Scheduler {
             self.free_indexes.update(state.indexes().capacity(), &request.rules.constraints);
             let answer = self.answer(inputs, request, job, &binding);
             let is_contested = |Placement { task_manager: id, .. }: &Placement| {
-                let seat = state.indexes().capacity().seat(id);
+                let entry = state.indexes().capacity().seat(id);
                 shares_quota
-                    || seat.is_some_and(|seat| {
-                        self.backlog.ready_affinities.keys().any(|ready| ready.admits(id, seat))
+                    || entry.is_some_and(|entry| {
+                        self.backlog.ready_affinities.keys().any(|ready| ready.admits(id, entry))
                     })
             };
             if !answer.placements.iter().any(is_contested) {

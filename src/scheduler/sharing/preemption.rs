@@ -74,8 +74,8 @@ impl Preemptions {
         self.holders = None;
     }
 
-    /// How many more slots may get notice now; `None` if no preemption is under way. One gang may need more than
-    /// the throttle allows, and goes then.
+    /// How many more slots may get notice now; `None` if no preemption is under way. One gang may need more
+    /// than the throttle allows, and goes then.
     fn allowed(&mut self, state: &State, now: LogicalTime) -> Option<usize> {
         if now >= self.window.0.after(SECOND_MS) {
             self.window = (now, 0);

@@ -18,11 +18,11 @@ use crate::domain::{
     AllocationId, AllocationMode, Condition, Forecast, Job, JobId, LogicalTime, Name, Preemption, Queue,
     RequirementName, RequirementState, State, TaskManagerId,
 };
-use crate::scheduler::avoidance::{Blocklist, Reserved};
+use crate::scheduler::blocklist::{Blocklist, Reserved};
 use crate::scheduler::exact::Placed;
+use crate::scheduler::filter::Part;
 use crate::scheduler::forecast::{assume_ended, assume_granted};
-use crate::scheduler::gang::{Placer, by_task_manager, slot_count};
-use crate::scheduler::need::Part;
+use crate::scheduler::placer::{Placer, by_task_manager, slot_count};
 use crate::scheduler::supply::Supply;
 
 /// Searches for victims in one provision.

@@ -16,10 +16,10 @@ use std::sync::Arc;
 use super::affinity::Affinity;
 use super::demand::Ticket;
 use crate::domain::{AllocationMode, LogicalTime, Placement, QueueName, Resource, TaskManagerId, Usage};
-use crate::scheduler::avoidance::{Reserved, spare_of};
+use crate::scheduler::blocklist::{Reserved, spare_of};
 use crate::scheduler::exact::Placed;
-use crate::scheduler::gang::{Placer, assume_placed, by_task_manager};
-use crate::scheduler::need::Part;
+use crate::scheduler::filter::Part;
+use crate::scheduler::placer::{Placer, assume_placed, by_task_manager};
 use crate::scheduler::planner::Explains;
 
 /// Allocations with known ends that one reservation looks at.
@@ -55,7 +55,7 @@ pub(super) fn reserve_slots(placer: &Placer<'_>, parts: &[Part<'_>], placed: &Pl
     for (index, placements) in placed {
         for (id, slots) in by_task_manager(placements) {
             let spare = reserved.get(id).or_else(|| spare_of(placer.reserved, id)).map(Option::as_ref);
-            let Some(shape) = spare.unwrap_or_else(|| placer.capacity.seat(id).map(|seat| &*seat.shape))
+            let Some(shape) = spare.unwrap_or_else(|| placer.capacity.seat(id).map(|entry| &*entry.shape))
             else {
                 continue;
             };
@@ -116,7 +116,7 @@ fn by_known_ends(placer: &Placer<'_>, parts: &[Part<'_>]) -> Option<(Reserved, L
         .for_each(|(index, placements)| assume_placed(capacity.to_mut(), &parts[*index], placements));
     let spare = |placement: &Placement| {
         let id = &placement.task_manager;
-        (id.clone(), capacity.seat(id).map(|seat| (*seat.shape).clone()))
+        (id.clone(), capacity.seat(id).map(|entry| (*entry.shape).clone()))
     };
     Some((
         placed
@@ -144,20 +144,20 @@ fn nearest_to_fit(placer: &Placer<'_>, parts: &[Part<'_>]) -> Reserved {
             assume_placed(capacity.to_mut(), part, &plan.placements);
         }
         for Placement { task_manager: id, .. } in plan.placements {
-            let spare = capacity.seat(&id).map(|seat| (*seat.shape).clone());
+            let spare = capacity.seat(&id).map(|entry| (*entry.shape).clone());
             if reserved.get(&id) != Some(&None) {
                 reserved.insert(id, spare);
             }
         }
-        let trial = placer.trial(*part);
+        let context = placer.context(*part);
         let mut missing = plan.missing;
         'groups: for (shape, group) in capacity.open().iter() {
             let gain = part.fits(&shape.emptied()).saturating_sub(part.fits(shape));
             for (labels, members) in
-                group.by_labels().filter(|(labels, _)| gain > 0 && trial.need.admits_labels(labels))
+                group.by_labels().filter(|(labels, _)| gain > 0 && context.filter.admits_labels(labels))
             {
                 let usable =
-                    |id: &&TaskManagerId| trial.need.holds(id, labels) && !trial.avoided.contains(id);
+                    |id: &&TaskManagerId| context.filter.holds(id, labels) && !context.avoided.contains(id);
                 for id in members.keys().map(|member| &member.task_manager).filter(usable) {
                     if missing == 0 {
                         break 'groups;

@@ -18,7 +18,7 @@ use super::reservation::{Reservation, Scope};
 use super::tree::JobKey;
 use crate::domain::capacity::IndexEntry;
 use crate::domain::{JobId, LogicalTime, Queue, QueueName, State, TaskManagerId};
-use crate::scheduler::need::{Part, has_exclusive_requirement};
+use crate::scheduler::filter::{Part, has_exclusive_requirement};
 
 /// How long changes may keep restarting a pass before it must reach the end.
 const RESTARTING_MAX_MS: u64 = 1_000;
@@ -63,7 +63,10 @@ pub(super) struct Retries {
     pub(super) unfinished: Option<(LogicalTime, usize)>,
 }
 
-fn seats<'a>(state: &'a State, ids: &'a BTreeSet<TaskManagerId>) -> Vec<(&'a TaskManagerId, &'a IndexEntry)> {
+fn entries<'a>(
+    state: &'a State,
+    ids: &'a BTreeSet<TaskManagerId>,
+) -> Vec<(&'a TaskManagerId, &'a IndexEntry)> {
     ids.iter().filter_map(|id| Some((id, state.indexes().capacity().seat(id)?))).collect()
 }
 
@@ -148,8 +151,8 @@ impl Scheduler {
         }
     }
 
-    /// Blocks a demand that did not fit, and wakes the next of its class that may. With `is_special`, the demand
-    /// has a class of its own.
+    /// Blocks a demand that did not fit, and wakes the next of its class that may. With `is_special`, the
+    /// demand has a class of its own.
     pub(super) fn block(
         &mut self,
         inputs: Inputs<'_>,
@@ -178,7 +181,7 @@ impl Scheduler {
         };
         let (id, slots) = ((demand.needs.as_ref()?.affinity.clone(), Arc::new(key)), part.slots);
         let most = self.backlog.blocked.get(&id).map_or(slots, |class| class.most_slots().max(slots));
-        let room = self.placer(inputs, &Queue::default(), &[]).trial(part).slots_possible(most);
+        let room = self.placer(inputs, &Queue::default(), &[]).context(part).slots_possible(most);
         let is_limited = !state.headrooms(job).is_empty() && (room > 0 || !may_reserve);
         self.backlog.set_status(state, ticket, Status::Blocked);
         self.backlog.blocked.insert(
@@ -240,12 +243,12 @@ impl Scheduler {
 
     fn end_outdated_reservations(&mut self, state: &State) {
         let (changes, tree) = (&self.retries.changes, &self.backlog.tree);
-        let freed = seats(state, &changes.freed);
+        let freed = entries(state, &changes.freed);
         let is_outdated = |known: &&Reservation| {
             changes.is_all
                 || match &known.scope {
                     Scope::Fleet(affinity) => {
-                        changes.is_fleet || freed.iter().any(|(id, seat)| affinity.admits(id, seat))
+                        changes.is_fleet || freed.iter().any(|(id, entry)| affinity.admits(id, entry))
                     }
                     Scope::Quota(None, _) => !changes.freed.is_empty() || !changes.queues.is_empty(),
                     Scope::Quota(..) => {
@@ -265,12 +268,13 @@ impl Scheduler {
     /// Wakes the demand whose feasibility or share the fleet decides, or all demand.
     fn follow_fleet(&mut self, state: &State, changes: &Changes) {
         self.fleet_version += 1;
-        let changed = seats(state, &changes.freed);
+        let changed = entries(state, &changes.freed);
         let is_anywhere = changes.is_all || state.has_lenders() || changed.len() < changes.freed.len();
         let may_help = |ticket: &&Ticket| {
             let needs = self.backlog.get(**ticket).and_then(|demand| demand.needs.as_ref());
             is_anywhere
-                || needs.is_none_or(|needs| changed.iter().any(|(id, seat)| needs.affinity.admits(id, seat)))
+                || needs
+                    .is_none_or(|needs| changed.iter().any(|(id, entry)| needs.affinity.admits(id, entry)))
         };
         let blocked =
             self.backlog.blocked.members.iter().filter(|(_, (_, place))| changes.is_all || place.share > 0);
@@ -287,15 +291,15 @@ impl Scheduler {
     }
 
     fn wake_classes(&mut self, state: &State, changes: &Changes) {
-        let (freed, unreserved) = (seats(state, &changes.freed), seats(state, &changes.unreserved));
+        let (freed, unreserved) = (entries(state, &changes.freed), entries(state, &changes.unreserved));
         let (tree, blocked, mut woken) = (&self.backlog.tree, &mut self.backlog.blocked, Vec::new());
         let is_lent = state.has_lenders() && !(changes.freed.is_empty() && changes.queues.is_empty());
         let is_related = |leaf: &usize| changes.queues.contains(&tree.top(*leaf));
         let concerns_queues = is_lent || blocked.by_leaf.keys().any(is_related);
         for (affinity, classes) in &mut blocked.by_affinity {
             let usable: Vec<_> =
-                freed.iter().filter(|(id, seat)| affinity.admits(id, seat)).take(COMPARED_MAX).collect();
-            let is_unreserved = unreserved.iter().any(|(id, seat)| affinity.admits(id, seat));
+                freed.iter().filter(|(id, entry)| affinity.admits(id, entry)).take(COMPARED_MAX).collect();
+            let is_unreserved = unreserved.iter().any(|(id, entry)| affinity.admits(id, entry));
             if !usable.is_empty() {
                 self.retries.headless.insert(affinity.clone());
             } else if !is_unreserved && !concerns_queues {
@@ -305,7 +309,7 @@ impl Scheduler {
                 let gain = if usable.len() == COMPARED_MAX {
                     u32::MAX
                 } else {
-                    usable.iter().map(|(_, seat)| key.fits(&seat.shape)).sum()
+                    usable.iter().map(|(_, entry)| key.fits(&entry.shape)).sum()
                 };
                 class.obstacle.room = class.obstacle.room.saturating_add(gain);
                 let has_quota = class.obstacle.is_limited && (is_lent || is_related(&key.leaf));

@@ -18,9 +18,9 @@ use crate::domain::{
     Allocation, AllocationId, Forecast, Job, JobId, Placement, QueueName, Reclaim, Resource, State,
     TaskManagerId, Usage, limits,
 };
+use crate::scheduler::filter::Part;
 use crate::scheduler::forecast::{Unit, assume_ended, assume_granted};
-use crate::scheduler::gang::{Placer, hosts, slot_count};
-use crate::scheduler::need::Part;
+use crate::scheduler::placer::{Placer, hosts, slot_count};
 
 /// For one slot: the allocations that are looked at, and the TaskManagers that are compared.
 const CANDIDATES_MAX: usize = 20_000;
@@ -274,7 +274,8 @@ impl<'a> Search<'a> {
         !self.taken.contains(&id) && held(self.placer.state, id).0.stopping().is_none()
     }
 
-    /// What goes with `id`, if its queues must give that much. `also` are victims beside those that are taken.
+    /// What goes with `id`, if its queues must give that much. `also` are victims beside those that are
+    /// taken.
     fn unit(
         &self,
         step: &Step<'_>,
@@ -324,7 +325,7 @@ impl<'a> Search<'a> {
     /// The victims on the TaskManager where one slot costs the least.
     fn for_room(&self, step: &Step<'_>) -> Option<Vec<Unit>> {
         let (capacity, least) = (step.working.indexes().capacity(), least_usage(&[step.part]));
-        let trial = self.placer.on(step.working).trial(step.part);
+        let context = self.placer.on(step.working).context(step.part);
         // What the slot lacks depends on the TaskManager. The borrowers of the scarcest resource come first.
         let is_sized = step.part.profile.is_some() && !step.part.is_exclusive();
         let mut resources: Vec<_> = if is_sized {
@@ -351,11 +352,11 @@ impl<'a> Search<'a> {
         let (mut seen, mut found) = (BTreeSet::new(), Vec::new());
         for id in leaves.iter().flat_map(|leaf| self.candidates(step.holders, leaf)).take(CANDIDATES_MAX) {
             let host = &self.placer.state.allocations().get(&id)?.task_manager;
-            let Some(seat) = seen.insert(host).then(|| capacity.seat(host)).flatten() else { continue };
-            let is_eligible = seat.standing == Availability::Active
-                && trial.need.holds(host, &seat.labels)
-                && trial.need.spread_allows(&seat.labels)
-                && !trial.avoided.contains(host);
+            let Some(entry) = seen.insert(host).then(|| capacity.seat(host)).flatten() else { continue };
+            let is_eligible = entry.standing == Availability::Active
+                && context.filter.holds(host, &entry.labels)
+                && context.filter.spread_allows(&entry.labels)
+                && !context.avoided.contains(host);
             let Some((cost, units)) = is_eligible.then(|| self.clear(step, host)).flatten() else { continue };
             let is_cheapest = units == [vec![id]];
             found.push((cost, units));

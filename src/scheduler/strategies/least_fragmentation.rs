@@ -3,8 +3,8 @@
 //! `workload` learns that demand from the arrivals. Scores are in millionths of a device, or of a core on a
 //! TaskManager without devices.
 
+use super::super::context::Score;
 use super::super::strategy::{Candidate, Strategy, View};
-use super::super::trial::Score;
 use super::super::workload::{Estimate, Host};
 use crate::domain::capacity::EquivalenceClass;
 use crate::domain::{DeviceDemand, Labels, Offer, ResourceProfile};

@@ -5,8 +5,8 @@
 
 #![allow(clippy::cast_precision_loss, reason = "scores only rank")]
 
+use super::super::context::Score;
 use super::super::strategy::{Candidate, Strategy, View};
-use super::super::trial::Score;
 use super::super::workload::Host;
 use crate::domain::capacity::EquivalenceClass;
 use crate::domain::devices::WHOLE_DEVICE;

@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Advice, Line, Phase, Places};
 use crate::domain::{Command, Job, KeyedCommand, LogicalTime, Placement, QueueName, State, TaskManagerId};
-use crate::scheduler::avoidance::Blocklist;
-use crate::scheduler::need::Part;
+use crate::scheduler::blocklist::Blocklist;
+use crate::scheduler::filter::Part;
 use crate::scheduler::packing::{BINS_MAX, Bin, Packing, is_shared};
 use crate::scheduler::programme::Solver;
 use crate::scheduler::sharing::demand::{Demand, Kind};

@@ -88,7 +88,7 @@ impl<'a> Avoided<'a> {
     }
 
     /// How many slots of `part` the TaskManager may still give.
-    pub(super) fn allowance(&self, id: &TaskManagerId, part: &super::need::Part<'_>) -> u32 {
+    pub(super) fn allowance(&self, id: &TaskManagerId, part: &super::filter::Part<'_>) -> u32 {
         match spare_of(self.reserved, id) {
             _ if self.is_blocked(id) => 0,
             Some(spare) => spare.as_ref().map_or(0, |spare| part.fits(spare)),

@@ -8,15 +8,15 @@ use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use super::avoidance::{Blocklist, Reserved};
+use super::blocklist::{Blocklist, Reserved};
+use super::context::PlacementContext;
 use super::exact::{self, Found, Placed};
-use super::need::{Filter, Part, Waiting};
+use super::filter::{Filter, Part, Waiting};
 use super::planner::{Explains, plan};
 use super::registry::Registry;
 use super::request::Plan;
 use super::strategies::MostUtilization;
 use super::strategy::{Order, View};
-use super::trial::PlacementContext;
 use crate::domain::capacity::Capacity;
 use crate::domain::devices::WHOLE_DEVICE;
 use crate::domain::{AllocationMode, Constraint, Placement, Queue, State, TaskManagerId};
@@ -44,7 +44,7 @@ pub(super) struct Placer<'a> {
 }
 
 impl<'a> Placer<'a> {
-    pub(super) fn trial(&self, part: Part<'a>) -> PlacementContext<'a> {
+    pub(super) fn context(&self, part: Part<'a>) -> PlacementContext<'a> {
         let mut avoided = self.blocklist.of(part.job);
         avoided.reserved = self.reserved;
         let mut filter = Filter::new(part, self.state);
@@ -58,7 +58,7 @@ impl<'a> Placer<'a> {
         let strategy =
             self.registry.of_queue(part.rules.strategy.as_ref(), self.quota, self.state.settings());
         plan(
-            self.trial(part),
+            self.context(part),
             if self.packs { &MostUtilization } else { strategy },
             (part.slots, mode),
             explains,
@@ -69,14 +69,14 @@ impl<'a> Placer<'a> {
     pub(super) fn scores(&self, part: Part<'a>) -> Vec<(TaskManagerId, i64)> {
         let strategy =
             self.registry.of_queue(part.rules.strategy.as_ref(), self.quota, self.state.settings());
-        let mut trial = self.trial(part);
+        let mut context = self.context(part);
         for rank in
-            trial.need.ranks(self.capacity).into_iter().filter(|_| {
+            context.filter.ranks(self.capacity).into_iter().filter(|_| {
                 part.rules.constraints.iter().all(|rule| !matches!(rule, Constraint::TaskManager(_)))
             })
         {
-            trial.set_rank(rank);
-            let view = View::new(&trial, part.slots);
+            context.set_rank(rank);
+            let view = View::new(&context, part.slots);
             let Some(choice) = strategy.choose(&view) else { continue };
             let others = view.candidates(Order::LeastLoaded).filter(|other| other.id() != choice.id());
             let scored = [choice]
@@ -101,9 +101,9 @@ impl<'a> Placer<'a> {
             && self.quota.maximum.is_empty()
             && !part.rules.constraints.iter().any(|rule| matches!(rule, Constraint::SpreadBy { .. }))
         {
-            let mut trial = self.trial(*part);
+            let mut context = self.context(*part);
             return Some(
-                trial.queue_admits_all(part.slots) && trial.slots_possible(part.slots) >= part.slots,
+                context.queue_admits_all(part.slots) && context.slots_possible(part.slots) >= part.slots,
             );
         }
         match self.attempt(parts) {
@@ -142,7 +142,7 @@ impl<'a> Placer<'a> {
         }
         let mut order = Vec::with_capacity(parts.len());
         for (index, part) in parts.iter().enumerate() {
-            let Some(slack) = self.trial(*part).slots_possible(u32::MAX).checked_sub(part.slots) else {
+            let Some(slack) = self.context(*part).slots_possible(u32::MAX).checked_sub(part.slots) else {
                 return Found::Nothing;
             };
             order.push((
@@ -174,7 +174,7 @@ impl<'a> Placer<'a> {
         for _ in 0..parts.iter().filter(has_share).count().clamp(1, 2) {
             // An exclusive slot needs an empty TaskManager, which the job's other slots may then share.
             order.sort_by_key(|index| !parts[*index].is_exclusive());
-            match exact::search(&order.iter().map(|index| self.trial(parts[*index])).collect::<Vec<_>>()) {
+            match exact::search(&order.iter().map(|index| self.context(parts[*index])).collect::<Vec<_>>()) {
                 Found::Placed(placed) => {
                     return Found::Placed(
                         placed.into_iter().map(|(at, placements)| (order[at], placements)).collect(),
@@ -206,7 +206,7 @@ impl<'a> Placer<'a> {
                 return Err(position);
             }
             for (id, slots) in by_task_manager(&plan.placements) {
-                let cost = capacity.seat(id).and_then(|seat| part.cost_on(&seat.shape, slots));
+                let cost = capacity.seat(id).and_then(|entry| part.cost_on(&entry.shape, slots));
                 quota.used = cost.and_then(|cost| quota.used.checked_add(&cost)).ok_or(position)?;
                 for spare in reserved.iter_mut().filter_map(|reserved| reserved.get_mut(id)) {
                     *spare = spare.as_ref().and_then(|spare| part.placed_on(spare, slots));

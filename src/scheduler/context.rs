@@ -1,6 +1,6 @@
 //! Tentative placement of one request: an overlay of its slots on the capacity index.
 //!
-//! - The state is only read, so dropping a trial leaves no trace.
+//! - The state is only read, so dropping a context leaves no trace.
 //! - Each slot sees the capacity, queue charge and spread of the earlier ones.
 //! - The result passes the checks of `apply` against the same state.
 //! - A slot costs O(log n). Limits only tighten within a request, so a rejected candidate is never revisited.
@@ -19,15 +19,15 @@ use crate::domain::{
     check,
 };
 
-use super::avoidance::Avoided;
+use super::blocklist::Avoided;
 use super::candidate::{Candidate, Place};
-use super::need::Filter;
+use super::filter::Filter;
 
 /// A request being placed.
 #[derive(Debug)]
 pub struct PlacementContext<'a> {
     pub(super) capacity: &'a Capacity,
-    pub(super) need: Filter<'a>,
+    pub(super) filter: Filter<'a>,
     /// Where nothing is to be placed, whatever the room.
     pub(super) avoided: Avoided<'a>,
     pub(super) queue: &'a Queue,
@@ -50,16 +50,16 @@ pub struct PlacementContext<'a> {
 }
 
 impl<'a> PlacementContext<'a> {
-    /// A trial of `need`, charged to `queue`, that places nothing on `avoided`.
+    /// A context for `filter`, charged to `queue`, that places nothing on `avoided`.
     pub(super) fn new(
         capacity: &'a Capacity,
-        need: Filter<'a>,
+        filter: Filter<'a>,
         queue: &'a Queue,
         avoided: Avoided<'a>,
     ) -> Self {
         Self {
             capacity,
-            need,
+            filter,
             avoided,
             queue,
             charged: queue.used.clone(),
@@ -74,11 +74,11 @@ impl<'a> PlacementContext<'a> {
         }
     }
 
-    /// A copy of this trial with nothing placed.
+    /// A copy of this context with nothing placed.
     pub(super) fn restarted(&self) -> Self {
-        let mut need = Filter::new(self.need.part, self.need.state);
-        need.search_steps = self.need.search_steps;
-        Self::new(self.capacity, need, self.queue, self.avoided)
+        let mut filter = Filter::new(self.filter.part, self.filter.state);
+        filter.search_steps = self.filter.search_steps;
+        Self::new(self.capacity, filter, self.queue, self.avoided)
     }
 
     /// Where the slots went, in order.
@@ -99,13 +99,14 @@ impl<'a> PlacementContext<'a> {
                 *count += 1;
             }
         }
-        let seats = counts.into_found().filter_map(|(id, count)| Some((id, self.capacity.seat(id)?, count)));
-        seats.map(|(id, seat, count)| (id, self.with_slots(&seat.shape, count))).collect()
+        let entries =
+            counts.into_found().filter_map(|(id, count)| Some((id, self.capacity.seat(id)?, count)));
+        entries.map(|(id, entry, count)| (id, self.with_slots(&entry.shape, count))).collect()
     }
 
     /// Whether the queue admits `slots` slots if each is charged with no more than was asked for.
     pub(super) fn queue_admits_all(&mut self, slots: u32) -> bool {
-        let each = self.need.wanted.cloned().unwrap_or_default().checked_add(&self.need.device_charge);
+        let each = self.filter.wanted.cloned().unwrap_or_default().checked_add(&self.filter.device_charge);
         let profile = each.and_then(|each| each.checked_mul(u64::from(slots)));
         let least = profile.and_then(|profile| self.charged.profile.checked_add(&profile));
         let charged =
@@ -119,15 +120,16 @@ impl<'a> PlacementContext<'a> {
         self.queue_refusal.is_none()
     }
 
-    /// Whether slots may go to TaskManagers that are charged whole, where their size says nothing of the cost.
+    /// Whether slots may go to TaskManagers that are charged whole, where their size says nothing of the
+    /// cost.
     pub(super) fn may_use_whole_workers(&self) -> bool {
-        let part = &self.need.part;
+        let part = &self.filter.part;
         let may_own = || {
-            self.need
+            self.filter
                 .state
                 .jobs()
                 .get(part.job)
-                .is_some_and(|job| job.usage.slots > 0 || super::need::has_exclusive_requirement(job))
+                .is_some_and(|job| job.usage.slots > 0 || super::filter::has_exclusive_requirement(job))
         };
         part.charging.takes_workers()
             || (may_own() && self.capacity.open().iter().any(|(shape, _)| shape.owner() == Some(part.job)))
@@ -136,8 +138,8 @@ impl<'a> PlacementContext<'a> {
     /// How many slots there is room for at most, counted up to `enough`. More than there is if spreading or
     /// the queue forbid some.
     pub(super) fn slots_possible(&self, enough: u32) -> u32 {
-        let allowed = |id| self.avoided.allowance(id, &self.need.part);
-        if let Some(only) = self.need.only() {
+        let allowed = |id| self.avoided.allowance(id, &self.filter.part);
+        if let Some(only) = self.filter.only() {
             return self.slots_possible_on(only).min(allowed(only));
         }
         let suitable = self.avoided.with_repeats().map(|id| (id, self.slots_possible_on(id)));
@@ -148,21 +150,21 @@ impl<'a> PlacementContext<'a> {
     }
 
     fn slots_possible_on(&self, id: &TaskManagerId) -> u32 {
-        let seat = self.capacity.seat(id).filter(|seat| seat.standing == Availability::Active);
-        let seat =
-            seat.filter(|seat| self.need.holds(id, &seat.labels) && self.need.spread_allows(&seat.labels));
-        seat.map_or(0, |seat| self.need.part.fits(&seat.shape))
+        let entry = self.capacity.seat(id).filter(|entry| entry.standing == Availability::Active);
+        let entry = entry
+            .filter(|entry| self.filter.holds(id, &entry.labels) && self.filter.spread_allows(&entry.labels));
+        entry.map_or(0, |entry| self.filter.part.fits(&entry.shape))
     }
 
     fn slots_possible_anywhere(&self, enough: u32) -> u32 {
-        if let Some(summary) = self.need.part.summary {
-            let admitted = summary.iter().filter(|each| self.need.admits_labels(each.labels));
-            return admitted.map(|each| self.need.part.fits(each.shape) * each.count).sum();
+        if let Some(summary) = self.filter.part.summary {
+            let admitted = summary.iter().filter(|each| self.filter.admits_labels(each.labels));
+            return admitted.map(|each| self.filter.part.fits(each.shape) * each.count).sum();
         }
-        let is_by_labels = self.need.asks_for_labels();
+        let is_by_labels = self.filter.asks_for_labels();
         let mut possible = 0_u32;
         for (shape, group) in self.capacity.open().iter() {
-            let each = self.need.part.fits(shape);
+            let each = self.filter.part.fits(shape);
             if each == 0 || !is_by_labels {
                 possible = possible.saturating_add(each.saturating_mul(group.len()));
                 if possible >= enough {
@@ -170,7 +172,7 @@ impl<'a> PlacementContext<'a> {
                 }
                 continue;
             }
-            for (_, ids) in group.by_labels().filter(|(labels, _)| self.need.admits_labels(labels)) {
+            for (_, ids) in group.by_labels().filter(|(labels, _)| self.filter.admits_labels(labels)) {
                 let members = u32::try_from(ids.len()).unwrap_or(u32::MAX);
                 possible = possible.saturating_add(each.saturating_mul(members));
                 if possible >= enough {
@@ -193,11 +195,11 @@ impl<'a> PlacementContext<'a> {
 
     /// Why a TaskManager of this shape and these labels gets no slot; the constraints are taken to hold.
     pub(super) fn refusal(&self, shape: &EquivalenceClass, labels: &Labels) -> Option<RefusalReason> {
-        let profile = match self.need.takes(shape) {
+        let profile = match self.filter.takes(shape) {
             Ok(profile) => profile,
             Err(reason) => return Some(reason),
         };
-        if !self.need.spread_allows(labels) {
+        if !self.filter.spread_allows(labels) {
             return Some(RefusalReason::Spread);
         }
         self.queue_refusal.or_else(|| self.charged_with(shape, &profile).err())
@@ -209,26 +211,26 @@ impl<'a> PlacementContext<'a> {
         shape: &EquivalenceClass,
         profile: &ResourceProfile,
     ) -> Result<Usage, RefusalReason> {
-        if let Some(cost) = self.need.part.charging.of_worker(shape) {
+        if let Some(cost) = self.filter.part.charging.of_worker(shape) {
             return check::queue_admits_cost(self.queue, &self.charged, &cost);
         }
-        if self.need.device_charge.extended().is_empty() {
+        if self.filter.device_charge.extended().is_empty() {
             return check::queue_admits(self.queue, &self.charged, profile);
         }
-        let charge = profile.checked_add(&self.need.device_charge).ok_or(RefusalReason::QueueMaximum)?;
+        let charge = profile.checked_add(&self.filter.device_charge).ok_or(RefusalReason::QueueMaximum)?;
         check::queue_admits(self.queue, &self.charged, &charge)
     }
 
     /// Whether TaskManagers of this shape have room, and the queue admits what a slot costs there.
     fn is_candidate_group(&self, shape: &EquivalenceClass) -> bool {
-        self.need.takes(shape).is_ok_and(|profile| match self.need.part.charging.of_worker(shape) {
+        self.filter.takes(shape).is_ok_and(|profile| match self.filter.part.charging.of_worker(shape) {
             Some(cost) => check::queue_admits_cost(self.queue, &self.charged, &cost).is_ok(),
-            None => check::queue_has_room(self.queue, &self.charged, &profile, &self.need.device_charge),
+            None => check::queue_has_room(self.queue, &self.charged, &profile, &self.filter.device_charge),
         })
     }
 
     fn is_candidate(&self, labels: &Labels) -> bool {
-        self.need.admits_labels(labels) && self.need.rank(labels) == self.rank
+        self.filter.admits_labels(labels) && self.filter.rank(labels) == self.rank
     }
 
     /// The candidate groups of the index, with the first candidate of each.

@@ -1,7 +1,7 @@
 //! Placement filter: the compiled profile and constraints of one request.
 //!
 //! A result depends only on the request, on labels, and on counts that only grow during planning. A rejected
-//! TaskManager therefore stays rejected for the rest of the plan. `trial.rs` checks free capacity.
+//! TaskManager therefore stays rejected for the rest of the plan. `context.rs` checks free capacity.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -236,7 +236,7 @@ impl<'a> Filter<'a> {
         let Part { profile: wanted, rules, held, .. } = part;
         let spreads = rules.constraints.iter().filter_map(Spread::of).collect();
         let device_charge = part.devices().map(DeviceDemand::charge).unwrap_or_default();
-        let mut need = Self {
+        let mut filter = Self {
             wanted,
             part,
             device_charge,
@@ -246,17 +246,17 @@ impl<'a> Filter<'a> {
             rules,
             spreads,
         };
-        if !need.spreads.is_empty() {
+        if !filter.spreads.is_empty() {
             let held = held.into_iter().flat_map(CowSet::iter).filter_map(|id| state.allocations().get(id));
             let hosts =
                 held.map(|slot| &slot.task_manager).chain(part.assumed.iter().map(|slot| &slot.task_manager));
-            for seat in hosts.filter_map(|id| state.indexes().capacity().seat(id)) {
-                if !(part.replaces && seat.standing == Availability::Draining) {
-                    need.count(&seat.labels);
+            for entry in hosts.filter_map(|id| state.indexes().capacity().seat(id)) {
+                if !(part.replaces && entry.standing == Availability::Draining) {
+                    filter.count(&entry.labels);
                 }
             }
         }
-        need
+        filter
     }
 
     /// The profile that a slot gets on a TaskManager of this class, or why it gets none.

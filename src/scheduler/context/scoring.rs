@@ -48,7 +48,8 @@ impl PlacementContext<'_> {
         let affordable = SAMPLE_TOTAL / slots_left.max(1) as usize;
         let sample_max = if self.capacity.open().len() > UNSAMPLED_MAX { SAMPLE_MAX } else { UNSAMPLED_MAX };
         let sample = affordable.clamp(SAMPLE_MIN, sample_max);
-        let turn = usize::try_from(self.need.state.revision().0).unwrap_or(0).wrapping_add(self.placed.len());
+        let turn =
+            usize::try_from(self.filter.state.revision().0).unwrap_or(0).wrapping_add(self.placed.len());
         let both = [(&self.moved, true), (self.capacity.open(), false)];
         let mut best = None;
         for (groups, has_moved) in both {
@@ -72,10 +73,10 @@ impl PlacementContext<'_> {
     }
 
     fn class_score(&self, score: &impl Score, shape: &EquivalenceClass) -> Option<i64> {
-        if self.need.part.devices().is_some_and(|devices| !shape.devices().has_room(devices)) {
+        if self.filter.part.devices().is_some_and(|devices| !shape.devices().has_room(devices)) {
             return None;
         }
-        let profile = &*self.need.part.profile_on(shape).ok()?;
+        let profile = &*self.filter.part.profile_on(shape).ok()?;
         Some(self.penalty(shape) + rounded(score.of_class(shape, profile)))
     }
 
@@ -127,13 +128,13 @@ impl PlacementContext<'_> {
     fn offer_penalty(&self, offer: &Offer) -> i64 {
         let (Offer::Static { slot_profile: offered, .. } | Offer::Dynamic { total: offered, .. }) = offer;
         let is_unused =
-            |name: &&Name| self.need.wanted.is_none_or(|wanted| !wanted.extended().contains_key(*name));
+            |name: &&Name| self.filter.wanted.is_none_or(|wanted| !wanted.extended().contains_key(*name));
         offered.extended().keys().filter(is_unused).map(|_| SCARCE_PENALTY).sum()
     }
 
     fn device_penalty(&self, devices: &DeviceRoom) -> i64 {
         let is_unused =
-            |kind: &&Name| self.need.part.devices().is_none_or(|wanted| !wanted.0.contains_key(*kind));
+            |kind: &&Name| self.filter.part.devices().is_none_or(|wanted| !wanted.0.contains_key(*kind));
         devices.kinds().map(|(kind, _)| kind).filter(is_unused).map(|_| SCARCE_PENALTY).sum()
     }
 }

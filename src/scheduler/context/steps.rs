@@ -24,26 +24,26 @@ impl PlacementContext<'_> {
         if slots == 0 {
             return 0;
         }
-        let Some(seat) = self.capacity.seat(id) else { return 0 };
-        let member = Placement { task_manager: id.clone(), epoch: seat.epoch };
+        let Some(entry) = self.capacity.seat(id) else { return 0 };
+        let member = Placement { task_manager: id.clone(), epoch: entry.epoch };
         let is_open =
-            self.capacity.open().get(&seat.shape).is_some_and(|group| group.holds(&seat.labels, &member));
-        if !is_open || !self.need.holds(id, &seat.labels) {
+            self.capacity.open().get(&entry.shape).is_some_and(|group| group.holds(&entry.labels, &member));
+        if !is_open || !self.filter.holds(id, &entry.labels) {
             return 0;
         }
         let is_touched = self.touched.contains(&member);
         let given =
             if is_touched { self.placed.iter().filter(|placed| **placed == member).count() } else { 0 };
-        let allowance = self.avoided.allowance(id, &self.need.part);
+        let allowance = self.avoided.allowance(id, &self.filter.part);
         let slots = slots.min(allowance.saturating_sub(u32::try_from(given).unwrap_or(u32::MAX)));
         let shape = match given {
-            0 => seat.shape.clone(),
-            given => Shared::new(self.with_slots(&seat.shape, given)),
+            0 => entry.shape.clone(),
+            given => Shared::new(self.with_slots(&entry.shape, given)),
         };
-        if slots == 0 || self.refusal(&shape, &seat.labels).is_some() {
+        if slots == 0 || self.refusal(&shape, &entry.labels).is_some() {
             return 0;
         }
-        self.give(Place { member, shape, labels: seat.labels.clone() }, slots)
+        self.give(Place { member, shape, labels: entry.labels.clone() }, slots)
     }
 
     /// Places from one to `slots` slots, and returns how many. The first goes to `place`, which must be a
@@ -81,7 +81,7 @@ impl PlacementContext<'_> {
     /// Gives one TaskManager, which takes a slot, up to `slots` of them.
     fn give(&mut self, place: Place, slots: u32) -> u32 {
         let Place { member, shape, labels } = place;
-        let room = self.need.part.fits(&shape).min(slots);
+        let room = self.filter.part.fits(&shape).min(slots);
         let given = (0..room).take_while(|slot| self.charge(&member, &labels, &shape, *slot == 0)).count();
         let next = Shared::new(self.with_slots(&shape, given));
         if !self.touched.insert(member.clone()) {
@@ -103,15 +103,15 @@ impl PlacementContext<'_> {
         shape: &EquivalenceClass,
         is_first: bool,
     ) -> bool {
-        if !self.need.spread_allows(labels) {
+        if !self.filter.spread_allows(labels) {
             return false;
         }
-        if is_first || self.need.part.charging.of_worker(shape).is_none() {
-            let profile = self.need.part.profile_on(shape).expect("a candidate takes the slot");
+        if is_first || self.filter.part.charging.of_worker(shape).is_none() {
+            let profile = self.filter.part.profile_on(shape).expect("a candidate takes the slot");
             let Ok(charged) = self.charged_with(shape, &profile) else { return false };
             self.charged = charged;
         }
-        self.need.count(labels);
+        self.filter.count(labels);
         self.placed.push(member.clone());
         true
     }
@@ -189,6 +189,6 @@ impl PlacementContext<'_> {
     /// `shape` after so many more slots of this request, for which it has room.
     pub(in super::super) fn with_slots(&self, shape: &EquivalenceClass, slots: usize) -> EquivalenceClass {
         let slots = u32::try_from(slots).unwrap_or(u32::MAX);
-        self.need.part.placed_on(shape, slots).expect("what got slots had room for them")
+        self.filter.part.placed_on(shape, slots).expect("what got slots had room for them")
     }
 }
