@@ -1,6 +1,7 @@
-//! Command-line grammar: the subcommands, in the order of `--help`.
+//! Command-line grammar: the subcommands. `help` groups them for `--help`.
 
 pub(super) mod arguments;
+pub(super) mod help;
 
 use super::agent::AgentVerb;
 use super::alloc::Alloc;

@@ -85,7 +85,7 @@ pub fn main() -> ExitCode {
 
 /// Like [`main`], with the caller's strategies (a `Registry`), or strategies and providers.
 pub fn main_with(extensions: impl Into<Extensions>) -> ExitCode {
-    let line = match Line::try_parse() {
+    let line = match Line::try_parse().map_err(line::help::with_groups) {
         Ok(line) => line,
         Err(error) => {
             Printer::new(Output::Table).parsed(&error);

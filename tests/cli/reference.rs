@@ -13,8 +13,9 @@ async fn help(verb: &str) -> String {
 }
 
 fn verbs_in(help: &str) -> Vec<&str> {
-    let listed =
-        help.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
+    let is_heading = |line: &str| line == "Commands:" || line.ends_with(" commands:");
+    let lists = help.split("\n\n").filter(|section| section.lines().next().is_some_and(is_heading));
+    let listed = lists.flat_map(str::lines);
     // A wrapped description is indented further.
     let names = listed.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
     names.filter(|name| !name.is_empty() && *name != "help").collect()

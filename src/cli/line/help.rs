@@ -1,0 +1,70 @@
+//! The program's help, with the commands grouped by task. clap itself has one heading for all commands.
+
+use clap::error::ErrorKind;
+use clap::{Command, CommandFactory as _};
+
+use super::Line;
+
+const GROUPS: [(&str, &[&str]); 8] = [
+    ("Workload", &["flink", "submit", "run", "jobs", "logs", "cp", "wait", "launchers"]),
+    ("Monitoring", &["status", "top", "events"]),
+    ("Framework", &["alloc", "release", "allocations", "requirements", "elections"]),
+    ("Capacity", &["task-managers", "queues", "pools", "workers", "defrag"]),
+    ("Setup", &["dev", "server", "agent", "supervisor", "config", "tls", "tokens"]),
+    ("Maintenance", &["settings", "members", "transfer-leadership", "finalize-upgrade"]),
+    ("Backup and recovery", &["backup", "inspect", "restore", "recover"]),
+    ("Other", &["sim", "autoscale", "bench", "completion", "help"]),
+];
+
+/// Replaces clap's help with the grouped one, and leaves every other error as it is.
+pub(in crate::cli) fn with_groups(error: clap::Error) -> clap::Error {
+    match error.kind() {
+        ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
+            grouped().try_get_matches().err().unwrap_or(error)
+        }
+        _ => error,
+    }
+}
+
+/// The grammar with its commands hidden from clap's own list. Completions need the plain grammar.
+fn grouped() -> Command {
+    let mut plain = Line::command();
+    // Building adds the command `help`.
+    plain.build();
+    let sections = GROUPS.map(|(task, names)| section(&plain, task, names)).join("\n");
+    let usage = plain.render_usage();
+    Line::command()
+        .mut_subcommands(|command| command.hide(true))
+        .help_template(format!("{{about}}\n\n{}\n\n{sections}\n{{all-args}}{{after-help}}", usage.ansi()))
+}
+
+fn section(program: &Command, task: &str, names: &[&'static str]) -> String {
+    let commands = names.iter().filter_map(|&name| {
+        Some(Command::new(name).about(program.find_subcommand(name)?.get_about()?.clone()))
+    });
+    let style = program.get_styles().get_header();
+    let mut list = Command::new("group")
+        .disable_help_subcommand(true)
+        .subcommands(commands)
+        .help_template(format!("{style}{task} commands:{style:#}\n{{subcommands}}"));
+    list.render_help().ansi().to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_help_lists_every_command_once() {
+        let help = grouped().render_help().to_string();
+        let mut plain = Line::command();
+        plain.build();
+        for name in plain.get_subcommands().map(Command::get_name) {
+            let start = format!("  {name} ");
+            let rows = help.lines().filter(|row| format!("{row} ").starts_with(&start));
+            assert_eq!(rows.count(), 1, "`{name}` in {help}");
+        }
+        let names: usize = GROUPS.iter().map(|(_, names)| names.len()).sum();
+        assert_eq!(names, plain.get_subcommands().count(), "a group names an unknown command");
+    }
+}
