@@ -105,7 +105,7 @@ pub struct PoolSpec {
     #[serde(default)]
     #[schema(maximum = 20_000)]
     pub min: u32,
-    /// Workers at once.
+    /// Maximum number of workers.
     #[schema(maximum = 20_000)]
     pub max: u32,
     /// Idle workers that are kept ready.
@@ -181,7 +181,7 @@ pub struct Pool {
     pub queues: Vec<super::ids::QueueName>,
     /// Workers that run without demand.
     pub min: u32,
-    /// Workers at once.
+    /// Maximum number of workers.
     pub max: u32,
     /// Idle workers that are kept ready.
     pub spare: u32,

@@ -106,19 +106,19 @@ problem_codes! {
     /// No such member.
     UnknownMember = "unknown_member", 404, false, "The node is not a member of the cluster";
     /// The path exists, but not with this method.
-    MethodNotAllowed = "method_not_allowed", 405, false, "The path does not take this method";
+    MethodNotAllowed = "method_not_allowed", 405, false, "The path does not allow this method";
     /// The body did not arrive in time.
     RequestTimeout = "request_timeout", 408, true, "The request did not arrive in time";
     /// Late message of an older registration.
     StaleEpoch = "stale_epoch", 409, false, "The registration has been replaced";
     /// Late message of an older declaration.
-    StaleVersion = "stale_version", 409, false, "A newer declaration stands";
+    StaleVersion = "stale_version", 409, false, "A newer declaration exists";
     /// The version is already in use with different requirements.
-    VersionReused = "version_reused", 409, false, "The version stands with other lines";
+    VersionReused = "version_reused", 409, false, "The version was used for other requirements";
     /// A job has one batch, or requirements of its own.
     BatchConflict = "batch_conflict", 409, false, "The job has another batch or requirements";
     /// Late message of an older job master.
-    StaleJobMaster = "stale_job_master", 409, false, "Another job master speaks for the job";
+    StaleJobMaster = "stale_job_master", 409, false, "The job has another job master";
     /// A write of a former holder of an election.
     StaleTerm = "stale_term", 409, false, "The term does not hold the election";
     /// A conditional write found a different version of the record.
@@ -126,7 +126,7 @@ problem_codes! {
     /// A campaign from an allocation that has ended.
     AllocationEnded = "allocation_ended", 409, false, "The allocation has ended";
     /// A displaced agent registers again.
-    TaskManagerIdInUse = "task_manager_id_in_use", 409, false, "Another living agent has this id";
+    TaskManagerIdInUse = "task_manager_id_in_use", 409, false, "Another running agent has this id";
 
 /// A job with slots cannot change its queue.
     JobHoldsSlots = "job_holds_slots", 409, false, "The job holds slots";
@@ -137,15 +137,15 @@ problem_codes! {
     /// A ceiling below what is held.
     QueueAboveMaximum = "queue_above_maximum", 409, false, "The queue holds more than this maximum";
     /// The default queue cannot be deleted.
-    QueueProtected = "queue_protected", 409, false, "The queue can not be deleted";
+    QueueProtected = "queue_protected", 409, false, "The queue cannot be deleted";
     /// The bootstrap works once.
     AlreadyBootstrapped = "already_bootstrapped", 409, false, "The first admin token exists already";
     /// A bound of the state is reached.
     LimitReached = "limit_reached", 409, false, "A limit of the cluster is reached";
     /// A change of membership that would be unsafe or is in the way of another.
-    MembershipConflict = "membership_conflict", 409, true, "The membership can not change like this now";
+    MembershipConflict = "membership_conflict", 409, true, "The membership change is not possible now";
     /// The member cannot be replaced.
-    PlaceTaken = "place_taken", 409, false, "The place of this member can not be had";
+    PlaceTaken = "place_taken", 409, false, "The member cannot be replaced";
     /// The request needs a higher feature level.
     UpgradeNotFinalized = "upgrade_not_finalized", 409, false, "The upgrade of the cluster is not finalized";
     /// A member is older or unreachable, so the feature level stays.
@@ -165,23 +165,23 @@ problem_codes! {
     /// The key's sequence has reached a higher number.
     IdempotencyKeySuperseded = "idempotency_key_superseded", 422, false, "A later key of the sequence has been used";
     /// The queue of requests is full.
-    Overloaded = "overloaded", 429, true, "The server has too much to do";
+    Overloaded = "overloaded", 429, true, "The server is overloaded";
     /// The token's rate limit.
     RateLimited = "rate_limited", 429, true, "The token has sent too many requests";
     /// No room for another key.
-    IdempotencyTableFull = "idempotency_table_full", 429, true, "No more idempotency keys can be remembered now";
+    IdempotencyTableFull = "idempotency_table_full", 429, true, "The table of idempotency keys is full";
     /// A bug: the server failed.
     InternalError = "internal_error", 500, false, "The server failed";
     /// There is no leader, or the leader has no quorum.
     NoLeader = "no_leader", 503, true, "The cluster has no leader";
     /// The leader changed before anything was decided.
-    LeadershipLost = "leadership_lost", 503, true, "The leader changed before this was decided";
+    LeadershipLost = "leadership_lost", 503, true, "The leader changed before the request was decided";
     /// The leader has no room for new entries of the log.
     DiskFull = "disk_full", 503, true, "The disk of the leader is full";
     /// The node shuts down.
     ShuttingDown = "shutting_down", 503, true, "This node is shutting down";
     /// The leader changed after the request was written; it may or may not take effect.
-    OutcomeUnknown = "outcome_unknown", 504, true, "It is not known whether this was done";
+    OutcomeUnknown = "outcome_unknown", 504, true, "The outcome of the request is unknown";
     /// The replica did not reach the revision in time.
     RevisionTimeout = "revision_timeout", 504, true, "This replica has not reached the revision";
 }
@@ -233,7 +233,7 @@ pub struct Problem {
     /// URL path of the page about the code.
     #[serde(rename = "type")]
     pub page: String,
-    /// One line for people, the same forevery problem of this code.
+    /// One line for people, the same for every problem of this code.
     pub title: String,
     /// The HTTP status.
     pub status: u16,

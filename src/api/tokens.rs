@@ -122,7 +122,7 @@ pub struct CreateToken {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub task_manager_id: Option<TaskManagerId>,
-    /// How long it works; by default until it is revoked.
+    /// Lifetime of the token; by default until it is revoked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, example = "24h")]
     pub ttl: Option<DurationText>,

@@ -26,7 +26,7 @@ use crate::clock::WakingClock;
 use crate::server::signals::StopSignals;
 use crate::telemetry::log::{self, LogFormat};
 
-/// Runs a TaskManager: registers its slots and runs in them what the cluster grants
+/// Run a TaskManager: register its slots, and run the work that is placed in them
 #[derive(Debug, Clone, clap::Args)]
 #[command(name = "agent")]
 pub(super) struct AgentVerb {
@@ -42,14 +42,14 @@ pub(super) struct AgentVerb {
     /// Where jobs reach the TaskManager [default: the id]
     #[arg(long, env = "SLOTKEEPER_ADDRESS", value_name = "ADDRESS")]
     address: Option<String>,
-    /// How many slots [default: 1, or as many as fit into the total profile]
+    /// Number of slots [default: 1, or as many as fit into the total profile]
     #[arg(long, env = "SLOTKEEPER_SLOTS", value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=1024))]
     slots: Option<u32>,
     /// The resources that slots are cut from, for example `cpu=4,heap=4GiB`; `auto` is all cores and four
     /// fifths of the memory
     #[arg(long, env = "SLOTKEEPER_TOTAL_PROFILE", value_name = "PROFILE", value_parser = total_profile)]
     total_profile: Option<Profile>,
-    /// What a default slot has [default: an equal share of the total profile]
+    /// Resources of a default slot [default: an equal share of the total profile]
     #[arg(long, env = "SLOTKEEPER_SLOT_PROFILE", value_name = "PROFILE", value_parser = values::profile)]
     slot_profile: Option<Profile>,
     /// Offer the CPU of the total profile this many times, 1 to 10. Memory is never overcommitted

@@ -16,13 +16,13 @@ pub(super) enum Allocations {
     List(List),
     /// Show an allocation; for an ended one, the reason and the exit of its process
     Get {
-        /// Allocation id, or the unique start or end of a living one
+        /// Allocation id, or the unique start or end of a current one
         #[arg(value_name = "ALLOCATION", value_parser = prefix::allocation_text)]
         id: String,
     },
 }
 
-/// List the living allocations, or the ended ones with the newest first
+/// List the current allocations, or the ended ones with the newest first
 #[derive(Debug, clap::Args)]
 pub(super) struct List {
     /// Only those in this state [default: pending and active]

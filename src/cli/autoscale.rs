@@ -68,7 +68,7 @@ struct Question {
     /// Default slots of each worker
     #[arg(long, value_name = "COUNT", default_value_t = 1)]
     slots: u32,
-    /// Workers at once
+    /// Maximum number of workers
     #[arg(long, value_name = "COUNT")]
     max: u32,
     /// Time from the decision to start a worker until it registers

@@ -37,7 +37,7 @@ impl Context {
 fn decide(question: &str, answers: Answers<'_>, ask: impl Fn(&str)) -> Result<(), Failure> {
     match answers {
         Answers::Yes => Ok(()),
-        Answers::Nobody => Err(Failure::usage(format!("nobody is there to answer: {question}"))
+        Answers::Nobody => Err(Failure::usage(format!("confirmation needs a terminal: {question}"))
             .with_hint("`--yes` answers on the command line")),
         Answers::Person(input) => {
             ask(&format!("{question} [y/N] "));

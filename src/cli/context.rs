@@ -53,7 +53,7 @@ pub(super) struct GlobalOptions {
 
 fn patience(text: &str) -> Result<DurationText, String> {
     let patience = DurationText::parse(text)?;
-    if patience.ms == 0 { Err("no server answers in no time".to_owned()) } else { Ok(patience) }
+    if patience.ms == 0 { Err("the timeout must be greater than zero".to_owned()) } else { Ok(patience) }
 }
 
 fn idempotency_key(text: &str) -> Result<String, String> {

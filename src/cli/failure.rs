@@ -39,7 +39,7 @@ impl Failure {
         let is_open = matches!(error, ClientError::OutcomeUnknown { .. });
         let failure = Self::from(error);
         if is_open {
-            failure.with_hint("the same command again looks at what stands, and does the rest")
+            failure.with_hint("run the command again; it continues from the current state")
         } else {
             failure
         }

@@ -83,7 +83,7 @@ pub(super) enum Verb {
     Run(Box<Run>),
     Logs(Logs),
     Cp(Cp),
-    /// Show living and ended allocations
+    /// Show current and ended allocations
     Allocations {
         #[command(subcommand)]
         verb: Allocations,

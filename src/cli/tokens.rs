@@ -26,7 +26,7 @@ pub(super) enum Tokens {
         /// For a worker: its TaskManager
         #[arg(long, alias = "task-manager-id", value_name = "TASK_MANAGER")]
         task_manager: Option<TaskManagerId>,
-        /// How long it works [default: until it is revoked]
+        /// Lifetime of the token [default: until it is revoked]
         #[arg(long, value_name = "DURATION", value_parser = DurationText::parse)]
         ttl: Option<DurationText>,
         /// Requests per second on each server [default: no limit]

@@ -107,11 +107,11 @@ pub enum MembershipConflict {
         entries_behind: u64,
     },
     /// A member that does not answer gets no vote.
-    #[error("member {0} does not answer; it can have a vote when it does")]
+    #[error("member {0} does not answer; promote it when it does")]
     Silent(u64),
     /// The voters that answer would be no quorum of the voters that are left.
     #[error(
-        "of the {voters_after} voters that there would be only {live_after} answer and {quorum_after} are needed; \
+        "of the {voters_after} voters after this change, only {live_after} answer and {quorum_after} are needed; \
          bring the others back first"
     )]
     WouldLoseQuorum {
@@ -189,7 +189,7 @@ pub enum StartError {
     },
     /// A recovery has superseded the directory's cluster.
     #[error(
-        "a new cluster was begun in place of that of node {node_id}, and goes on with what it held: no server of the old one may serve \
+        "a new cluster was begun in place of that of node {node_id}, and continues with its state: no server of the old one may serve \
          beside it. {WAY_BACK}"
     )]
     Succeeded {
@@ -221,7 +221,7 @@ pub enum StartError {
         refusal: Refusal,
     },
     /// openraft did not start.
-    #[error("the consensus engine did not start: {0}")]
+    #[error("Raft did not start: {0}")]
     Engine(String),
 }
 
@@ -237,7 +237,7 @@ pub enum RecoveryError {
         error: StorageError,
     },
     /// A directory holds no member of a cluster.
-    #[error("{}: there is no data of a member of a cluster; look whether the path is right", .0.display())]
+    #[error("{}: there is no data of a member of a cluster; check the path", .0.display())]
     NoMember(PathBuf),
     /// A new cluster was already recovered from these logs.
     #[error(
@@ -298,7 +298,7 @@ pub enum RecoveryError {
     },
     /// A former member may still run.
     #[error(
-        "member {node_id} still answers at {api_addr}: end it for good first, or two clusters give out the same slots"
+        "member {node_id} still answers at {api_addr}: stop it permanently first, or two clusters give out the same slots"
     )]
     StillRuns {
         /// The member's id.
@@ -309,7 +309,7 @@ pub enum RecoveryError {
     /// A server of another cluster is where a former member was.
     #[error(
         "a server of cluster {found} answers at {api_addr}, where member {node_id} was. If that cluster was begun in place of this one, \
-         what it has acknowledged would be lost, and both would give out the same slots: go on with it, or end it for good first"
+         what it has acknowledged would be lost, and both would give out the same slots: go on with it, or stop it permanently first"
     )]
     OtherAnswers {
         /// Its cluster.
@@ -329,7 +329,7 @@ pub enum RecoveryError {
         reason: String,
     },
     /// The state cannot start a new restore epoch.
-    #[error("the state can not begin anew: {0}")]
+    #[error("the state cannot be used for a new cluster: {0}")]
     State(#[from] RecoveryRefused),
 }
 
@@ -343,7 +343,7 @@ pub enum StopReason {
     #[error("storage failed: {0}")]
     Storage(StorageError),
     /// openraft failed.
-    #[error("the consensus engine failed: {0}")]
+    #[error("Raft failed: {0}")]
     Engine(String),
     /// It is no longer a member; its data directory has no further use.
     #[error(
@@ -364,7 +364,7 @@ pub enum StopReason {
     /// A recovery has superseded its cluster.
     #[error(
         "a new cluster, {cluster_id}, was begun in place of this one by `slotkeeper recover`, and answers at {peer_addr}: no server of the old one may \
-         serve beside it, so this one ends for good. {WAY_BACK}. Otherwise start this one with --join and an empty directory, to have it in the new cluster"
+         serve beside it, so this one stops permanently. {WAY_BACK}. Otherwise start this one with --join and an empty directory, to have it in the new cluster"
     )]
     Succeeded {
         /// The id of the new cluster.

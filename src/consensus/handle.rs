@@ -311,11 +311,11 @@ impl Consensus {
         let tasks = std::mem::take(&mut *shared.tasks.lock().unwrap_or_else(PoisonError::into_inner));
         shutdown_tasks(tasks).await;
         if shared.engine.0.shutdown().await.is_err() {
-            tracing::error!("the consensus engine did not end in order");
+            tracing::error!("Raft did not shut down cleanly");
         }
         let store = Arc::clone(&shared.store);
         if background::run(move || store.close()).await.is_err() {
-            tracing::error!("the log was not closed in order");
+            tracing::error!("the log was not closed cleanly");
         }
     }
 

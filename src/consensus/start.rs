@@ -267,7 +267,7 @@ async fn serve(server: Arc<Server>, listener: Box<dyn super::rpc::transport::Pee
 
 /// Asks to be taken in until this node has seen itself among the members.
 async fn ask_to_join(local: Arc<LocalNode>, request: RequestMembership) {
-    tracing::info!("asking the cluster to take this node in");
+    tracing::info!("asking to join the cluster");
     let mut known = String::new();
     while local.standing().is_none_or(|standing| standing.phase == JoinPhase::Joining) {
         if let Err(reason) = request().await

@@ -113,7 +113,7 @@ pub const INVARIANTS: [Invariant; 26] = [
     Invariant {
         number: 9,
         name: "finished jobs hold nothing",
-        description: "A finished job has no allocation and no requirement line.",
+        description: "A finished job has no allocation and no requirement.",
         check: Check::State(membership::finished_jobs_hold_nothing),
     },
     Invariant {
@@ -131,7 +131,7 @@ pub const INVARIANTS: [Invariant; 26] = [
     Invariant {
         number: 12,
         name: "lines hold what names them",
-        description: "A requirement line holds exactly the allocations that name it, and no more than it desires, plus one for each move.",
+        description: "A requirement holds exactly the allocations that name it, and no more than it desires, plus one for each move.",
         check: Check::State(membership::lines_hold_what_names_them),
     },
     Invariant {

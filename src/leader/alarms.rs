@@ -68,7 +68,7 @@ impl Alarms {
         if (ids.len() < DUPLICATE_IDS_MAX || ids.contains_key(id))
             && ids.insert(id.clone(), now + DUPLICATE_ID_ALARM).is_none()
         {
-            tracing::warn!(alarm = "duplicate_task_manager_id", task_manager = %id, "two living agents have one id");
+            tracing::warn!(alarm = "duplicate_task_manager_id", task_manager = %id, "two running agents have one id");
         }
     }
 

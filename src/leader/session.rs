@@ -51,11 +51,11 @@ pub(crate) enum SessionEnd {
     LeadershipLost,
     #[error("a later session has begun")]
     Superseded,
-    #[error("a round was not taken into the log: {0}")]
+    #[error("a round was not appended to the log: {0}")]
     ProposalFailed(String),
     #[error("the leadership could not be confirmed")]
     BarrierFailed,
-    #[error("the process stood still for {0:?}")]
+    #[error("the process was paused for {0:?}")]
     Gap(Duration),
     #[error("a duty of the leader ended the session")]
     Cancelled,

@@ -30,7 +30,7 @@ pub(super) async fn lost(data_dir: DataDir) -> StorageError {
         if is_gone(&error) || failed_looks > FAILED_LOOKS_MAX {
             return error;
         }
-        tracing::warn!(%error, failed_looks, "the data directory can not be looked at");
+        tracing::warn!(%error, failed_looks, "the data directory cannot be inspected");
     }
 }
 

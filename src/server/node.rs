@@ -255,7 +255,7 @@ impl Node {
             reason = divergence_check::outvoted(self.consensus.clone(), self.replica.clone()) => {
                 // Record the divergence, so that an automatic restart does not let this replica vote again.
                 if let Err(error) = self.consensus.note_differing().await {
-                    tracing::error!(%error, "the data directory does not remember that this replica differs");
+                    tracing::error!(%error, "the divergence of this replica could not be recorded");
                 }
                 ServerError::Divergence(reason)
             }
@@ -267,7 +267,7 @@ impl Node {
     pub async fn stop(self) {
         let deadline = self.stop_deadline;
         if tokio::time::timeout(deadline, self.stop_in_order()).await.is_err() {
-            tracing::warn!(?deadline, "stopping took too long; the rest is cut off");
+            tracing::warn!(?deadline, "shutdown took too long; its remaining steps are skipped");
         }
     }
 

@@ -94,7 +94,7 @@ impl Replacement {
             }
             tokio::time::sleep(RETRY_AFTER).await;
         }
-        tracing::info!(node = self.new_id, old = old_id, "this server has the place of the old member");
+        tracing::info!(node = self.new_id, old = old_id, "this server has replaced the old member");
     }
 }
 

@@ -106,7 +106,7 @@ async fn serve(config: ServerConfig, deps: NodeDeps, extensions: Extensions) -> 
     tokio::select! {
         () = node.stop() => Ok(()),
         signal = signals.next() => {
-            tracing::warn!(signal, "asked to stop again: the rest is cut off");
+            tracing::warn!(signal, "asked to stop again; the remaining steps are skipped");
             Ok(())
         }
     }

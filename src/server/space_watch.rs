@@ -61,7 +61,7 @@ async fn hand_over(consensus: &Consensus, successors: Vec<u64>) -> bool {
     for next in successors {
         match consensus.transfer_leadership(Some(next)).await {
             Ok(leader) => {
-                tracing::info!(%leader, "leadership was handed over for want of disk space");
+                tracing::info!(%leader, "leadership was handed over because disk space is low");
                 return true;
             }
             Err(error) => tracing::warn!(next, %error, "leadership could not be handed over"),

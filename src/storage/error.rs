@@ -30,7 +30,7 @@ pub enum StorageError {
         message: String,
     },
     /// sled refused or panicked while the store was in use.
-    #[error("the log engine failed: {reason}; the node stops, check the disk and restart it")]
+    #[error("the log database (sled) failed: {reason}; the node stops, check the disk and restart it")]
     Engine {
         /// sled's message.
         reason: String,
@@ -196,10 +196,10 @@ pub enum Damage {
     #[error("the log is missing")]
     LogMissing,
     /// sled could not open or read its file.
-    #[error("the log engine cannot read its file")]
+    #[error("the log database (sled) cannot read its file")]
     EngineUnopenable,
     /// sled moved a value into a file of its own, which is never synced.
-    #[error("the log engine keeps values in unsynced files")]
+    #[error("the log database (sled) keeps values in unsynced files")]
     EngineBlobs,
     /// The log is older than the checkpoint: acknowledged writes are gone.
     #[error("acknowledged writes are missing from the log")]

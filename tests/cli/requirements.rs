@@ -62,7 +62,7 @@ async fn a_line_that_would_be_dropped_is_asked_about() {
     let server = server().await;
     let args = ["requirements", "put", "wordcount", "--name", "others", "--desired", "1"];
     run(&server, &args).await.assert_status(2).assert_err(&[
-        "error: nobody is there to answer: Drop `workers` from the declaration of job `wordcount`?",
+        "error: confirmation needs a terminal: Drop `workers` from the declaration of job `wordcount`?",
         "hint: `--yes` answers on the command line",
     ]);
     assert_eq!(server.count("PUT /v1/jobs/wordcount/requirements"), 0);

@@ -9,7 +9,7 @@ async fn what_can_not_be_meant_ends_with_2_and_says_why_on_standard_error() {
         (vec!["jobs"], "Usage: slotkeeper jobs"),
         (vec!["alloc"], "<JOB>"),
         (vec!["alloc", "a/b"], "a name has only letters"),
-        (vec!["status", "--timeout", "0s"], "no server answers in no time"),
+        (vec!["status", "--timeout", "0s"], "the timeout must be greater than zero"),
         (vec!["alloc", "j", "--slots", "0"], "0 is not in 1..=10000"),
         (vec!["alloc", "j", "--slots", "-1"], "-1 is not in 1..=10000"),
         (vec!["alloc", "j", "--profile", "heap=1GiG"], "is not an amount of memory"),
@@ -61,7 +61,7 @@ async fn what_destroys_something_is_not_done_when_nobody_can_be_asked() {
     ] {
         let run = run_alone(&args).await;
         run.assert_status(2).assert_out(&[]);
-        assert!(run.err.starts_with("error: nobody is there to answer: "), "{}", run.err);
+        assert!(run.err.starts_with("error: confirmation needs a terminal: "), "{}", run.err);
         assert!(run.err.ends_with("hint: `--yes` answers on the command line\n"), "{}", run.err);
     }
 }

@@ -66,7 +66,7 @@ async fn a_server_that_can_not_see_whether_its_journal_lost_its_end_does_not_sta
     std::fs::remove_file(&path).unwrap();
     cluster.start_server(0);
     assert_eq!(cluster.wait_exit(0), Some(75), "{}", cluster.log(0));
-    assert!(cluster.log(0).contains("nobody knows how far the journal was written"), "{}", cluster.log(0));
+    assert!(cluster.log(0).contains("the end of the journal is unknown"), "{}", cluster.log(0));
 
     std::fs::write(&path, content).unwrap();
     cluster.start_server(0);

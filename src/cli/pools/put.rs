@@ -63,7 +63,7 @@ struct Fields {
     /// Workers that run without demand; 0 at first
     #[arg(long, value_name = "COUNT")]
     min: Option<u32>,
-    /// Workers at once
+    /// Maximum number of workers
     #[arg(long, value_name = "COUNT")]
     max: Option<u32>,
     /// Idle workers that are kept ready; 0 at first

@@ -16,7 +16,7 @@ use crate::cli::values::source::Source;
 /// The only setting that can be switched off.
 const MAY_BE_OFF: &str = "confirm_timeout";
 
-/// Changes settings; what is not named stays as it is
+/// Change the named settings
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct Set {
     /// For example `heartbeat_timeout=10s`; `none` switches `confirm_timeout` off;

@@ -223,7 +223,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         };
         // All entries since the last snapshot stay in memory until there is another one, and the system may
         // refuse threads for days.
-        tracing::warn!(%reason, "a snapshot can not be written aside, and is written at full priority");
+        tracing::warn!(%reason, "a snapshot cannot be written in the background, and is written at full priority");
         let unwritten = Arc::clone(&self.0);
         in_background(move || write_once(&unwritten, &|| ())).await
     }

@@ -51,7 +51,10 @@ async fn end_lease(raft: &Raft, peers: &Peers, lost: u64, vote: Vote) {
     let over_at = lost_at + peers.timing().lease();
     while Instant::now() < over_at {
         if timeout_at(over_at, peers.has_ended(&leader, lost_at)).await == Ok(true) {
-            tracing::info!(leader = lost, "nobody listens at the leader's address; its lease is over");
+            tracing::info!(
+                leader = lost,
+                "the leader's address refuses connections; its lease is treated as expired"
+            );
             // openraft ends a lease on a leadership transfer, so simulate one. The election picks the
             // successor.
             let _ = raft.handle_transfer_leader(TransferLeaderRequest::new(vote, lost, None)).await;

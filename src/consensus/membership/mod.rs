@@ -219,7 +219,7 @@ impl Membership {
         }
         // Also for a voter: the change that gave it the vote may not be committed yet.
         self.change(Changes::AddVoterIds(BTreeSet::from([node_id])), true).await?;
-        tracing::info!(node = node_id, "a member has a vote now");
+        tracing::info!(node = node_id, "a member was promoted to a voter");
         Ok(Member::new(node_id, address))
     }
 

@@ -35,7 +35,7 @@ impl Membership {
         voters.remove(&old_id);
         voters.insert(node_id);
         self.change(ChangeMembers::ReplaceAllVoters(voters), false).await?;
-        tracing::info!(node = node_id, old = old_id, "a member has the place of another one now");
+        tracing::info!(node = node_id, old = old_id, "a member was replaced");
         if let Some(address) = old {
             self.give_notice(Target { node_id: old_id, address });
         }

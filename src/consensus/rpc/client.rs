@@ -67,7 +67,7 @@ pub(crate) enum CallError {
     #[error("the peer has lost entries that it had acknowledged")]
     Outdated,
     /// The answer does not belong to the request.
-    #[error("the peer answered something else")]
+    #[error("the peer sent an unexpected answer")]
     Unexpected,
 }
 

@@ -53,7 +53,7 @@ pub(crate) async fn answer(raft: &Raft, heartbeat: AppendRequest) -> Result<Appe
     if let Some(answer) = answered.as_mut().take_output() {
         return reply(answer, matching);
     }
-    if vote_after.ok_or_else(|| Unanswered::Failed("the engine has ended".to_owned()))? == vote {
+    if vote_after.ok_or_else(|| Unanswered::Failed("Raft has stopped".to_owned()))? == vote {
         return Ok(AppendReply::Matched(matching.map(Into::into)));
     }
     answered.as_mut().await;

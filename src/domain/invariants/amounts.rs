@@ -106,7 +106,7 @@ pub(super) fn everything_is_bounded(state: &Checked<'_>) -> Finding {
     }
     for (id, job) in state.each(&state.jobs) {
         require(job.requirements.len() <= limits::REQUIREMENTS_PER_JOB_MAX, || {
-            format!("job {id} has too many lines")
+            format!("job {id} has too many requirements")
         })?;
     }
     state.idempotency.check(state.revision.0, state.rest)

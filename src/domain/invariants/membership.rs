@@ -107,16 +107,18 @@ pub(super) fn lines_hold_what_names_them(state: &Checked<'_>) -> Finding {
     for (id, job) in state.each(&state.jobs) {
         for (name, line) in &job.requirements {
             let held = named.remove(&(id, name)).unwrap_or_default();
-            require(held == line.granted, || format!("line {name} of {id} does not hold what names it"))?;
+            require(held == line.granted, || {
+                format!("requirement {name} of {id} lists the wrong allocations")
+            })?;
             let (granted, most) = (
                 held.len(),
                 usize::try_from(line.requirement.desired).expect("32 bits fit") + line.moves.under_way.len(),
             );
-            require(granted <= most, || format!("line {name} of {id} holds {granted}"))?;
+            require(granted <= most, || format!("requirement {name} of {id} holds {granted}"))?;
         }
     }
     let left = named.first_key_value();
-    require(left.is_none(), || format!("allocations name lines that do not exist: {left:?}"))
+    require(left.is_none(), || format!("allocations name requirements that do not exist: {left:?}"))
 }
 
 pub(super) fn drains_end(state: &Checked<'_>) -> Finding {

@@ -324,7 +324,7 @@ pub enum Rejection {
     #[error("no job `{0}` is running")]
     UnknownJob(JobId),
     /// Another job leader speaks for the job.
-    #[error("another job master speaks for job `{0}`")]
+    #[error("another job master is in charge of job `{0}`")]
     StaleJobMaster(JobId),
     /// The job holds slots in another queue.
     #[error("job `{0}` holds slots and can not change its queue")]
@@ -354,7 +354,7 @@ pub enum Rejection {
     #[error("the decision no longer fits: {0}")]
     StaleDecision(StaleDecision),
     /// The version is not above the last one.
-    #[error("version {given} is below version {current}, which stands")]
+    #[error("version {given} is below the current version {current}")]
     StaleVersion {
         /// What was given.
         given: RequirementVersion,
@@ -362,7 +362,7 @@ pub enum Rejection {
         current: RequirementVersion,
     },
     /// The version was already declared with different requirements.
-    #[error("version {0} stands with other lines; a change needs a higher version")]
+    #[error("version {0} was used for other requirements; a change needs a higher version")]
     VersionReused(RequirementVersion),
     /// The job never held the allocation.
     #[error("no allocation `{0}` of this job ever existed")]
@@ -401,7 +401,7 @@ pub enum Rejection {
         current: FeatureLevel,
     },
     /// A session that another one has displaced registers again.
-    #[error("another living agent has registered as `{0}`; give each agent an id of its own")]
+    #[error("another running agent has registered as `{0}`; give each agent an id of its own")]
     TaskManagerIdInUse(#[serde(with = "level_2::variant")] TaskManagerId),
     /// The queue is the parent of others.
     #[error("queue `{0}` has child queues")]

@@ -117,7 +117,7 @@ pub struct PoolConfig {
     pub template: Arc<Template>,
     /// Workers that run without demand.
     pub min: u32,
-    /// Workers at once, apart from those with a notice of loss.
+    /// Maximum number of workers, apart from those with a notice of loss.
     pub max: u32,
     /// Idle workers that are kept ready.
     pub spare: u32,

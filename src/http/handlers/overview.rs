@@ -36,7 +36,7 @@ pub(super) fn alarms(app: &App) -> Vec<Alarm> {
     let alarms = alarms.chain(super::alarms::of_state(app));
     let duplicates = app.services.leader.duplicate_ids().into_iter().map(|id| Alarm {
         code: "duplicate_task_manager_id".to_owned(),
-        detail: format!("two living agents have the id `{id}`; give each agent an id of its own"),
+        detail: format!("two running agents have the id `{id}`; give each agent an id of its own"),
     });
     let alarms = alarms.chain(app.shares.alarms(app.services.clock.now()));
     let security = app

@@ -160,7 +160,7 @@ fn refusal_after(end: &SessionEnd) -> SubmitError {
 enum OpenFailure {
     #[error("this node does not belong to a cluster yet")]
     NoIdentity,
-    #[error("the beginning was not taken into the log: {0}")]
+    #[error("the start of the session was not appended to the log: {0}")]
     NotProposed(String),
     #[error("another session began in between")]
     Superseded,

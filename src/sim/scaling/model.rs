@@ -1,4 +1,5 @@
-//! The Markov decision process of one pool, and its solution by value iteration. `docs/model.md` derives it.
+//! The Markov decision process of one pool, and its solution by value iteration. `docs/autoscale.md` derives
+//! it.
 //!
 //! A period is one boot time. A state is the load in slots and the number of workers. An action is the number
 //! of workers to have next. Costs are prices for an hour, because the length of a period scales all of them
@@ -16,7 +17,7 @@ const TOLERANCE: f64 = 1e-7;
 pub struct Problem {
     /// The slots of a worker.
     pub slots: u32,
-    /// Workers at once.
+    /// Maximum number of workers.
     pub max: u32,
     /// The time from the decision to start a worker until it takes slots.
     pub boot_ms: u64,

@@ -18,7 +18,7 @@ impl Drop for Lock {
     fn drop(&mut self) {
         // Closing is not enough: a forked child holds a copy of the descriptor until it calls `exec`.
         if let Err(error) = self.file.unlock() {
-            tracing::warn!(%error, path = %self.path.display(), "the lock of the data directory was not let go");
+            tracing::warn!(%error, path = %self.path.display(), "the lock of the data directory was not released");
         }
     }
 }

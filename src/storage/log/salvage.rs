@@ -75,7 +75,10 @@ impl Salvage {
     pub fn read(directory: &DataDir) -> Result<Salvage, StorageError> {
         let mut reader = Reader::default();
         let identity = directory.identity();
-        let owner = identity.as_ref().map(Owner::of).ok_or_else(|| StorageError::refused("nobody's log"))?;
+        let owner = identity
+            .as_ref()
+            .map(Owner::of)
+            .ok_or_else(|| StorageError::refused("the log has no identity file"))?;
         reader
             .take_values(&read_file(&pre_open_backup::whole_or_copy(&directory.log_directory().join("db")))?);
         let log_owner = reader.owner.unwrap_or(owner);

@@ -145,7 +145,10 @@ impl SledStore {
     /// Closes sled where a panic cannot escape. Nothing depends on what closing still writes.
     pub(crate) fn close(self) {
         if let Err(panic) = panic::catch_unwind(AssertUnwindSafe(|| drop(self))) {
-            tracing::warn!(reason = panic_text(panic.as_ref()), "the log engine panicked while closing");
+            tracing::warn!(
+                reason = panic_text(panic.as_ref()),
+                "the log database (sled) panicked while closing"
+            );
         }
     }
 

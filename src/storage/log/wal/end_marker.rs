@@ -83,8 +83,7 @@ impl EndMarker {
     pub(crate) fn read(directory: &Path, owner: Owner) -> Result<End, StorageError> {
         let path = EndMarker::path_in(directory);
         let refused = |found: String| {
-            let detail =
-                format!("{} {found}, so nobody knows how far the journal was written", path.display());
+            let detail = format!("{} {found}, so the end of the journal is unknown", path.display());
             StorageError::quarantine(Damage::JournalDamaged, detail)
         };
         let content = atomic_file::read(&path)?.ok_or_else(|| refused("is missing".to_owned()))?;
