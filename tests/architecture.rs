@@ -92,9 +92,6 @@ const IMPURE: [&str; 6] = ["tokio", "tracing", "rand", "futures", "std::fs", "st
 const FILE_LINES_MAX: usize = 500;
 const TEST_FILE_LINES_MAX: usize = 800;
 const COMMENT_COLUMNS_MAX: usize = 110;
-/// Ceilings for older comments.
-const WIDE_COMMENTS_MAX: usize = 40;
-const VAGUE_COMMENTS_MAX: usize = 138;
 const BANNED_FILE_NAMES: [&str; 5] = ["utils", "helpers", "common", "misc", "manager"];
 
 /// Files that are longer than they should be, with the ceiling that they may not pass.
@@ -307,8 +304,8 @@ fn comments_are_wrapped_and_name_the_actor() {
             }
         }
     }
-    assert!(wide.len() <= WIDE_COMMENTS_MAX, "{} comments are too wide: {wide:#?}", wide.len());
-    assert!(vague.len() <= VAGUE_COMMENTS_MAX, "{} comments name no actor: {vague:#?}", vague.len());
+    assert_none("comments that are too wide", &wide);
+    assert_none("comments that name no actor", &vague);
 }
 
 #[test]

@@ -33,7 +33,8 @@ impl Client {
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let (log_format, log) = Default::default();
-    /// # let dev = Dev::start(&DevOptions { data_dir: None, port: 0, task_managers: 1, slots: 2, log_format, log }).await?;
+    /// # let small = DevOptions { data_dir: None, port: 0, task_managers: 1, slots: 2, log_format, log };
+    /// # let dev = Dev::start(&small).await?;
     /// # let servers = &dev.cluster().servers[0].api_addr;
     ///
     /// let client = Client::connect(servers).await?;

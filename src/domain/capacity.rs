@@ -251,8 +251,8 @@ impl Capacity {
         &self.offered
     }
 
-    /// What is free on the TaskManagers that take new slots, and are not charged whole. Slots count as default
-    /// slots.
+    /// What is free on the TaskManagers that take new slots, and are not charged whole. Slots count as
+    /// default slots.
     pub fn free(&self) -> &ResourceSum {
         &self.free
     }

@@ -43,7 +43,8 @@ impl Transaction<'_> {
                 begun.map(|(index, attempt)| Task { index, count, attempt, master: None }).collect()
             });
         }
-        // With any `keep_for`, an allocation ends only after its work has stopped. Attempts then never overlap.
+        // With any `keep_for`, an allocation ends only after its work has stopped. Attempts then never
+        // overlap.
         if let Some(work) = planned.work.as_mut().filter(|work| needs_keep_for(work)) {
             Arc::make_mut(work).on_disconnect = Some(OnDisconnect { keep_for_ms: 1, replace: false });
         }

@@ -400,7 +400,8 @@ impl fmt::Display for AllocationId {
 
 /// A client's key for one write: 1 to 128 visible ASCII characters.
 ///
-/// From feature level 3 on, a space and a tenant's queue may follow in the stored text. Comparisons ignore them.
+/// From feature level 3 on, a space and a tenant's queue may follow in the stored text. Comparisons ignore
+/// them.
 #[derive(Debug, Clone, Eq, Serialize)]
 #[serde(transparent)]
 pub struct IdempotencyKey(Arc<str>);

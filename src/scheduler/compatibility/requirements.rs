@@ -36,25 +36,26 @@ const HOPELESS_PROFILES_MAX: usize = 4_096;
 /// What one round may spend on declared requirements.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WalkBudget {
-    /// Slots granted. A line that lacks its minimum may exceed it, or large minimums would wait for ever.
+    /// Slots granted. A requirement that lacks its minimum may exceed it, or large minimums would wait for
+    /// ever.
     pub slots: u32,
     /// Lines looked at.
     pub lines: u32,
 }
 
-/// A walk over all pending lines, round after round.
+/// A walk over all pending requirements, round after round.
 #[derive(Debug, Clone, Default)]
 pub struct RequirementCursor {
     at: Position,
-    /// How far lines have been looked at that a change put behind the walk again: there it goes on at their
-    /// turn.
+    /// How far requirements have been looked at that a change put behind the walk again: there it goes on at
+    /// their turn.
     behind: Option<Position>,
     /// Where the next round goes on, while those behind have their turn.
     front: Option<Position>,
     is_finished: bool,
     /// Lines of lower priority have to wait for now.
     floor: Option<Reverse<i32>>,
-    /// Whether the next line is one of them.
+    /// Whether the next requirement is one of them.
     is_held: bool,
     slots_left: u32,
     /// Lines that may still be looked at, times [`PASSED_PER_LINE`].
@@ -65,16 +66,16 @@ pub struct RequirementCursor {
 /// How far a walk has come; what comes later is greater.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Position {
-    /// The priority that is being served; `None` before the first line.
+    /// The priority that is being served; `None` before the first requirement.
     priority: Option<Reverse<i32>>,
     phase: Phase,
-    /// The last line that was looked at in this phase.
+    /// The last requirement that was looked at in this phase.
     last: Option<PendingRequirement>,
-    /// The last line before that priority.
+    /// The last requirement before that priority.
     before: Option<PendingRequirement>,
 }
 
-/// What is given to the lines of one priority.
+/// What is given to the requirements of one priority.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Phase {
     /// Their minimum.
@@ -98,8 +99,8 @@ impl RequirementCursor {
         self.passes_left = budget.lines.saturating_mul(PASSED_PER_LINE);
     }
 
-    /// Goes on within the round after as many lines as its budget had; false if there is nothing left to look
-    /// at or to give.
+    /// Goes on within the round after as many requirements as its budget had; false if there is nothing left
+    /// to look at or to give.
     pub fn look_further(&mut self, lines: u32) -> bool {
         if self.is_finished || self.is_held || self.slots_left == 0 {
             return false;
@@ -132,8 +133,8 @@ impl RequirementCursor {
         self.front = None;
     }
 
-    /// Whether the walk has looked at every line since it began at the top and since the last change. While
-    /// it has not, the next round goes on.
+    /// Whether the walk has looked at every requirement since it began at the top and since the last change.
+    /// While it has not, the next round goes on.
     pub fn is_finished(&self) -> bool {
         self.is_finished
     }
@@ -144,8 +145,8 @@ impl RequirementCursor {
         self.is_finished || (self.is_held && self.front.is_none())
     }
 
-    /// The next line that can be served, with where; `None` at the end of the budget or of the lines. Apply
-    /// it to `state` before asking again.
+    /// The next requirement that can be served, with where; `None` at the end of the budget or of the
+    /// requirements. Apply it to `state` before asking again.
     pub fn next(&mut self, state: &State, registry: &Registry, blocklist: &Blocklist) -> Option<Fulfil> {
         let by = Judgement { registry, blocklist };
         self.hopeless.keep_up(state);
@@ -173,8 +174,8 @@ impl RequirementCursor {
         None
     }
 
-    /// The next line of this priority and phase; `None` when it turned to the next phase or priority, or
-    /// reached the end.
+    /// The next requirement of this priority and phase; `None` when it turned to the next phase or priority,
+    /// or reached the end.
     fn step(&mut self, state: &State) -> Option<PendingRequirement> {
         let at = &mut self.at;
         let after = at.last.as_ref().or(at.before.as_ref());
@@ -212,7 +213,7 @@ impl RequirementCursor {
         None
     }
 
-    /// How much a line lacks of what is being given now.
+    /// How much a requirement lacks of what is being given now.
     fn lacks_now(&self, state: &State, line: &PendingRequirement) -> Option<u32> {
         let requirement = state.jobs().get(&line.job)?.requirements.get(&line.requirement)?;
         let (phase, slots) = Self::lacks(requirement)?;
@@ -248,7 +249,7 @@ impl RequirementCursor {
         })
     }
 
-    /// What a line is given next, and how much of it; `None` if it lacks nothing.
+    /// What a requirement is given next, and how much of it; `None` if it lacks nothing.
     fn lacks(line: &RequirementState) -> Option<(Phase, u32)> {
         let missing = line.pending();
         let granted = line.requirement.desired.saturating_sub(missing);
@@ -291,8 +292,8 @@ fn plan_line(
     ))
 }
 
-/// Why a declared line gets no slot more now: what its next plan would say of its minimum, or of one slot
-/// more. Empty if nothing is missing, or if there is room, so that the next round serves it.
+/// Why a declared requirement gets no slot more now: what its next plan would say of its minimum, or of one
+/// slot more. Empty if nothing is missing, or if there is room, so that the next round serves it.
 pub fn explain_requirement(
     state: &State,
     registry: &Registry,

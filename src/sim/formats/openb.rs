@@ -176,7 +176,8 @@ impl Row<'_> {
     }
 }
 
-/// A whole number such as `1.2000E+04`. With fewer digits, as in `1.2E+04`, a spreadsheet may have rounded it.
+/// A whole number such as `1.2000E+04`. With fewer digits, as in `1.2E+04`, a spreadsheet may have rounded
+/// it.
 fn scientific(text: &str) -> Option<u64> {
     let (mantissa, exponent) = text.split_once(['e', 'E'])?;
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
