@@ -10,7 +10,10 @@ const INTRODUCTION: &str = "# Server configuration
 Each option is a flag, an environment variable and a key of the TOML file that `--config` or `SLOTKEEPER_CONFIG` names.
 A flag overrides the variable, which overrides the file. An empty variable counts as unset, and an unknown key is an error.
 [input.md](input.md) has the syntax of sizes, durations, paths and log filters. `slotkeeper config check` takes the same options, checks them and prints the result. Settings that change while the cluster runs are
-not here; `slotkeeper settings get` lists them.
+in [settings.md](settings.md).
+
+The file can also have a table `[providers.NAME]` for each provider of pools. These tables have no flags or variables, and
+[providers.md](providers.md#providers) lists their keys.
 
 ```toml
 data_dir = \"/var/lib/slotkeeper\"

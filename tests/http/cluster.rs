@@ -308,6 +308,11 @@ impl Cluster {
     }
 
     /// The API of node `index`.
+    /// Lets the first node accept pools of this provider. No worker starts.
+    pub fn name_provider(&self, name: &str) {
+        self.leaders[0].set_providers(vec![slotkeeper::domain::Name::new(name).unwrap()]);
+    }
+
     pub fn api(&self, index: usize) -> Api {
         Api::new(self.shared.addresses[index])
     }
