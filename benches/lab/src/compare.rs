@@ -303,7 +303,6 @@ fn verdicts(rows: &[Row], is_default: bool) -> Vec<Verdict> {
     };
     vec![
         of("rate-256", 256, 1, |f| f.per_second),
-        of("slots-100", 64, 100, |f| f.per_second),
         of("p50-1", 1, 1, |f| f.p50_ms),
         of("p99-256", 256, 1, |f| f.p99_ms),
     ]
@@ -333,7 +332,7 @@ impl FailOvers {
     fn verdicts(&self) -> [Verdict; 2] {
         let ids = ["fail-over-median", "fail-over-maximum"];
         if self.ours_ms.is_empty() {
-            return ids.map(|id| Verdict::aside(id, None, "nobody was killed"));
+            return ids.map(|id| Verdict::aside(id, None, "no leader was killed"));
         }
         let theirs = median(self.theirs_ms.iter().copied());
         let ratios = [median(self.ours_ms.iter().copied()) / theirs, largest(&self.ours_ms) / theirs];

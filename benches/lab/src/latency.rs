@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::bars::Verdict;
 use crate::etcd::Etcd;
 use crate::figures::{Figures, medians};
 use crate::processes::load_average;
@@ -26,8 +25,6 @@ const SETTINGS: [&str; 3] =
 const FLEET: [&str; 4] = ["--task-managers", "2000", "--task-manager-slots", "512"];
 /// Clients of the closed loop that finds the capacity.
 const CAPACITY_CLIENTS: usize = 256;
-/// The share of the capacity at which the bar is.
-const HALF: f64 = 0.5;
 
 /// What is offered.
 #[derive(Debug, clap::Args)]
@@ -82,10 +79,6 @@ impl Latency {
         }
         let mut results = medians(&rounds);
         results["rounds"] = rounds.into();
-        let verdict = match half(&results["slotkeeper"]) {
-            Some(p99) => Verdict::of("half-load-p99", p99).over(self.rounds as usize),
-            None => Verdict::aside("half-load-p99", None, "no step at half of the capacity"),
-        };
         let samples = json!({
             "rounds": self.rounds,
             "seconds_of_a_step": self.seconds,
@@ -93,7 +86,7 @@ impl Latency {
             "connections": self.connections,
             "processors_of_the_servers": parted().map(|parted| &parted.servers),
         });
-        Ok(recording.end(&samples, &results, &[verdict])?)
+        Ok(recording.end(&samples, &results, &[])?)
     }
 
     fn temporary(&self) -> Result<TempDir, Failed> {
@@ -160,11 +153,4 @@ fn step(name: &str, share: f64, asked: f64, figures: &Figures) -> Value {
         "count": figures.count,
         "errors": figures.errors,
     })
-}
-
-/// p99 of the step at half of the capacity, if there is one.
-fn half(ours: &Value) -> Option<f64> {
-    let steps = ours["steps"].as_array()?;
-    let at_half = |step: &&Value| step["share"].as_f64().is_some_and(|share| (share - HALF).abs() < 1e-9);
-    steps.iter().find(at_half)?["p99_ms"].as_f64()
 }

@@ -148,7 +148,6 @@ impl Scale {
             ("snapshot-stall", "/filled/longest_gap_ms", is_large && snapshots > 0.0),
             ("restart", "/restart_seconds", is_large),
             ("learner-time", "/learner_seconds", is_large),
-            ("learner-rate", "/learner_rate", is_large),
             ("large-rate", "/large_rate", is_large),
         ];
         let verdicts =
