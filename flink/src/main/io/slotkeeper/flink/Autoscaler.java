@@ -1,0 +1,204 @@
+package io.slotkeeper.flink;
+
+import io.slotkeeper.flink.Sizing.Choice;
+import io.slotkeeper.flink.Sizing.Settings;
+import io.slotkeeper.flink.Sizing.Vertex;
+import java.io.IOException;
+import java.time.Duration;
+import java.util.Comparator;
+import java.util.List;
+import java.util.Map;
+import org.apache.flink.configuration.TaskManagerOptions;
+import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
+import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.node.ObjectNode;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
+
+/**
+ * Measures a running job, and gives Flink the parallelism that {@link Sizing} chooses.
+ *
+ * <p>Only measurements are in memory. The next controller measures again, and completes a stored decision.
+ */
+final class Autoscaler {
+    private static final Logger LOG = LoggerFactory.getLogger(Autoscaler.class);
+    private static final String MEASURING = "Measuring the job's load.";
+    /** Flink fetches metrics in the background, and only after a request. */
+    private static final Duration FETCH_AHEAD = Duration.ofSeconds(5);
+    private static final int PLANNED_MAX = 10_000;
+    private static final int STATUS_CHARS_MAX = 500;
+
+    private final Deployment deployment;
+    private final ScalingRecord record;
+    private final Api api;
+    private final String workerJob;
+    private final Stopwatch sinceReading = new Stopwatch();
+    private String written;
+    private RunView measuredRun;
+    private long runningSince;
+    private JobMetrics reading;
+    private Map<String, Choice> choices = Map.of();
+
+    Autoscaler(Deployment deployment) throws ApiException {
+        this.deployment = deployment;
+        record = ScalingRecord.read(deployment.election);
+        written = record.text();
+        api = new Api(deployment.configuration);
+        workerJob = Options.qualifiedName(deployment.configuration) + ".taskmanagers";
+    }
+
+    void step(RunView run) throws IOException {
+        Settings settings = run.specification.autoscale;
+        if (settings == null || !settings.applies()) {
+            record.parallelism.clear();
+        }
+        try {
+            if (settings != null) {
+                watch(run, settings);
+            } else if (record.status != null) {
+                report("The autoscaler is off.");
+            }
+        } catch (ApiException error) {
+            throw error;
+        } catch (IOException error) {
+            sinceReading.reset();
+            report("Cannot measure or rescale the job: " + error.getMessage() + ".");
+            throw error;
+        }
+    }
+
+    private void watch(RunView run, Settings settings) throws IOException {
+        JsonNode job = run.job();
+        if (job.has("batch") || !job.has("running_since")) {
+            runningSince = 0;
+            report(job.has("batch") ? "A batch job is not scaled." : "Waiting for all tasks to run.");
+            return;
+        }
+        if (run != measuredRun || job.get("running_since").asLong() != runningSince) {
+            choices = run == measuredRun ? choices : Map.of();
+            measuredRun = run;
+            runningSince = job.get("running_since").asLong();
+            reading = null;
+            sinceReading.reset();
+            report(MEASURING);
+        }
+        // Tasks are slow just after their start, so the first reading waits too.
+        Duration pause = Duration.ofMillis(settings.periodMs()).dividedBy(reading == null ? 2 : 1);
+        if (sinceReading.exceeds(pause) && !deployment.savepoints.isBusy()) {
+            read(run, settings, "/jobs/" + job.path("id").asText());
+        } else if (sinceReading.exceeds(pause.minus(FETCH_AHEAD))) {
+            run.rest().get("/jobmanager/metrics?get=numRunningJobs");
+        }
+    }
+
+    private void read(RunView run, Settings settings, String job) throws IOException {
+        FlinkRest rest = run.rest();
+        JobMetrics earlier = reading;
+        JobMetrics current = new JobMetrics(path -> rest.get(job + path));
+        sinceReading.reset();
+        if (settings.applies() && request(rest, job, current.vertices)) {
+            return;
+        }
+        reading = current;
+        if (earlier == null || current.repeats(earlier)) {
+            return;
+        }
+        current.measureSince(earlier);
+        Map<String, Choice> previous = choices;
+        choices = Sizing.decide(settings, current.vertices, Sizing.NO_LIMIT, previous);
+        if (choices.values().stream().anyMatch(choice -> choice.to > choice.vertex.bound)) {
+            choices = Sizing.decide(settings, current.vertices, slotLimit(run), previous);
+        }
+        if (choices.values().stream().noneMatch(Choice::changes)) {
+            report(describe());
+            return;
+        }
+        record.add(choices.values(), settings.applies(), System.currentTimeMillis());
+        report(settings.applies() ? "Waiting for Flink to rescale the job." : "The newest advice holds.");
+        if (settings.applies()) {
+            LOG.info("Rescaling: {}", record.decisions.get(record.decisions.size() - 1));
+            request(rest, job, current.vertices);
+        }
+    }
+
+    /** Reads the vertices' bounds, and asks for the chosen ones if they differ. Returns whether it has asked. */
+    private boolean request(FlinkRest rest, String job, List<Vertex> vertices) throws IOException {
+        String path = job + "/resource-requirements";
+        JsonNode requirements = rest.get(path);
+        boolean differs = false;
+        for (Vertex vertex : vertices) {
+            ObjectNode bounds = (ObjectNode) requirements.path(vertex.id).path("parallelism");
+            vertex.bound = bounds.path("upperBound").asInt();
+            // A new version may have lowered either maximum.
+            int most = Math.min(vertex.maxParallelism, Math.max(vertex.bound, measuredRun.specification.autoscale.max));
+            int chosen = Math.min(record.parallelism.getOrDefault(vertex.id, vertex.bound), most);
+            differs |= chosen != vertex.bound;
+            // The lower bound never rises, so the job keeps running on a full fleet.
+            bounds.put("upperBound", chosen).put("lowerBound", Math.min(chosen, bounds.path("lowerBound").asInt()));
+        }
+        if (differs) {
+            deployment.checkLease();
+            rest.send("PUT", path, requirements);
+            reading = null;
+        }
+        return differs;
+    }
+
+    /**
+     * The slots that the queue and its ancestors allow the job, by a dry run. A full fleet is no limit, because
+     * a pool or preemption can make room. It can hide the queue's limit, which then refuses Flink's requests.
+     */
+    private int slotLimit(RunView run) throws ApiException {
+        int slotsEach = run.configuration.get(TaskManagerOptions.NUM_TASK_SLOTS);
+        List<JsonNode> held = api.request("GET", "/v1/jobs/" + workerJob + "/allocations?limit=1000").list().items;
+        int missing = -Math.floorDiv(-Sizing.slots(choices.values(), choice -> choice.to), slotsEach) - held.size();
+        if (missing <= 0 || held.isEmpty()) {
+            return Sizing.NO_LIMIT;
+        }
+        JsonNode plan = api.request("POST", "/v1/plan")
+                .body(Map.of(
+                        "job_id", workerJob,
+                        "slots", Math.min(missing, PLANNED_MAX),
+                        "mode", "best_effort",
+                        "exclusive", run.configuration.get(Options.EXCLUSIVE),
+                        "profile", held.get(0).path("profile")))
+                .withoutKey()
+                .send();
+        boolean isLimited = plan.path("reasons").findValuesAsText("reason").stream()
+                .anyMatch(List.of("queue_maximum", "queue_stopped")::contains);
+        return isLimited ? (held.size() + plan.path("placements").size()) * slotsEach : Sizing.NO_LIMIT;
+    }
+
+    /** Quotes no measurement, so that a steady job causes no writes. */
+    private String describe() throws ApiException {
+        int used = Sizing.slots(choices.values(), choice -> choice.vertex.parallelism);
+        int wanted = Sizing.slots(choices.values(), choice -> choice.to);
+        if (used < wanted) {
+            JsonNode causes = api.request("GET", "/v1/jobs/" + workerJob + "/explain").send().path("causes");
+            return "The job has " + used + " of " + wanted + " slots: "
+                    + causes.path(0).path("detail").asText("Flink has yet to rescale it") + ".";
+        }
+        return choices.values().stream()
+                .filter(choice -> choice.obstacle != null)
+                .min(Comparator.comparing(choice -> Double.isNaN(choice.vertex.busy)))
+                .map(choice -> "`" + ScalingRecord.nameOf(choice) + "` stays at " + choice.to + ": " + choice.obstacle + ".")
+                .orElseGet(this::describeLoad);
+    }
+
+    private String describeLoad() {
+        if (choices.values().stream().anyMatch(Choice::isOverloaded)) {
+            return "The load is high; the job scales out if that lasts.";
+        }
+        return choices.values().stream().anyMatch(choice -> choice.mayShrink(measuredRun.specification.autoscale))
+                ? "The load is low; the job scales in if that lasts for `scale_down_after`."
+                : "The parallelism fits the load.";
+    }
+
+    private void report(String status) throws ApiException {
+        record.status = JobReport.shorten(status, STATUS_CHARS_MAX);
+        String text = record.text();
+        if (!text.equals(written)) {
+            deployment.election.put(deployment.term, ScalingRecord.KEY, text, Api.TIME_LIMIT);
+            written = text;
+        }
+    }
+}
