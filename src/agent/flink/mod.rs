@@ -21,18 +21,30 @@ pub const VERSION_LABEL: &str = crate::api::launchers::FLINK_VERSION_LABEL;
 /// The label that holds an agent's id, by which the JobManagers of one cluster are kept apart.
 pub const AGENT_LABEL: &str = "flink.agent";
 
-/// The Flink releases that `flink/src` has a folder for.
-const SUPPORTED: [&str; 2] = ["2.3", "1.20"];
+/// The Flink releases that `flink/build` has sources for.
+const SUPPORTED: [&str; 5] = ["1.20", "2.0", "2.1", "2.2", "2.3"];
 const JAVA_MIN: u32 = 11;
-/// The agent's variables that Flink's processes inherit.
-const INHERITED: [&str; 7] = [
-    "JAVA_HOME",
+/// The agent's variables that Flink's processes inherit. Every tenant can read them, so none may be a secret.
+const INHERITED: &[&str] = &[
+    "AWS_DEFAULT_REGION",
+    "AWS_REGION",
     "FLINK_CONF_DIR",
+    "FLINK_OPT_DIR",
+    "FLINK_PLUGINS_DIR",
     "HADOOP_CLASSPATH",
     "HADOOP_CONF_DIR",
+    "HADOOP_HOME",
+    "HBASE_CONF_DIR",
+    "HBASE_HOME",
     "HOME",
+    "JAVA_HOME",
+    "KRB5_CONFIG",
     "LANG",
+    "LC_ALL",
+    "LD_LIBRARY_PATH",
     "SLOTKEEPER_FLINK_STORAGE",
+    "TZ",
+    "YARN_CONF_DIR",
 ];
 
 /// Why this machine cannot run Flink.
@@ -43,7 +55,7 @@ pub enum FlinkError {
     #[error("`{}` is not a Flink installation: it has no lib/flink-dist-VERSION.jar", .0.display())]
     NotFlink(PathBuf),
     /// The plug-in does not support this Flink.
-    #[error("`{}` holds Flink {version}, but Slotkeeper supports Flink {}", home.display(), SUPPORTED.join(" and "))]
+    #[error("`{}` holds Flink {version}, but Slotkeeper supports Flink {}", home.display(), SUPPORTED.join(", "))]
     Version {
         /// The installation.
         home: PathBuf,
@@ -115,7 +127,7 @@ impl FlinkHome {
 
     /// The launcher of an agent that others reach at `host`. Blocks.
     ///
-    /// It uses the plug-in in the installation's `lib/`. Without one, the plug-in is built into `cache`, once.
+    /// It uses the plug-in in the installation's `lib/`. Without one, it builds one into `cache`, once.
     ///
     /// # Errors
     /// If the plug-in cannot be built.
@@ -123,7 +135,7 @@ impl FlinkHome {
         let installed = self.path.join("lib").join(plugin::JAR);
         let jar = if installed.exists() { installed } else { plugin::cached(self, &absolute(cache)?)? };
         let mut launcher = Launcher::new(["sh", "-c", include_str!("../../../flink/launch"), "flink-launch"]);
-        let inherited = INHERITED.into_iter().filter_map(|name| Some((name, env::var(name).ok()?)));
+        let inherited = INHERITED.iter().copied().filter_map(|name| Some((name, env::var(name).ok()?)));
         let own = [
             ("FLINK_HOME", self.path.display().to_string()),
             ("SLOTKEEPER_FLINK_PLUGIN", jar.display().to_string()),

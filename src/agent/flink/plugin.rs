@@ -22,11 +22,17 @@ macro_rules! sources {
 }
 
 const SOURCES: &[(&str, &str)] = sources! {
-    "main": "Api" "ApiException" "Campaign" "CheckpointCounter" "CheckpointStore" "ClusterStore" "Election"
-        "HandleStore" "JobReport" "JvmOptions" "Launch" "LeaderWatch" "Leadership" "Main" "Options" "Repair"
-        "RestorePoint" "SlotkeeperHaServicesFactory" "StatusReporter" "Threads" "WorkerDriver"
-        "WorkerDriverFactory" "WorkerJob";
-    "2.3": "Dispatcher" "HaServices" "JobManagerMemory";
+    "main": "Api" "ApiException" "ApplicationState" "Autoscaler" "Campaign" "CheckpointCounter" "CheckpointStore"
+        "ClusterStore" "Controller" "ControllerMain" "DeclaredJob" "Deployment" "Election" "Evacuation"
+        "FlinkRest" "HandleStore" "Inbox" "JobMetrics" "JobReport" "JvmOptions" "Launch" "LeaderWatch" "Leadership"
+        "Main" "Options" "Repair" "RestorePoint" "Rollout" "RunView" "Savepoints" "ScalingRecord"
+        "Sizing" "SlotkeeperHaServicesFactory" "Spares" "Specification" "StartGate" "StatusReporter" "Stopwatch"
+        "Storage" "Threads" "WorkerDriver" "WorkerDriverFactory" "WorkerJob";
+    "main": "Placement" "Program" "PythonRunner" "ShellWords" "Variables";
+    "sql": "SqlRunner" "SqlStatement";
+    "2.x": "Dispatcher" "HaServices" "JobManagerMemory";
+    "2.3": "ApplicationFailure" "HaServicesBase";
+    "2.0-2.2": "ApplicationFailure" "HaServicesBase";
     "1.20": "Dispatcher" "HaServices" "JobManagerMemory";
 };
 
@@ -88,8 +94,8 @@ mod tests {
     fn every_source_file_of_every_supported_release_is_inside_the_program() {
         let top = Path::new(env!("CARGO_MANIFEST_DIR")).join("flink");
         let mut on_disk = BTreeSet::from([top.join("build")]);
-        for folder in super::super::SUPPORTED.into_iter().chain(["main"]) {
-            let files = fs::read_dir(top.join("src").join(folder).join("io/slotkeeper/flink")).unwrap();
+        for folder in fs::read_dir(top.join("src")).unwrap() {
+            let files = fs::read_dir(folder.unwrap().path().join("io/slotkeeper/flink")).unwrap();
             on_disk.extend(files.map(|file| file.unwrap().path()));
         }
         assert_eq!(SOURCES.iter().map(|(name, _)| top.join(name)).collect::<BTreeSet<_>>(), on_disk);

@@ -37,8 +37,13 @@ import javax.net.ssl.SSLSocketFactory;
 import javax.net.ssl.TrustManagerFactory;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.configuration.IllegalConfigurationException;
+import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.annotation.JsonAutoDetect;
+import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.annotation.PropertyAccessor;
+import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.DeserializationFeature;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.ObjectMapper;
+import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.PropertyNamingStrategies;
+import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.node.MissingNode;
 import org.slf4j.LoggerFactory;
 
 /**
@@ -48,7 +53,10 @@ import org.slf4j.LoggerFactory;
  * same idempotency key.
  */
 final class Api {
-    static final ObjectMapper JSON = new ObjectMapper();
+    static final ObjectMapper JSON = new ObjectMapper()
+            .setVisibility(PropertyAccessor.FIELD, JsonAutoDetect.Visibility.ANY)
+            .setPropertyNamingStrategy(PropertyNamingStrategies.SNAKE_CASE)
+            .disable(DeserializationFeature.FAIL_ON_UNKNOWN_PROPERTIES);
     /** How long a call keeps trying, unless the caller sets a limit. */
     static final Duration TIME_LIMIT = Duration.ofSeconds(30);
 
@@ -213,6 +221,18 @@ final class Api {
 
         JsonNode send() throws ApiException {
             return call(this).body;
+        }
+
+        /** Returns a missing node if the servers refuse with this code. */
+        JsonNode sendUnless(String code) throws ApiException {
+            try {
+                return send();
+            } catch (ApiException error) {
+                if (error.is(code)) {
+                    return MissingNode.getInstance();
+                }
+                throw error;
+            }
         }
 
         /** Reads all pages of a list. The path must have a query. */

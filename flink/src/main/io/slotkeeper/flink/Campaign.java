@@ -27,7 +27,24 @@ final class Campaign implements LeaderElectionDriver {
     /** Short, because a standby notices a silent server only when the wait is over. */
     private static final Duration WAIT_MAX = Duration.ofSeconds(2);
 
+    /** Can keep a candidate from leading. */
+    interface Gate {
+        /** Waits a while for a change before it returns false. */
+        default boolean mayCampaign() throws ApiException {
+            return true;
+        }
+
+        /** Called after a win. With false the candidate resigns. */
+        default boolean enter() throws ApiException {
+            return true;
+        }
+
+        /** Called after a loss. */
+        default void standBy() {}
+    }
+
     private final Election election;
+    private final Gate gate;
     private final Duration lease;
     private final Duration keepFor;
     private final Listener listener;
@@ -42,7 +59,9 @@ final class Campaign implements LeaderElectionDriver {
     /** Until then a refused token is a fault of the set-up. Later it may be a token that is about to be replaced. */
     private boolean wasAccepted;
 
-    private Campaign(Election election, Duration lease, Duration keepFor, Listener listener, Consumer<Leadership> onWon) {
+    private Campaign(
+            Election election, Duration lease, Duration keepFor, Listener listener, Gate gate, Consumer<Leadership> onWon) {
+        this.gate = gate;
         this.election = election;
         this.lease = lease;
         this.keepFor = keepFor;
@@ -51,8 +70,8 @@ final class Campaign implements LeaderElectionDriver {
     }
 
     static Campaign start(
-            Election election, Duration lease, Duration keepFor, Listener listener, Consumer<Leadership> onWon) {
-        Campaign campaign = new Campaign(election, lease, keepFor, listener, onWon);
+            Election election, Duration lease, Duration keepFor, Listener listener, Gate gate, Consumer<Leadership> onWon) {
+        Campaign campaign = new Campaign(election, lease, keepFor, listener, gate, onWon);
         campaign.thread.start();
         return campaign;
     }
@@ -102,9 +121,16 @@ final class Campaign implements LeaderElectionDriver {
         while (!closed) {
             long sent = System.nanoTime();
             try {
+                if (!gate.mayCampaign()) {
+                    continue;
+                }
                 JsonNode answer = election.campaign(candidate, lease, wait, third);
                 wasAccepted = true;
-                if (candidate.equals(answer.path("leader").textValue())) {
+                if (!candidate.equals(answer.path("leader").textValue())) {
+                    gate.standBy();
+                } else if (!gate.enter()) {
+                    resign(answer.path("term").asLong());
+                } else {
                     term = answer.path("term").asLong();
                     leadership = new Leadership(term, sent + lease.toNanos(), keepFor);
                     return true;

@@ -4,6 +4,7 @@ import java.io.UncheckedIOException;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import org.apache.flink.api.common.JobStatus;
+import org.apache.flink.runtime.checkpoint.CheckpointException;
 import org.apache.flink.runtime.checkpoint.CheckpointIDCounter;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
 
@@ -12,8 +13,10 @@ final class CheckpointCounter implements CheckpointIDCounter {
     private final Election election;
     private final long term;
     private final String key;
+    private final StartGate gate;
 
-    CheckpointCounter(Election election, long term, String key) {
+    CheckpointCounter(Election election, long term, String key, StartGate gate) {
+        this.gate = gate;
         this.election = election;
         this.term = term;
         this.key = key;
@@ -35,7 +38,8 @@ final class CheckpointCounter implements CheckpointIDCounter {
     }
 
     @Override
-    public synchronized long getAndIncrement() throws ApiException {
+    public synchronized long getAndIncrement() throws ApiException, CheckpointException {
+        gate.admitCheckpoint();
         Optional<JsonNode> record = election.get(key);
         long id = valueOf(record);
         write(record, id + 1);

@@ -13,6 +13,7 @@ import java.util.stream.Collectors;
 import org.apache.flink.api.common.JobID;
 import org.apache.flink.api.common.JobStatus;
 import org.apache.flink.configuration.Configuration;
+import org.apache.flink.configuration.HighAvailabilityOptions;
 import org.apache.flink.core.fs.Path;
 import org.apache.flink.runtime.checkpoint.CompletedCheckpoint;
 import org.apache.flink.runtime.checkpoint.CompletedCheckpointStore;
@@ -26,7 +27,7 @@ import org.apache.flink.runtime.state.SharedStateRegistry;
 /**
  * The part of the HA services that is the same in all Flink versions; {@code HaServices} adapts it to each.
  *
- * <p>Flink creates its stores anew for each leadership. Each store keeps the term under which it was created.
+ * <p>Flink creates its stores again for each leadership. Each store keeps the term under which it was created.
  */
 final class ClusterStore implements AutoCloseable {
     static final String RESOURCE_MANAGER = "resourcemanager";
@@ -40,6 +41,7 @@ final class ClusterStore implements AutoCloseable {
     private final Duration keepFor;
     private final Election cluster;
     private final LeaderWatch watch;
+    private final StartGate gate;
     private volatile Term current;
 
     ClusterStore(Configuration configuration) {
@@ -47,7 +49,9 @@ final class ClusterStore implements AutoCloseable {
         lease = Options.lease(configuration, Options.LEADER_LEASE);
         keepFor = Options.keepFor(configuration);
         cluster = new Election(configuration);
-        watch = new LeaderWatch(cluster);
+        gate = new StartGate(configuration);
+        watch = new LeaderWatch(
+                cluster, configuration.get(Options.SPARE) ? new Inbox(configuration)::awaitAdmission : () -> {});
     }
 
     static String jobComponent(JobID job) {
@@ -59,7 +63,11 @@ final class ClusterStore implements AutoCloseable {
     }
 
     LeaderElectionDriver campaign(LeaderElectionDriver.Listener listener) {
-        return Campaign.start(cluster, lease, keepFor, listener, won -> current = new Term(won));
+        return Campaign.start(cluster, lease, keepFor, listener, gate, won -> current = during(won));
+    }
+
+    Term during(Leadership leadership) {
+        return new Term(leadership);
     }
 
     LeaderRetrievalService retrievalService(String component) {
@@ -85,7 +93,7 @@ final class ClusterStore implements AutoCloseable {
             this.leadership = leadership;
             term = leadership.term;
             election = cluster.during(leadership);
-            restorePoint = new RestorePoint(election, term);
+            restorePoint = new RestorePoint(election, term, configuration.get(HighAvailabilityOptions.HA_CLUSTER_ID));
         }
 
         /** Returns a store whose record keys and file names start with the name and a dot. */
@@ -118,8 +126,15 @@ final class ClusterStore implements AutoCloseable {
                 HandleStore<CompletedCheckpoint> handles = handles(checkpointsOf(job));
                 Optional<String> newest = handles.getAllHandles().stream().max(Comparator.naturalOrder());
                 if (newest.isPresent()) {
-                    restorePoint.set(handles.getAndLock(newest.get()).retrieveState());
+                    pointAt(handles.getAndLock(newest.get()).retrieveState());
                 }
+            }
+        }
+
+        /** Flink also stores the savepoint that a job starts from, which a rollback must not resume. */
+        private void pointAt(CompletedCheckpoint checkpoint) throws ApiException {
+            if (!configuration.get(Options.MANAGED) || checkpoint.shouldBeDiscardedOnSubsume()) {
+                restorePoint.set(checkpoint);
             }
         }
 
@@ -130,9 +145,13 @@ final class ClusterStore implements AutoCloseable {
             Set<JobStatus> keptAfter = configuration.get(Options.LAUNCHED) ? Set.of(JobStatus.FAILED) : Set.of();
             if (isApplication) {
                 // The restore point must move before Flink deletes the previous checkpoint.
-                handles.afterAdd(restorePoint::set);
+                handles.afterAdd(this::pointAt);
                 // Flink cancels the job when `main()` throws after submitting it.
                 keptAfter = Set.of(JobStatus.FAILED, JobStatus.CANCELED);
+            }
+            if (configuration.get(Options.MANAGED)) {
+                // The restore point stays usable however the job ends. The controller deletes the files.
+                keptAfter = Set.of(JobStatus.values());
             }
             Collection<CompletedCheckpoint> recovered =
                     DefaultCompletedCheckpointStoreUtils.retrieveCompletedCheckpoints(handles, CheckpointStore.NAMES);
@@ -140,7 +159,7 @@ final class ClusterStore implements AutoCloseable {
         }
 
         CheckpointCounter checkpointCounter(JobID job) {
-            return new CheckpointCounter(election, term, jobComponent(job) + ".counter");
+            return new CheckpointCounter(election, term, jobComponent(job) + ".counter", gate);
         }
 
         void deleteJob(JobID job) throws ApiException {

@@ -1,5 +1,6 @@
 package io.slotkeeper.flink;
 
+import java.io.IOException;
 import java.time.Duration;
 import java.util.HashMap;
 import java.util.List;
@@ -21,7 +22,12 @@ final class Election {
     private final String path;
 
     Election(Configuration configuration) {
-        this(new Api(configuration), "/v1/elections/" + Options.qualifiedName(configuration));
+        this(configuration, "");
+    }
+
+    /** A further election of the cluster, whose name ends with the suffix. */
+    Election(Configuration configuration, String suffix) {
+        this(new Api(configuration), "/v1/elections/" + Options.qualifiedName(configuration) + suffix);
     }
 
     private Election(Api api, String path) {
@@ -43,19 +49,38 @@ final class Election {
         return api.request("POST", path + "/campaign").body(body).withoutKey().waiting(wait).within(timeLimit).send();
     }
 
+    /** Campaigns for a lease that outlives this process. */
+    JsonNode campaignUnbound(String candidate, Duration lease) throws ApiException {
+        Map<String, Object> body = Map.of("candidate", candidate, "lease", Api.text(lease));
+        return api.request("POST", path + "/campaign").body(body).withoutKey().send();
+    }
+
+    /** The term changes whenever the leader does, also to none. */
+    long term() throws ApiException {
+        return api.request("GET", path).send().path("term").asLong();
+    }
+
     void resign(long term, Duration timeLimit) throws ApiException {
         api.request("POST", path + "/resign").body(Map.of("term", term)).within(timeLimit).send();
     }
 
     /** Returns a record with its {@code value} and {@code version}. */
     Optional<JsonNode> get(String key) throws ApiException {
+        return Optional.of(api.request("GET", recordPath(key)).sendUnless("unknown_record")).filter(JsonNode::isObject);
+    }
+
+    /** Returns the value of a record that holds JSON. */
+    <T> Optional<T> read(String key, Class<T> type) throws ApiException {
+        Optional<JsonNode> record = get(key);
+        return record.isPresent() ? Optional.of(parse(record.get(), type)) : Optional.empty();
+    }
+
+    static <T> T parse(JsonNode record, Class<T> type) throws ApiException {
         try {
-            return Optional.of(api.request("GET", recordPath(key)).send());
-        } catch (ApiException error) {
-            if (error.is("unknown_record")) {
-                return Optional.empty();
-            }
-            throw error;
+            return Api.JSON.readValue(record.path("value").asText(), type);
+        } catch (IOException error) {
+            throw new ApiException(
+                    "malformed_record", "The record " + record.path("key") + " is malformed: " + error, false);
         }
     }
 
@@ -84,13 +109,7 @@ final class Election {
 
     /** Deletes a record. A record that does not exist is not an error. */
     void delete(long term, String key, Duration timeLimit) throws ApiException {
-        try {
-            api.request("DELETE", recordPath(key) + "?term=" + term).within(timeLimit).send();
-        } catch (ApiException error) {
-            if (!error.is("unknown_record")) {
-                throw error;
-            }
-        }
+        api.request("DELETE", recordPath(key) + "?term=" + term).within(timeLimit).sendUnless("unknown_record");
     }
 
     void deleteAll(long term, String prefix) throws ApiException {

@@ -3,14 +3,19 @@ package io.slotkeeper.flink;
 import java.time.Duration;
 import java.util.List;
 import java.util.Locale;
+import java.util.Optional;
+import java.util.stream.Stream;
 import org.apache.flink.api.common.JobStatus;
-import org.apache.flink.runtime.checkpoint.CheckpointStatsSnapshot;
 import org.apache.flink.runtime.checkpoint.CompletedCheckpointStats;
 import org.apache.flink.runtime.execution.ExecutionState;
+import org.apache.flink.runtime.executiongraph.AccessExecutionJobVertex;
 import org.apache.flink.runtime.executiongraph.AccessExecutionVertex;
 import org.apache.flink.runtime.executiongraph.ArchivedExecutionGraph;
 import org.apache.flink.runtime.executiongraph.ErrorInfo;
+import org.apache.flink.runtime.jobgraph.JobType;
+import org.apache.flink.runtime.jobgraph.tasks.CheckpointCoordinatorConfiguration;
 import org.apache.flink.runtime.scheduler.ExecutionGraphInfo;
+import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.node.ObjectNode;
 
 /** What {@code slotkeeper flink list} shows of one job. */
@@ -22,16 +27,20 @@ final class JobReport {
 
     private JobReport() {}
 
-    static ObjectNode of(ExecutionGraphInfo job, boolean lacksRoom) {
+    /** Counts and times go on from the {@code previous} report, because Flink forgets them in a failover. */
+    static ObjectNode of(ExecutionGraphInfo job, boolean lacksRoom, JsonNode previous) {
         ArchivedExecutionGraph graph = job.getArchivedExecutionGraph();
         ErrorInfo failure = graph.getFailureInfo();
+        int restarts = previous.path("restarts").asInt();
         for (ErrorInfo entry : job.getExceptionHistory()) {
+            restarts += entry.getTimestamp() > previous.path("last_error_at").asLong() ? 1 : 0;
             failure = failure == null || entry.getTimestamp() > failure.getTimestamp() ? entry : failure;
         }
+        long since = runningSince(graph);
         String state;
         if (graph.getState().isGloballyTerminalState()) {
             state = graph.getState().name().toLowerCase(Locale.ROOT);
-        } else if (isSteady(graph)) {
+        } else if (isSteady(graph, since)) {
             state = "running";
         } else if (failure != null) {
             state = "restarting";
@@ -41,11 +50,41 @@ final class JobReport {
         ObjectNode report = Api.JSON.createObjectNode()
                 .put("id", graph.getJobID().toString())
                 .put("name", shorten(graph.getJobName(), NAME_CHARS_MAX))
-                .put("state", state);
+                .put("state", state)
+                .put("restarts", restarts)
+                .put("started_at", previous.path("started_at").asLong(graph.getStatusTimestamp(JobStatus.INITIALIZING)))
+                .put("parallelism", graph.getAllVertices().values().stream()
+                        .mapToInt(AccessExecutionJobVertex::getParallelism).max().orElse(0));
+        Stream.of("last_error", "last_error_at", "checkpoint_at", "checkpoint_interval_ms")
+                .filter(previous::has)
+                .forEach(key -> report.set(key, previous.get(key)));
+        if (failure != null) {
+            report.put("last_error", rootCause(failure.getExceptionAsString())).put("last_error_at", failure.getTimestamp());
+        }
+        if (since != 0) {
+            report.put("running_since", since);
+        }
+        addCheckpoints(report, graph);
         if (failure != null && List.of("restarting", "failed").contains(state)) {
             report.put("error", rootCause(failure.getExceptionAsString()));
         }
         return report;
+    }
+
+    private static void addCheckpoints(ObjectNode report, ArchivedExecutionGraph graph) {
+        CheckpointCoordinatorConfiguration settings = graph.getCheckpointCoordinatorConfiguration();
+        if (settings != null && settings.isCheckpointingEnabled()) {
+            report.put("checkpoint_interval_ms", settings.getCheckpointInterval());
+        }
+        if (graph.getJobType() == JobType.BATCH) {
+            report.put("batch", true);
+        }
+        latestCheckpoint(graph).ifPresent(latest -> report.put("checkpoint_at", latest.getLatestAckTimestamp()));
+    }
+
+    private static Optional<CompletedCheckpointStats> latestCheckpoint(ArchivedExecutionGraph graph) {
+        return Optional.ofNullable(graph.getCheckpointStatsSnapshot())
+                .map(statistics -> statistics.getHistory().getLatestCompletedCheckpoint());
     }
 
     /** The first line of the innermost exception of a stack trace. */
@@ -55,10 +94,10 @@ final class JobReport {
         return shorten(line.replace("org.apache.flink.util.SerializedThrowable: ", ""), ERROR_CHARS_MAX);
     }
 
-    private static boolean isSteady(ArchivedExecutionGraph graph) {
-        CheckpointStatsSnapshot statistics = graph.getCheckpointStatsSnapshot();
-        // Only a batch job has no statistics. It runs its tasks in turns.
-        boolean isBatch = statistics == null;
+    /** The time since which all tasks run, or 0. */
+    private static long runningSince(ArchivedExecutionGraph graph) {
+        // A batch job runs its tasks in turns.
+        boolean isBatch = graph.getJobType() == JobType.BATCH;
         long since = 0;
         for (AccessExecutionVertex task : graph.getAllExecutionVertices()) {
             ExecutionState state = task.getExecutionState();
@@ -66,18 +105,18 @@ final class JobReport {
                 long start = task.getStateTimestamp(ExecutionState.RUNNING);
                 since = isBatch && since != 0 ? Math.min(since, start) : Math.max(since, start);
             } else if (!isBatch) {
-                return false;
+                return 0;
             }
         }
-        if (graph.getState() != JobStatus.RUNNING || since == 0) {
-            return false;
-        }
-        CompletedCheckpointStats latest = isBatch ? null : statistics.getHistory().getLatestCompletedCheckpoint();
-        return System.currentTimeMillis() - since >= STEADY_AFTER.toMillis()
-                || latest != null && latest.getTriggerTimestamp() >= since;
+        return graph.getState() == JobStatus.RUNNING ? since : 0;
     }
 
-    private static String shorten(String text, int length) {
+    private static boolean isSteady(ArchivedExecutionGraph graph, long since) {
+        return since != 0 && (System.currentTimeMillis() - since >= STEADY_AFTER.toMillis()
+                || latestCheckpoint(graph).filter(latest -> latest.getTriggerTimestamp() >= since).isPresent());
+    }
+
+    static String shorten(String text, int length) {
         return text.substring(0, text.offsetByCodePoints(0, Math.min(length, text.codePointCount(0, text.length()))));
     }
 }

@@ -1,55 +1,118 @@
 package io.slotkeeper.flink;
 
+import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.regex.Matcher;
+import java.util.regex.Pattern;
+import org.apache.flink.configuration.ConfigOption;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.configuration.CoreOptions;
+import org.apache.flink.runtime.clusterframework.TaskExecutorProcessSpec;
 import org.apache.flink.runtime.clusterframework.TaskExecutorProcessUtils;
 import org.apache.flink.runtime.jobmanager.JobManagerProcessUtils;
 import org.apache.flink.runtime.util.config.memory.ProcessMemoryUtils;
 
-/** Writes {@code jvm.options}, the argument file with which {@code flink/launch} starts {@link Main}. */
+/** Writes {@code jvm.options} and {@code jvm.env}, with which {@code flink/launch} starts {@link Main}. */
 public final class JvmOptions {
-    private JvmOptions() {}
+    private static final String CONTROLLER = "-Xms16m -Xmx128m -XX:+UseSerialGC -XX:TieredStopAtLevel=1 "
+            + "-XX:ActiveProcessorCount=1 -XX:+ExitOnOutOfMemoryError";
+    private static final String MODULE_ACCESS = "--add-(opens|exports)";
+    /** File systems need these, as for a trust store. The management properties would open a JobManager's port. */
+    private static final String FOR_CONTROLLER = "(?s)-D(?!com\\.sun\\.management\\.).+|" + MODULE_ACCESS + "=.+/.+=.+";
+
+    private final Launch launch;
+    private final Configuration configuration;
+    private final Variables variables;
+
+    private JvmOptions(Launch launch) throws IOException {
+        this.launch = launch;
+        configuration = launch.configuration;
+        variables = new Variables(launch);
+    }
 
     /** Takes the same arguments as {@link Main}. */
     public static void main(String[] arguments) {
         try {
-            Launch launch = new Launch(arguments);
-            Files.write(Launch.workingDirectory().resolve("jvm.options"), lines(launch));
+            new JvmOptions(new Launch(arguments)).write();
         } catch (Exception error) {
             Main.exitWith(error);
         }
     }
 
-    private static List<String> lines(Launch launch) throws Exception {
-        Configuration configuration = launch.configuration;
-        List<String> lines = new ArrayList<>(List.of("-XX:+IgnoreUnrecognizedVMOptions"));
+    private void write() throws IOException {
+        Path scratch = Files.createDirectories(Launch.scratchDirectory());
+        List<String> options = new ArrayList<>(List.of("-XX:+IgnoreUnrecognizedVMOptions"));
         // Flink keeps its local state here, such as RocksDB's files, and a killed process cannot remove it.
-        lines.add(property("java.io.tmpdir", Files.createDirectories(Launch.scratchDirectory())));
-        // This configuration logs to standard output, which the agent keeps, and to the file that the web UI shows.
-        lines.add(property("log.file", Launch.workingDirectory().resolve("flink.log")));
-        lines.add(property("log4j.configurationFile", Path.of(System.getenv("FLINK_CONF_DIR"), "log4j-console.properties")));
-        lines.add(configuration.get(CoreOptions.FLINK_DEFAULT_JVM_OPTIONS));
-        lines.add(configuration.get(CoreOptions.FLINK_JVM_OPTIONS));
-        if (launch.role == Launch.Role.TASKMANAGER) {
-            lines.add(ProcessMemoryUtils.generateJvmParametersStr(
-                    TaskExecutorProcessUtils.processSpecFromConfig(configuration)));
-            lines.add(configuration.get(CoreOptions.FLINK_DEFAULT_TM_JVM_OPTIONS));
-            lines.add(configuration.get(CoreOptions.FLINK_TM_JVM_OPTIONS));
-        } else {
-            lines.add(JobManagerProcessUtils.generateJvmParametersStr(JobManagerMemory.of(configuration), configuration));
-            lines.add(configuration.get(CoreOptions.FLINK_DEFAULT_JM_JVM_OPTIONS));
-            lines.add(configuration.get(CoreOptions.FLINK_JM_JVM_OPTIONS));
-            // Fails here, with a message on standard error, if the TaskManagers' memory options do not add up.
-            TaskExecutorProcessUtils.processSpecFromConfig(configuration);
+        options.add("-Djava.io.tmpdir=" + scratch);
+        // These configurations log to standard output, which the agent keeps, and to the file of the web UI.
+        options.add("-Dlog.file=" + Launch.workingDirectory().resolve("flink.log"));
+        options.add("-Dlog4j.configurationFile=" + Path.of(variables.get("FLINK_CONF_DIR"), "log4j-console.properties"));
+        options.add("-Dlogback.configurationFile=" + Path.of(variables.get("FLINK_CONF_DIR"), "logback-console.xml"));
+        // Flink intercepts `System.exit` with a security manager. Java 24 refuses to start with this flag.
+        int release = javaRelease();
+        if (release >= 18 && release < 24) {
+            options.add("-Djava.security.manager=allow");
         }
-        return lines;
+        options.addAll(launch.role == Launch.Role.CONTROLLER ? ofController() : ofFlink(memory()));
+        options.replaceAll(JvmOptions::quote);
+        Files.write(Launch.workingDirectory().resolve("jvm.options"), options);
+        variables.write(scratch.resolve("jvm.env"));
     }
 
-    private static String property(String name, Path value) {
-        return "\"-D" + name + "=" + value.toString().replace("\\", "\\\\").replace("\"", "\\\"") + "\"";
+    private String memory() {
+        // A JobManager also fails here if the TaskManagers' memory options do not add up.
+        TaskExecutorProcessSpec worker = TaskExecutorProcessUtils.processSpecFromConfig(configuration);
+        return launch.role == Launch.Role.TASKMANAGER
+                ? ProcessMemoryUtils.generateJvmParametersStr(worker)
+                : JobManagerProcessUtils.generateJvmParametersStr(JobManagerMemory.of(configuration), configuration);
+    }
+
+    private List<String> ofFlink(String memory) {
+        List<String> options = words(variables.get("JVM_ARGS"));
+        options.addAll(given("", CoreOptions.FLINK_DEFAULT_JVM_OPTIONS, CoreOptions.FLINK_JVM_OPTIONS));
+        options.addAll(words(memory));
+        options.addAll(launch.role == Launch.Role.TASKMANAGER
+                ? given("_TM", CoreOptions.FLINK_DEFAULT_TM_JVM_OPTIONS, CoreOptions.FLINK_TM_JVM_OPTIONS)
+                : given("_JM", CoreOptions.FLINK_DEFAULT_JM_JVM_OPTIONS, CoreOptions.FLINK_JM_JVM_OPTIONS));
+        return options;
+    }
+
+    /** Leaves out the heap, the collector and the agents of the JobManagers. */
+    private List<String> ofController() {
+        List<String> options = words(variables.implicitJvmOptions());
+        options.addAll(ofFlink(""));
+        for (int index = 0; index + 1 < options.size(); index++) {
+            if (options.get(index).matches(MODULE_ACCESS)) {
+                options.set(index, options.get(index) + "=" + options.remove(index + 1));
+            }
+        }
+        options.removeIf(option -> !option.matches(FOR_CONTROLLER));
+        options.addAll(words(CONTROLLER));
+        return options;
+    }
+
+    /** As in Flink's scripts, the variable replaces both options. */
+    private List<String> given(String suffix, ConfigOption<String> defaults, ConfigOption<String> own) {
+        String text = variables.get("FLINK_ENV_JAVA_OPTS" + suffix);
+        return words(text.isEmpty() ? configuration.get(defaults) + " " + configuration.get(own) : text);
+    }
+
+    private List<String> words(String text) {
+        return ShellWords.split(text, variables::get);
+    }
+
+    /** The release of the real JVM, which {@code env.java.home} may choose. */
+    private int javaRelease() throws IOException {
+        Path file = Path.of(variables.get("JAVA_HOME"), "release");
+        String text = Files.isReadable(file) ? Files.readString(file) : "";
+        Matcher version = Pattern.compile("JAVA_VERSION=\"(\\d+)").matcher(text);
+        return version.find() ? Integer.parseInt(version.group(1)) : Runtime.version().feature();
+    }
+
+    private static String quote(String option) {
+        return '"' + option.replace("\\", "\\\\").replace("\"", "\\\"").replace("\n", "\\n").replace("\r", "\\r") + '"';
     }
 }

@@ -20,11 +20,17 @@ import org.apache.flink.configuration.TaskManagerOptions;
  * arguments.
  */
 final class Launch {
-    /** What the process is: a JobManager of either kind of cluster, or a TaskManager. */
+    /** The start of the argument that tells the processes of one Flink cluster from those of the next. */
+    static final String CLUSTER_ID = HighAvailabilityOptions.HA_CLUSTER_ID.key() + "=";
+
+    /** What the process is. The first three are JobManagers. */
     enum Role {
         SESSION,
         APPLICATION,
-        TASKMANAGER;
+        /** Of {@code flink apply}. The plug-in of 0.2.0, which would ignore the controller, refuses this word. */
+        MANAGED,
+        TASKMANAGER,
+        CONTROLLER;
 
         String word() {
             return name().toLowerCase(Locale.ROOT);
@@ -39,7 +45,7 @@ final class Launch {
 
     Launch(String[] arguments) {
         if (arguments.length == 0) {
-            throw new IllegalArgumentException("The first argument must be session, application or taskmanager.");
+            throw new IllegalArgumentException("The first argument must be the role, such as session.");
         }
         role = Role.valueOf(arguments[0].toUpperCase(Locale.ROOT));
         int index = 1;
@@ -55,7 +61,12 @@ final class Launch {
         Configuration overrides = Configuration.fromMap(machineOptions());
         options.forEach(overrides::setString);
         configuration = GlobalConfiguration.loadConfiguration(environment("FLINK_CONF_DIR"), overrides);
-        setStorage();
+        if (role != Role.CONTROLLER) {
+            setStorage();
+        }
+        if (role == Role.MANAGED) {
+            setManaged();
+        }
         // A new leader waits this long for the running TaskManagers before it asks for more.
         setDefault("resourcemanager.previous-worker.recovery.timeout", "5 s");
         if (role == Role.TASKMANAGER) {
@@ -63,6 +74,10 @@ final class Launch {
             configuration.removeConfig(TaskManagerOptions.TOTAL_PROCESS_MEMORY);
             configuration.removeConfig(TaskManagerOptions.TOTAL_FLINK_MEMORY);
         }
+    }
+
+    static String allocationId() {
+        return environment("SLOTKEEPER_ALLOCATION_ID");
     }
 
     /** The directory that the agent made for this allocation. */
@@ -88,7 +103,8 @@ final class Launch {
         }
         machine.put("jobmanager.rpc.port", "0");
         machine.put("rest.bind-port", "8081-8180");
-        machine.put("taskmanager.resource-id", environment("SLOTKEEPER_ALLOCATION_ID"));
+        machine.put("taskmanager.resource-id", allocationId());
+        machine.put("internal.taskmanager.node-id", environment("SLOTKEEPER_TASK_MANAGER_ID"));
         machine.put("high-availability.type", SlotkeeperHaServicesFactory.class.getName());
         machine.put(Options.SERVERS.key(), environment("SLOTKEEPER_SERVERS"));
         machine.put(Options.LAUNCHED.key(), "true");
@@ -110,6 +126,16 @@ final class Launch {
         if (!configuration.contains(CheckpointingOptions.CHECKPOINTS_DIRECTORY)) {
             configuration.set(CheckpointingOptions.CHECKPOINTS_DIRECTORY, storage + "/checkpoints");
         }
+    }
+
+    /** Each run has its own folder and claims no other file, so that the controller can delete earlier runs whole. */
+    private void setManaged() {
+        configuration.set(CheckpointingOptions.CHECKPOINTS_DIRECTORY,
+                configuration.get(CheckpointingOptions.CHECKPOINTS_DIRECTORY) + "/"
+                        + configuration.get(HighAvailabilityOptions.HA_CLUSTER_ID));
+        configuration.setString("execution.state-recovery.claim-mode", "NO_CLAIM");
+        configuration.setString("execution.shutdown-on-application-finish", "true");
+        setDefault("execution.checkpointing.interval", "1 min");
     }
 
     private void setDefault(String key, String value) {

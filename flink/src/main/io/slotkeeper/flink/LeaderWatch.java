@@ -30,6 +30,7 @@ final class LeaderWatch implements AutoCloseable {
     private static final Duration POLL_DISTANCE = Duration.ofMillis(50);
 
     private final Election election;
+    private final Runnable beforeFirstPoll;
     private final Thread poller = Threads.create("leader-watch", this::poll);
     // Flink subscribes while it holds a lock that its handlers take, so one separate thread calls the handlers.
     private final Thread notifier = Threads.create("leader-notifier", this::notifySubscribers);
@@ -40,7 +41,8 @@ final class LeaderWatch implements AutoCloseable {
     private boolean changed;
     private volatile boolean closed;
 
-    LeaderWatch(Election election) {
+    LeaderWatch(Election election, Runnable beforeFirstPoll) {
+        this.beforeFirstPoll = beforeFirstPoll;
         this.election = election;
     }
 
@@ -100,6 +102,7 @@ final class LeaderWatch implements AutoCloseable {
     }
 
     private void poll() {
+        beforeFirstPoll.run();
         long revision = 0;
         Duration wait = Duration.ZERO;
         while (!closed) {

@@ -1,12 +1,7 @@
 package io.slotkeeper.flink;
 
-import java.io.File;
-import java.util.List;
 import org.apache.flink.client.deployment.application.ApplicationClusterEntryPoint;
-import org.apache.flink.client.deployment.application.ApplicationConfiguration;
-import org.apache.flink.client.program.DefaultPackagedProgramRetriever;
 import org.apache.flink.client.program.PackagedProgram;
-import org.apache.flink.client.program.artifact.ArtifactFetchManager;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.core.fs.FileSystem;
 import org.apache.flink.core.plugin.PluginUtils;
@@ -26,7 +21,7 @@ import org.slf4j.LoggerFactory;
 public final class Main {
     private Main() {}
 
-    /** Runs a JobManager or a TaskManager until it ends. */
+    /** Runs the process until it ends. */
     public static void main(String[] arguments) {
         Logger log = LoggerFactory.getLogger(Main.class);
         EnvironmentInformation.logEnvironmentInfo(log, "Flink on Slotkeeper", arguments);
@@ -36,6 +31,8 @@ public final class Main {
             Launch launch = new Launch(arguments);
             if (launch.role == Launch.Role.TASKMANAGER) {
                 TaskManagerRunner.runTaskManagerProcessSecurely(launch.configuration);
+            } else if (launch.role == Launch.Role.CONTROLLER) {
+                ControllerMain.run(launch);
             } else if (launch.role == Launch.Role.SESSION) {
                 ClusterEntrypoint.runClusterEntrypoint(new Session(launch));
             } else {
@@ -45,6 +42,15 @@ public final class Main {
             log.error("Could not start.", error);
             exitWith(error);
         }
+    }
+
+    /**
+     * Hands the leadership over at once: the agent reports the exit, which ends the lease. A process that is released
+     * has lost its token and cannot resign.
+     */
+    static void stepDown(String reason) {
+        LoggerFactory.getLogger(Main.class).info("Exiting, because {}.", reason);
+        Runtime.getRuntime().halt(0);
     }
 
     static void exitWith(Throwable error) {
@@ -107,20 +113,12 @@ public final class Main {
 
         private static Application load(Launch launch) throws Exception {
             Configuration configuration = launch.configuration;
-            String mainClass = configuration.get(Options.APPLICATION_CLASS);
-            new ApplicationConfiguration(launch.programArguments, mainClass).applyToConfiguration(configuration);
             // The jar may be on a file system that one of Flink's plug-ins provides.
             FileSystem.initialize(configuration, PluginUtils.createPluginManagerFromRootFolder(configuration));
-            PackagedProgram program = installSecurityContext(configuration).runSecured(() -> {
-                String folder = Launch.scratchDirectory().resolve("application").toString();
-                File jar = new ArtifactFetchManager(configuration, folder)
-                        .fetchArtifacts(configuration.get(Options.APPLICATION_JAR), List.of())
-                        .getJobJar();
-                return DefaultPackagedProgramRetriever.create(null, jar, mainClass, launch.programArguments, configuration)
-                        .getPackagedProgram();
-            });
-            configureExecution(configuration, program);
-            return new Application(configuration, program, new WorkerDriverFactory(launch));
+            Program program = installSecurityContext(configuration).runSecured(() -> new Program(launch));
+            configureExecution(configuration, program.packaged);
+            program.shipFurtherJars();
+            return new Application(configuration, program.packaged, new WorkerDriverFactory(launch));
         }
 
         @Override

@@ -2,13 +2,14 @@ package io.slotkeeper.flink;
 
 import java.time.Duration;
 import java.util.Map;
+import java.util.stream.Stream;
 import org.apache.flink.configuration.ConfigOption;
 import org.apache.flink.configuration.ConfigOptions;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.configuration.HighAvailabilityOptions;
 import org.apache.flink.configuration.IllegalConfigurationException;
 
-/** The plug-in's keys in Flink's configuration. {@code docs/flink.md} describes them. */
+/** The plug-in's keys in Flink's configuration. {@code docs/flink-clusters.md} describes them. */
 final class Options {
     static final ConfigOption<String> SERVERS =
             ConfigOptions.key("slotkeeper.servers").stringType().noDefaultValue();
@@ -39,11 +40,19 @@ final class Options {
             ConfigOptions.key("slotkeeper.flink-version").stringType().noDefaultValue();
     static final ConfigOption<String> APPLICATION_JAR =
             ConfigOptions.key("slotkeeper.application.jar").stringType().noDefaultValue();
+    static final ConfigOption<String> APPLICATION_PYTHON =
+            ConfigOptions.key("slotkeeper.application.python").stringType().noDefaultValue();
+    static final ConfigOption<String> APPLICATION_SQL =
+            ConfigOptions.key("slotkeeper.application.sql").stringType().noDefaultValue();
     static final ConfigOption<String> APPLICATION_CLASS =
             ConfigOptions.key("slotkeeper.application.class").stringType().noDefaultValue();
     /** Whether Slotkeeper started this process, in contrast to a standalone Flink that only uses the HA services. */
     static final ConfigOption<Boolean> LAUNCHED =
             ConfigOptions.key("slotkeeper.launched").booleanType().defaultValue(false);
+    /** Whether the process belongs to an application of {@code flink apply}. */
+    static final ConfigOption<Boolean> MANAGED = ConfigOptions.key("slotkeeper.managed").booleanType().defaultValue(false);
+    /** Whether the TaskManager was started ahead of its use. */
+    static final ConfigOption<Boolean> SPARE = ConfigOptions.key("slotkeeper.spare").booleanType().defaultValue(false);
 
     private Options() {}
 
@@ -60,7 +69,7 @@ final class Options {
     }
 
     static boolean isApplication(Configuration configuration) {
-        return configuration.contains(APPLICATION_JAR);
+        return Stream.of(APPLICATION_JAR, APPLICATION_PYTHON, APPLICATION_SQL).anyMatch(configuration::contains);
     }
 
     static Duration keepFor(Configuration configuration) {

@@ -126,7 +126,7 @@ final class Repair {
                 .collect(Collectors.toList());
     }
 
-    private static List<FileStatus> list(Path path) throws IOException {
+    static List<FileStatus> list(Path path) throws IOException {
         // A checkpoint in the JobManager's memory has no folder.
         if (path == null || !path.getFileSystem().exists(path)) {
             return List.of();

@@ -1,18 +1,38 @@
 package io.slotkeeper.flink;
 
 import java.util.Map;
+import java.util.Objects;
+import java.util.Optional;
 import org.apache.flink.runtime.checkpoint.CompletedCheckpoint;
 
-/** The record {@code restore}: an application's newest state, from which {@code flink up} resumes it. */
+/** The record {@code restore}: an application's newest state, from which it resumes. */
 final class RestorePoint {
     private static final String KEY = "restore";
 
     private final Election election;
     private final long term;
+    private final String clusterId;
 
-    RestorePoint(Election election, long term) {
+    /** The record's members. */
+    static final class Value {
+        String path;
+        boolean claim;
+        /** The Flink cluster that wrote the record. */
+        String clusterId;
+
+        boolean isOf(ApplicationState.Run run) {
+            return run.id.equals(clusterId);
+        }
+    }
+
+    RestorePoint(Election election, long term, String clusterId) {
+        this.clusterId = clusterId;
         this.election = election;
         this.term = term;
+    }
+
+    static Optional<Value> read(Election election) throws ApiException {
+        return election.read(KEY, Value.class);
     }
 
     boolean exists() throws ApiException {
@@ -25,7 +45,7 @@ final class RestorePoint {
 
     /** With {@code claim} the next job deletes the files once it has newer ones. */
     void set(String path, boolean claim) throws ApiException {
-        election.putJson(term, KEY, Map.of("path", path, "claim", claim));
+        election.putJson(term, KEY, Map.of("path", path, "claim", claim, "cluster_id", Objects.toString(clusterId, "")));
     }
 
     void clear() throws ApiException {

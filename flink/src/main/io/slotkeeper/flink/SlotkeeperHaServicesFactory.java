@@ -17,7 +17,7 @@ public final class SlotkeeperHaServicesFactory implements HighAvailabilityServic
     /** A client only looks up the leader, so it needs no access to the shared file system. */
     @Override
     public ClientHighAvailabilityServices createClientHAServices(Configuration configuration) {
-        LeaderWatch watch = new LeaderWatch(new Election(configuration));
+        LeaderWatch watch = new LeaderWatch(new Election(configuration), () -> {});
         return new ClientHighAvailabilityServices() {
             @Override
             public LeaderRetrievalService getClusterRestEndpointLeaderRetriever() {

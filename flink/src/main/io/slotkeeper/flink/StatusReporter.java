@@ -15,6 +15,7 @@ import java.util.function.BooleanSupplier;
 import org.apache.flink.api.common.JobID;
 import org.apache.flink.api.common.JobStatus;
 import org.apache.flink.configuration.Configuration;
+import org.apache.flink.configuration.HighAvailabilityOptions;
 import org.apache.flink.runtime.checkpoint.CompletedCheckpointStats;
 import org.apache.flink.runtime.checkpoint.SavepointType;
 import org.apache.flink.runtime.dispatcher.DispatcherGateway;
@@ -24,6 +25,8 @@ import org.apache.flink.runtime.leaderelection.LeaderInformation;
 import org.apache.flink.runtime.messages.webmonitor.JobDetails;
 import org.apache.flink.runtime.rpc.RpcService;
 import org.apache.flink.runtime.scheduler.ExecutionGraphInfo;
+import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
+import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.node.MissingNode;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.node.ObjectNode;
 import org.apache.flink.util.ExceptionUtils;
 import org.slf4j.Logger;
@@ -48,10 +51,14 @@ final class StatusReporter {
     private final UUID session;
     private final long term;
     private final boolean isApplication;
+    private final boolean isManaged;
+    private final RestorePoint point;
 
     private Dispatcher dispatcher;
     private Map<JobID, ObjectNode> ended = Map.of();
     private List<ObjectNode> written;
+    /** The last report of each job by its id, at first from the previous leader. */
+    private final Map<String, JsonNode> previous = new HashMap<>();
 
     StatusReporter(Configuration configuration, RpcService rpc, UUID session) {
         this.rpc = rpc;
@@ -59,6 +66,8 @@ final class StatusReporter {
         election = new Election(configuration);
         term = Campaign.termOf(session);
         isApplication = Options.isApplication(configuration);
+        isManaged = configuration.get(Options.MANAGED);
+        point = new RestorePoint(election, term, configuration.get(HighAvailabilityOptions.HA_CLUSTER_ID));
     }
 
     /** Reports until the thread is interrupted. */
@@ -105,6 +114,7 @@ final class StatusReporter {
 
     private synchronized void report(boolean lacksRoom) throws Exception {
         if (dispatcher == null) {
+            election.read("status", JsonNode.class).ifPresent(status -> remember(status.path("jobs")));
             dispatcher = connect();
         }
         List<JobDetails> jobs = new ArrayList<>(dispatcher.jobs());
@@ -116,7 +126,8 @@ final class StatusReporter {
             if (report == null) {
                 ExecutionGraphInfo details = dispatcher.job(job.getJobId());
                 updateRestorePoint(details.getArchivedExecutionGraph());
-                report = JobReport.of(details, lacksRoom);
+                report = JobReport.of(
+                        details, lacksRoom, previous.getOrDefault(job.getJobId().toString(), MissingNode.getInstance()));
             }
             if (job.getStatus().isGloballyTerminalState()) {
                 endedNow.put(job.getJobId(), report);
@@ -124,6 +135,9 @@ final class StatusReporter {
             reports.add(report);
         }
         ended = endedNow;
+        if (!reports.isEmpty()) {
+            remember(reports);
+        }
         Set<ObjectNode> over = Set.copyOf(ended.values());
         reports.sort(Comparator.comparing((ObjectNode report) -> !report.has("error")).thenComparing(over::contains));
         List<ObjectNode> shown = reports.subList(0, Math.min(reports.size(), JOBS_MAX));
@@ -134,6 +148,11 @@ final class StatusReporter {
         }
     }
 
+    private void remember(Iterable<? extends JsonNode> reports) {
+        previous.clear();
+        reports.forEach(report -> previous.put(report.path("id").asText(), report));
+    }
+
     /** Flink deletes a finished job's checkpoints. Its state goes on only if it stopped with a savepoint. */
     private void updateRestorePoint(ArchivedExecutionGraph job) throws ApiException {
         if (!isApplication || job.getState() != JobStatus.FINISHED || job.getCheckpointStatsSnapshot() == null) {
@@ -141,10 +160,9 @@ final class StatusReporter {
         }
         CompletedCheckpointStats savepoint = job.getCheckpointStatsSnapshot().getHistory().getLatestSavepoint();
         SavepointType type = savepoint == null ? null : (SavepointType) savepoint.getProperties().getCheckpointType();
-        RestorePoint point = new RestorePoint(election, term);
         if (type != null && type.getPostCheckpointAction() == SavepointType.PostCheckpointAction.SUSPEND) {
             point.set(savepoint.getExternalPath(), false);
-        } else {
+        } else if (!isManaged) {
             point.clear();
         }
     }

@@ -8,6 +8,7 @@ import java.util.HashMap;
 import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
+import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
@@ -39,6 +40,9 @@ final class WorkerDriver extends AbstractResourceManagerDriver<ResourceID> {
 
     private final WorkerJob job;
     private final StatusReporter reporter;
+    private final Inbox inbox;
+    private final Evacuation evacuation;
+    private final Thread evacuator;
     private final Thread reports = Threads.create("status", this::reportStatus);
     private final Thread watcher = Threads.create("worker-watch", this::watch);
     private final Thread heartbeats = Threads.create("worker-heartbeat", this::sendHeartbeats);
@@ -64,10 +68,13 @@ final class WorkerDriver extends AbstractResourceManagerDriver<ResourceID> {
         private int requestsRunning;
     }
 
-    WorkerDriver(Configuration configuration, WorkerJob job, StatusReporter reporter) {
+    WorkerDriver(Configuration configuration, WorkerJob job, StatusReporter reporter, String restAddress) {
         super(configuration, new Configuration());
         this.job = job;
         this.reporter = reporter;
+        inbox = new Inbox(configuration);
+        evacuation = new Evacuation(configuration, restAddress, job, workers.keySet());
+        evacuator = Threads.create("evacuation", evacuation::run);
     }
 
     @Override
@@ -98,6 +105,7 @@ final class WorkerDriver extends AbstractResourceManagerDriver<ResourceID> {
         Demand demand = demands.get(spec);
         demand.futures.removeIf(CompletableFuture::isDone);
         wantsTaskManager = demands.values().stream().anyMatch(any -> !any.futures.isEmpty());
+        job.avoid(getBlockedNodeRetriever().getAllBlockedNodeIds());
         while (recovered && !closed && demand.requestsRunning < Math.min(demand.futures.size(), WAITING_REQUESTS_MAX)) {
             demand.requestsRunning++;
             requests.execute(() -> request(spec));
@@ -106,8 +114,12 @@ final class WorkerDriver extends AbstractResourceManagerDriver<ResourceID> {
 
     private void request(TaskExecutorProcessSpec spec) {
         try {
-            JsonNode allocation = job.allocate(spec);
-            inMainThread(() -> finishRequest(spec, workerOf(allocation), null));
+            Optional<JsonNode> spare = evacuation.takeSpare();
+            JsonNode allocation = spare.isPresent() ? spare.get() : job.allocate(spec);
+            inMainThread(() -> {
+                finishRequest(spec, workerOf(allocation), null);
+                admitIfSpare(allocation);
+            });
         } catch (ApiException error) {
             log.info("Still waiting for a TaskManager: {}", error.getMessage());
             Threads.pause(Threads.RETRY_DELAY);
@@ -143,7 +155,7 @@ final class WorkerDriver extends AbstractResourceManagerDriver<ResourceID> {
     private void release(String allocationId) {
         while (!closed) {
             try {
-                job.release(allocationId);
+                job.release(Set.of(allocationId));
                 return;
             } catch (ApiException error) {
                 log.warn("Could not release the TaskManager {}: {}", allocationId, error.getMessage());
@@ -152,6 +164,21 @@ final class WorkerDriver extends AbstractResourceManagerDriver<ResourceID> {
                 }
             }
         }
+    }
+
+    private void admitIfSpare(JsonNode allocation) {
+        if (closed || !WorkerJob.hasOption(allocation, Options.SPARE.key() + "=true")) {
+            return;
+        }
+        releases.execute(() -> {
+            try {
+                inbox.admit(WorkerJob.idOf(allocation));
+            } catch (ApiException error) {
+                log.warn("Could not admit a spare TaskManager yet: {}", error.getMessage());
+                Threads.pause(Threads.RETRY_DELAY);
+                inMainThread(() -> admitIfSpare(allocation));
+            }
+        });
     }
 
     private void watch() {
@@ -173,15 +200,18 @@ final class WorkerDriver extends AbstractResourceManagerDriver<ResourceID> {
     /** Takes over the TaskManagers of the previous leader. */
     private void recover() throws ApiException {
         job.claim();
-        List<ResourceID> found = job.allocations().items.stream().map(WorkerDriver::workerOf).collect(Collectors.toList());
+        List<JsonNode> own = job.allocations().items.stream().filter(job::isOwn).collect(Collectors.toList());
+        List<ResourceID> found = own.stream().map(WorkerDriver::workerOf).collect(Collectors.toList());
         found.forEach(worker -> workers.put(worker.getResourceIdString(), worker));
         inMainThread(() -> {
             getResourceEventHandler().onPreviousAttemptWorkersRecovered(found);
+            own.forEach(this::admitIfSpare);
             recovered = true;
             demands.keySet().forEach(this::startRequests);
         });
         claimed = true;
         heartbeats.start();
+        evacuator.start();
     }
 
     /** Reports the known TaskManagers that a new listing lacks, and returns the listing's revision. */
@@ -227,6 +257,7 @@ final class WorkerDriver extends AbstractResourceManagerDriver<ResourceID> {
         watcher.interrupt();
         reports.interrupt();
         heartbeats.interrupt();
+        evacuator.interrupt();
         requests.shutdownNow();
         releases.shutdownNow();
     }

@@ -42,7 +42,7 @@ final class WorkerDriverFactory extends ActiveResourceManagerFactory<ResourceID>
     @Override
     protected ResourceManagerDriver<ResourceID> createResourceManagerDriver(
             Configuration configuration, String webInterfaceUrl, String rpcAddress) {
-        return new WorkerDriver(configuration, new WorkerJob(launch, term), status);
+        return new WorkerDriver(configuration, new WorkerJob(launch, term), status, webInterfaceUrl);
     }
 
     @Override

@@ -1,14 +1,16 @@
 package io.slotkeeper.flink;
 
 import java.io.IOException;
-import java.math.RoundingMode;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Optional;
+import java.util.Set;
 import java.util.TreeMap;
 import java.util.function.Consumer;
+import java.util.stream.Collectors;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.configuration.ConfigurationUtils;
 import org.apache.flink.configuration.HighAvailabilityOptions;
@@ -23,9 +25,14 @@ import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
  * a lease, so its TaskManagers are released when the cluster has no JobManager any more.
  */
 final class WorkerJob {
+    /** For the controller, which acts beside the job's master. */
+    static final long NO_TERM = 0;
+
     /** How long one request for a TaskManager waits in Slotkeeper's queue before it is repeated. */
     private static final Duration WAIT = Duration.ofSeconds(20);
     private static final int DIAGNOSTICS_CHARS_MAX = 4000;
+    private static final int STDERR_LINES = 3;
+    private static final int SIGKILL = 9;
 
     final Duration lease;
 
@@ -37,6 +44,7 @@ final class WorkerJob {
     private final String master;
     private final String id;
     private final String path;
+    private volatile Set<String> blockedAgents = Set.of();
 
     WorkerJob(Launch launch, long term) {
         this.launch = launch;
@@ -45,7 +53,7 @@ final class WorkerJob {
         lease = Options.lease(configuration, Options.WORKER_LEASE);
         api = new Api(configuration);
         election = new Election(configuration);
-        master = "term-" + term;
+        master = term == NO_TERM ? null : "term-" + term;
         id = Options.qualifiedName(configuration) + ".taskmanagers";
         path = "/v1/jobs/" + id;
     }
@@ -55,7 +63,7 @@ final class WorkerJob {
         // Putting a job is not fenced. This write fails first if the term is over.
         election.putJson(term, "cluster", Map.of(
                 "id", configuration.get(HighAvailabilityOptions.HA_CLUSTER_ID),
-                "mode", launch.role.word(),
+                "mode", Options.isApplication(configuration) ? "application" : "session",
                 "reports_status", true,
                 "version", configuration.get(Options.FLINK_VERSION)));
         api.request("PUT", path)
@@ -79,60 +87,129 @@ final class WorkerJob {
         }
     }
 
+    /** Later requests avoid the nodes that Flink has blocked. A node's id is that of its agent. */
+    void avoid(Set<String> nodeIds) {
+        blockedAgents = Set.copyOf(nodeIds);
+    }
+
     /** Returns the allocation of a new TaskManager, or fails with {@code insufficient_resources} after the wait. */
     JsonNode allocate(TaskExecutorProcessSpec spec) throws ApiException {
+        return allocate(spec, Map.of(), WAIT);
+    }
+
+    /** Like {@code allocate}, for one of {@link Spares}. */
+    JsonNode allocateSpare(Duration wait) throws ApiException {
+        // A spare may wait for a long savepoint.
+        Map<String, String> options = Map.of(Options.SPARE.key(), "true", "taskmanager.registration.timeout", "1 h");
+        return allocate(TaskExecutorProcessUtils.processSpecFromConfig(configuration), options, wait);
+    }
+
+    private JsonNode allocate(TaskExecutorProcessSpec spec, Map<String, String> further, Duration wait) throws ApiException {
         Map<String, String> options = new TreeMap<>(launch.options);
+        options.putAll(further);
         options.putAll(ConfigurationUtils.parseTmResourceDynamicConfigs(
                 TaskExecutorProcessUtils.generateDynamicConfigsStr(spec)));
         List<String> arguments = new ArrayList<>(List.of(Launch.Role.TASKMANAGER.word()));
         options.forEach((key, value) -> arguments.add(key + "=" + value));
-        Map<String, Object> body = Map.of(
+        List<Map<String, Object>> forms = new Placement(configuration).forms(spec, blockedAgents);
+        for (int index = 0; forms.size() > 1 && index < forms.size(); index++) {
+            try {
+                return allocate(arguments, forms.get(index), Duration.ZERO);
+            } catch (ApiException error) {
+                if (!error.is("insufficient_resources")) {
+                    throw error;
+                }
+            }
+        }
+        return allocate(arguments, forms.get(0), wait);
+    }
+
+    private JsonNode allocate(List<String> arguments, Map<String, Object> placement, Duration wait) throws ApiException {
+        Map<String, Object> body = new HashMap<>(Map.of(
                 "slots", 1,
-                "profile", profile(spec),
-                "constraints", constraints(),
                 "exclusive", configuration.get(Options.EXCLUSIVE),
                 "launch", Map.of("launcher", configuration.get(Options.LAUNCHER), "args", arguments),
-                "wait", Api.text(WAIT),
-                "job_master_id", master);
+                "wait", Api.text(wait)));
+        body.putAll(placement);
+        body.put("job_master_id", master);
         Map<String, Object> kept = new HashMap<>(body);
         kept.put("on_disconnect", Map.of("keep_for", Api.text(Options.keepFor(configuration)), "replace", true));
         try {
-            return allocate(kept);
+            return allocate(kept, wait);
         } catch (ApiException error) {
             // Servers below feature level 3 refuse the member. Any other fault recurs in the second try.
             if (!error.is("upgrade_not_finalized", "invalid_request")) {
                 throw error;
             }
-            return allocate(body);
+            return allocate(body, wait);
         }
     }
 
-    private JsonNode allocate(Map<String, Object> body) throws ApiException {
-        return api.request("POST", path + "/allocations").body(body).waiting(WAIT).send().path("allocations").path(0);
+    private JsonNode allocate(Map<String, Object> body, Duration wait) throws ApiException {
+        return api.request("POST", path + "/allocations").body(body).waiting(wait).send().path("allocations").path(0);
     }
 
-    /** The whole process counts as heap, so that an agent offers its memory as one amount. */
-    private static Map<String, Object> profile(TaskExecutorProcessSpec spec) {
-        Map<String, Long> extended = new HashMap<>();
-        spec.getExtendedResources().forEach((name, resource) -> extended.put(name, resource.getValue().longValue()));
-        return Map.of(
-                "cpu_cores", spec.getCpuCores().getValue().setScale(3, RoundingMode.CEILING).doubleValue(),
-                "task_heap_memory", spec.getTotalProcessMemorySize().getBytes(),
-                "extended_resources", extended);
+    void release(Set<String> allocationIds) throws ApiException {
+        if (!allocationIds.isEmpty()) {
+            api.request("POST", path + "/release" + asMaster()).body(Map.of("allocation_ids", allocationIds)).send();
+        }
     }
 
-    private List<Map<String, Object>> constraints() {
-        Map<String, String> labels = new TreeMap<>(configuration.get(Options.LABELS));
-        labels.put("flink.version", configuration.get(Options.FLINK_VERSION));
-        List<Map<String, Object>> constraints = new ArrayList<>();
-        labels.forEach((label, value) -> constraints.add(Map.of("label", label, "op", "=", "values", List.of(value))));
-        return constraints;
+    void delete() throws ApiException {
+        api.request("DELETE", path + asMaster()).sendUnless("unknown_job");
     }
 
-    void release(String allocationId) throws ApiException {
-        api.request("POST", path + "/release?job_master_id=" + master)
-                .body(Map.of("allocation_ids", List.of(allocationId)))
-                .send();
+    private String asMaster() {
+        return master == null ? "" : "?job_master_id=" + master;
+    }
+
+    static String idOf(JsonNode allocation) {
+        return allocation.path("allocation_id").asText();
+    }
+
+    /** Whether an allocation or a requirement launches its process with this {@code KEY=VALUE}. */
+    static boolean hasOption(JsonNode launched, String option) {
+        for (JsonNode argument : launched.path("launch").path("args")) {
+            if (argument.asText().equals(option)) {
+                return true;
+            }
+        }
+        return false;
+    }
+
+    /** During an upgrade, the jobs also hold the processes of another Flink cluster id. */
+    boolean isOwn(JsonNode launched) {
+        boolean isManaged = configuration.get(Options.MANAGED) || hasOption(launched, Options.MANAGED.key() + "=true");
+        return !isManaged
+                || hasOption(launched, Launch.CLUSTER_ID + configuration.get(HighAvailabilityOptions.HA_CLUSTER_ID));
+    }
+
+    /** The job exists only once a JobManager has led. */
+    List<JsonNode> allocationsIfAny() throws ApiException {
+        try {
+            return allocations().items;
+        } catch (ApiException error) {
+            if (error.is("unknown_job")) {
+                return List.of();
+            }
+            throw error;
+        }
+    }
+
+    /** Says why a process of the cluster has failed by itself. Empty if it was stopped, killed or lost. */
+    Optional<String> failureOf(String allocationId) throws ApiException {
+        JsonNode ended = api.request("GET", "/v1/allocations/" + allocationId).sendUnless("unknown_allocation");
+        JsonNode exit = ended.path("exit");
+        boolean wasKilled = exit.path("signal").asInt() == SIGKILL && !exit.path("out_of_memory").asBoolean();
+        if (!ended.path("reason").asText().equals("start_failed") || wasKilled) {
+            return Optional.empty();
+        }
+        List<String> lines = exit.path("stderr_tail").asText().lines()
+                .filter(line -> !line.isBlank() && !line.matches("(WARNING: |\\s|SLF4J|Picked up ).*"))
+                .collect(Collectors.toList());
+        String said = String.join(" ", lines.subList(Math.max(0, lines.size() - STDERR_LINES), lines.size()));
+        return Optional.of(JobReport.rootCause(said.isEmpty() ? ended.path("reason_detail").asText() : said)
+                + " (on " + ended.path("task_manager_id").asText() + "; see `slotkeeper logs " + allocationId + "`)");
     }
 
     Api.Listing allocations() throws ApiException {
@@ -167,14 +244,18 @@ final class WorkerJob {
         String text = diagnostics == null ? "" : diagnostics;
         election.putJson(term, "result", Map.of(
                 "status", status, "diagnostics", text.substring(0, Math.min(text.length(), DIAGNOSTICS_CHARS_MAX))));
+        if (configuration.get(Options.MANAGED)) {
+            // The controller decides what follows.
+            return;
+        }
         try {
-            api.request("DELETE", path + "?job_master_id=" + master).send();
+            delete();
         } catch (ApiException error) {
             // A cluster can end before its job was claimed. An earlier leader's job ends with its lease.
-            if (!error.is("unknown_job", "stale_job_master")) {
+            if (!error.is("stale_job_master")) {
                 throw error;
             }
         }
-        api.request("DELETE", "/v1/jobs/" + Options.qualifiedName(configuration) + ".jobmanagers").send();
+        new DeclaredJob(configuration, DeclaredJob.JOBMANAGERS).delete();
     }
 }

@@ -23,14 +23,16 @@ public final class FencingCheck {
 
     /** Exits with a failure if a check does not hold. */
     public static void main(String[] arguments) throws Exception {
-        Election election = new Election(Configuration.fromMap(Map.of("slotkeeper.servers", arguments[0])));
+        Configuration configuration = Configuration.fromMap(Map.of("slotkeeper.servers", arguments[0]));
+        Election election = new Election(configuration);
         Path folder = Path.of(arguments[1], "handles");
         FileSystemStateStorageHelper<String> files =
                 new FileSystemStateStorageHelper<>(new org.apache.flink.core.fs.Path(folder.toUri()), "handle");
 
         long oldTerm = win(election, "old");
         HandleStore<String> old = new HandleStore<>(election, oldTerm, "plan.", files);
-        CheckpointCounter oldCounter = new CheckpointCounter(election, oldTerm, "counter");
+        StartGate gate = new StartGate(configuration);
+        CheckpointCounter oldCounter = new CheckpointCounter(election, oldTerm, "counter", gate);
         old.addAndLock("a", "first");
         old.replace("a", old.exists("a"), "second");
         refused(() -> old.addAndLock("a", "third"), StateHandleStore.AlreadyExistException.class);
@@ -56,7 +58,7 @@ public final class FencingCheck {
 
         HandleStore<String> store = new HandleStore<>(election, term, "plan.", files);
         check(store.getAndLock("a").retrieveState().equals("second"), "the new leader reads the old leader's state");
-        check(new CheckpointCounter(election, term, "counter").getAndIncrement() == 2, "the counter goes on");
+        check(new CheckpointCounter(election, term, "counter", gate).getAndIncrement() == 2, "the counter goes on");
         check(store.releaseAndTryRemove("a") && store.getAllHandles().isEmpty(), "the new leader can delete");
         check(!filesIn(folder).containsAll(filesBefore), "the file goes with its record");
 

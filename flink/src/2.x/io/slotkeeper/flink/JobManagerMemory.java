@@ -4,7 +4,7 @@ import org.apache.flink.configuration.Configuration;
 import org.apache.flink.runtime.jobmanager.JobManagerProcessSpec;
 import org.apache.flink.runtime.jobmanager.JobManagerProcessUtils;
 
-/** How Flink 2.3 divides a JobManager's memory. */
+/** How Flink 2 divides a JobManager's memory. */
 final class JobManagerMemory {
     private JobManagerMemory() {}
 

@@ -2,20 +2,12 @@ package io.slotkeeper.flink;
 
 import java.io.IOException;
 import java.util.concurrent.Executor;
-import org.apache.flink.api.common.ApplicationID;
 import org.apache.flink.api.common.JobID;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.core.execution.RecoveryClaimMode;
-import org.apache.flink.runtime.blob.BlobUtils;
 import org.apache.flink.runtime.checkpoint.CheckpointIDCounter;
 import org.apache.flink.runtime.checkpoint.CheckpointRecoveryFactory;
 import org.apache.flink.runtime.checkpoint.CompletedCheckpointStore;
-import org.apache.flink.runtime.highavailability.AbstractHaServices;
-import org.apache.flink.runtime.highavailability.FileSystemApplicationResultStore;
-import org.apache.flink.runtime.highavailability.FileSystemJobResultStore;
-import org.apache.flink.runtime.jobmanager.ApplicationStore;
-import org.apache.flink.runtime.jobmanager.ApplicationStoreUtil;
-import org.apache.flink.runtime.jobmanager.DefaultApplicationStore;
 import org.apache.flink.runtime.jobmanager.DefaultExecutionPlanStore;
 import org.apache.flink.runtime.jobmanager.ExecutionPlanStore;
 import org.apache.flink.runtime.jobmanager.ExecutionPlanStoreUtil;
@@ -24,21 +16,12 @@ import org.apache.flink.runtime.leaderretrieval.LeaderRetrievalService;
 import org.apache.flink.runtime.state.SharedStateRegistryFactory;
 import org.apache.flink.streaming.api.graph.ExecutionPlan;
 
-/** The HA services for Flink 2.3. */
+/** The HA services for Flink 2. */
 // The `try` warning is about `close`, which Flink's base class declares with `throws Exception`.
 @SuppressWarnings("try")
-final class HaServices extends AbstractHaServices {
-    private final ClusterStore store;
-
+final class HaServices extends HaServicesBase {
     HaServices(Configuration configuration, Executor executor, ClusterStore store) throws IOException {
-        super(
-                configuration,
-                store::campaign,
-                executor,
-                BlobUtils.createBlobStoreFromConfig(configuration),
-                FileSystemJobResultStore.fromConfiguration(configuration, executor),
-                FileSystemApplicationResultStore.fromConfiguration(configuration, executor));
-        this.store = store;
+        super(configuration, executor, store);
     }
 
     @Override
@@ -73,22 +56,6 @@ final class HaServices extends AbstractHaServices {
         };
         return new DefaultExecutionPlanStore<>(
                 store.current().plans(ExecutionPlan::getJobID), NoOpExecutionPlanStoreWatcher.INSTANCE, names);
-    }
-
-    @Override
-    protected ApplicationStore createApplicationStore() throws IOException {
-        ApplicationStoreUtil names = new ApplicationStoreUtil() {
-            @Override
-            public String applicationIdToName(ApplicationID application) {
-                return application.toString();
-            }
-
-            @Override
-            public ApplicationID nameToApplicationId(String name) {
-                return ApplicationID.fromHexString(name);
-            }
-        };
-        return new DefaultApplicationStore<>(store.current().handles(ClusterStore.APPLICATION), names);
     }
 
     @Override

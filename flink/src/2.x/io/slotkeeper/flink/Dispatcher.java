@@ -5,12 +5,10 @@ import java.util.Collection;
 import java.util.Optional;
 import org.apache.flink.api.common.JobID;
 import org.apache.flink.runtime.dispatcher.DispatcherGateway;
-import org.apache.flink.runtime.executiongraph.ErrorInfo;
-import org.apache.flink.runtime.messages.webmonitor.ApplicationDetails;
 import org.apache.flink.runtime.messages.webmonitor.JobDetails;
 import org.apache.flink.runtime.scheduler.ExecutionGraphInfo;
 
-/** Blocking calls to the dispatcher of Flink 2.3. */
+/** Blocking calls to the dispatcher of Flink 2. */
 final class Dispatcher {
     private final DispatcherGateway gateway;
     private final Duration timeout;
@@ -30,13 +28,6 @@ final class Dispatcher {
 
     /** The stack trace of the exception that ended the application. */
     Optional<String> applicationFailure() throws Exception {
-        for (ApplicationDetails listed : gateway.requestMultipleApplicationDetails(timeout).get().getApplications()) {
-            Collection<? extends ErrorInfo> history =
-                    gateway.requestApplication(listed.getApplicationId(), timeout).get().getExceptionHistory();
-            if (!history.isEmpty()) {
-                return Optional.of(history.iterator().next().getExceptionAsString());
-            }
-        }
-        return Optional.empty();
+        return ApplicationFailure.of(gateway, timeout);
     }
 }

@@ -1,0 +1,164 @@
+package io.slotkeeper.flink;
+
+import java.io.IOException;
+import java.time.Duration;
+import java.util.List;
+import java.util.Optional;
+import java.util.Set;
+import java.util.stream.Collectors;
+import org.apache.flink.configuration.CheckpointingOptions;
+import org.apache.flink.configuration.Configuration;
+import org.apache.flink.configuration.HighAvailabilityOptions;
+import org.apache.flink.runtime.highavailability.HighAvailabilityServicesUtils;
+import org.apache.flink.runtime.leaderelection.LeaderInformation;
+import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
+import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.node.MissingNode;
+
+/** What the controller sees of one run: its configuration, its processes, and the reports of its leader. */
+final class RunView {
+    /** One exit or restart can be a machine's fault. */
+    private static final int EXITS_MAX = 2;
+    private static final int RESTARTS_MAX = 3;
+
+    final ApplicationState.Run stored;
+    final Specification specification;
+    final Configuration configuration;
+    final Spares spares;
+
+    private final WorkerJob workers;
+    private final DeclaredJob managers;
+    private final Election cluster;
+    private final Stopwatch steady = new Stopwatch();
+    private Set<String> seen = Set.of();
+    private int exits;
+    private String lastExit;
+    private long runningSince;
+
+    RunView(ApplicationState.Run stored, Specification specification) {
+        this.stored = stored;
+        this.specification = specification;
+        Launch launch = specification.launch(stored);
+        configuration = launch.configuration;
+        workers = new WorkerJob(launch, WorkerJob.NO_TERM);
+        spares = new Spares(workers, granted -> {});
+        managers = new DeclaredJob(configuration, DeclaredJob.JOBMANAGERS);
+        cluster = new Election(configuration);
+    }
+
+    Set<String> jobManagers() throws ApiException {
+        return own(managers.allocations());
+    }
+
+    Set<String> taskManagers() throws ApiException {
+        return own(workers.allocationsIfAny());
+    }
+
+    private Set<String> own(List<JsonNode> allocations) {
+        return allocations.stream().filter(workers::isOwn).map(WorkerJob::idOf).collect(Collectors.toSet());
+    }
+
+    void requestSpares(int count) throws ApiException {
+        spares.request(count - spares.waiting() - taskManagers().size());
+    }
+
+    /** The status of the JobManagers' requirement, with the {@code cause} and {@code detail} of a wait. */
+    JsonNode placement() throws ApiException {
+        for (JsonNode requirement : managers.declaration().path("requirements")) {
+            if (workers.isOwn(requirement)) {
+                return requirement;
+            }
+        }
+        return MissingNode.getInstance();
+    }
+
+    /** The current leader's {@link JobReport} of the job that has not ended, or a missing node. */
+    JsonNode job() throws ApiException {
+        JsonNode status = cluster.read("status", JsonNode.class).orElse(MissingNode.getInstance());
+        if (status.path("term").asLong() == cluster.term()) {
+            for (JsonNode job : status.path("jobs")) {
+                if (!job.path("state").asText().matches("finished|canceled|failed")) {
+                    return job;
+                }
+            }
+        }
+        return MissingNode.getInstance();
+    }
+
+    FlinkRest rest() throws IOException {
+        String key = LeaderWatch.PREFIX + ClusterStore.REST;
+        LeaderInformation leader = LeaderWatch.ofNewestTerm(cluster.list(key)).get(key);
+        // Another cluster may have the port of an earlier leader by now.
+        if (leader == null || Campaign.termOf(leader.getLeaderSessionID()) != cluster.term()) {
+            throw new IOException("no JobManager leads");
+        }
+        return new FlinkRest(configuration, leader.getLeaderAddress());
+    }
+
+    /** Asks Flink, because the plug-in of 0.2.0 reports no jobs. */
+    Optional<String> runningJobId() throws IOException {
+        for (JsonNode job : rest().get("/jobs").path("jobs")) {
+            if (job.path("status").asText().equals("RUNNING")) {
+                return Optional.of(job.path("id").asText());
+            }
+        }
+        return Optional.empty();
+    }
+
+    boolean pollCheckpoint(String trigger) throws IOException {
+        return rest().pollCheckpoint(jobId(), trigger);
+    }
+
+    Optional<String> pollSavepoint(Savepoints.Entry entry, boolean stopsJob) throws IOException {
+        return rest().pollSavepoint(jobId(), entry.id, entry.folder, specification.savepointFormat, stopsJob);
+    }
+
+    private String jobId() throws IOException {
+        JsonNode job = job();
+        return job.has("id")
+                ? job.get("id").asText()
+                : runningJobId().orElseThrow(() -> new IOException("the job does not run"));
+    }
+
+    String savepointDirectory() {
+        return configuration.getOptional(CheckpointingOptions.SAVEPOINT_DIRECTORY).orElseGet(() ->
+                configuration.get(HighAvailabilityOptions.HA_STORAGE_PATH) + "/savepoints/"
+                        + configuration.get(Options.CLUSTER));
+    }
+
+    /** The folders that only this run writes. Those of {@code flink up} may hold files of other jobs. */
+    List<String> folders() {
+        return stored.isAdopted ? List.of() : List.of(
+                configuration.get(CheckpointingOptions.CHECKPOINTS_DIRECTORY),
+                HighAvailabilityServicesUtils.getClusterHighAvailableStoragePath(configuration).toString());
+    }
+
+    /** Whether all tasks have run without a restart for {@code stable_after}. */
+    boolean isSteady(JsonNode job) {
+        long since = job.path("running_since").asLong();
+        if (since != runningSince) {
+            runningSince = since;
+            steady.reset();
+        }
+        return since != 0 && steady.exceeds(Duration.ofMillis(specification.stableAfterMs));
+    }
+
+    static Optional<String> crashLoop(JsonNode job) {
+        return Optional.of("the job keeps restarting: " + job.path("last_error").asText())
+                .filter(text -> job.path("restarts").asInt() >= RESTARTS_MAX);
+    }
+
+    /** Says why the run's processes keep exiting, if they do. It counts the exits between its calls. */
+    Optional<String> repeatedExit() throws ApiException {
+        Set<String> alive = jobManagers();
+        alive.addAll(taskManagers());
+        for (String id : seen) {
+            Optional<String> failure = alive.contains(id) ? Optional.empty() : workers.failureOf(id);
+            if (failure.isPresent()) {
+                exits++;
+                lastExit = failure.get();
+            }
+        }
+        seen = alive;
+        return exits >= EXITS_MAX ? Optional.of(lastExit) : Optional.empty();
+    }
+}
