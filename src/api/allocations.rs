@@ -194,6 +194,13 @@ pub struct Allocation {
     /// Whether the cluster has told its TaskManager to stop the work, and waits for that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stopping: bool,
+    /// Whether its TaskManager is being drained. Only reads of allocations give it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub draining: bool,
+    /// When that drain ends it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, format = DateTime)]
+    pub drain_deadline: Option<Timestamp>,
     /// Its part in a batch or a ranked request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub task: Option<Box<super::batches::Task>>,

@@ -25,8 +25,8 @@ pub struct Campaign {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<uuid::Uuid>)]
     pub allocation_id: Option<AllocationId>,
-    /// The queue that owns the election, if a tenant's campaign creates it. Missing is the queue of the
-    /// allocation, or else the token's first queue by name.
+    /// The queue that owns the election, if this campaign creates it. For a tenant, missing is the queue of
+    /// the allocation, or else the token's first queue by name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub queue: Option<super::ids::QueueName>,

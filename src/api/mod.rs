@@ -17,6 +17,7 @@ pub mod devices;
 pub mod elections;
 pub mod events;
 pub mod explain;
+pub(crate) mod flink;
 pub mod headers;
 pub mod jobs;
 pub mod launch;

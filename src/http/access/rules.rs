@@ -166,15 +166,25 @@ fn election(state: &State, actor: &Actor, request: &Credentials<'_>) -> Result<V
     if actor.sees_election(state, &name) {
         return Ok(Verdict::Allowed);
     }
-    if state.tokens().owner_of(&name).is_some()
-        || state.elections().get(&name).is_some_and(|found| !found.is_deleted)
-    {
+    if is_taken(state, &name) {
         return Err(forbidden(format!("the election name `{name}` is taken; choose another")));
     }
     // The other requests need a term, so they change nothing in an election that does not exist.
     let takes_name = is_campaign || (request.method == "DELETE" && request.route.ends_with("{name}"));
     let owner = named.or_else(|| actor.tenant().cloned()).filter(|_| takes_name);
     Ok(owner.map_or(Verdict::Allowed, |queue| Verdict::Claim(name, queue)))
+}
+
+fn is_taken(state: &State, name: &ElectionName) -> bool {
+    state.tokens().owner_of(name).is_some()
+        || state.elections().get(name).is_some_and(|found| !found.is_deleted)
+}
+
+/// An operator's campaign that names a queue gives a new election to that queue.
+pub(super) fn election_for_tenant(state: &State, request: &Credentials<'_>) -> Option<Verdict> {
+    let name = request.subject.parse().ok().filter(|name| !is_taken(state, name))?;
+    let queue = parse_json::<Campaign>(request.body).ok()?.queue?;
+    state.queues().contains_key(&queue).then_some(Verdict::Claim(name, queue))
 }
 
 /// The queue that a campaign names, or else that of its allocation. Both must be the tenant's.

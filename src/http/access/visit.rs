@@ -130,6 +130,9 @@ impl<'a> Visit<'a> {
             Access::Tenant(_) | Access::Worker(_) => {
                 rules::check_subject(&self.app.state(), actor, request).map_err(Denied::ByState)
             }
+            Access::Operator | Access::Admin if request.route.ends_with("/campaign") => {
+                Ok(rules::election_for_tenant(&self.app.state(), request).unwrap_or(Verdict::Allowed))
+            }
             Access::Viewer | Access::Operator | Access::Admin => Ok(Verdict::Allowed),
         }
     }

@@ -127,8 +127,19 @@ impl Filter {
         if !passes {
             return None;
         }
-        state.grant(id).map(|grant| (AllocationDetails::Living(render::allocation(&grant)), 0))
+        living(state, id).map(|shown| (shown, 0))
     }
+}
+
+/// Adds the drain, because a tenant cannot read TaskManagers.
+fn living(state: &domain::State, id: AllocationId) -> Option<AllocationDetails> {
+    let mut shown = render::allocation(&state.grant(id)?);
+    let condition = state.task_managers().get(&shown.task_manager_id).map(|holder| holder.condition);
+    if let Some(domain::Condition::Draining { deadline }) = condition {
+        shown.draining = true;
+        shown.drain_deadline = deadline.map(render::timestamp);
+    }
+    Some(AllocationDetails::Living(shown))
 }
 
 /// Lists living allocations, or the ended ones that are remembered.
@@ -176,7 +187,7 @@ pub(crate) async fn get_allocation(
     query.finish()?;
     let id = allocation_id(&path, "id")?;
     let state = app.state();
-    let living = state.grant(id).map(|grant| AllocationDetails::Living(render::allocation(&grant)));
+    let living = living(&state, id);
     let ended =
         || state.ended_allocation(id).map(|ended| AllocationDetails::Ended(render::ended_allocation(ended)));
     let body = living.or_else(ended).ok_or_else(|| Refusal::from(&Rejection::UnknownAllocation(id)))?;

@@ -51,6 +51,8 @@ pub(crate) fn allocation(grant: &Grant) -> Allocation {
         on_disconnect: on_disconnect(grant.work.as_deref()),
         unreachable: grant.is_unreachable,
         stopping: grant.is_stopping,
+        draining: false,
+        drain_deadline: None,
     }
 }
 

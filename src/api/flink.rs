@@ -1,0 +1,322 @@
+//! The records that the Flink plug-in writes, and the status of a Flink cluster that they give.
+//!
+//! Any client can write a record, so a malformed one counts as absent. Times are Unix milliseconds.
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+use uuid::Uuid;
+
+/// The start of the keys of a controller's savepoints.
+pub(crate) const SAVEPOINT_PREFIX: &str = "savepoint.";
+
+/// Whether `text` can name a cluster. It has no dot, so the ids that are built from it are unambiguous.
+pub(crate) fn is_cluster_name(text: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-".contains(&byte);
+    (1..=64).contains(&text.len()) && text.bytes().all(is_allowed)
+}
+
+/// A Flink cluster.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct FlinkStatus {
+    /// The cluster's name.
+    pub(crate) name: String,
+    /// The state of its JobManagers.
+    pub(crate) state: FlinkState,
+    /// Flink's final status: `SUCCEEDED`, `FAILED`, `CANCELED` or `UNKNOWN`.
+    pub(crate) result: Option<String>,
+    /// `session`, `application`, or `standalone` for a Flink that only uses the HA services.
+    pub(crate) mode: Option<String>,
+    /// The version of Flink.
+    pub(crate) flink_version: Option<String>,
+    /// Flink's `high-availability.cluster-id`, which names the cluster's folder in the storage directory.
+    pub(crate) cluster_id: Option<String>,
+    /// The address of the leading JobManager.
+    pub(crate) web_ui: Option<String>,
+    /// At most 20 jobs, first those with an exception.
+    pub(crate) jobs: Vec<FlinkJob>,
+    /// The exception that has ended the application, or lately a JobManager.
+    pub(crate) error: Option<String>,
+    /// The state from which an application would resume.
+    pub(crate) restore: Option<FlinkRestorePoint>,
+    /// Null unless `flink apply` has started it.
+    pub(crate) application: Option<FlinkApplication>,
+    /// False once the leader is known to have a plug-in that leaves `jobs` empty.
+    #[serde(skip)]
+    pub(crate) may_report_jobs: bool,
+}
+
+/// The state of a cluster's JobManagers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum FlinkState {
+    /// They are declared, but none serves as the leader yet.
+    Starting,
+    /// One of them leads.
+    Running,
+    /// Flink has ended the cluster itself, as it does after an application.
+    Ended,
+    /// There are none, but the recovery data is kept.
+    Stopped,
+}
+
+/// One job of a Flink cluster.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct FlinkJob {
+    /// Flink's job id.
+    pub(crate) id: String,
+    /// The name that the program gave it.
+    pub(crate) name: String,
+    /// `starting`, `waiting`, `running`, `restarting`, `finished`, `canceled` or `failed`.
+    pub(crate) state: String,
+    /// The innermost exception of a job that is restarting or has failed.
+    pub(crate) error: Option<String>,
+    /// The restarts after an exception or the loss of a TaskManager.
+    #[serde(default)]
+    pub(crate) restarts: u64,
+    /// The highest parallelism of its vertices.
+    pub(crate) parallelism: Option<i64>,
+    /// When it was submitted, in Unix milliseconds.
+    pub(crate) started_at: Option<u64>,
+    /// Its newest exception, also once it runs again.
+    pub(crate) last_error: Option<String>,
+    /// When that was thrown, in Unix milliseconds.
+    pub(crate) last_error_at: Option<u64>,
+    /// When its newest checkpoint completed, in Unix milliseconds.
+    pub(crate) checkpoint_at: Option<u64>,
+    /// Null for a job without periodic checkpoints.
+    pub(crate) checkpoint_interval_ms: Option<u64>,
+    /// Whether it runs in batch mode.
+    #[serde(default)]
+    pub(crate) batch: bool,
+}
+
+/// An application's newest checkpoint, or the savepoint with which it stopped.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct FlinkRestorePoint {
+    /// Its folder.
+    pub(crate) path: String,
+    /// Whether a job that `flink up` resumes from it deletes it, once it has a newer checkpoint.
+    pub(crate) claim: bool,
+}
+
+/// What the controller of an application of `flink apply` reports.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub(crate) struct FlinkApplication {
+    /// `preparing`, `saving`, `switching`, `starting`, `running`, `suspended`, `finished` or `failed`.
+    pub(crate) phase: String,
+    /// The version that runs, or that ran last.
+    pub(crate) version: u32,
+    /// The version to which a failed upgrade returns, or 0.
+    pub(crate) stable_version: u32,
+    /// The number of the newest request that the controller has taken.
+    pub(crate) request: u64,
+    /// The number of the newest request that it has completed.
+    pub(crate) answered: u64,
+    /// Why the newest request, or the application, has failed.
+    pub(crate) error: Option<String>,
+    /// What went otherwise than requested.
+    pub(crate) warning: Option<String>,
+    /// The last 20 versions, oldest first.
+    pub(crate) history: Vec<FlinkVersion>,
+    /// The kept savepoints and the last failed ones, oldest first.
+    pub(crate) savepoints: Vec<FlinkSavepoint>,
+    /// Null until the autoscaler has run.
+    pub(crate) scaling: Option<FlinkScaling>,
+}
+
+/// One version of an application.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct FlinkVersion {
+    /// Counted from 1.
+    pub(crate) number: u32,
+    /// When it was requested, in Unix milliseconds.
+    pub(crate) at: u64,
+    /// What differs from the version before.
+    pub(crate) change: String,
+    /// `deploying`, `stable`, `rolled_back`, `failed` or `superseded`.
+    pub(crate) outcome: String,
+    /// The savepoint or checkpoint that it started from.
+    pub(crate) from: Option<String>,
+    /// Why it failed.
+    pub(crate) error: Option<String>,
+}
+
+/// A savepoint. It is under way until it has a path or an error.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct FlinkSavepoint {
+    /// `manual`, `periodic`, `upgrade` or `suspend`.
+    pub(crate) kind: String,
+    /// The version that took it.
+    pub(crate) version: u32,
+    /// When it began, in Unix milliseconds.
+    pub(crate) at: u64,
+    /// Its folder.
+    pub(crate) path: Option<String>,
+    /// Why it failed.
+    pub(crate) error: Option<String>,
+}
+
+/// What the job autoscaler reports.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub(crate) struct FlinkScaling {
+    /// What it sees or waits for.
+    pub(crate) status: String,
+    /// The last 20 decisions, oldest first.
+    pub(crate) decisions: Vec<FlinkDecision>,
+}
+
+/// One decision of the job autoscaler.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct FlinkDecision {
+    /// Its time in Unix milliseconds.
+    pub(crate) at: u64,
+    /// False for advice.
+    pub(crate) applied: bool,
+    /// The cause in words.
+    pub(crate) reason: String,
+    /// The vertices that it changes.
+    pub(crate) vertices: Vec<FlinkVertexChange>,
+}
+
+/// A vertex's new parallelism.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct FlinkVertexChange {
+    /// Flink's vertex id.
+    pub(crate) id: String,
+    /// The names of its operators.
+    pub(crate) name: String,
+    /// The parallelism before.
+    pub(crate) from: u32,
+    /// The parallelism after.
+    pub(crate) to: u32,
+    /// The rates that give it.
+    pub(crate) reason: String,
+}
+
+/// The record `cluster`.
+#[derive(Deserialize)]
+struct Description {
+    id: String,
+    mode: String,
+    version: String,
+    /// The plug-in of 0.2.0 writes no record `status`.
+    #[serde(default)]
+    reports_status: bool,
+}
+
+/// The record `result`.
+#[derive(Deserialize)]
+struct FinalResult {
+    status: String,
+    #[serde(default)]
+    diagnostics: String,
+}
+
+/// The record `status`.
+#[derive(Deserialize)]
+struct Jobs {
+    term: u64,
+    jobs: Vec<FlinkJob>,
+}
+
+/// The election `flink.NAME` and the job `flink.NAME.jobmanagers`.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct JobManagers {
+    pub(crate) term: u64,
+    pub(crate) has_leader: bool,
+    /// Whether the job is running.
+    pub(crate) are_declared: bool,
+}
+
+impl FlinkStatus {
+    /// `record` looks up a value of the election `flink.NAME`.
+    pub(crate) fn of<'a>(
+        name: &str,
+        managers: JobManagers,
+        record: impl Fn(&str) -> Option<&'a str>,
+        application: Option<FlinkApplication>,
+    ) -> Self {
+        let description: Option<Description> = json(record("cluster"));
+        let result: Option<FinalResult> = json(record("result"));
+        let address = |key| address_in_term(record(key)?, managers.term);
+        let web_ui = address("leader.dispatcher").and(address("leader.rest")).filter(|_| result.is_none());
+        let state = match (&result, web_ui) {
+            (Some(_), _) => FlinkState::Ended,
+            (None, Some(_)) => FlinkState::Running,
+            (None, None) if application.as_ref().is_some_and(FlinkApplication::is_idle) => {
+                FlinkState::Stopped
+            }
+            (None, None) if managers.are_declared || managers.has_leader => FlinkState::Starting,
+            (None, None) => FlinkState::Stopped,
+        };
+        let mode = match (&application, &description) {
+            (Some(_), _) => Some("application"),
+            (None, Some(known)) => Some(known.mode.as_str()),
+            (None, None) => (!managers.are_declared).then_some("standalone"),
+        };
+        let jobs =
+            json::<Jobs>(record("status")).filter(|jobs| jobs.term == managers.term || result.is_some());
+        let error = result.as_ref().map_or(record("failure"), |result| Some(result.diagnostics.as_str()));
+        Self {
+            name: name.to_owned(),
+            state,
+            error: error.filter(|text| !text.is_empty()).map(str::to_owned),
+            result: result.map(|result| result.status),
+            mode: mode.map(str::to_owned),
+            // The leader writes its description before it publishes this address.
+            may_report_jobs: address("leader.resourcemanager").is_none()
+                || description.as_ref().is_some_and(|known| known.reports_status),
+            flink_version: description.as_ref().map(|known| known.version.clone()),
+            cluster_id: description.map(|known| known.id),
+            web_ui: web_ui.filter(|address| is_web_address(address)).map(str::to_owned),
+            jobs: jobs.map(|jobs| jobs.jobs).unwrap_or_default(),
+            restore: json(record("restore")),
+            application,
+        }
+    }
+}
+
+impl FlinkApplication {
+    /// Reads keys and values of the election `flink.NAME.controller`.
+    pub(crate) fn of<'a>(records: impl IntoIterator<Item = (&'a str, &'a str)>) -> Option<Self> {
+        let (mut state, mut scaling, mut savepoints) = (None, None, Vec::<FlinkSavepoint>::new());
+        for (key, value) in records {
+            match key {
+                "state" => state = json::<Self>(Some(value)),
+                "scaling" => scaling = json(Some(value)),
+                _ if key.starts_with(SAVEPOINT_PREFIX) => {
+                    savepoints.extend(json::<FlinkSavepoint>(Some(value)))
+                }
+                _ => {}
+            }
+        }
+        savepoints.sort_by_key(|savepoint| savepoint.at);
+        Some(Self { savepoints, scaling, ..state? })
+    }
+
+    /// Whether it has no process, and none is due.
+    pub(crate) fn is_idle(&self) -> bool {
+        matches!(self.phase.as_str(), "suspended" | "finished" | "failed")
+    }
+}
+
+fn json<T: DeserializeOwned>(value: Option<&str>) -> Option<T> {
+    serde_json::from_str(value?).ok()
+}
+
+/// Whether `text` is only an HTTP scheme, a host and a port, and so is safe in a link or a header.
+fn is_web_address(text: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-:[]".contains(&byte);
+    let host = text.strip_prefix("http://").or_else(|| text.strip_prefix("https://"));
+    host.is_some_and(|host| (1..=260).contains(&host.len()) && host.bytes().all(is_allowed))
+}
+
+/// A leader record is a session id and an address. The id's upper half is the term, which tells a dead
+/// leader's record from a current one.
+fn address_in_term(value: &str, term: u64) -> Option<&str> {
+    let (session, address) = value.split_once(' ')?;
+    (Uuid::parse_str(session).ok()?.as_u64_pair().0 == term).then_some(address)
+}
