@@ -95,7 +95,7 @@ pub(super) enum Verb {
         #[command(subcommand)]
         verb: Requirements,
     },
-    /// Start, list and stop Apache Flink clusters
+    /// Run and upgrade Apache Flink applications and clusters
     Flink {
         #[command(subcommand)]
         verb: Flink,

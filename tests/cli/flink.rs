@@ -38,7 +38,8 @@ async fn run_on(verb: &[&str], folder: &TempDir) -> Run {
 async fn an_unusable_flink_or_java_is_refused_with_the_cause() {
     for (jar, java, cause) in [
         ("other.jar", None, "is not a Flink installation"),
-        ("flink-dist-2.30.1.jar", None, "holds Flink 2.30.1, but Slotkeeper supports Flink 2.3 and 1.20"),
+        ("flink-dist-2.30.1.jar", None, "holds Flink 2.30.1, but Slotkeeper supports Flink 1.20, 2.0, 2.1"),
+        ("flink-dist-2.1.3.jar", None, "bin/java` does not run"),
         ("flink-dist_2.12-1.14.6.jar", None, "holds Flink 1.14.6"),
         ("flink-dist-2.3.0.jar", None, "bin/java` does not run"),
         ("flink-dist-1.20.5.jar", Some("1.8.0_402"), "needs Java 11 or later"),
@@ -76,6 +77,7 @@ async fn without_a_cluster_or_a_flink_agent_the_commands_say_what_is_missing() {
     let server = several(vec![
         ("GET /v1/jobs/flink.a.jobmanagers", Reply::problem(404, "unknown_job", false)),
         ("GET /v1/jobs/flink.a.taskmanagers", Reply::problem(404, "unknown_job", false)),
+        ("GET /v1/jobs/flink.a.controller", Reply::problem(404, "unknown_job", false)),
         ("GET /v1/elections/flink.a", Reply::ok(election)),
         ("GET /v1/launchers", Reply::problem(404, "not_found", false)),
         ("GET /v1/task-managers", Reply::ok(json!({"items": []}))),
@@ -88,4 +90,34 @@ async fn without_a_cluster_or_a_flink_agent_the_commands_say_what_is_missing() {
     ]);
     let down = run(&server, &["flink", "down", "a"]).await;
     assert!(down.assert_status(1).err.contains("there is no Flink cluster `a`"), "{}", down.err);
+}
+
+#[tokio::test]
+async fn apply_refuses_a_bad_file_with_its_line_and_field_before_it_asks_a_server() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("app.yaml");
+    fs::write(folder.path().join("half.jar"), "PK").unwrap();
+    for (rest, cause) in [
+        ("paralelism: 2", "line 3: `paralelism`: unknown field"),
+        ("parallelism: 0", "line 3: `parallelism`: must be between 1 and 32768"),
+        ("upgrade: latest", "line 3: `upgrade`: unknown variant"),
+        ("sql: s3://b/a.sql", "line 3: `sql`: give only one of"),
+        ("jars: [half.jar]", "line 3: `jars[0]`: a local file is copied"),
+        ("storage_dir: s\njars: [half.jar]", "is not a jar"),
+        ("storage_dir: s\njars:\n- s3://b/c.jar\n- absent.jar", "line 6: `jars[1]`: "),
+        ("storage_dir: s3://b\njars: [half.jar]", "upload the file"),
+        ("storage_dir: ~/flink", "line 3: `storage_dir`: "),
+        ("savepoints:\n  keep: 0", "line 4: `savepoints.keep`: must be between"),
+        ("autoscale:\n  mode: on\n  min: 4\n  max: 2", "line 6: `autoscale.max`: must be between 4"),
+        ("autoscale: {mode: on}\nconfig:\n  jobmanager.scheduler: default", "line 5: `config.jobmanager"),
+        ("config:\n  a: 1\n  jobmanager.memory.process.size: 2g", "use `jobmanager_memory`"),
+        ("config:\n  execution.savepoint.path: /a", "use `from_savepoint`"),
+        ("slots: 2\nconfig: {taskmanager.numberOfTaskSlots: 3}", "`slots` sets this option too"),
+        ("env:\n  A-B: c", "line 4: `env.A-B`: "),
+    ] {
+        fs::write(&file, format!("name: a\njar: s3://b/a.jar\n{rest}\n")).unwrap();
+        let run = run_alone(&["flink", "apply", file.to_str().unwrap()]).await;
+        assert!(run.assert_status(2).err.contains(cause), "{rest}: {}", run.err);
+    }
+    assert!(!folder.path().join("s").exists());
 }

@@ -2,11 +2,13 @@
 
 import collections
 import functools
+import json
 import os
+import re
 import subprocess
 import time
 
-from fleet import PATIENCE_SECONDS, PROGRAM, TOP, Fleet, free_ports, http, wait_for
+from fleet import PATIENCE_SECONDS, PROGRAM, TOP, Fleet, Slotkeeper, free_ports, http, wait_for
 
 HA_FACTORY = "io.slotkeeper.flink.SlotkeeperHaServicesFactory"
 # These options save about a third of a short-lived JVM's processor time.
@@ -33,12 +35,34 @@ ADAPTIVE = {
 }
 
 
-def patient_fleet(sandbox, flink, agents, is_secure=False):
-    fleet = Fleet(sandbox, flink.home, server_options=["--profile", "wan"], is_secure=is_secure)
+def patient_fleet(sandbox, flink, agents, is_secure=False, servers=3):
+    fleet = Fleet(sandbox, flink.home, server_options=["--profile", "wan"], is_secure=is_secure, servers=servers)
     fleet.api("/v1/settings", "PATCH", {"heartbeat_timeout": "30s"})
     for index in range(agents):
         fleet.start_agent(f"agent-{index}")
     return fleet
+
+
+def start_dev(sandbox, flink, *options, home=None):
+    # The downloaded Flink has no plug-in, so `dev` builds one.
+    command = [
+        PROGRAM,
+        "--output",
+        "json",
+        "dev",
+        "--port",
+        0,
+        "--data-dir",
+        sandbox.folder / "dev",
+        "--flink-home",
+        home or flink.download,
+        *options,
+    ]
+    sandbox.start("dev", command, stdout=open(sandbox.folder / "dev.json", "w"))  # noqa: SIM115
+    ready = wait_for("dev to serve", lambda: re.fullmatch(r"(?s).*\n}\n", (sandbox.folder / "dev.json").read_text()))
+    dev = Slotkeeper(json.loads(ready[0])["servers"])
+    dev.api("/v1/settings", "PATCH", {"heartbeat_timeout": "30s"})
+    return dev
 
 
 def step(text):

@@ -176,16 +176,16 @@ class Slotkeeper:
 
 
 class Fleet(Slotkeeper):
-    """Three servers, and agents that offer one Flink installation."""
+    """Servers, and agents that offer one Flink installation."""
 
-    def __init__(self, sandbox, flink_home=None, agents=0, server_options=(), is_secure=False, host="127.0.0.1"):
+    def __init__(self, sandbox, flink_home=None, agents=0, server_options=(), is_secure=False, host="127.0.0.1", servers=3):
         self.host = host
-        ports = [f"{host}:{port}" for port in free_ports(6)]
-        super().__init__(ports[:3])
-        self.sandbox, self.peers, self.server_options = sandbox, ports[3:], list(server_options)
+        ports = [f"{host}:{port}" for port in free_ports(2 * servers)]
+        super().__init__(ports[:servers])
+        self.sandbox, self.peers, self.server_options = sandbox, ports[servers:], list(server_options)
         if is_secure:
             self.secure()
-        for index in range(3):
+        for index in range(servers):
             self.start_server(index)
         self.api("/v1/overview")
         self.flink_home = flink_home

@@ -96,7 +96,8 @@ def test_new_arguments_and_savepoints_take_effect_or_are_refused(sandbox: Sandbo
     # Flink would otherwise wait five minutes for a client to read the result of the stop below.
     app.up("-D", "rest.async.store-duration=1s", name="second")
     assert app.restored()
-    assert app.cluster.listed()["jobs"] == [{"id": job_id, "name": "second", "state": "running", "error": None}]
+    (job,) = app.cluster.listed()["jobs"]
+    assert job.items() >= {"id": job_id, "name": "second", "state": "running", "error": None}.items()
 
     step("a job resumes from the savepoint with which it stopped, also after a start from a wrong path")
     app.cluster.rest(f"/jobs/{job_id}/stop", "POST", {"targetDirectory": f"file://{app.storage}/savepoints"})

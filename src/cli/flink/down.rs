@@ -3,9 +3,11 @@
 use serde_json::json;
 
 use super::cluster::{self, Cluster, ClusterName};
+use crate::api::ProblemCode;
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
+use crate::client::{Client, ClientError};
 
 /// Stop a Flink cluster's processes and forget its jobs; files in the storage directory stay
 #[derive(Debug, clap::Args)]
@@ -20,22 +22,38 @@ pub(in crate::cli) struct Down {
 
 pub(super) async fn run(down: &Down, context: &Context) -> Result<(), Failure> {
     let (client, name) = (&context.client, &down.name);
-    let Some(cluster) = Cluster::read(client, &context.servers, name).await? else {
-        let failure = Failure::new(Exit::Refused, format!("there is no Flink cluster `{name}`"));
-        return Err(failure.with_hint("`slotkeeper flink list` shows the clusters"));
-    };
-    if !cluster.is_declared && cluster.web_ui.is_some() {
+    let cluster = Cluster::existing(context, name).await?;
+    if cluster.has_controller && down.keep_jobs {
+        let failure = Failure::new(Exit::Refused, format!("`{name}` is an application of `flink apply`"));
+        return Err(
+            failure.with_hint(format!("`slotkeeper flink suspend {name}` stops it and keeps its state"))
+        );
+    }
+    if !cluster.is_declared && cluster.status.web_ui.is_some() {
         let message =
             format!("the Flink cluster `{name}` runs standalone; Slotkeeper did not start its processes");
         return Err(Failure::new(Exit::Refused, message).with_hint("stop its JobManagers first"));
     }
     let fate = if down.keep_jobs { "keep its jobs for the next start" } else { "forget its jobs" };
     context.confirm(&format!("Stop the Flink cluster `{name}` and {fate}?"))?;
-    cluster::end_jobs(client, name).await.map_err(Failure::of_what_stands)?;
-    if !down.keep_jobs {
-        client.delete_election(&name.election()).await.map_err(Failure::of_what_stands)?;
-    }
-    let done = json!({"name": name, "cluster_id": cluster.cluster_id, "jobs_kept": down.keep_jobs});
+    end(down, &cluster, client).await.map_err(Failure::of_what_stands)?;
+    let done = json!({"name": name, "cluster_id": cluster.status.cluster_id, "jobs_kept": down.keep_jobs});
     context.printer.done(&done, &format!("the Flink cluster `{name}` is down"));
     Ok(())
+}
+
+async fn end(down: &Down, cluster: &Cluster, client: &Client) -> Result<(), ClientError> {
+    let name = &down.name;
+    if cluster.has_controller {
+        // The controller would start the JobManagers again.
+        cluster::unless(ProblemCode::UnknownJob, client.delete_job(&name.controller()).await)?;
+    }
+    cluster::end_jobs(client, name).await?;
+    if down.keep_jobs {
+        return Ok(());
+    }
+    for election in [name.inbox(), name.controller()] {
+        cluster::unless(ProblemCode::Forbidden, client.delete_election(&election).await)?;
+    }
+    client.delete_election(&name.election()).await.map(drop)
 }

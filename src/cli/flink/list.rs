@@ -36,9 +36,9 @@ pub(super) async fn run(list: &List, context: &Context) -> Result<(), Failure> {
 }
 
 fn errors(clusters: &[Cluster]) -> String {
-    let lines = clusters
-        .iter()
-        .flat_map(|cluster| cluster.errors().into_iter().map(|error| format!("{}: {error}\n", cluster.name)));
+    let lines = clusters.iter().flat_map(|cluster| {
+        cluster.errors().into_iter().map(|error| format!("{}: {error}\n", cluster.status.name))
+    });
     let text: String = lines.collect();
     if text.is_empty() { text } else { format!("\n{text}") }
 }
@@ -57,14 +57,14 @@ fn table(clusters: &[Cluster]) -> Table {
     ]);
     for cluster in clusters {
         table.row([
-            cluster.name.to_string(),
+            cluster.status.name.clone(),
             cluster.state_text(),
-            cluster.mode.clone().unwrap_or_default(),
-            cluster.flink_version.clone().unwrap_or_default(),
+            cluster.status.mode.clone().unwrap_or_default(),
+            cluster.status.flink_version.clone().unwrap_or_default(),
             cluster.queue.clone().unwrap_or_default(),
             cluster.jobmanagers.to_string(),
             cluster.taskmanagers.to_string(),
-            cluster.web_ui.clone().unwrap_or_default(),
+            cluster.status.web_ui.clone().unwrap_or_default(),
             cluster.jobs_text().unwrap_or_default(),
         ]);
     }

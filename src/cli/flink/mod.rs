@@ -1,16 +1,27 @@
-//! `slotkeeper flink`: starts, lists and ends Apache Flink clusters.
+//! `slotkeeper flink`: runs Apache Flink applications and clusters.
 //!
 //! A cluster NAME is two jobs, `flink.NAME.jobmanagers` and `flink.NAME.taskmanagers`, and the election
 //! `flink.NAME`. `up` declares the first job. The plug-in in `flink/` maintains the second and the election.
+//! An application of `apply` also has a controller, which declares the first job in place of `up`.
 
+mod apply;
+mod artifact;
 mod cluster;
+mod controller;
 mod down;
+mod file;
+mod get;
 mod install;
+mod lifecycle;
 mod list;
+mod logs;
 mod offer;
 mod options;
+mod progress;
 mod resume;
 mod site;
+mod specification;
+mod unsupported;
 mod up;
 
 pub(super) use self::offer::offer;
@@ -20,6 +31,18 @@ use crate::agent::flink::FlinkError;
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Flink {
+    Apply(apply::Apply),
+    /// Show an application or cluster, with its jobs, savepoints and scaling decisions
+    Get(get::Get),
+    Logs(logs::Logs),
+    /// List an application's versions
+    History(get::Get),
+    Rollback(lifecycle::Rollback),
+    Savepoint(lifecycle::Savepoint),
+    /// Stop an application with a savepoint, and free its slots
+    Suspend(lifecycle::Named),
+    /// Start a suspended or failed application from its newest state
+    Resume(lifecycle::Named),
     Up(Box<options::Up>),
     List(list::List),
     Down(down::Down),
@@ -28,6 +51,14 @@ pub(super) enum Flink {
 
 pub(super) async fn run(verb: &Flink, context: &Context) -> Result<(), Failure> {
     match verb {
+        Flink::Apply(verb) => apply::run(verb, context).await,
+        Flink::Get(verb) => get::run(verb, context).await,
+        Flink::Logs(verb) => logs::run(verb, context).await,
+        Flink::History(verb) => get::history(verb, context).await,
+        Flink::Rollback(verb) => lifecycle::rollback(verb, context).await,
+        Flink::Savepoint(verb) => lifecycle::savepoint(verb, context).await,
+        Flink::Suspend(verb) => lifecycle::suspend(verb, context).await,
+        Flink::Resume(verb) => lifecycle::resume(verb, context).await,
         Flink::Up(up) => up::run(up, context).await,
         Flink::List(list) => list::run(list, context).await,
         Flink::Down(down) => down::run(down, context).await,

@@ -1,12 +1,13 @@
 //! The options of `slotkeeper flink up`, and the JobManager's arguments that they give.
 
-use super::cluster::{ClusterName, RestorePoint};
+use super::cluster::ClusterName;
 use super::site::Site;
+use crate::api::flink::FlinkRestorePoint;
 use crate::api::ids::{Name, QueueName};
 use crate::api::units::{CpuCores, DurationText, MemorySize};
 
 /// Flink options that `flink up` sets itself, each with what to use instead.
-const RESERVED: [(&str, &str); 10] = [
+pub(super) const RESERVED: [(&str, &str); 10] = [
     ("jobmanager.memory.process.size", "`--jobmanager-memory`"),
     ("high-availability.type", "nothing: it is always Slotkeeper"),
     ("high-availability.cluster-id", "the cluster's name"),
@@ -18,6 +19,8 @@ const RESERVED: [(&str, &str); 10] = [
     ("slotkeeper.flink-version", "`--flink-version`"),
     ("taskmanager.resource-id", "nothing: it is the allocation id"),
 ];
+
+pub(super) const KEEP_FOR_MAX: DurationText = DurationText { ms: 30 * 86_400_000 };
 
 /// Flink's option for the savepoint or checkpoint that a job starts from, and its older name.
 const RECOVERY_PATH: [&str; 2] = ["execution.state-recovery.path", "execution.savepoint.path"];
@@ -34,7 +37,7 @@ pub(in crate::cli) struct Up {
     /// Directory that all machines share, as an absolute path or a URI [default: high-availability.storageDir
     /// of the agents' Flink]
     #[arg(long, value_name = "DIR", value_parser = location)]
-    storage_dir: Option<String>,
+    pub(super) storage_dir: Option<String>,
     /// Queue that the cluster's processes are charged to [default: a tenant's only queue, or else `default`]
     #[arg(long)]
     pub(super) queue: Option<QueueName>,
@@ -52,10 +55,10 @@ pub(in crate::cli) struct Up {
     pub(super) priority: i32,
     /// Flink slots of each TaskManager, which gets one core for each [default: as in the agents' Flink]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=1024))]
-    slots: Option<u32>,
+    pub(super) slots: Option<u32>,
     /// Memory of each TaskManager process [default: as in the agents' Flink]
     #[arg(long, value_name = "SIZE", value_parser = MemorySize::parse)]
-    taskmanager_memory: Option<MemorySize>,
+    pub(super) taskmanager_memory: Option<MemorySize>,
     /// Memory of each JobManager process
     #[arg(long, value_name = "SIZE", value_parser = MemorySize::parse, default_value = "1600MiB")]
     pub(super) jobmanager_memory: MemorySize,
@@ -67,7 +70,7 @@ pub(in crate::cli) struct Up {
     pub(super) flink_version: Option<String>,
     /// Flink option for all processes of the cluster; may be repeated
     #[arg(short = 'D', value_name = "KEY=VALUE", value_parser = flink_option)]
-    options: Vec<String>,
+    pub(super) options: Vec<String>,
     /// Jar of an application, as a path that all machines share or a URI; the cluster ends with the
     /// application
     #[arg(long, value_name = "JAR", value_parser = location)]
@@ -86,10 +89,18 @@ pub(in crate::cli) struct Up {
     pub(super) wait: DurationText,
     /// Arguments of the application
     #[arg(last = true, value_name = "ARGS", requires = "jar")]
-    arguments: Vec<String>,
+    pub(super) arguments: Vec<String>,
 }
 
 impl Up {
+    /// All options at their defaults.
+    pub(super) fn named(name: ClusterName) -> Self {
+        let command = <Self as clap::Args>::augment_args(clap::Command::new("up"));
+        let defaults =
+            <Self as clap::FromArgMatches>::from_arg_matches(&command.get_matches_from(["up", "name"]));
+        Self { name, ..defaults.expect("only the name is required") }
+    }
+
     pub(super) fn is_application(&self) -> bool {
         self.jar.is_some()
     }
@@ -106,7 +117,7 @@ impl Up {
         &self,
         site: &Site,
         cluster_id: &str,
-        restore: Option<&RestorePoint>,
+        restore: Option<&FlinkRestorePoint>,
     ) -> Vec<String> {
         let bytes = |size: MemorySize| format!("{}b", size.bytes);
         let claim_mode = restore.filter(|point| point.claim).map(|_| "CLAIM".to_owned());
@@ -139,7 +150,7 @@ impl Up {
 /// Checks the servers' limit here, because `up` changes records before it declares anything.
 fn keep_for(text: &str) -> Result<DurationText, String> {
     let duration = DurationText::parse(text)?;
-    if duration.ms > 30 * 86_400_000 { Err("at most 30 days".to_owned()) } else { Ok(duration) }
+    if duration > KEEP_FOR_MAX { Err("at most 30 days".to_owned()) } else { Ok(duration) }
 }
 
 fn flink_option(text: &str) -> Result<String, String> {
@@ -153,9 +164,14 @@ fn flink_option(text: &str) -> Result<String, String> {
     }
 }
 
+/// Flink prints a local path as `file:/PATH`.
+pub(super) fn is_uri(text: &str) -> bool {
+    text.contains("://") || ["file:/", "hdfs:/"].iter().any(|start| text.starts_with(start))
+}
+
 /// Keeps a URI, and makes a path absolute because the processes start in other directories.
-fn location(text: &str) -> Result<String, String> {
-    if text.contains("://") {
+pub(super) fn location(text: &str) -> Result<String, String> {
+    if is_uri(text) {
         return Ok(text.to_owned());
     }
     std::path::absolute(text).map(|path| path.display().to_string()).map_err(|error| error.to_string())

@@ -6,9 +6,10 @@
 
 use std::time::Duration;
 
-use super::cluster::{Cluster, RestorePoint};
+use super::cluster::Cluster;
 use super::options::Up;
 use crate::api::elections::Campaign;
+use crate::api::flink::FlinkRestorePoint;
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
@@ -23,14 +24,18 @@ const CAMPAIGN_WAIT: Duration = Duration::from_secs(5);
 pub(super) struct Start {
     /// The earlier cluster's id, if its recovery data stays in use.
     pub(super) kept_id: Option<String>,
-    pub(super) restore: Option<RestorePoint>,
+    pub(super) restore: Option<FlinkRestorePoint>,
 }
 
 /// Refuses a cluster that is up already.
 pub(super) async fn read_earlier(up: &Up, context: &Context) -> Result<Option<Cluster>, Failure> {
     let name = &up.name;
     let earlier = Cluster::read(&context.client, &context.servers, name).await?;
-    if earlier.as_ref().is_some_and(|known| known.is_declared || known.web_ui.is_some()) {
+    if earlier.as_ref().is_some_and(|known| known.has_controller) {
+        let failure = Failure::new(Exit::Refused, format!("`{name}` is an application of `flink apply`"));
+        return Err(failure.with_hint("change it with `slotkeeper flink apply FILE`"));
+    }
+    if earlier.as_ref().is_some_and(|known| known.is_declared || known.status.web_ui.is_some()) {
         let failure = Failure::new(Exit::Refused, format!("the Flink cluster `{name}` is up already"));
         return Err(failure.with_hint(format!("`slotkeeper flink down {name} --keep-jobs` stops it")));
     }
@@ -47,12 +52,12 @@ pub(super) async fn take_over(
 ) -> Result<(), Failure> {
     let (client, election) = (&context.client, up.name.election());
     let keys = record_keys(client, &election).await?;
-    let has_state = has_jobs(&earlier, &keys) || earlier.restore.is_some();
+    let has_state = has_jobs(&earlier, &keys) || earlier.status.restore.is_some();
     if has_state && !up.fresh {
         refuse_conflicts(up, &earlier, &keys)?;
     }
-    if !up.is_application() && !up.fresh && earlier.result.is_none() {
-        return declare(Start { kept_id: earlier.cluster_id, restore: None }).await;
+    if !up.is_application() && !up.fresh && earlier.status.result.is_none() {
+        return declare(Start { kept_id: earlier.status.cluster_id, restore: None }).await;
     }
     if !has_state || (up.fresh && up.recovery_path().is_none()) {
         client.delete_election(&election).await?;
@@ -66,7 +71,8 @@ pub(super) async fn take_over(
 }
 
 fn refuse_conflicts(up: &Up, earlier: &Cluster, keys: &[String]) -> Result<(), Failure> {
-    let has_checkpoint = earlier.result.is_none() && keys.iter().any(|key| key.contains(".checkpoint."));
+    let has_checkpoint =
+        earlier.status.result.is_none() && keys.iter().any(|key| key.contains(".checkpoint."));
     let (kept, to_resume) = match (earlier.is_application(), up.is_application()) {
         (true, false) => ("the state of an application", "give `--jar`"),
         (false, true) => ("the jobs of a session", "leave out `--jar`"),
@@ -99,7 +105,8 @@ async fn clear_records(up: &Up, context: &Context, version: &str, term: u64) -> 
     let Some(earlier) = read_earlier(up, context).await? else { return Ok(Start::default()) };
     let keys = record_keys(client, &election).await?;
     // Another Flink version reads a checkpoint's files, but not the Java objects that the records point to.
-    let needs_files = earlier.restore.is_some() && earlier.flink_version.as_deref() != Some(version);
+    let needs_files =
+        earlier.status.restore.is_some() && earlier.status.flink_version.as_deref() != Some(version);
     let keeps_job = has_jobs(&earlier, &keys) && up.recovery_path().is_none() && !needs_files;
     for key in &keys {
         let is_kept = match key.split_once('.') {
@@ -110,21 +117,22 @@ async fn clear_records(up: &Up, context: &Context, version: &str, term: u64) -> 
             client.delete_record(&election, key, term, None).await?;
         }
     }
-    if let Some(kept) = earlier.restore.as_ref().map(|point| printable(&point.path)) {
+    if let Some(kept) = earlier.status.restore.as_ref().map(|point| printable(&point.path)) {
         context.printer.talk(&match up.recovery_path() {
             Some(path) => format!("starting from {path}; the last state stays in {kept}"),
             None => format!("resuming from {kept}"),
         });
     }
     Ok(Start {
-        kept_id: earlier.cluster_id.filter(|_| keeps_job),
-        restore: earlier.restore.filter(|_| up.recovery_path().is_none()),
+        kept_id: earlier.status.cluster_id.filter(|_| keeps_job),
+        restore: earlier.status.restore.filter(|_| up.recovery_path().is_none()),
     })
 }
 
 /// Whether Flink would recover a job from these records.
 fn has_jobs(earlier: &Cluster, keys: &[String]) -> bool {
-    earlier.result.is_none() && keys.iter().any(|key| key.starts_with("plan.") || key.starts_with("job."))
+    earlier.status.result.is_none()
+        && keys.iter().any(|key| key.starts_with("plan.") || key.starts_with("job."))
 }
 
 async fn record_keys(client: &Client, election: &str) -> Result<Vec<String>, Failure> {

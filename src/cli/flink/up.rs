@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::cluster::{self, Cluster, ClusterName, State};
+use super::cluster::{self, Cluster, ClusterName};
 use super::options::Up;
 use super::resume::{self, Start};
 use super::site::Site;
@@ -11,10 +11,12 @@ use crate::agent::flink::{self, AGENT_LABEL, VERSION_LABEL};
 use crate::api::ProblemCode;
 use crate::api::allocations::{AllocationDetails, EndedAllocation, Preference};
 use crate::api::constraints::{Constraint, LabelOperator};
+use crate::api::flink::FlinkState;
 use crate::api::ids::{AllocationId, RequirementName};
 use crate::api::jobs::PutJob;
 use crate::api::launch::{Launch, OnDisconnect};
-use crate::api::requirements::{Declaration, RequirementSpec};
+use crate::api::requirements::{Declaration, Migrate, RequirementSpec};
+use crate::api::units::DurationText;
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
@@ -28,6 +30,7 @@ pub(super) async fn run(up: &Up, context: &Context) -> Result<(), Failure> {
     if context.idempotency_key.is_some() {
         return Err(Failure::usage("`flink up` takes no `--idempotency-key`; it is safe to run it again"));
     }
+    warn_of_options(up, context);
     let earlier = resume::read_earlier(up, context).await?;
     let site = Site::choose(up, &context.client).await?;
     let declare_with = async |start| declare(up, context, &site, start).await;
@@ -40,14 +43,21 @@ pub(super) async fn run(up: &Up, context: &Context) -> Result<(), Failure> {
     application_failure(&cluster).map_or(Ok(()), Err)
 }
 
+pub(super) fn warn_of_options(up: &Up, context: &Context) {
+    let keys = up.options.iter().filter_map(|option| Some(option.split_once('=')?.0));
+    for warning in super::unsupported::warnings(keys) {
+        context.printer.talk(&format!("warning: {warning}"));
+    }
+}
+
 fn application_failure(cluster: &Cluster) -> Option<Failure> {
     let has_job = |state| {
         cluster.is_application()
-            && cluster.result.is_none()
-            && cluster.jobs.iter().any(|job| job.state == state)
+            && cluster.status.result.is_none()
+            && cluster.status.jobs.iter().any(|job| job.state == state)
     };
-    let (what, hint) = if cluster.result.as_deref() == Some("FAILED") || has_job("failed") {
-        let hint = match cluster.restore {
+    let (what, hint) = if cluster.status.result.as_deref() == Some("FAILED") || has_job("failed") {
+        let hint = match cluster.status.restore {
             Some(_) => "the next `flink up` resumes from the kept state, and with `--fresh` it starts empty",
             None => "the JobManager's log is in its agent's work directory",
         };
@@ -57,7 +67,7 @@ fn application_failure(cluster: &Cluster) -> Option<Failure> {
     } else {
         return None;
     };
-    let failure = Failure::new(Exit::Refused, format!("the application `{}` {what}", cluster.name));
+    let failure = Failure::new(Exit::Refused, format!("the application `{}` {what}", cluster.status.name));
     Some(Failure { causes: cluster.errors(), ..failure.with_hint(hint) })
 }
 
@@ -72,10 +82,11 @@ async fn declare(up: &Up, context: &Context, site: &Site, start: Start) -> Resul
         job_master_id: None,
     };
     let mut declared = client.declare(&job_id, &declaration).await;
-    // Servers below feature level 3 refuse `on_disconnect`. Any other fault comes back from the second try.
+    // Servers below feature level 3 refuse both members. Any other fault comes back from the second try.
     let refusal = declared.as_ref().err().and_then(ClientError::code);
     if matches!(refusal, Some(ProblemCode::UpgradeNotFinalized | ProblemCode::InvalidRequest)) {
         declaration.requirements[0].on_disconnect = None;
+        declaration.requirements[0].migrate = None;
         declared = client.declare(&job_id, &declaration).await.inspect(|_| {
             context.printer.talk("the servers are below feature level 3, so their outage stops this cluster");
         });
@@ -88,7 +99,7 @@ async fn declare(up: &Up, context: &Context, site: &Site, start: Start) -> Resul
     Ok(())
 }
 
-fn jobmanagers(up: &Up, site: &Site, start: Start) -> RequirementSpec {
+pub(super) fn jobmanagers(up: &Up, site: &Site, start: Start) -> RequirementSpec {
     // A new id gives the cluster a new folder, so that it does not meet the files of an earlier one.
     let id = start.kept_id.unwrap_or_else(|| format!("{}-{:08x}", up.name, rand::random::<u32>()));
     let args = up.launch_arguments(site, &id, start.restore.as_ref());
@@ -107,7 +118,8 @@ fn jobmanagers(up: &Up, site: &Site, start: Start) -> RequirementSpec {
         strategy: None,
         launch: Some(Launch { launcher: site.launcher.clone(), args, env: BTreeMap::new() }),
         exclusive: false,
-        migrate: None,
+        // The leader ends a move itself, once the replacements are ready and its jobs have a checkpoint.
+        migrate: Some(Migrate { max_parallel: 2, ready_after: DurationText { ms: 86_400_000 } }),
         max_duration: None,
         devices: Default::default(),
         // The election fences a JobManager, so its replacement need not wait for its end.
@@ -117,13 +129,13 @@ fn jobmanagers(up: &Up, site: &Site, start: Start) -> RequirementSpec {
 
 /// Whether the cluster has ended or has a leader, and an application's job has got past its start.
 fn has_started(up: &Up, cluster: &Cluster) -> bool {
-    match cluster.state {
-        State::Running if up.is_application() && cluster.may_report_jobs => {
+    match cluster.status.state {
+        FlinkState::Running if up.is_application() && cluster.status.may_report_jobs => {
             // The cluster ends soon after such a job, and only then can it be started again.
             let is_ending = |state| matches!(state, "failed" | "canceled");
-            cluster.jobs.iter().any(|job| job.state != "starting" && !is_ending(job.state.as_str()))
+            cluster.status.jobs.iter().any(|job| job.state != "starting" && !is_ending(job.state.as_str()))
         }
-        state => state != State::Starting,
+        state => state != FlinkState::Starting,
     }
 }
 
@@ -133,9 +145,10 @@ async fn wait_for_start(up: &Up, context: &Context) -> Result<Cluster, Failure> 
     let deadline = tokio::time::Instant::now() + Duration::from_millis(up.wait.ms);
     let (mut seen, mut reported) = (BTreeSet::new(), String::new());
     loop {
-        let failed = failed_jobmanager(client, name, &mut seen).await?;
+        let failed = failed_process(client, &name.jobmanagers_job(), &mut seen).await?;
         let cluster = Cluster::read(client, &context.servers, name).await?;
-        let Some(cluster) = cluster.filter(|cluster| cluster.is_declared || cluster.state == State::Ended)
+        let Some(cluster) =
+            cluster.filter(|cluster| cluster.is_declared || cluster.status.state == FlinkState::Ended)
         else {
             return Err(Failure::new(
                 Exit::Refused,
@@ -147,10 +160,10 @@ async fn wait_for_start(up: &Up, context: &Context) -> Result<Cluster, Failure> 
         }
         if let Some(ended) = failed {
             cluster::end_jobs(client, name).await?;
-            return Err(start_failure(&ended));
+            return Err(start_failure("a JobManager", &ended));
         }
         if tokio::time::Instant::now() >= deadline {
-            if cluster.state == State::Running {
+            if cluster.status.state == FlinkState::Running {
                 context.printer.talk(&format!("no job runs after {}; see `slotkeeper flink list`", up.wait));
                 return Ok(cluster);
             }
@@ -159,8 +172,8 @@ async fn wait_for_start(up: &Up, context: &Context) -> Result<Cluster, Failure> 
                 format!("it keeps trying; see `slotkeeper flink list`, or stop it with `flink down {name}`");
             return Err(Failure::new(Exit::Unavailable, message).with_hint(hint));
         }
-        let progress = match cluster.state {
-            State::Running => "waiting for the application's job".to_owned(),
+        let progress = match cluster.status.state {
+            FlinkState::Running => "waiting for the application's job".to_owned(),
             _ => progress(client, name).await?,
         };
         if progress != reported {
@@ -182,13 +195,13 @@ async fn progress(client: &Client, name: &ClusterName) -> Result<String, Failure
     Ok(format!("waiting for room for a JobManager: {}", reasons.join(", ")))
 }
 
-/// Returns a JobManager in `seen` that has failed by itself, and puts the current ones in `seen`.
-async fn failed_jobmanager(
+/// Returns a process in `seen` that has failed by itself, and puts the current ones in `seen`.
+pub(super) async fn failed_process(
     client: &Client,
-    name: &ClusterName,
+    job: &str,
     seen: &mut BTreeSet<AllocationId>,
 ) -> Result<Option<EndedAllocation>, Failure> {
-    let current = client.all_allocations_of_job(&name.jobmanagers_job()).await?;
+    let current = client.all_allocations_of_job(job).await?;
     let earlier = std::mem::replace(seen, current.iter().map(|held| held.allocation_id).collect());
     for id in earlier.difference(seen) {
         if let AllocationDetails::Ended(ended) = client.allocation(&id.to_string()).await?
@@ -200,9 +213,8 @@ async fn failed_jobmanager(
     Ok(None)
 }
 
-fn start_failure(ended: &EndedAllocation) -> Failure {
-    let mut failure =
-        Failure::new(Exit::Refused, format!("a JobManager failed on `{}`", ended.task_manager_id));
+pub(super) fn start_failure(process: &str, ended: &EndedAllocation) -> Failure {
+    let mut failure = Failure::new(Exit::Refused, format!("{process} failed on `{}`", ended.task_manager_id));
     let tail = ended.exit.iter().flat_map(|exit| exit.stderr_tail.lines());
     let lines = ended.reason_detail.as_deref().into_iter().chain(tail).filter(|line| !line.trim().is_empty());
     failure.causes = lines.map(|line| line.replace(char::is_control, " ")).collect();
@@ -211,12 +223,12 @@ fn start_failure(ended: &EndedAllocation) -> Failure {
 
 fn summary(cluster: &Cluster) -> String {
     let details = Details::default()
-        .with("cluster", &cluster.name)
+        .with("cluster", &cluster.status.name)
         .with("state", cluster.state_text())
-        .with_some("Flink", cluster.flink_version.as_ref())
-        .with_some("web UI", cluster.web_ui.as_ref())
+        .with_some("Flink", cluster.status.flink_version.as_ref())
+        .with_some("web UI", cluster.status.web_ui.as_ref())
         .with_some("jobs", cluster.jobs_text());
-    let Some(web_ui) = cluster.web_ui.as_ref().filter(|_| !cluster.is_application()) else {
+    let Some(web_ui) = cluster.status.web_ui.as_ref().filter(|_| !cluster.is_application()) else {
         return details.render();
     };
     let address = web_ui.split_once("://").map_or(web_ui.as_str(), |(_, address)| address);

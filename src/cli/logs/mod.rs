@@ -18,6 +18,7 @@ use super::exit::Exit;
 use super::failure::Failure;
 use crate::api::ProblemCode;
 use crate::api::allocations::Allocation;
+use crate::api::jobs::JobState;
 use crate::api::output::{Process, Processes};
 use crate::client::{ClientError, LogQuery};
 
@@ -30,22 +31,36 @@ const SEARCH_PAUSE_MAX: Duration = Duration::from_secs(1);
 pub(super) struct Logs {
     /// Job id or allocation id
     #[arg(value_name = "JOB|ALLOCATION")]
-    subject: String,
+    pub(super) subject: String,
     /// Only this task, counted from 0 [default: all, with a prefix on each line if there are several]
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
-    task: Option<u32>,
+    pub(super) task: Option<u32>,
     /// Print standard error instead of standard output
     #[arg(long)]
-    stderr: bool,
+    pub(super) stderr: bool,
     /// Start with the last N lines of each process
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
-    tail: Option<u64>,
+    pub(super) tail: Option<u64>,
     /// Wait for more output and for later attempts, until the work has ended
     #[arg(long, short)]
-    follow: bool,
+    pub(super) follow: bool,
+    /// Whether processes may start for as long as the job exists.
+    #[arg(skip)]
+    pub(super) is_service: bool,
+    /// Leaves out the processes that have ended, unless all have.
+    #[arg(skip)]
+    pub(super) skips_ended: bool,
 }
 
 impl Logs {
+    fn choose<'a>(&self, listed: &'a [Process]) -> Vec<&'a Process> {
+        let mut chosen = choice::newest(listed, self.task);
+        if self.skips_ended && chosen.iter().any(|process| process.running) {
+            chosen.retain(|process| process.running);
+        }
+        chosen
+    }
+
     fn query(&self) -> LogQuery {
         LogQuery { stderr: self.stderr, tail: self.tail, ..LogQuery::default() }
     }
@@ -72,7 +87,7 @@ pub(super) async fn run(verb: &Logs, context: &Context) -> Result<(), Failure> {
             }
             Subject::Job(listed) if verb.follow => follow(verb, listed, &session).await,
             Subject::Job(listed) => {
-                let chosen = choice::newest(&listed.items, verb.task);
+                let chosen = verb.choose(&listed.items);
                 if chosen.is_empty() {
                     return Err(choice::nothing(&verb.subject, verb.task, &listed));
                 }
@@ -94,13 +109,14 @@ async fn follow(verb: &Logs, mut listed: Processes, session: &Session<'_>) -> Re
     let (context, mut printing) = (session.context, FuturesUnordered::new());
     let (mut seen, mut count, mut pause) = (BTreeSet::new(), 0, SEARCH_PAUSE_MIN);
     let (mut is_first, mut has_waited) = (true, false);
+    listed.may_start |= verb.is_service;
     loop {
         let is_new = |process: &&Process| {
             !seen.contains(&process.fencing_token) && (verb.task.is_none() || process.task.is_some())
         };
         let mut new: Vec<_> = listed.items.iter().filter(|process| !is_first && is_new(process)).collect();
         if count == 0 && new.is_empty() {
-            new = choice::newest(&listed.items, verb.task);
+            new = verb.choose(&listed.items);
         }
         count += new.len();
         for process in new {
@@ -156,7 +172,16 @@ async fn search(
             {
                 return Ok(Processes::default());
             }
-            listed => return Ok(listed?),
+            Err(error) => return Err(error.into()),
+            Ok(mut listed) => {
+                listed.may_start |= verb.is_service
+                    && context
+                        .client
+                        .job(&verb.subject)
+                        .await
+                        .is_ok_and(|job| job.state == JobState::Running);
+                return Ok(listed);
+            }
         }
         pause = SEARCH_PAUSE_MAX;
     }

@@ -96,7 +96,7 @@ fn from_yaml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
     })
 }
 
-fn located(line: Option<u64>, path: &str, message: &str) -> String {
+pub(super) fn located(line: Option<u64>, path: &str, message: &str) -> String {
     let message =
         text_file::problem(message.rsplit_once(" at line ").map_or(message, |(message, _)| message));
     let line = line.map(|line| format!("line {line}: ")).unwrap_or_default();

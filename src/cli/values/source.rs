@@ -7,7 +7,7 @@ use serde::de::{DeserializeSeed, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_saphyr::Spanned;
 
-use super::document::{parse, yaml_options};
+use super::document::{located, parse, yaml_options};
 use crate::cli::failure::Failure;
 use crate::client::ClientError;
 
@@ -32,6 +32,11 @@ impl Source {
         let mut failure = convert(error);
         failure.causes.extend(line.map(|line| format!("`{}`, line {line}", self.file.display())));
         failure
+    }
+
+    /// Refuses the file because of one field.
+    pub(in crate::cli) fn invalid(&self, field: &str, problem: &str) -> Failure {
+        Failure::usage(format!("`{}`: {}", self.file.display(), located(self.line_of(field), field, problem)))
     }
 
     /// The whole file as a value; `null` if it is neither JSON nor YAML.

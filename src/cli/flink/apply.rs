@@ -1,0 +1,215 @@
+//! `slotkeeper flink apply`: compares a file with the running version, and requests the upgrade.
+
+use std::path::PathBuf;
+
+use serde::Serialize;
+
+use super::cluster::Cluster;
+use super::controller::{Controller, Request};
+use super::file::{self, Wanted};
+use super::progress::Wait;
+use super::resume::Start;
+use super::site::Site;
+use super::specification::{Change, Policy, Specification, Upgrade};
+use super::{get, options, up};
+use crate::api::ids::QueueName;
+use crate::api::requirements::RequirementSpec;
+use crate::cli::context::Context;
+use crate::cli::exit::Exit;
+use crate::cli::failure::Failure;
+
+/// A request holds up to two specifications in one record of 64 KiB.
+const SPECIFICATION_BYTES_MAX: usize = 30 << 10;
+const SUMMARY_CHARS_MAX: usize = 200;
+
+/// Create or upgrade an application from a file; it keeps its state, and a bad version is rolled back
+#[derive(Debug, clap::Args)]
+pub(in crate::cli) struct Apply {
+    /// The application, as YAML or JSON; `-` is standard input
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    /// Only check the file and show the difference
+    #[arg(long)]
+    dry_run: bool,
+    /// Directory that all machines share, in place of the file's `storage_dir`
+    #[arg(long, value_name = "DIR", value_parser = options::location)]
+    storage_dir: Option<String>,
+    /// Start from this savepoint or checkpoint instead of the application's newest state
+    #[arg(long, value_name = "PATH", value_parser = options::location)]
+    from: Option<String>,
+    /// Start without the application's state
+    #[arg(long, conflicts_with = "from")]
+    fresh: bool,
+    #[command(flatten)]
+    wait: Wait,
+}
+
+#[derive(Serialize)]
+struct Report<'a> {
+    changes: &'a [Change],
+    #[serde(flatten)]
+    cluster: Option<&'a Cluster>,
+}
+
+pub(super) async fn run(apply: &Apply, context: &Context) -> Result<(), Failure> {
+    let mut wanted = file::read(&apply.file, apply.storage_dir.as_deref())?;
+    let name = wanted.up.name.clone();
+    let controller = Controller::read(context, &name).await?;
+    let application = controller.cluster.as_ref().and_then(Cluster::application);
+    let current = controller.specification(application.map_or(0, |known| known.version)).await?;
+    let new = specify(&mut wanted, &controller).await?;
+    let adopted = adopt(&controller, &new).await?;
+    let changes = new.changes_since(current.as_ref().or(adopted.as_ref()));
+    let difference: String = changes.iter().map(Change::lines).collect();
+    warn(apply, &wanted, &controller, &changes);
+
+    let is_same = changes.is_empty() && adopted.is_none() && apply.from.is_none() && !apply.fresh;
+    let is_done =
+        is_same && controller.pending().is_none() && application.is_some_and(|known| known.phase != "failed");
+    if let Some(known) = application.filter(|_| is_done) {
+        let hint = if known.is_idle() {
+            format!("; `slotkeeper flink resume {name}` starts it")
+        } else {
+            String::new()
+        };
+        context
+            .printer
+            .talk(&format!("nothing has changed: version {} is {}{hint}", known.version, known.phase));
+    }
+    if !apply.dry_run {
+        wanted.artifacts.iter().try_for_each(|artifact| artifact.store())?;
+    }
+    if apply.dry_run || is_done {
+        let cluster = controller.cluster.as_ref();
+        context.printer.data(&Report { changes: &changes, cluster }, |_| difference);
+        return Ok(());
+    }
+    difference.lines().for_each(|line| context.printer.talk(line));
+    if apply.fresh && controller.cluster.as_ref().is_some_and(|known| known.status.restore.is_some()) {
+        context.confirm(&format!("Start `{name}` without its state?"))?;
+    }
+    let request = Request {
+        change: (!is_same).then(|| summary(apply, &changes, current.is_none() && adopted.is_none())),
+        from: apply.from.clone(),
+        fresh: apply.fresh,
+        stateless: new.policy.upgrade == Upgrade::Stateless,
+        adopted_id: adopted
+            .as_ref()
+            .and_then(|old| old.field("high-availability.cluster-id"))
+            .map(str::to_owned),
+        adopted,
+        specification: Some(new.clone()),
+        id: 0,
+    };
+    let id = submit_once(&controller, request, &new).await?;
+    let cluster = apply.wait.for_request(&controller, id).await?;
+    context
+        .printer
+        .data(&Report { changes: &changes, cluster: Some(&cluster) }, |_| get::summary(&cluster, context));
+    Ok(())
+}
+
+/// A command that is run again follows its earlier request.
+async fn submit_once(
+    controller: &Controller<'_>,
+    request: Request,
+    new: &Specification,
+) -> Result<u64, Failure> {
+    let earlier = controller.pending().filter(|earlier| {
+        (&earlier.from, earlier.fresh) == (&request.from, request.fresh)
+            && new.changes_since(earlier.specification.as_ref()).is_empty()
+    });
+    let Some(earlier) = earlier else { return controller.submit(request, new).await };
+    controller.put_job(new).await?;
+    controller.declare(new).await?;
+    Ok(earlier.id)
+}
+
+async fn specify(wanted: &mut Wanted, controller: &Controller<'_>) -> Result<Specification, Failure> {
+    let client = &controller.context.client;
+    if client.cluster().await?.feature_level < 3 {
+        let failure = Failure::new(Exit::Refused, "`flink apply` needs feature level 3");
+        return Err(
+            failure.with_hint("upgrade the servers and agents, and run `slotkeeper finalize-upgrade`")
+        );
+    }
+    let queue = controller.cluster.as_ref().and_then(|known| QueueName::new(known.queue.as_deref()?).ok());
+    if let Some(queue) = queue.filter(|queue| wanted.up.queue.get_or_insert_with(|| queue.clone()) != queue) {
+        let problem = format!("the application and its recovery data belong to the queue `{queue}`");
+        let hint =
+            "to move it, run `flink suspend` and `flink down`, and apply with `--from` and the savepoint";
+        return Err(wanted.source.invalid("queue", &problem).with_hint(hint));
+    }
+    let site = Site::choose(&wanted.up, client).await.map_err(|failure| match failure.exit {
+        Exit::Usage => Failure { hint: failure.hint.as_deref().map(file::as_key), ..failure },
+        _ => failure,
+    })?;
+    // The controller gives each run its own id.
+    let start = Start { kept_id: Some(String::new()), restore: None };
+    let new = Specification {
+        jobmanagers: up::jobmanagers(&wanted.up, &site, start),
+        policy: wanted.policy.clone(),
+    };
+    if serde_json::json!(new).to_string().len() > SPECIFICATION_BYTES_MAX {
+        let problem = format!("with `env` and `args` it exceeds {} KiB", SPECIFICATION_BYTES_MAX >> 10);
+        return Err(wanted.source.invalid("config", &problem));
+    }
+    Ok(new)
+}
+
+/// The running application of `flink up`, which becomes the first version.
+async fn adopt(controller: &Controller<'_>, new: &Specification) -> Result<Option<Specification>, Failure> {
+    let name = controller.name;
+    let Some(cluster) = controller.cluster.as_ref().filter(|known| known.application().is_none()) else {
+        return Ok(None);
+    };
+    let is_pending = controller.pending().is_some();
+    if cluster.status.mode.is_some() && !cluster.is_application() && !is_pending {
+        let failure =
+            Failure::new(Exit::Refused, format!("the Flink cluster `{name}` is not an application"));
+        return Err(failure.with_hint("choose another name, or end it with `slotkeeper flink down`"));
+    }
+    if !cluster.is_declared {
+        return Ok(None);
+    }
+    let declared = controller.context.client.requirements(&name.jobmanagers_job()).await?;
+    Ok(declared.requirements.into_iter().next().map(|old| Specification {
+        jobmanagers: RequirementSpec {
+            profile: old.profile,
+            desired: old.desired,
+            constraints: old.constraints,
+            launch: old.launch,
+            ..new.jobmanagers.clone()
+        },
+        policy: Policy::default(),
+    }))
+}
+
+fn warn(apply: &Apply, wanted: &Wanted, controller: &Controller<'_>, changes: &[Change]) {
+    let printer = &controller.context.printer;
+    up::warn_of_options(&wanted.up, controller.context);
+    let has_state = controller.cluster.as_ref().is_some_and(|known| known.status.restore.is_some());
+    if !has_state || changes.is_empty() || apply.from.is_some() {
+        return;
+    }
+    if wanted.policy.upgrade == Upgrade::Stateless {
+        printer.talk("warning: with `upgrade: stateless`, a restarted job begins without its state");
+    } else if wanted.policy.from_savepoint.is_some()
+        && changes.iter().any(|change| change.field == "from_savepoint")
+    {
+        printer.talk(
+            "warning: the application has state, which goes before `from_savepoint`; `--from` replaces it",
+        );
+    }
+}
+
+fn summary(apply: &Apply, changes: &[Change], is_new: bool) -> String {
+    let state = [apply.fresh.then_some("without state"), apply.from.as_ref().map(|_| "from a given path")];
+    let fields: Vec<_> =
+        state.into_iter().flatten().chain(changes.iter().map(|change| change.field.as_str())).collect();
+    match fields.is_empty() {
+        _ if is_new => "created".to_owned(),
+        true => "taken over".to_owned(),
+        false => fields.join(", ").chars().take(SUMMARY_CHARS_MAX).collect(),
+    }
+}

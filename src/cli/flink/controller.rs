@@ -1,0 +1,183 @@
+//! Requests to an application's controller, the process that carries out upgrades (`Controller.java`).
+//!
+//! A request is one record of the election `flink.NAME.inbox`. All its writers campaign as the same
+//! candidate, and the record's version orders them. Once it is written, the command only watches.
+
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::cluster::{Cluster, ClusterName, unless};
+use super::specification::Specification;
+use crate::agent::flink::{self, VERSION_LABEL};
+use crate::api::ProblemCode;
+use crate::api::constraints::{Constraint, LabelOperator};
+use crate::api::elections::{Campaign, PutRecord};
+use crate::api::ids::{QueueName, RequirementName};
+use crate::api::jobs::PutJob;
+use crate::api::requirements::{Declaration, Migrate, RequirementSpec};
+use crate::api::units::{CpuCores, DurationText, MemorySize};
+use crate::cli::context::Context;
+use crate::cli::exit::Exit;
+use crate::cli::failure::Failure;
+use crate::client::ClientError;
+
+const REQUEST: &str = "request";
+const INBOX_LEASE: Duration = Duration::from_secs(60);
+const MEMORY: MemorySize = MemorySize { bytes: 320 << 20 };
+const DECLARATIONS_MAX: usize = 5;
+/// The controller gets only these options, so that a bad version cannot keep it from starting.
+const OWN_OPTIONS: [&str; 6] = [
+    "slotkeeper.cluster",
+    "slotkeeper.queue",
+    "containerized.master.env.AWS_",
+    "containerized.master.env.AZURE_",
+    "containerized.master.env.GOOGLE_",
+    "containerized.master.env.HADOOP_USER_NAME",
+];
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Request {
+    pub(super) id: u64,
+    /// `None` suspends the application.
+    pub(super) specification: Option<Specification>,
+    /// For the history. `None` starts the current version again.
+    pub(super) change: Option<String>,
+    pub(super) from: Option<String>,
+    /// Restarts the job without state.
+    pub(super) fresh: bool,
+    /// Drops the state if the job restarts.
+    pub(super) stateless: bool,
+    /// What `flink up` has started, and its Flink cluster id.
+    pub(super) adopted: Option<Specification>,
+    pub(super) adopted_id: Option<String>,
+}
+
+/// An application at one moment, which need not exist yet.
+pub(super) struct Controller<'a> {
+    pub(super) context: &'a Context,
+    pub(super) name: &'a ClusterName,
+    pub(super) cluster: Option<Cluster>,
+    /// The newest request, and the version of its record.
+    newest: Option<(Request, u64)>,
+}
+
+impl<'a> Controller<'a> {
+    pub(super) async fn read(context: &'a Context, name: &'a ClusterName) -> Result<Self, Failure> {
+        // The command makes several writes, which cannot share one key.
+        if context.idempotency_key.is_some() {
+            return Err(Failure::usage("this command takes no `--idempotency-key`"));
+        }
+        let mut own = Self { context, name, cluster: None, newest: None };
+        own.newest = own.record(&name.inbox(), REQUEST).await?;
+        own.cluster = Cluster::read(&context.client, &context.servers, name).await?;
+        Ok(own)
+    }
+
+    /// The request that the controller has yet to complete.
+    pub(super) fn pending(&self) -> Option<&Request> {
+        let answered = self.cluster.as_ref().and_then(Cluster::application).map_or(0, |known| known.answered);
+        self.newest.as_ref().map(|(request, _)| request).filter(|request| request.id > answered)
+    }
+
+    pub(super) async fn specification(&self, version: u32) -> Result<Option<Specification>, Failure> {
+        let read = self.record(&self.name.controller(), &format!("version.{version}")).await?;
+        Ok(read.map(|(specification, _)| specification))
+    }
+
+    pub(super) async fn record<T: DeserializeOwned>(
+        &self,
+        election: &str,
+        key: &str,
+    ) -> Result<Option<(T, u64)>, Failure> {
+        let read = unless(ProblemCode::UnknownRecord, self.context.client.record(election, key).await)?;
+        let parsed = read.map(|read| Ok((serde_json::from_str(&read.record.value)?, read.record.version)));
+        parsed.transpose().map_err(|error: serde_json::Error| {
+            Failure::new(Exit::Refused, format!("the record `{key}` of `{election}` cannot be read: {error}"))
+        })
+    }
+
+    /// Hands over a request, and returns its id. `site` says where the controller runs.
+    pub(super) async fn submit(&self, mut request: Request, site: &Specification) -> Result<u64, Failure> {
+        let taken = self.cluster.as_ref().and_then(Cluster::application).map_or(0, |known| known.request);
+        let (newest, version) = self.newest.as_ref().map_or((0, 0), |(old, version)| (old.id, *version));
+        request.id = newest.max(taken) + 1;
+        // The servers refuse a wrong queue or priority here, before there is a request.
+        self.put_job(request.specification.as_ref().unwrap_or(site)).await?;
+        match self.write(REQUEST, &request, version, site).await {
+            Err(error) if error.code() == Some(ProblemCode::VersionMismatch) => {
+                let message = format!("another command has changed `{}` meanwhile", self.name);
+                return Err(Failure::new(Exit::Refused, message).with_hint("run this one again"));
+            }
+            written => written.map_err(Failure::of_what_stands)?,
+        }
+        self.declare(site).await?;
+        Ok(request.id)
+    }
+
+    /// Writes to the inbox, if the record has this version.
+    pub(super) async fn write(
+        &self,
+        key: &str,
+        value: &impl Serialize,
+        version: u64,
+        site: &Specification,
+    ) -> Result<(), ClientError> {
+        let (client, inbox) = (&self.context.client, self.name.inbox());
+        let campaign = Campaign { queue: queue_of(site), ..Campaign::new("shared", INBOX_LEASE) };
+        let term = client.campaign(&inbox, &campaign).await?.term;
+        let put = PutRecord { term, value: serde_json::json!(value).to_string(), if_version: Some(version) };
+        client.put_record(&inbox, key, &put).await.map(drop)
+    }
+
+    pub(super) async fn put_job(&self, site: &Specification) -> Result<(), Failure> {
+        let priority = site.field("priority").and_then(|text| text.parse::<i32>().ok()).unwrap_or(0);
+        let job = PutJob { queue: queue_of(site), priority: priority.saturating_add(1), ..PutJob::default() };
+        let put = self.context.client.put_job(&self.name.controller(), &job).await;
+        put.map(drop).map_err(Failure::of_what_stands)
+    }
+
+    /// Makes sure that the controller runs. An idle one may be clearing its requirement at the same time.
+    pub(super) async fn declare(&self, site: &Specification) -> Result<(), Failure> {
+        let (client, job) = (&self.context.client, self.name.controller());
+        let mut declared = Ok(());
+        for _ in 0..DECLARATIONS_MAX {
+            let version = client.job(&job).await?.requirements_version.next();
+            let declaration =
+                Declaration { version, requirements: vec![requirement(site)], job_master_id: None };
+            declared = client.declare(&job, &declaration).await.map(drop);
+            let refusal = declared.as_ref().err().and_then(ClientError::code);
+            if !matches!(refusal, Some(ProblemCode::StaleVersion | ProblemCode::VersionReused)) {
+                break;
+            }
+        }
+        declared.map_err(Failure::of_what_stands)
+    }
+}
+
+fn queue_of(site: &Specification) -> Option<QueueName> {
+    QueueName::new(site.field("queue")?).ok()
+}
+
+fn requirement(site: &Specification) -> RequirementSpec {
+    let options = site.options().into_iter();
+    let own = options.filter(|(key, _)| OWN_OPTIONS.iter().any(|start| key.starts_with(start)));
+    let mut launch = site.jobmanagers.launch.clone();
+    if let Some(launch) = &mut launch {
+        launch.args = vec!["controller".to_owned()];
+        launch.args.extend(own.map(|(key, value)| format!("{key}={value}")));
+    }
+    let label = flink::name(VERSION_LABEL);
+    RequirementSpec {
+        name: RequirementName::new("controller").expect("the name is valid"),
+        // It is nearly idle, and a part of a core would leave the rest too small for a TaskManager.
+        profile: Some(flink::profile(CpuCores::default(), MEMORY)),
+        desired: 1,
+        constraints: vec![Constraint::Label { label, op: LabelOperator::Exists, values: Vec::new() }],
+        launch,
+        migrate: Some(Migrate { max_parallel: 1, ready_after: DurationText { ms: 5000 } }),
+        ..site.jobmanagers.clone()
+    }
+}

@@ -1,0 +1,305 @@
+//! The file that `flink apply` reads, checked and turned into the options of `flink up` and a policy.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::path::{Path, PathBuf};
+
+use serde::Deserialize;
+
+use super::artifact::Artifact;
+use super::cluster::ClusterName;
+use super::options::{self, Up};
+use super::specification::{Autoscale, Format, Mode, Policy, Upgrade, option_of};
+use crate::api::ids::{Name, QueueName};
+use crate::api::units::{CpuCores, DurationText, MemorySize};
+use crate::cli::failure::Failure;
+use crate::cli::values::document;
+use crate::cli::values::source::Source;
+
+const MINUTE_MS: u64 = 60_000;
+const DURATION_MS_MAX: u64 = 365 * 24 * 60 * MINUTE_MS;
+/// Flink's own limit.
+const PARALLELISM: RangeInclusive<u32> = 1..=32_768;
+const SCHEDULER: &str = "jobmanager.scheduler";
+
+/// Flink options that would break an upgrade, each with what to use instead.
+const RESERVED: [(&str, &str); 8] = [
+    ("execution.state-recovery.path", "`from_savepoint`, or `--from`"),
+    ("execution.savepoint.path", "`from_savepoint`, or `--from`"),
+    ("execution.state-recovery.claim-mode", "nothing: a rollback needs NO_CLAIM"),
+    ("execution.savepoint-restore-mode", "nothing: a rollback needs NO_CLAIM"),
+    ("execution.shutdown-on-application-finish", "nothing: `flink get` shows how it ended"),
+    ("high-availability.storageDir", "`storage_dir`"),
+    ("slotkeeper.managed", "nothing"),
+    ("slotkeeper.spare", "nothing"),
+];
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct File {
+    name: String,
+    jar: Option<String>,
+    python: Option<String>,
+    sql: Option<String>,
+    class: Option<String>,
+    #[serde(default)]
+    args: Vec<String>,
+    #[serde(default)]
+    jars: Vec<String>,
+    storage_dir: Option<String>,
+    parallelism: Option<u32>,
+    upgrade: Option<Upgrade>,
+    from_savepoint: Option<String>,
+    stable_after: Option<DurationText>,
+    start_timeout: Option<DurationText>,
+    savepoints: Option<Savepoints>,
+    autoscale: Option<Scaling>,
+    #[serde(default, deserialize_with = "crate::api::unique_map")]
+    config: BTreeMap<String, String>,
+    #[serde(default, deserialize_with = "crate::api::unique_map")]
+    env: BTreeMap<String, String>,
+    jobmanagers: Option<u32>,
+    jobmanager_memory: Option<MemorySize>,
+    jobmanager_cpu: Option<CpuCores>,
+    taskmanager_memory: Option<MemorySize>,
+    slots: Option<u32>,
+    queue: Option<QueueName>,
+    launcher: Option<Name>,
+    priority: Option<i32>,
+    flink_version: Option<String>,
+    keep_for: Option<DurationText>,
+}
+
+#[derive(Clone, Copy, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Savepoints {
+    every: Option<DurationText>,
+    keep: Option<u32>,
+    format: Option<Format>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Scaling {
+    mode: Mode,
+    min: Option<u32>,
+    max: Option<u32>,
+    utilization: Option<f64>,
+    window: Option<DurationText>,
+    scale_down_after: Option<DurationText>,
+    catch_up: Option<DurationText>,
+}
+
+/// What a file asks for.
+pub(super) struct Wanted {
+    pub(super) up: Up,
+    pub(super) policy: Policy,
+    /// The local files, which the options name by their copies.
+    pub(super) artifacts: Vec<Artifact>,
+    pub(super) source: Source,
+}
+
+/// A field, and what is wrong with it.
+struct Invalid(String, String);
+
+fn invalid(field: &str, problem: impl Into<String>) -> Invalid {
+    Invalid(field.to_owned(), problem.into())
+}
+
+fn within<T>(field: &str, value: Option<T>, range: RangeInclusive<T>) -> Result<Option<T>, Invalid>
+where
+    T: PartialOrd + std::fmt::Display,
+{
+    if value.as_ref().is_none_or(|value| range.contains(value)) {
+        return Ok(value);
+    }
+    Err(invalid(field, format!("must be between {} and {}", range.start(), range.end())))
+}
+
+fn millis(field: &str, value: Option<DurationText>, least_ms: u64) -> Result<Option<u64>, Invalid> {
+    let range = DurationText { ms: least_ms }..=DurationText { ms: DURATION_MS_MAX };
+    Ok(within(field, value, range)?.map(|duration| duration.ms))
+}
+
+/// `storage_dir` takes the place of the file's. Nothing is written.
+pub(super) fn read(path: &Path, storage_dir: Option<&str>) -> Result<Wanted, Failure> {
+    let (mut file, source) = document::read_with_source::<File>(path)?;
+    file.storage_dir = storage_dir.map(str::to_owned).or(file.storage_dir);
+    let folder = path.parent().unwrap_or(Path::new("")).to_owned();
+    let mut reader = Reader { file: &file, folder, artifacts: Vec::new() };
+    match reader.up().and_then(|up| Ok((up, reader.policy()?))) {
+        Ok((up, policy)) => Ok(Wanted { up, policy, artifacts: reader.artifacts, source }),
+        Err(Invalid(field, problem)) => Err(source.invalid(&field, &problem)),
+    }
+}
+
+struct Reader<'a> {
+    file: &'a File,
+    folder: PathBuf,
+    artifacts: Vec<Artifact>,
+}
+
+impl Reader<'_> {
+    fn up(&mut self) -> Result<Up, Invalid> {
+        let file = self.file;
+        let mut up = Up::named(ClusterName::parse(&file.name).map_err(|problem| invalid("name", problem))?);
+        up.storage_dir = self.storage_dir()?;
+        up.jobmanagers = within("jobmanagers", file.jobmanagers, 1..=2)?.unwrap_or(up.jobmanagers);
+        up.jobmanager_memory = file.jobmanager_memory.unwrap_or(up.jobmanager_memory);
+        up.jobmanager_cpu = file.jobmanager_cpu.unwrap_or(up.jobmanager_cpu);
+        up.taskmanager_memory = file.taskmanager_memory;
+        up.slots = within("slots", file.slots, 1..=1024)?;
+        up.priority = within("priority", file.priority, i32::MIN..=i32::MAX - 1)?.unwrap_or(up.priority);
+        let keep_for = within("keep_for", file.keep_for, DurationText::default()..=options::KEEP_FOR_MAX)?;
+        up.keep_for = keep_for.unwrap_or(up.keep_for);
+        up.queue.clone_from(&file.queue);
+        up.launcher.clone_from(&file.launcher);
+        up.flink_version.clone_from(&file.flink_version);
+        up.arguments.clone_from(&file.args);
+        up.options = self.options()?.iter().map(|(key, value)| format!("{key}={value}")).collect();
+        Ok(up)
+    }
+
+    fn options(&mut self) -> Result<BTreeMap<String, String>, Invalid> {
+        let file = self.file;
+        let mut fields = self.program()?;
+        let parallelism = within("parallelism", file.parallelism, PARALLELISM)?;
+        fields.extend(parallelism.map(|count| ("parallelism", count.to_string())));
+        let sizes = [file.slots.map(|_| "slots"), file.taskmanager_memory.map(|_| "taskmanager_memory")];
+        for (key, value) in &file.config {
+            let refused = |problem: String| invalid(&format!("config.{key}"), problem);
+            let mut given = fields.keys().chain(sizes.iter().flatten());
+            if let Some(field) = given.find(|field| option_of(field) == key) {
+                return Err(refused(format!("`{field}` sets this option too; keep one of them")));
+            }
+            if let Some((_, instead)) = RESERVED.iter().chain(&options::RESERVED).find(|(own, _)| own == key)
+            {
+                let instead =
+                    if instead.starts_with("`--") { as_key(instead) } else { (*instead).to_owned() };
+                return Err(refused(format!("Slotkeeper sets this option itself; use {instead}")));
+            }
+            if key.is_empty() || key.contains(|c: char| c == '=' || c.is_whitespace()) || value.contains('\0')
+            {
+                return Err(refused("write an option as `key: value`".to_owned()));
+            }
+        }
+        let mut all = file.config.clone();
+        all.extend(fields.into_iter().map(|(field, value)| (option_of(field).to_owned(), value)));
+        for (name, value) in &file.env {
+            let is_word = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+            if !is_word || name.bytes().next().is_none_or(|first| first.is_ascii_digit()) {
+                let problem = "a variable's name has letters, digits and `_`, and no digit first";
+                return Err(invalid(&format!("env.{name}"), problem));
+            }
+            for role in ["master", "taskmanager"] {
+                all.entry(format!("containerized.{role}.env.{name}")).or_insert_with(|| value.clone());
+            }
+        }
+        if file.autoscale.as_ref().is_some_and(|scaling| scaling.mode == Mode::On) {
+            let scheduler = all.entry(SCHEDULER.to_owned()).or_insert_with(|| "adaptive".to_owned());
+            if !scheduler.eq_ignore_ascii_case("adaptive") {
+                return Err(invalid(
+                    &format!("config.{SCHEDULER}"),
+                    "`autoscale` needs the value `adaptive`",
+                ));
+            }
+        }
+        Ok(all)
+    }
+
+    /// The values of the fields that say what runs.
+    fn program(&mut self) -> Result<BTreeMap<&'static str, String>, Invalid> {
+        let (file, mut fields) = (self.file, BTreeMap::new());
+        for (field, given) in [("jar", &file.jar), ("python", &file.python), ("sql", &file.sql)] {
+            match given {
+                Some(_) if !fields.is_empty() => {
+                    return Err(invalid(field, "give only one of `jar`, `python` and `sql`"));
+                }
+                Some(given) => drop(fields.insert(field, self.artifact(field, given)?)),
+                None => {}
+            }
+        }
+        if fields.is_empty() {
+            return Err(invalid("jar", "missing; give one of `jar`, `python` and `sql`"));
+        }
+        if file.class.is_some() && file.jar.is_none() {
+            return Err(invalid("class", "only a `jar` has a main class"));
+        }
+        fields.extend(file.class.clone().map(|class| ("class", class)));
+        let jars =
+            file.jars.iter().enumerate().map(|(index, jar)| self.artifact(&format!("jars[{index}]"), jar));
+        let jars = jars.collect::<Result<Vec<_>, _>>()?;
+        fields.extend((!jars.is_empty()).then(|| ("jars", serde_json::json!(jars).to_string())));
+        Ok(fields)
+    }
+
+    fn artifact(&mut self, field: &str, given: &str) -> Result<String, Invalid> {
+        if options::is_uri(given) {
+            return Ok(given.to_owned());
+        }
+        let no_storage =
+            "a local file is copied to the storage directory; give `storage_dir` or `--storage-dir`";
+        let storage = self.storage_dir()?.ok_or_else(|| invalid(field, no_storage))?;
+        let artifact = Artifact::plan(&self.folder.join(given), &storage, field.starts_with("jar"));
+        let artifact = artifact.map_err(|problem| invalid(field, problem))?;
+        let copy = artifact.copy.display().to_string();
+        self.artifacts.push(artifact);
+        Ok(copy)
+    }
+
+    fn storage_dir(&self) -> Result<Option<String>, Invalid> {
+        self.location("storage_dir", self.file.storage_dir.as_deref())
+    }
+
+    fn location(&self, field: &str, given: Option<&str>) -> Result<Option<String>, Invalid> {
+        let Some(given) = given else { return Ok(None) };
+        if given.trim().is_empty() || given.starts_with(['~', '$']) {
+            return Err(invalid(field, "give a path or a URI; `~` and variables are not expanded"));
+        }
+        if options::is_uri(given) {
+            return Ok(Some(given.trim_end_matches('/').to_owned()));
+        }
+        // The same file must give the same text, from whichever directory it is applied.
+        let folder =
+            self.folder.join(".").canonicalize().map_err(|error| invalid(field, error.to_string()))?;
+        Ok(Some(folder.join(given).components().collect::<PathBuf>().display().to_string()))
+    }
+
+    fn policy(&self) -> Result<Policy, Invalid> {
+        let (file, default) = (self.file, Policy::default());
+        let savepoints = file.savepoints.unwrap_or_default();
+        Ok(Policy {
+            upgrade: file.upgrade.unwrap_or(default.upgrade),
+            from_savepoint: self.location("from_savepoint", file.from_savepoint.as_deref())?,
+            stable_after_ms: millis("stable_after", file.stable_after, 0)?.unwrap_or(default.stable_after_ms),
+            start_timeout_ms: millis("start_timeout", file.start_timeout, 1000)?
+                .unwrap_or(default.start_timeout_ms),
+            savepoint_every_ms: millis("savepoints.every", savepoints.every, 1000)?.unwrap_or(0),
+            savepoints_kept: within("savepoints.keep", savepoints.keep, 1..=1000)?
+                .unwrap_or(default.savepoints_kept),
+            savepoint_format: savepoints.format.unwrap_or(default.savepoint_format),
+            autoscale: file.autoscale.as_ref().map(Scaling::checked).transpose()?,
+        })
+    }
+}
+
+impl Scaling {
+    fn checked(&self) -> Result<Autoscale, Invalid> {
+        let min = within("autoscale.min", self.min, PARALLELISM)?.unwrap_or(1);
+        let scale_down_after = millis("autoscale.scale_down_after", self.scale_down_after, 0)?;
+        Ok(Autoscale {
+            mode: self.mode,
+            min,
+            max: within("autoscale.max", self.max, min..=*PARALLELISM.end())?.unwrap_or(min.max(200)),
+            utilization: within("autoscale.utilization", self.utilization, 0.1..=0.95)?.unwrap_or(0.7),
+            window_ms: millis("autoscale.window", self.window, 1000)?.unwrap_or(5 * MINUTE_MS),
+            scale_down_after_ms: scale_down_after.unwrap_or(30 * MINUTE_MS),
+            catch_up_ms: millis("autoscale.catch_up", self.catch_up, 1000)?.unwrap_or(10 * MINUTE_MS),
+        })
+    }
+}
+
+/// Names the file's key in a text that names an option of `flink up`.
+pub(super) fn as_key(text: &str) -> String {
+    text.replace("`--", "`").replace('-', "_")
+}

@@ -1,0 +1,118 @@
+//! `slotkeeper flink get` and `history`.
+
+use super::cluster::{Cluster, ClusterName};
+use crate::api::flink::{FlinkSavepoint, FlinkScaling, FlinkVersion};
+use crate::api::units::Timestamp;
+use crate::cli::context::Context;
+use crate::cli::failure::Failure;
+use crate::cli::table::{Details, Table, printable};
+use crate::cli::watch::{self, WatchOption};
+use crate::client::normalized_address;
+
+#[derive(Debug, clap::Args)]
+pub(in crate::cli) struct Get {
+    /// Name of the application or cluster
+    #[arg(value_name = "NAME", value_parser = ClusterName::parse)]
+    name: ClusterName,
+    #[command(flatten)]
+    watch: WatchOption,
+}
+
+pub(super) async fn run(get: &Get, context: &Context) -> Result<(), Failure> {
+    watch::show(context, get.watch, |context| async move {
+        let cluster = Cluster::existing(&context, &get.name).await?;
+        context.printer.data(&cluster, |cluster| {
+            let parts = cluster.application().map(|application| {
+                savepoints(&application.savepoints)
+                    + &application.scaling.as_ref().map(scaling).unwrap_or_default()
+            });
+            summary(cluster, &context) + &parts.unwrap_or_default()
+        });
+        Ok(())
+    })
+    .await
+}
+
+pub(super) async fn history(get: &Get, context: &Context) -> Result<(), Failure> {
+    watch::show(context, get.watch, |context| async move {
+        let cluster = Cluster::existing(&context, &get.name).await?;
+        let application = cluster.applied()?;
+        context.printer.list(&application.history, |history| versions(history, application.version));
+        Ok(())
+    })
+    .await
+}
+
+pub(super) fn summary(cluster: &Cluster, context: &Context) -> String {
+    let (status, application) = (&cluster.status, cluster.application());
+    let mut details = Details::default()
+        .with("name", &status.name)
+        .with("state", cluster.state_text())
+        .with_some("version", application.map(|known| known.version).filter(|version| *version > 0))
+        .with_some("Flink", status.flink_version.as_ref())
+        .with_some("queue", cluster.queue.as_ref())
+        .with("JobManagers", cluster.jobmanagers)
+        .with("TaskManagers", cluster.taskmanagers)
+        .with_some("web UI", status.web_ui.as_ref().and(stable_address(&status.name, context)))
+        .with_some("newest state", status.restore.as_ref().map(|point| &point.path))
+        .with_some(
+            "last change",
+            application.and_then(|known| known.error.as_ref().or(known.warning.as_ref())),
+        )
+        .with_some("error", status.error.as_ref());
+    for job in &status.jobs {
+        let exception = job.last_error.as_ref().zip(job.last_error_at);
+        details = details
+            .with("job", format!("{} ({})", job.name, job.state))
+            .with_some("  parallelism", job.parallelism)
+            .with_some("  last checkpoint", job.checkpoint_at.map(time))
+            .with("  restarts", job.restarts)
+            .with_some("  last exception", exception.map(|(text, at)| format!("{} {text}", time(at))));
+    }
+    details.render()
+}
+
+fn stable_address(name: &str, context: &Context) -> Option<String> {
+    Some(format!("{}/flink/{name}/", normalized_address(context.servers.first()?).ok()?))
+}
+
+fn time(unix_ms: u64) -> String {
+    Timestamp { unix_ms }.to_string()
+}
+
+fn versions(history: &[FlinkVersion], current: u32) -> String {
+    let mut table = Table::new(&["VERSION", "TIME", "OUTCOME", "CHANGE", "STARTED FROM"]);
+    let mut errors = String::new();
+    for version in history {
+        let number =
+            format!("{}{}", version.number, if version.number == current { " (current)" } else { "" });
+        let from = version.from.clone().unwrap_or_default();
+        table.row([number, time(version.at), version.outcome.clone(), version.change.clone(), from]);
+        errors.extend(
+            version.error.iter().map(|error| format!("\nversion {}: {}\n", version.number, printable(error))),
+        );
+    }
+    table.render() + &errors
+}
+
+fn savepoints(all: &[FlinkSavepoint]) -> String {
+    let mut table = Table::new(&["SAVEPOINT", "TIME", "VERSION", "PATH"]);
+    for savepoint in all {
+        let failure = savepoint.error.as_ref().map(|error| format!("failed: {error}"));
+        let outcome = savepoint.path.clone().or(failure).unwrap_or_else(|| "under way".to_owned());
+        table.row([savepoint.kind.clone(), time(savepoint.at), savepoint.version.to_string(), outcome]);
+    }
+    if all.is_empty() { String::new() } else { format!("\n{}", table.render()) }
+}
+
+fn scaling(scaling: &FlinkScaling) -> String {
+    let mut lines = vec![String::new(), format!("Autoscaler: {}", scaling.status)];
+    for decision in &scaling.decisions {
+        let kind = if decision.applied { "rescaled" } else { "advice" };
+        lines.push(format!("{} {kind}: {}", time(decision.at), decision.reason));
+        for vertex in &decision.vertices {
+            lines.push(format!("  {} from {} to {}: {}", vertex.name, vertex.from, vertex.to, vertex.reason));
+        }
+    }
+    lines.iter().map(|line| printable(line) + "\n").collect()
+}

@@ -1,0 +1,162 @@
+//! `slotkeeper flink suspend`, `resume`, `rollback` and `savepoint`.
+
+use super::cluster::{Cluster, ClusterName};
+use super::controller::{Controller, Request};
+use super::progress::{Step, Wait};
+use super::specification::{Specification, Upgrade};
+use super::{get, options};
+use crate::api::flink::{FlinkApplication, FlinkSavepoint, SAVEPOINT_PREFIX};
+use crate::cli::context::Context;
+use crate::cli::exit::Exit;
+use crate::cli::failure::Failure;
+use crate::cli::table::printable;
+
+#[derive(Debug, clap::Args)]
+pub(in crate::cli) struct Named {
+    /// Name of the application
+    #[arg(value_name = "NAME", value_parser = ClusterName::parse)]
+    name: ClusterName,
+    #[command(flatten)]
+    wait: Wait,
+}
+
+/// Return to an earlier version of an application, with its newest state
+#[derive(Debug, clap::Args)]
+pub(in crate::cli) struct Rollback {
+    #[command(flatten)]
+    named: Named,
+    /// A number of `flink history` [default: the last stable one before the current]
+    #[arg(long, value_name = "VERSION")]
+    to: Option<u32>,
+    /// Start from this savepoint or checkpoint instead; the job repeats its output since then
+    #[arg(long, value_name = "PATH", value_parser = options::location)]
+    from: Option<String>,
+}
+
+/// Take a savepoint of a running application, and print its path; Slotkeeper never deletes it
+#[derive(Debug, clap::Args)]
+pub(in crate::cli) struct Savepoint {
+    #[command(flatten)]
+    named: Named,
+    /// Directory that all machines share [default: savepoints/NAME in the storage directory]
+    #[arg(long, value_name = "DIR", value_parser = options::location)]
+    dir: Option<String>,
+}
+
+/// The application, and its current version.
+async fn current<'a>(
+    controller: &'a Controller<'_>,
+) -> Result<(&'a FlinkApplication, Specification), Failure> {
+    let name = controller.name;
+    let application = controller.cluster.as_ref().ok_or_else(|| name.unknown())?.applied()?;
+    let specification = controller.specification(application.version).await?.ok_or_else(|| {
+        Failure::new(Exit::Refused, format!("no version of `{name}` has started"))
+            .with_hint(format!("`slotkeeper flink get {name}` says why"))
+    })?;
+    Ok((application, specification))
+}
+
+async fn carry_out(
+    named: &Named,
+    controller: &Controller<'_>,
+    request: Request,
+    site: &Specification,
+) -> Result<(), Failure> {
+    let id = controller.submit(request, site).await?;
+    let cluster = named.wait.for_request(controller, id).await?;
+    controller.context.printer.data(&cluster, |cluster| get::summary(cluster, controller.context));
+    Ok(())
+}
+
+pub(super) async fn suspend(named: &Named, context: &Context) -> Result<(), Failure> {
+    let controller = Controller::read(context, &named.name).await?;
+    let (application, specification) = current(&controller).await?;
+    if matches!(application.phase.as_str(), "suspended" | "finished") && controller.pending().is_none() {
+        context
+            .printer
+            .done(&controller.cluster, &format!("`{}` is {} already", named.name, application.phase));
+        return Ok(());
+    }
+    carry_out(named, &controller, Request::default(), &specification).await
+}
+
+pub(super) async fn resume(named: &Named, context: &Context) -> Result<(), Failure> {
+    let controller = Controller::read(context, &named.name).await?;
+    let (application, specification) = current(&controller).await?;
+    if !application.is_idle() && controller.pending().is_none_or(|request| request.specification.is_some()) {
+        // This brings back a controller whose job was deleted.
+        controller.put_job(&specification).await?;
+        controller.declare(&specification).await?;
+        context
+            .printer
+            .done(&controller.cluster, &format!("`{}` is {} already", named.name, application.phase));
+        return Ok(());
+    }
+    let request = Request { specification: Some(specification.clone()), ..Request::default() };
+    carry_out(named, &controller, request, &specification).await
+}
+
+pub(super) async fn rollback(verb: &Rollback, context: &Context) -> Result<(), Failure> {
+    let name = &verb.named.name;
+    let controller = Controller::read(context, name).await?;
+    let (application, running) = current(&controller).await?;
+    // During an upgrade the stable version is the earlier one, although it may still run.
+    let is_upgrading = application.history.last().is_some_and(|newest| newest.outcome == "deploying");
+    let earlier = application.history.iter().rfind(|version| match verb.to {
+        Some(number) => version.number == number,
+        None => version.outcome == "stable" && (is_upgrading || version.number < application.version),
+    });
+    let number = earlier.map_or(0, |version| version.number);
+    let Some(target) = controller.specification(number).await? else {
+        let what = verb.to.map_or("earlier stable version".to_owned(), |number| format!("version {number}"));
+        let failure = Failure::new(Exit::Refused, format!("`{name}` has no {what}"));
+        return Err(failure.with_hint(format!("`slotkeeper flink history {name}` lists the versions")));
+    };
+    for change in target.changes_since(Some(&running)) {
+        context.printer.talk(change.lines().trim_end());
+    }
+    let request = Request {
+        change: Some(format!("rollback to version {number}")),
+        from: verb.from.clone(),
+        stateless: [&running, &target].iter().all(|version| version.policy.upgrade == Upgrade::Stateless),
+        specification: Some(target.clone()),
+        ..Request::default()
+    };
+    carry_out(&verb.named, &controller, request, &target).await
+}
+
+pub(super) async fn savepoint(verb: &Savepoint, context: &Context) -> Result<(), Failure> {
+    let name = &verb.named.name;
+    let controller = Controller::read(context, name).await?;
+    let (application, specification) = current(&controller).await?;
+    refuse_idle(name, application)?;
+    let key = format!("{SAVEPOINT_PREFIX}{:032x}", rand::random::<u128>());
+    controller.write(&key, &serde_json::json!({"directory": verb.dir}), 0, &specification).await?;
+    if verb.named.wait.wait.ms == 0 {
+        context
+            .printer
+            .done(&controller.cluster, &format!("accepted; `slotkeeper flink get {name}` will list it"));
+        return Ok(());
+    }
+    let step = async || match controller.record::<FlinkSavepoint>(&name.controller(), &key).await? {
+        Some((FlinkSavepoint { error: Some(error), .. }, _)) => {
+            Err(Failure::new(Exit::Refused, format!("the savepoint has failed: {}", printable(&error))))
+        }
+        Some((taken, _)) if taken.path.is_some() => Ok(Step::Done(taken)),
+        _ => {
+            refuse_idle(name, Cluster::existing(context, name).await?.applied()?)?;
+            Ok(Step::Pending("waiting for the savepoint".to_owned()))
+        }
+    };
+    let taken = verb.named.wait.until(&controller, step).await?;
+    context.printer.data(&taken, |taken| printable(taken.path.as_deref().unwrap_or_default()) + "\n");
+    Ok(())
+}
+
+fn refuse_idle(name: &ClusterName, application: &FlinkApplication) -> Result<(), Failure> {
+    if !application.is_idle() {
+        return Ok(());
+    }
+    let failure = Failure::new(Exit::Refused, format!("`{name}` does not run: it is {}", application.phase));
+    Err(failure.with_hint(format!("`slotkeeper flink get {name}` shows the path of its newest state")))
+}

@@ -1,0 +1,123 @@
+//! Follows a request to an application's controller until it is complete.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::cluster::{self, Cluster};
+use super::controller::Controller;
+use super::up;
+use crate::api::ids::AllocationId;
+use crate::api::units::DurationText;
+use crate::cli::exit::Exit;
+use crate::cli::failure::Failure;
+use crate::cli::table::printable;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Clone, Copy, clap::Args)]
+pub(super) struct Wait {
+    /// How long to wait for the outcome; 0s returns once the request is accepted
+    #[arg(long, value_name = "DURATION", value_parser = DurationText::parse, default_value = "30m")]
+    pub(super) wait: DurationText,
+}
+
+pub(super) enum Step<T> {
+    Done(T),
+    /// What the command waits for.
+    Pending(String),
+}
+
+impl Wait {
+    /// Repeats `step`, also across an outage of the servers, and prints each new text.
+    pub(super) async fn until<T>(
+        self,
+        controller: &Controller<'_>,
+        mut step: impl AsyncFnMut() -> Result<Step<T>, Failure>,
+    ) -> Result<T, Failure> {
+        let (start, mut reported) = (tokio::time::Instant::now(), String::new());
+        loop {
+            let text = match step().await {
+                Ok(Step::Done(value)) => return Ok(value),
+                Ok(Step::Pending(text)) => text,
+                Err(failure) if failure.exit == Exit::Unavailable => "waiting for the servers".to_owned(),
+                Err(failure) => return Err(failure),
+            };
+            if start.elapsed() >= Duration::from_millis(self.wait.ms) {
+                let hint = format!("the work goes on; `slotkeeper flink get {}` shows it", controller.name);
+                let message = printable(&format!("after {}, still {text}", self.wait));
+                return Err(Failure::new(Exit::Unavailable, message).with_hint(hint));
+            }
+            if text != reported {
+                controller.context.printer.talk(&printable(&text));
+                reported = text;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns the cluster once the request has succeeded.
+    pub(super) async fn for_request(self, controller: &Controller<'_>, id: u64) -> Result<Cluster, Failure> {
+        let (context, name) = (controller.context, controller.name);
+        context.printer.talk("accepted; the work goes on if this command ends");
+        if self.wait.ms == 0 {
+            return Cluster::existing(context, name).await;
+        }
+        let mut seen = BTreeSet::new();
+        let cluster = self.until(controller, async || step(controller, id, &mut seen).await).await?;
+        let Some(application) = cluster.application() else { return Ok(cluster) };
+        if let Some(warning) = &application.warning {
+            context.printer.talk(&format!("warning: {}", printable(warning)));
+        }
+        let Some(error) = &application.error else { return Ok(cluster) };
+        let is_running = cluster.status.jobs.iter().any(|job| job.state == "running");
+        let now = match application.version {
+            _ if application.is_idle() => "nothing runs".to_owned(),
+            version if is_running => format!("version {version} runs"),
+            version => format!("version {version} keeps trying"),
+        };
+        let newest = application.history.last().filter(|newest| newest.outcome == "rolled_back");
+        let is_rollback =
+            newest.is_some_and(|newest| error.starts_with(&format!("version {} ", newest.number)));
+        let what = if is_rollback { "was rolled back" } else { "has failed" };
+        let mut failure = Failure::new(Exit::Refused, format!("the change of `{name}` {what}; {now}"));
+        failure.causes = error.lines().map(printable).collect();
+        Err(failure.with_hint(format!("`slotkeeper flink logs {name} --all` has the JobManagers' logs")))
+    }
+}
+
+async fn step(
+    controller: &Controller<'_>,
+    id: u64,
+    seen: &mut BTreeSet<AllocationId>,
+) -> Result<Step<Cluster>, Failure> {
+    let (client, name) = (&controller.context.client, controller.name);
+    let cluster = Cluster::existing(controller.context, name).await?;
+    let Some(application) = cluster.application().filter(|known| known.request >= id) else {
+        if let Some(ended) = up::failed_process(client, &name.controller(), seen).await? {
+            let failure = up::start_failure("the controller", &ended);
+            controller.context.printer.talk(&format!(
+                "warning: {}: {}",
+                failure.message,
+                failure.causes.join(" ")
+            ));
+        }
+        let room = cluster::lack_of_room(client, &name.controller()).await?;
+        return Ok(Step::Pending(format!("waiting for the application's controller{room}")));
+    };
+    if application.request > id {
+        return Err(Failure::new(Exit::Refused, format!("a later change of `{name}` has replaced this one")));
+    }
+    if application.answered == id {
+        return Ok(Step::Done(cluster));
+    }
+    let verb = if application.error.is_some() { "rolling back to" } else { "starting" };
+    let text = match (application.phase.as_str(), cluster.status.jobs.first().map(|job| job.state.as_str())) {
+        ("preparing", _) => "starting the new processes beside the running job".to_owned(),
+        ("saving", _) => "saving the job's state".to_owned(),
+        ("switching", _) => "stopping any earlier processes".to_owned(),
+        (_, Some("waiting")) => "waiting for room for a TaskManager".to_owned(),
+        (_, Some("running")) => format!("checking that version {} is stable", application.version),
+        _ => format!("{verb} version {}", application.version),
+    };
+    Ok(Step::Pending(text + &cluster::lack_of_room(client, &name.jobmanagers_job()).await?))
+}

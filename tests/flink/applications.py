@@ -1,0 +1,321 @@
+"""The tests of `run` on `flink apply`: upgrades under faults, rollback, savepoints, takeover and drains."""
+
+import json
+import os
+import signal
+import time
+from pathlib import Path
+
+from clusters import FLINK_OPTIONS, LEASE, Flink, Launched, RunningSums, patient_fleet, step
+from fleet import Fleet, Sandbox, Slotkeeper, wait_for
+from recovery import INCREMENTAL, exists
+
+
+class Applied(Launched):
+    """An application of `flink apply`. `keys` are those of its file, and `config` is merged."""
+
+    def __init__(self, slotkeeper: Slotkeeper, folder: Path, name: str = "app", **keys: object) -> None:
+        super().__init__(slotkeeper, name)
+        self.file, self.storage = folder / f"{name}.json", folder / "storage"
+        self.keys = {"name": name, "storage_dir": self.storage, "jobmanager_memory": "900m", "taskmanager_memory": "1g"}
+        self.keys |= {"stable_after": "1s", "config": FLINK_OPTIONS | LEASE}
+        self.keys = self.write(**keys)
+
+    def write(self, **changes: object) -> dict:
+        keys = self.keys | changes
+        keys["config"] = {key: str(value) for key, value in (self.keys["config"] | keys["config"]).items()}
+        keys["args"] = [str(word) for word in keys.get("args", [])]
+        self.file.write_text(json.dumps(keys, default=str))
+        return keys
+
+    def apply(self, *options: object, **changes: object) -> dict:
+        """Applies changes that must succeed, and that stay for later calls."""
+        self.keys = self.write(**changes)
+        return self.slotkeeper.cli("flink", "apply", self.file, *options)
+
+    def fail(self, cause: str, *options: object, **changes: object) -> str:
+        self.write(**changes)
+        done = self.slotkeeper.run("flink", "apply", self.file, *options)
+        assert done.returncode == 1 and cause in done.stderr, done.stderr
+        return done.stderr
+
+    def verb(self, verb: str, *options: object) -> dict:
+        return self.slotkeeper.cli("flink", verb, self.name, *options)
+
+    def state(self) -> dict:
+        return json.loads(self.slotkeeper.api(f"/v1/elections/flink.{self.name}.controller/records/state")["value"])
+
+    def controllers(self) -> dict:
+        return self.slotkeeper.allocations(f"flink.{self.name}.controller")
+
+    def controller(self) -> dict:
+        return next(iter(wait_for("the controller", self.controllers).values()))
+
+    def processes(self) -> set[str]:
+        return {*self.jobmanagers(), *self.taskmanagers()}
+
+    def wait_for_phase(self, phase: str) -> None:
+        wait_for(f"the phase {phase}", lambda: self.state()["phase"] == phase, interval=0.05)
+
+
+class Sums(Applied):
+    """`RunningSums`, whose job name tells its versions apart."""
+
+    def __init__(self, slotkeeper: Slotkeeper, sandbox: Sandbox, flink: Flink, **keys: object) -> None:
+        self.job = RunningSums(self, sandbox.folder / "job")
+        program = {"jar": flink.jobs, "class": "RunningSums", "args": self.named("first")}
+        super().__init__(slotkeeper, sandbox.folder, **program, **keys)
+
+    def named(self, name: str) -> list:
+        return [*self.job.arguments, name]
+
+    def running_name(self) -> str:
+        return wait_for("the job", lambda: [job for job in self.verb("get")["jobs"] if job["state"] == "running"])[0]["name"]
+
+    def checkpoint(self) -> dict:
+        self.job.forget_id()
+        return self.job.wait_for_checkpoint()
+
+    def finish(self) -> None:
+        self.job.hurry()
+        self.wait_for_phase("finished")
+        wait_for("all processes to end", lambda: not self.processes() and not self.controllers())
+        self.job.check_result()
+
+
+def secured(sandbox: Sandbox, flink: Flink, agents: int, queue: dict) -> tuple[Fleet, Slotkeeper]:
+    fleet = patient_fleet(sandbox, flink, agents, is_secure=True, servers=1)
+    fleet.api("/v1/queues/team", "PUT", queue)
+    tenant = Slotkeeper(fleet.servers)
+    tenant.use_credentials(fleet.ca, fleet.create_token("team", "--role", "tenant", "--queue", "team"))
+    return fleet, tenant
+
+
+def test_a_tenant_upgrades_and_rolls_back_and_drains_move_it(sandbox: Sandbox, flink: Flink) -> None:
+    fleet, tenant = secured(sandbox, flink, agents=1, queue={})
+    app = Sums(tenant, sandbox, flink, queue="team", config=INCREMENTAL)
+    assert app.apply("--dry-run")["changes"] and not app.storage.exists() and app.listed() is None
+
+    step("an administrator creates it for the tenant, and the same file again changes nothing")
+    fleet.cli("flink", "apply", app.file)
+    (copy,) = app.storage.glob("artifacts/*/*")
+    assert copy.read_bytes() == flink.jobs.read_bytes()
+    before = app.processes()
+    assert app.apply()["changes"] == [] and app.processes() == before
+    assert "flink apply" in tenant.run("flink", "up", "app").stderr
+
+    step("an upgrade")
+    applied = app.apply(args=app.named("second"))
+    assert [change["field"] for change in applied["changes"]] == ["args"] and applied["application"]["version"] == 2
+    assert app.running_name() == "second" and not app.processes() & before
+    assert "Restoring job" in tenant.run("flink", "logs", "app").stdout
+
+    step("an exception in main() rolls back")
+    assert "rolled back; version 2" in app.fail("this version throws", args=app.named("throws"))
+    assert [version["outcome"] for version in app.verb("history")] == ["stable", "stable", "rolled_back"]
+    assert app.running_name() == "second"
+
+    step("a drain without a deadline moves all processes, with one restart")
+    fleet.start_agent("other")
+    fleet.cli("task-managers", "drain", "agent-0")
+    wait_for("the drain", lambda: fleet.api("/v1/task-managers/agent-0")["state"] == "drained")
+    assert app.checkpoint()["counts"]["restored"] == 1 and len(app.processes()) == 2
+    app.finish()
+    tenant.cli("flink", "down", "app")
+    assert app.listed() is None and fleet.api("/v1/elections")["items"] == []
+
+
+def test_each_bad_release_leaves_the_state_from_before(sandbox: Sandbox, flink: Flink) -> None:
+    app = Sums(patient_fleet(sandbox, flink, agents=1, servers=1), sandbox, flink)
+    step("a first version that fails leaves its log and no process")
+    assert "nothing runs" in app.fail("ClassNotFoundException", **{"class": "Missing"})
+    wait_for("all processes to end", lambda: not app.processes() and not app.controllers())
+    assert "Missing" in app.slotkeeper.run("flink", "logs", "app").stdout
+    app.apply()
+
+    step("what fails before the switch does not touch the running job")
+    before = app.processes()
+    app.fail("ClassNotFoundException", **{"class": "Missing"})
+    app.fail("Could not create the Java Virtual Machine", config={"env.java.opts.jobmanager": "--no-such-option"})
+    app.fail("Could not create the Java Virtual Machine", config={"env.java.opts.taskmanager": "--no-such-option"})
+    app.fail("memory", taskmanager_memory="100m")
+    app.fail("cannot be placed", jobmanager_memory="1TiB")
+    app.fail("is no savepoint", "--from", sandbox.folder / "nowhere")
+    wait_for("the new processes to end", lambda: app.processes() == before)
+    assert app.checkpoint()["counts"]["restored"] == 0
+
+    step("state that does not fit")
+    app.fail("Cannot map checkpoint/savepoint state", args=app.named("other-uid"), upgrade="savepoint")
+
+    step("a crash loop commits nothing, although it starts empty and outlasts a checkpoint interval")
+    app.fail("this version crashes", args=app.named("crashes"), upgrade="stateless", stable_after="1m")
+    assert app.running_name() == "first"
+    app.finish()
+
+
+def test_a_full_queue_upgrades_and_rolls_back_in_its_own_room(sandbox: Sandbox, flink: Flink) -> None:
+    _, tenant = secured(sandbox, flink, agents=1, queue={"maximum": {"slots": 3}})
+    app = Sums(tenant, sandbox, flink)
+    app.apply()
+    app.apply(args=app.named("second"))
+
+    step("a JVM that never starts is rolled back without the command")
+    app.apply("--wait", "0s", config={"env.java.opts.jobmanager": "--no-such-option"})
+    wait_for("the outcome", lambda: app.state()["answered"] == 3)
+    assert app.verb("history")[-1]["outcome"] == "rolled_back" and app.running_name() == "second"
+    app.finish()
+
+
+def test_savepoints_suspension_and_rollback_after_a_takeover(sandbox: Sandbox, flink: Flink) -> None:
+    app = Sums(patient_fleet(sandbox, flink, agents=1, servers=1), sandbox, flink, config=INCREMENTAL)
+    program = ["--jar", flink.jobs, "--class", "RunningSums", "--", *app.named("up")]
+    app.up("--storage-dir", app.storage, *program, options=LEASE | INCREMENTAL)
+    assert "not an application of `flink apply`" in app.slotkeeper.run("flink", "suspend", "app").stderr
+    app.apply()
+    manual = app.verb("savepoint")["path"]
+
+    step("a suspended application has no process, and resumes from its savepoint")
+    suspended = app.verb("suspend")["restore"]["path"]
+    wait_for("all processes to end", lambda: not app.processes() and not app.controllers())
+    assert app.apply()["application"]["phase"] == "suspended" and "/savepoints/" in suspended
+    app.verb("resume")
+    assert app.checkpoint()["latest"]["restored"]["external_path"] == suspended
+
+    step("periodic savepoints need no restart, and their clean-up spares the restore points")
+    before = app.processes()
+    app.apply(savepoints={"every": "2s", "keep": 1})
+    first = wait_for("a savepoint", lambda: list(app.storage.glob("savepoints/app/periodic-*/*/_metadata")))[0]
+    wait_for("its removal", lambda: not first.parents[1].exists())
+    assert app.processes() == before and exists(manual) and exists(suspended)
+    assert len(list(app.storage.glob("checkpoints/app-*"))) == 1
+
+    step("a rollback to the version of `flink up` keeps the newest state")
+    app.verb("rollback", "--to", 1)
+    assert app.running_name() == "up"
+
+    step("without its restore point it does not start empty")
+    last = app.verb("suspend")["restore"]["path"]
+    app.slotkeeper.cli("elections", "delete", "flink.app")
+    assert "no checkpoint of it is known" in app.slotkeeper.run("flink", "resume", "app").stderr
+    app.apply("--from", last)
+    app.finish()
+
+
+def test_a_drain_of_a_taskmanager_alone_keeps_the_leader(sandbox: Sandbox, flink: Flink) -> None:
+    fleet = patient_fleet(sandbox, flink, agents=2, servers=1)
+    app = Sums(fleet, sandbox, flink)
+    program = ["--jar", flink.jobs, "--class", "RunningSums", "--", *app.named("up")]
+    app.up("--storage-dir", app.storage, *program, options=LEASE)
+    (worker,), term = app.taskmanagers().values(), app.election()["term"]
+    assert worker["task_manager_id"] != app.leader()["task_manager_id"]
+    fleet.cli("task-managers", "drain", worker["task_manager_id"], "--deadline", "1h")
+    wait_for("the replacement beside the old one", lambda: len(app.taskmanagers()) == 2)
+    (spare,) = set(app.taskmanagers()) - {worker["allocation_id"]}
+    wait_for("the drain", lambda: fleet.api(f"/v1/task-managers/{worker['task_manager_id']}")["state"] == "drained")
+    assert app.checkpoint()["counts"]["restored"] == 1
+    assert (set(app.taskmanagers()), app.election()["term"]) == ({spare}, term)
+    app.job.hurry()
+    wait_for("the end", lambda: app.listed()["result"] == "SUCCEEDED")
+    app.job.check_result()
+
+
+class Faults:
+    """Holds an upgrade in each phase, and kills a process there."""
+
+    def __init__(self, fleet: Fleet, app: Sums) -> None:
+        self.fleet, self.app, self.stall = fleet, app, app.job.folder / "stall"
+
+    def signal_controller(self, number: int) -> None:
+        os.kill(self.fleet.pid_of(self.app.controller()), number)
+
+    def upgrade(self, victim: str) -> None:
+        app, request = self.app, self.app.state()["request"] + 1
+        app.write(args=app.named(victim))
+        self.fleet.sandbox.start("apply", self.fleet.command("flink", "apply", app.file))
+        # A stalled task holds up the last checkpoint or savepoint.
+        self.stall.touch()
+        for phase in ("preparing", "saving", "switching", "starting"):
+            if phase == "switching":
+                self.stall.unlink(missing_ok=True)
+                self.run_in_slices_until(phase)
+            else:
+                app.wait_for_phase(phase)
+            step(f"kill -9 of the {victim} in the phase {phase}")
+            getattr(self, f"kill_{victim}")(phase)
+            self.signal_controller(signal.SIGSTOP if phase == "saving" else signal.SIGCONT)
+        wait_for("the outcome", lambda: app.state()["answered"] == request)
+        assert app.state()["error"] is None and app.running_name() == victim, app.state()
+        assert victim == "command" or self.fleet.sandbox.processes["apply"].wait(60) == 0
+        assert ("/savepoints/" in app.state()["run"]["from"]) == (app.keys["upgrade"] == "savepoint"), app.state()
+
+    def run_in_slices_until(self, phase: str) -> None:
+        """The phase is short, so the controller is paused whenever the test looks."""
+        pid = self.fleet.pid_of(self.app.controller())
+
+        def reached() -> bool:
+            os.kill(pid, signal.SIGCONT)
+            time.sleep(0.005)
+            os.kill(pid, signal.SIGSTOP)
+            return self.app.state()["phase"] == phase
+
+        wait_for(f"the phase {phase}", reached, interval=0)
+
+    def kill_command(self, phase: str) -> None:
+        command = self.fleet.sandbox.processes["apply"]
+        log = self.fleet.sandbox.folder / "apply.log"
+        wait_for("the command's request", lambda: "accepted" in log.read_text())
+        self.fleet.sandbox.kill("apply")
+        log.unlink()
+        if phase != "starting":
+            self.fleet.sandbox.start("apply", command.args)
+
+    def kill_leader(self, _: str) -> None:
+        leader = self.fleet.leader()
+        self.fleet.sandbox.kill(f"server-{leader}")
+        self.fleet.start_server(leader)
+
+    def kill_controller(self, _: str) -> None:
+        old = self.app.controller()["allocation_id"]
+        self.signal_controller(signal.SIGKILL)
+        election = "/v1/elections/flink.app.controller"
+        wait_for("the next controller", lambda: self.fleet.api(election).get("allocation_id") not in (None, old))
+
+    def kill_jobmanager(self, phase: str) -> None:
+        app = self.app
+        if phase == "saving" and app.keys["upgrade"] == "savepoint":
+            # The hardest moment: the savepoint is complete, and the controller does not know it.
+            folder = app.storage / f"savepoints/app/upgrade-{app.state()['trigger']}"
+            wait_for("the savepoint to begin", folder.exists)
+            self.signal_controller(signal.SIGSTOP)
+            self.stall.unlink()
+            wait_for("the savepoint", lambda: list(folder.glob("*/_metadata")), interval=0.005)
+        self.signal_controller(signal.SIGSTOP)
+        if phase == "starting":
+            wait_for("the new job", lambda: app.rest("/jobs")["jobs"])
+        running = self.fleet.sandbox.launched()
+        victims = app.jobmanagers().keys() & running.keys()
+        assert victims or phase == "switching"
+        for key in victims:
+            os.kill(running[key], signal.SIGKILL)
+        wait_for("their end", lambda: not victims & app.jobmanagers().keys())
+        if phase == "preparing":
+            self.stall.unlink()
+            app.running_name()
+            self.stall.touch()
+
+
+def upgrade_under_faults(sandbox: Sandbox, flink: Flink, mode: str) -> None:
+    fleet = patient_fleet(sandbox, flink, agents=1)
+    app = Sums(fleet, sandbox, flink, upgrade=mode, config=INCREMENTAL)
+    app.apply()
+    for victim in ("jobmanager", "command", "leader", "controller"):
+        Faults(fleet, app).upgrade(victim)
+    app.finish()
+
+
+def test_an_upgrade_from_the_last_state_is_exact_after_a_kill_at_each_step(sandbox: Sandbox, flink: Flink) -> None:
+    upgrade_under_faults(sandbox, flink, "last_state")
+
+
+def test_an_upgrade_from_a_savepoint_is_exact_after_a_kill_at_each_step(sandbox: Sandbox, flink: Flink) -> None:
+    upgrade_under_faults(sandbox, flink, "savepoint")
