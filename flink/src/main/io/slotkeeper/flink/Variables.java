@@ -18,8 +18,6 @@ final class Variables {
     static final String NAME = "[A-Za-z_][A-Za-z0-9_]*";
 
     private static final String RESERVED = "SLOTKEEPER_.*|CLASSPATH|CUDA_VISIBLE_DEVICES";
-    /** The variables that choose or change a JVM. A fault in them must not stop the controller's rollback. */
-    private static final String OF_THE_JVM = "JAVA_HOME|PATH|LD_PRELOAD|FLINK_CONF_DIR";
     private static final List<String> JVM_OPTIONS = List.of("JAVA_TOOL_OPTIONS", "JDK_JAVA_OPTIONS", "_JAVA_OPTIONS");
     /** The options that Flink's scripts read for a variable that is not set. */
     private static final Map<String, String> OPTIONS = Map.of(
@@ -84,7 +82,7 @@ final class Variables {
             String name = key.substring(prefix.length());
             if (!name.matches(NAME)) {
                 refuse(key + ": a variable's name has letters, digits and `_`, and does not start with a digit.");
-            } else if (!name.matches(RESERVED) && !(isController && name.matches(OF_THE_JVM))) {
+            } else if (!name.matches(RESERVED)) {
                 given.put(name, configuration.getString(key, ""));
             }
         }

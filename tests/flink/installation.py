@@ -1,0 +1,175 @@
+"""The tests of `run` on a Flink installation's variables, jars and JVM options, and on PyFlink and SQL."""
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+import zipfile
+from pathlib import Path
+from unittest import mock
+
+from applications import Applied, Sums
+from clusters import Flink, Launched, patient_fleet, step
+from fleet import PATIENCE_SECONDS, TARGET, TOP, Fleet, Sandbox, wait_for
+
+EXAMPLES = TOP / "examples/flink"
+PROFILE = "cpu=16,heap=16GiB"
+CHECKPOINTS = {"execution.checkpointing.interval": "1s"}
+AWKWARD = 'it\'s $(echo a) `echo b` "$HOME" \\ é\nsecond line'
+
+
+def test_jvm_options_and_sql_are_split_and_bad_sql_names_its_line(sandbox: Sandbox, flink: Flink) -> None:
+    command = [*flink.java("io.slotkeeper.flink.TextCheck"), sandbox.folder / "script.sql"]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_SECONDS, check=False)
+    assert done.returncode == 0, done.stderr
+
+
+def jar_with(resource: str, path: Path) -> Path:
+    path.parent.mkdir(parents=True)
+    with zipfile.ZipFile(path, "w") as jar:
+        jar.writestr(resource, "")
+    return path
+
+
+def customised_home(folder: Path, flink: Flink) -> Path:
+    home = shutil.copytree(flink.home, folder / "flink home", symlinks=True)
+    jar_with("in-lib", home / "lib/connectors/a.jar")
+    jar_with("in-usrlib", home / "usrlib/a.jar")
+    (folder / "hadoop").mkdir()
+    (folder / "hadoop/core-site.xml").write_text("<configuration/>")
+    (folder / "jdk").symlink_to(Path(shutil.which("java")).resolve().parents[1])
+    added = {
+        "env.java.home": folder / "jdk",
+        "env.hadoop.conf.dir": folder / "hadoop",
+        "env.log.level": "WARN",
+        "env.java.default-opts.all": "-XX:+UseParallelGC -Xms200m -Xlog:gc:${FLINK_LOG_DIR}/gc.log -Dtext=$TEXT",
+        "env.java.default-opts.jobmanager": "-agentlib:jdwp=transport=dt_socket,server=y,suspend=n,address=127.0.0.1:0",
+    }
+    config = home / "conf/config.yaml"
+    text = config.read_text() + "".join(f"\n{key}: {value}" for key, value in added.items())
+    # The file is a link to the download.
+    config.unlink()
+    config.write_text(text)
+    return home
+
+
+def test_an_installation_keeps_its_variables_jars_jvm_options_and_gpus(sandbox: Sandbox, flink: Flink) -> None:
+    folder, fleet = sandbox.folder, patient_fleet(sandbox, flink, agents=0, servers=1)
+    fleet.flink_home = customised_home(folder, flink)
+    with mock.patch.dict(os.environ, AWS_REGION="north", AWS_SECRET_ACCESS_KEY="of the agent"):
+        fleet.start_agent("agent", ["--total-profile", PROFILE, "--device", "gpu=5"])
+    config = {f"env.java.opts.{role}": "-XX:TieredStopAtLevel=1" for role in ("jobmanager", "taskmanager")}
+    config |= {"containerized.master.env.ROLE": "main", "containerized.taskmanager.env.ROLE": "task"}
+    config |= {"external-resources": "gpu", "external-resource.gpu.amount": 1}
+    config |= {"containerized.taskmanager.env.CUDA_VISIBLE_DEVICES": "0,1"}
+    jars = [jar_with(name, folder / name / "same name.jar") for name in ("first", "second")]
+    resources = ["in-lib", "core-site.xml", "in-usrlib", "first", "second"]
+    program = {"jar": flink.jobs, "jars": jars, "class": "Surroundings", "args": [folder, *resources]}
+    app = Applied(fleet, folder, env={"TEXT": AWKWARD}, config=config | CHECKPOINTS, **program)
+    done = fleet.run("flink", "apply", app.file)
+    assert done.returncode == 0 and "CUDA_VISIBLE_DEVICES` has no effect" in done.stderr, done.stderr
+
+    for role, gpus in [("main", ""), ("task", "5")]:
+        seen = json.loads(wait_for(role, (folder / f"{role}.json").read_text))
+        expected = {"ROLE": role, "TEXT": AWKWARD, "CUDA_VISIBLE_DEVICES": gpus}
+        expected |= {"AWS_REGION": "north", "AWS_SECRET_ACCESS_KEY": None}
+        assert {name: seen["variables"].get(name) for name in expected} == expected, seen
+        assert f"-Dtext={AWKWARD}" in seen["options"] and "null" not in seen["resources"], seen
+    # The task does not read the JobManager's files, which would be on another machine.
+    (worker,) = app.taskmanagers().values()
+    assert all(worker["allocation_id"] in url for url in seen["resources"][2:]), seen
+    assert "Using Parallel" in fleet.log_file(worker).with_name("gc.log").read_text()
+    assert not re.search(r" INFO +org\.apache\.flink\.", fleet.log_of(worker))
+    assert Path(f"/proc/{fleet.pid_of(worker)}/cmdline").read_text().startswith(f"{folder}/jdk/bin/java")
+    of_controller = fleet.log_file(app.controller()).with_name("jvm.options").read_text()
+    assert "-Dtext=" in of_controller and "jdwp" not in of_controller
+
+    step("a missing Java is named")
+    app.fail("has no bin/java", config={"env.java.home": folder / "absent"})
+
+
+def test_a_blocked_agent_gets_no_taskmanager_and_gpus_may_be_a_count(sandbox: Sandbox, flink: Flink) -> None:
+    fleet, offer = patient_fleet(sandbox, flink, agents=0, servers=1), ["--total-profile", f"{PROFILE},gpu=4"]
+    fleet.start_agent("slow", offer)
+    options = {
+        "execution.runtime-mode": "batch",
+        "execution.batch.speculative.enabled": "true",
+        "execution.batch.speculative.block-slow-node-duration": "10min",
+        "slow-task-detector.execution-time.baseline-lower-bound": "3s",
+        "slow-task-detector.execution-time.baseline-ratio": 0.5,
+        "taskmanager.network.sort-shuffle.min-buffers": 64,
+        "external-resources": "gpu",
+        "external-resource.gpu.amount": 1,
+    }
+    cluster, program = Launched(fleet, "batch"), ["--jar", flink.jobs, "--class", "Straggler"]
+    cluster.up("--slots", 2, "--storage-dir", sandbox.folder / "storage", *program, options=options)
+    wait_for("the blocked agent", lambda: cluster.rest("/overview").get("taskmanagers-blocked"))
+    wait_for("a waiting request", lambda: "Still waiting for a TaskManager" in fleet.log_of(cluster.leader()))
+    assert len(cluster.taskmanagers()) == 1
+    fleet.start_agent("other", offer)
+    assert "SUCCEEDED" in wait_for("the result", lambda: cluster.records().get("result"))["value"]
+
+
+def printed(fleet: Fleet, app: Applied, pattern: str) -> list[int]:
+    """The numbers that the only TaskManager has printed, once there are some."""
+    (worker,) = app.taskmanagers()
+    return [int(number) for number in wait_for(pattern, lambda: re.findall(pattern, fleet.run("logs", worker).stdout))]
+
+
+def test_the_sql_example_is_one_job_and_an_upgrade_keeps_its_state(sandbox: Sandbox, flink: Flink) -> None:
+    fleet, count = patient_fleet(sandbox, flink, agents=1, servers=1), r"total> \+.\[1, (\d+)"
+    app = Applied(fleet, sandbox.folder, "orders", config=CHECKPOINTS)
+    fleet.cli("flink", "apply", EXAMPLES / "orders.yaml", "--storage-dir", app.storage, "--dry-run")
+    app.apply(sql=EXAMPLES / "orders.sql")
+    before = printed(fleet, app, count)
+    assert before[0] == 1 and printed(fleet, app, r"large> \+I\[\d, (\d+)")[0] > 9000
+    assert [job["name"] for job in app.verb("get")["jobs"]] == ["orders"]
+
+    step("an upgrade, from a file of a Windows editor")
+    text, file = (EXAMPLES / "orders.sql").read_text(), sandbox.folder / "new orders.sql"
+    file.write_text(text.replace("> 9000", "< 5000"), encoding="utf-8-sig", newline="\r\n")
+    app.apply(sql=file)
+    assert printed(fleet, app, count)[0] > before[-1] and printed(fleet, app, r"large> \+I\[\d, (\d+)")[0] < 5000
+
+    step("a wrong column rolls back")
+    file.write_text(text.replace("WHERE cents", "WHERE euros"))
+    assert "rolled back" in app.fail(f"SQL at line {len(text.splitlines())}: Column 'euros' not found")
+
+
+def python_with_pyflink(version: str) -> Path:
+    folder = TARGET / f"flink/python-{version}"
+    if not (folder / "complete").exists():
+        subprocess.run([sys.executable, "-m", "venv", "--clear", folder], check=True)
+        subprocess.run([folder / "bin/pip", "install", "--quiet", "--no-compile", f"apache-flink=={version}"], check=True)
+        (folder / "complete").touch()
+    return folder.resolve() / "bin/python"
+
+
+def test_the_python_example_runs_and_an_upgrade_keeps_its_state(sandbox: Sandbox, flink: Flink) -> None:
+    config = dict.fromkeys(["python.client.executable", "python.executable"], python_with_pyflink(flink.version))
+    fleet = patient_fleet(sandbox, flink, agents=1, servers=1)
+    app = Applied(fleet, sandbox.folder, "visits", config=config | CHECKPOINTS)
+    fleet.cli("flink", "apply", EXAMPLES / "visits.yaml", "--storage-dir", app.storage, "--dry-run")
+    app.apply(python=EXAMPLES / "visits.py")
+    before = printed(fleet, app, r"visits> page 1: (\d+)")
+    assert before[0] == 1
+
+    step("an upgrade")
+    app.apply(args=["--label", "second"])
+    assert printed(fleet, app, r"second> page 1: (\d+)")[0] > before[-1]
+
+    step("an exception rolls back")
+    file = sandbox.folder / "bad.py"
+    file.write_text("raise KeyError('no such page')")
+    assert "rolled back" in app.fail("KeyError: 'no such page'", python=file)
+
+
+def test_this_flink_version_upgrades_and_rolls_back_exactly(sandbox: Sandbox, flink: Flink) -> None:
+    app = Sums(patient_fleet(sandbox, flink, agents=1, servers=1), sandbox, flink)
+    app.apply()
+    app.apply(args=app.named("second"))
+    app.fail("this version throws", args=app.named("throws"))
+    assert app.running_name() == "second"
+    app.finish()
