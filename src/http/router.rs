@@ -28,7 +28,8 @@ static DOCUMENT: LazyLock<String> = LazyLock::new(|| {
 pub(crate) fn router(app: App) -> Router {
     ROUTES
         .iter()
-        .fold(handlers::ui::router(), |router, route| router.route(&route.path, route.handler.clone()))
+        .flat_map(|route| route.patterns.iter().map(move |pattern| (pattern, route.handler.clone())))
+        .fold(handlers::ui::router(), |router, (pattern, handler)| router.route(pattern, handler))
         .fallback(not_found)
         .method_not_allowed_fallback(method_not_allowed)
         .layer(from_fn_with_state((app.clone(), ROUTES.as_slice()), dispatch))

@@ -31,6 +31,8 @@ pub(crate) enum Place {
 pub(crate) struct Route {
     pub(crate) method: Method,
     pub(crate) path: String,
+    /// The router's patterns for `path`. A last parameter `{rest}` takes any number of segments, or none.
+    pub(crate) patterns: Vec<String>,
     pub(crate) place: Place,
     pub(crate) rule: Rule,
     pub(crate) handler: MethodRouter<App>,
@@ -49,7 +51,11 @@ impl Route {
         let (path, mut item) = describe().paths.paths.pop_first().expect("a handler describes its path");
         let (method, _) = sole_operation(&mut item);
         let filter = MethodFilter::try_from(method.clone()).expect("the method is a standard one");
-        Self { method, path, place, rule, handler: routing::on(filter, handler), describe }
+        let patterns = match path.strip_suffix("/{rest}") {
+            Some(start) => ["", "/", "/{*rest}"].map(|end| format!("{start}{end}")).to_vec(),
+            None => vec![path.clone()],
+        };
+        Self { method, path, patterns, place, rule, handler: routing::on(filter, handler), describe }
     }
 }
 
@@ -89,7 +95,7 @@ pub(crate) use routes;
 /// The route that serves `method` at the pattern `path`.
 pub(crate) fn find<'a>(routes: &'a [Route], method: &Method, path: &str) -> Option<&'a Route> {
     let method = if method == Method::HEAD { &Method::GET } else { method };
-    routes.iter().find(|route| route.path == path && route.method == method)
+    routes.iter().find(|route| route.method == method && route.patterns.iter().any(|own| own == path))
 }
 
 /// Whether `path` reports on the replicas and their progress rather than on the state. Operators need it most

@@ -27,7 +27,7 @@ const MATRIX: &str = "
     wo   POST /v1/task-managers; DELETE /v1/task-managers/{id}; POST /v1/task-managers/{id}/heartbeat
     wo   POST /v1/task-managers/{id}/confirm; PUT /v1/task-managers/{id}/stuck-slots; POST /v1/task-managers/{id}/notice
     wo   POST /v1/task-managers/{id}/usage; POST /v1/task-managers/{id}/allocation-tokens
-    vto  GET /v1/launchers
+    vto  GET /v1/launchers; GET /v1/flink; GET /v1/flink/{name}; GET /flink/{name}/{rest}
     vwo  GET /v1/task-managers/{id}/questions
     wo   POST /v1/task-managers/{id}/answers/{number}; POST /v1/task-managers/{id}/kept-jobs
     vto  GET /v1/jobs/{job_id}/processes; GET /v1/jobs/{job_id}/processes/{allocation_id}/logs
@@ -160,4 +160,35 @@ async fn a_tenant_reaches_only_its_queues_and_a_worker_only_itself() {
     secured.run(&blue, "elections delete blue-vote --yes");
     assert_eq!(secured.status(0, &red, "POST /v1/elections/blue-vote/campaign", &campaign).await, 200);
     assert_eq!(secured.status(0, &blue, "GET /v1/elections/blue-vote", &none).await, 403);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_flink_cluster_is_hidden_from_other_tenants_and_takes_none_of_their_records() {
+    let secured = Secured::start().await;
+    secured.run(ADMIN, "queues put red");
+    secured.run(ADMIN, "queues put blue");
+    let [red, blue, viewer] = ["tenant --queue red", "tenant --queue blue", "viewer"]
+        .map(|role| secured.token(&format!("test --role {role}")));
+    for (token, election, key, value) in [
+        (&blue, "own", "failure", "blue"),
+        (&blue, "own.controller", "state", r#"{"version": 1}"#),
+        (&blue, "shared", "failure", "blue"),
+        (&red, "shared.controller", "state", r#"{"version": 2}"#),
+    ] {
+        let (path, campaign) =
+            (format!("/v1/elections/flink.{election}"), json!({"candidate": "a", "lease": "60s"}));
+        let won = secured.json(token, &format!("POST {path}/campaign"), &campaign).await;
+        let record = json!({"term": won["term"], "value": value});
+        assert_eq!(secured.status(0, token, &format!("PUT {path}/records/{key}"), &record).await, 200);
+    }
+    let of_blue = json!([["own", "blue", 1], ["shared", "blue", null]]);
+    for (token, expected) in [(&blue, &of_blue), (&viewer, &of_blue), (&red, &json!([["shared", null, 2]]))] {
+        let page = secured.json(token, "GET /v1/flink", &Value::Null).await;
+        let summary = |item: &Value| json!([item["name"], item["error"], item["application"]["version"]]);
+        assert_eq!(&page["items"].as_array().unwrap().iter().map(summary).collect::<Value>(), expected);
+    }
+    for line in ["GET /v1/flink/own", "GET /flink/own", "GET /flink/own/", "GET /flink/own/jobs/overview"] {
+        assert_eq!(secured.status(0, &red, line, &Value::Null).await, 404, "{line}");
+        assert_eq!(secured.status(0, "", line, &Value::Null).await, 401, "{line}");
+    }
 }

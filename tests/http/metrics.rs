@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use serde_json::json;
 use slotkeeper::telemetry::Metrics;
 
 use super::cluster::Cluster;
@@ -15,7 +16,7 @@ const INTRODUCTION: &str = "\
 Each server serves its own metrics at `GET /metrics`, in the Prometheus text format. Scrape all servers. Counters start at 0 when
 the server starts. Metrics of the state describe the replica's own copy, so aggregate them with `max`, not `sum`.
 
-[monitoring.md](monitoring.md) has the alerts. A family by pool or limit has series only while one exists, and
+[monitoring.md](monitoring.md) has the alerts. A family by pool, limit or Flink cluster has series only while one exists, and
 `slotkeeper_tls_certificate_expiry_timestamp_seconds` exists only with TLS. The `flink_` metrics repeat others under Flink's names.
 
 ## All metrics
@@ -61,6 +62,13 @@ fn families(text: &str) -> BTreeMap<&str, Family<'_>> {
 async fn the_reference_lists_what_a_server_exposes() {
     let cluster = Cluster::single().await;
     cluster.api(0).job("job").await;
+    cluster.finalize_upgrade().await;
+    super::flink::run_application(&cluster.api(0)).await;
+    cluster.name_provider("local");
+    let pool = json!({"provider": "local", "template": {"slots": 1}, "max": 1});
+    cluster.api(0).put("/v1/pools/pool", pool).await.expect(201);
+    let limits = json!({"guaranteed": {"slots": 1}, "maximum": {"slots": 2}});
+    cluster.api(0).put("/v1/queues/limited", limits).await.expect(201);
     let text = cluster.api(0).get("/metrics").await.expect(200).text;
     let mut reference = INTRODUCTION.to_owned();
     for (name, Family { help, kind, labels }) in families(&text) {

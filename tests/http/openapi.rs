@@ -54,7 +54,7 @@ fn every_operation_says_what_it_does_and_what_can_go_wrong() {
         assert!(operation["summary"].as_str().is_some_and(|text| !text.is_empty()), "{name} has no summary");
         assert!(ids.insert(operation["operationId"].as_str().unwrap().to_owned()), "{name} shares its id");
         let responses = operation["responses"].as_object().unwrap();
-        assert!(responses.keys().any(|status| status.starts_with('2')), "{name} never succeeds");
+        assert!(responses.keys().any(|status| status.starts_with(['2', '3'])), "{name} never succeeds");
         if name.contains(" /v1/") {
             let problem = &responses["default"]["content"]["application/problem+json"]["schema"]["$ref"];
             assert_eq!(problem, "#/components/schemas/Problem", "{name}");
@@ -174,7 +174,8 @@ fn every_text_and_list_of_a_request_is_bounded() {
         collect_unbounded(&document, &name, body, &mut open);
         for parameter in operation["parameters"].as_array().into_iter().flatten() {
             // A cursor is opaque, a selector has a grammar of its own, and any code may be looked up.
-            if !["cursor", "label", "code"].contains(&parameter["name"].as_str().unwrap()) {
+            // The limit of a request's head bounds the rest of a path.
+            if !["cursor", "label", "code", "rest"].contains(&parameter["name"].as_str().unwrap()) {
                 collect_unbounded(
                     &document,
                     &format!("{name} {}", parameter["name"]),

@@ -25,7 +25,7 @@ routes! {
 }
 
 /// Bytes of a value that weigh as much as one item of a page. A page then holds about 1 MB.
-const BYTES_PER_ITEM: usize = 100;
+pub(super) const BYTES_PER_ITEM: usize = 100;
 
 /// Lists the records of an election. One that does not exist has none.
 ///

@@ -3,6 +3,7 @@
 //! Counters are updated where the work happens. Values read from the state, openraft and the log are set at
 //! scrape time.
 
+mod flink;
 mod labelled;
 
 use axum::body::Body;
@@ -24,12 +25,13 @@ routes! {
 #[utoipa::path(get, path = "/metrics", tag = "Node",
     responses((status = 200, content_type = "text/plain", body = String)))]
 pub(crate) async fn get_metrics(State(app): State<App>) -> Response {
+    let flink = flink::encode(&app).await;
     set_state_figures(&app);
     set_cluster_figures(&app);
     let streams = STREAMS_MAX - app.event_streams.available_permits();
     app.services.metrics.http.event_streams.set(signed(streams as u64));
     let mut response =
-        Body::from(labelled::of(&app).encode() + &app.services.metrics.encode()).into_response();
+        Body::from(labelled::of(&app).encode() + &flink + &app.services.metrics.encode()).into_response();
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(Metrics::media_type()));
     response
 }

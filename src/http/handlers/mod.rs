@@ -9,6 +9,7 @@ pub(crate) mod defrag;
 pub(crate) mod election_records;
 pub(crate) mod elections;
 pub(crate) mod events;
+pub(crate) mod flink;
 pub(crate) mod flink_rest;
 pub(crate) mod health;
 pub(crate) mod heartbeats;
@@ -47,6 +48,7 @@ pub(super) fn routes() -> impl Iterator<Item = Route> {
         election_records::routes(),
         elections::routes(),
         events::routes(),
+        flink::routes(),
         flink_rest::routes(),
         health::routes(),
         heartbeats::routes(),

@@ -25,8 +25,7 @@ use crate::api::headers::{FORWARD, FORWARD_NEVER, FORWARDED_BY, FORWARDED_IN};
 use crate::http::App;
 use crate::http::access::rules::Rule;
 use crate::http::access::{Actor, Credentials, guarded};
-use crate::http::handlers::ui;
-use crate::http::handlers::upgrade;
+use crate::http::handlers::{flink, ui, upgrade};
 use crate::http::request::body;
 use crate::http::request::extract::Key;
 use crate::http::request::idempotency;
@@ -180,6 +179,11 @@ async fn serve(
     let subject = parameters.and_then(|all| Some(all.iter().next()?.1.to_owned())).unwrap_or_default();
     let target = Target { rule, subject, trace };
     let credentials = target.credentials(&head, &[]);
+    if credentials.lacks_token(app)
+        && let Some(sign_in) = flink::through_dashboard(&target.subject, &head.uri, &head.headers)
+    {
+        return sign_in.into_response();
+    }
     // Without a token, nothing more is read or forwarded.
     if place == Place::Here || credentials.lacks_token(app) {
         let mut request = Request::from_parts(head.clone(), body);

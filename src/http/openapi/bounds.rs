@@ -51,6 +51,7 @@ fn rule(owner: &str, member: &str) -> Option<Rule> {
         "job_id" | "queue" | "requirement" | "parent" | "exclusive_to" | "pool" => Rule::Name(""),
         "delete" if owner == "ChangeQueues" => Rule::Name(""),
         "name" if in_path("/v1/pools") || owner.contains("Pool") => Rule::Name(""),
+        "name" if owner.contains("/flink/") => Rule::Bounded("^[A-Za-z0-9_-]+$".to_owned(), 64),
         "launcher" | "launchers" | "provider" => Rule::Key,
         "kind" if owner.starts_with("Device") => {
             Rule::Bounded(patterns::key(), limits::DEVICE_KIND_BYTES_MAX)

@@ -1,0 +1,122 @@
+//! `/v1/flink`: the status of Flink clusters. `/flink/{name}/`: the stable address of a cluster's web UI.
+//!
+//! Both come from the plug-in's records; the server never calls Flink. The handlers parse the records in a
+//! copy of the state, so that writes do not wait.
+
+pub(super) mod clusters;
+
+use axum::extract::State;
+use axum::http::{HeaderMap, Uri};
+use axum::response::Redirect;
+
+use self::clusters::Cluster;
+use super::election_records::BYTES_PER_ITEM;
+use super::ui;
+use crate::api::flink::{FlinkStatus, is_cluster_name};
+use crate::api::{Page, ProblemCode};
+use crate::http::App;
+use crate::http::access::Actor;
+use crate::http::request::extract::{PathParameters, QueryParameters};
+use crate::http::request::pagination::PageOf;
+use crate::http::response::Answer;
+use crate::http::response::error::Refusal;
+use crate::http::routes::routes;
+
+routes! {
+    list_flink_clusters: Read, Listing;
+    get_flink_cluster: Read, Listing;
+    open_flink_web_ui: Read, Listing;
+}
+
+/// Lists Flink clusters.
+#[utoipa::path(get, path = "/v1/flink", tag = "Flink", params(
+        ("limit" = Option<u32>, Query, description = "Items of a page, 1 to 1000, default 100"),
+        ("cursor" = Option<String>, Query, description = "`next_cursor` of the page before")),
+    responses((status = 200, body = Page<FlinkStatus>)))]
+pub(crate) async fn list_flink_clusters(
+    State(app): State<App>,
+    actor: Actor,
+    mut query: QueryParameters,
+) -> Result<Answer<Page<FlinkStatus>>, Refusal> {
+    let page = PageOf::<String>::take(&mut query)?;
+    query.finish()?;
+    let state = app.state().clone();
+    let mut names = clusters::names_in_elections(&state);
+    names.extend(clusters::names_in_jobs(&state));
+    let visible = names
+        .range::<String, _>(page.range())
+        .filter_map(|name| Some((name, Cluster::find(&state, &actor, name)?)));
+    let body = page.fill(visible, |_, cluster| Some((cluster.status(), cluster.bytes() / BYTES_PER_ITEM)));
+    Ok(Answer::read(state.revision(), body))
+}
+
+/// One Flink cluster; 404 `unknown_job` if there is none.
+#[utoipa::path(get, path = "/v1/flink/{name}", tag = "Flink",
+    params(("name" = String, Path, description = "The Flink cluster")),
+    responses((status = 200, body = FlinkStatus)))]
+pub(crate) async fn get_flink_cluster(
+    State(app): State<App>,
+    actor: Actor,
+    path: PathParameters,
+    query: QueryParameters,
+) -> Result<Answer<FlinkStatus>, Refusal> {
+    query.finish()?;
+    read(&app, &actor, &path)
+}
+
+/// Redirects to the web UI and REST API of the leading JobManager.
+///
+/// The rest of the path and the query are kept. While no JobManager leads, the answer is 503 `no_leader`.
+#[utoipa::path(get, path = "/flink/{name}/{rest}", tag = "Flink", params(
+        ("name" = String, Path, description = "The Flink cluster"),
+        ("rest" = String, Path, description = "A path of Flink. It may be empty or contain slashes")),
+    responses((status = 307, description = "`Location` names the JobManager"),
+        (status = 303, description = "A browser goes to the dashboard, to sign in or to wait for a JobManager")))]
+pub(crate) async fn open_flink_web_ui(
+    State(app): State<App>,
+    actor: Actor,
+    path: PathParameters,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Redirect, Refusal> {
+    let answer = read(&app, &actor, &path)?;
+    let FlinkStatus { name, web_ui, .. } = answer.body();
+    match web_ui {
+        Some(address) => Ok(Redirect::temporary(&format!("{address}{}", target_in_flink(&uri)))),
+        None => through_dashboard(name, &uri, &headers).ok_or_else(|| {
+            Refusal::no_leader(format!(
+                "no JobManager of the Flink cluster `{name}` leads; see `slotkeeper flink get {name}`"
+            ))
+        }),
+    }
+}
+
+/// For a browser at a stable address: the cluster's page, which opens the web UI as soon as it can.
+///
+/// It reads no state, so a browser without a token learns nothing from it.
+pub(crate) fn through_dashboard(name: &str, uri: &Uri, headers: &HeaderMap) -> Option<Redirect> {
+    (uri.path().starts_with("/flink/") && is_cluster_name(name) && ui::wants_page(headers)).then(|| {
+        let target = target_in_flink(uri).replace('%', "%25").replace('&', "%26").replace('+', "%2B");
+        Redirect::to(&format!("{}#/flink/{name}?open={target}", ui::PATH))
+    })
+}
+
+/// The path and query after `/flink/NAME`. It starts with a slash, so it cannot change a host before it.
+fn target_in_flink(uri: &Uri) -> String {
+    let path = uri.path().splitn(4, '/').nth(3).unwrap_or_default();
+    uri.query().map_or_else(|| format!("/{path}"), |query| format!("/{path}?{query}"))
+}
+
+/// Another tenant's cluster looks like a missing one.
+fn read(app: &App, actor: &Actor, path: &PathParameters) -> Result<Answer<FlinkStatus>, Refusal> {
+    let name: String = path.get("name")?;
+    if !is_cluster_name(&name) {
+        return Err(Refusal::invalid("name", "it has 1 to 64 letters, digits, `_` and `-`"));
+    }
+    let state = app.state().clone();
+    let Some(cluster) = Cluster::find(&state, actor, &name) else {
+        let detail = format!("there is no Flink cluster `{name}`");
+        return Err(Refusal::new(ProblemCode::UnknownJob, detail).at(state.revision()));
+    };
+    Ok(Answer::read(state.revision(), cluster.status()))
+}
