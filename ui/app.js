@@ -11,6 +11,7 @@ import { openSearch } from "./search.js";
 import { cluster } from "./views/cluster.js";
 import { events } from "./views/events.js";
 import { fleet } from "./views/fleet.js";
+import { flinkItem, flinkList } from "./views/flink.js";
 import { job } from "./views/job.js";
 import { jobs } from "./views/jobs.js";
 import { logs } from "./views/logs.js";
@@ -33,6 +34,7 @@ const SECTIONS = [
   { name: "jobs", title: "Jobs", list: jobs, item: job, icon: "M4 2.5v11L13 8z" },
   { name: "pools", title: "Pools", list: pools, icon: "M8 2l6 3-6 3-6-3zM2 8l6 3 6-3M2 11l6 3 6-3" },
   { name: "events", title: "Events", list: events, icon: "M1.5 8h3l2-5 3 10 2-5h3" },
+  { name: "flink", title: "Flink", list: flinkList, item: flinkItem, icon: "M1.5 3.5h3L9 8h5.5M1.5 12.5h3L9 8M12 5.5L14.5 8 12 10.5" },
 ];
 
 /** @type {Section} It is reached from a job, so the sidebar leaves it out. */

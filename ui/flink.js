@@ -1,25 +1,16 @@
-// Finds the web UI of the Flink cluster that a job belongs to, as `slotkeeper flink list` does.
+// Relates jobs to Flink clusters.
 
-import { path, read } from "./api.js";
+import { h } from "./dom.js";
 
 /**
  * The name of a job's Flink cluster, if it has one.
  * @param {string} jobId
  */
-export const flinkCluster = (jobId) => /^flink\.([\w-]{1,64})\.(?:job|task)managers$/.exec(jobId)?.[1];
+export const flinkCluster = (jobId) => /^flink\.([\w-]{1,64})\.(?:jobmanagers|taskmanagers|controller)$/.exec(jobId)?.[1];
 
 /**
- * The address of the leading JobManager's web UI, or null while none leads.
- * @param {string} cluster
+ * A button for the leading JobManager, if there is one. The server gives only HTTP addresses.
+ * @param {Api.FlinkStatus} cluster
  */
-export async function flinkWebUi(cluster) {
-  const target = path`/v1/elections/flink.${cluster}`;
-  const [election, records] = await Promise.all([read(target), read(`${target}/records`, { prefix: "leader.rest" })]);
-  /** @type {{key: string, value: string}[]} */
-  const items = records.items;
-  const record = items.find(({ key }) => key === "leader.rest")?.value ?? "";
-  // The record is a session id and an address. The id's upper half is the term, which tells a dead leader from the current one.
-  // Any client can write a record, so only an HTTP address becomes a link.
-  const match = /^([0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4})-\S+ (https?:\/\/\S+)$/.exec(record);
-  return match && parseInt(match[1].replaceAll("-", ""), 16) === election.term ? match[2] : null;
-}
+export const webUiButton = ({ web_ui: address }) =>
+  address && h("a.button.primary", { href: address, target: "_blank", rel: "noopener noreferrer" }, "Open Flink's web UI");

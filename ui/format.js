@@ -45,7 +45,7 @@ export function duration(milliseconds) {
 /** @param {string | number} time */
 export const clock = (time) => new Date(time).toLocaleTimeString("en-GB");
 
-/** @param {string} time */
+/** @param {string | number} time */
 export const date = (time) => new Date(time).toLocaleString("en-GB", { dateStyle: "medium", timeStyle: "medium" });
 
 /**

@@ -214,5 +214,41 @@ declare namespace Api {
     deleting: boolean;
     paused?: boolean;
   }
+  interface FlinkStatus {
+    name: string;
+    state: string;
+    result: string | null;
+    mode: string | null;
+    flink_version: string | null;
+    web_ui: string | null;
+    jobs: FlinkJob[];
+    error: string | null;
+    restore: { path: string } | null;
+    application: FlinkApplication | null;
+  }
+  interface FlinkJob {
+    id: string;
+    name: string;
+    state: string;
+    error: string | null;
+    restarts: number;
+    parallelism: number | null;
+    last_error: string | null;
+    last_error_at: number | null;
+    checkpoint_at: number | null;
+  }
+  interface FlinkApplication {
+    phase: string;
+    version: number;
+    stable_version: number;
+    error: string | null;
+    warning: string | null;
+    history: FlinkVersion[];
+    savepoints: FlinkSavepoint[];
+    scaling: { status: string; decisions: FlinkDecision[] } | null;
+  }
+  interface FlinkVersion { number: number; at: number; change: string; outcome: string; from: string | null; error: string | null }
+  interface FlinkSavepoint { kind: string; version: number; at: number; path: string | null; error: string | null }
+  interface FlinkDecision { at: number; applied: boolean; reason: string; vertices: { name: string; from: number; to: number; reason: string }[] }
   interface Worker { worker_id: string; pool: string; state: string; task_manager_id: string | null; cause: string | null; requested_at: string }
 }

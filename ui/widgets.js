@@ -9,9 +9,10 @@ const ROWS_MAX = 5000;
 
 /** @type {[string, string[]][]} */
 const TONES = [
-  ["good", ["active", "running", "leader", "healthy", "succeeded", "live"]],
-  ["warn", ["cordoned", "draining", "pending", "suspect", "flapping", "candidate", "stopped", "requested", "starting", "stopping", "waiting", "retrying"]],
-  ["bad", ["lost", "unreachable", "start_failed", "task_manager_lost", "slot_stuck", "failed", "unavailable"]],
+  ["good", ["active", "running", "leader", "healthy", "succeeded", "live", "stable"]],
+  ["warn", ["cordoned", "draining", "pending", "suspect", "flapping", "candidate", "stopped", "requested", "starting", "stopping", "waiting", "retrying",
+    "preparing", "saving", "switching", "deploying"]],
+  ["bad", ["lost", "unreachable", "start_failed", "task_manager_lost", "slot_stuck", "failed", "unavailable", "restarting", "rolled_back"]],
 ];
 
 /**

@@ -34,7 +34,8 @@ def state(cluster, name):
 def publish_flink_address(cluster, address, terms_ago=0):
     term = cluster.request("POST", "/v1/elections/flink.demo/campaign", {"candidate": MARKUP, "lease": "1h"})["term"]
     session = uuid.UUID(int=(term - terms_ago) << 64 | 7)
-    cluster.request("PUT", "/v1/elections/flink.demo/records/leader.rest", {"term": term, "value": f"{session} {address}"})
+    for key in ["leader.dispatcher", "leader.rest"]:
+        cluster.request("PUT", f"/v1/elections/flink.demo/records/{key}", {"term": term, "value": f"{session} {address}"})
 
 
 def test_an_empty_cluster_fills_without_a_reload(page, cluster):

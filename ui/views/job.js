@@ -2,7 +2,7 @@
 
 import { list, path, read, readFromLeader } from "../api.js";
 import { h } from "../dom.js";
-import { flinkCluster, flinkWebUi } from "../flink.js";
+import { flinkCluster, webUiButton } from "../flink.js";
 import { bytes, count, date, number, profileText, words } from "../format.js";
 import { href, matcher } from "../route.js";
 import { badge, card, empty, filter, heading, link, logLink, meter, rowLimit, sentence, table, tile } from "../widgets.js";
@@ -20,7 +20,7 @@ const HELD_MAX = 5000;
  * @property {Api.EndedAllocation[]} ended
  * @property {Api.Requirement[]} requirements
  * @property {Api.Explanation | null} explanation null for a finished job, and without a leader
- * @property {string | null} webUi
+ * @property {Api.FlinkStatus | null} cluster
  * @property {import("./batch.js").BatchData | null} batch
  * @property {Api.UsageGroup[]} usage empty without a leader
  */
@@ -35,19 +35,19 @@ export const job = {
     /** @type {Api.Job} */
     const found = await read(target);
     const isRunning = found.state === "running";
-    const [held, ended, declared, explanation, webUi, batch, usage] = await Promise.all([
+    const [held, ended, declared, explanation, cluster, batch, usage] = await Promise.all([
       isRunning ? list(`${target}/allocations`, {}, (items) => items.length < HELD_MAX) : [],
       read(`${target}/allocations`, { state: "ended", limit: String(ENDED_MAX) }),
       isRunning ? read(`${target}/requirements`) : { requirements: [] },
       isRunning ? readFromLeader(`${target}/explain`).catch(() => null) : null,
-      isRunning && flink ? flinkWebUi(flink) : null,
+      flink ? read(path`/v1/flink/${flink}`).catch(() => null) : null,
       found.batch ? loadBatch(target, query) : null,
       found.slots_allocated > 0 ? readFromLeader(`${target}/usage`).then(({ groups }) => groups, () => []) : [],
     ]);
     held.sort((a, b) => a.task_manager_id.localeCompare(b.task_manager_id) || a.slot_index - b.slot_index);
-    return { job: found, held, ended: ended.items, requirements: declared.requirements, explanation, webUi, batch, usage };
+    return { job: found, held, ended: ended.items, requirements: declared.requirements, explanation, cluster, batch, usage };
   },
-  render: ({ job: shown, held, ended, requirements, explanation, webUi, batch, usage }, route) => {
+  render: ({ job: shown, held, ended, requirements, explanation, cluster, batch, usage }, route) => {
     const matches = matcher(route);
     /** @param {Api.Allocation | Api.EndedAllocation} allocation */
     const isFound = (allocation) => matches(`${allocation.allocation_id} ${allocation.task_manager_id}`);
@@ -57,7 +57,7 @@ export const job = {
       heading([shown.job_id, jobBadge(shown)], [h("a", { href: href("jobs") }, "Jobs"), ` · created ${date(shown.created_at)}`],
         filter(route, "Filter by TaskManager or allocation id"),
         h("a.button", { href: href("logs", shown.job_id) }, "Logs"),
-        webUi && h("a.button.primary", { href: webUi, target: "_blank", rel: "noopener noreferrer" }, "Open Flink's web UI")),
+        cluster && [h("a.button", { href: href("flink", cluster.name) }, "Flink cluster"), webUiButton(cluster)]),
       tiles(shown, explanation?.missing ?? shown.slots_pending),
       batch && progressCard(batch.batch),
       explanation !== null && explanation.causes.length > 0 && card("Why slots are missing", explanation.causes.map(cause)),

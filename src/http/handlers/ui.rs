@@ -26,8 +26,8 @@ const FILES: &[(&str, &str)] = embed! {
     "index.html" "icon.svg" "style.css"
     "actions.js" "api.js" "app.js" "chart.js" "dom.js" "failover.js" "flink.js" "format.js" "grid.js" "history.js"
     "live.js" "route.js" "search.js" "tail.js" "widgets.js"
-    "views/batch.js" "views/cluster.js" "views/events.js" "views/fleet.js" "views/job.js" "views/jobs.js"
-    "views/logs.js" "views/pools.js" "views/queues.js" "views/task-manager.js"
+    "views/batch.js" "views/cluster.js" "views/events.js" "views/fleet.js" "views/flink.js" "views/job.js"
+    "views/jobs.js" "views/logs.js" "views/pools.js" "views/queues.js" "views/task-manager.js"
 };
 
 /// Trusted Types make the browser refuse every call that would parse text as markup.
