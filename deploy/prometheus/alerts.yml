@@ -90,7 +90,7 @@ groups:
 
       - alert: SlotkeeperServerErrors
         expr: |
-          sum by (job) (rate(slotkeeper_http_requests_total{status=~"5..", route!="/readyz"}[5m]))
+          sum by (job) (rate(slotkeeper_http_requests_total{status=~"5..", route!~"/readyz|/flink/.*"}[5m]))
             / sum by (job) (rate(slotkeeper_http_requests_total{route!="/readyz"}[5m])) > 0.05
         for: 10m
         labels: {severity: warning}
@@ -200,3 +200,47 @@ groups:
         annotations:
           summary: "{{ $labels.job }} denies {{ $value | humanize }} requests a second."
           runbook_url: docs/monitoring.md#slotkeeperrequestsdenied
+
+  - name: slotkeeper-flink
+    rules:
+      - alert: SlotkeeperFlinkFailed
+        expr: max by (job, flink_cluster) (slotkeeper_flink_failed) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "A job of the Flink cluster {{ $labels.flink_cluster }} of {{ $labels.job }} has failed."
+          runbook_url: docs/monitoring.md#slotkeeperflinkfailed
+
+      - alert: SlotkeeperFlinkDown
+        expr: max by (job, flink_cluster) (slotkeeper_flink_down) == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The Flink cluster {{ $labels.flink_cluster }} of {{ $labels.job }} should run and does not."
+          runbook_url: docs/monitoring.md#slotkeeperflinkdown
+
+      - alert: SlotkeeperFlinkRestarting
+        expr: |
+          max by (job, flink_cluster) (slotkeeper_flink_job_restarts - min_over_time(slotkeeper_flink_job_restarts[15m])) >= 5
+            or max by (job, flink_cluster) (slotkeeper_flink_jobs_restarting) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A job of the Flink cluster {{ $labels.flink_cluster }} of {{ $labels.job }} keeps restarting."
+          runbook_url: docs/monitoring.md#slotkeeperflinkrestarting
+
+      - alert: SlotkeeperFlinkCheckpointsStalled
+        expr: max by (job, flink_cluster) (slotkeeper_flink_checkpoint_overdue_seconds) > 300
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "A job of the Flink cluster {{ $labels.flink_cluster }} of {{ $labels.job }} no longer completes checkpoints."
+          runbook_url: docs/monitoring.md#slotkeeperflinkcheckpointsstalled
+
+      - alert: SlotkeeperFlinkSavepointFailing
+        expr: max by (job, flink_cluster) (slotkeeper_flink_savepoint_failing) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The last periodic savepoint of the Flink cluster {{ $labels.flink_cluster }} of {{ $labels.job }} has failed."
+          runbook_url: docs/monitoring.md#slotkeeperflinksavepointfailing

@@ -329,3 +329,84 @@ tests:
       - expr: *firing
         eval_time: 21m
         exp_samples: [{labels: '{alertname="SlotkeeperRequestsDenied", severity="warning", job="slotkeeper"}', value: 1}]
+
+  - name: one Flink job of two fails
+    interval: 1m
+    input_series:
+      - {series: 'slotkeeper_flink_failed{job="slotkeeper", instance="a", flink_cluster="bad"}', values: '0 1x9'}
+      - {series: 'slotkeeper_flink_failed{job="slotkeeper", instance="a", flink_cluster="good"}', values: '0x10'}
+      - *up
+    promql_expr_test:
+      - {expr: *firing, eval_time: 1m, exp_samples: []}
+      - expr: *firing
+        eval_time: 3m
+        exp_samples: [{labels: '{alertname="SlotkeeperFlinkFailed", severity="critical", job="slotkeeper", flink_cluster="bad"}', value: 1}]
+
+  - name: a Flink application stays down while the leader changes, and another is upgraded
+    interval: 1m
+    input_series:
+      - {series: 'slotkeeper_flink_down{job="slotkeeper", instance="a", flink_cluster="bad"}', values: '1 1 1 stale'}
+      - {series: 'slotkeeper_flink_down{job="slotkeeper", instance="b", flink_cluster="bad"}', values: '_ _ _ 1x7'}
+      - {series: 'slotkeeper_flink_down{job="slotkeeper", instance="b", flink_cluster="good"}', values: '_ _ _ 0 1 1 1 0'}
+      - *up
+    promql_expr_test:
+      - {expr: *firing, eval_time: 4m, exp_samples: []}
+      - expr: *firing
+        eval_time: 6m
+        exp_samples: [{labels: '{alertname="SlotkeeperFlinkDown", severity="critical", job="slotkeeper", flink_cluster="bad"}', value: 1}]
+
+  - name: a Flink job restarts each minute, and a session forgets an old job
+    interval: 1m
+    input_series:
+      - {series: 'slotkeeper_flink_job_restarts{job="slotkeeper", instance="a", flink_cluster="bad"}', values: '0+1x15'}
+      - {series: 'slotkeeper_flink_job_restarts{job="slotkeeper", instance="a", flink_cluster="good"}', values: '40 40 30 31x12'}
+      - *up
+    promql_expr_test:
+      - {expr: *firing, eval_time: 9m, exp_samples: []}
+      - expr: *firing
+        eval_time: 11m
+        exp_samples: [{labels: '{alertname="SlotkeeperFlinkRestarting", severity="warning", job="slotkeeper", flink_cluster="bad"}', value: 1}]
+
+  - name: one Flink job never recovers from a restart, and another does
+    interval: 1m
+    input_series:
+      - {series: 'slotkeeper_flink_jobs_restarting{job="slotkeeper", instance="a", flink_cluster="bad"}', values: '1x10'}
+      - {series: 'slotkeeper_flink_jobs_restarting{job="slotkeeper", instance="a", flink_cluster="good"}', values: '0 1 1 0 0 1 1 0'}
+      - *up
+    promql_expr_test:
+      - {expr: *firing, eval_time: 4m, exp_samples: []}
+      - expr: *firing
+        eval_time: 6m
+        exp_samples: [{labels: '{alertname="SlotkeeperFlinkRestarting", severity="warning", job="slotkeeper", flink_cluster="bad"}', value: 1}]
+
+  - name: checkpoints stop, or are only slow
+    interval: 1m
+    input_series:
+      - {series: 'slotkeeper_flink_checkpoint_overdue_seconds{job="slotkeeper", instance="a", flink_cluster="bad"}', values: '0+60x12'}
+      - {series: 'slotkeeper_flink_checkpoint_overdue_seconds{job="slotkeeper", instance="a", flink_cluster="good"}', values: '0+60x4 0+60x4 0'}
+      - *up
+    promql_expr_test:
+      - {expr: *firing, eval_time: 7m, exp_samples: []}
+      - expr: *firing
+        eval_time: 9m
+        exp_samples: [{labels: '{alertname="SlotkeeperFlinkCheckpointsStalled", severity="critical", job="slotkeeper", flink_cluster="bad"}', value: 1}]
+
+  - name: periodic savepoints fail, or succeed again
+    interval: 1m
+    input_series:
+      - {series: 'slotkeeper_flink_savepoint_failing{job="slotkeeper", instance="a", flink_cluster="bad"}', values: '1x10'}
+      - {series: 'slotkeeper_flink_savepoint_failing{job="slotkeeper", instance="a", flink_cluster="good"}', values: '1 1 1 0x7'}
+      - *up
+    promql_expr_test:
+      - {expr: *firing, eval_time: 4m, exp_samples: []}
+      - expr: *firing
+        eval_time: 6m
+        exp_samples: [{labels: '{alertname="SlotkeeperFlinkSavepointFailing", severity="warning", job="slotkeeper", flink_cluster="bad"}', value: 1}]
+
+  - name: polling the address of a suspended Flink application is no server error
+    interval: 1m
+    input_series:
+      - {series: 'slotkeeper_http_requests_total{job="slotkeeper", instance="a", route="/flink/{name}/", status="503"}', values: '0+60x20'}
+      - *up
+    promql_expr_test:
+      - {expr: *firing, eval_time: 20m, exp_samples: []}
