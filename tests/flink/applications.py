@@ -55,7 +55,7 @@ class Applied(Launched):
         return {*self.jobmanagers(), *self.taskmanagers()}
 
     def wait_for_phase(self, phase: str) -> None:
-        wait_for(f"the phase {phase}", lambda: self.state()["phase"] == phase, interval=0.05)
+        wait_for(f"the phase {phase}", lambda: self.state()["phase"] == phase)
 
 
 class Sums(Applied):
@@ -136,10 +136,11 @@ def test_each_bad_release_leaves_the_state_from_before(sandbox: Sandbox, flink: 
     step("what fails before the switch does not touch the running job")
     before = app.processes()
     app.fail("ClassNotFoundException", **{"class": "Missing"})
-    app.fail("Could not create the Java Virtual Machine", config={"env.java.opts.jobmanager": "--no-such-option"})
-    app.fail("Could not create the Java Virtual Machine", config={"env.java.opts.taskmanager": "--no-such-option"})
+    app.fail("Could not create the Java Virtual Machine", config={"env.java.opts.jobmanager": "-Xss1x"})
+    app.fail("Could not create the Java Virtual Machine", config={"env.java.opts.taskmanager": "-Xss1x"})
     app.fail("memory", taskmanager_memory="100m")
     app.fail("cannot be placed", jobmanager_memory="1TiB")
+    app.fail("cannot be placed", taskmanager_memory="1TiB")
     app.fail("is no savepoint", "--from", sandbox.folder / "nowhere")
     wait_for("the new processes to end", lambda: app.processes() == before)
     assert app.checkpoint()["counts"]["restored"] == 0
@@ -159,9 +160,12 @@ def test_a_full_queue_upgrades_and_rolls_back_in_its_own_room(sandbox: Sandbox, 
     app.apply()
     app.apply(args=app.named("second"))
 
+    step("a version that needs more room than there is")
+    assert "rolled back" in app.fail("there is no room", parallelism=2)
+
     step("a JVM that never starts is rolled back without the command")
-    app.apply("--wait", "0s", config={"env.java.opts.jobmanager": "--no-such-option"})
-    wait_for("the outcome", lambda: app.state()["answered"] == 3)
+    app.apply("--wait", "0s", config={"env.java.opts.jobmanager": "-Xss1x"})
+    wait_for("the outcome", lambda: app.state()["answered"] == 4)
     assert app.verb("history")[-1]["outcome"] == "rolled_back" and app.running_name() == "second"
     app.finish()
 
@@ -197,7 +201,11 @@ def test_savepoints_suspension_and_rollback_after_a_takeover(sandbox: Sandbox, f
     last = app.verb("suspend")["restore"]["path"]
     app.slotkeeper.cli("elections", "delete", "flink.app")
     assert "no checkpoint of it is known" in app.slotkeeper.run("flink", "resume", "app").stderr
-    app.apply("--from", last)
+
+    step("a path counts until the first checkpoint, also for a corrected file")
+    app.verb("down")
+    app.fail("ClassNotFoundException", "--from", last, **{"class": "Missing"})
+    app.apply()
     app.finish()
 
 

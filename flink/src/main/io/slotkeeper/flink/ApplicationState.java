@@ -72,6 +72,8 @@ final class ApplicationState {
     int stableVersion;
     /** Whether an empty start would lose state. */
     boolean hasState;
+    /** The last {@code --from}. It counts until the first checkpoint, so that a corrected file does not start empty. */
+    String givenPath;
 
     /** The id of the newest request that the controller has taken, and of the newest that it has completed. */
     long request;

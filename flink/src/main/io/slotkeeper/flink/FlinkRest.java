@@ -68,12 +68,18 @@ final class FlinkRest {
     }
 
     private Optional<JsonNode> poll(String statusPath, String startPath, Object body) throws IOException {
+        IOException refusal = null;
+        try {
+            // Flink ignores a repetition. It refuses one after a failure, whose cause the status has.
+            send("POST", startPath, body);
+        } catch (IOException error) {
+            refusal = error;
+        }
         JsonNode answer;
         try {
             answer = get(statusPath);
         } catch (FileNotFoundException notStarted) {
-            send("POST", startPath, body);
-            return Optional.empty();
+            throw refusal == null ? notStarted : refusal;
         }
         // The status is COMPLETED after a failure too, and the two kinds spell the cause differently.
         JsonNode operation = answer.path("operation");

@@ -22,6 +22,8 @@ import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.node.Obje
 final class JobReport {
     /** A job in a crash loop also runs for moments. It counts as running after a checkpoint, or this time. */
     private static final Duration STEADY_AFTER = Duration.ofSeconds(5);
+    /** The loss of a TaskManager gives an exception for each of its regions, within this time. */
+    private static final Duration ONE_FAULT = Duration.ofMillis(200);
     private static final int NAME_CHARS_MAX = 100;
     private static final int ERROR_CHARS_MAX = 500;
 
@@ -32,8 +34,10 @@ final class JobReport {
         ArchivedExecutionGraph graph = job.getArchivedExecutionGraph();
         ErrorInfo failure = graph.getFailureInfo();
         int restarts = previous.path("restarts").asInt();
+        long last = previous.path("last_error_at").asLong();
         for (ErrorInfo entry : job.getExceptionHistory()) {
-            restarts += entry.getTimestamp() > previous.path("last_error_at").asLong() ? 1 : 0;
+            restarts += entry.getTimestamp() > last + ONE_FAULT.toMillis() ? 1 : 0;
+            last = Math.max(last, entry.getTimestamp());
             failure = failure == null || entry.getTimestamp() > failure.getTimestamp() ? entry : failure;
         }
         long since = runningSince(graph);

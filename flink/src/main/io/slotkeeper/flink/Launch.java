@@ -136,6 +136,8 @@ final class Launch {
         configuration.setString("execution.state-recovery.claim-mode", "NO_CLAIM");
         configuration.setString("execution.shutdown-on-application-finish", "true");
         setDefault("execution.checkpointing.interval", "1 min");
+        // Flink delays its end by this time if a killed controller has left a result unread.
+        setDefault("rest.async.store-duration", "30 s");
     }
 
     private void setDefault(String key, String value) {

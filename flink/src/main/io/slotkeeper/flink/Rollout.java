@@ -29,6 +29,9 @@ final class Rollout {
     private static final Duration ROOM_WAIT = Duration.ofSeconds(10);
     /** The new version may be the cure for slow checkpoints, so the upgrade then uses the last completed one. */
     private static final Duration CHECKPOINT_WAIT = Duration.ofMinutes(1);
+    /** After this time without room, a new version whose job does not run is rolled back. */
+    private static final Duration OUTAGE_WAIT = Duration.ofMinutes(1);
+    private static final String ROOM_IS_COMING = "ready|backoff|waiting_for_workers|preempting";
     private static final int OLD_FOLDERS_MAX = 100;
 
     private final Deployment deployment;
@@ -113,8 +116,6 @@ final class Rollout {
         if (!declare(state.run)) {
             return;
         }
-        JsonNode placement = next.placement();
-        String cause = placement.path("cause").asText();
         Set<String> managers = next.jobManagers();
         // A TaskManager must not take the room of its JobManager.
         if (!managers.isEmpty()) {
@@ -124,18 +125,20 @@ final class Rollout {
         Set<String> ready = deployment.inbox.ready();
         boolean haveStarted = ready.containsAll(managers) && ready.containsAll(workers);
         boolean isComplete = !managers.isEmpty() && workers.size() >= state.next.spareTaskManagers;
-        if (!haveStarted || managers.isEmpty() && cause.matches("backoff|waiting_for_workers|preempting")) {
+        JsonNode shortage = isComplete ? MissingNode.getInstance() : next.shortage();
+        String cause = shortage.path("cause").asText();
+        if (!haveStarted || cause.matches(ROOM_IS_COMING)) {
             sinceProgress.reset();
         }
         Optional<String> exit = next.repeatedExit();
         if (exit.isPresent()) {
             abandon(exit.get());
-        } else if (managers.isEmpty() && cause.matches("never_fits|queue_stopped") && sinceProgress.exceeds(ROOM_WAIT)) {
-            abandon("its JobManager cannot be placed: " + placement.path("detail").asText());
+        } else if (workers.isEmpty() && cause.matches("never_fits|queue_stopped") && sinceProgress.exceeds(ROOM_WAIT)) {
+            abandon("its processes cannot be placed: " + shortage.path("detail").asText());
         } else if (haveStarted && isComplete || sinceProgress.exceeds(ROOM_WAIT)) {
             stop();
         } else if (isOverdue(next)) {
-            abandon("its processes did not start within `start_timeout`. " + placement.path("detail").asText(""));
+            abandon("its processes did not start within `start_timeout`. " + shortage.path("detail").asText(""));
         }
     }
 
@@ -151,6 +154,13 @@ final class Rollout {
         if (state.next == null || deployment.view(state.next).specification.upgrade.equals("savepoint")) {
             // The standby of `flink up` would not wait for the savepoint's outcome.
             if (job.has("running_since") && !job.has("batch") && !state.run.isAdopted) {
+                try {
+                    // After the stop, the job could not go on without this access.
+                    storage.as(run.configuration).isRestorePoint(run.savepointDirectory());
+                } catch (IOException | IllegalArgumentException error) {
+                    abandon("the controller cannot read " + run.savepointDirectory() + ": " + error.getMessage());
+                    return;
+                }
                 deployment.savepoints.begin(state.trigger, state.next == null ? "suspend" : "upgrade", run, null);
             } else {
                 state.warning = "the job could take no savepoint, so its last checkpoint counts";
@@ -298,7 +308,9 @@ final class Rollout {
                 abandon(Controller.STATE_LOST);
                 return;
             }
-            run.from = kept.orElse(next.specification.fromSavepoint);
+            run.from = kept.or(() -> Optional.ofNullable(state.givenPath)).orElse(next.specification.fromSavepoint);
+        } else {
+            state.givenPath = run.from;
         }
         run.holdsCheckpoints = state.stableVersion != 0 && state.stableVersion != run.version;
         if (run.version != state.stableVersion) {
@@ -315,6 +327,12 @@ final class Rollout {
         JsonNode job = run.job();
         Optional<JsonNode> result = deployment.cluster.read("result", JsonNode.class);
         Optional<String> failure = run.repeatedExit().or(() -> RunView.crashLoop(job));
+        JsonNode shortage = state.run.holdsCheckpoints && !job.has("running_since") ? run.shortage() : null;
+        if (shortage == null || shortage.path("cause").asText("ready").matches(ROOM_IS_COMING)) {
+            sinceProgress.reset();
+        } else if (sinceProgress.exceeds(OUTAGE_WAIT)) {
+            failure = Optional.of("there is no room for it: " + shortage.path("detail").asText());
+        }
         if (result.filter(ended -> ended.path("status").asText().equals("SUCCEEDED")).isPresent()) {
             state.conclude(state.version, "stable", null);
             stopIfEnded();
@@ -333,16 +351,16 @@ final class Rollout {
             state.run.holdsCheckpoints = false;
             enter(Phase.STARTING);
         }
-        state.run.hasCheckpoint = RestorePoint.read(deployment.cluster).filter(point -> point.isOf(state.run)).isPresent();
         try {
             firstCheckpoint = Objects.requireNonNullElseGet(firstCheckpoint, FlinkRest::newTriggerId);
-            if (!state.run.hasCheckpoint) {
-                run.pollCheckpoint(firstCheckpoint);
+            if (!run.pollCheckpoint(firstCheckpoint)) {
+                return false;
             }
         } catch (IOException error) {
             LOG.info("No first checkpoint yet: {}", error.getMessage());
             firstCheckpoint = null;
         }
+        state.run.hasCheckpoint = RestorePoint.read(deployment.cluster).filter(point -> point.isOf(state.run)).isPresent();
         return state.run.hasCheckpoint;
     }
 
@@ -407,6 +425,7 @@ final class Rollout {
         } else if (status.equals("SUCCEEDED")) {
             state.endsAs = Phase.FINISHED;
             state.hasState = false;
+            state.givenPath = null;
             // A rollback would run the finished work again.
             state.stableVersion = 0;
         } else {

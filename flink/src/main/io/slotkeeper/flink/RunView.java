@@ -19,6 +19,8 @@ final class RunView {
     /** One exit or restart can be a machine's fault. */
     private static final int EXITS_MAX = 2;
     private static final int RESTARTS_MAX = 3;
+    /** The servers explain a request only while it waits, and not until it is repeated. */
+    private static final Duration BETWEEN_REQUESTS = Duration.ofSeconds(3);
 
     final ApplicationState.Run stored;
     final Specification specification;
@@ -29,6 +31,8 @@ final class RunView {
     private final DeclaredJob managers;
     private final Election cluster;
     private final Stopwatch steady = new Stopwatch();
+    private final Stopwatch sinceShortage = new Stopwatch();
+    private JsonNode lastShortage = MissingNode.getInstance();
     private Set<String> seen = Set.of();
     private int exits;
     private String lastExit;
@@ -61,14 +65,19 @@ final class RunView {
         spares.request(count - spares.waiting() - taskManagers().size());
     }
 
-    /** The status of the JobManagers' requirement, with the {@code cause} and {@code detail} of a wait. */
-    JsonNode placement() throws ApiException {
+    /** The {@code cause} and {@code detail} of the wait for a JobManager, or else for a TaskManager. */
+    JsonNode shortage() throws ApiException {
         for (JsonNode requirement : managers.declaration().path("requirements")) {
-            if (workers.isOwn(requirement)) {
+            if (workers.isOwn(requirement) && requirement.path("granted").asInt() == 0) {
                 return requirement;
             }
         }
-        return MissingNode.getInstance();
+        JsonNode cause = workers.explanation().path("causes").path(0);
+        if (cause.isObject()) {
+            lastShortage = cause;
+            sinceShortage.reset();
+        }
+        return sinceShortage.exceeds(BETWEEN_REQUESTS) ? MissingNode.getInstance() : lastShortage;
     }
 
     /** The current leader's {@link JobReport} of the job that has not ended, or a missing node. */

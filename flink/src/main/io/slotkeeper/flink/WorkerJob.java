@@ -155,6 +155,10 @@ final class WorkerJob {
         }
     }
 
+    JsonNode explanation() throws ApiException {
+        return api.request("GET", path + "/explain").sendUnless("unknown_job");
+    }
+
     void delete() throws ApiException {
         api.request("DELETE", path + asMaster()).sendUnless("unknown_job");
     }
