@@ -99,8 +99,8 @@ def test_an_autoscaled_job_and_its_pool_follow_the_input(sandbox: Sandbox, flink
     app.wait_for_parallelism(*chosen)
     assert app.scaling()["decisions"] == decisions
 
-    step("an upgrade starts with the chosen parallelism")
-    # With this window the autoscaler does nothing after the start.
+    step("an upgrade keeps the chosen parallelism")
+    # With this window the autoscaler makes no new decision.
     app.apply(args=[app.input, "second"], autoscale=AUTOSCALE | {"window": "1h"})
     app.wait_for_parallelism(*chosen)
 
@@ -128,7 +128,9 @@ def test_a_tenants_autoscaler_advises_and_then_scales_within_a_parent_queue(sand
 
     step("the mode changes without a restart, and the servers' leader is killed")
     app.apply(autoscale=AUTOSCALE)
-    sandbox.kill(f"server-{fleet.leader()}")
+    leader = fleet.leader()
+    sandbox.kill(f"server-{leader}")
+    fleet.start_server(leader)
     app.wait_for_status("stays at 2: the queue's limits")
     assert app.parallelism() == [1, 2, 2] and processes < app.processes()
     assert "the queue's limits allow 2 slots" in tenant.run("flink", "get", app.name).stdout

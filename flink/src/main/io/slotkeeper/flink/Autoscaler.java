@@ -33,6 +33,7 @@ final class Autoscaler {
     private final String workerJob;
     private final Stopwatch sinceReading = new Stopwatch();
     private String written;
+    private RunView restoredRun;
     private RunView measuredRun;
     private long runningSince;
     private JobMetrics reading;
@@ -66,7 +67,24 @@ final class Autoscaler {
         }
     }
 
+    /** Gives a new run the chosen parallelism. Flink 2 ignores the option for that in an application cluster. */
+    void restore(RunView run) throws IOException {
+        Settings settings = run.specification.autoscale;
+        if (run == restoredRun || settings == null || !settings.applies() || record.parallelism.isEmpty()) {
+            return;
+        }
+        JsonNode job = run.job();
+        if (job.has("id") && !job.has("batch") && !deployment.savepoints.isBusy()) {
+            FlinkRest rest = run.rest();
+            String path = "/jobs/" + job.get("id").asText();
+            List<Vertex> vertices = JobMetrics.verticesOf(rest.get(path));
+            request(rest, path, vertices, settings);
+            restoredRun = vertices.isEmpty() ? null : run;
+        }
+    }
+
     private void watch(RunView run, Settings settings) throws IOException {
+        restore(run);
         JsonNode job = run.job();
         if (job.has("batch") || !job.has("running_since")) {
             runningSince = 0;
@@ -95,7 +113,7 @@ final class Autoscaler {
         JobMetrics earlier = reading;
         JobMetrics current = new JobMetrics(path -> rest.get(job + path));
         sinceReading.reset();
-        if (settings.applies() && request(rest, job, current.vertices)) {
+        if (settings.applies() && request(rest, job, current.vertices, settings)) {
             return;
         }
         reading = current;
@@ -116,12 +134,12 @@ final class Autoscaler {
         report(settings.applies() ? "Waiting for Flink to rescale the job." : "The newest advice holds.");
         if (settings.applies()) {
             LOG.info("Rescaling: {}", record.decisions.get(record.decisions.size() - 1));
-            request(rest, job, current.vertices);
+            request(rest, job, current.vertices, settings);
         }
     }
 
     /** Reads the vertices' bounds, and asks for the chosen ones if they differ. Returns whether it has asked. */
-    private boolean request(FlinkRest rest, String job, List<Vertex> vertices) throws IOException {
+    private boolean request(FlinkRest rest, String job, List<Vertex> vertices, Settings settings) throws IOException {
         String path = job + "/resource-requirements";
         JsonNode requirements = rest.get(path);
         boolean differs = false;
@@ -129,7 +147,7 @@ final class Autoscaler {
             ObjectNode bounds = (ObjectNode) requirements.path(vertex.id).path("parallelism");
             vertex.bound = bounds.path("upperBound").asInt();
             // A new version may have lowered either maximum.
-            int most = Math.min(vertex.maxParallelism, Math.max(vertex.bound, measuredRun.specification.autoscale.max));
+            int most = Math.min(vertex.maxParallelism, Math.max(vertex.bound, settings.max));
             int chosen = Math.min(record.parallelism.getOrDefault(vertex.id, vertex.bound), most);
             differs |= chosen != vertex.bound;
             // The lower bound never rises, so the job keeps running on a full fleet.

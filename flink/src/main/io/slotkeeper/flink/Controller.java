@@ -91,6 +91,9 @@ final class Controller {
         }
         if (before == Phase.PREPARING || before == Phase.STARTING) {
             rollout.step();
+            if (state.phase == Phase.STARTING) {
+                attempt("restore the parallelism", () -> autoscaler.restore(deployment.view(state.run)));
+            }
             return state.phase == before ? INTERVAL : Duration.ZERO;
         }
         if (before == Phase.RUNNING) {

@@ -36,7 +36,7 @@ final class JobMetrics {
     }
 
     /** Flink lists each vertex after its inputs. */
-    final List<Vertex> vertices = new ArrayList<>();
+    final List<Vertex> vertices;
 
     private final Map<String, JsonNode> counters = new HashMap<>();
     private final long readAtMs;
@@ -52,24 +52,34 @@ final class JobMetrics {
         }
         Map<String, JsonNode> inputs = new HashMap<>();
         details.path("plan").path("nodes").forEach(node -> inputs.put(node.path("id").asText(), node.path("inputs")));
-        for (JsonNode listed : details.path("vertices")) {
-            Vertex vertex = vertex(listed, inputs.get(listed.path("id").asText()));
-            vertices.add(vertex);
-            counters.put(vertex.id, listed.path("status").asText().equals("FINISHED") ? null : read(job, vertex));
+        vertices = verticesOf(details);
+        for (Vertex vertex : vertices) {
+            connect(vertex, inputs.get(vertex.id));
+            String status = details.path("vertices").path(counters.size()).path("status").asText();
+            counters.put(vertex.id, status.equals("FINISHED") ? null : read(job, vertex));
         }
     }
 
-    private Vertex vertex(JsonNode listed, JsonNode inputs) throws IOException {
+    /** The vertices in a job's details, without their edges. */
+    static List<Vertex> verticesOf(JsonNode details) {
+        List<Vertex> all = new ArrayList<>();
+        for (JsonNode listed : details.path("vertices")) {
+            Vertex vertex = new Vertex();
+            vertex.id = listed.path("id").asText();
+            vertex.name = listed.path("name").asText();
+            vertex.slotGroup = listed.path("slotSharingGroupId").asText();
+            vertex.parallelism = listed.path("parallelism").asInt();
+            vertex.bound = vertex.parallelism;
+            vertex.maxParallelism = listed.path("maxParallelism").asInt();
+            all.add(vertex);
+        }
+        return all;
+    }
+
+    private void connect(Vertex vertex, JsonNode inputs) throws IOException {
         if (inputs == null || !counters.keySet().containsAll(inputs.findValuesAsText("id"))) {
             throw new IOException("Flink's plan of the job is incomplete");
         }
-        Vertex vertex = new Vertex();
-        vertex.id = listed.path("id").asText();
-        vertex.name = listed.path("name").asText();
-        vertex.slotGroup = listed.path("slotSharingGroupId").asText();
-        vertex.parallelism = listed.path("parallelism").asInt();
-        vertex.bound = vertex.parallelism;
-        vertex.maxParallelism = listed.path("maxParallelism").asInt();
         for (JsonNode input : inputs) {
             vertex.inputs.add(input.path("id").asText());
             String strategy = input.path("ship_strategy").asText();
@@ -79,7 +89,6 @@ final class JobMetrics {
                 vertex.parts = vertex.maxParallelism;
             }
         }
-        return vertex;
     }
 
     private static JsonNode read(Reader job, Vertex vertex) throws IOException {

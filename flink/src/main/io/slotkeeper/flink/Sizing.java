@@ -97,8 +97,8 @@ final class Sizing {
         private int needed;
         private int highPeriods;
         private int lowPeriods;
-        /** The most that was needed during the low periods. */
-        private int peak;
+        /** For each parallelism, the number of the last low period that needed it. */
+        private final Map<Integer, Integer> lastNeeded = new HashMap<>();
         /** The measurement before a scale-out that has yet to show its gain. */
         private Vertex beforeGrowth;
         /** The vertices that forward edges join to this one, and this one. */
@@ -117,7 +117,15 @@ final class Sizing {
         }
 
         boolean mayShrink(Settings settings) {
-            return joined.stream().allMatch(each -> each.lowPeriods > 0 && Math.max(each.peak, settings.min) < to);
+            return joined.stream().allMatch(each -> each.lowPeriods > 0 && Math.max(each.needed, settings.min) < to);
+        }
+
+        /** The most that was needed in the last {@code lowMs}, or the bound unless the load was low throughout. */
+        private int peak(Settings settings, long lowMs) {
+            long start = lowPeriods - Math.max(2, -Math.floorDiv(-lowMs, settings.periodMs()));
+            return start < 0 ? vertex.bound : lastNeeded.keySet().stream()
+                    .filter(subtasks -> lastNeeded.get(subtasks) > start)
+                    .reduce(1, Math::max);
         }
     }
 
@@ -244,7 +252,8 @@ final class Sizing {
             choice.highPeriods = 1 + (continues ? last.highPeriods : 0);
         } else if (withBacklog < capacity * settings.utilization * LOW_SHARE) {
             choice.lowPeriods = 1 + (continues ? last.lowPeriods : 0);
-            choice.peak = Math.max(choice.needed, continues ? last.peak : 0);
+            choice.lastNeeded.putAll(continues ? last.lastNeeded : Map.of());
+            choice.lastNeeded.put(choice.needed, choice.lowPeriods);
         }
         if (choice.highPeriods == 0 && vertex.busy <= SATURATED || !isIneffective(vertex, last.beforeGrowth)) {
             choice.beforeGrowth = vertex.parallelism < vertex.bound ? last.beforeGrowth : null;
@@ -283,8 +292,9 @@ final class Sizing {
     private void propose(int slotLimit, int highPeriods, long lowMs) {
         for (Choice choice : choices.values()) {
             int wanted = choice.vertex.bound;
-            if (choice.lowPeriods >= 2 && choice.lowPeriods * settings.periodMs() >= lowMs) {
-                wanted = Math.min(wanted, choice.peak);
+            if (choice.lowPeriods > 0) {
+                int due = choice.peak(settings, settings.scaleDownAfterMs);
+                wanted = due < wanted ? due : Math.min(wanted, choice.peak(settings, lowMs));
             } else if (choice.highPeriods >= highPeriods) {
                 wanted = Math.max(wanted, choice.needed);
             }

@@ -12,6 +12,8 @@ import java.util.Random;
 import java.util.TreeMap;
 import java.util.function.DoubleUnaryOperator;
 import java.util.stream.Collectors;
+import org.apache.flink.configuration.Configuration;
+import org.apache.flink.configuration.PipelineOptions;
 
 /** Examples and properties of the job autoscaler, without a cluster. Argument: the first seed. */
 public final class SizingCheck {
@@ -77,6 +79,11 @@ public final class SizingCheck {
         job.settings.min = 2;
         job.run(0, 12);
         expect(List.of(2, 2), job.parallelism());
+        // The first low period still needs both subtasks, and must not count forever.
+        job.settings.min = 1;
+        job.run(80, 1);
+        job.run(10, 12);
+        expect(List.of(1, 1), job.parallelism());
     }
 
     private static void partsAndForwardEdgesShapeTheResult() {
@@ -152,6 +159,9 @@ public final class SizingCheck {
         }
         expect(true, record.text().getBytes(UTF_8).length < 60_000);
         expect(29, record.decisions.get(record.decisions.size() - 1).path("at").asInt());
+        job.settings.max = 3;
+        Configuration next = Configuration.fromMap(record.optionsFor(job.settings));
+        expect("3", next.get(PipelineOptions.PARALLELISM_OVERRIDES).get(job.choice(1).vertex.id));
     }
 
     private static void countersGiveRates() throws IOException {
