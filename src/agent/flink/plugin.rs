@@ -22,13 +22,14 @@ macro_rules! sources {
 }
 
 const SOURCES: &[(&str, &str)] = sources! {
-    "main": "Api" "ApiException" "ApplicationState" "Autoscaler" "Campaign" "CheckpointCounter" "CheckpointStore"
-        "ClusterStore" "Controller" "ControllerMain" "DeclaredJob" "Deployment" "Election" "Evacuation"
-        "FlinkRest" "HandleStore" "Inbox" "JobMetrics" "JobReport" "JvmOptions" "Launch" "LeaderWatch" "Leadership"
-        "Main" "Options" "Repair" "RestorePoint" "Rollout" "RunView" "Savepoints" "ScalingRecord"
-        "Sizing" "SlotkeeperHaServicesFactory" "Spares" "Specification" "StartGate" "StatusReporter" "Stopwatch"
-        "Storage" "Threads" "WorkerDriver" "WorkerDriverFactory" "WorkerJob";
-    "main": "Placement" "Program" "PythonRunner" "ShellWords" "Variables";
+    "main": "Api" "ApiException" "ApplicationState" "Autoscaler" "Campaign" "CheckpointCounter"
+        "CheckpointStore" "ClusterStore" "Controller" "ControllerMain" "DeclaredJob" "Deployment" "Election"
+        "Evacuation" "FlinkRest" "HandleStore" "Inbox" "JobMetrics" "JobReport" "JvmOptions" "Launch"
+        "LeaderWatch" "Leadership" "Main" "Options" "Repair" "RestorePoint" "Rollout" "RunView" "Savepoints"
+        "ScalingRecord" "Sizing" "SlotkeeperHaServicesFactory" "Spares" "Specification" "StartGate"
+        "StatusReporter" "Stopwatch" "Storage" "Threads" "WorkerDriver" "WorkerDriverFactory" "WorkerJob";
+    "main": "Placement"
+        "Preload" "Program" "PythonRunner" "ShellWords" "Variables";
     "sql": "SqlRunner" "SqlStatement";
     "2.x": "Dispatcher" "HaServices" "JobManagerMemory";
     "2.3": "ApplicationFailure" "HaServicesBase";

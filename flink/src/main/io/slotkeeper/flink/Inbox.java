@@ -65,6 +65,7 @@ final class Inbox {
                 Api.Listing marks =
                         election.listAfter(MARK + Launch.allocationId(), revision, revision == 0 ? Duration.ZERO : WAIT);
                 if (marks.items.isEmpty()) {
+                    Preload.packages(Preload.TASKMANAGER);
                     markReady();
                 } else if (marks.items.get(0).path("value").asText().equals(ADMITTED)) {
                     return;

@@ -2,7 +2,6 @@ package io.slotkeeper.flink;
 
 import java.util.ArrayList;
 import java.util.List;
-import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.node.ObjectNode;
 
 /** One version of an application, as {@code src/cli/flink/specification.rs} writes it. */

@@ -50,6 +50,7 @@ final class StartGate implements Campaign.Gate {
     public void standBy() {
         try {
             if (needsMark) {
+                Preload.packages(Preload.JOBMANAGER);
                 new Inbox(configuration).markReady();
                 needsMark = false;
             }
