@@ -113,6 +113,8 @@ async fn apply_refuses_a_bad_file_with_its_line_and_field_before_it_asks_a_serve
         ("config:\n  a: 1\n  jobmanager.memory.process.size: 2g", "use `jobmanager_memory`"),
         ("config:\n  execution.savepoint.path: /a", "use `from_savepoint`"),
         ("slots: 2\nconfig: {taskmanager.numberOfTaskSlots: 3}", "`slots` sets this option too"),
+        ("config:\n  state:\n    backend: a", "an option has its full key"),
+        ("config:\nenv:\nargs:\nslots: 0", "line 6: `slots`"),
         ("env:\n  A-B: c", "line 4: `env.A-B`: "),
     ] {
         fs::write(&file, format!("name: a\njar: s3://b/a.jar\n{rest}\n")).unwrap();

@@ -42,10 +42,8 @@ struct File {
     python: Option<String>,
     sql: Option<String>,
     class: Option<String>,
-    #[serde(default)]
-    args: Vec<String>,
-    #[serde(default)]
-    jars: Vec<String>,
+    args: Option<Vec<String>>,
+    jars: Option<Vec<String>>,
     storage_dir: Option<String>,
     parallelism: Option<u32>,
     upgrade: Option<Upgrade>,
@@ -54,9 +52,9 @@ struct File {
     start_timeout: Option<DurationText>,
     savepoints: Option<Savepoints>,
     autoscale: Option<Scaling>,
-    #[serde(default, deserialize_with = "crate::api::unique_map")]
+    #[serde(default, deserialize_with = "texts")]
     config: BTreeMap<String, String>,
-    #[serde(default, deserialize_with = "crate::api::unique_map")]
+    #[serde(default, deserialize_with = "texts")]
     env: BTreeMap<String, String>,
     jobmanagers: Option<u32>,
     jobmanager_memory: Option<MemorySize>,
@@ -88,6 +86,24 @@ struct Scaling {
     window: Option<DurationText>,
     scale_down_after: Option<DurationText>,
     catch_up: Option<DurationText>,
+}
+
+/// A key whose last entry was commented out has the value null.
+fn texts<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<BTreeMap<String, String>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(transparent)]
+    struct Texts(#[serde(deserialize_with = "crate::api::unique_map")] BTreeMap<String, String>);
+    Ok(Option::<Texts>::deserialize(deserializer)?.map(|texts| texts.0).unwrap_or_default())
+}
+
+fn with_hint(failure: Failure) -> Failure {
+    if failure.message.contains("`apiVersion`") {
+        failure.with_hint("docs/flink.md maps the fields of a FlinkDeployment to the keys of this file")
+    } else if failure.message.contains(": `config.") {
+        failure.with_hint("an option has its full key and one text, as in `state.backend.type: rocksdb`")
+    } else {
+        failure
+    }
 }
 
 /// What a file asks for.
@@ -123,7 +139,7 @@ fn millis(field: &str, value: Option<DurationText>, least_ms: u64) -> Result<Opt
 
 /// `storage_dir` takes the place of the file's. Nothing is written.
 pub(super) fn read(path: &Path, storage_dir: Option<&str>) -> Result<Wanted, Failure> {
-    let (mut file, source) = document::read_with_source::<File>(path)?;
+    let (mut file, source) = document::read_with_source::<File>(path).map_err(with_hint)?;
     file.storage_dir = storage_dir.map(str::to_owned).or(file.storage_dir);
     let folder = path.parent().unwrap_or(Path::new("")).to_owned();
     let mut reader = Reader { file: &file, folder, artifacts: Vec::new() };
@@ -155,7 +171,7 @@ impl Reader<'_> {
         up.queue.clone_from(&file.queue);
         up.launcher.clone_from(&file.launcher);
         up.flink_version.clone_from(&file.flink_version);
-        up.arguments.clone_from(&file.args);
+        up.arguments = file.args.clone().unwrap_or_default();
         up.options = self.options()?.iter().map(|(key, value)| format!("{key}={value}")).collect();
         Ok(up)
     }
@@ -186,11 +202,8 @@ impl Reader<'_> {
         let mut all = file.config.clone();
         all.extend(fields.into_iter().map(|(field, value)| (option_of(field).to_owned(), value)));
         for (name, value) in &file.env {
-            let is_word = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
-            if !is_word || name.bytes().next().is_none_or(|first| first.is_ascii_digit()) {
-                let problem = "a variable's name has letters, digits and `_`, and no digit first";
-                return Err(invalid(&format!("env.{name}"), problem));
-            }
+            super::unsupported::check_variable(name)
+                .map_err(|problem| invalid(&format!("env.{name}"), problem))?;
             for role in ["master", "taskmanager"] {
                 all.entry(format!("containerized.{role}.env.{name}")).or_insert_with(|| value.clone());
             }
@@ -226,8 +239,12 @@ impl Reader<'_> {
             return Err(invalid("class", "only a `jar` has a main class"));
         }
         fields.extend(file.class.clone().map(|class| ("class", class)));
-        let jars =
-            file.jars.iter().enumerate().map(|(index, jar)| self.artifact(&format!("jars[{index}]"), jar));
+        let jars = file
+            .jars
+            .iter()
+            .flatten()
+            .enumerate()
+            .map(|(index, jar)| self.artifact(&format!("jars[{index}]"), jar));
         let jars = jars.collect::<Result<Vec<_>, _>>()?;
         fields.extend((!jars.is_empty()).then(|| ("jars", serde_json::json!(jars).to_string())));
         Ok(fields)

@@ -48,7 +48,21 @@ pub(super) fn warnings<'a>(keys: impl IntoIterator<Item = &'a str>) -> Vec<Strin
             sentences.push(format!("{} {verb} no effect: {reason}", names.join(", ")));
         }
     }
+    for key in left {
+        let variable = key.strip_prefix("containerized.").and_then(|rest| rest.split_once(".env."));
+        if let Some(Err(reason)) = variable.map(|(_, name)| check_variable(name)) {
+            sentences.push(format!("`{}` has no effect: {reason}", key.escape_debug()));
+        }
+    }
     sentences
+}
+
+pub(super) fn check_variable(name: &str) -> Result<(), &'static str> {
+    let is_word = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+    if is_word && name.bytes().next().is_some_and(|first| !first.is_ascii_digit()) {
+        return Ok(());
+    }
+    Err("a variable's name has letters, digits and `_`, and no digit first")
 }
 
 fn matches(pattern: &str, key: &str) -> bool {
@@ -64,6 +78,7 @@ mod tests {
 
     #[test]
     fn each_ignored_option_is_named_once_with_its_reason() {
+        assert!(warnings(["containerized.master.env.a.b"])[0].contains("a variable's name"));
         let autoscaler = "kubernetes.operator.job.autoscaler.enabled";
         assert_eq!(
             warnings(["yarn.tags", autoscaler, "external-resource.gpu.yarn.config-key", "yarn.tags"]),

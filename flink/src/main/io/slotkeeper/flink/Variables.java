@@ -33,10 +33,9 @@ final class Variables {
     Variables(Launch launch) throws IOException {
         Configuration configuration = launch.configuration;
         isController = launch.role == Launch.Role.CONTROLLER;
-        // A JobManager checks both kinds, so that a bad name fails the start of the cluster.
-        Map<String, String> ofMaster = given(configuration, ResourceManagerOptions.CONTAINERIZED_MASTER_ENV_PREFIX);
-        Map<String, String> ofWorker = given(configuration, ResourceManagerOptions.CONTAINERIZED_TASK_MANAGER_ENV_PREFIX);
-        added.putAll(launch.role == Launch.Role.TASKMANAGER ? ofWorker : ofMaster);
+        added.putAll(given(configuration, launch.role == Launch.Role.TASKMANAGER
+                ? ResourceManagerOptions.CONTAINERIZED_TASK_MANAGER_ENV_PREFIX
+                : ResourceManagerOptions.CONTAINERIZED_MASTER_ENV_PREFIX));
         OPTIONS.forEach((name, key) -> setDefault(name, configuration.getString(key, "")));
         setDefault("FLINK_LOG_DIR", Launch.workingDirectory().toString());
         setDefault("FLINK_LOG_PREFIX", Launch.workingDirectory().resolve("flink").toString());
@@ -80,9 +79,8 @@ final class Variables {
                 continue;
             }
             String name = key.substring(prefix.length());
-            if (!name.matches(NAME)) {
-                refuse(key + ": a variable's name has letters, digits and `_`, and does not start with a digit.");
-            } else if (!name.matches(RESERVED)) {
+            // The command line warns of the other names.
+            if (name.matches(NAME) && !name.matches(RESERVED)) {
                 given.put(name, configuration.getString(key, ""));
             }
         }

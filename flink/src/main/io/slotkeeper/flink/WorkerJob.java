@@ -9,6 +9,7 @@ import java.util.Map;
 import java.util.Optional;
 import java.util.Set;
 import java.util.TreeMap;
+import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Consumer;
 import java.util.stream.Collectors;
 import org.apache.flink.configuration.Configuration;
@@ -44,6 +45,7 @@ final class WorkerJob {
     private final String master;
     private final String id;
     private final String path;
+    private final AtomicInteger waits = new AtomicInteger();
     private volatile Set<String> blockedAgents = Set.of();
 
     WorkerJob(Launch launch, long term) {
@@ -99,8 +101,11 @@ final class WorkerJob {
 
     /** Like {@code allocate}, for one of {@link Spares}. */
     JsonNode allocateSpare(Duration wait) throws ApiException {
-        // A spare may wait for a long savepoint.
-        Map<String, String> options = Map.of(Options.SPARE.key(), "true", "taskmanager.registration.timeout", "1 h");
+        // A spare may wait for a long savepoint, and then registers with a leader that is still slow.
+        Map<String, String> options = Map.of(
+                Options.SPARE.key(), "true",
+                "taskmanager.registration.timeout", "1 h",
+                "cluster.registration.initial-timeout", "2 s");
         return allocate(TaskExecutorProcessUtils.processSpecFromConfig(configuration), options, wait);
     }
 
@@ -121,7 +126,8 @@ final class WorkerJob {
                 }
             }
         }
-        return allocate(arguments, forms.get(0), wait);
+        // A pool grows only for the form that it offers.
+        return allocate(arguments, forms.get(Math.floorMod(waits.getAndIncrement(), forms.size())), wait);
     }
 
     private JsonNode allocate(List<String> arguments, Map<String, Object> placement, Duration wait) throws ApiException {
