@@ -22,8 +22,9 @@ pub use super::lines::{flush, say};
 /// `warn`.
 pub const DEFAULT_FILTER: &str = "warn,slotkeeper=info";
 /// openraft repeats messages many times a second while a peer is down, and Slotkeeper logs the important ones
-/// itself. So only openraft's errors are logged, unless the filter names it.
-const ENGINE_FILTER: (&str, &str) = ("openraft", "openraft=error");
+/// itself. rustls warns whenever a Java client closes a connection. So only their errors are logged, unless
+/// the filter names them.
+const QUIET_CRATES: [&str; 2] = ["openraft", "rustls"];
 
 /// The crates that a filter may name.
 const LOGGING_CRATES: [&str; 15] = [
@@ -142,10 +143,8 @@ fn parse_filter(filter: &str) -> Result<EnvFilter, LogError> {
     if !directives.iter().any(|directive| level(directive).is_some()) {
         directives.insert(0, DEFAULT_FILTER.to_owned());
     }
-    let (engine, quiet) = ENGINE_FILTER;
-    if !filter.contains(engine) {
-        directives.push(quiet.to_owned());
-    }
+    let quiet = QUIET_CRATES.into_iter().filter(|name| !filter.contains(name));
+    directives.extend(quiet.map(|name| format!("{name}=error")));
     EnvFilter::try_new(directives.join(",")).map_err(|error| refused(error.to_string()))
 }
 
