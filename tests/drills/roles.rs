@@ -192,3 +192,17 @@ async fn a_flink_cluster_is_hidden_from_other_tenants_and_takes_none_of_their_re
         assert_eq!(secured.status(0, "", line, &Value::Null).await, 401, "{line}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_operator_gives_only_a_new_election_to_the_queue_that_it_names() {
+    let secured = Secured::start().await;
+    secured.run(ADMIN, "queues put red");
+    let [red, operator] =
+        ["tenant --queue red", "operator"].map(|role| secured.token(&format!("test --role {role}")));
+    for (name, queue, status) in [("given", Some("red"), 200), ("own", None, 403), ("own", Some("red"), 403)]
+    {
+        let campaign = json!({"candidate": "a", "lease": "60s", "queue": queue});
+        secured.json(&operator, &format!("POST /v1/elections/{name}/campaign"), &campaign).await;
+        assert_eq!(secured.status(0, &red, &format!("GET /v1/elections/{name}"), &Value::Null).await, status);
+    }
+}

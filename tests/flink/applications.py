@@ -3,11 +3,12 @@
 import json
 import os
 import signal
+import subprocess
 import time
 from pathlib import Path
 
 from clusters import FLINK_OPTIONS, LEASE, Flink, Launched, RunningSums, patient_fleet, step
-from fleet import Fleet, Sandbox, Slotkeeper, wait_for
+from fleet import TOP, Fleet, Sandbox, Slotkeeper, wait_for
 from recovery import INCREMENTAL, exists
 
 
@@ -206,6 +207,25 @@ def test_savepoints_suspension_and_rollback_after_a_takeover(sandbox: Sandbox, f
     app.verb("down")
     app.fail("ClassNotFoundException", "--from", last, **{"class": "Missing"})
     app.apply()
+    app.finish()
+
+
+def test_apply_takes_over_from_the_released_plug_in(sandbox: Sandbox, flink: Flink) -> None:
+    """The plug-in of 0.2.0 writes no status and no restore point. The test needs the git history."""
+    own = Flink(flink.version, sandbox.folder)
+    sources, plugin = sandbox.folder / "released", own.home / "lib/slotkeeper-flink.jar"
+    sources.mkdir()
+    archive = subprocess.check_output(["git", "-C", TOP, "archive", "ca9ff27:flink"])
+    subprocess.run(["tar", "-xC", sources], input=archive, check=True)
+    current = plugin.rename(sandbox.folder / "current.jar")
+    subprocess.run([sources / "build", own.home, plugin], check=True)
+    app = Sums(patient_fleet(sandbox, own, agents=1, servers=1), sandbox, own)
+    app.up("--storage-dir", app.storage, "--jar", own.jobs, "--class", "RunningSums", "--", *app.named("up"), options=LEASE)
+    app.checkpoint()
+    assert app.listed()["restore"] is None
+    current.rename(plugin)
+    app.apply()
+    assert app.checkpoint()["latest"]["restored"]
     app.finish()
 
 

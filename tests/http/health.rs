@@ -63,6 +63,19 @@ async fn a_silent_task_manager_gets_no_slots_until_its_next_heartbeat() {
 }
 
 #[tokio::test]
+async fn an_allocation_shows_the_drain_of_its_task_manager() {
+    let (_cluster, api) = at_level_2().await;
+    api.register("tm", 1).await;
+    api.allocate("job", 1).await;
+    let shown = async || api.get("/v1/jobs/job/allocations").await.json()["items"][0].clone();
+    assert!(shown().await["draining"].is_null());
+    api.post(&format!("{TM}/drain"), json!({"deadline": "1h"})).await.expect(200);
+    let draining = shown().await;
+    assert_eq!(draining["draining"], true);
+    assert_eq!(draining["drain_deadline"].as_str().unwrap(), api.get(TM).await.json()["drain_deadline"]);
+}
+
+#[tokio::test]
 async fn a_drain_lasts_while_released_work_is_still_stopping() {
     let (cluster, api) = at_level_2().await;
     api.register("tm", 1).await;
