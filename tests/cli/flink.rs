@@ -100,6 +100,8 @@ async fn apply_refuses_a_bad_file_with_its_line_and_field_before_it_asks_a_serve
     for (rest, cause) in [
         ("paralelism: 2", "line 3: `paralelism`: unknown field"),
         ("parallelism: 0", "line 3: `parallelism`: must be between 1 and 32768"),
+        ("taskmanager_memory: 2048", "give a unit"),
+        ("flink_version: 2.3", "give the full version"),
         ("upgrade: latest", "line 3: `upgrade`: unknown variant"),
         ("sql: s3://b/a.sql", "line 3: `sql`: give only one of"),
         ("jars: [half.jar]", "line 3: `jars[0]`: a local file is copied"),

@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import signal
 import subprocess
 import time
@@ -202,12 +203,33 @@ def test_savepoints_suspension_and_rollback_after_a_takeover(sandbox: Sandbox, f
     last = app.verb("suspend")["restore"]["path"]
     app.slotkeeper.cli("elections", "delete", "flink.app")
     assert "no checkpoint of it is known" in app.slotkeeper.run("flink", "resume", "app").stderr
-
-    step("a path counts until the first checkpoint, also for a corrected file")
-    app.verb("down")
-    app.fail("ClassNotFoundException", "--from", last, **{"class": "Missing"})
-    app.apply()
+    app.apply("--from", last)
     app.finish()
+
+
+def test_a_given_path_outlives_a_failed_or_interrupted_start(sandbox: Sandbox, flink: Flink) -> None:
+    app = Sums(patient_fleet(sandbox, flink, agents=1, servers=1), sandbox, flink)
+    app.apply()
+    path = app.verb("suspend")["restore"]["path"]
+    app.fail("is no savepoint", "--from", sandbox.folder / "nowhere")
+    assert app.state()["phase"] == "suspended"
+
+    step("a corrected file does not start empty")
+    app.verb("down")
+    app.fail("memory", "--from", path, taskmanager_memory="100m")
+    assert app.apply()["application"]["history"][-1]["from"] == path
+
+    step("a suspension during the start keeps the path")
+    copy = shutil.copytree(app.verb("suspend")["restore"]["path"].removeprefix("file:"), sandbox.folder / "copy")
+    app.apply("--from", copy, "--wait", "0s")
+    app.wait_for_phase("starting")
+    app.verb("suspend")
+    assert app.verb("resume")["application"]["history"][-1]["from"] == str(copy)
+    app.finish()
+
+    step("a setting of the controller does not run finished work again")
+    assert app.apply(savepoints={"keep": 4})["application"]["phase"] == "finished"
+    app.job.check_result()
 
 
 def test_apply_takes_over_from_the_released_plug_in(sandbox: Sandbox, flink: Flink) -> None:

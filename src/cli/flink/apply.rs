@@ -92,7 +92,7 @@ pub(super) async fn run(apply: &Apply, context: &Context) -> Result<(), Failure>
         change: (!is_same).then(|| summary(apply, &changes, current.is_none() && adopted.is_none())),
         from: apply.from.clone(),
         fresh: apply.fresh,
-        stateless: new.policy.upgrade == Upgrade::Stateless,
+        stateless: !is_same && new.policy.upgrade == Upgrade::Stateless,
         adopted_id: adopted
             .as_ref()
             .and_then(|old| old.field("high-availability.cluster-id"))

@@ -37,6 +37,11 @@ pub(super) async fn run(down: &Down, context: &Context) -> Result<(), Failure> {
     let fate = if down.keep_jobs { "keep its jobs for the next start" } else { "forget its jobs" };
     context.confirm(&format!("Stop the Flink cluster `{name}` and {fate}?"))?;
     end(down, &cluster, client).await.map_err(Failure::of_what_stands)?;
+    if let Some(point) = cluster.status.restore.as_ref().filter(|_| cluster.has_controller) {
+        context
+            .printer
+            .talk(&format!("its last known state is {}", crate::cli::table::printable(&point.path)));
+    }
     let done = json!({"name": name, "cluster_id": cluster.status.cluster_id, "jobs_kept": down.keep_jobs});
     context.printer.done(&done, &format!("the Flink cluster `{name}` is down"));
     Ok(())

@@ -132,6 +132,13 @@ where
     Err(invalid(field, format!("must be between {} and {}", range.start(), range.end())))
 }
 
+fn memory(field: &str, value: Option<MemorySize>) -> Result<Option<MemorySize>, Invalid> {
+    match value {
+        Some(size) if size.bytes < 1 << 20 => Err(invalid(field, "too small; give a unit, as in `2048MiB`")),
+        _ => Ok(value),
+    }
+}
+
 fn millis(field: &str, value: Option<DurationText>, least_ms: u64) -> Result<Option<u64>, Invalid> {
     let range = DurationText { ms: least_ms }..=DurationText { ms: DURATION_MS_MAX };
     Ok(within(field, value, range)?.map(|duration| duration.ms))
@@ -161,15 +168,19 @@ impl Reader<'_> {
         let mut up = Up::named(ClusterName::parse(&file.name).map_err(|problem| invalid("name", problem))?);
         up.storage_dir = self.storage_dir()?;
         up.jobmanagers = within("jobmanagers", file.jobmanagers, 1..=2)?.unwrap_or(up.jobmanagers);
-        up.jobmanager_memory = file.jobmanager_memory.unwrap_or(up.jobmanager_memory);
+        up.jobmanager_memory =
+            memory("jobmanager_memory", file.jobmanager_memory)?.unwrap_or(up.jobmanager_memory);
         up.jobmanager_cpu = file.jobmanager_cpu.unwrap_or(up.jobmanager_cpu);
-        up.taskmanager_memory = file.taskmanager_memory;
+        up.taskmanager_memory = memory("taskmanager_memory", file.taskmanager_memory)?;
         up.slots = within("slots", file.slots, 1..=1024)?;
         up.priority = within("priority", file.priority, i32::MIN..=i32::MAX - 1)?.unwrap_or(up.priority);
         let keep_for = within("keep_for", file.keep_for, DurationText::default()..=options::KEEP_FOR_MAX)?;
         up.keep_for = keep_for.unwrap_or(up.keep_for);
         up.queue.clone_from(&file.queue);
         up.launcher.clone_from(&file.launcher);
+        if file.flink_version.as_ref().is_some_and(|version| version.split('.').count() < 3) {
+            return Err(invalid("flink_version", "give the full version, such as 2.3.0"));
+        }
         up.flink_version.clone_from(&file.flink_version);
         up.arguments = file.args.clone().unwrap_or_default();
         up.options = self.options()?.iter().map(|(key, value)| format!("{key}={value}")).collect();

@@ -72,7 +72,9 @@ final class ApplicationState {
     int stableVersion;
     /** Whether an empty start would lose state. */
     boolean hasState;
-    /** The last {@code --from}. It counts until the first checkpoint, so that a corrected file does not start empty. */
+    /** The version that was told to start from {@code givenPath}, or empty if that is null, until it has a checkpoint. */
+    int givenVersion;
+    /** It also counts for later versions while there is no other state, so that a corrected file does not start empty. */
     String givenPath;
 
     /** The id of the newest request that the controller has taken, and of the newest that it has completed. */

@@ -125,12 +125,7 @@ final class Controller {
             return;
         }
         int version = request.change == null ? state.version : deployment.addVersion(request.specification, request.change);
-        boolean isStable = state.run != null && state.run.version == state.stableVersion && !state.run.isAdopted;
-        if (isStable && request.from == null && !request.fresh
-                && deployment.view(state.run).specification.jobmanagers.equals(request.specification.jobmanagers)) {
-            // Only settings of the controller differ, so no process restarts.
-            state.run.version = version;
-            rollout.declareStable();
+        if (request.from == null && !request.fresh && rollout.changeInPlace(version)) {
             return;
         }
         Run next = deployment.newRun(version);

@@ -49,6 +49,10 @@ final class Rollout {
 
     void begin(Run next) throws ApiException {
         state.next = next;
+        if (next.from != null || next.startsEmpty) {
+            state.givenVersion = next.version;
+            state.givenPath = next.from;
+        }
         try {
             RunView view = deployment.view(next);
             // Throws if the memory options do not add up.
@@ -262,6 +266,9 @@ final class Rollout {
         deployment.clearCluster(lock.get());
         deployment.cluster.resign(lock.get(), Api.TIME_LIMIT);
         if (state.run != null) {
+            if (state.run.version == state.givenVersion && hasOwnState()) {
+                state.givenVersion = 0;
+            }
             state.oldFolders.addAll(deployment.view(state.run).folders());
             state.oldFolders.subList(0, Math.max(0, state.oldFolders.size() - OLD_FOLDERS_MAX)).clear();
             if (state.entry(state.run.version).outcome.equals("deploying")) {
@@ -278,9 +285,13 @@ final class Rollout {
         }
     }
 
+    private boolean hasOwnState() throws ApiException {
+        return RestorePoint.read(deployment.cluster).filter(point -> point.isOf(state.run)).isPresent();
+    }
+
     /** Returns the path of the newest state. */
     private Optional<String> settleRestorePoint(long lock, RunView run) throws Exception {
-        RestorePoint point = new RestorePoint(deployment.cluster, lock, null);
+        RestorePoint point = new RestorePoint(deployment.cluster, lock, state.run == null ? null : state.run.id);
         if (deployment.savepoints.isBusy() && run != null) {
             deployment.savepoints.settle(storage.as(run.configuration));
         }
@@ -303,14 +314,18 @@ final class Rollout {
 
     private void start(RunView next, Optional<String> kept) throws ApiException {
         Run run = next.stored;
-        if (run.from == null && !run.startsEmpty) {
+        if (run.version == state.givenVersion) {
+            run.from = state.givenPath;
+        } else {
+            if (kept.isPresent() && state.givenVersion != 0 && state.error == null) {
+                state.warning = "version " + state.givenVersion + " did not start with the state that it was given, "
+                        + "so the application's newest state counts";
+            }
             if (kept.isEmpty() && state.hasState) {
                 abandon(Controller.STATE_LOST);
                 return;
             }
             run.from = kept.or(() -> Optional.ofNullable(state.givenPath)).orElse(next.specification.fromSavepoint);
-        } else {
-            state.givenPath = run.from;
         }
         run.holdsCheckpoints = state.stableVersion != 0 && state.stableVersion != run.version;
         if (run.version != state.stableVersion) {
@@ -340,8 +355,9 @@ final class Rollout {
             rollBack(result.isPresent() ? causeOf(result.get()) : failure.get());
         } else if (run.isSteady(job) && (job.has("batch") || hasFirstCheckpoint(run))) {
             declareStable();
-        } else if (isOverdue(run) && state.stableVersion != 0) {
-            String seen = job.path("last_error").asText("the job is " + job.path("state").asText("not submitted"));
+        } else if (isOverdue(run)) {
+            String seen = job.path("last_error").asText(
+                    run.shortage().path("detail").asText("the job is " + job.path("state").asText("not submitted")));
             rollBack("it was not stable within `start_timeout`: " + seen);
         }
     }
@@ -360,17 +376,40 @@ final class Rollout {
             LOG.info("No first checkpoint yet: {}", error.getMessage());
             firstCheckpoint = null;
         }
-        state.run.hasCheckpoint = RestorePoint.read(deployment.cluster).filter(point -> point.isOf(state.run)).isPresent();
+        state.run.hasCheckpoint = hasOwnState();
         return state.run.hasCheckpoint;
     }
 
-    void declareStable() throws ApiException {
+    private void declareStable() throws ApiException {
         state.version = state.run.version;
         state.stableVersion = state.version;
+        state.givenVersion = 0;
         state.run.holdsCheckpoints = false;
         state.hasState |= state.run.hasCheckpoint;
         state.conclude(state.version, "stable", null);
         answer(Phase.RUNNING);
+    }
+
+    /** Makes a version the current one if no process has to change for it. Returns whether it has. */
+    boolean changeInPlace(int version) throws ApiException {
+        JsonNode wanted = deployment.specification(version).jobmanagers;
+        if (state.version == 0 || !state.entry(state.version).outcome.equals("stable")
+                || !deployment.specification(state.version).jobmanagers.equals(wanted)) {
+            return false;
+        }
+        if (state.run != null && !state.run.isAdopted) {
+            state.run.version = version;
+            declareStable();
+            return true;
+        }
+        if (version == state.version || state.phase != Phase.SUSPENDED && state.phase != Phase.FINISHED) {
+            return false;
+        }
+        state.version = version;
+        state.stableVersion = state.stableVersion == 0 ? 0 : version;
+        state.conclude(version, "stable", null);
+        answer(state.phase);
+        return true;
     }
 
     private void rollBack(String cause) throws ApiException {
@@ -402,11 +441,14 @@ final class Rollout {
         }
         state.next = null;
         state.trigger = null;
-        if (state.run == null) {
+        if (state.version != 0 && (state.phase == Phase.SUSPENDED || state.phase == Phase.FINISHED)) {
+            answer(state.phase);
+        } else if (state.run == null) {
             state.endsAs = Phase.FAILED;
             enter(Phase.SWITCHING);
         } else {
             answer(state.run.version == state.stableVersion ? Phase.RUNNING : Phase.STARTING);
+            deployment.keepOnly(state.run);
         }
     }
 
