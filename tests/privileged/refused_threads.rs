@@ -11,7 +11,7 @@ async fn a_server_that_gets_no_thread_for_its_snapshots_takes_them_all_the_same(
     let leader = drill.cluster.leader().await;
     let refused = ["-o", "/dev/null", "-e", "trace=clone,clone3", "-e", "inject=clone,clone3:error=EAGAIN"];
     let tracer = Strace::attach(&[drill.cluster.pid(leader)], &refused, drill.cluster.folder()).unwrap();
-    wait_until_said(&drill.cluster, leader, "a snapshot can not be written aside").await;
+    wait_until_said(&drill.cluster, leader, "a snapshot cannot be written in the background").await;
     drill.wait_for_acknowledgements(100).await;
     tracer.detach().unwrap();
     drill.end().await;
