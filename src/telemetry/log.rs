@@ -112,7 +112,7 @@ pub fn init(format: LogFormat, filter: &str) -> Result<(), LogError> {
 }
 
 fn tell_lost(lines: u64) {
-    tracing::warn!(lines, "here lines of the log are missing: who reads it was too slow");
+    tracing::warn!(lines, "log lines were dropped because the reader of standard error was too slow");
 }
 
 /// Prints a panic like the standard hook, which could block forever on a stalled reader.
