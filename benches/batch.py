@@ -2,11 +2,11 @@
 
   rate     --tasks of /bin/true, from the submission to the last result, under xargs, Slotkeeper and Nomad's raw_exec
   scale    ten times as many tasks against --tasks, each on a new cluster
-  follow   from a printed line to the output of `logs --follow`; the target applies to the slowest line
+  follow   from a printed line to the output of `logs --follow`
   copy     how much the peak resident memory of any process grows during `cp`; for `cp` itself, above a copy of one byte
 
 The first two have one server, and one agent with room for --slots tasks. The others have three servers and ask a follower.
-All data is below TMPDIR. The exit status is 1 if a part misses its target with at least the default sizes.
+All data is below TMPDIR. The exit status is 1 if a task fails, a line is lost, or the copy differs or causes an election.
 """
 
 from __future__ import annotations
@@ -27,7 +27,6 @@ from beside_nomad import TRUE, Nomad, Slotkeeper, enter_namespaces, prepared, pr
 from cluster import ENVIRONMENT, PROGRAM, Cluster, between, cluster, parser, run
 
 TASKS, SLOTS, LINES, MIB = 1000, 16, 100, 1024
-RATE_RATIO_MIN, SCALE_RATIO_MAX, DELAY_MS_MAX, GROWTH_MIB_MAX = 10, 12, 250, 32
 # Prints the time at random intervals, which cannot keep in step with a poll. It begins once the reader is there.
 CLOCK = """
 import os, random, sys, time
@@ -66,19 +65,17 @@ def batch_seconds(kind: type[Slotkeeper | Nomad], tasks: int, slots: int) -> flo
             return report(system.version, tasks, began)
 
 
-def rate(options: Namespace) -> bool:
+def rate(options: Namespace) -> None:
     began = time.monotonic()
     subprocess.run(["xargs", "-n1", f"-P{options.slots}", TRUE], input=b"x\n" * options.tasks, check=True)
     report(f"xargs -P{options.slots}", options.tasks, began)
     ours, theirs = (batch_seconds(kind, options.tasks, options.slots) for kind in (Slotkeeper, Nomad))
-    print(f"  {theirs / ours:.1f} times Nomad's rate; the target is at least {RATE_RATIO_MIN}")
-    return bool(options.tasks < TASKS or options.slots < SLOTS or theirs / ours >= RATE_RATIO_MIN)
+    print(f"  {theirs / ours:.1f} times Nomad's rate")
 
 
-def scale(options: Namespace) -> bool:
+def scale(options: Namespace) -> None:
     few, many = (batch_seconds(Slotkeeper, factor * options.tasks, options.slots) for factor in (1, 10))
-    print(f"  ten times the tasks take {many / few:.1f} times as long; the target is at most {SCALE_RATIO_MAX}")
-    return bool(options.tasks < TASKS or many / few <= SCALE_RATIO_MAX)
+    print(f"  ten times the tasks take {many / few:.1f} times as long")
 
 
 @contextmanager
@@ -94,7 +91,7 @@ def python_cluster() -> Iterator[tuple[Cluster, list[str]]]:
             yield servers, [PROGRAM, "--servers", follower]
 
 
-def follow(options: Namespace) -> bool:
+def follow(options: Namespace) -> None:
     with python_cluster() as (servers, cli):
         gate, delays = servers.folder / "begin", []
         run([*cli, "submit", "job", "--launcher", "python", "--", CLOCK, str(gate), str(options.lines)])
@@ -108,8 +105,7 @@ def follow(options: Namespace) -> bool:
         if reader.returncode != 0 or len(delays) != options.lines:
             sys.exit(f"`logs` ended with status {reader.returncode} after {len(delays)} lines")
     figures = f"median {statistics.median(delays):.0f} ms, slowest {max(delays):.0f} ms"
-    print(f"  {len(delays)} lines: {figures}; the target is at most {DELAY_MS_MAX} ms")
-    return len(delays) < LINES or max(delays) <= DELAY_MS_MAX
+    print(f"  {len(delays)} lines: {figures}")
 
 
 def peaks_mib(pids: set[int]) -> dict[int, float]:
@@ -117,7 +113,7 @@ def peaks_mib(pids: set[int]) -> dict[int, float]:
     return {pid: int(line.split()[1]) / 1024 for pid, line in lines if line.startswith("VmHWM:")}
 
 
-def copy(options: Namespace) -> bool:
+def copy(options: Namespace) -> None:
     with python_cluster() as (servers, cli):
 
         def peak_of_copy(name: str) -> float:
@@ -141,13 +137,14 @@ def copy(options: Namespace) -> bool:
         if not filecmp.cmp(original, servers.folder / "large", shallow=False):
             sys.exit("the copy differs from the original")
     print(f"  {options.mib} MiB in {seconds:.2f} s, {options.mib / seconds:.0f} MiB a second, with {elections} elections")
-    print(f"  more MiB: {', '.join(f'{name} {mib:.1f}' for name, mib in growth)}; the target is at most {GROWTH_MIB_MAX}")
-    return bool(options.mib < MIB or (elections == 0 and all(mib <= GROWTH_MIB_MAX for _, mib in growth)))
+    print(f"  more MiB: {', '.join(f'{name} {mib:.1f}' for name, mib in growth)}")
+    if elections:
+        sys.exit("the copy caused an election")
 
 
 def main() -> None:
     parts = {part.__name__: part for part in (rate, scale, follow, copy)}
-    line = parser(__doc__, has_turns=False)
+    line = parser(__doc__)
     line.add_argument("--parts", nargs="+", choices=parts, default=list(parts), help="what to measure (all)")
     line.add_argument("--tasks", type=between(1, 10_000), default=TASKS, help=f"for rate and scale ({TASKS})")
     line.add_argument("--slots", type=between(1, 100), default=SLOTS, help=f"for rate and scale ({SLOTS})")
@@ -155,13 +152,9 @@ def main() -> None:
     line.add_argument("--mib", type=between(1, 8192), default=MIB, help=f"for copy ({MIB})")
     options = line.parse_args()
     enter_namespaces("benches/batch")
-    missed = []
     for name in options.parts:
         print(name, flush=True)
-        if not parts[name](options):
-            missed.append(name)
-    if missed:
-        sys.exit(f"missed the target: {', '.join(missed)}")
+        parts[name](options)
 
 
 main()

@@ -3,16 +3,16 @@
 //! The time is that of the scheduler, learning included; `apply` is not counted. A refusal includes its explanation.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use hdrhistogram::Histogram;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 use slotkeeper::domain::*;
-use slotkeeper::scheduler::{Blocklist, Decision, Registry, Scheduler, SlotRequest};
+use slotkeeper::scheduler::{Registry, Scheduler, SlotRequest};
 
-use crate::fleet::{Mix, apply, fleet, name};
+use crate::fleet::{Mix, apply, decide, fleet, name};
 
 pub const FLEETS: [u32; 2] = [1_213, 12_130];
 /// Model, GPUs, cores and GiB. TaskManagers take them in turn.
@@ -35,8 +35,6 @@ fn host(cpu_millis: u64, gib: u64) -> ResourceProfile {
 
 fn gpu_fleet(size: u32) -> (State, u32) {
     let (mut state, mut offered) = (fleet(0, Mix::Zones), 0);
-    let confirmed_in = state.session();
-    apply(&mut state, Command::RaiseFeatureLevel { level: FeatureLevel::NEWEST, confirmed_in });
     for (number, (model, gpus, cores, gib)) in (0..size).zip(NODES.into_iter().cycle()) {
         let devices = (0..gpus).map(|id| Device { kind: name("gpu"), id: name(&id.to_string()) }).collect();
         let command = Command::RegisterTaskManager {
@@ -83,28 +81,16 @@ fn request(random: &mut StdRng) -> (SlotRequest, u32) {
 
 pub fn measure(size: u32) {
     let (mut state, offered) = gpu_fleet(size);
-    let (mut scheduler, blocklist) = (Scheduler::new(Registry::default(), &state), Blocklist::default());
+    let mut scheduler = Scheduler::new(Registry::default(), &state);
     let mut times = [(); 3].map(|()| Histogram::<u64>::new(3).unwrap());
     let (mut random, mut arrived) = (StdRng::seed_from_u64(1), 0);
     while arrived < offered {
         let (request, millis) = request(&mut random);
         arrived += millis;
-        let begin = Instant::now();
-        let ticket = scheduler.submit(&state, request, state.now());
-        let Some(Decision::Answer(_, answer)) =
-            scheduler.next(&state, &blocklist, state.now(), &mut { u32::MAX })
-        else {
-            panic!("a request without a wait is answered")
-        };
-        let took = u64::try_from(begin.elapsed().as_nanos()).unwrap();
-        for case in [0, if answer.placements.is_empty() { 2 } else { 1 }] {
-            times[case].record(took).unwrap();
+        let (took, is_granted) = decide(&mut state, &mut scheduler, request);
+        for case in [0, if is_granted { 1 } else { 2 }] {
+            times[case].record(u64::try_from(took.as_nanos()).unwrap()).unwrap();
         }
-        let mut round = state.begin_round(state.session(), state.now());
-        state.apply_command(&mut round, &KeyedCommand { key: None, command: Command::Allocate(answer) });
-        let events = state.end_round(round).events;
-        scheduler.observe(&state, &events);
-        scheduler.withdraw(&state, ticket);
     }
     let free = state.indexes().capacity().free().get(&Resource::Extended(name("gpu.millidevices")));
     println!(

@@ -1,9 +1,10 @@
 //! Benchmark states, built by applying commands without consensus.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use slotkeeper::domain::*;
-use slotkeeper::scheduler::AllocationRequest;
+use slotkeeper::scheduler::{Blocklist, Decision, Scheduler, SlotRequest};
 
 /// Slots of each TaskManager.
 pub const SLOTS: u32 = 16;
@@ -66,10 +67,12 @@ pub fn fleet(task_managers: u32, mix: Mix) -> State {
     if matches!(mix, Mix::Fragmented) {
         fragment(&mut state);
     }
+    let confirmed_in = state.session();
+    apply(&mut state, Command::RaiseFeatureLevel { level: FeatureLevel::NEWEST, confirmed_in });
     state
 }
 
-pub fn put_job(state: &mut State, id: &str) {
+fn put_job(state: &mut State, id: &str) {
     let (id, queue) = (JobId::new(id).unwrap(), QueueName::new("default").unwrap());
     apply(state, Command::PutJob { id, queue, priority: 0, job_master_id: None, lease_ms: None });
 }
@@ -93,42 +96,52 @@ pub fn declare(state: &mut State, job: &str, lines: &[(u32, Option<ResourceProfi
     assert!(apply(state, command).result.is_ok());
 }
 
-pub fn request(slots: u32, strategy: &str) -> AllocationRequest {
-    AllocationRequest {
+pub fn request(slots: u32, strategy: &str) -> SlotRequest {
+    SlotRequest {
         job: JobId::new("job").unwrap(),
         job_master_id: None,
         slots,
         profile: None,
         mode: AllocationMode::AllOrNothing,
         rules: PlacementRules { strategy: Some(StrategyName::new(strategy).unwrap()), ..Default::default() },
+        wait_ms: 0,
+        work: None,
     }
 }
 
-/// The command that carries out what was planned for `request`.
-pub fn allocate(
-    request: &AllocationRequest,
-    placements: Vec<Placement>,
-    reasons: Vec<RefusalCount>,
-) -> Command {
-    Command::Allocate(Allocate {
-        job: request.job.clone(),
-        job_master_id: None,
-        slots: request.slots,
-        profile: request.profile.clone(),
-        mode: request.mode,
-        placements,
-        reasons,
-        shortfall: None,
-        work: None,
-    })
+/// Decides a request and applies the answer. Returns the time of the decision, and whether it was a grant.
+pub fn decide(state: &mut State, scheduler: &mut Scheduler, request: SlotRequest) -> (Duration, bool) {
+    let blocklist = Blocklist::default();
+    let begin = Instant::now();
+    let ticket = scheduler.submit(state, request, state.now());
+    let Some(Decision::Answer(_, answer)) = scheduler.next(state, &blocklist, state.now(), &mut { u32::MAX })
+    else {
+        panic!("a request without a wait is answered")
+    };
+    let (took, is_granted) = (begin.elapsed(), !answer.placements.is_empty());
+    let mut round = state.begin_round(state.session(), state.now());
+    state.apply_command(&mut round, &KeyedCommand { key: None, command: Command::Allocate(answer) });
+    let events = state.end_round(round).events;
+    scheduler.observe(state, &events);
+    scheduler.withdraw(state, ticket);
+    (took, is_granted)
 }
 
 /// Takes a slot of a size of its own on a tenth of the fleet.
 fn fragment(state: &mut State) {
     let ids: Vec<_> = state.task_managers().iter().map(|(id, record)| (id.clone(), record.epoch)).collect();
     for (number, (id, epoch)) in ids.into_iter().step_by(10).enumerate() {
-        let odd = AllocationRequest { profile: Some(cpu(number as u64 % 15_000 + 1)), ..request(1, "NONE") };
-        let command = allocate(&odd, vec![Placement { task_manager: id, epoch }], Vec::new());
+        let command = Command::Allocate(Allocate {
+            job: JobId::new("job").unwrap(),
+            job_master_id: None,
+            slots: 1,
+            profile: Some(cpu(number as u64 % 15_000 + 1)),
+            mode: AllocationMode::AllOrNothing,
+            placements: vec![Placement { task_manager: id, epoch }],
+            reasons: Vec::new(),
+            shortfall: None,
+            work: None,
+        });
         assert!(apply(state, command).result.is_ok());
     }
 }

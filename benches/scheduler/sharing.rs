@@ -16,7 +16,7 @@ const TASK_MANAGERS: u32 = 10_000;
 const STEPS: usize = 20_000;
 
 /// Applies a command, and returns the time that the scheduler takes to observe it.
-fn observed(state: &mut State, scheduler: &mut Scheduler, command: Command) -> Duration {
+pub fn observed(state: &mut State, scheduler: &mut Scheduler, command: Command) -> Duration {
     let mut round = state.begin_round(state.session(), state.now());
     assert!(state.apply_command(&mut round, &KeyedCommand { key: None, command }).result.is_ok());
     let events = state.end_round(round).events;
@@ -63,8 +63,6 @@ pub fn measure() {
 /// A fleet for which twice its slots are wanted, by jobs spread evenly over the leaves.
 fn crowded(parents: u32) -> State {
     let mut state = fleet(TASK_MANAGERS, Mix::Zones);
-    let confirmed_in = state.session();
-    apply(&mut state, Command::RaiseFeatureLevel { level: FeatureLevel::NEWEST, confirmed_in });
     let name = |number: u32| QueueName::new(&format!("queue-{number}")).unwrap();
     let queue = |number: u32| {
         let parent = number.checked_rem(parents).filter(|_| number >= parents).map(name);

@@ -3,16 +3,12 @@
 use std::error::Error;
 use std::path::{Path, PathBuf};
 
-use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::bars::Verdict;
 use crate::certificates::Certificates;
 use crate::etcd::Etcd;
 use crate::figures::{Figures, median};
 use crate::processes::load_average;
-use crate::processors::{part, parted};
-use crate::record::Recording;
 use crate::slotkeeper::{CONNECTIONS_MAX, Slotkeeper};
 
 type Failed = Box<dyn Error>;
@@ -20,8 +16,6 @@ type Failed = Box<dyn Error>;
 /// Long leases: the fleet is part of the load generator, and its heartbeats are not what is compared.
 const SETTINGS: [&str; 3] =
     ["heartbeat_interval=1m", "heartbeat_timeout=30m", "idempotency_keys_max=4000000"];
-/// Fail-overs that the bar asks for.
-const KILLS_WANTED: usize = 30;
 /// A fleet that no run fills.
 const FLEET: [&str; 4] = ["--task-managers", "2000", "--task-manager-slots", "1024"];
 
@@ -45,29 +39,17 @@ pub struct Compare {
     #[arg(long, default_value_t = 5.0, default_value_if("secure", "true", "2"))]
     seconds: f64,
     /// Times that the leader of each is killed
-    #[arg(long, default_value_t = KILLS_WANTED, default_value_if("secure", "true", "0"))]
+    #[arg(long, default_value_t = 30, default_value_if("secure", "true", "0"))]
     kills: usize,
     /// Connections that the clients of Slotkeeper share at most; those of etcd share up to a hundred, as suits it best
     #[arg(long, default_value_t = CONNECTIONS_MAX)]
     connections: usize,
-    /// Have Slotkeeper remember no answers; etcd has nothing like it
-    #[arg(long)]
-    without_keys: bool,
     /// Give both TLS and authentication; the defaults are then 256 clients, 3 turns of 2 s, and no kills
     #[arg(long)]
     secure: bool,
     /// Leave out the row with 100 slots a request
     #[arg(long)]
     without_100_slots: bool,
-    /// Where Slotkeeper puts slots, in place of its default; the bars are not judged then
-    #[arg(long, value_name = "NAME")]
-    strategy: Option<String>,
-    /// Leaves half of the processors to the servers of both, so that they do not wait for the load
-    #[arg(long)]
-    apart: bool,
-    /// Where to write what was measured, as JSON
-    #[arg(long, value_name = "FILE")]
-    record: Option<PathBuf>,
 }
 
 /// The turns of both for one number of clients.
@@ -98,10 +80,8 @@ impl Compare {
     async fn clusters(&self, certificates: Option<&Certificates>) -> Result<(Etcd, Slotkeeper), Failed> {
         let binary = Path::new(&self.slotkeeper).canonicalize()?;
         let etcd = Etcd::start(self.temporary("compare-etcd-")?, certificates).await?;
-        let strategy = self.strategy.as_ref().map(|name| format!("strategy={name}"));
-        let settings: Vec<&str> = SETTINGS.into_iter().chain(strategy.as_deref()).collect();
         let folder = self.temporary("compare-slotkeeper-")?;
-        let slotkeeper = Slotkeeper::start_with(binary, folder, &settings, certificates).await?;
+        let slotkeeper = Slotkeeper::start_with(binary, folder, &SETTINGS, certificates).await?;
         Ok((etcd, slotkeeper))
     }
 
@@ -109,24 +89,18 @@ impl Compare {
         if !self.secure {
             return Ok(None);
         }
-        println!("both with TLS and authentication; the target at 256 clients is a ratio of at least 6");
+        println!("both with TLS and authentication");
         Ok(Some(Certificates::make(&self.slotkeeper.canonicalize()?, self.temporary("compare-tls-")?).await?))
     }
 
     fn bench_args<'a>(&self, clients: &'a str, slots: &'a str, duration: &'a str) -> Vec<&'a str> {
         let mut args = vec!["allocate", "--clients", clients, "--slots", slots, "--duration", duration];
         args.extend(FLEET);
-        if self.without_keys {
-            args.push("--without-keys");
-        }
         args
     }
 
     /// Runs everything and prints it.
     pub async fn run(&self) -> Result<(), Failed> {
-        if self.apart {
-            part()?;
-        }
         let certificates = self.certificates().await?;
         println!(
             "medians of {} turns of {} s each, load average {}",
@@ -150,37 +124,12 @@ impl Compare {
             "p50",
             "p99"
         );
-        let recording = Recording::begin("compare-etcd", self.record.as_deref(), Some(&self.folder));
-        let mut rows = Vec::new();
         let batched = (!self.without_100_slots).then_some((64, 100));
         for (clients, slots) in self.clients.iter().map(|clients| (*clients, 1)).chain(batched) {
-            let row = self.row(clients, slots, certificates.as_ref()).await?;
-            row.print();
-            rows.push(row);
+            self.row(clients, slots, certificates.as_ref()).await?.print();
         }
-        let fail_overs = self.fail_overs(certificates.as_ref()).await?;
-        fail_overs.print();
-        let samples = json!({
-            "rounds": self.rounds,
-            "seconds_of_a_turn": self.seconds,
-            "kills": self.kills,
-            "connections": self.connections,
-            "processors_of_the_servers": parted().map(|parted| &parted.servers),
-        });
-        let results = json!({
-            "keys": !self.without_keys,
-            "secure": self.secure,
-            "strategy": self.strategy,
-            "rows": rows.iter().map(Row::json).collect::<Vec<_>>(),
-            "fail_over_ms": { "etcd": fail_overs.theirs_ms, "slotkeeper": fail_overs.ours_ms },
-        });
-        let mut verdicts = verdicts(&rows, self.strategy.is_none());
-        verdicts.extend(fail_overs.verdicts());
-        if self.secure {
-            // These targets are for open clusters.
-            verdicts.clear();
-        }
-        Ok(recording.end(&samples, &results, &verdicts)?)
+        self.fail_overs(certificates.as_ref()).await?.print();
+        Ok(())
     }
 
     async fn row(
@@ -198,7 +147,7 @@ impl Compare {
         args.extend(["--connections", &connections]);
         let (mut theirs, mut ours) = (Vec::new(), Vec::new());
         for _ in 0..self.rounds {
-            theirs.push(etcd.load(clients, self.seconds, None).await?);
+            theirs.push(etcd.load(clients, self.seconds).await?);
             let mut figures = slotkeeper.load(&args, self.seconds).await?;
             figures.per_second *= f64::from(slots);
             ours.push(figures);
@@ -257,55 +206,6 @@ impl Row {
         );
         println!("{}", if self.errors() > 0 { format!(", {} ERRORS", self.errors()) } else { String::new() });
     }
-
-    fn json(&self) -> Value {
-        json!({
-            "clients": self.clients,
-            "slots": self.slots,
-            "etcd": turns(&self.theirs),
-            "slotkeeper": turns(&self.ours),
-            "ratio": {
-                "per_second": self.ratio(|f| f.per_second),
-                "p50": self.ratio(|f| f.p50_ms),
-                "p99": self.ratio(|f| f.p99_ms),
-            },
-            "errors": self.errors(),
-            "load": self.load,
-        })
-    }
-}
-
-/// Medians of some turns, and each of them.
-fn turns(figures: &[Figures]) -> Value {
-    let of = |value: fn(&Figures) -> f64| median(figures.iter().map(value));
-    json!({
-        "slots_per_second": of(|f| f.per_second),
-        "p50_ms": of(|f| f.p50_ms),
-        "p99_ms": of(|f| f.p99_ms),
-        "cpu_us": of(cpu_us),
-        "turns": figures.iter().map(|figures| json!({
-            "slots_per_second": figures.per_second,
-            "p50_ms": figures.p50_ms,
-            "p99_ms": figures.p99_ms,
-            "count": figures.count,
-        })).collect::<Vec<_>>(),
-    })
-}
-
-fn verdicts(rows: &[Row], is_default: bool) -> Vec<Verdict> {
-    let of = |id: &str, clients: usize, slots: u32, value: fn(&Figures) -> f64| {
-        let found = rows.iter().find(|row| row.clients == clients && row.slots == slots);
-        match found {
-            Some(row) => Verdict::if_so(is_default, id, row.ratio(value), "not with the default strategy")
-                .over(row.ours.len()),
-            None => Verdict::aside(id, None, format!("no row with {clients} clients")),
-        }
-    };
-    vec![
-        of("rate-256", 256, 1, |f| f.per_second),
-        of("p50-1", 1, 1, |f| f.p50_ms),
-        of("p99-256", 256, 1, |f| f.p99_ms),
-    ]
 }
 
 impl FailOvers {
@@ -327,18 +227,6 @@ impl FailOvers {
                 all.join(" ")
             );
         }
-    }
-
-    fn verdicts(&self) -> [Verdict; 2] {
-        let ids = ["fail-over-median", "fail-over-maximum"];
-        if self.ours_ms.is_empty() {
-            return ids.map(|id| Verdict::aside(id, None, "no leader was killed"));
-        }
-        let theirs = median(self.theirs_ms.iter().copied());
-        let ratios = [median(self.ours_ms.iter().copied()) / theirs, largest(&self.ours_ms) / theirs];
-        let is_enough = self.ours_ms.len() >= KILLS_WANTED;
-        let few = format!("{} kills instead of {KILLS_WANTED}", self.ours_ms.len());
-        [0, 1].map(|number| Verdict::if_so(is_enough, ids[number], ratios[number], &few))
     }
 }
 

@@ -2,7 +2,6 @@
 //!
 //! - etcd runs with its defaults and full durability.
 //! - Clients share up to 100 connections, which is where etcd's own benchmark does best.
-//! - Latency is measured as in `slotkeeper bench`: in the open loop, from the scheduled time.
 //! - A transaction with an unknown outcome is not retried.
 //! - With certificates, clients use TLS and the token of a user that may only use the slots' keys, and peers use mutual TLS.
 
@@ -149,11 +148,11 @@ impl Etcd {
         self.nodes.iter().filter_map(|node| node.process.as_ref()).map(Process::cpu).sum()
     }
 
-    /// Has `clients` take slots, each one after the other; with a `rate` so many a second, however long they take.
-    pub async fn load(&self, clients: usize, seconds: f64, rate: Option<f64>) -> Result<Figures, Failed> {
+    /// Has `clients` take slots, each one after the other.
+    pub async fn load(&self, clients: usize, seconds: f64) -> Result<Figures, Failed> {
         let leader = self.leader().await?;
         let cpu = self.cpu();
-        let asked = Asked { clients, seconds, rate, limit: REQUEST_LIMIT };
+        let asked = Asked { clients, seconds, limit: REQUEST_LIMIT };
         let mut figures = self.load_from(leader, asked).await?;
         // Without the share of the second before it counts.
         figures.server_cpu = self.cpu().saturating_sub(cpu).mul_f64(seconds / (seconds + 1.0));
@@ -169,7 +168,7 @@ impl Etcd {
             tokio::time::sleep(Duration::from_secs_f64(1.0 + seconds / 4.0)).await;
             process.kill();
         };
-        let asked = Asked { clients, seconds, rate: None, limit: FAIL_OVER_LIMIT };
+        let asked = Asked { clients, seconds, limit: FAIL_OVER_LIMIT };
         let (figures, ()) = tokio::join!(self.load_from(leader, asked), killing);
         self.start_node(leader)?;
         self.wait_until_whole().await?;
@@ -177,13 +176,12 @@ impl Etcd {
     }
 
     async fn load_from(&self, leader: usize, asked: Asked) -> Result<Figures, Failed> {
-        let Asked { clients, seconds, rate, limit } = asked;
+        let Asked { clients, seconds, limit } = asked;
         let token = self.token(leader).await?;
         let connections = clients.min(CONNECTIONS_MAX);
         let starts = Instant::now();
         let counts = starts + Duration::from_secs(1);
         let ends = counts + Duration::from_secs_f64(seconds);
-        let pace = rate.map(|rate| Pace { starts, rate, tickets: Rc::default() });
         let tally = Rc::new(RefCell::new(Tally::new(counts)));
         let all = LocalSet::new();
         let mut shared = Vec::new();
@@ -198,7 +196,6 @@ impl Etcd {
                 slots: Rc::clone(&self.slots),
                 tally: Rc::clone(&tally),
                 window: (counts, ends),
-                pace: pace.clone(),
                 limit,
             };
             all.spawn_local(client.run());
@@ -261,28 +258,8 @@ async fn status(endpoint: &Endpoint) -> Result<StatusResponse, Failed> {
 struct Asked {
     clients: usize,
     seconds: f64,
-    /// Transactions a second of an open loop.
-    rate: Option<f64>,
     /// How long one transaction may take.
     limit: Duration,
-}
-
-/// When the transactions of an open loop are due.
-#[derive(Clone)]
-struct Pace {
-    starts: Instant,
-    rate: f64,
-    /// The number of the next transaction, of all clients.
-    tickets: Rc<Cell<u64>>,
-}
-
-impl Pace {
-    /// When the next transaction is due.
-    fn next(&self) -> Instant {
-        let ticket = self.tickets.get();
-        self.tickets.set(ticket + 1);
-        self.starts + Duration::from_secs_f64(ticket as f64 / self.rate)
-    }
 }
 
 struct Client {
@@ -292,7 +269,6 @@ struct Client {
     slots: Rc<Cell<u64>>,
     tally: Rc<RefCell<Tally>>,
     window: (Instant, Instant),
-    pace: Option<Pace>,
     /// How long one transaction may take.
     limit: Duration,
 }
@@ -301,13 +277,6 @@ impl Client {
     async fn run(mut self) {
         let (counts, ends) = self.window;
         while Instant::now() < ends {
-            let due = self.pace.as_ref().map(Pace::next);
-            if let Some(due) = due {
-                tokio::time::sleep_until(due.min(ends).into()).await;
-                if Instant::now() >= ends {
-                    return;
-                }
-            }
             let slot = self.slots.get();
             self.slots.set(slot + 1);
             let begun = Instant::now();
@@ -316,7 +285,7 @@ impl Client {
             let is_taken = matches!(taken, Ok(Ok(true)));
             // By the end of a request, as `slotkeeper bench` does.
             if now >= counts {
-                self.tally.borrow_mut().add(is_taken, now, now - due.unwrap_or(begun));
+                self.tally.borrow_mut().add(is_taken, now, now - begun);
             }
             if !is_taken {
                 self.at = (self.at + 1) % self.channels.len();

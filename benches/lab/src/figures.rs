@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use serde_json::Value;
-
 /// What one run of a load gave.
 #[derive(Debug, Clone, Default)]
 pub struct Figures {
@@ -29,23 +27,6 @@ pub fn median(values: impl IntoIterator<Item = f64>) -> f64 {
     }
 }
 
-/// Results of the same shape as one, in which each number is the median of those in its place; `errors` are summed, so that none is hidden.
-pub fn medians(rounds: &[Value]) -> Value {
-    let parts = |part: &dyn Fn(&Value) -> &Value| rounds.iter().map(part).cloned().collect::<Vec<_>>();
-    let field = |name: &str| match name {
-        "errors" => rounds.iter().filter_map(|round| round[name].as_u64()).sum::<u64>().into(),
-        _ => medians(&parts(&|round| &round[name])),
-    };
-    match rounds.iter().find(|round| !round.is_null()) {
-        Some(Value::Object(first)) => first.keys().map(|name| (name.clone(), field(name))).collect(),
-        Some(Value::Array(first)) => {
-            (0..first.len()).map(|at| medians(&parts(&|round| &round[at]))).collect()
-        }
-        Some(Value::Number(_)) => median(rounds.iter().filter_map(Value::as_f64)).into(),
-        other => other.cloned().unwrap_or_default(),
-    }
-}
-
 /// What 99 of 100 values do not exceed; 0 if there are none.
 pub fn p99(mut values: Vec<f64>) -> f64 {
     values.sort_unstable_by(f64::total_cmp);
@@ -54,16 +35,7 @@ pub fn p99(mut values: Vec<f64>) -> f64 {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
-    use super::{median, medians};
-
-    #[test]
-    fn rounds_come_to_the_median_of_each_figure_and_to_all_of_their_errors() {
-        let round = |p99: u64, errors: u64| json!({"etcd": null, "steps": [{"p99": p99, "errors": errors}]});
-        let expected = json!({"etcd": null, "steps": [{"p99": 7.0, "errors": 2}]});
-        assert_eq!(medians(&[round(90, 2), round(5, 0), round(7, 0)]), expected);
-    }
+    use super::median;
 
     #[test]
     fn the_median_is_in_the_middle() {

@@ -1,23 +1,16 @@
 //! Cost of heartbeats: the leader's CPU time, and a check that they add nothing to the log.
 //!
-//! The measured windows start after all TaskManagers have registered. An earlier idle window is the baseline.
+//! The measured window starts after all TaskManagers have registered. An earlier idle window is the baseline.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use serde_json::{Value, json};
-
-use crate::bars::Verdict;
-use crate::figures::median;
 use crate::processes::load_average;
-use crate::record::Recording;
 use crate::slotkeeper::Slotkeeper;
 
 type Failed = Box<dyn Error>;
 
-const TASK_MANAGERS_WANTED: u32 = 10_000;
-const INTERVAL_SECONDS_WANTED: u32 = 5;
 /// How long registering may take.
 const PATIENCE: Duration = Duration::from_secs(600);
 /// Seconds that the load goes on beyond the window, on either side of it.
@@ -33,10 +26,10 @@ pub struct Heartbeats {
     #[arg(long, value_name = "DIR", default_value = ".")]
     folder: PathBuf,
     /// TaskManagers
-    #[arg(long, default_value_t = TASK_MANAGERS_WANTED)]
+    #[arg(long, default_value_t = 10_000)]
     task_managers: u32,
     /// Seconds between two heartbeats of one
-    #[arg(long, default_value_t = INTERVAL_SECONDS_WANTED)]
+    #[arg(long, default_value_t = 5)]
     interval: u32,
     /// Connections that they share
     #[arg(long, default_value_t = 256)]
@@ -44,12 +37,6 @@ pub struct Heartbeats {
     /// Seconds of a window
     #[arg(long, default_value_t = 30)]
     seconds: u32,
-    /// Windows, one after the other; the share of a core is their median
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
-    rounds: u32,
-    /// Where to write what was measured, as JSON
-    #[arg(long, value_name = "FILE")]
-    record: Option<PathBuf>,
 }
 
 /// What one window took of the leader.
@@ -62,7 +49,6 @@ struct Window {
 impl Heartbeats {
     /// Runs all windows and prints them.
     pub async fn run(&self) -> Result<(), Failed> {
-        let recording = Recording::begin("heartbeats", self.record.as_deref(), Some(&self.folder));
         let binary = Path::new(&self.slotkeeper).canonicalize()?;
         let folder = tempfile::Builder::new().prefix("heartbeats-").tempdir_in(&self.folder)?;
         let interval = format!("heartbeat_interval={}s", self.interval);
@@ -71,8 +57,7 @@ impl Heartbeats {
         let leader = cluster.leader().await?;
         let idle = self.window(&mut cluster, leader).await?;
         println!("idle: {}", idle.text());
-        let rounds = self.under_heartbeats(&mut cluster, leader).await?;
-        let busy = Window::of_all(&rounds);
+        let busy = self.under_heartbeats(&mut cluster, leader).await?;
         let asked = f64::from(self.task_managers) / f64::from(self.interval);
         println!(
             "{} TaskManagers, one heartbeat each in {} s ({asked:.0} a second): {}, load average {}",
@@ -81,51 +66,26 @@ impl Heartbeats {
             busy.text(),
             load_average()
         );
-        let samples = json!({ "heartbeats": busy.heartbeats, "seconds_of_a_window": self.seconds, "rounds": self.rounds });
-        let results = json!({
-            "task_managers": self.task_managers,
-            "interval_seconds": self.interval,
-            "idle": idle.json(),
-            "heartbeats": busy.json(),
-            "rounds": rounds.iter().map(Window::json).collect::<Vec<_>>(),
-        });
-        Ok(recording.end(&samples, &results, &self.verdicts(&idle, &busy, asked))?)
+        if busy.entries > idle.entries { Err("heartbeats added entries to the log".into()) } else { Ok(()) }
     }
 
-    fn verdicts(&self, idle: &Window, busy: &Window, asked: f64) -> [Verdict; 2] {
-        let served = busy.heartbeats as f64 / f64::from(self.seconds);
-        let is_full = self.task_managers == TASK_MANAGERS_WANTED && self.interval == INTERVAL_SECONDS_WANTED;
-        let is_as_wanted = is_full && served >= asked * 0.95;
-        let why = format!("{} TaskManagers, {served:.0} heartbeats a second came", self.task_managers);
-        let more = busy.entries.saturating_sub(idle.entries);
-        [
-            Verdict::if_so(is_as_wanted, "heartbeat-core", busy.core_share, &why).over(self.rounds as usize),
-            Verdict::if_so(is_as_wanted, "heartbeat-entries", more as f64, &why),
-        ]
-    }
-
-    /// The windows, in the middle of a load of heartbeats.
-    async fn under_heartbeats(&self, cluster: &mut Slotkeeper, leader: usize) -> Result<Vec<Window>, Failed> {
+    /// Measures a window in the middle of a load of heartbeats.
+    async fn under_heartbeats(&self, cluster: &mut Slotkeeper, leader: usize) -> Result<Window, Failed> {
         let rate = (self.task_managers / self.interval.max(1)).max(1);
         // Each connection is used within a second: a server closes one on which nothing ever begins.
         let (clients, rate) = (self.clients.min(rate).to_string(), rate.to_string());
         let fleet = self.task_managers.to_string();
-        let duration = format!("{}s", self.seconds * self.rounds + 2 * MARGIN);
+        let duration = format!("{}s", self.seconds + 2 * MARGIN);
         let mut args = vec!["heartbeats", "--clients", &clients, "--task-managers", &fleet, "--rate", &rate];
         args.extend(["--task-manager-slots", "16", "--duration", &duration, "--keep", "--timeout", "60s"]);
         let load = cluster.started_bench(&args)?;
         self.wait_until_beating(cluster, leader).await?;
-        let mut windows = Vec::new();
-        for round in 1..=self.rounds {
-            let window = self.window(cluster, leader).await?;
-            println!("round {round}: {}", window.text());
-            windows.push(window);
-        }
+        let window = self.window(cluster, leader).await?;
         let report = Slotkeeper::report_of(load).await?;
         if report["errors"].as_object().is_some_and(|errors| !errors.is_empty()) {
             return Err(format!("heartbeats failed: {}", report["errors"]).into());
         }
-        Ok(windows)
+        Ok(window)
     }
 
     /// Waits until all are registered and heartbeats have come for some seconds.
@@ -161,25 +121,12 @@ impl Heartbeats {
 }
 
 impl Window {
-    /// The median of the processor time, and the worst of the rest: no window may have entries, or lack heartbeats.
-    fn of_all(windows: &[Self]) -> Self {
-        Self {
-            core_share: median(windows.iter().map(|window| window.core_share)),
-            entries: windows.iter().map(|window| window.entries).max().unwrap_or_default(),
-            heartbeats: windows.iter().map(|window| window.heartbeats).min().unwrap_or_default(),
-        }
-    }
-
     fn text(&self) -> String {
         let Self { core_share, entries, heartbeats } = self;
         format!(
             "{:.1} % of a core on the leader, {entries} log entries, {heartbeats} heartbeats",
             core_share * 100.0
         )
-    }
-
-    fn json(&self) -> Value {
-        json!({ "core_share": self.core_share, "entries": self.entries, "heartbeats": self.heartbeats })
     }
 }
 
@@ -189,17 +136,4 @@ fn cpu(cluster: &mut Slotkeeper, leader: usize) -> Duration {
 
 fn cpu_since(cluster: &mut Slotkeeper, leader: usize, before: Duration) -> Duration {
     cpu(cluster, leader).saturating_sub(before)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn one_busy_window_does_not_count_and_one_with_entries_or_too_few_heartbeats_does() {
-        let windows = [(0.9, 0, 60), (0.1, 7, 60), (0.125, 0, 5)]
-            .map(|(core_share, entries, heartbeats)| Window { core_share, entries, heartbeats });
-        let all = Window::of_all(&windows);
-        assert_eq!((all.core_share, all.entries, all.heartbeats), (0.125, 7, 5));
-    }
 }

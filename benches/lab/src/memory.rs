@@ -1,8 +1,6 @@
-//! Memory of idle servers, in total and per slot. The log cache and stored answers are reported separately.
+//! Memory of idle servers, in total and per slot. The log cache is reported separately.
 
 use std::error::Error;
-
-use serde_json::{Value, json};
 
 use crate::slotkeeper::Slotkeeper;
 
@@ -13,24 +11,21 @@ pub struct Memory {
     resident: Vec<u64>,
     /// The part of the log that is held in memory.
     log: Vec<u64>,
-    keys: u64,
 }
 
 impl Memory {
     /// What they take now.
     pub async fn of(cluster: &Slotkeeper) -> Result<Self, Failed> {
-        let (resident, mut log, mut keys) = (cluster.memory(), Vec::new(), 0);
+        let (resident, mut log) = (cluster.memory(), Vec::new());
         for number in 0..resident.len() {
             log.push(cluster.metric_at(number, "slotkeeper_log_mirror_bytes").await?);
-            keys = keys.max(cluster.metric_at(number, "slotkeeper_idempotency_keys").await?);
         }
-        Ok(Self { resident, log, keys })
+        Ok(Self { resident, log })
     }
 
     /// Prints what filling took, split into what can be told apart from outside.
-    pub fn told(before: &Self, after: &Self, slots: u32, with_keys: bool) -> Value {
+    pub fn print_growth(before: &Self, after: &Self, slots: u32) {
         let per_slot = |bytes: u64| bytes as f64 / f64::from(slots);
-        let mut servers = Vec::new();
         for number in 0..before.resident.len().min(after.resident.len()) {
             let (empty, full) = (before.resident[number], after.resident[number]);
             let grown = full.saturating_sub(empty);
@@ -45,15 +40,6 @@ impl Memory {
                 per_slot(log),
                 per_slot(rest),
             );
-            servers.push(json!({
-                "empty_bytes": empty, "filled_bytes": full, "log_bytes": log, "bytes_a_slot": per_slot(grown),
-                "bytes_a_slot_without_log": per_slot(rest),
-            }));
         }
-        let keys = after.keys.saturating_sub(before.keys);
-        println!(
-            "{keys} answers were remembered by filling; the state alone: `cargo bench --bench scheduler -- --memory`"
-        );
-        json!({ "servers": servers, "keys": keys, "filled_with_keys": with_keys })
     }
 }

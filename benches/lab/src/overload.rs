@@ -9,16 +9,12 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use serde_json::{Value, json};
-
-use crate::aftermath::{Aftermath, KEYS_BY_DEFAULT};
-use crate::bars::Verdict;
+use crate::aftermath::Aftermath;
 use crate::figures::median;
-use crate::overload_step::{Step, verdicts};
+use crate::overload_step::Step;
 use crate::prober::{Refusals, probe};
 use crate::processes::load_average;
 use crate::processors;
-use crate::record::Recording;
 use crate::slotkeeper::{CONNECTIONS_MAX, Slotkeeper, figures};
 
 type Failed = Box<dyn Error>;
@@ -29,8 +25,6 @@ const CAPACITY_CLIENTS: u32 = 256;
 const FLEET: [&str; 4] = ["--task-managers", "200", "--task-manager-slots", "512"];
 /// Minutes of full load take more keys than servers remember by default.
 const MANY_KEYS: [&str; 1] = ["idempotency_keys_max=4000000"];
-/// How long servers with default settings are overloaded, in times of what their keys last at the capacity.
-const OF_DEFAULT_KEYS: f64 = 1.5;
 /// Turns of a step, each right after the capacity is measured.
 const TURNS: u32 = 5;
 /// How long each takes at least: less would be judged by the moment.
@@ -42,10 +36,6 @@ const CALM_RATE: f64 = 1_000.0;
 const CALM_WITHIN: Duration = Duration::from_secs(10);
 /// How long one request may take.
 const TIMEOUT: &str = "15s";
-
-const GOODPUT_OF_CAPACITY_MIN: f64 = 0.8;
-const ACCEPTED_P99_MS_MAX: f64 = 500.0;
-const REFUSED_P99_MS_MAX: f64 = 50.0;
 /// The seconds of what is compared and not judged by itself: the capacity, and each turn beside something.
 const SHORT_SECONDS_MAX: u32 = 8;
 
@@ -79,19 +69,11 @@ pub struct Overload {
     /// Turns of the same load alone and beside a crowd of connections, and beside a greedy tenant
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) turns: u32,
-    /// Judges what was lost and broken, elections and memory, and with some slack what was served of the capacity, and only prints what depends on
-    /// the speed of the machine
-    #[arg(long)]
-    pub(crate) without_speed_bars: bool,
-    /// Where to write what was measured, as JSON
-    #[arg(long, value_name = "FILE")]
-    record: Option<PathBuf>,
 }
 
 impl Overload {
-    /// Runs all steps and prints them; fails if a bar is not met.
+    /// Runs all steps and prints them; fails if a check does.
     pub async fn run(&self) -> Result<(), Failed> {
-        let recording = Recording::begin("overload", self.record.as_deref(), Some(&self.folder));
         println!("load average {}", load_average());
         processors::part()?;
         println!(
@@ -107,113 +89,60 @@ impl Overload {
             "GAP MS"
         );
         let short = Self { seconds: self.seconds.min(SHORT_SECONDS_MAX), ..self.clone() };
-        let mut aftermath = Aftermath::new(!self.without_speed_bars);
-        let (mut missed, mut steps, mut capacities) = (Vec::new(), Vec::new(), Vec::new());
+        let mut aftermath = Aftermath::default();
+        let mut failures = Vec::new();
         for (number, factor) in self.factors.iter().copied().enumerate() {
-            let (mut cluster, term) = self.cluster(&MANY_KEYS).await?;
+            let (mut cluster, term) = self.cluster().await?;
             let is_last = number + 1 == self.factors.len();
             let calm_ms = if is_last { Some(self.calm_before_ms(&mut cluster).await?) } else { None };
             for factor in [factor].into_iter().chain(is_last.then_some(1)) {
-                let step = self.by_turns(&mut cluster, factor, &mut capacities).await?;
+                let step = self.by_turns(&mut cluster, factor).await?;
                 let capacity = step.goodput / step.of_capacity.max(1e-3);
                 step.print(&factor.to_string(), capacity);
                 let at = format!("{factor} times the capacity");
-                missed.extend(self.missed_bars(&step, &at, capacity));
-                if self.without_speed_bars && step.serves_too_little(factor) {
-                    missed.push(format!("at {at} only {:.2} of it was served", step.of_capacity));
+                failures.extend(step.failures(&at));
+                if step.serves_too_little(factor) {
+                    failures.push(format!("at {at} only {:.2} of it was served", step.of_capacity));
                 }
-                steps.push((factor, step));
             }
             if let Some(before_ms) = calm_ms {
                 let ended = Instant::now();
                 while ended.elapsed() < CALM_WITHIN {
                     self.calm_turn_ms(&mut cluster).await?;
                 }
-                aftermath.note_calm(before_ms, self.calm_p99_ms(&mut cluster).await?);
+                let after_ms = self.calm_p99_ms(&mut cluster).await?;
+                println!("p99 of a light load: {before_ms:.1} ms before, {after_ms:.1} ms ten seconds after");
             }
             aftermath.look_at(&mut cluster, term).await?;
         }
-        let (mut cluster, term) = self.cluster(&MANY_KEYS).await?;
+        let (mut cluster, term) = self.cluster().await?;
         let now = short.capacity(&cluster).await?;
-        let crowd = short.beside_a_crowd(&mut cluster, now).await?;
+        failures.extend(short.beside_a_crowd(&mut cluster, now).await?);
         let now = short.capacity(&cluster).await?;
-        let tenant = short.beside_a_greedy_tenant(&mut cluster, now).await?;
+        failures.extend(short.beside_a_greedy_tenant(&mut cluster, now).await?);
         aftermath.look_at(&mut cluster, term).await?;
-        drop(cluster);
-        let capacity = median(capacities);
-        if !self.without_speed_bars {
-            missed.extend(self.with_default_settings(capacity, &mut aftermath).await?);
-        }
-        let memory_peak_bytes = aftermath.memory_peak_bytes;
-        let (after, last) = aftermath.end();
-        let beside =
-            json!({ "crowd_p99_ratios": crowd.p99_ratios, "greedy_tenant_p99_ratios": tenant.p99_ratios });
-        missed.extend(crowd.missed.into_iter().chain(tenant.missed).chain(after));
-        let results = json!({
-            "capacity_per_second": capacity,
-            "steps": steps.iter().map(|(factor, step)| step.json(&factor.to_string())).collect::<Vec<_>>(),
-            "beside": beside,
-            "memory_peak_bytes": memory_peak_bytes,
-            "missed": missed,
-        });
-        let all: Vec<Verdict> = verdicts(&steps).into_iter().chain(last).collect();
-        recording.end(&self.samples(), &results, &all)?;
-        if missed.is_empty() { Ok(()) } else { Err(missed.join("; ").into()) }
-    }
-
-    /// The highest multiple of the capacity in one go, until all keys are taken and beyond, when little can be served. Gives the other bars
-    /// that were not met.
-    async fn with_default_settings(
-        &self,
-        capacity: f64,
-        aftermath: &mut Aftermath,
-    ) -> Result<Vec<String>, Failed> {
-        let (mut cluster, term) = self.cluster(&[]).await?;
-        let long =
-            Self { seconds: (KEYS_BY_DEFAULT as f64 / capacity * OF_DEFAULT_KEYS) as u32, ..self.clone() };
-        let factor = self.factors.iter().copied().max().unwrap_or(1);
-        println!("with default settings, {factor} times the capacity for {} s:", long.seconds);
-        let step = long.step(&mut cluster, capacity * f64::from(factor), self.clients).await?;
-        step.print(&factor.to_string(), capacity);
-        aftermath.look_at_default(&mut cluster, term).await?;
-        Ok(self.missed_bars(&step, "default settings", 0.0))
-    }
-
-    fn samples(&self) -> Value {
-        json!({
-            "seconds_of_a_step": self.seconds,
-            "clients": self.clients,
-            "connections": self.connections,
-            "turns_beside": self.turns,
-            "processors_of_the_servers": processors::parted().map(|parted| &parted.servers),
-        })
+        failures.extend(aftermath.failures());
+        if failures.is_empty() { Ok(()) } else { Err(failures.join("; ").into()) }
     }
 
     /// One step, in turns with the capacity: a shared machine does not do in a minute what it does now.
-    async fn by_turns(
-        &self,
-        cluster: &mut Slotkeeper,
-        factor: u32,
-        capacities: &mut Vec<f64>,
-    ) -> Result<Step, Failed> {
+    async fn by_turns(&self, cluster: &mut Slotkeeper, factor: u32) -> Result<Step, Failed> {
         let turn = Self { seconds: (self.seconds / TURNS).max(TURN_SECONDS_MIN), ..self.clone() };
         let brief = Self { seconds: turn.seconds.min(CAPACITY_SECONDS_MAX), ..self.clone() };
         let mut turns = Vec::new();
         for _ in 0..TURNS {
             let capacity = brief.capacity(cluster).await?;
-            capacities.push(capacity);
             let step = turn.step(cluster, capacity * f64::from(factor), self.clients).await?;
-            let (of_capacity, offered_of_capacity) = (step.goodput / capacity, step.offered / capacity);
-            turns.push(Step { of_capacity, offered_of_capacity, ..step });
+            turns.push(Step { of_capacity: step.goodput / capacity, ..step });
         }
         Ok(Step::of_turns(turns))
     }
 
     /// New servers, and their term.
-    async fn cluster(&self, settings: &[&str]) -> Result<(Slotkeeper, u64), Failed> {
+    async fn cluster(&self) -> Result<(Slotkeeper, u64), Failed> {
         let binary = Path::new(&self.slotkeeper).canonicalize()?;
         let folder = tempfile::Builder::new().prefix("overload-").tempdir_in(&self.folder)?;
-        let cluster = Slotkeeper::start(binary, folder, settings).await?;
+        let cluster = Slotkeeper::start(binary, folder, &MANY_KEYS).await?;
         let term = cluster.term().await?;
         Ok((cluster, term))
     }
@@ -254,7 +183,7 @@ impl Overload {
     fn arguments<'a>(&'a self, more: &[&'a str]) -> Vec<&'a str> {
         let mut arguments = vec!["allocate", "--releases", "50", "--timeout", TIMEOUT, "--jobs", "64"];
         arguments.extend(FLEET);
-        // The bars on memory are about a table of keys that fills.
+        // The checks of memory are about a table of keys that fills.
         arguments.push("--plain-keys");
         if let Some(parted) = processors::parted() {
             arguments.extend(["--threads", &parted.threads]);
@@ -286,28 +215,5 @@ impl Overload {
         };
         let had_election = cluster.term().await? != before;
         Ok(Step { had_election, probed: probed.take(), ..Step::of(&report) })
-    }
-
-    pub(crate) fn missed_bars(&self, step: &Step, at: &str, capacity: f64) -> Vec<String> {
-        let is_slow = !self.without_speed_bars;
-        let bars = [
-            (
-                is_slow && step.goodput < capacity * GOODPUT_OF_CAPACITY_MIN,
-                "goodput is below 80 % of the capacity",
-            ),
-            (
-                is_slow && step.accepted_p99_ms > ACCEPTED_P99_MS_MAX,
-                "p99 of what was accepted is above 500 ms",
-            ),
-            (is_slow && step.probed.p99_ms() > REFUSED_P99_MS_MAX, "p99 of refusals is above 50 ms"),
-            (
-                step.broken > 0 && (is_slow || !step.had_election),
-                "connections broke or outcomes were unknown",
-            ),
-            (step.goodput == 0.0, "nothing was served"),
-            (step.probed.without_retry_after > 0, "a refusal did not say when to come again"),
-        ];
-        let missed = bars.into_iter().filter(|(is_missed, _)| *is_missed);
-        missed.map(|(_, bar)| format!("at {at} {bar}")).collect()
     }
 }

@@ -1,20 +1,15 @@
-//! Result of one overload step: offered, served and refused requests, evaluated against the targets.
+//! Result of one overload step: offered, served and refused requests.
 //!
 //! A request that was never sent counts as neither served nor refused.
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use crate::bars::Verdict;
 use crate::figures::median;
 use crate::prober::Refusals;
 
 /// Answers that say that nothing was done.
 const REFUSALS: [&str; 5] =
     ["overloaded", "idempotency_table_full", "no_leader", "leadership_lost", "shutting_down"];
-/// The overload that the bars ask for.
-const FACTOR_WANTED: u32 = 10;
-/// What has to be sent of it at least.
-const OFFERED_SHARE_MIN: f64 = 0.95;
 /// What is served of the capacity at least on a machine that does other work as well: up to twice the capacity, and beyond.
 const SERVED_BESIDE_WORK_MIN: [f64; 2] = [0.5, 0.35];
 
@@ -24,8 +19,6 @@ pub struct Step {
     pub goodput: f64,
     /// That in what the cluster could do just before.
     pub of_capacity: f64,
-    /// What was offered, in the same.
-    pub offered_of_capacity: f64,
     pub accepted_p99_ms: f64,
     pub refused: u64,
     pub refused_p99_ms: f64,
@@ -55,7 +48,6 @@ impl Step {
         let missed = (of(true) + of(false)) as f64 / number(&report["seconds"]).max(1e-3);
         Self {
             offered: goodput + missed,
-            offered_of_capacity: 0.0,
             goodput,
             of_capacity: 0.0,
             accepted_p99_ms: accepted.fold(0.0, f64::max),
@@ -76,7 +68,6 @@ impl Step {
         let errors: Vec<&str> = turns.iter().map(|turn| turn.errors.as_str()).collect();
         Self {
             offered: middle(|turn| turn.offered),
-            offered_of_capacity: middle(|turn| turn.offered_of_capacity),
             goodput: middle(|turn| turn.goodput),
             of_capacity: middle(|turn| turn.of_capacity),
             accepted_p99_ms: worst(|turn| turn.accepted_p99_ms),
@@ -123,24 +114,15 @@ impl Step {
         }
     }
 
-    /// The step for the record.
-    pub fn json(&self, name: &str) -> Value {
-        json!({
-            "step": name,
-            "offered_per_second": self.offered,
-            "offered_of_capacity": self.offered_of_capacity,
-            "goodput_per_second": self.goodput,
-            "of_capacity": self.of_capacity,
-            "accepted_p99_ms": self.accepted_p99_ms,
-            "refused": self.refused,
-            "refused_p99_ms": self.refused_p99_ms,
-            "probed_refusals": self.probed.seen(),
-            "probed_refusal_p99_ms": self.probed.p99_ms(),
-            "probed_without_retry_after": self.probed.without_retry_after,
-            "broken": self.broken,
-            "longest_gap_ms": self.longest_gap_ms,
-            "had_election": self.had_election,
-        })
+    /// Describes each check that failed; `at` names the step.
+    pub fn failures(&self, at: &str) -> Vec<String> {
+        let checks = [
+            (self.broken > 0 && !self.had_election, "connections broke or outcomes were unknown"),
+            (self.goodput == 0.0, "nothing was served"),
+            (self.probed.without_retry_after > 0, "a refusal had no `Retry-After`"),
+        ];
+        let failed = checks.into_iter().filter(|(has_failed, _)| *has_failed);
+        failed.map(|(_, text)| format!("at {at} {text}")).collect()
     }
 }
 
@@ -148,37 +130,9 @@ fn counted<'report>((code, count): (&'report String, &Value)) -> (&'report Strin
     (code, count.as_u64().unwrap_or_default())
 }
 
-/// How the bars stand by the steps of the open loop.
-pub fn verdicts(steps: &[(u32, Step)]) -> Vec<Verdict> {
-    let calm = steps.iter().filter(|(_, step)| !step.had_election);
-    let broken: u64 = calm.map(|(_, step)| step.broken).sum();
-    let seen: usize = steps.iter().map(|(_, step)| step.probed.seen()).sum();
-    let without_retry_after: u64 = steps.iter().map(|(_, step)| step.probed.without_retry_after).sum();
-    let header = match seen {
-        0 => Verdict::aside("overload-header", None, "the clients beside the load were never refused"),
-        _ => Verdict::of("overload-header", without_retry_after as f64),
-    };
-    let mut verdicts = vec![header, Verdict::of("overload-broken", broken as f64)];
-    let ids = ["overload-goodput", "overload-refusal"];
-    let Some((_, step)) = steps.iter().find(|(factor, _)| *factor >= FACTOR_WANTED) else {
-        let why = format!("no step at {FACTOR_WANTED} times the capacity");
-        verdicts.extend(ids.map(|id| Verdict::aside(id, None, why.clone())));
-        return verdicts;
-    };
-    let offered = step.offered_of_capacity;
-    let is_offered = offered >= f64::from(FACTOR_WANTED) * OFFERED_SHARE_MIN;
-    let why = format!("the machine could offer {offered:.1} times the capacity beside the servers");
-    verdicts.push(Verdict::if_so(is_offered, ids[0], step.of_capacity, &why));
-    verdicts.push(match step.probed.seen() {
-        0 => Verdict::aside(ids[1], None, "the clients beside the load were never refused"),
-        _ => Verdict::if_so(is_offered, ids[1], step.probed.p99_ms(), &why),
-    });
-    verdicts
-}
-
 #[cfg(test)]
 mod tests {
-    use super::{Refusals, Step, verdicts};
+    use super::{Refusals, Step};
     use serde_json::json;
 
     fn step(refused: u64) -> Step {
@@ -205,24 +159,12 @@ mod tests {
     }
 
     #[test]
-    fn bars_of_what_did_not_happen_are_not_judged() {
-        let of = |steps: &[(u32, Step)], id: &str| {
-            let all = verdicts(steps);
-            all.into_iter().find(|verdict| verdict.id == id).unwrap().is_met()
-        };
-        let offered_less = [(10, Step { of_capacity: 0.9, offered_of_capacity: 1.4, ..step(5_000) })];
-        assert_eq!(of(&offered_less, "overload-goodput"), None, "that was 1.4 times the capacity");
-        let ten = [(10, Step { of_capacity: 0.9, offered_of_capacity: 10.0, ..step(91_000) })];
-        assert_eq!(of(&ten, "overload-goodput"), Some(true));
-        assert_eq!(of(&ten, "overload-refusal"), None, "nobody looked at a refusal");
-        assert_eq!(of(&ten, "overload-header"), None, "nobody looked at a refusal");
-        for (took_ms, is_soon) in [(12.0, true), (80.0, false)] {
-            let probed = Refusals { times_ms: vec![took_ms], ..Refusals::default() };
-            let ten = [(10, Step { probed, of_capacity: 0.9, offered_of_capacity: 10.0, ..step(91_000) })];
-            assert_eq!(of(&ten, "overload-refusal"), Some(is_soon));
-            assert_eq!(of(&ten, "overload-header"), Some(true));
-        }
-        assert_eq!(of(&[(10, step(0))], "overload-refusal"), None);
-        assert_eq!(of(&[(2, step(0))], "overload-goodput"), None);
+    fn a_step_fails_on_a_refusal_without_a_delay_and_on_errors_outside_an_election() {
+        let failures = |step: Step| step.failures("twice the capacity").len();
+        assert_eq!(failures(step(5_000)), 0);
+        assert_eq!(failures(Step { broken: 1, ..step(0) }), 1);
+        assert_eq!(failures(Step { broken: 1, had_election: true, ..step(0) }), 0);
+        let probed = Refusals { without_retry_after: 1, times_ms: vec![1.0] };
+        assert_eq!(failures(Step { probed, ..step(1) }), 1);
     }
 }

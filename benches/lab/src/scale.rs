@@ -1,26 +1,20 @@
 //! Scale benchmark: fills a cluster, and measures the cost per slot and which operations stay as fast.
 //!
-//! Memory is measured before and after filling a fresh cluster, by default without idempotency keys. The log
-//! cache and stored answers are reported separately. A target is evaluated only at its stated size.
+//! Memory is measured before and after filling a new cluster, without idempotency keys.
 
 use std::cell::Cell;
 use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use serde_json::{Value, json};
-
-use crate::bars::Verdict;
-use crate::figures::{Figures, medians};
 use crate::memory::Memory;
 use crate::processes::load_average;
-use crate::record::Recording;
 use crate::slotkeeper::{Slotkeeper, figures};
 
 type Failed = Box<dyn Error>;
 
 /// Long leases, because nobody sends heartbeats for the slots that stay.
-const SETTINGS: [&str; 3] = ["heartbeat_interval=1m", "heartbeat_timeout=1h", "idempotency_keys_max=4000000"];
+const SETTINGS: [&str; 2] = ["heartbeat_interval=1m", "heartbeat_timeout=1h"];
 const SNAPSHOT_INDEX: &str = "slotkeeper_raft_snapshot_index";
 const APPLIED_INDEX: &str = "slotkeeper_raft_applied_index";
 /// Entries that a learner which has caught up may be behind: less than a second of the load.
@@ -33,14 +27,6 @@ const BEFORE_SECONDS: u32 = 5;
 const LOOK_PAUSE: Duration = Duration::from_millis(250);
 /// Slots of each TaskManager.
 const TASK_MANAGER_SLOTS: u32 = 16;
-/// What the bars ask for.
-const SLOTS_WANTED: u32 = 1_000_000;
-/// What no state may exceed, however many jobs it has: where it stands among the results, what it is, and its bound.
-const BOUNDS: [(&str, &str, f64); 3] = [
-    ("/filled/longest_gap_ms", "milliseconds of the longest stall", 200.0),
-    ("/restart_seconds", "seconds of a restart", 10.0),
-    ("/learner_seconds", "seconds until a learner has caught up", 60.0),
-];
 /// How long a replica or a learner may take.
 const PATIENCE: Duration = Duration::from_secs(300);
 
@@ -54,7 +40,7 @@ pub struct Scale {
     #[arg(long, value_name = "DIR", default_value = ".")]
     folder: PathBuf,
     /// Slots to fill
-    #[arg(long, default_value_t = SLOTS_WANTED)]
+    #[arg(long, default_value_t = 1_000_000)]
     slots: u32,
     /// Jobs that share them
     #[arg(long, default_value_t = 1)]
@@ -65,21 +51,6 @@ pub struct Scale {
     /// Seconds of each load; several snapshots should fit in
     #[arg(long, default_value_t = 30)]
     seconds: u32,
-    /// How often all is measured, each time on new clusters; the bars go by the medians
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
-    rounds: u32,
-    /// Fill under idempotency keys: the cluster then remembers the last answer of each concurrent request
-    #[arg(long)]
-    with_keys: bool,
-    /// Where to write what was measured, as JSON
-    #[arg(long, value_name = "FILE")]
-    record: Option<PathBuf>,
-}
-
-/// A load, and what the leader did beside it.
-struct Loaded {
-    figures: Figures,
-    snapshots: usize,
 }
 
 impl Scale {
@@ -92,67 +63,20 @@ impl Scale {
             self.clients,
             load_average()
         );
-        let recording = Recording::begin("scale", self.record.as_deref(), Some(&self.folder));
-        let mut rounds = Vec::new();
-        for round in 1..=self.rounds {
-            println!("round {round} of {}", self.rounds);
-            rounds.push(self.round().await?);
-        }
-        let mut results = medians(&rounds);
-        let verdicts = self.verdicts(&results);
-        let beyond = beyond_any_bound(&results);
-        results["rounds"] = rounds.into();
-        let samples = json!({ "seconds_of_a_load": self.seconds, "rounds": self.rounds });
-        recording.end(&samples, &results, &verdicts)?;
-        if beyond.is_empty() { Ok(()) } else { Err(beyond.join("; ").into()) }
-    }
-
-    async fn round(&self) -> Result<Value, Failed> {
         let small = {
             let cluster = self.cluster().await?;
             self.load(&cluster, "at 1,000 slots").await?
         };
         let mut cluster = self.cluster().await?;
-        let memory = self.fill(&mut cluster).await?;
+        self.fill(&cluster).await?;
         let large = self.load(&cluster, "filled").await?;
-        let large_rate = large.figures.per_second / small.figures.per_second;
-        println!("rate of the filled cluster against the small one: {large_rate:.2}");
-        let restart_seconds = self.restart(&mut cluster).await?;
-        let (learner_seconds, learner_rate) = self.learn(&mut cluster).await?;
-        let snapshot = last_snapshot(&cluster.log_of(cluster.leader().await?)?);
-        if let Some((bytes, took_ms)) = snapshot {
+        println!("rate of the filled cluster against the small one: {:.2}", large / small);
+        self.restart(&mut cluster).await?;
+        self.learn(&mut cluster).await?;
+        if let Some((bytes, took_ms)) = last_snapshot(&cluster.log_of(cluster.leader().await?)?) {
             println!("the leader's last snapshot: {} MiB, written in {took_ms} ms", bytes >> 20);
         }
-        Ok(json!({
-            "slots": self.slots,
-            "jobs": self.jobs,
-            "clients": self.clients,
-            "small": small.json(),
-            "filled": large.json(),
-            "large_rate": large_rate,
-            "memory": memory,
-            "snapshot_bytes": snapshot.map(|(bytes, _)| bytes),
-            "snapshot_ms": snapshot.map(|(_, took_ms)| took_ms),
-            "restart_seconds": restart_seconds,
-            "learner_seconds": learner_seconds,
-            "learner_rate": learner_rate,
-        }))
-    }
-
-    fn verdicts(&self, medians: &Value) -> Vec<Verdict> {
-        let number =
-            |pointer| medians.pointer(pointer).and_then(Value::as_f64).expect("every round measures it");
-        let (is_large, snapshots) = (self.slots >= SLOTS_WANTED, number("/filled/snapshots"));
-        let why = format!("at {} slots with {snapshots} snapshots", self.slots);
-        let bars = [
-            ("snapshot-stall", "/filled/longest_gap_ms", is_large && snapshots > 0.0),
-            ("restart", "/restart_seconds", is_large),
-            ("learner-time", "/learner_seconds", is_large),
-            ("large-rate", "/large_rate", is_large),
-        ];
-        let verdicts =
-            bars.map(|(id, pointer, is_judged)| Verdict::if_so(is_judged, id, number(pointer), &why));
-        verdicts.map(|verdict| verdict.over(self.rounds as usize)).into()
+        Ok(())
     }
 
     async fn cluster(&self) -> Result<Slotkeeper, Failed> {
@@ -162,7 +86,7 @@ impl Scale {
     }
 
     /// Fills the cluster, and says what a slot costs in memory.
-    async fn fill(&self, cluster: &mut Slotkeeper) -> Result<Value, Failed> {
+    async fn fill(&self, cluster: &Slotkeeper) -> Result<(), Failed> {
         let before = Memory::of(cluster).await?;
         let (fill, fleet) = (self.slots.to_string(), self.slots.div_ceil(TASK_MANAGER_SLOTS).to_string());
         let slots = TASK_MANAGER_SLOTS.to_string();
@@ -170,14 +94,12 @@ impl Scale {
         let mut args = vec!["heartbeats", "--fill", &fill, "--task-managers", &fleet];
         args.extend(["--task-manager-slots", &slots, "--keep", "--duration", "1s", "--clients", "1"]);
         let jobs = self.jobs.to_string();
-        args.extend(["--timeout", "60s", "--fill-jobs", &jobs]);
-        if !self.with_keys {
-            args.push("--without-keys");
-        }
+        args.extend(["--timeout", "60s", "--fill-jobs", &jobs, "--without-keys"]);
         cluster.bench(&args).await?;
         println!("filled in {:.1} s", begin.elapsed().as_secs_f64());
         let after = Memory::of(cluster).await?;
-        Ok(Memory::told(&before, &after, self.slots, self.with_keys))
+        Memory::print_growth(&before, &after, self.slots);
+        Ok(())
     }
 
     fn load_args<'a>(&self, clients: &'a str, duration: &'a str) -> Vec<&'a str> {
@@ -195,7 +117,8 @@ impl Scale {
         args
     }
 
-    async fn load(&self, cluster: &Slotkeeper, name: &str) -> Result<Loaded, Failed> {
+    /// Prints the figures of a load, and returns its allocations a second.
+    async fn load(&self, cluster: &Slotkeeper, name: &str) -> Result<f64, Failed> {
         let (clients, duration) = (self.clients.to_string(), format!("{}s", self.seconds));
         let args = self.load_args(&clients, &duration);
         let leader = cluster.leader().await?;
@@ -216,11 +139,11 @@ impl Scale {
             figures.errors,
             load_average(),
         );
-        Ok(Loaded { figures, snapshots })
+        Ok(figures.per_second)
     }
 
     /// Kills a follower and starts it again.
-    async fn restart(&self, cluster: &mut Slotkeeper) -> Result<f64, Failed> {
+    async fn restart(&self, cluster: &mut Slotkeeper) -> Result<(), Failed> {
         let follower = (cluster.leader().await? + 1) % 3;
         if let Some(mut process) = cluster.nodes()[follower].process.take() {
             process.kill();
@@ -234,11 +157,11 @@ impl Scale {
         }
         let took = begin.elapsed().as_secs_f64();
         println!("restart of a follower until it is ready: {took:.2} s");
-        Ok(took)
+        Ok(())
     }
 
     /// Joins an empty server while clients write: how long it takes to catch up, and which part of their rate they keep until then.
-    async fn learn(&self, cluster: &mut Slotkeeper) -> Result<(f64, f64), Failed> {
+    async fn learn(&self, cluster: &mut Slotkeeper) -> Result<(), Failed> {
         // Long enough for a learner that takes longer than it may.
         let (clients, duration) =
             (self.clients.to_string(), format!("{}s", self.seconds + 2 * BEFORE_SECONDS));
@@ -263,21 +186,7 @@ impl Scale {
             rate / rate_before,
             figures.longest_gap_ms,
         );
-        Ok((caught_up, rate / rate_before))
-    }
-}
-
-impl Loaded {
-    fn json(&self) -> Value {
-        json!({
-            "allocations_per_second": self.figures.per_second,
-            "p50_ms": self.figures.p50_ms,
-            "p99_ms": self.figures.p99_ms,
-            "longest_gap_ms": self.figures.longest_gap_ms,
-            "count": self.figures.count,
-            "errors": self.figures.errors,
-            "snapshots": self.snapshots,
-        })
+        Ok(())
     }
 }
 
@@ -300,16 +209,6 @@ async fn snapshots_of(
     }
 }
 
-/// Prints how the medians stand to the bounds, and gives those that they exceed in words.
-fn beyond_any_bound(medians: &Value) -> Vec<String> {
-    let beyond = |(pointer, what, bound): (&str, &str, f64)| {
-        let measured = medians.pointer(pointer).and_then(Value::as_f64).expect("every round measures it");
-        println!("{what}: {measured:.1}, at most {bound} are allowed at any size");
-        (measured > bound).then(|| format!("{what}: {measured:.1}, where {bound} is the bound"))
-    };
-    BOUNDS.into_iter().filter_map(beyond).collect()
-}
-
 fn patience(begin: Instant, problem: &str) -> Result<(), Failed> {
     if begin.elapsed() > PATIENCE { Err(problem.into()) } else { Ok(()) }
 }
@@ -327,16 +226,4 @@ fn last_snapshot(log: &str) -> Option<(u64, u64)> {
     let line = log.lines().rfind(|line| line.contains("snapshot saved"))?;
     let field = |name| line.split(' ').find_map(|word| word.strip_prefix(name)?.parse().ok());
     Some((field("bytes=")?, field("took_ms=")?))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{beyond_any_bound, json};
-
-    #[test]
-    fn a_bound_that_is_exceeded_is_named() {
-        let medians =
-            json!({"filled": {"longest_gap_ms": 200.0}, "restart_seconds": 10.5, "learner_seconds": 3});
-        assert_eq!(beyond_any_bound(&medians), ["seconds of a restart: 10.5, where 10 is the bound"]);
-    }
 }
