@@ -1,13 +1,12 @@
 # shellcheck shell=bash
 #
-# Sourced by the scripts of this folder: builds what they measure with, and becomes the laboratory.
+# Functions that build Slotkeeper and the benchmark driver. Sourcing this file changes to the top folder.
 #
-# Promises: stands in the top folder, leaves nothing behind but what it built. Builds release programs, because no other figures are
-# worth anything; LAB_PROFILE=dev takes those that the tests are built with, for who only asks whether all goes well.
-# With SLOTKEEPER_BIN, that program is measured and nothing of Slotkeeper is built.
+# Both are release builds. LAB_PROFILE=dev uses debug builds, which suffice for the checks of correctness.
+# With SLOTKEEPER_BIN, that program is measured and only the driver is built.
 # Needs: cargo.
 
-# What the script is for stands at its top; nothing needs to be built to read it.
+# `--help` prints the calling script's header, without a build.
 if [[ " $* " == *" --help "* ]]; then
   sed -n '2,/^set -euo/{/^set -euo/d;s/^# \{0,1\}//;p}' "$0"
   exit 0
@@ -24,7 +23,7 @@ PROGRAMS="$TARGET/$BUILT"
 PROGRAM="${SLOTKEEPER_BIN:-$PROGRAMS/slotkeeper}"
 
 # build_programs NAME [CARGO OPTIONS]
-# Without the tests, cargo would build the crates of a program once more, with other features.
+# Reuses a debug program: a build without the tests has other features, and would recompile its crates.
 build_programs() {
   [ -z "${SLOTKEEPER_BIN:-}" ] || return 0
   [ "$PROFILE" != dev ] || [ ! -x "$PROGRAMS/$1" ] || return 0
@@ -35,7 +34,7 @@ build_lab() {
   CARGO_TARGET_DIR="$TARGET/lab" cargo build --quiet --locked --profile "$PROFILE" --examples --manifest-path benches/lab/Cargo.toml
 }
 
-# laboratory WHAT [OPTIONS]: becomes the laboratory.
+# laboratory BENCHMARK [OPTIONS]: replaces this shell with the driver.
 laboratory() { exec "$TARGET/lab/$BUILT/examples/slotkeeper-lab" "$@"; }
 
 install_etcd() {

@@ -1,6 +1,6 @@
 //! Decisions of `least_fragmentation` while a fleet with GPUs fills, until the demand reaches all of them.
 //!
-//! The time is that of the scheduler, learning included; `apply` is not counted. A refusal includes its explanation.
+//! The time includes learning and the explanation of a refusal, but not `apply`.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -34,7 +34,7 @@ pub enum Mix {
     Zones,
     /// Each with labels of its own: host, rack, zone.
     OwnLabels,
-    /// As `Zones`, cut dynamically, and a tenth of them holds a slot of a size of its own.
+    /// Like `Zones`, with dynamic slots. A tenth of the TaskManagers hold one slot each, of varied sizes.
     Fragmented,
 }
 
@@ -77,7 +77,7 @@ fn put_job(state: &mut State, id: &str) {
     apply(state, Command::PutJob { id, queue, priority: 0, job_master_id: None, lease_ms: None });
 }
 
-/// Declares lines of one slot profile for `job`.
+/// Declares a requirement of `job` for each pair of slot count and profile.
 pub fn declare(state: &mut State, job: &str, lines: &[(u32, Option<ResourceProfile>)]) {
     let requirements = lines.iter().enumerate().map(|(number, (desired, profile))| Requirement {
         name: RequirementName::new(&format!("line-{number}")).unwrap(),
@@ -127,7 +127,7 @@ pub fn decide(state: &mut State, scheduler: &mut Scheduler, request: SlotRequest
     (took, is_granted)
 }
 
-/// Takes a slot of a size of its own on a tenth of the fleet.
+/// Allocates one slot on every tenth TaskManager, each of another size.
 fn fragment(state: &mut State) {
     let ids: Vec<_> = state.task_managers().iter().map(|(id, record)| (id.clone(), record.epoch)).collect();
     for (number, (id, epoch)) in ids.into_iter().step_by(10).enumerate() {

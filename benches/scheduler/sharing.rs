@@ -1,6 +1,6 @@
 //! Decisions of the `Scheduler` on a full fleet: 1,000 queues, 10,000 waiting jobs and 10,000 TaskManagers.
 //!
-//! Each step releases one slot. The time is all that the scheduler spends until it is idle again; `apply` is not counted.
+//! Each step releases one slot, and times the scheduler until it is idle again, without `apply`.
 
 use std::time::{Duration, Instant};
 

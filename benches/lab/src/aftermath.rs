@@ -9,11 +9,10 @@ use crate::slotkeeper::Slotkeeper;
 type Failed = Box<dyn Error>;
 
 const MEMORY_BYTES_MAX: u64 = 512 << 20;
-/// With more keys than servers remember by default, a server may take more by so much for each.
+/// Beyond this many keys, the memory limit grows by a fixed allowance for each key.
 const KEYS_BY_DEFAULT: u64 = 1_000_000;
 pub(crate) const MEMORY_OF_A_KEY_BYTES_MAX: u64 = 512;
-/// What a server may take whatever the speed: this much, and so much for each key that it remembers, with the snapshot that
-/// it writes.
+/// A second memory limit, which is tighter with few keys: this base, and an allowance for each key.
 const MEMORY_BASE_BYTES_MAX: u64 = 320 << 20;
 const MEMORY_OF_A_KEY_AND_SNAPSHOT_BYTES_MAX: u64 = 768;
 pub(crate) const KEYS: &str = "slotkeeper_idempotency_keys";
@@ -28,7 +27,7 @@ pub struct Aftermath {
 }
 
 impl Aftermath {
-    /// Looks at a cluster at its end; its term was `term_before` at its beginning.
+    /// Prints and notes the state of a cluster after its load. `term_before` is its term at the start.
     pub async fn look_at(&mut self, cluster: &mut Slotkeeper, term_before: u64) -> Result<(), Failed> {
         let elections = cluster.term().await?.saturating_sub(term_before);
         let lost = cluster.metric("slotkeeper_task_managers_expired_total").await?;

@@ -19,29 +19,29 @@ const SETTINGS: [&str; 3] =
 /// A fleet that no run fills.
 const FLEET: [&str; 4] = ["--task-managers", "2000", "--task-manager-slots", "1024"];
 
-/// What is compared.
+/// Options of the comparison.
 #[derive(Debug, clap::Args)]
 pub struct Compare {
     /// The program `slotkeeper`
     #[arg(long, value_name = "FILE")]
     slotkeeper: PathBuf,
-    /// Folder for the data of both
+    /// Folder for the data of both systems
     #[arg(long, value_name = "DIR", default_value = ".")]
     folder: PathBuf,
     /// How many clients, one row each
     #[arg(long, value_delimiter = ',', default_value = "1,16,64,256,1000")]
     #[arg(default_value_if("secure", "true", "256"))]
     clients: Vec<usize>,
-    /// Turns of each for a row
+    /// Turns of each system for a row
     #[arg(long, default_value_t = 5, default_value_if("secure", "true", "3"))]
     rounds: usize,
     /// Seconds of a turn
     #[arg(long, default_value_t = 5.0, default_value_if("secure", "true", "2"))]
     seconds: f64,
-    /// Times that the leader of each is killed
+    /// Leader kills for each system
     #[arg(long, default_value_t = 30, default_value_if("secure", "true", "0"))]
     kills: usize,
-    /// Connections that the clients of Slotkeeper share at most; those of etcd share up to a hundred, as suits it best
+    /// Most connections that Slotkeeper's clients share; etcd's share up to 100
     #[arg(long, default_value_t = CONNECTIONS_MAX)]
     connections: usize,
     /// Give both TLS and authentication; the defaults are then 256 clients, 3 turns of 2 s, and no kills
@@ -52,7 +52,7 @@ pub struct Compare {
     without_100_slots: bool,
 }
 
-/// The turns of both for one number of clients.
+/// The turns of both systems for one number of clients.
 struct Row {
     clients: usize,
     slots: u32,
@@ -176,7 +176,7 @@ fn cpu_us(figures: &Figures) -> f64 {
 }
 
 impl Row {
-    /// The median, over neighbouring turns, of ours against theirs.
+    /// The median ratio of Slotkeeper's figure to etcd's, over adjacent turns.
     fn ratio(&self, value: fn(&Figures) -> f64) -> f64 {
         median(self.ours.iter().zip(&self.theirs).map(|(ours, theirs)| value(ours) / value(theirs)))
     }

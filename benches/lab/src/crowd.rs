@@ -19,20 +19,19 @@ type Failed = Box<dyn Error>;
 const OPENED_AT_ONCE: usize = 200;
 /// A slow client sends one byte of its request in this time.
 const SLOW_BYTE: Duration = Duration::from_secs(1);
-/// Slow clients begin one after the other within this time, which is what a server gives each: so they go and come back evenly, and
-/// not all at once.
+/// Slow clients start evenly over the server's request timeout, so that they do not all reconnect at once.
 const SLOW_BEGIN_WITHIN: Duration = Duration::from_secs(5);
-/// Of a TaskManager that there is not.
+/// A heartbeat of an unknown TaskManager.
 const HEARTBEAT: &str = "POST /v1/task-managers/nobodys/heartbeat HTTP/1.1\r\nhost: idle\r\ncontent-type: application/json\r\n\
     content-length: 26\r\n\r\n{\"epoch\":1,\"generation\":0}";
-/// After a connection was refused.
+/// The pause after a refused connection.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Connections that are open until this is dropped.
 pub struct Crowd {
     tasks: JoinSet<()>,
     counts: Arc<Counts>,
-    /// Whether a greedy one asks.
+    /// Whether the greedy tenant sends requests.
     may_ask: watch::Sender<bool>,
 }
 
@@ -44,7 +43,7 @@ struct Counts {
 }
 
 impl Crowd {
-    /// `idle` connections that ask nothing and `slow` ones that take for ever to ask, all to one server.
+    /// Opens `idle` silent connections to one server, and `slow` ones that never finish their request.
     pub async fn gather(address: &str, idle: usize, slow: usize) -> Result<Self, Failed> {
         raise_open_files((idle + slow + 1_000) as u64)?;
         let mut crowd = Self::nobody();
@@ -62,7 +61,7 @@ impl Crowd {
         Ok(crowd)
     }
 
-    /// A tenant that sends this request again and again on each of its connections, whatever the answer is, while it is let.
+    /// Repeats `request` on each connection while [`Self::let_ask`] allows it, and ignores the answers.
     pub fn greedy(address: &str, request: &str, connections: usize) -> Self {
         let mut crowd = Self::nobody();
         for _ in 0..connections {
@@ -77,12 +76,12 @@ impl Crowd {
         Self { tasks: JoinSet::new(), counts: Arc::default(), may_ask: watch::Sender::new(false) }
     }
 
-    /// Lets a greedy one ask, or rest after the answers that are on their way.
+    /// Resumes or pauses the greedy tenant. Requests in flight still complete.
     pub fn let_ask(&self, may_ask: bool) {
         self.may_ask.send_replace(may_ask);
     }
 
-    /// Waits until so many connections were opened or could not be.
+    /// Waits until `count` attempts to connect have succeeded or failed.
     async fn wait_until_opened(&self, count: usize) {
         let count = count as u64;
         while self.counts.opened.load(Ordering::Relaxed) + self.counts.failed.load(Ordering::Relaxed) < count
@@ -113,7 +112,7 @@ fn raise_open_files(wanted: u64) -> Result<(), Failed> {
     Ok(setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum: limit.maximum })?)
 }
 
-/// One connection, opened again when it is closed. It asks nothing, or takes for ever to ask and begins after `slow_after`.
+/// Keeps one connection open. With `slow_after` it begins an endless request after that delay.
 async fn stay(address: &str, slow_after: Option<Duration>, counts: &Counts) {
     loop {
         let Ok(mut stream) = TcpStream::connect(address).await else {
@@ -124,7 +123,7 @@ async fn stay(address: &str, slow_after: Option<Duration>, counts: &Counts) {
         counts.opened.fetch_add(1, Ordering::Relaxed);
         let mut nothing = [0; 1_024];
         let Some(phase) = slow_after else {
-            // One that has never asked anything would be closed as a slow one; this is a TaskManager's between two heartbeats.
+            // The server closes a connection that never sent a request, so send one heartbeat first.
             let _ = stream.write_all(HEARTBEAT.as_bytes()).await;
             while stream.read(&mut nothing).await.is_ok_and(|length| length > 0) {}
             continue;

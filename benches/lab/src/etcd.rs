@@ -3,7 +3,8 @@
 //! - etcd runs with its defaults and full durability.
 //! - Clients share up to 100 connections, which is where etcd's own benchmark does best.
 //! - A transaction with an unknown outcome is not retried.
-//! - With certificates, clients use TLS and the token of a user that may only use the slots' keys, and peers use mutual TLS.
+//! - With certificates, clients use TLS and the token of a user that may only use the slots' keys.
+//!   Peers use mutual TLS.
 
 use std::cell::{Cell, RefCell};
 use std::error::Error;
@@ -34,11 +35,11 @@ type Failed = Box<dyn Error>;
 const CONNECTIONS_MAX: usize = 100;
 const READY_DEADLINE: Duration = Duration::from_secs(60);
 const REQUEST_LIMIT: Duration = Duration::from_secs(10);
-/// The same while a leader is killed: a follower passes requests on to the dead leader until it notices, and whoever waits for
-/// those waits for etcd's own limit of seven seconds, long after others are served.
+/// The request timeout during a failover. A follower forwards requests to the dead leader, and these would
+/// wait for etcd's own timeout of seven seconds, long after a new leader serves.
 const FAIL_OVER_LIMIT: Duration = Duration::from_millis(250);
 const PAUSE: Duration = Duration::from_millis(5);
-/// What stands under the key of a taken slot: about what a holder needs to know.
+/// The value stored for an allocated slot.
 const HOLDER: &[u8] = b"{\"job_id\":\"bench-job\",\"fencing_token\":1}";
 
 /// The cluster.
@@ -154,13 +155,12 @@ impl Etcd {
         let cpu = self.cpu();
         let asked = Asked { clients, seconds, limit: REQUEST_LIMIT };
         let mut figures = self.load_from(leader, asked).await?;
-        // Without the share of the second before it counts.
+        // Leaves out the share of the one-second warm-up.
         figures.server_cpu = self.cpu().saturating_sub(cpu).mul_f64(seconds / (seconds + 1.0));
         Ok(figures)
     }
 
-    /// The longest time without a success while `clients` take slots and the leader is killed; then the leader is
-    /// started again.
+    /// Kills the leader during a load, restarts it afterwards, and returns the load's figures.
     pub async fn fail_over(&mut self, clients: usize, seconds: f64) -> Result<Figures, Failed> {
         let leader = self.leader().await?;
         let mut process = self.nodes[leader].process.take().ok_or("the leader does not run")?;
@@ -254,7 +254,7 @@ async fn status(endpoint: &Endpoint) -> Result<StatusResponse, Failed> {
     Ok(tokio::time::timeout(Duration::from_secs(1), asked).await??.into_inner())
 }
 
-/// A load.
+/// Parameters of a load.
 struct Asked {
     clients: usize,
     seconds: f64,
@@ -283,7 +283,7 @@ impl Client {
             let taken = tokio::time::timeout(self.limit, self.take(slot)).await;
             let now = Instant::now();
             let is_taken = matches!(taken, Ok(Ok(true)));
-            // By the end of a request, as `slotkeeper bench` does.
+            // A request counts if it ends after the warm-up, as in `slotkeeper bench`.
             if now >= counts {
                 self.tally.borrow_mut().add(is_taken, now, now - begun);
             }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// What one run of a load gave.
+/// The result of one load.
 #[derive(Debug, Clone, Default)]
 pub struct Figures {
     pub per_second: f64,
@@ -12,7 +12,7 @@ pub struct Figures {
     pub longest_gap_ms: f64,
     pub count: u64,
     pub errors: u64,
-    /// Processor time of all servers, the warm-up included.
+    /// Processor time of all servers, scaled to the measured window.
     pub server_cpu: Duration,
 }
 
@@ -27,7 +27,7 @@ pub fn median(values: impl IntoIterator<Item = f64>) -> f64 {
     }
 }
 
-/// What 99 of 100 values do not exceed; 0 if there are none.
+/// The 99th percentile; 0 if there are no values.
 pub fn p99(mut values: Vec<f64>) -> f64 {
     values.sort_unstable_by(f64::total_cmp);
     values.get(values.len().saturating_sub(1) * 99 / 100).copied().unwrap_or_default()

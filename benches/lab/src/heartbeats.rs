@@ -16,7 +16,7 @@ const PATIENCE: Duration = Duration::from_secs(600);
 /// Seconds that the load goes on beyond the window, on either side of it.
 const MARGIN: u32 = 3;
 
-/// What is measured.
+/// Options of the heartbeat benchmark.
 #[derive(Debug, clap::Args)]
 pub struct Heartbeats {
     /// The program `slotkeeper`
@@ -28,10 +28,10 @@ pub struct Heartbeats {
     /// TaskManagers
     #[arg(long, default_value_t = 10_000)]
     task_managers: u32,
-    /// Seconds between two heartbeats of one
+    /// Seconds between a TaskManager's heartbeats
     #[arg(long, default_value_t = 5)]
     interval: u32,
-    /// Connections that they share
+    /// Connections that the TaskManagers share
     #[arg(long, default_value_t = 256)]
     clients: u32,
     /// Seconds of a window
@@ -39,7 +39,7 @@ pub struct Heartbeats {
     seconds: u32,
 }
 
-/// What one window took of the leader.
+/// The leader's work during one window.
 struct Window {
     core_share: f64,
     entries: u64,
@@ -72,7 +72,7 @@ impl Heartbeats {
     /// Measures a window in the middle of a load of heartbeats.
     async fn under_heartbeats(&self, cluster: &mut Slotkeeper, leader: usize) -> Result<Window, Failed> {
         let rate = (self.task_managers / self.interval.max(1)).max(1);
-        // Each connection is used within a second: a server closes one on which nothing ever begins.
+        // Each connection must be used within a second, because a server closes unused ones.
         let (clients, rate) = (self.clients.min(rate).to_string(), rate.to_string());
         let fleet = self.task_managers.to_string();
         let duration = format!("{}s", self.seconds + 2 * MARGIN);
@@ -88,7 +88,7 @@ impl Heartbeats {
         Ok(window)
     }
 
-    /// Waits until all are registered and heartbeats have come for some seconds.
+    /// Waits until all TaskManagers are registered and have sent heartbeats for some seconds.
     async fn wait_until_beating(&self, cluster: &Slotkeeper, leader: usize) -> Result<(), Failed> {
         let begun = Instant::now();
         let enough = u64::from(self.task_managers / self.interval.max(1) * MARGIN).max(1);

@@ -29,19 +29,19 @@ use tokio::signal::unix::{SignalKind, signal};
 
 #[derive(clap::Parser)]
 enum Line {
-    /// etcd and Slotkeeper by turns
+    /// Compare with etcd
     CompareEtcd(compare::Compare),
     /// More requests than a cluster can serve
     Overload(overload::Overload),
     /// A cluster of a million slots
     Scale(scale::Scale),
-    /// Ten thousand TaskManagers that only say that they are alive
+    /// The cost of heartbeats
     Heartbeats(heartbeats::Heartbeats),
 }
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
-    // Whoever ends a measurement early ends its servers too: they end with the values that own them.
+    // A signal drops the benchmark's future, which kills its servers.
     let ended = tokio::select! {
         ended = run(Line::parse()) => ended,
         () = told_to_end() => Err("ended early".into()),

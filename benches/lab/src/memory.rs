@@ -6,7 +6,7 @@ use crate::slotkeeper::Slotkeeper;
 
 type Failed = Box<dyn Error>;
 
-/// What the servers take.
+/// Memory of each server, in bytes.
 pub struct Memory {
     resident: Vec<u64>,
     /// The part of the log that is held in memory.
@@ -14,7 +14,7 @@ pub struct Memory {
 }
 
 impl Memory {
-    /// What they take now.
+    /// Reads the current memory of the servers.
     pub async fn of(cluster: &Slotkeeper) -> Result<Self, Failed> {
         let (resident, mut log) = (cluster.memory(), Vec::new());
         for number in 0..resident.len() {
@@ -23,7 +23,7 @@ impl Memory {
         Ok(Self { resident, log })
     }
 
-    /// Prints what filling took, split into what can be told apart from outside.
+    /// Prints each server's growth per slot, split into the log cache and the rest.
     pub fn print_growth(before: &Self, after: &Self, slots: u32) {
         let per_slot = |bytes: u64| bytes as f64 / f64::from(slots);
         for number in 0..before.resident.len().min(after.resident.len()) {

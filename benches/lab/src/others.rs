@@ -15,20 +15,20 @@ use crate::crowd::Crowd;
 use crate::figures::p99;
 use crate::prober::exchange;
 
-/// How long the greedy one asks, and how long it rests.
+/// The length of each active or idle phase of the greedy tenant.
 const TURN: Duration = Duration::from_millis(400);
-/// What it had asked before is still under way for so long.
+/// The start of a phase is not measured, because requests of the last phase are still in flight.
 const SETTLE: Duration = Duration::from_millis(100);
-/// How many ask side by side, and how long each waits between two requests.
+/// Concurrent clients of the measured tenant.
 const CLIENTS: usize = 40;
 const PAUSE: Duration = Duration::from_millis(30);
 
-/// What they saw, in milliseconds: a list for each turn, the greedy one rests in the first and asks in the second.
+/// Latencies in milliseconds, for each phase. The greedy tenant is active in the phases with an odd index.
 #[derive(Debug, Default)]
 pub struct Times(Vec<Vec<f64>>);
 
 impl Times {
-    /// How much longer 99 of 100 took beside the greedy one than just before, for each two turns.
+    /// The p99 of each active phase, divided by that of the idle phase before it.
     pub fn p99_ratios(&self) -> Vec<f64> {
         let pairs = self.0.chunks_exact(2).map(|pair| (p99(pair[0].clone()), p99(pair[1].clone())));
         pairs
@@ -37,16 +37,16 @@ impl Times {
             .collect()
     }
 
-    /// How many there are.
+    /// The number of measured requests.
     pub fn count(&self) -> usize {
         self.0.iter().map(Vec::len).sum()
     }
 }
 
-/// The number of the turn, and since when.
+/// The index of the current phase, and its start.
 type Turn = Rc<Cell<(usize, Instant)>>;
 
-/// Sends `request` to `address` again and again while `greedy` takes its turns, until it is dropped. Ends only with an error.
+/// Times `request` repeatedly while it switches `greedy` on and off. Runs until it is dropped.
 pub async fn look_on(
     address: &str,
     request: &str,
@@ -61,7 +61,7 @@ pub async fn look_on(
         let (turn, times) = (Rc::clone(&turn), Rc::clone(times));
         all.spawn_local(async move {
             loop {
-                // A connection that broke is opened again; the load beside it counts what breaks.
+                // Reconnects after an error. The main load counts broken connections.
                 let _ = ask(&address, &request, &turn, &times).await;
                 tokio::time::sleep(PAUSE).await;
             }

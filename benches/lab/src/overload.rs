@@ -21,25 +21,25 @@ type Failed = Box<dyn Error>;
 
 /// Clients of the load with which the capacity is found.
 const CAPACITY_CLIENTS: u32 = 256;
-/// A fleet that no step fills, because half of the requests give back.
+/// A fleet that no step fills, because half of the requests are releases.
 const FLEET: [&str; 4] = ["--task-managers", "200", "--task-manager-slots", "512"];
 /// Minutes of full load take more keys than servers remember by default.
 const MANY_KEYS: [&str; 1] = ["idempotency_keys_max=4000000"];
 /// Turns of a step, each right after the capacity is measured.
 const TURNS: u32 = 5;
-/// How long each takes at least: less would be judged by the moment.
+/// Shorter turns would mostly measure noise.
 const TURN_SECONDS_MIN: u32 = 2;
 const CAPACITY_SECONDS_MAX: u32 = 4;
-/// The light load that tells whether a cluster is itself, in requests a second.
+/// Requests a second of the light load that shows whether a cluster has recovered.
 const CALM_RATE: f64 = 1_000.0;
-/// How long it may take to be that again after an overload.
+/// The time from the end of an overload until the light load is measured.
 const CALM_WITHIN: Duration = Duration::from_secs(10);
 /// How long one request may take.
 const TIMEOUT: &str = "15s";
-/// The seconds of what is compared and not judged by itself: the capacity, and each turn beside something.
+/// The longest turn of the interference benchmarks.
 const SHORT_SECONDS_MAX: u32 = 8;
 
-/// What is offered.
+/// Options of the overload benchmark.
 #[derive(Debug, Clone, clap::Args)]
 pub struct Overload {
     /// The program `slotkeeper`
@@ -54,16 +54,16 @@ pub struct Overload {
     /// Clients of the open loop, each with one request at a time
     #[arg(long, default_value_t = 3_000)]
     pub(crate) clients: u32,
-    /// Connections that they share, as behind gateways or in job masters that ask for many
+    /// Connections that the clients share, as behind a gateway
     #[arg(long, default_value_t = 64)]
     pub(crate) connections: u32,
     /// Seconds of each step
     #[arg(long, default_value_t = 60)]
     pub(crate) seconds: u32,
-    /// Connections that ask nothing during one more step
+    /// Idle connections during the interference step
     #[arg(long, default_value_t = 10_000)]
     pub(crate) idle: usize,
-    /// Connections that take for ever to ask, in the same step
+    /// Connections that never finish their request during the interference step
     #[arg(long, default_value_t = 2_000)]
     pub(crate) slow: usize,
     /// Turns of the same load alone and beside a crowd of connections, and beside a greedy tenant
@@ -125,7 +125,7 @@ impl Overload {
         if failures.is_empty() { Ok(()) } else { Err(failures.join("; ").into()) }
     }
 
-    /// One step, in turns with the capacity: a shared machine does not do in a minute what it does now.
+    /// Runs one step in turns. Each measures the capacity anew, because a shared machine's speed drifts.
     async fn by_turns(&self, cluster: &mut Slotkeeper, factor: u32) -> Result<Step, Failed> {
         let turn = Self { seconds: (self.seconds / TURNS).max(TURN_SECONDS_MIN), ..self.clone() };
         let brief = Self { seconds: turn.seconds.min(CAPACITY_SECONDS_MAX), ..self.clone() };
@@ -147,7 +147,7 @@ impl Overload {
         Ok((cluster, term))
     }
 
-    /// Requests that the cluster serves in a second when it is asked for as many as it can do.
+    /// Requests a second in a closed loop.
     async fn capacity(&self, cluster: &Slotkeeper) -> Result<f64, Failed> {
         let (clients, duration) = (CAPACITY_CLIENTS.to_string(), format!("{}s", self.seconds));
         let connections = CONNECTIONS_MAX.to_string();
@@ -157,16 +157,14 @@ impl Overload {
         Ok(figures(&alone).per_second * 2.0)
     }
 
-    /// The p99 of a light load before an overload. The cluster has served as much as it can by then, as it will have after the overload: one
-    /// that has just been started may be slower.
+    /// The p99 of a light load before an overload. Warms the cluster up first, because a new one is slower.
     async fn calm_before_ms(&self, cluster: &mut Slotkeeper) -> Result<f64, Failed> {
         let brief = Self { seconds: self.seconds.min(CAPACITY_SECONDS_MAX), ..self.clone() };
         brief.capacity(cluster).await?;
         self.calm_p99_ms(cluster).await
     }
 
-    /// The p99 of a light load: the median of some turns, because a machine that others share stands still for some tens of milliseconds
-    /// now and then.
+    /// The p99 of a light load. It is a median of turns, because a shared machine stalls now and then.
     async fn calm_p99_ms(&self, cluster: &mut Slotkeeper) -> Result<f64, Failed> {
         let mut turns = Vec::new();
         for _ in 0..TURNS {
@@ -183,7 +181,7 @@ impl Overload {
     fn arguments<'a>(&'a self, more: &[&'a str]) -> Vec<&'a str> {
         let mut arguments = vec!["allocate", "--releases", "50", "--timeout", TIMEOUT, "--jobs", "64"];
         arguments.extend(FLEET);
-        // The checks of memory are about a table of keys that fills.
+        // The memory checks need a key table that grows.
         arguments.push("--plain-keys");
         if let Some(parted) = processors::parted() {
             arguments.extend(["--threads", &parted.threads]);
@@ -201,7 +199,7 @@ impl Overload {
         let rate = format!("{:.0}", rate.clamp(1.0, 1e6));
         let connections = self.connections.min(clients).to_string();
         let (clients, duration) = (clients.to_string(), format!("{}s", self.seconds));
-        // Who stays away after a refusal asks for no more than can be served.
+        // Clients that obey `Retry-After` would not overload the cluster.
         let mut more = vec!["--impatient", "--rate", &rate, "--duration", &duration];
         more.extend(["--clients", &clients, "--connections", &connections]);
         let before = cluster.term().await?;

@@ -15,8 +15,7 @@ use crate::slotkeeper::Slotkeeper;
 
 type Failed = Box<dyn Error>;
 
-/// The load beside a crowd of connections: as much as the servers can do, from so few clients that nobody has to be turned away. What is
-/// judged is what the crowd does to those who are served.
+/// Few enough clients that the servers refuse none, so that only the extra connections affect the latency.
 const CLIENTS_BESIDE_A_CROWD: u32 = 1_000;
 const GREEDY_CONNECTIONS: usize = 20;
 
@@ -26,7 +25,7 @@ fn print_ratios(what: &str, p99_ratios: &[f64]) {
 }
 
 impl Overload {
-    /// The capacity again, while thousands of connections to the leader ask nothing or take for ever.
+    /// Offers the capacity beside idle and slow connections to the leader. Returns the failed checks.
     pub(crate) async fn beside_a_crowd(
         &self,
         cluster: &mut Slotkeeper,
@@ -48,7 +47,7 @@ impl Overload {
             if crowd.failed() > 0 {
                 failures.push(format!("{} connections below the limit were refused", crowd.failed()));
             }
-            // Later turns find the memory of the first one.
+            // Later turns reuse the memory of the first.
             if turn == 0 {
                 let new_keys = (cluster.metric(KEYS).await? / 3).saturating_sub(keys);
                 let explained = memory + new_keys * MEMORY_OF_A_KEY_BYTES_MAX;
@@ -61,8 +60,8 @@ impl Overload {
         Ok(failures)
     }
 
-    /// Half of the capacity, while one tenant asks again and again for more than its queue may have, and rests, by turns. What
-    /// another tenant sees of it.
+    /// Offers half of the capacity, and times one tenant while another keeps exceeding its quota. Returns the
+    /// failed checks.
     pub(crate) async fn beside_a_greedy_tenant(
         &self,
         cluster: &mut Slotkeeper,

@@ -7,28 +7,29 @@ use serde_json::Value;
 use crate::figures::median;
 use crate::prober::Refusals;
 
-/// Answers that say that nothing was done.
+/// Error codes that guarantee that the request had no effect.
 const REFUSALS: [&str; 5] =
     ["overloaded", "idempotency_table_full", "no_leader", "leadership_lost", "shutting_down"];
-/// What is served of the capacity at least on a machine that does other work as well: up to twice the capacity, and beyond.
+/// The least goodput as a share of the capacity: at up to twice the capacity, and beyond. Both allow for
+/// other work on the machine.
 const SERVED_BESIDE_WORK_MIN: [f64; 2] = [0.5, 0.35];
 
-/// What one step gave.
+/// The result of one step.
 pub struct Step {
     pub offered: f64,
     pub goodput: f64,
-    /// That in what the cluster could do just before.
+    /// The goodput, divided by the capacity measured just before.
     pub of_capacity: f64,
     pub accepted_p99_ms: f64,
     pub refused: u64,
     pub refused_p99_ms: f64,
     pub broken: u64,
-    /// All that was not done, by code.
+    /// Counts of refusals and failures, by code.
     pub errors: String,
     pub longest_gap_ms: f64,
     /// Whether the leader changed meanwhile, so that outcomes may be unknown.
     pub had_election: bool,
-    /// What clients beside the load saw of refusals.
+    /// The refusals that the probes received.
     pub probed: Refusals,
 }
 
@@ -61,7 +62,7 @@ impl Step {
         }
     }
 
-    /// The turns of one step: medians of what was served and offered, the worst of what took time, and all that went wrong.
+    /// Combines turns into their median rates, worst latencies and total errors.
     pub fn of_turns(turns: Vec<Self>) -> Self {
         let middle = |value: fn(&Self) -> f64| median(turns.iter().map(value));
         let worst = |value: fn(&Self) -> f64| turns.iter().map(value).fold(0.0, f64::max);
@@ -84,8 +85,7 @@ impl Step {
         }
     }
 
-    /// Whether less of the capacity was served than other work on the machine explains. Its speed does not matter: the capacity was
-    /// measured right before.
+    /// Whether the goodput has collapsed. It is relative to the capacity, so a slow machine passes too.
     pub fn serves_too_little(&self, factor: u32) -> bool {
         let [up_to_twice, beyond] = SERVED_BESIDE_WORK_MIN;
         let least = if factor <= 2 { up_to_twice } else { beyond };

@@ -15,19 +15,19 @@ use tokio::task::LocalSet;
 
 use crate::figures::p99;
 
-/// How many ask side by side.
+/// Concurrent probes.
 const PROBERS: usize = 8;
-/// Between two questions of one.
+/// The pause between a probe's requests.
 const PAUSE: Duration = Duration::from_millis(20);
 const BODY: &str = r#"{"slots":1}"#;
-/// No answer that is looked at is longer.
+/// A longer answer counts as a broken connection.
 const ANSWER_BYTES_MAX: usize = 64 << 10;
 
-/// What was seen.
+/// The refusals that the probes received.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Refusals {
     pub without_retry_after: u64,
-    /// How long each took, in milliseconds.
+    /// The latency of each refusal, in milliseconds.
     pub times_ms: Vec<f64>,
 }
 
@@ -44,18 +44,18 @@ impl Refusals {
         self.without_retry_after += u64::from(!tells);
     }
 
-    /// How many were seen.
+    /// The number of refusals.
     pub fn seen(&self) -> usize {
         self.times_ms.len()
     }
 
-    /// The time that 99 of 100 did not take longer than, in milliseconds; 0 if none was seen.
+    /// The p99 of the refusals in milliseconds; 0 if there are none.
     pub fn p99_ms(&self) -> f64 {
         p99(self.times_ms.clone())
     }
 }
 
-/// Asks `address` for a slot again and again on several connections, and counts refusals, until it is dropped.
+/// Requests slots on several connections and counts the refusals, until it is dropped.
 pub async fn probe(address: &str, refusals: &Rc<RefCell<Refusals>>) {
     let all = LocalSet::new();
     for _ in 0..PROBERS {
@@ -67,7 +67,7 @@ pub async fn probe(address: &str, refusals: &Rc<RefCell<Refusals>>) {
 
 async fn probe_alone(address: &str, refusals: &Rc<RefCell<Refusals>>) {
     loop {
-        // A connection that broke is opened again; what broke it is counted by the load.
+        // Reconnects after an error. The main load counts broken connections.
         let _ = ask(address, refusals).await;
         tokio::time::sleep(PAUSE).await;
     }
@@ -83,7 +83,7 @@ async fn ask(address: &str, refusals: &Rc<RefCell<Refusals>>) -> std::io::Result
     }
 }
 
-/// For a job that there is not, so that it takes no slot, and under a new key, so that it is refused where no more are remembered.
+/// Names an unknown job, so that it takes no slot. Has a new key, so that a full key table refuses it.
 fn request(address: &str) -> String {
     static MADE: AtomicU64 = AtomicU64::new(0);
     let (key, length) = (MADE.fetch_add(1, Ordering::Relaxed), BODY.len());
@@ -109,7 +109,7 @@ pub async fn exchange(stream: &mut TcpStream, request: &str) -> std::io::Result<
     }
 }
 
-/// The length of the answer that begins here, once its head is whole.
+/// The length of the answer with its body, or `None` while its head is incomplete.
 fn whole_length(answer: &[u8]) -> Option<usize> {
     let head = answer.windows(4).position(|four| four == b"\r\n\r\n")? + 4;
     let text = String::from_utf8_lossy(&answer[..head]).to_ascii_lowercase();

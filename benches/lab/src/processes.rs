@@ -18,13 +18,13 @@ const TICKS_PER_SECOND: u64 = 100;
 pub struct Process(Child);
 
 impl Process {
-    /// Starts `program`, a server; what it says goes to `log`.
+    /// Starts a server, and appends its output to `log`.
     pub fn start(program: &Path, args: &[String], log: &Path) -> io::Result<Self> {
         let file = File::options().create(true).append(true).open(log)?;
         let mut command = match parted() {
             Some(Parted { servers, .. }) => {
                 let mut command = Command::new("taskset");
-                // It becomes the server, without a process of its own between.
+                // `taskset` execs the server, so the child's id is the server's.
                 command.args(["-c", servers]).arg(program);
                 command
             }
@@ -57,7 +57,7 @@ impl Process {
         self.status_bytes("VmRSS:")
     }
 
-    /// The most resident memory that it ever had, in bytes.
+    /// Peak resident memory in bytes.
     pub fn memory_peak_bytes(&self) -> u64 {
         self.status_bytes("VmHWM:")
     }
@@ -76,12 +76,12 @@ impl Drop for Process {
     }
 }
 
-/// A port of loopback that nobody has at the moment, and that was not given before. None of those that the kernel chooses from: until its
-/// server has started, a connection of another server could get it.
+/// Returns a free loopback port that it has not returned before. The port is below the ephemeral range, where
+/// an outgoing connection could take it before its server starts.
 pub fn free_port() -> io::Result<u16> {
     const PORTS: Range<u32> = 10_000..30_000;
     static TRIED: AtomicU32 = AtomicU32::new(0);
-    // Runs side by side begin far from each other.
+    // Concurrent runs start at distant ports.
     let first = std::process::id().wrapping_mul(613);
     let mut ports = PORTS.filter_map(|_| {
         let number = first.wrapping_add(TRIED.fetch_add(1, Ordering::Relaxed));

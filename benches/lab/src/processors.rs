@@ -8,21 +8,21 @@ use std::sync::OnceLock;
 
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
-/// More threads than that offer no more to three servers.
+/// More generator threads add no load on three servers.
 const THREADS_MAX: usize = 8;
 
 static PARTED: OnceLock<Parted> = OnceLock::new();
 
-/// The two halves.
+/// The division of the processors between the servers and the load.
 #[derive(Debug)]
 pub struct Parted {
     /// The processors of the servers, as `taskset` takes them.
     pub servers: String,
-    /// Threads of a load generator, which find a processor each.
+    /// The number of generator threads: one for each processor of the load.
     pub threads: String,
 }
 
-/// Keeps this process to half of its processors and leaves the others to the servers, from now on. Says so.
+/// Pins this process to half of its processors, and reserves the others for the servers.
 pub fn part() -> io::Result<()> {
     let allowed = sched_getaffinity(None)?;
     let all: Vec<usize> = (0..CpuSet::MAX_CPU).filter(|processor| allowed.is_set(*processor)).collect();
@@ -40,7 +40,7 @@ pub fn part() -> io::Result<()> {
     PARTED.set(Parted { servers, threads }).map_err(|_| io::Error::other("they are parted already"))
 }
 
-/// The halves, if there are any.
+/// The division that [`part`] made, if any.
 pub fn parted() -> Option<&'static Parted> {
     PARTED.get()
 }

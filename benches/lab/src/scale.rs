@@ -13,7 +13,7 @@ use crate::slotkeeper::{Slotkeeper, figures};
 
 type Failed = Box<dyn Error>;
 
-/// Long leases, because nobody sends heartbeats for the slots that stay.
+/// Long leases, because the filled TaskManagers send no heartbeats.
 const SETTINGS: [&str; 2] = ["heartbeat_interval=1m", "heartbeat_timeout=1h"];
 const SNAPSHOT_INDEX: &str = "slotkeeper_raft_snapshot_index";
 const APPLIED_INDEX: &str = "slotkeeper_raft_applied_index";
@@ -21,16 +21,16 @@ const APPLIED_INDEX: &str = "slotkeeper_raft_applied_index";
 const LAG_MAX: u64 = 200;
 /// Writes of clients that the leader has answered.
 const ANSWERED: &str = "slotkeeper_http_express_total";
-/// For which the rate is taken before a learner joins.
+/// How long the rate is measured before a learner joins.
 const BEFORE_SECONDS: u32 = 5;
-/// Between two looks at it.
+/// The polling interval for the snapshot index.
 const LOOK_PAUSE: Duration = Duration::from_millis(250);
 /// Slots of each TaskManager.
 const TASK_MANAGER_SLOTS: u32 = 16;
 /// How long a replica or a learner may take.
 const PATIENCE: Duration = Duration::from_secs(300);
 
-/// What is measured.
+/// Options of the scale benchmark.
 #[derive(Debug, clap::Args)]
 pub struct Scale {
     /// The program `slotkeeper`
@@ -42,7 +42,7 @@ pub struct Scale {
     /// Slots to fill
     #[arg(long, default_value_t = 1_000_000)]
     slots: u32,
-    /// Jobs that share them
+    /// Jobs that share the slots
     #[arg(long, default_value_t = 1)]
     jobs: u32,
     /// Clients of the loads
@@ -160,9 +160,9 @@ impl Scale {
         Ok(())
     }
 
-    /// Joins an empty server while clients write: how long it takes to catch up, and which part of their rate they keep until then.
+    /// Adds an empty server under load. Prints its time to catch up, and the clients' rate meanwhile.
     async fn learn(&self, cluster: &mut Slotkeeper) -> Result<(), Failed> {
-        // Long enough for a learner that takes longer than it may.
+        // The load must outlast the learner's catch-up.
         let (clients, duration) =
             (self.clients.to_string(), format!("{}s", self.seconds + 2 * BEFORE_SECONDS));
         let leader = cluster.leader().await?;
@@ -213,15 +213,15 @@ fn patience(begin: Instant, problem: &str) -> Result<(), Failed> {
     if begin.elapsed() > PATIENCE { Err(problem.into()) } else { Ok(()) }
 }
 
-/// Whether the learner is at most a moment of entries behind. Read from the metrics: a program that is started ten times a second to list the
-/// members, each of which hashes its state for that, would take from the writers what is then put down to the learner.
+/// Whether the learner lags by less than `LAG_MAX`. Reads the metrics, because `members list` makes each
+/// member hash its state, which would slow the load.
 async fn has_caught_up(cluster: &Slotkeeper, leader: usize, learner: usize) -> Result<bool, Failed> {
-    // It tells nothing until it has started.
+    // The learner has no metrics until it has started.
     let Ok(applied) = cluster.metric_at(learner, APPLIED_INDEX).await else { return Ok(false) };
     Ok(applied > 0 && cluster.metric_at(leader, APPLIED_INDEX).await?.saturating_sub(applied) < LAG_MAX)
 }
 
-/// Bytes and milliseconds of the last snapshot that a server tells of in its log.
+/// Bytes and milliseconds of the last snapshot in a server's log.
 fn last_snapshot(log: &str) -> Option<(u64, u64)> {
     let line = log.lines().rfind(|line| line.contains("snapshot saved"))?;
     let field = |name| line.split(' ').find_map(|word| word.strip_prefix(name)?.parse().ok());

@@ -19,13 +19,13 @@ use crate::processes::{Process, free_port, output_of, secret};
 
 type Failed = Box<dyn Error>;
 
-/// What `slotkeeper bench` says each second of its counted time.
+/// Part of the progress line that `slotkeeper bench` prints in each measured second.
 const PROGRESS: &str = " requests/s, ";
 
-/// Connections that suit clients best which ask for one slot after the other.
+/// The number of pipelined connections that gives the best rate.
 pub const CONNECTIONS_MAX: usize = 32;
 
-/// What else is in these clusters is of other runs of the laboratory.
+/// `--yes`, because earlier loads may have left jobs in the cluster.
 const BENCH: [&str; 2] = ["bench", "--yes"];
 
 const READY_DEADLINE: Duration = Duration::from_secs(60);
@@ -53,7 +53,8 @@ impl Slotkeeper {
         Self::start_with(binary, folder, settings, None).await
     }
 
-    /// The same. With `certificates` the servers require TLS and tokens, and later commands act as an operator.
+    /// Like [`Self::start`]. With `certificates` the servers require TLS and tokens, and later commands act
+    /// as an operator.
     pub async fn start_with(
         binary: PathBuf,
         folder: TempDir,
@@ -154,7 +155,7 @@ impl Slotkeeper {
         self.command_at(&self.servers(), args).await
     }
 
-    /// The same against some servers only.
+    /// Like [`Self::command`], but asks only `servers`.
     pub async fn command_at(&self, servers: &str, args: &[&str]) -> Result<Value, Failed> {
         let output = self.line(servers, args).output().await?;
         json_of(&output).map_err(|problem| format!("{args:?}: {problem}").into())
@@ -231,7 +232,7 @@ impl Slotkeeper {
         running.map(Process::memory_bytes).collect()
     }
 
-    /// The most resident memory that any server that runs ever had, in bytes.
+    /// The highest peak of resident memory among the running servers, in bytes.
     pub fn memory_peak(&self) -> u64 {
         let running = self.nodes.iter().filter_map(|node| node.process.as_ref());
         running.map(Process::memory_peak_bytes).max().unwrap_or_default()
@@ -249,7 +250,7 @@ impl Slotkeeper {
         self.command(&all).await
     }
 
-    /// Starts `slotkeeper bench` with `args`, so that something can be looked at meanwhile.
+    /// Starts `slotkeeper bench` with `args` in the background.
     pub fn started_bench(&self, args: &[&str]) -> Result<Child, Failed> {
         let mut all = BENCH.to_vec();
         all.extend(args);
@@ -261,7 +262,7 @@ impl Slotkeeper {
         Ok(json_of(&started.wait_with_output().await?)?)
     }
 
-    /// The same, and waits until its clients have been counted for a second.
+    /// Like [`Self::started_bench`], but returns after the first measured second.
     pub async fn counting_bench(&self, args: &[&str]) -> Result<Child, Failed> {
         let mut started = self.started_bench(args)?;
         let said = started.stderr.take().ok_or("what it says goes nowhere")?;
@@ -275,8 +276,8 @@ impl Slotkeeper {
         Ok(started)
     }
 
-    /// Runs `slotkeeper bench` for some `seconds` and gives its figures. What the servers take is sampled while requests are counted, so
-    /// that the fleet costs nothing.
+    /// Runs `slotkeeper bench` for `seconds`. Samples the servers' CPU time inside the measured window, to
+    /// leave out the registration of the fleet.
     pub async fn load(&self, args: &[&str], seconds: f64) -> Result<Figures, Failed> {
         let started = self.counting_bench(args).await?;
         let (cpu, begun) = (self.cpu(), Instant::now());
@@ -287,7 +288,7 @@ impl Slotkeeper {
         Ok(figures)
     }
 
-    /// The figures of a load while which the leader is killed; then the leader is started again.
+    /// Kills the leader during a load, restarts it afterwards, and returns the load's figures.
     pub async fn fail_over(&mut self, args: &[&str]) -> Result<Figures, Failed> {
         let leader = self.leader().await?;
         let started = self.counting_bench(args).await?;
@@ -309,7 +310,7 @@ fn json_of(output: &Output) -> Result<Value, String> {
     Ok(serde_json::from_slice(&output.stdout).unwrap_or(Value::Null))
 }
 
-/// What is compared of a report of `slotkeeper bench`.
+/// Extracts the figures of the first operation from a report of `slotkeeper bench`.
 pub fn figures(report: &Value) -> Figures {
     let operation = &report["operations"][0];
     let number = |value: &Value| value.as_f64().unwrap_or_default();

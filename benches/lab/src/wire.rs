@@ -28,7 +28,7 @@ pub struct Compare {
     pub to: Option<CompareTo>,
 }
 
-/// What is compared with.
+/// The expected value of a comparison.
 #[derive(Clone, PartialEq, Oneof)]
 pub enum CompareTo {
     #[prost(int64, tag = "5")]
@@ -42,7 +42,7 @@ pub struct RequestOp {
     pub request: Option<Request>,
 }
 
-/// Which operation.
+/// The kind of an operation, with its arguments.
 #[derive(Clone, PartialEq, Oneof)]
 pub enum Request {
     #[prost(message, tag = "2")]
@@ -58,7 +58,7 @@ pub struct PutRequest {
     pub value: Vec<u8>,
 }
 
-/// What came of a transaction.
+/// The result of a transaction.
 #[derive(Clone, PartialEq, Message)]
 pub struct TxnResponse {
     #[prost(bool, tag = "2")]
@@ -95,14 +95,14 @@ pub struct StatusResponse {
     pub leader: u64,
 }
 
-/// Who answers.
+/// Identifies the member that answers.
 #[derive(Clone, PartialEq, Message)]
 pub struct ResponseHeader {
     #[prost(uint64, tag = "2")]
     pub member_id: u64,
 }
 
-/// "The slot `key` is free: give it to `holder`", as one transaction.
+/// A transaction that gives the slot `key` to `holder` if it is free.
 pub fn take_slot(key: Vec<u8>, holder: &[u8]) -> TxnRequest {
     let put = PutRequest { key: key.clone(), value: holder.to_vec() };
     TxnRequest {
