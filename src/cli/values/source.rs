@@ -93,7 +93,9 @@ impl<'de> Visitor<'de> for Finder<'_> {
         let mut line = None;
         if let Some((Ok(index), rest)) = indexed.map(|(index, rest)| (index.parse::<usize>(), rest)) {
             for _ in 0..index {
-                access.next_element::<IgnoredAny>()?;
+                if access.next_element::<IgnoredAny>()?.is_none() {
+                    return Ok(None);
+                }
             }
             line = access.next_element_seed(Finder(rest.trim_start_matches('.')))?.flatten();
         }
@@ -112,5 +114,11 @@ mod tests {
         assert_eq!(line("requirements:\n- min: 1\n- name: b\n  min: 2\n- min: 3\nversion: 1\n"), Some(4));
         assert_eq!(line("[{\"min\": 1},\n{\"min\": 2}]"), Some(2));
         assert_eq!((line("- min: 1\n"), line("")), (None, None));
+    }
+
+    #[test]
+    fn the_search_for_an_index_stops_at_the_end_of_the_list() {
+        let source = Source::new(Path::new("-"), "[1]".to_owned());
+        assert_eq!(source.line_of(&format!("config.a[{}]", usize::MAX)), None);
     }
 }
