@@ -9,8 +9,8 @@
 //! The hidden modules are internal. Their released items keep compiling, but they get no new ones for outside
 //! use.
 
-// The targets of `chaos/fuzz` need none of the top modules, which are most of what there is to compile.
-#![cfg_attr(fuzzing, allow(dead_code))]
+// For `chaos/fuzz` the top modules are private, so that the compiler skips most code that no target calls.
+#![cfg_attr(fuzzing, allow(dead_code, unused_imports))]
 
 #[cfg(not(fuzzing))]
 pub mod agent;
@@ -54,3 +54,18 @@ pub mod telemetry;
 #[doc(hidden)]
 pub mod testing;
 pub mod tls;
+
+#[cfg(fuzzing)]
+mod agent;
+#[cfg(fuzzing)]
+mod cli;
+#[cfg(fuzzing)]
+mod client;
+#[cfg(fuzzing)]
+pub mod fuzzing;
+#[cfg(fuzzing)]
+mod provider;
+#[cfg(fuzzing)]
+mod server;
+#[cfg(fuzzing)]
+mod sim;

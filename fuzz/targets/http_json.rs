@@ -8,17 +8,23 @@ use std::fmt::Debug;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use slotkeeper::api::allocations::{Release, SlotRequest};
-use slotkeeper::api::cluster::{AddMember, TransferLeadership};
+use slotkeeper::api::batches::BatchRequest;
+use slotkeeper::api::cluster::{AddMember, PromoteMember, TransferLeadership};
+use slotkeeper::api::defrag::{DefragRequest, Moves};
+use slotkeeper::api::elections::{Campaign, PutRecord, Resign};
 use slotkeeper::api::jobs::{JobHeartbeat, PatchJob, PutJob};
-use slotkeeper::api::plan::PlanRequest;
+use slotkeeper::api::plan::{DryRun, PlanRequest};
+use slotkeeper::api::pools::{Notice, PoolSpec};
 use slotkeeper::api::queues::{ChangeQueues, PatchQueue, QueueSpec};
 use slotkeeper::api::requirements::Declaration;
 use slotkeeper::api::settings::SettingsChange;
 use slotkeeper::api::task_managers::{Drain, Heartbeat, Registration, StatusReport, StuckSlots};
+use slotkeeper::api::tokens::{Bootstrap, CreateToken};
+use slotkeeper::api::usage::UsageReport;
 use slotkeeper::http::read_body;
 
-/// One reader for each request that has a body.
-const READERS: [fn(&[u8]); 17] = [
+/// One reader for each request that has a body. The target `protocols` has those with private types.
+const READERS: [fn(&[u8]); 30] = [
     reads::<SlotRequest>,
     reads::<Release>,
     reads::<AddMember>,
@@ -36,7 +42,25 @@ const READERS: [fn(&[u8]); 17] = [
     reads::<PatchQueue>,
     reads::<ChangeQueues>,
     reads::<StuckSlots>,
+    reads::<BatchRequest>,
+    reads::<Bootstrap>,
+    reads::<CreateToken>,
+    reads::<Campaign>,
+    reads::<PutRecord>,
+    reads::<Resign>,
+    reads::<DefragRequest>,
+    reads::<Moves>,
+    reads::<DryRun>,
+    reads::<Notice>,
+    reads::<PromoteMember>,
+    reads::<UsageReport>,
+    reads_pool,
 ];
+
+/// A pool's cost is a float, which may change in its last bit on the way through text.
+fn reads_pool(body: &[u8]) {
+    slotkeeper::fuzzing::is_body::<PoolSpec>(body);
+}
 
 fn reads<T: DeserializeOwned + Serialize + PartialEq + Debug>(body: &[u8]) {
     let Some(request) = read_body::<T>(body) else { return };

@@ -34,6 +34,8 @@ pub use command_hooks::CommandHooks;
 pub use config::{AgentConfig, Surroundings, new_session_id};
 pub use handle::{Agent, AgentBuilder, AgentEnd, AgentHandle, AgentStartError};
 pub use hooks::{HookFailure, Hooks, NoHooks};
+#[cfg(fuzzing)]
+pub(crate) use launch::fuzzing;
 pub use launch::{LaunchConfig, LaunchSetupError, Launcher};
 pub(crate) use launch::{Launchers, Supervision, Supervisor, prepare_cgroups, spawn_supervisor};
 pub use view::{AgentState, AgentView, SlotState, SlotView};

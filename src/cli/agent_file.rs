@@ -234,6 +234,11 @@ fn launcher(mut keys: LauncherKeys) -> Result<Launcher, String> {
     Ok(launcher)
 }
 
+#[cfg(fuzzing)]
+pub(super) fn is_valid(text: &str) -> bool {
+    parse(text).is_ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

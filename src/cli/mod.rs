@@ -31,6 +31,8 @@ mod exit;
 mod failure;
 mod finalize_upgrade;
 mod flink;
+#[cfg(fuzzing)]
+pub(crate) mod fuzzing;
 mod init_process;
 mod input_files;
 mod jobs;

@@ -172,6 +172,11 @@ impl Transport {
 pub(super) struct Streaming(reqwest::Response);
 
 impl Streaming {
+    #[cfg(fuzzing)]
+    pub(super) fn of(body: &[u8]) -> Self {
+        Self(::http::Response::new(body.to_vec()).into())
+    }
+
     /// Waits at most `timeout` for more bytes. The end of the body is a failure too.
     pub(super) async fn next_chunk(&mut self, server: &str, timeout: Duration) -> Result<Bytes, Failure> {
         let ended = || Failure::Broken {

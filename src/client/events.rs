@@ -229,3 +229,18 @@ impl Connection {
         Failure::Foreign { server: self.server.clone(), status: 200, problem: problem.to_string() }
     }
 }
+
+/// The items of a stream that arrives in two chunks, up to its first failure, for `fuzz/`.
+#[cfg(fuzzing)]
+pub async fn event_stream_items(first: &[u8], second: &[u8]) -> Vec<(EventId, Option<Event>)> {
+    let mut connection =
+        Connection { body: Streaming::of(second), server: String::new(), unread: BytesMut::from(first) };
+    let mut items = Vec::new();
+    while let Ok(item) = connection.next_item().await {
+        items.push(match item {
+            Item::Event(event) => (event.id, Some(*event)),
+            Item::Passed(id) => (id, None),
+        });
+    }
+    items
+}

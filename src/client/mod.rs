@@ -52,6 +52,8 @@ pub use connect::ConnectError;
 pub(crate) use credentials::read_token;
 pub use credentials::{Credentials, CredentialsError};
 pub use error::{ClientError, Failure};
+#[cfg(fuzzing)]
+pub use events::event_stream_items;
 pub use events::{EventFilter, EventStream};
 pub use jobs::JobFilter;
 pub(crate) use options::normalized_address;

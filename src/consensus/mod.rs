@@ -39,13 +39,11 @@ pub use errors::{
 pub use handle::Consensus;
 pub use membership::NodeIdMinter;
 pub use membership::bootstrap::{Bootstrap, FIRST_MEMBERS_MAX, RequestMembership};
-#[cfg(not(fuzzing))]
 pub(crate) use options::StartExtras;
 pub use options::{ConsensusOptions, SNAPSHOT_INTERVAL_ENTRIES};
 pub use proposals::RECORD_BYTES_MAX;
 pub use recovery::plan::{RandomSource, RecoveryPlan};
 pub use recovery::preflight::{Probe, ProbeResult};
-#[cfg(not(fuzzing))]
 pub(crate) use recovery::restore::{read_directory, restore};
 pub use recovery::source_dir::RecoverySource;
 pub use recovery::{Recovery, recover};

@@ -38,18 +38,17 @@ pub use cluster_view::{
     BarrierFailure, CONTACT_AGE_MAX, ClusterFigures, ClusterMember, ClusterPicture, ClusterView,
     MemberReport, MembershipFailure,
 };
-#[cfg(not(fuzzing))]
+#[cfg(fuzzing)]
+pub use fast_path::is_fast_request;
 pub(crate) use handlers::{pools::config as pool_config, queues::queue_change};
 pub use middleware::panics::{Panicked, contain, is_contained};
 pub use options::HttpOptions;
 #[cfg(fuzzing)]
 pub use request::extract::read_body;
-#[cfg(not(fuzzing))]
 pub(crate) use request::{convert, devices};
 pub use router::openapi_json;
 pub use server::listener::serve;
 pub use server::startup::serve_startup;
-#[cfg(not(fuzzing))]
 pub(crate) use {
     access::{AuditLog, Security},
     server::{listener::serve_with, startup::serve_startup_with},

@@ -1,4 +1,4 @@
-//! The stored seeds of the fuzz targets: one line of hexadecimal each, in `fuzz/seeds/TARGET.txt`.
+//! The generated seeds of the fuzz targets: one line of hexadecimal each, in `fuzz/seeds/TARGET.txt`.
 //!
 //! They come from the golden bytes and from random runs. `tests/regenerate` rewrites
 //! them, so that a new command is among them once the generator knows it.
@@ -8,13 +8,19 @@ use std::path::{Path, PathBuf};
 
 use serde::de::DeserializeOwned;
 use slotkeeper::api::allocations::{Release, SlotRequest};
-use slotkeeper::api::cluster::{AddMember, TransferLeadership};
+use slotkeeper::api::batches::BatchRequest;
+use slotkeeper::api::cluster::{AddMember, PromoteMember, TransferLeadership};
+use slotkeeper::api::defrag::{DefragRequest, Moves};
+use slotkeeper::api::elections::{Campaign, PutRecord, Resign};
 use slotkeeper::api::jobs::{JobHeartbeat, PatchJob, PutJob};
-use slotkeeper::api::plan::PlanRequest;
+use slotkeeper::api::plan::{DryRun, PlanRequest};
+use slotkeeper::api::pools::{Notice, PoolSpec};
 use slotkeeper::api::queues::{ChangeQueues, PatchQueue, QueueSpec};
 use slotkeeper::api::requirements::Declaration;
 use slotkeeper::api::settings::SettingsChange;
 use slotkeeper::api::task_managers::{Drain, Heartbeat, Registration, StatusReport, StuckSlots};
+use slotkeeper::api::tokens::{Bootstrap, CreateToken};
+use slotkeeper::api::usage::UsageReport;
 use slotkeeper::codec;
 use slotkeeper::domain::{Record, State};
 use slotkeeper::replica::{RECORD_FORMAT, Replica, STATE_FORMAT, open, seal};
@@ -174,6 +180,19 @@ fn bodies() -> Vec<Vec<u8>> {
         body::<PatchQueue>(14, r#"{"parent":null,"weight":2,"guaranteed":{"slots":1},"ordering":"fair"}"#),
         body::<ChangeQueues>(15, r#"{"put":{"a":{"parent":"b","pending_max":1}},"delete":["c"],"force":true}"#),
         body::<StuckSlots>(16, &format!(r#"{{"epoch":7,"slots":[{{"allocation_id":{id},"slot_index":0,"profile":{{}},"detail":"busy"}}]}}"#)),
+        body::<BatchRequest>(17, r#"{"launch":{"launcher":"a"},"tasks":4,"parallel":2,"gang":true,"constraints":["zone in (a,b)"],"devices":{"gpu":0.5}}"#),
+        body::<Bootstrap>(18, r#"{"token":"sk_0123456789abcdef0123456789abcdef"}"#),
+        body::<CreateToken>(19, r#"{"name":"a","role":"tenant","queues":["a"],"ttl":"1d","rate_limit":5}"#),
+        body::<Campaign>(20, r#"{"candidate":"jm-1","lease":"5s","wait":"30s","queue":"a"}"#),
+        body::<PutRecord>(21, r#"{"term":7,"value":"a","if_version":0}"#),
+        body::<Resign>(22, r#"{"term":7}"#),
+        body::<DefragRequest>(23, r#"{"job_id":"a","free_max":2,"moves_max":3,"time_limit":"1s"}"#),
+        body::<Moves>(24, &format!(r#"{{"moves":[{{"allocation_id":{id},"to":"a"}}],"grants":[{{"requirement":"w","to":"b"}}]}}"#)),
+        body::<DryRun>(25, r#"{"job_id":"a","slots":2,"exclusive":true,"devices":{"gpu":2}}"#),
+        body::<Notice>(26, r#"{"deadline":"2min"}"#),
+        body::<PromoteMember>(27, r#"{"replace":2}"#),
+        body::<UsageReport>(28, &format!(r#"{{"epoch":7,"slots":[{{"allocation_id":{id},"measured_ms":1,"cpu_ms":2,"memory_bytes":3,"memory_peak_bytes":4}}]}}"#)),
+        body::<PoolSpec>(29, r#"{"provider":"a","template":{"slots":4},"max":9,"cost_per_hour":0.5,"thresholds":{"steps":[],"wait_max":"1m"}}"#),
         body::<Registration>(
             255,
             r#"{"task_manager_id":"tm","session_id":"s","address":"a:1","slots":4,

@@ -8,6 +8,8 @@
 mod adoption;
 mod cgroup;
 mod config;
+#[cfg(fuzzing)]
+pub(crate) mod fuzzing;
 mod inputs;
 mod link;
 mod log_files;

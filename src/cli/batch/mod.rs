@@ -110,3 +110,8 @@ pub(super) fn details(batch: &Batch) -> String {
         })
         .render()
 }
+
+#[cfg(fuzzing)]
+pub(super) fn file_failure(path: &std::path::Path) -> Option<super::failure::Failure> {
+    file::read(path).err()
+}

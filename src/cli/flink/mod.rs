@@ -71,3 +71,9 @@ impl From<FlinkError> for Failure {
         Self::usage(error.to_string())
     }
 }
+
+/// With a remote storage directory, the reader opens none of the files that the input names.
+#[cfg(fuzzing)]
+pub(super) fn file_failure(path: &std::path::Path) -> Option<super::failure::Failure> {
+    file::read(path, Some("s3://bucket")).err()
+}

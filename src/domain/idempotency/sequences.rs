@@ -31,6 +31,12 @@ impl IdempotencyKey {
         let is_valid = !name.is_empty() && !number.starts_with(['0', '+']);
         Some((name, number.parse().ok().filter(|_| is_valid)?))
     }
+
+    /// The key as its sequence and its number spell it, for `fuzz/`.
+    #[cfg(fuzzing)]
+    pub fn respelled(&self) -> Option<String> {
+        self.sequence().map(|(name, number)| Self::text_in_sequence(name, number))
+    }
 }
 
 impl Remembered {

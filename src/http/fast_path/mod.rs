@@ -305,3 +305,14 @@ fn node_facts(app: &App) -> NodeFacts {
         is_last: false,
     }
 }
+
+/// Whether `bytes` start with a request, for `fuzz/`. It must need all of its bytes and no later one.
+#[cfg(fuzzing)]
+pub fn is_fast_request(bytes: &[u8]) -> bool {
+    let options = super::HttpOptions::default();
+    let Begun::Whole(whole) = request::read(bytes, &options) else { return false };
+    let length = whole.length;
+    assert!(!matches!(request::read(&bytes[..length - 1], &options), Begun::Whole(_)));
+    assert_eq!(request::read(&bytes[..length], &options), Begun::Whole(whole));
+    true
+}
