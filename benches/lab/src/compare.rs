@@ -1,4 +1,7 @@
 //! Comparison with etcd, in alternating runs on one disk: throughput, latency and failover time.
+//!
+//! Both systems have default settings. Each client allocates and releases in turn, so the fleet never fills.
+//! Rates and latencies are those of the allocations; the CPU time of one includes its release.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
@@ -12,12 +15,6 @@ use crate::processes::load_average;
 use crate::slotkeeper::{CONNECTIONS_MAX, Slotkeeper};
 
 type Failed = Box<dyn Error>;
-
-/// Long leases: the fleet is part of the load generator, and its heartbeats are not what is compared.
-const SETTINGS: [&str; 3] =
-    ["heartbeat_interval=1m", "heartbeat_timeout=30m", "idempotency_keys_max=4000000"];
-/// A fleet that no run fills.
-const FLEET: [&str; 4] = ["--task-managers", "2000", "--task-manager-slots", "1024"];
 
 /// Options of the comparison.
 #[derive(Debug, clap::Args)]
@@ -81,7 +78,7 @@ impl Compare {
         let binary = Path::new(&self.slotkeeper).canonicalize()?;
         let etcd = Etcd::start(self.temporary("compare-etcd-")?, certificates).await?;
         let folder = self.temporary("compare-slotkeeper-")?;
-        let slotkeeper = Slotkeeper::start_with(binary, folder, &SETTINGS, certificates).await?;
+        let slotkeeper = Slotkeeper::start_with(binary, folder, &[], certificates).await?;
         Ok((etcd, slotkeeper))
     }
 
@@ -94,16 +91,14 @@ impl Compare {
     }
 
     fn bench_args<'a>(&self, clients: &'a str, slots: &'a str, duration: &'a str) -> Vec<&'a str> {
-        let mut args = vec!["allocate", "--clients", clients, "--slots", slots, "--duration", duration];
-        args.extend(FLEET);
-        args
+        vec!["allocate", "--releases", "50", "--clients", clients, "--slots", slots, "--duration", duration]
     }
 
     /// Runs everything and prints it.
     pub async fn run(&self) -> Result<(), Failed> {
         let certificates = self.certificates().await?;
         println!(
-            "medians of {} turns of {} s each, load average {}",
+            "allocations, each followed by its release; medians of {} turns of {} s each, load average {}",
             self.rounds,
             self.seconds,
             load_average()

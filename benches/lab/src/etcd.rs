@@ -1,4 +1,4 @@
-//! etcd baseline: three nodes on loopback, with one compare-and-put per slot over gRPC to the leader.
+//! etcd baseline: three nodes on loopback, with a compare-and-put and a delete per slot over gRPC.
 //!
 //! - etcd runs with its defaults and full durability.
 //! - Clients share up to 100 connections, which is where etcd's own benchmark does best.
@@ -27,7 +27,7 @@ use crate::figures::Figures;
 use crate::processes::{Process, free_port, output_of, secret};
 use crate::wire::{
     AuthenticateRequest, AuthenticateResponse, StatusRequest, StatusResponse, TxnRequest, TxnResponse,
-    take_slot,
+    release_slot, take_slot,
 };
 
 type Failed = Box<dyn Error>;
@@ -46,7 +46,7 @@ const HOLDER: &[u8] = b"{\"job_id\":\"bench-job\",\"fencing_token\":1}";
 pub struct Etcd {
     folder: TempDir,
     nodes: Vec<Node>,
-    /// Slots that were asked for; each transaction takes the next one.
+    /// Slots that were asked for; each allocation takes the next one.
     slots: Rc<Cell<u64>>,
     /// The password of the user `load`, if authentication is on.
     password: Option<String>,
@@ -79,7 +79,6 @@ impl Etcd {
                 ("--initial-advertise-peer-urls", peer),
                 ("--initial-cluster", peers.join(",")),
                 ("--initial-cluster-state", "new".to_owned()),
-                ("--quota-backend-bytes", (8_u64 << 30).to_string()),
             ];
             let args = args.into_iter().flat_map(|(name, value)| [name.to_owned(), value]);
             let args = args.chain(certificates.into_iter().flat_map(tls_args)).collect();
@@ -149,7 +148,7 @@ impl Etcd {
         self.nodes.iter().filter_map(|node| node.process.as_ref()).map(Process::cpu).sum()
     }
 
-    /// Has `clients` take slots, each one after the other.
+    /// Has `clients` take and release slots at the leader.
     pub async fn load(&self, clients: usize, seconds: f64) -> Result<Figures, Failed> {
         let leader = self.leader().await?;
         let cpu = self.cpu();
@@ -275,29 +274,37 @@ struct Client {
 
 impl Client {
     async fn run(mut self) {
-        let (counts, ends) = self.window;
+        let (_, ends) = self.window;
         while Instant::now() < ends {
             let slot = self.slots.get();
             self.slots.set(slot + 1);
-            let begun = Instant::now();
-            let taken = tokio::time::timeout(self.limit, self.take(slot)).await;
-            let now = Instant::now();
-            let is_taken = matches!(taken, Ok(Ok(true)));
-            // A request counts if it ends after the warm-up, as in `slotkeeper bench`.
-            if now >= counts {
-                self.tally.borrow_mut().add(is_taken, now, now - begun);
-            }
-            if !is_taken {
-                self.at = (self.at + 1) % self.channels.len();
-                tokio::time::sleep(PAUSE).await;
+            let key = format!("slots/{slot:012}").into_bytes();
+            if self.measure(take_slot(key.clone(), HOLDER), true).await && Instant::now() < ends {
+                self.measure(release_slot(key), false).await;
             }
         }
     }
 
-    async fn take(&self, slot: u64) -> Result<bool, tonic::Status> {
+    /// Sends and counts a transaction, and returns whether it succeeded. Changes the node after a failure.
+    async fn measure(&mut self, transaction: TxnRequest, is_allocation: bool) -> bool {
+        let ((counts, _), begun) = (self.window, Instant::now());
+        let answer = tokio::time::timeout(self.limit, self.send(transaction)).await;
+        let (now, is_done) = (Instant::now(), matches!(answer, Ok(Ok(true))));
+        // A request counts if it ends after the warm-up, as in `slotkeeper bench`.
+        if now >= counts {
+            self.tally.borrow_mut().add(is_done, now, is_allocation.then_some(now - begun));
+        }
+        if !is_done {
+            self.at = (self.at + 1) % self.channels.len();
+            tokio::time::sleep(PAUSE).await;
+        }
+        is_done
+    }
+
+    async fn send(&self, transaction: TxnRequest) -> Result<bool, tonic::Status> {
         let mut grpc = Grpc::new(self.channels[self.at].clone());
         grpc.ready().await.map_err(|error| tonic::Status::unavailable(error.to_string()))?;
-        let mut request = tonic::Request::new(take_slot(format!("slots/{slot:012}").into_bytes(), HOLDER));
+        let mut request = tonic::Request::new(transaction);
         if let Some(token) = &self.token {
             request.metadata_mut().insert("token", token.clone());
         }
@@ -321,13 +328,15 @@ impl Tally {
         Self { began, latencies_us, missed: 0, last: began, longest_gap: Duration::ZERO }
     }
 
-    fn add(&mut self, is_taken: bool, now: Instant, took: Duration) {
-        if !is_taken {
+    fn add(&mut self, is_done: bool, now: Instant, allocation_time: Option<Duration>) {
+        if !is_done {
             self.missed += 1;
             return;
         }
-        let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX).clamp(1, 3_600_000_000);
-        self.latencies_us.record(took_us).expect("the histogram grows by itself");
+        if let Some(took) = allocation_time {
+            let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX).clamp(1, 3_600_000_000);
+            self.latencies_us.record(took_us).expect("the histogram grows by itself");
+        }
         self.longest_gap = self.longest_gap.max(now - self.last);
         self.last = now;
     }

@@ -38,7 +38,7 @@ pub enum CompareTo {
 /// One operation of a transaction.
 #[derive(Clone, PartialEq, Message)]
 pub struct RequestOp {
-    #[prost(oneof = "Request", tags = "2")]
+    #[prost(oneof = "Request", tags = "2, 3")]
     pub request: Option<Request>,
 }
 
@@ -47,6 +47,15 @@ pub struct RequestOp {
 pub enum Request {
     #[prost(message, tag = "2")]
     Put(PutRequest),
+    #[prost(message, tag = "3")]
+    Delete(DeleteRangeRequest),
+}
+
+/// Deletes one key.
+#[derive(Clone, PartialEq, Message)]
+pub struct DeleteRangeRequest {
+    #[prost(bytes = "vec", tag = "1")]
+    pub key: Vec<u8>,
 }
 
 /// Puts a value under a key.
@@ -109,4 +118,10 @@ pub fn take_slot(key: Vec<u8>, holder: &[u8]) -> TxnRequest {
         compare: vec![Compare { result: 0, target: 1, key, to: Some(CompareTo::CreateRevision(0)) }],
         success: vec![RequestOp { request: Some(Request::Put(put)) }],
     }
+}
+
+/// A transaction that frees the slot `key`, without a check of its holder.
+pub fn release_slot(key: Vec<u8>) -> TxnRequest {
+    let request = Some(Request::Delete(DeleteRangeRequest { key }));
+    TxnRequest { compare: Vec::new(), success: vec![RequestOp { request }] }
 }
