@@ -24,23 +24,19 @@ pub const SETTLE: Duration = Duration::from_secs(120);
 
 /// One server process and what it needs to start again.
 pub struct Server {
-    /// API address.
     pub api_addr: String,
-    /// Peer address.
     pub peer_addr: String,
     data_dir: PathBuf,
     log: PathBuf,
     start: Vec<String>,
-    /// A program that becomes the server, with its arguments; empty: none.
+    /// A wrapper command that execs the server. Empty for none.
     under: Vec<String>,
     child: Option<Child>,
 }
 
 /// How a server ended.
 pub struct Ending {
-    /// Which server.
     pub number: usize,
-    /// With which status.
     pub status: ExitStatus,
 }
 
@@ -51,11 +47,11 @@ impl Ending {
     }
 }
 
-/// Where the servers of a cluster stand.
+/// The addresses and network namespaces of a cluster's servers.
 pub struct Ground {
-    /// What stands before the number of a server in its address.
+    /// The address prefix, to which a server's number is appended.
     pub host: String,
-    /// What the namespaces are called before the number of the server; `None`: no namespaces.
+    /// The prefix of the namespaces' names, or `None` to use no namespaces.
     pub namespaces: Option<String>,
 }
 
@@ -67,17 +63,18 @@ pub struct Cluster {
     extra: Vec<String>,
     /// The servers, in the order of their start.
     pub servers: Vec<Server>,
-    /// How each of them ended that has ended and was waited for.
+    /// The exits of all reaped servers.
     pub endings: Vec<Ending>,
 }
 
 impl Cluster {
-    /// Starts `count` servers as the first members of a cluster and waits until all are ready. `extra` is given to each.
+    /// Starts `count` servers as the first members of a cluster and waits until all are ready. `extra` is
+    /// given to each.
     pub async fn start(binary: &Path, count: usize, extra: &[&str]) -> Self {
         Self::start_on(Ground { host: free_host(), namespaces: None }, binary, count, extra).await
     }
 
-    /// The same on another ground.
+    /// Like `start`, with the given addresses and namespaces.
     pub async fn start_on(ground: Ground, binary: &Path, count: usize, extra: &[&str]) -> Self {
         let mut cluster = Self::empty_on(ground, binary, extra);
         cluster.found(count).await;
@@ -150,8 +147,8 @@ impl Cluster {
         format!("{}{}:7401", self.ground.host, number + 1)
     }
 
-    /// From its next start on, a server runs under another program, which must become the server without a process of its
-    /// own between; an empty list: under none.
+    /// Sets the wrapper command for a server's later starts; an empty list clears it. The wrapper must exec
+    /// the server, not fork it.
     pub fn run_under<Word: ToString>(&mut self, number: usize, program: &[Word]) {
         self.servers[number].under = program.iter().map(ToString::to_string).collect();
     }
@@ -185,7 +182,7 @@ impl Cluster {
         server.child = Some(child);
     }
 
-    /// Takes in a process that was started at the addresses of server `number`, which does not run.
+    /// Tracks a process that the caller started in place of the stopped server `number`.
     pub fn adopt(&mut self, number: usize, child: Child) {
         self.servers[number].child = Some(child);
     }
@@ -265,13 +262,13 @@ impl Cluster {
         }
     }
 
-    /// The number of the leader, once all running servers that answer name the same one.
+    /// Waits until `/v1/cluster` names a running server as leader, and returns its number.
     pub async fn leader(&self) -> usize {
         let leader = self.leader_within(SETTLE).await;
         leader.unwrap_or_else(|| panic!("no leader within {SETTLE:?}\n{}", self.all_logs()))
     }
 
-    /// The same; nothing if there is none in time.
+    /// Like `leader`, but returns `None` after `patience`.
     pub async fn leader_within(&self, patience: Duration) -> Option<usize> {
         let deadline = Instant::now() + patience;
         let mut caller = Caller::new(&self.api_addrs(), 0);
@@ -300,7 +297,7 @@ impl Cluster {
         }
     }
 
-    /// Waits as well; gives the address of a running server that is not ready in time.
+    /// Waits for all running servers to be ready. Returns the address of one that is not ready in time.
     pub async fn not_ready_within(&self, patience: Duration) -> Option<String> {
         let deadline = Instant::now() + patience;
         let caller = Caller::new(&self.api_addrs(), 0);
@@ -344,7 +341,7 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         for server in &mut self.servers {
             if let Some(mut child) = server.child.take() {
-                // Already gone is as good: the folder goes next.
+                // The process may have exited already.
                 let _gone = child.kill();
                 let _reaped = child.wait();
             }
@@ -352,8 +349,8 @@ impl Drop for Cluster {
     }
 }
 
-/// A loopback network of this cluster's own, as a prefix to which the number of a server is appended. All of 127/8 is
-/// loopback, so clusters side by side need no agreement on ports.
+/// A loopback network of this cluster's own, as a prefix to which the number of a server is appended. All of
+/// 127/8 is loopback, so clusters side by side need no agreement on ports.
 pub fn free_host() -> String {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     loop {

@@ -14,11 +14,11 @@ use rustix::process::{Pid, Signal, kill_process};
 
 /// How long the kernel may take to clean up behind a process that has ended.
 const EMPTY_WITHIN: Duration = Duration::from_secs(30);
-/// How long a process is stopped, and how long it runs, where the kernel does not see to it.
+/// The duty cycle that emulates a CPU limit without cgroups.
 const STOPPED: Duration = Duration::from_millis(90);
 const RUNNING: Duration = Duration::from_millis(10);
 
-/// In whose words a group is spoken to.
+/// The cgroup API version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Version {
     /// Each controller has a tree of its own.
@@ -27,11 +27,9 @@ pub enum Version {
     Two,
 }
 
-/// A control group with one limit; dropped, its processes go back and it is gone.
+/// A cgroup with one controller. Dropping it moves its processes back and removes it.
 pub struct Group {
-    /// Which files it has.
     pub version: Version,
-    /// Where they are.
     pub folder: PathBuf,
     home: PathBuf,
 }
@@ -39,7 +37,7 @@ pub struct Group {
 impl Group {
     /// A group with this controller, if the machine lets us make one.
     pub fn new(controller: &str) -> Option<Self> {
-        // `ip netns exec` gives a program a /sys of its own, without groups; who called it still has them.
+        // `ip netns exec` mounts a new /sys without cgroups, so also try the parent process's mount.
         let caller = std::os::unix::process::parent_id().to_string();
         let caller = Path::new("/proc").join(caller).join("root/sys/fs/cgroup");
         [Path::new("/sys/fs/cgroup"), &caller].into_iter().find_map(|root| {
@@ -52,8 +50,8 @@ impl Group {
         Self::below(&root, controller, (root.clone(), Version::One))
     }
 
-    /// The groups below its root have the controllers that they were given. The root may have processes only if it is
-    /// the real one; in a container the kernel refuses to give anything to its groups, and that is an answer too.
+    /// Enables the controller for the root's children. This fails in a container whose root cgroup has
+    /// processes, which only the host's root may have.
     fn of_version_two(root: &Path, controller: &str) -> Option<Self> {
         std::fs::write(root.join("cgroup.subtree_control"), format!("+{controller}")).ok()?;
         let own = std::fs::read_to_string("/proc/self/cgroup").ok()?;
@@ -64,7 +62,7 @@ impl Group {
     fn below(root: &Path, controller: &str, (home, version): (PathBuf, Version)) -> Option<Self> {
         let folder = root.join(format!("slotkeeper-{controller}-{}", std::process::id()));
         let is_made = root.join("cgroup.procs").exists() && std::fs::create_dir(&folder).is_ok();
-        // Only then: to drop a group takes its folder away.
+        // Built lazily, because dropping a `Group` removes its folder.
         is_made.then(|| Self { version, folder, home })
     }
 
@@ -97,7 +95,7 @@ impl Drop for Group {
     fn drop(&mut self) {
         let inside = std::fs::read_to_string(self.folder.join("cgroup.procs")).unwrap_or_default();
         for pid in inside.lines() {
-            // It may end at this moment.
+            // The process may have just exited.
             let _gone = std::fs::write(self.home.join("cgroup.procs"), pid);
         }
         let deadline = Instant::now() + EMPTY_WITHIN;
@@ -110,13 +108,13 @@ impl Drop for Group {
 
 /// A process that gets a tenth of a processor until this is dropped.
 pub enum Tenth {
-    /// The kernel sees to it.
+    /// A cgroup enforces the limit.
     Group(Group),
     /// A thread stops it nine tenths of the time.
     Stops(Arc<Stops>, Option<JoinHandle<()>>),
 }
 
-/// What the thread is told, and what it has seen.
+/// State shared with the throttling thread.
 #[derive(Default)]
 pub struct Stops {
     is_over: AtomicBool,
@@ -124,7 +122,7 @@ pub struct Stops {
 }
 
 impl Tenth {
-    /// Begins with this process, which must not be waited for before this is dropped.
+    /// Throttles `pid`. The caller must not reap the process before dropping the result.
     pub fn of(pid: u32) -> Self {
         let limited = Group::new("cpu").filter(|group| group.give_a_tenth_of_a_processor(pid).is_ok());
         if let Some(group) = limited {
@@ -143,7 +141,7 @@ impl Tenth {
         }
     }
 
-    /// By what.
+    /// Describes the throttling mechanism.
     pub fn how(&self) -> String {
         match self {
             Self::Group(group) => format!("a control group of version {:?}", group.version),
@@ -165,7 +163,7 @@ impl Drop for Tenth {
 fn stop_again_and_again(pid: u32, stops: &Stops) {
     let process = i32::try_from(pid).ok().and_then(Pid::from_raw).expect("a process id");
     while !stops.is_over.load(Ordering::SeqCst) {
-        // One that has ended needs no more of it.
+        // The signal fails if the process is gone.
         let is_sent = kill_process(process, Signal::STOP).is_ok();
         std::thread::sleep(STOPPED);
         stops.seen.fetch_add(u64::from(is_stopped(pid)), Ordering::SeqCst);

@@ -19,7 +19,7 @@ use crate::http::{Call, Caller};
 
 const JOB: &str = "/v1/jobs/failover-job";
 const ALLOCATIONS: &str = "/v1/jobs/failover-job/allocations";
-/// After this a client asks the other server: a try may have come to one that had only just started.
+/// The timeout of one attempt. It is short, because a server that has just started may not answer yet.
 const RESTARTED_ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 
 /// How leadership ends.
@@ -96,8 +96,8 @@ async fn must(
     if answer.is_done() { Ok(()) } else { Err(format!("{method} {path}: {} {}", answer.status, answer.body)) }
 }
 
-/// Ends the leader and gives the longest time without an acknowledgement, up to the first one after its process was gone. Then it starts
-/// again.
+/// Signals the leader, and restarts it afterwards. Returns the longest gap between acknowledgements until
+/// another leader serves.
 async fn longest_silence(
     cluster: &mut Cluster,
     leader: usize,
@@ -112,7 +112,7 @@ async fn longest_silence(
     let (mut last, mut longest) = (began, Duration::ZERO);
     cluster.signal(leader, signal);
     for number in 0.. {
-        // Asked before the writes are sent, so that what follows a "yes" is the work of another leader.
+        // Checked before the writes, so that a new leader must have acknowledged the last ones.
         let is_last = cluster.has_ended(leader);
         if !is_last && began.elapsed() > SETTLE {
             return Err(format!("server {leader} does not end within {SETTLE:?}"));
@@ -137,8 +137,8 @@ async fn longest_silence(
     Ok(longest)
 }
 
-/// Kills all three servers and starts two of them; six runs have each order. Gives the time from the start of the second one until a
-/// write is acknowledged. Then the third one starts.
+/// Kills all three servers and starts two; six runs cover every order. Returns the time from the second start
+/// to the first acknowledged write. Starts the third server afterwards.
 async fn until_two_serve(cluster: &mut Cluster, run: usize) -> Result<Duration, String> {
     for number in 0..3 {
         cluster.signal(number, Signal::KILL);

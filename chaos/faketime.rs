@@ -12,14 +12,14 @@ pub fn library() -> Option<PathBuf> {
     candidates.find(|candidate| candidate.exists())
 }
 
-/// What stands before a program so that its clocks are wrong by what these settings of libfaketime say. Files keep their times.
+/// The command prefix that runs a program under these libfaketime settings. File times are not faked.
 pub fn words(library: &Path, settings: &[String]) -> Vec<String> {
     let preload = format!("LD_PRELOAD={}", library.display());
     [&["env".to_owned(), preload, "NO_FAKE_STAT=1".to_owned()], settings].concat()
 }
 
-/// How many seconds the clock of a program was ahead when it last wrote into its log: the time in the last line, against that at
-/// which the file was written. `None`: no line has a time.
+/// A program's clock offset in seconds: the last timestamp in its log minus the file's modification time.
+/// `None` if no line has a timestamp.
 pub fn ahead(log: &Path) -> Option<f64> {
     let text = std::fs::read_to_string(log).ok()?;
     let time = |line: &str| humantime::parse_rfc3339(line.split_whitespace().next()?).ok();

@@ -21,7 +21,7 @@ use crate::http::Caller;
 const JOB: &str = "hand-over-job";
 /// Slots of the one TaskManager; more than clients hold at once.
 const SLOTS: usize = 1_024;
-/// How long it is looked after an order was carried out.
+/// How long the clients run before and after each transfer.
 const AFTER: Duration = Duration::from_secs(1);
 /// Failures whose text is kept.
 const TEXTS_MAX: usize = 5;
@@ -145,7 +145,7 @@ async fn hand_over(admin: &Client, seen: &Shared) -> Result<(Duration, Duration)
     }
     tokio::time::sleep(AFTER).await;
     let seen = lock(seen);
-    // A silence that lasts on counts as far as it has come.
+    // Includes a gap that is still open.
     Ok((seen.longest_gap.max(seen.last.elapsed()), seen.longest_call))
 }
 

@@ -14,13 +14,9 @@ use serde::{Deserialize, Serialize};
 /// A granted slot as the answer showed it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GrantedSlot {
-    /// The allocation.
     pub id: String,
-    /// Where.
     pub task_manager: String,
-    /// Which slot there.
     pub slot_index: u64,
-    /// Its token.
     pub fencing_token: u64,
 }
 
@@ -37,16 +33,16 @@ pub enum Happening {
     },
     /// An acknowledged grant.
     Granted {
-        /// For which job.
+        /// The job's id.
         job: String,
-        /// What.
+        /// The granted slots.
         slots: Vec<GrantedSlot>,
     },
     /// An acknowledged release.
     Released {
-        /// Of which job.
+        /// The job's id.
         job: String,
-        /// What.
+        /// The allocation's id.
         id: String,
     },
     /// A definite refusal.
@@ -56,29 +52,29 @@ pub enum Happening {
     },
     /// A linearizable read.
     Read {
-        /// Of which job.
+        /// The job's id.
         job: String,
-        /// What it showed.
+        /// The ids of the job's allocations.
         ids: Vec<String>,
     },
-    /// The same request again under the same key.
+    /// A request repeated with its idempotency key.
     Replayed {
-        /// Whether the answer was the first one.
+        /// Whether the answer equalled the first one.
         equal: bool,
     },
     /// An operation whose outcome stayed unknown to the end.
     Unknown {
-        /// What it was.
+        /// The request's method and path.
         what: String,
     },
     /// Something that must never happen, seen while running.
     Violation {
-        /// What.
+        /// A description of the violation.
         what: String,
     },
     /// The workload stopped a TaskManager of its own on purpose.
     TaskManagerStopped {
-        /// Which.
+        /// The TaskManager's id.
         task_manager: String,
     },
 }
@@ -94,7 +90,6 @@ pub struct Line {
     pub tries: u32,
     /// The revision that the answer carried.
     pub revision: Option<u64>,
-    /// What.
     #[serde(flatten)]
     pub what: Happening,
 }

@@ -13,7 +13,6 @@ use serde_json::Value;
 /// One answer.
 #[derive(Debug, Clone)]
 pub struct Answer {
-    /// HTTP status.
     pub status: u16,
     /// The body; `Null` if it was not JSON.
     pub body: Value,
@@ -42,15 +41,12 @@ impl Answer {
     }
 }
 
-/// One request, before it is known who gets it.
+/// A request that can be sent to any server.
 pub struct Call<'a> {
-    /// HTTP method.
     pub method: &'a str,
     /// Path and query.
     pub path: &'a str,
-    /// Idempotency key.
     pub key: Option<&'a str>,
-    /// JSON body.
     pub body: Option<&'a Value>,
 }
 
@@ -63,7 +59,8 @@ pub struct Access {
     pub token: Option<String>,
 }
 
-/// By the start of a server's address; the last match counts. The first entry is the environment's, for all servers.
+/// Credentials by address prefix; the last match wins. The first entry comes from the environment and matches
+/// all servers.
 pub static ACCESS: LazyLock<RwLock<Vec<(String, Access)>>> = LazyLock::new(|| {
     let read = |name| {
         std::env::var_os(name).map(|path| std::fs::read_to_string(path).expect("the file can be read"))
@@ -100,7 +97,7 @@ impl Caller {
         Self::with_timeout(servers, first, Duration::from_secs(5))
     }
 
-    /// The same, and a try that takes longer than `timeout` counts as not answered.
+    /// Like `new`, with a `timeout` for each attempt.
     pub fn with_timeout(servers: &[String], first: usize, timeout: Duration) -> Self {
         Self {
             servers: servers.to_vec(),
@@ -151,7 +148,8 @@ impl Caller {
         Some(Answer { status, body, revision, replayed, tries: 1 })
     }
 
-    /// A write under `key`, tried until its outcome is known; `None` if that did not happen within `patience`.
+    /// A write under `key`, tried until its outcome is known; `None` if that did not happen within
+    /// `patience`.
     pub async fn write(
         &mut self,
         (method, path): (&str, &str),

@@ -46,7 +46,7 @@ enum Verb {
         /// API addresses of the servers, separated by commas.
         #[arg(long, value_delimiter = ',', required = true)]
         servers: Vec<String>,
-        /// How long the clients go on; SIGTERM lets them finish what they are at and end sooner.
+        /// How long the clients run. SIGTERM ends the run early, after their current operations.
         #[arg(long, default_value = "30s", value_parser = humantime::parse_duration)]
         duration: Duration,
         /// How many clients, each with a job of its own.
@@ -105,11 +105,11 @@ enum Verb {
         #[arg(long, value_parser = humantime::parse_duration)]
         all_within: Option<Duration>,
     },
-    /// Measures what clients of the typed client notice of planned hand-overs.
+    /// Measures how leadership transfers affect users of the typed client.
     HandOver(HandOverArguments),
 }
 
-/// See `benches/hand-over`, which judges it.
+/// The options of `hand-over`.
 #[derive(clap::Args)]
 struct HandOverArguments {
     /// The program to measure.
@@ -132,13 +132,13 @@ struct StormArguments {
     /// The server's program.
     #[arg(long, default_value_os_t = server_program())]
     binary: PathBuf,
-    /// What the namespaces are called before `-` and their number.
+    /// The prefix of the namespaces' names, which are `PREFIX-NUMBER`.
     #[arg(long)]
     namespaces: String,
     /// How many servers.
     #[arg(long, default_value_t = 3)]
     servers: usize,
-    /// Namespaces beyond those, for servers that join.
+    /// How many extra namespaces there are for servers that join.
     #[arg(long, default_value_t = 0)]
     spares: usize,
     /// How many clients.
@@ -150,16 +150,17 @@ struct StormArguments {
     /// How long each client waits after an operation.
     #[arg(long, default_value = "0s", value_parser = humantime::parse_duration)]
     pause: Duration,
-    /// How long at least.
+    /// The minimum duration of the run.
     #[arg(long, default_value = "45s", value_parser = humantime::parse_duration)]
     duration: Duration,
-    /// Which faults; each comes at least as often as it is named. Missing: all that fit.
+    /// The faults to inject, each at least as often as it is listed. Default: all that fit the cluster.
     #[arg(long, value_enum, value_delimiter = ',')]
     faults: Option<Vec<storm::FaultKind>>,
     /// No faults at all.
     #[arg(long, conflicts_with = "faults")]
     calm: bool,
-    /// How long no write may be acknowledged during a fault, where a majority is left, and after it ended.
+    /// The longest allowed gap between acknowledged writes, after a fault or during one that leaves a
+    /// majority.
     #[arg(long, default_value = "5s", value_parser = humantime::parse_duration)]
     service_within: Duration,
     /// Asks for reads that may be stale, to see that the check finds them.
@@ -221,12 +222,12 @@ async fn main() -> ExitCode {
     }
 }
 
-/// Prints a line, unless nobody reads any further (`| head`).
+/// Prints a line, ignoring a closed pipe (`| head`).
 fn tell(line: &str) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }
 
-/// Prints the times without service, the shortest first, and how the bars stand that were asked for. Whether all are met.
+/// Prints the minimum, median and maximum of the sorted `gaps`. Returns whether they meet the given limits.
 fn judge_gaps(gaps: &[Duration], median_within: Option<Duration>, all_within: Option<Duration>) -> bool {
     let median = gaps.get(gaps.len() / 2).copied().unwrap_or_default();
     let least = gaps.first().copied().unwrap_or_default();
@@ -298,7 +299,7 @@ async fn run_storm(arguments: StormArguments) -> Result<bool, String> {
     Ok(result.violations.is_empty())
 }
 
-/// Does `work` until somebody ends it early; its servers end with it.
+/// Runs `work` until it ends or SIGINT or SIGTERM arrives. Dropping it kills its servers.
 async fn unless_ended<T>(work: impl Future<Output = Result<T, String>>) -> Result<T, String> {
     let mut terminated =
         tokio::signal::unix::signal(SignalKind::terminate()).map_err(|error| error.to_string())?;

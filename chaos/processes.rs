@@ -8,18 +8,18 @@ use std::path::{Path, PathBuf};
 use crate::cluster::Cluster;
 
 const OPERATIONS: &str = include_str!("../docs/operations.md");
-/// The one documented status that is a fault of the program.
+/// The only documented exit status that means a bug.
 const BROKEN: i32 = 70;
-/// The most memory that a server ever held.
+/// The limit on a server's peak resident memory.
 const MEMORY_MAX_KIB: u64 = 512 << 10;
-/// Connections of a run's clients and peers, files of the log, and much room.
+/// A generous limit on open connections and files.
 const DESCRIPTORS_MAX: usize = 2_000;
-/// On disk, beside ten times what is alive.
+/// The disk space allowed on top of ten times the state's size.
 const DATA_BESIDE_MAX_BYTES: u64 = 64 << 20;
-/// What every run has alive, also before there is a snapshot.
+/// The smallest assumed state size, which also applies before the first snapshot.
 const LIVE_MIN_BYTES: u64 = 600 << 10;
 
-/// Everything that a process of this cluster did and must not do.
+/// Returns the unexpected exits, panics and exceeded resource limits of the cluster's servers.
 pub fn violations(cluster: &mut Cluster) -> Vec<String> {
     let mut found = Vec::new();
     for number in cluster.running() {
@@ -49,7 +49,8 @@ pub fn violations(cluster: &mut Cluster) -> Vec<String> {
     found
 }
 
-/// The data directories below the folder of a cluster: those of its servers, and those of servers that took the place of one.
+/// The data directories below the folder of a cluster: those of its servers, and those of servers that took
+/// the place of one.
 pub fn data_directories(folder: &Path) -> Vec<PathBuf> {
     let files = std::fs::read_dir(folder).into_iter().flatten().flatten();
     let is_one = |file: &std::fs::DirEntry| {
@@ -60,7 +61,7 @@ pub fn data_directories(folder: &Path) -> Vec<PathBuf> {
     files.filter(is_one).map(|file| file.path()).collect()
 }
 
-/// What a server may have on disk. Its largest snapshot says how much is alive.
+/// The size limit of a data directory. The largest snapshot serves as the state's size.
 fn data_max_bytes(directory: &Path) -> u64 {
     let snapshots = std::fs::read_dir(directory.join("snapshots")).into_iter().flatten().flatten();
     let sizes = snapshots.filter_map(|file| file.metadata().ok()).map(|metadata| metadata.len());
@@ -77,7 +78,7 @@ fn documented_statuses() -> Vec<i32> {
     statuses.into_iter().filter(|status| *status != BROKEN).collect()
 }
 
-/// The first panic of a log. The engine may panic while a process ends for another reason, which the log says too.
+/// The first panic in a log. Ignores panics logged as part of a shutdown, which openraft can cause.
 fn panic_in(log: &str) -> Option<&str> {
     let panicked = || log.lines().filter(|line| line.contains("panicked at"));
     let ending = log.matches("a panic while the process ends").count();
@@ -87,17 +88,17 @@ fn panic_in(log: &str) -> Option<&str> {
     told.or_else(|| panicked().nth(ending))
 }
 
-/// What a running server takes of the machine.
+/// The resource use of a running server.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct Taken {
-    /// The most memory that it ever held.
+    /// Peak resident memory.
     pub peak_kib: u64,
-    /// What it has open.
+    /// Open file descriptors.
     pub descriptors: usize,
 }
 
 impl Taken {
-    /// By this process; nothing if it has ended.
+    /// Measures a process. `None` if it has exited.
     pub fn by(pid: u32) -> Option<Self> {
         let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
         let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
@@ -106,7 +107,7 @@ impl Taken {
         Some(Self { peak_kib, descriptors })
     }
 
-    /// What is too much, if anything is.
+    /// Describes the use if it exceeds a limit.
     pub fn excess(self) -> Option<String> {
         let is_within = self.peak_kib <= MEMORY_MAX_KIB && self.descriptors <= DESCRIPTORS_MAX;
         (!is_within).then(|| format!("{} KiB at its peak, {} descriptors", self.peak_kib, self.descriptors))

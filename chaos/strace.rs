@@ -74,7 +74,7 @@ impl Strace {
 
 impl Drop for Strace {
     fn drop(&mut self) {
-        // The kernel lets the traced threads go on; asking politely may hang while it holds one of them back.
+        // SIGINT can hang while strace delays a thread. After SIGKILL, the kernel resumes the traced threads.
         self.signal(Signal::KILL);
         let _status = self.child.wait();
     }
@@ -90,8 +90,8 @@ fn is_traced(pid: u32) -> bool {
     })
 }
 
-/// Whether a traced process has asked to exit: its first thread is gone. Its parent hears of it only once the tracer is gone
-/// too, which may hold back another thread.
+/// Whether the main thread of a traced process has exited. The parent may not see the exit until the tracer
+/// is gone, because the tracer can hold another thread.
 pub fn has_exited(pid: u32) -> bool {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     !status.lines().any(|line| line.starts_with("State:") && !line.contains('Z'))

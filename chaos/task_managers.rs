@@ -36,9 +36,8 @@ impl Fleet {
 
 /// A TaskManager that is to run.
 pub struct Recruit {
-    /// Its id.
     pub id: String,
-    /// The session of this life of it.
+    /// Its session id.
     pub session: String,
     /// Its labels, as a JSON object.
     pub labels: Value,
@@ -89,7 +88,7 @@ struct Agent {
     /// The highest token seen per slot.
     tokens: BTreeMap<u64, u64>,
     registrations: u64,
-    /// Nobody may take it for lost before.
+    /// The end of its lease. The cluster must not declare it lost earlier.
     lives_until: Instant,
     violations: usize,
 }
@@ -104,7 +103,7 @@ impl Agent {
                 return self.violations;
             }
             self.heartbeat().await;
-            // The pace of heartbeats, not a wait for anything.
+            // The heartbeat interval.
             tokio::time::sleep(Duration::from_millis(300)).await;
         }
         self.violations
@@ -145,7 +144,7 @@ impl Agent {
                 self.reconcile(&answer).await;
             }
             404 | 409 => {
-                // The other one only says that it has to register again, as with a cluster that was recovered.
+                // A 409 only asks for a new registration, for example after a recovery of the cluster.
                 if answer.status == 404 {
                     self.check_loss();
                 }

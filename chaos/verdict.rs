@@ -16,14 +16,13 @@ use crate::history::{self, GrantedSlot, Happening, Line};
 use crate::http::Caller;
 use crate::workload::{PATIENCE, granted_slots};
 
-/// After so many releases an allocation that has ended need not be known any more: the service remembers the last 65,536, and some end
-/// without a release.
+/// After this many later releases, the service may have forgotten an ended allocation. It keeps the last
+/// 65,536, some of which ended without a release.
 const REMEMBERED_MIN: usize = 60_000;
 
-/// What is left to say.
+/// The result of the final check.
 #[derive(Debug, Default)]
 pub struct Verdict {
-    /// What must never happen and did.
     pub violations: Vec<String>,
     /// Acknowledged grants, releases, refusals, reads, replays.
     pub counts: BTreeMap<&'static str, usize>,
@@ -84,7 +83,7 @@ fn count(lines: &[Line], verdict: &mut Verdict) {
     }
 }
 
-/// The life of each acknowledged grant, as the service records it at the end, as far as it has to remember.
+/// Reads the lifetime of each acknowledged grant that the service must still remember.
 async fn lives(caller: &mut Caller, lines: &[Line], verdict: &mut Verdict) -> Result<Vec<Life>, String> {
     let released: BTreeSet<&str> = lines.iter().filter_map(released).collect();
     let remembered = first_remembered(lines);
@@ -118,8 +117,7 @@ fn released(line: &Line) -> Option<&str> {
     if let Happening::Released { id, .. } = &line.what { Some(id.as_str()) } else { None }
 }
 
-/// The line from which on every grant is remembered. Of an earlier one the service may know nothing if it has ended; while the load ran,
-/// its client has looked at it all the same.
+/// The first line whose grants the service must remember. Clients checked earlier grants during the run.
 fn first_remembered(lines: &[Line]) -> usize {
     let releases = lines.iter().enumerate().filter(|(_, line)| released(line).is_some());
     releases.rev().nth(REMEMBERED_MIN - 1).map_or(0, |(number, _)| number)
@@ -132,7 +130,7 @@ fn wrong_end(id: &str, said: (u16, Option<&str>), is_released: bool) -> Option<S
         (200, Some("released")) if !is_released => {
             Some(format!("`{id}` is released, but nobody asked for it"))
         }
-        // Whether a loss was too early, the TaskManager has seen itself; agents stop by themselves when nobody answers them.
+        // TaskManagers check for early expiry themselves. Agents fence themselves when no server answers.
         (200, None | Some("released" | "task_manager_lost" | "task_manager_fenced")) => None,
         (200, Some(reason)) => Some(format!("`{id}` has ended by `{reason}`, without a cause")),
         (status, _) => Some(format!("`{id}` was acknowledged and is gone: {status}")),

@@ -20,8 +20,8 @@ use crate::history::{GrantedSlot, Happening, Recorder};
 use crate::http::{Answer, Caller};
 use crate::task_managers::{self, Recruit};
 
-/// How long an operation may take to become known. Where all servers are down it waits until the last of them is back, and a drill
-/// on a busy machine needs more than a minute for the steps between.
+/// How long an operation is retried. It must outlast a drill that stops all servers, which can take over a
+/// minute on a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(180);
 
 /// What to run.
@@ -29,7 +29,7 @@ pub const PATIENCE: Duration = Duration::from_secs(180);
 pub struct Plan {
     /// The servers' API addresses.
     pub servers: Vec<String>,
-    /// When this is set, the clients finish what they are at and end.
+    /// Tells the clients to stop after their current operation.
     pub stop: Arc<AtomicBool>,
     /// How many clients.
     pub clients: usize,
@@ -60,7 +60,7 @@ pub async fn run(plan: Plan) -> Result<usize, String> {
     for client in clients {
         violations += client.await.map_err(|error| format!("a client ended badly: {error}"))??;
     }
-    // The fleet goes on: its slots are what the verdict looks at. The caller ends it by ending the process.
+    // The TaskManagers stop without deregistering, so the verdict can still read their slots.
     over.store(true, Ordering::SeqCst);
     violations += fleet.finish().await;
     Ok(violations)
@@ -189,7 +189,8 @@ impl Client {
         self.recorder.record(began, answer.tries, answer.revision, what);
     }
 
-    /// A linearizable read of the job must show all that the client holds; what is missing must have a reason.
+    /// A linearizable read of the job must show all that the client holds; what is missing must have a
+    /// reason.
     async fn look(&mut self) {
         let began = self.recorder.now_ms();
         let path = format!("/v1/jobs/{}/allocations?limit=1000", self.job);

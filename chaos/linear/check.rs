@@ -13,13 +13,12 @@ use super::search::{Finding, Limit, search};
 
 /// Pairs of placed operations and state that the search of one part may remember.
 const CONFIGURATIONS_MAX: usize = 20_000_000;
-/// How long the search of one part may take, if nobody says otherwise.
+/// The default time limit for the search of one part.
 pub const SEARCH_TIME_MAX: Duration = Duration::from_secs(300);
 
 /// What a check found.
 #[derive(Debug, Default)]
 pub struct Report {
-    /// What must never happen and did.
     pub violations: Vec<String>,
     /// Parts whose search reached a limit, which is neither a pass nor a violation, and how far each came.
     pub undecided: Vec<(u16, String)>,
@@ -48,7 +47,6 @@ pub struct Counts {
     pub of_elections: usize,
     /// Slots granted.
     pub slots_granted: usize,
-    /// Parts.
     pub parts: usize,
     /// The most operations of one part that were under way at once.
     pub overlap_max: usize,
@@ -62,7 +60,7 @@ impl Counts {
         self.granted + self.released + self.changed
     }
 
-    /// Operations that were answered, be it with a refusal.
+    /// Operations that were answered, including refusals.
     pub fn completed(&self) -> usize {
         self.written() + self.refused + self.read
     }
@@ -92,7 +90,7 @@ impl fmt::Display for Counts {
     }
 }
 
-/// Checks a history; the search of each part may take so long.
+/// Checks a history. `search_time` limits the search of each part.
 pub fn check(setting: &Setting, operations: Vec<Operation>, search_time: Duration) -> Report {
     let began = Instant::now();
     let mut report = Report { counts: count(&operations), ..Report::default() };

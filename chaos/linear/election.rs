@@ -1,8 +1,8 @@
 //! Sequential specification of a part's election with its records, and the real-time check of its leases.
 //!
-//! The model has no clock, so a term may end at any moment; the first answer that shows it fixes that moment. Terms only
-//! grow, each has one holder, and only the current holder's term writes. `ended_early` checks that no term ended while a
-//! lease for it lasted.
+//! The model has no clock, so a term may end at any moment; the first answer that shows it fixes that moment.
+//! Terms only grow, each has one holder, and only the current holder's term writes. `ended_early` checks that
+//! no term ended while a lease for it lasted.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::operation::{Action, Operation, Outcome};
 use super::search::Model;
 
-/// The least real time that a millisecond of a lease lasts: the fault `wrong-clock` makes a server's clock a tenth fast.
+/// The shortest real duration of a lease millisecond: `wrong-clock` can make a server's clock 10% fast.
 const LEASE_NS_PER_MS: u64 = 900_000;
 
 /// What was asked of the election. A candidate is the number of a client.

@@ -14,12 +14,12 @@ use serde::{Deserialize, Serialize};
 
 use super::operation::{Action, Operation, Setting};
 
-/// How many answers a run asks for, because fewer show too little.
+/// The minimum number of completed operations in a valid run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Coverage {
-    /// All.
+    /// In the whole run.
     pub completed: usize,
-    /// Those to operations that began or ended during a fault.
+    /// Among the operations that began or ended during a fault.
     pub in_fault: usize,
 }
 
@@ -42,11 +42,9 @@ struct End {
 /// A history that was read.
 #[derive(Debug)]
 pub struct History {
-    /// What is fixed.
     pub setting: Setting,
-    /// Everything that was asked.
     pub operations: Vec<Operation>,
-    /// Why the run shows too little.
+    /// The reasons why the run has too little coverage.
     pub shortfalls: Vec<String>,
     /// Whether the file says how many operations there are. Older ones do not.
     pub is_counted: bool,
@@ -64,7 +62,7 @@ struct Written {
 }
 
 impl HistoryWriter {
-    /// A new history at `path`, of a run that asks for so much.
+    /// Creates a history at `path`, with the required coverage in its header.
     pub fn create(path: &Path, setting: &Setting, asks_for: Coverage) -> std::io::Result<Self> {
         let mut file = BufWriter::new(File::create(path)?);
         file.write_all(&line(&Beginning { setting: setting.clone(), asks_for: Some(asks_for) }))?;
@@ -84,7 +82,7 @@ impl HistoryWriter {
         written.operations += 1;
     }
 
-    /// Says that this was all, and what the run was short of beside what its operations tell; brings everything to the file.
+    /// Writes the last line and flushes. `shortfalls` are the coverage gaps that the operations do not show.
     pub fn finish(&self, shortfalls: Vec<String>) -> std::io::Result<()> {
         let mut written = self.written();
         let end = End { operations: written.operations, shortfalls };
@@ -103,10 +101,7 @@ fn line(document: &impl Serialize) -> Vec<u8> {
     line
 }
 
-/// Reads a history.
-///
-/// # Errors
-/// It is not whole, or says what no run can have written.
+/// Reads a history. Fails if the file is incomplete or has an impossible operation.
 pub fn load(path: &Path) -> Result<History, String> {
     let file = File::open(path).map_err(|error| format!("{}: {error}", path.display()))?;
     let mut lines = BufReader::new(file).lines().zip(1_u64..).map(|(line, number)| {
@@ -125,7 +120,7 @@ pub fn load(path: &Path) -> Result<History, String> {
         match serde_json::from_str::<Operation>(&line) {
             Ok(operation) => {
                 refuse_impossible(&operation, &setting).map_err(|why| format!("line {number}: {why}"))?;
-                // A client waits for each answer, so this is one operation twice, perhaps in the place of another.
+                // A client runs one operation at a time, so this is a duplicate line.
                 if !begun.insert((operation.client, operation.began_ns)) {
                     return Err(format!("line {number}: its client began another operation at that moment"));
                 }
@@ -144,7 +139,7 @@ pub fn load(path: &Path) -> Result<History, String> {
     Ok(History { setting, operations, shortfalls, is_counted })
 }
 
-/// Refuses what the search counts on not to meet.
+/// Rejects an operation that breaks the search's assumptions.
 fn refuse_impossible(operation: &Operation, setting: &Setting) -> Result<(), String> {
     let Setting { parts, jobs, .. } = setting;
     if operation.part >= *parts || operation.job().is_some_and(|job| job >= *jobs) {
@@ -159,7 +154,7 @@ fn refuse_impossible(operation: &Operation, setting: &Setting) -> Result<(), Str
     Ok(())
 }
 
-/// Refuses a history that does not go to its end. Where it does not say how many operations it has, the last reads tell.
+/// Rejects a truncated history. In an older file without a count, the final reads mark the end.
 fn refuse_cut(
     setting: &Setting,
     operations: &[Operation],
@@ -179,7 +174,7 @@ fn refuse_cut(
     }
 }
 
-/// Something that nobody has read since the last write was over. Each run reads everything then, and is over itself.
+/// A queue or job that was not read after the last write. A complete run ends by reading all of them.
 fn unread(setting: &Setting, operations: &[Operation]) -> Option<String> {
     let writes = operations.iter().filter(|operation| operation.is_write());
     let over_ns = writes.map(|write| write.ended_ns.unwrap_or(write.began_ns)).max().unwrap_or(0);
@@ -189,7 +184,7 @@ fn unread(setting: &Setting, operations: &[Operation]) -> Option<String> {
     };
     let read: HashSet<(u16, Option<u8>)> =
         operations.iter().filter(is_last_read).map(|read| (read.part, read.job())).collect();
-    // Without any part there is nothing to be sure of.
+    // A history without parts must fail too.
     for part in 0..setting.parts.max(1) {
         if !read.contains(&(part, None)) {
             return Some(format!("the queue of part {part}"));
@@ -201,7 +196,7 @@ fn unread(setting: &Setting, operations: &[Operation]) -> Option<String> {
     None
 }
 
-/// What the operations lack of what their run asks for.
+/// Describes where the operations fall short of the required coverage.
 fn missing(least: &Coverage, operations: &[Operation]) -> Vec<String> {
     let completed = operations.iter().filter(|operation| operation.is_known());
     let in_fault = completed.clone().filter(|operation| operation.in_fault).count();

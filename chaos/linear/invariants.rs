@@ -16,12 +16,13 @@ use super::operation::{Action, Held, Operation, Outcome, Place};
 struct Life {
     part: u16,
     held: Held,
-    /// The revisions between which it was granted, both included. One whose grant was never answered was granted before it was shown.
+    /// The grant's revision lies in `granted_from..=granted_by`. If its answer was lost, the first read that
+    /// shows it sets the upper bound.
     granted_from: u64,
     granted_by: u64,
 }
 
-/// Everything that is broken.
+/// Returns all invariant violations.
 pub fn broken(operations: &[Operation]) -> Vec<String> {
     let mut found = Vec::new();
     queues_keep_their_maximum(operations, &mut found);
@@ -56,7 +57,7 @@ fn releases(operations: &[Operation]) -> HashMap<Uuid, Option<u64>> {
     for operation in operations {
         let Action::Release { ids, .. } = &operation.action else { continue };
         for id in ids {
-            // One with an unknown outcome may have been the one that took effect, in a revision that nobody knows.
+            // A release with an unknown outcome may have taken effect first, at an unknown revision.
             let known = operation.revision.filter(|_| operation.is_known());
             releases
                 .entry(*id)
@@ -67,7 +68,8 @@ fn releases(operations: &[Operation]) -> HashMap<Uuid, Option<u64>> {
     releases
 }
 
-/// All allocations that were granted or shown, the lowest token first. Each answer has to show one as the first did.
+/// All allocations that were granted or shown, the lowest token first. Each answer has to show one as the
+/// first did.
 fn lives(operations: &[Operation], found: &mut Vec<String>) -> Vec<Life> {
     let mut lives: HashMap<Uuid, Life> = HashMap::new();
     for operation in operations {
@@ -107,7 +109,8 @@ fn lives(operations: &[Operation], found: &mut Vec<String>) -> Vec<Life> {
     lives
 }
 
-/// Tokens count the grants of the whole cluster: none comes twice, and what is granted later has a higher one.
+/// Tokens count the grants of the whole cluster: none comes twice, and what is granted later has a higher
+/// one.
 fn tokens_only_grow(lives: &[Life], found: &mut Vec<String>) {
     let twice = lives.windows(2).filter(|pair| pair[0].held.fencing_token == pair[1].held.fencing_token);
     found
@@ -175,12 +178,13 @@ fn grants_last_until_released(operations: &[Operation], found: &mut Vec<String>)
     }
 }
 
-/// An answer to an operation that began after another answer had arrived names no lower revision, and the answer to a write a higher one.
+/// Checks that revisions follow real time. If an operation began after an answer arrived, its revision is at
+/// least that answer's, and higher if it is a write.
 ///
-/// This holds for all that a history has. Reads and heartbeats, refused ones too, are answered from the state behind a barrier that
-/// began after the question. A write, refused or not, was decided in a round that began after it, and each round is a new revision. When
-/// the answer is given again, it names that revision and no later one; but every write has a key of its own, which was new when the operation
-/// began. What is refused without a round, as under overload, is tried again, and is in no history.
+/// Reads and heartbeats, even refused ones, pass a read barrier that starts after the request. A write is
+/// decided in a later round, and each round has a new revision. A replay repeats that revision, which is safe
+/// because each write has a fresh key. Refusals without a round, as under overload, are retried and not
+/// recorded.
 fn answers_never_go_back(operations: &[Operation], found: &mut Vec<String>) {
     let mut answers: Vec<(u64, u64)> =
         operations.iter().filter_map(|operation| Some((operation.ended_ns?, operation.revision?))).collect();

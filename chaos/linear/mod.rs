@@ -4,8 +4,8 @@
 //! which the model gives every observed response. A search that hits its limit fails, as does an incomplete
 //! history. A timeout is an unknown outcome.
 //!
-//! `operation` and `file` define a history, and `check` runs `invariants` and then `search` against `model` and
-//! `election`.
+//! `operation` and `file` define a history, and `check` runs `invariants` and then `search` against `model`
+//! and `election`.
 
 pub mod check;
 pub mod election;

@@ -21,7 +21,7 @@ pub struct Part {
     maximum: u32,
     /// Ids that a known answer granted. Any other id belongs to a request whose answer was lost.
     granted: HashSet<Uuid>,
-    /// By job: how many other ids are ever shown.
+    /// By job: how many ids outside `granted` appear in reads.
     strangers: Vec<usize>,
 }
 
@@ -31,9 +31,9 @@ pub struct PartState {
     maximum: u32,
     living: BTreeMap<Uuid, (u8, Place)>,
     taken: BTreeSet<Place>,
-    /// By job: slots that it holds and whose names nobody was told.
+    /// By job: the number of anonymous slots, whose grant's answer was lost.
     nameless: Vec<u32>,
-    /// By job: slots that had no names and got one.
+    /// By job: the number of anonymous slots that a read has since identified.
     named: Vec<u32>,
     masters: Vec<u32>,
 }
@@ -92,8 +92,8 @@ impl Part {
         Self { jobs: setting.jobs, slots: setting.slots, maximum: setting.maximum, granted, strangers }
     }
 
-    /// Whether the names that are ever shown are enough for what `job` holds without names. A state in which they are not
-    /// leads nowhere as long as a read of the job is still to come.
+    /// Whether reads show enough unknown ids to cover the anonymous slots of `job`. If not, no later read of
+    /// the job can match `state`.
     pub fn has_names_for(&self, state: &PartState, job: u8) -> bool {
         let job = usize::from(job);
         usize::try_from(state.nameless[job].saturating_add(state.named[job]))
@@ -158,7 +158,7 @@ impl Part {
         for held in slots {
             match next.living.get(&held.id) {
                 Some(known) => (*known == (job, held.place)).then_some(())?,
-                // Nobody was told of it: it must be one of those whose answer was lost.
+                // Its grant was answered, so it cannot be one of the anonymous slots.
                 None if self.granted.contains(&held.id) => return None,
                 None => {
                     let nameless = &mut next.nameless[usize::from(job)];

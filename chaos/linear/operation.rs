@@ -20,11 +20,8 @@ pub struct Place {
 /// A slot that a job holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Held {
-    /// The allocation.
     pub id: Uuid,
-    /// Where.
     pub place: Place,
-    /// Its token.
     pub fencing_token: u64,
 }
 
@@ -54,7 +51,7 @@ pub enum Action {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "kind")]
 pub enum Outcome {
-    /// These slots were granted; none at all is possible for a request that takes less.
+    /// The granted slots. A best-effort request may get none.
     Granted { slots: Vec<Held> },
     /// The job holds these.
     Shown { slots: Vec<Held> },
@@ -64,11 +61,11 @@ pub enum Outcome {
     Job { slots: u32 },
     /// The answer of the part's election.
     Election { told: Told },
-    /// Done.
+    /// Succeeded, with no data to check.
     Done,
     /// Definitely not done.
     Refused,
-    /// Nobody knows.
+    /// The operation may or may not have taken effect.
     Unknown,
 }
 
@@ -77,17 +74,17 @@ pub enum Outcome {
 pub struct Operation {
     /// Which independent part of the state it is about.
     pub part: u16,
-    /// Whose it was.
+    /// The number of the client that sent it.
     pub client: u16,
     /// When it was first sent.
     pub began_ns: u64,
     /// When its answer was there; missing if none ever came.
     pub ended_ns: Option<u64>,
-    /// How often it was sent.
+    /// How many times it was sent.
     pub tries: u32,
     /// The revision that the answer named.
     pub revision: Option<u64>,
-    /// Whether a fault was at work when it began or ended.
+    /// Whether a fault was active when it began or ended.
     pub in_fault: bool,
     /// What was asked.
     pub action: Action,
@@ -96,12 +93,12 @@ pub struct Operation {
 }
 
 impl Operation {
-    /// Whether the service answered, be it late.
+    /// Whether the outcome is known, even if only from a later retry.
     pub fn is_known(&self) -> bool {
         self.outcome != Outcome::Unknown
     }
 
-    /// Whether it was to change something, under a key.
+    /// Whether it is a write with an idempotency key.
     pub fn is_write(&self) -> bool {
         match &self.action {
             Action::Election { call } => matches!(call, Call::Resign { .. } | Call::Write { .. }),
@@ -121,13 +118,13 @@ impl Operation {
         }
     }
 
-    /// Whether the service answered.
+    /// Whether it has an end time.
     pub fn has_ended(&self) -> bool {
         self.ended_ns.is_some()
     }
 }
 
-/// What is fixed during a run.
+/// The fixed parameters of a run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Setting {
     /// How many parts.

@@ -6,7 +6,8 @@ use std::time::Duration;
 use super::check::check;
 use super::file::{self, History};
 
-/// Checks the history at `path` and gives each line of the report to `tell`. `Ok(false)` is a violation; `Err` is an invalid history.
+/// Checks the history at `path` and gives each line of the report to `tell`. `Ok(false)` is a violation;
+/// `Err` is an invalid history.
 pub fn check_history(path: &Path, each_within: Duration, mut tell: impl FnMut(&str)) -> Result<bool, String> {
     let History { setting, operations, mut shortfalls, is_counted } = file::load(path)?;
     if !is_counted {

@@ -54,9 +54,10 @@ pub enum Finding {
 
 const NONE: usize = usize::MAX;
 
-/// The events of the operations with an end in order of time, as a list from which placed operations are taken out.
+/// A linked list of the starts and ends of completed operations, in time order. Placed operations are
+/// unlinked.
 struct Timeline {
-    /// Event `2 * operation` is its beginning, `2 * operation + 1` its end; the last one stands before the first event.
+    /// Event `2 * operation` is a start, and `2 * operation + 1` an end. The last index is the list's head.
     next: Vec<usize>,
     previous: Vec<usize>,
     head: usize,
@@ -125,14 +126,14 @@ struct Placed {
     open: Box<[u64]>,
 }
 
-/// What can come next: the operations that began before any that is left has ended, in the order in which they are tried, and
-/// that first end; none is left without one.
+/// The operations that may come next, in trial order: those that began before `end`. That is the earliest end
+/// of an unplaced operation, or `NONE` when all are placed.
 struct Candidates {
     hinted: Vec<Candidate>,
     end: usize,
 }
 
-/// An operation with an end, or one without whose answer was told when all was over: nothing asks for it, and it has its place.
+/// An index into `known`, or into `open` for an operation whose outcome was learned after the run.
 #[derive(Clone, Copy)]
 enum Candidate {
     Known(usize),
@@ -146,13 +147,13 @@ enum Cursor {
     First,
     /// This operation, which never changes anything, and no other.
     Settled(usize),
-    /// The one at this place among those with a hint.
+    /// The candidate at this index of `hinted`.
     Hinted(usize),
-    /// The last of so many operations without an end.
+    /// The number of open operations left to try, latest first.
     Open(usize),
 }
 
-/// A placed operation and what it takes to take it back.
+/// A placed operation, with the data for backtracking.
 struct Step<State> {
     candidates: Rc<Candidates>,
     cursor: Cursor,
@@ -164,7 +165,7 @@ struct Search<'a, M: Model> {
     part: &'a M,
     known: Vec<&'a Operation>,
     open: Vec<&'a Operation>,
-    /// For each of `open`: the one before it that asks for the same.
+    /// For each of `open`: the previous one with an equal action and outcome.
     twins: Vec<Option<usize>>,
     /// By job: reads that are not placed.
     reads_left: Vec<usize>,
@@ -234,7 +235,8 @@ fn never_changes(operation: &Operation) -> bool {
 /// Revision, kind, token.
 type Hint = (u64, u8, u64);
 
-/// A round decides commands before requests for slots, and gives tokens in its order; a read shows the whole round.
+/// A round decides commands before requests for slots, and gives tokens in its order; a read shows the whole
+/// round.
 fn hint(operation: &Operation) -> Hint {
     let revision = operation.revision.unwrap_or(u64::MAX);
     match (&operation.action, &operation.outcome) {
@@ -317,8 +319,8 @@ impl<M: Model> Search<'_, M> {
         Rc::new(Candidates { hinted, end: event })
     }
 
-    /// A candidate whose answer is right and that would change nothing at any other time either. (A master that is named while it is
-    /// the master would, a moment later.)
+    /// A candidate whose answer matches and that changes no state wherever it is placed. Putting a job's
+    /// current master does not qualify, because it could change a later state.
     fn without_effect(&self, candidates: &Candidates) -> Option<usize> {
         let is_right =
             |index: &usize| self.part.step(&self.state, self.known[*index]).as_ref() == Some(&self.state);
@@ -355,8 +357,8 @@ impl<M: Model> Search<'_, M> {
         self.open.partition_point(|operation| operation.began_ns <= end_ns)
     }
 
-    /// Places an operation without an end, if that can lead anywhere. The latest is tried first, because most operations take effect
-    /// soon or never.
+    /// Places an operation without an end, if that can lead anywhere. The latest is tried first, because most
+    /// operations take effect soon or never.
     fn place_open(&mut self, index: usize, (candidates, cursor): (&Rc<Candidates>, Cursor)) -> bool {
         let is_next = self.twins[index].is_none_or(|twin| is_set(&self.open_placed, twin));
         if !is_next || is_set(&self.open_placed, index) {
@@ -378,8 +380,8 @@ impl<M: Model> Search<'_, M> {
         false
     }
 
-    /// The state after an operation without an end, if placing it now can lead anywhere: one that changes nothing need not
-    /// be placed, and what it is granted must be shown if a read is still to come.
+    /// The state after an open operation. `None` prunes one that changes nothing, or that grants slots which
+    /// a remaining read cannot show.
     fn after_open(&self, operation: &Operation) -> Option<M::State> {
         let next = self.part.step(&self.state, operation).filter(|next| *next != self.state)?;
         let is_lost_for_good = match operation.action {
@@ -391,7 +393,7 @@ impl<M: Model> Search<'_, M> {
         (!is_lost_for_good).then_some(next)
     }
 
-    /// Takes the last placed operation back and gives it, or nothing if none is placed.
+    /// Undoes and returns the last step, if there is one.
     fn take_back(&mut self, end: usize) -> Option<Step<M::State>> {
         self.note_obstacle(end / 2);
         let mut step = self.steps.pop()?;

@@ -25,7 +25,7 @@ impl Scene {
         Ok(format!("{leader} handed over to {next}"))
     }
 
-    /// Leadership goes to this server, whoever has it.
+    /// Transfers leadership to server `next`.
     pub(super) async fn hand_over_to(&mut self, next: usize) -> Result<(), String> {
         let mut caller = Caller::new(&self.cluster.api_addrs(), 0);
         let id = self.member(&mut caller, next, "voter").await?;
@@ -55,7 +55,7 @@ impl Scene {
     async fn remove(&mut self, caller: &mut Caller, node_id: u64) -> Result<(), String> {
         let path = format!("/v1/cluster/members/{node_id}");
         let answer = caller.unkeyed("DELETE", &path, &Value::Null, SETTLE).await;
-        // A try whose answer was lost, as by the removed server itself, has done it.
+        // An earlier attempt may have succeeded and lost its answer, for example on the removed server.
         let is_done_before = |answer: &Answer| answer.tries > 1 && answer.code() == "unknown_member";
         self.look_at(answer, is_done_before, &format!("DELETE {path}"))
     }
@@ -71,7 +71,7 @@ impl Scene {
         self.look_at(answer, |_| false, &format!("{method} {path}"))
     }
 
-    /// Whether the answer says that it is done, or is as good as that.
+    /// Records a violation unless the answer is a success or `is_as_good` accepts it.
     fn look_at(
         &mut self,
         answer: Option<Answer>,

@@ -22,13 +22,14 @@ use crate::linear::election::Call;
 use crate::linear::file::HistoryWriter;
 use crate::linear::operation::{Action, Operation, Outcome, Setting};
 
-/// How long a client tries: longer than most faults. Every fifth gives up soon, so that some outcomes stay unknown.
+/// How long a client tries: longer than most faults. Every fifth gives up soon, so that some outcomes stay
+/// unknown.
 const PATIENCE: Duration = Duration::from_secs(6);
 const SHORT_PATIENCE: Duration = Duration::from_millis(700);
 const TRY_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// How long the last reads are tried, when all faults are over, and what is asked for again.
+/// The timeout of the final reads, and of resolving unanswered writes.
 const LAST_PATIENCE: Duration = Duration::from_secs(60);
-/// When a storm that goes on has to ask again: the service remembers a key for a quarter of an hour.
+/// The age at which a client resolves an unanswered write, well within the 15 minutes that keys are kept.
 const ASK_AGAIN_AFTER_NS: u64 = 300_000_000_000;
 /// Masters that a job may have.
 const MASTERS: u32 = 3;
@@ -37,7 +38,6 @@ const MASTERS: u32 = 3;
 pub struct Shared {
     /// The servers' API addresses.
     pub servers: Vec<String>,
-    /// What is fixed.
     pub setting: Setting,
     /// Seed of the choices.
     pub seed: u64,
@@ -47,13 +47,12 @@ pub struct Shared {
     pub pause: Duration,
     /// Reads may be stale, which the check must find.
     pub stale_reads: bool,
-    /// The clients end what they are at and no more.
+    /// Tells the clients to stop after their current operation.
     pub stop: AtomicBool,
-    /// A fault is at work.
+    /// Whether a fault is active.
     pub in_fault: AtomicBool,
-    /// By part: what a client was told of and nobody has given back.
+    /// By part: the jobs and ids of the allocations that clients can release.
     pub known: Vec<Mutex<Vec<(u8, Uuid)>>>,
-    /// What must never happen and did.
     pub violations: Mutex<Vec<String>>,
 }
 
@@ -107,7 +106,7 @@ impl Client {
             let action = self.draw();
             self.perform(action).await;
             if !self.shared.pause.is_zero() {
-                // The pace of the load, not a wait for anything.
+                // Paces the load.
                 tokio::time::sleep(self.shared.pause).await;
             }
         }
@@ -119,8 +118,7 @@ impl Client {
         oldest.is_some_and(|began_ns| self.shared.history.now_ns() - began_ns > ASK_AGAIN_AFTER_NS)
     }
 
-    /// Asks under its key for what was never answered. The key makes it one write, so the answer is its outcome, whenever it took effect;
-    /// that may be only now.
+    /// Resends each unanswered write with its key, to learn its outcome. The write may take effect only now.
     async fn ask_again(&mut self) {
         let patience = std::mem::replace(&mut self.patience, LAST_PATIENCE);
         for (key, mut operation) in std::mem::take(&mut self.unanswered) {
@@ -134,7 +132,7 @@ impl Client {
                         operation.tries += answer.tries;
                         operation.revision = revision_of(&answer);
                         operation.outcome = outcome;
-                        // What is told late holds like what is told at once: the reads at the end come after it.
+                        // A late answer also ends the operation, so the final reads must reflect it.
                         operation.ended_ns = Some(self.shared.history.now_ns());
                     }
                 }
@@ -179,7 +177,7 @@ impl Client {
         }
     }
 
-    /// Up to three slots of one job. Once in a while they stay on the list, so that another client gives them back again.
+    /// Releases up to three slots of one job. They sometimes stay on the list, to test a repeated release.
     fn draw_release(&mut self, job: u8) -> Option<Action> {
         let count = self.random.random_range(1..=3);
         let keeps = self.random.random_ratio(1, 10);
@@ -192,7 +190,7 @@ impl Client {
         (!ids.is_empty()).then_some(Action::Release { job, ids })
     }
 
-    /// Does one operation and writes it down; whether its outcome is known.
+    /// Runs and records one operation. Returns whether its outcome is known.
     async fn perform(&mut self, action: Action) -> bool {
         let faulty_before = self.shared.in_fault.load(Ordering::SeqCst);
         let began_ns = self.shared.history.now_ns();
@@ -242,7 +240,7 @@ impl Client {
         is_known
     }
 
-    /// Asks; a write under this key of the client.
+    /// Sends the request. A write derives its idempotency key from `key`.
     async fn ask(&mut self, action: &Action, key: u64) -> Option<Answer> {
         let part = self.part;
         let job = |job: &u8| parts::job_path(part, *job);

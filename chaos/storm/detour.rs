@@ -16,14 +16,14 @@ use super::network::Network;
 use super::relay::{Ends, Relay, Tap};
 use crate::cluster::SETTLE;
 
-/// How long the connections may take with which a link is measured.
+/// The timeout of a connection that measures the round trip.
 const MEASURE: Duration = Duration::from_secs(10);
 /// Frames that must have been late, overtaken or doubled before the fault may end.
 const LATE_MIN: u64 = 20;
 const OVERTAKEN_MIN: u64 = 5;
 const DOUBLED_MIN: u64 = 2;
 
-/// A server whose packets take another way.
+/// A server whose packets pass through the relay.
 struct Detour {
     number: usize,
     relay: Relay,
@@ -31,13 +31,13 @@ struct Detour {
     before: String,
 }
 
-/// How long reordered and doubled packets last, in milliseconds. The pace of the storm, not a wait for anything.
+/// The duration of reordering and duplication.
 const HOLD_MS: Range<u64> = 1_500..4_000;
-/// How long late ones do: longer than the cluster may be silent, or it could not be seen that nobody replaces a late leader.
+/// The duration of a delay. It exceeds the allowed outage, to detect a slow leader that is never replaced.
 const HOLD_LATE_MS: Range<u64> = 5_500..8_000;
 
 impl Scene {
-    /// Everything from and to one server is 10 to 500 ms late, each packet by another time, in the order of its sending.
+    /// Delays one server's packets by 10 to 500 ms, with jitter but in order.
     pub(super) async fn delay(&mut self, victim: usize) -> Evidence {
         // Short delays as often as long ones.
         let (least, most) = if self.random.random() { (10, 50) } else { (50, 500) };
@@ -54,7 +54,7 @@ impl Scene {
         self.weather(victim, weather, HOLD_MS, |seen| seen.overtaken >= OVERTAKEN_MIN).await
     }
 
-    /// One to fifty of a hundred packets from and to one server come a second time, up to 40 ms after the first.
+    /// Duplicates 1 to 50% of one server's packets, up to 40 ms after the original.
     pub(super) async fn duplicate(&mut self, victim: usize) -> Evidence {
         let delay = Duration::from_millis(self.random.random_range(1..=20));
         let doubled_percent = self.random.random_range(1..=50);
@@ -90,7 +90,8 @@ impl Scene {
 }
 
 impl Network {
-    /// Sends what server `number` sends and receives over a relay. The process must be in the namespace of the clients.
+    /// Sends what server `number` sends and receives over a relay. The process must be in the namespace of
+    /// the clients.
     async fn divert(&self, number: usize, weather: Weather, seed: u64) -> Result<Detour, String> {
         let before = self.links(number).await?;
         let hardware = self.run(number, &["cat", "/sys/class/net/eth0/address"], "").await?;
@@ -139,7 +140,7 @@ impl Network {
         }
     }
 
-    /// Devices, addresses and ways of server `number`, and what is plugged into the bridge.
+    /// The devices, addresses and routes of server `number`, and the bridge's ports.
     async fn links(&self, number: usize) -> Result<String, String> {
         let mut text = self.run_here(&["ip", "-brief", "link", "show", "master", "bridge0"], "").await?;
         for command in [["-brief", "link"], ["-4", "address"], ["-4", "route"]] {
@@ -148,7 +149,7 @@ impl Network {
         Ok(text)
     }
 
-    /// Whose hardware address server `number` knows: it need not ask for it again, which a slow link would make it wait for.
+    /// The ARP entries of server `number`. Copying them avoids ARP requests over the slow link.
     async fn neighbours(&self, number: usize) -> Result<Vec<(String, String)>, String> {
         let text = self.run(number, &["ip", "-4", "neighbour", "show", "dev", "eth0"], "").await?;
         let known = text.lines().filter_map(|line| {

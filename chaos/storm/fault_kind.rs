@@ -21,11 +21,11 @@ pub enum FaultKind {
     StopLeader,
     /// SIGSTOP of a follower, then SIGCONT.
     StopFollower,
-    /// The leader alone on its side of a cut.
+    /// The leader is partitioned from all other servers.
     CutLeader,
-    /// A follower alone on its side of a cut.
+    /// A follower is partitioned from all other servers.
     CutFollower,
-    /// The leader and as many others as are no majority.
+    /// The largest minority that includes the leader is partitioned from the rest.
     CutMinority,
     /// The leader hears no other server and is heard by all.
     LeaderDeaf,
@@ -33,7 +33,7 @@ pub enum FaultKind {
     LeaderMute,
     /// The leader and one follower do not hear each other; all others hear both.
     Bridge,
-    /// Each server hears only two others; of five.
+    /// Each of five servers reaches only its two neighbours.
     Ring,
     /// The leader is cut off and back, again and again.
     Flapping,
@@ -47,35 +47,35 @@ pub enum FaultKind {
     SlowLeader,
     /// What the leader sends and receives is 10 to 500 ms late, with jitter.
     LateLeader,
-    /// The same at a follower.
+    /// What a follower sends and receives is 10 to 500 ms late, with jitter.
     LateFollower,
     /// Packets from and to the leader overtake each other.
     Reorder,
     /// 1 to 50 % of the packets from and to the leader come twice.
     Duplicate,
-    /// A server joins, first over a link of 256 kbit/s, becomes a voter, and another one is removed and ended.
+    /// A server joins, first over a link of 256 kbit/s, becomes a voter, and another one is removed and
+    /// ended.
     Replace,
     /// Leadership is handed over.
     HandOver,
-    /// The disk of the leader or of a follower refuses what is written, or to make it durable.
+    /// Writes or syncs fail on the leader or a follower.
     BrokenDisk,
     /// Every sync of the leader takes 50 to 300 ms longer.
     SlowDisk,
-    /// The leader or a follower has a wall clock that is wrong by hours, or clocks that run up to a tenth too fast or too slow.
+    /// One server's wall clock is off by hours, or its clocks run 10% fast or slow.
     WrongClock,
     /// The leader gets a tenth of a processor.
     StarvedLeader,
 }
 
 impl FaultKind {
-    /// Whether it can be done to so many servers.
+    /// Whether the fault is possible in a cluster of this size.
     pub fn fits(self, servers: usize) -> bool {
         !matches!(self, Self::Ring | Self::CutMinority) || servers >= 5
     }
 
-    /// Whether more than half of the servers run and all hear each other in time while it lasts. One server whose packets are
-    /// late, however late, leaves one: the others may go on without it, and have to if it leads. So does one whose disk or processor
-    /// is slow.
+    /// Whether a healthy, fully connected majority remains during the fault. That holds if one server has a
+    /// slow link, disk or processor: the others must go on without it, even if it leads.
     pub fn leaves_a_majority(self) -> bool {
         !matches!(self, Self::KillAll | Self::Ring | Self::Loss)
     }

@@ -16,30 +16,27 @@ use super::network::{Counted, Fate, Flow, Network, Way};
 use crate::cluster::{Cluster, SETTLE};
 use crate::control_group::is_stopped;
 
-/// The leader of a ring and the two that it does not reach.
+/// How many servers must drop packets in a ring: the leader and the two that it cannot reach.
 const RING_BITING_MIN: usize = 3;
-/// Soon enough for the others not to have missed a leader; a busy machine may need some tries.
+/// A restart must beat the election timeout. A busy machine may need several attempts.
 const RESTART_WITHIN: Duration = Duration::from_millis(100);
 const RESTARTS_MAX: usize = 5;
 
-/// Where faults happen.
+/// The cluster and the network into which faults are injected.
 pub struct Scene {
-    /// The servers.
     pub cluster: Cluster,
-    /// Their network.
     pub network: Network,
-    /// Where choices come from.
     pub random: StdRng,
     /// Servers that may still be added.
     pub spares: usize,
-    /// What the service did and must not do.
+    /// Violations seen during faults.
     pub findings: Vec<String>,
 }
 
 pub(super) type Evidence = Result<String, String>;
 
 impl Scene {
-    /// Makes a fault, holds it, sees that it bites, and takes it away.
+    /// Injects a fault, holds it, verifies its effect and removes it.
     pub async fn happen(&mut self, kind: FaultKind) -> Evidence {
         let leader = self.leader().await?;
         let mut others: Vec<usize> =
@@ -94,7 +91,7 @@ impl Scene {
         }
     }
 
-    /// Notes what the service did and must not do; gives it back, for a fault that can not go on.
+    /// Records a violation, and returns its text for use as an error.
     pub(super) fn blame(&mut self, what: String) -> String {
         tracing::error!("{what}");
         self.findings.push(what.clone());
@@ -106,7 +103,7 @@ impl Scene {
         leader.ok_or_else(|| self.blame(format!("no leader within {SETTLE:?}")))
     }
 
-    /// How long a fault lasts. The pace of the storm, not a wait for anything.
+    /// Lets a fault last for a random time.
     pub(super) async fn hold(&mut self) {
         let milliseconds = self.random.random_range(500..3_500);
         tokio::time::sleep(Duration::from_millis(milliseconds)).await;
@@ -152,7 +149,7 @@ impl Scene {
         Ok(format!("terminated {victim}"))
     }
 
-    /// SIGTERM, after which a server has to end in order.
+    /// Sends SIGTERM, and records a violation unless the server exits with status 0.
     pub(super) async fn ask_to_end(&mut self, victim: usize) {
         self.cluster.signal(victim, Signal::TERM);
         let deadline = Instant::now() + SETTLE;
@@ -186,7 +183,7 @@ impl Scene {
         }
     }
 
-    /// Whether the kernel says so, within a second.
+    /// Whether the kernel reports the server as stopped within a second.
     async fn is_stopped(&self, victim: usize) -> bool {
         for _ in 0..100 {
             if is_stopped(self.cluster.pid(victim)) {
@@ -207,7 +204,7 @@ impl Scene {
         self.lift(cuts.iter().map(|(victim, _)| *victim).collect(), cuts.len(), way, fate).await
     }
 
-    /// Takes rules away, after a look at what they did: so many of them must have met a packet.
+    /// Removes the filter rules. Fails unless they matched packets on at least `biting_min` servers.
     async fn lift(&self, victims: Vec<usize>, biting_min: usize, way: Way, fate: Fate) -> Evidence {
         let mut counts = Vec::new();
         for victim in &victims {
@@ -242,7 +239,7 @@ impl Scene {
         let mut times = 0;
         for _ in 0..5 {
             self.network.hold_up(victim, &addresses, Way::Both, Fate::Drop).await?;
-            // Most cuts are short; during the others, somebody else has long been leading.
+            // Most cuts are short. The others last well beyond the election of a new leader.
             let longest = if self.random.random_ratio(1, 4) { 5_000 } else { 1_200 };
             let cut = self.random.random_range(200..=longest);
             tokio::time::sleep(Duration::from_millis(cut)).await;

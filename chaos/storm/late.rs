@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-/// Frames that are held at once: beyond it they are dropped, as in any queue. Six megabytes.
+/// The buffer's capacity, about 6 MB. Further frames are dropped.
 pub const FRAMES_MAX: usize = 4_096;
 
 /// What is done to the frames of both directions.
@@ -21,9 +21,9 @@ pub struct Weather {
     pub delay: Duration,
     /// How much later or sooner than that, at most; never more than the delay.
     pub jitter: Duration,
-    /// A frame that is less late than the one before it waits for it.
+    /// Whether frames keep their order.
     pub in_order: bool,
-    /// This share of frames comes a second time, in percent. The second one is late once more and passes whom it likes.
+    /// The share of frames that are duplicated. A copy gets a second delay, and ignores `in_order`.
     pub doubled_percent: u32,
 }
 
@@ -50,7 +50,7 @@ pub enum Direction {
 /// What the link was seen to do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Seen {
-    /// Frames that left at least as late as the weather promises.
+    /// Frames that were delayed by at least `Weather::least`.
     pub delayed: u64,
     /// Frames that left after one that had arrived later.
     pub overtaken: u64,
@@ -71,7 +71,7 @@ struct Held {
 pub struct LateFrames {
     weather: Weather,
     random: StdRng,
-    /// By the time when it is due; what is due at one time leaves as it arrived.
+    /// Keyed by due time, then by arrival order.
     held: BTreeMap<(Instant, u64), Held>,
     arrivals: u64,
     /// By direction: when the last one of those that keep their order is due.

@@ -24,12 +24,12 @@ impl Leaders {
         let caller = Caller::with_timeout(servers, 0, Duration::from_millis(500));
         loop {
             self.look(&caller, servers).await;
-            // The pace of the looks, not a wait for anything.
+            // The sampling interval.
             tokio::time::sleep(Duration::from_millis(150)).await;
         }
     }
 
-    /// The newest term that any server knows of now. On a busy machine the last look may be a second old, and some terms.
+    /// Polls all servers for the newest term. On a busy machine, the last sample may be several terms old.
     pub async fn newest_term(&self, servers: &[String]) -> u64 {
         self.look(&Caller::new(servers, 0), servers).await;
         self.newest_term.load(Ordering::Relaxed)

@@ -16,12 +16,12 @@ use crate::control_group::Tenth;
 use crate::faketime;
 use crate::strace::{self, Strace};
 
-/// What a broken disk refuses, and how.
+/// The system calls that a broken disk fails, with their error.
 const REFUSALS: [(&str, &str); 3] =
     [("fsync,fdatasync", "EIO"), ("pwrite64,pwritev", "EIO"), ("pwrite64,pwritev", "ENOSPC")];
-/// With which status a server ends whose disk refuses something; `docs/operations.md`.
+/// The exit status after a storage error (`docs/operations.md`).
 const STORAGE: i32 = 74;
-/// How long it may live on, also on a machine that is busy otherwise.
+/// The time limit for that exit, with room for a busy machine.
 const ENDS_WITHIN: Duration = Duration::from_secs(20);
 
 /// How much longer a sync takes on a slow disk.
@@ -29,15 +29,15 @@ const SLOW_SYNC_MS: Range<u64> = 50..300;
 /// Syncs that must have been slow.
 const SLOW_SYNCS_MIN: usize = 3;
 
-/// By so many hours a wall clock is wrong, or so fast both clocks run.
+/// The largest offset of a wrong wall clock.
 const HOURS_MAX: i32 = 48;
 const RATES: [f64; 2] = [0.9, 1.1];
 
-/// How long these faults last, in milliseconds: longer than the cluster may be silent. The pace of the storm, not a wait for anything.
+/// The duration of these faults, which exceeds the allowed outage.
 const HOLD_MS: Range<u64> = 5_500..8_000;
 
 impl Scene {
-    /// The disk of one server refuses all that is written, or to make it durable, until the server has ended.
+    /// Fails one server's writes or syncs until it exits, and then restarts it.
     pub(super) async fn break_disk(&mut self, victim: usize) -> Evidence {
         let (calls, error) = *REFUSALS.choose(&mut self.random).expect("the list has entries");
         let pid = self.cluster.pid(victim);
@@ -47,7 +47,7 @@ impl Scene {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         let has_exited = strace::has_exited(pid);
-        // Nobody can wait for the process while it has a tracer.
+        // The process cannot be reaped while it is traced.
         drop(tracer);
         let refused = std::fs::read_to_string(trace).unwrap_or_default().matches("(INJECTED)").count();
         if !has_exited && refused == 0 {
@@ -87,7 +87,7 @@ impl Scene {
         Ok(format!("{slow} syncs of {victim} took {delay_ms} ms longer"))
     }
 
-    /// Does something to these system calls of a server from now on; gives the file that tells of it, too.
+    /// Injects `what` into these system calls of a server. Returns the tracer and its trace file.
     fn inject(&self, victim: usize, calls: &str, what: &str) -> Result<(Strace, std::path::PathBuf), String> {
         let pid = self.cluster.pid(victim);
         let trace = self.cluster.folder().join(format!("disk-of-{victim}-{pid}.trace"));
@@ -97,8 +97,8 @@ impl Scene {
         Ok((Strace::attach(&[pid], &options, self.cluster.folder())?, trace))
     }
 
-    /// A server runs for a while by a wall clock that is wrong by hours, or by clocks that are too fast or too slow; as the leader,
-    /// if `leads`.
+    /// Runs a server for a while with a wall clock that is off by hours, or with fast or slow clocks. Makes
+    /// it the leader if `leads`.
     pub(super) async fn give_wrong_clock(&mut self, victim: usize, leads: bool) -> Evidence {
         let library = faketime::library().ok_or("libfaketime is missing")?;
         let is_wall_clock = self.random.random();
@@ -122,7 +122,7 @@ impl Scene {
         }
         self.hold_long().await;
         let due = offset + (rate - 1.0) * began.elapsed().as_secs_f64();
-        // The last that it writes tells its time.
+        // The timestamp of its last log line shows its clock.
         self.ask_to_end(victim).await;
         let ahead = faketime::ahead(self.cluster.log_file(victim)).ok_or("its log tells no time")?;
         self.cluster.run_under::<&str>(victim, &[]);

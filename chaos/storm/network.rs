@@ -13,9 +13,9 @@ const TABLE: &str = "slotkeeper_chaos";
 /// The names of the namespaces and the addresses in them.
 #[derive(Debug, Clone)]
 pub struct Network {
-    /// What the namespaces are called before the number.
+    /// The prefix of the namespaces' names.
     pub namespaces: String,
-    /// What the addresses have before the number.
+    /// The prefix of the addresses.
     pub host: String,
 }
 
@@ -26,18 +26,17 @@ pub enum Way {
     In,
     /// Those that leave.
     Out,
-    /// Both.
     Both,
 }
 
 /// What happens to a packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fate {
-    /// It is gone.
+    /// Drops it silently.
     Drop,
-    /// TCP is told that nobody is there.
+    /// Rejects it with a TCP reset.
     Reset,
-    /// This share of them is gone, in percent.
+    /// Drops it with this probability, in percent.
     Lose(u32),
 }
 
@@ -53,7 +52,7 @@ pub enum Flow {
 /// What the rules of one server have counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Counted {
-    /// Packets that met their fate.
+    /// Packets that were dropped or rejected.
     pub hit: u64,
     /// Packets of the same servers that were let through.
     pub passed: u64,
@@ -120,7 +119,7 @@ impl Network {
         self.run(number, &["nft", "delete", "table", "inet", TABLE], "").await.map(drop)
     }
 
-    /// Slows it down to 256 kbit/s.
+    /// Limits `flow` to 256 kbit/s.
     pub async fn slow_down(&self, flow: Flow) -> Result<(), String> {
         let shaper = ["root", "tbf", "rate", "256kbit", "burst", "4kb", "latency", "100ms"];
         self.shape(flow, &["qdisc", "add"], &shaper).await.map(drop)
@@ -138,7 +137,7 @@ impl Network {
         self.shape(flow, &["qdisc", "delete"], &["root"]).await.map(drop)
     }
 
-    /// `tc` for the device that sends it: the server's own, or the port of the bridge that the server is plugged into.
+    /// Runs `tc` on the device that sends `flow`: the server's own, or its port on the bridge.
     async fn shape(&self, flow: Flow, what: &[&str], how: &[&str]) -> Result<String, String> {
         match flow {
             Flow::From(number) => {
@@ -160,7 +159,7 @@ impl Network {
         self.run_here(&within, input).await.map_err(|why| format!("at server {}: {why}", number + 1))
     }
 
-    /// Runs a command where the clients are, as this process is.
+    /// Runs a command in the clients' namespace, which is this process's own.
     pub(super) async fn run_here(&self, command: &[&str], input: &str) -> Result<String, String> {
         let mut child = Command::new(command[0])
             .args(&command[1..])

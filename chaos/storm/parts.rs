@@ -19,7 +19,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// TaskManagers of each part.
 const TASK_MANAGERS: u32 = 2;
 
-/// What every run has, but for the number of parts.
+/// The parameters of a run with `parts` parts.
 pub fn setting(parts: u16) -> Setting {
     Setting { parts, jobs: 2, slots: TASK_MANAGERS * SLOTS, maximum: 6 }
 }
@@ -32,12 +32,11 @@ pub fn job_path(part: u16, job: u8) -> String {
     format!("/v1/jobs/part-{part}-job-{job}")
 }
 
-/// The name of a master.
 pub fn master_name(master: u32) -> String {
     format!("master-{master}")
 }
 
-/// Who pays for a job, and who speaks for it.
+/// The body that sets a job's queue and master.
 pub fn job_body(part: u16, master: u32) -> Value {
     json!({"queue": format!("part-{part}"), "job_master_id": master_name(master)})
 }

@@ -26,7 +26,7 @@ const TUNSETIFF: Opcode = opcode::write::<i32>(b'T', 202);
 /// IFF_TAP and IFF_NO_PI: whole Ethernet frames, and nothing before them.
 const WHOLE_FRAMES: u16 = 0x0002 | 0x1000;
 
-/// A network device whose wire is this process. It is gone when this is.
+/// A TAP device, which is removed on drop.
 pub struct Tap(File);
 
 /// `struct ifreq` of the kernel, as far as TUNSETIFF reads it.
@@ -48,8 +48,9 @@ impl Tap {
         let mut request = InterfaceRequest { name: [0; 16], flags: WHOLE_FRAMES, rest: [0; 22] };
         // The last byte stays zero, for the kernel reads a C string.
         request.name[..15].iter_mut().zip(name.bytes()).for_each(|(byte, letter)| *byte = letter);
-        // SAFETY: TUNSETIFF reads and writes one `struct ifreq`, which has at most the size of the request, and keeps no pointer
-        // to it. There is no way without: `rustix` has no safe call for it, and `ip tuntap` can not hand over the device.
+        // SAFETY: TUNSETIFF reads and writes one `struct ifreq`, which has at most the size of the request,
+        // and keeps no pointer to it. There is no way without: `rustix` has no safe call for it, and
+        // `ip tuntap` can not hand over the device.
         unsafe { ioctl(&file, Updater::<TUNSETIFF, InterfaceRequest>::new(&mut request))? };
         Ok(Self(file))
     }
@@ -67,9 +68,9 @@ impl Tap {
 
 /// The two devices: the one at the server, and the one at the others.
 pub struct Ends {
-    /// Moved to where the server is.
+    /// In the server's namespace.
     pub server: Tap,
-    /// Where everybody else is.
+    /// Attached to the bridge.
     pub others: Tap,
 }
 
@@ -85,7 +86,7 @@ impl Ends {
 
 /// Carries frames between two devices until it is told to end, or dropped.
 pub struct Relay {
-    /// The thread hears when this is closed.
+    /// Closing this stops the thread.
     lifeline: UnixStream,
     seen: watch::Receiver<Seen>,
     thread: JoinHandle<io::Result<Ends>>,
@@ -101,7 +102,7 @@ impl Relay {
         Ok(Self { lifeline, seen, thread })
     }
 
-    /// Waits until this can be said of what was seen; `false` if the relay ended before.
+    /// Waits until the counters satisfy `is_enough`. Returns `false` if the relay ends first.
     pub async fn wait_for(&mut self, is_enough: impl FnMut(&Seen) -> bool) -> bool {
         self.seen.wait_for(is_enough).await.is_ok()
     }
@@ -111,7 +112,7 @@ impl Relay {
         *self.seen.borrow()
     }
 
-    /// Lets everything that is under way go. The devices are gone when what this gives is dropped.
+    /// Flushes the queued frames and stops the relay. Dropping the result removes the devices.
     pub async fn finish(self) -> Result<Ends, String> {
         drop(self.lifeline);
         let ends = self.thread.await.map_err(|error| format!("the relay ended badly: {error}"))?;

@@ -30,14 +30,14 @@ use crate::linear::file::{self, Coverage, HistoryWriter};
 use crate::processes;
 use crate::verdict::{self, Verdict};
 
-/// The network of all servers, up to the number of one.
+/// The prefix of the servers' addresses.
 const HOST: &str = "10.77.0.";
-/// Leader changes without which a storm with faults shows too little.
+/// The minimum number of leader changes in a valid run with faults.
 const LEADER_CHANGES_MIN: usize = 2;
-/// Completed operations without which it does.
+/// The minimum number of completed operations in a valid run.
 const COMPLETED_MIN: usize = 2_000;
 const COMPLETED_IN_FAULT_MIN: usize = 300;
-/// Beside their addresses and folders. Snapshots come soon, so that who joins or was away for a while is sent one.
+/// Snapshots are frequent, so that new and lagging servers receive one.
 const SERVER_OPTIONS: [&str; 4] = ["--log", "info", "--snapshot-interval", "500"];
 /// How long nothing happens after the last fault, and how many terms may begin meanwhile.
 const CALM: Duration = Duration::from_secs(10);
@@ -48,23 +48,23 @@ const TERMS_IN_CALM_MAX: u64 = 3;
 pub struct Plan {
     /// The server's program.
     pub binary: PathBuf,
-    /// What the namespaces are called before their number.
+    /// The prefix of the namespaces' names.
     pub namespaces: String,
     /// How many servers.
     pub servers: usize,
-    /// Namespaces beyond those, for servers that join.
+    /// How many extra namespaces there are for servers that join.
     pub spares: usize,
-    /// How many clients, and on how many parts.
+    /// How many clients.
     pub clients: u16,
-    /// Parts.
     pub parts: u16,
     /// How long each client waits after an operation.
     pub pause: Duration,
-    /// How long at least.
+    /// The minimum duration of the run.
     pub duration: Duration,
-    /// Which faults; each comes at least as often as it is named.
+    /// The faults to inject, each at least as often as it is listed.
     pub faults: Vec<FaultKind>,
-    /// How long no write may be acknowledged during a fault, where a majority is left, and after it ended.
+    /// The longest allowed gap between acknowledged writes, after a fault or during one that leaves a
+    /// majority.
     pub service_within: Duration,
     /// Asks for reads that may be stale, to see that the check finds them.
     pub stale_reads: bool,
@@ -74,18 +74,17 @@ pub struct Plan {
     pub folder: PathBuf,
 }
 
-/// What a storm came to.
+/// The outcome of a storm.
 #[derive(Debug, Default)]
 pub struct Result {
-    /// What must never happen and did.
     pub violations: Vec<String>,
-    /// Why the run shows too little, or could not be finished.
+    /// Why the run has too little coverage, or could not finish.
     pub shortfalls: Vec<String>,
     /// The figures, in one line.
     pub summary: String,
 }
 
-/// Runs a storm. `Err` is an invalid run; what was found before it could not go on is found all the same.
+/// Runs a storm. `Err` is an invalid run. A run that aborts after a violation still reports it as `Ok`.
 pub async fn run(plan: Plan) -> std::result::Result<Result, String> {
     let servers = Network { namespaces: plan.namespaces.clone(), host: HOST.to_owned() };
     let addresses = (0..plan.servers + plan.spares).map(|number| format!("{}:7400", servers.address(number)));
@@ -120,7 +119,7 @@ async fn blow(plan: &Plan, shared: &Arc<Shared>) -> std::result::Result<Result, 
     let mut scene = Scene { cluster, network, random, spares: plan.spares, findings: Vec::new() };
     let dealt = deal(plan, &mut scene, shared).await?;
     let term = leaders.newest_term(&shared.servers).await;
-    // A quiet time is what is looked at here, not a wait for anything.
+    // Observes a fixed period without faults.
     tokio::time::sleep(CALM).await;
     let terms_in_calm = leaders.newest_term(&shared.servers).await - term;
     let calm_ended_ns = shared.history.now_ns();
@@ -170,7 +169,7 @@ fn shared(plan: &Plan, servers: Vec<String>) -> std::result::Result<Shared, Stri
     })
 }
 
-/// Deals faults until the time is over and the whole deck has come.
+/// Injects faults in shuffled order until the time is over and every listed fault has run.
 async fn deal(plan: &Plan, scene: &mut Scene, shared: &Shared) -> std::result::Result<Vec<Dealt>, String> {
     let until = Instant::now() + plan.duration;
     let mut dealt: Vec<Dealt> = Vec::new();
@@ -204,7 +203,7 @@ async fn deal(plan: &Plan, scene: &mut Scene, shared: &Shared) -> std::result::R
     Ok(dealt)
 }
 
-/// Who does not come back after a fault, or has ended by itself.
+/// Describes a server that has exited or is not ready after a fault.
 async fn trouble_after(kind: FaultKind, cluster: &mut Cluster) -> Option<String> {
     let not_ready = cluster.not_ready_within(SETTLE).await;
     for number in cluster.running() {
@@ -229,7 +228,7 @@ async fn compare_replicas(cluster: &Cluster, result: &mut Result) -> std::result
     Ok(())
 }
 
-/// What the run lacks beside answers, which its history tells.
+/// The coverage gaps that the history does not show: missing faults and too few leader changes.
 fn shortfalls(plan: &Plan, dealt: &[Dealt], leaders: &Leaders) -> Vec<String> {
     let missing = plan.faults.iter().filter(|kind| !has_come(**kind, dealt));
     let mut shortfalls: Vec<String> =

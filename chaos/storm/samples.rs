@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::processes::{Taken, bytes_below, data_directories};
 
-/// The most that was seen of each server, by the name of its data directory.
+/// The peak resource use of each server, by the name of its data directory.
 #[derive(Default)]
 pub struct Samples(Mutex<BTreeMap<String, Taken>>);
 
@@ -16,25 +16,25 @@ impl Samples {
     pub async fn watch(&self, folder: &Path) {
         loop {
             for (name, pid) in servers_below(folder) {
-                // It may end at this moment.
+                // The process may have just exited.
                 let Some(taken) = Taken::by(pid) else { continue };
                 let mut seen = self.seen();
                 let most = seen.entry(name).or_default();
                 most.peak_kib = most.peak_kib.max(taken.peak_kib);
                 most.descriptors = most.descriptors.max(taken.descriptors);
             }
-            // The pace of the looks, not a wait for anything.
+            // The sampling interval.
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
     }
 
-    /// Who took too much.
+    /// Describes each server that exceeded a limit.
     pub fn violations(&self) -> Vec<String> {
         let excess = |(name, taken): (&String, &Taken)| Some(format!("{name}: {}", taken.excess()?));
         self.seen().iter().filter_map(excess).collect()
     }
 
-    /// The most that any server took, and has below `folder` now.
+    /// The highest memory and descriptor use of any server, and the largest data directory.
     pub fn summary(&self, folder: &Path) -> String {
         let seen = self.seen();
         let memory_kib = seen.values().map(|taken| taken.peak_kib).max().unwrap_or_default();
@@ -49,7 +49,7 @@ impl Samples {
     }
 }
 
-/// The servers whose data is below `folder`, whoever started them: the names of their data directories, and their process ids.
+/// The data directory's name and the process id of each server whose data is below `folder`.
 fn servers_below(folder: &Path) -> Vec<(String, u32)> {
     let server = |process: std::fs::DirEntry| {
         let pid: u32 = process.file_name().to_str()?.parse().ok()?;

@@ -11,11 +11,10 @@ use crate::linear::operation::{Operation, Outcome};
 /// One fault on the clock of the history.
 #[derive(Debug, Clone, Copy)]
 pub struct Dealt {
-    /// What it was.
     pub kind: FaultKind,
-    /// Before it was made.
+    /// Just before the injection.
     pub began_ns: u64,
-    /// After it was taken away.
+    /// Just after the removal.
     pub ended_ns: u64,
 }
 
@@ -37,7 +36,7 @@ pub struct Service {
 }
 
 impl Service {
-    /// What the history says about these faults, up to the end of the calm.
+    /// Measures the gaps during and after each fault, up to `calm_ended_ns`.
     pub fn of(faults: &[Dealt], calm_ended_ns: u64, operations: &[Operation]) -> Self {
         let mut acknowledged_ns: Vec<u64> = operations.iter().filter_map(acknowledged).collect();
         acknowledged_ns.sort_unstable();
@@ -56,7 +55,7 @@ impl Service {
         Self { silences }
     }
 
-    /// Silences that were longer, or had no end.
+    /// Describes the gaps that exceeded `bar_ms` or never ended.
     pub fn longer_than(&self, bar_ms: u64) -> Vec<String> {
         let long =
             self.silences.iter().filter(|silence| silence.milliseconds.is_none_or(|time| time > bar_ms));
@@ -85,7 +84,8 @@ impl Service {
     }
 }
 
-/// The longest time between acknowledgements from one moment to the first of them after another; `None` if it has no end.
+/// The longest gap from `from_ns` to the first acknowledgement at or after `until_ns`. `None` if there is no
+/// such acknowledgement.
 fn longest_silence(acknowledged_ns: &[u64], from_ns: u64, until_ns: u64) -> Option<u64> {
     let mut last_ns = from_ns;
     let mut longest = 0;
