@@ -99,7 +99,7 @@ const LONG_FILES: [(&str, usize); 0] = [];
 
 struct Source {
     path: PathBuf,
-    /// The file as text, and without its inline tests.
+    /// The whole file. `product` omits its inline tests.
     text: String,
     product: String,
 }
@@ -310,7 +310,7 @@ fn comments_are_wrapped_and_name_the_actor() {
 
 #[test]
 fn the_fuzz_targets_are_locked_to_what_the_product_depends_on() {
-    // A lock file of its own, which `--locked` refuses as soon as the product names a crate that it does not.
+    // `fuzz/` has its own lock file, which `--locked` rejects if it lacks a dependency of the product.
     let read = |path: &str| -> toml::Table {
         let text = fs::read_to_string(root().join(path)).expect("the file is there");
         text.parse().expect("the file is TOML")
@@ -320,7 +320,7 @@ fn the_fuzz_targets_are_locked_to_what_the_product_depends_on() {
     let product = packages.iter().find(|package| package["name"].as_str() == Some("slotkeeper"));
     let locked: Vec<&str> =
         product.and_then(|product| product["dependencies"].as_array()).map_or(vec![], |names| {
-            // A crate that is there in two versions stands with its version behind it.
+            // A crate that is locked in two versions is listed as `NAME VERSION`.
             names.iter().filter_map(|name| name.as_str()?.split(' ').next()).collect()
         });
     let dependencies = manifest["dependencies"].as_table().expect("the product has dependencies");

@@ -1,4 +1,5 @@
-//! Tests that need no disk, socket or server: the state machine, the scheduler, the autoscaler and the leader.
+//! Tests that need no disk, socket or server: the state machine, the scheduler, the autoscaler and the
+//! leader.
 
 mod autoscaler;
 mod domain;
