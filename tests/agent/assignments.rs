@@ -27,7 +27,7 @@ async fn in_one_slot_the_stop_is_over_before_the_next_start_begins() {
 async fn an_older_generation_by_long_poll_is_refused() {
     let stage = Stage::with(vec![allocation(1, 0)]).await;
     let agent = stage.settled_agent().await;
-    // A replica that lags behind: the long poll shows what was, while heartbeats go by the leader.
+    // Simulates a lagging replica: the long poll is stale, while heartbeats reach the leader.
     stage.change(|script| {
         script.heartbeat_generation = Some(script.generation);
         script.generation = 9;

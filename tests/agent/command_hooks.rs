@@ -68,7 +68,7 @@ async fn a_program_that_is_not_there_is_named_before_any_work_is_taken() {
         let expected = format!("the program `{program}` of the on-stop command can not be found");
         assert_eq!(failure.to_string(), expected);
     }
-    // The shell itself, or what only the shell can tell.
+    // The check accepts shell builtins, and commands that only the shell can resolve.
     for well in ["exit 3", "NAME=value x", "\"$HOME\"/x", "x || y", "x; y", "x () { y }"] {
         hooks(well, "true", PATIENT).check().await.unwrap();
     }

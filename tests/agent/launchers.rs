@@ -11,7 +11,8 @@ use super::stage::{LEASE, Mood, Stage, allocation, id, running, until};
 
 /// Longer than any test may take, so a process that ends was not killed by the end of its grace.
 const ENDLESS: Duration = Duration::from_secs(3600);
-/// Starts one child in a session of its own without a parent, and one without an environment. All ignore SIGTERM.
+/// Starts one child in a session of its own without a parent, and one without an environment. All ignore
+/// SIGTERM.
 const STUBBORN_TREE: &str = "trap '' TERM; (setsid sleep 300 & echo $! >> pids); env -i sleep 300 & echo $! >> pids; \
                              echo $$ >> pids; wait";
 

@@ -39,7 +39,7 @@ async fn an_outage_shorter_than_the_deadline_stops_nothing() {
         stage.more_heartbeats(1).await;
         stage.change(|script| script.mood = mood);
         stage.clock.advance(LEASE - Duration::from_millis(1));
-        // Several looks at the lease pass, and they find that it holds.
+        // Lets the agent check its still valid lease several times.
         tokio::time::sleep(Duration::from_millis(250)).await;
         assert_eq!(running(&agent.view()), 1);
         stage.change(|script| script.mood = Mood::Serving);
@@ -90,7 +90,8 @@ async fn work_that_was_granted_before_a_long_pause_does_not_start_after_it() {
     let stage = Stage::with(vec![]).await;
     let agent = stage.settled_agent().await;
     until("it is registered", || agent.view().state == AgentState::Registered).await;
-    // The whole process sleeps past its deadline; the news of an allocation arrives meanwhile by long poll only.
+    // The whole process sleeps past its deadline; the news of an allocation arrives meanwhile by long poll
+    // only.
     stage.change(|script| script.heartbeat_generation = Some(10));
     stage.more_heartbeats(2).await;
     stage.change(|script| script.mood = Mood::Hanging);

@@ -28,7 +28,7 @@ pub enum Mood {
     Hanging,
     /// Heartbeats find no leader, everything else is answered.
     WithoutHeartbeats,
-    /// The other way round.
+    /// Only heartbeats are answered.
     OnlyHeartbeats,
     /// Heartbeats are answered with this status and code until the agent has registered again.
     Disowning(u16, &'static str),
