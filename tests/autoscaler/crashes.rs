@@ -13,7 +13,7 @@ use crate::support::*;
 #[derive(Default)]
 struct Run {
     decided: Vec<PoolCommand>,
-    /// With whether their leader still leads.
+    /// Calls in flight, each with whether its sender still leads.
     sent: Vec<(Call, bool)>,
     answered: Vec<(Call, CallResult)>,
     repeated_starts: u32,

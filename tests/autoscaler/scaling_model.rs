@@ -13,7 +13,8 @@ fn demand(problem: &Problem, jobs_per_hour: f64, minutes: f64) -> Demand {
     Demand::given(problem, Rates { jobs_per_hour, duration_ms: minutes * 60_000.0, job_slots: 1.0 }).unwrap()
 }
 
-/// The exact value of `policy` in each state: V = c + γPV by Gauss-Jordan elimination, which needs no pivoting here.
+/// The exact value of `policy` in each state: V = c + γPV by Gauss-Jordan elimination, which needs no
+/// pivoting here.
 fn values(model: &Model, states: &[(usize, usize)], policy: &[usize]) -> Vec<f64> {
     let mut rows: Vec<Vec<f64>> = Vec::new();
     for (&(load, workers), &next) in states.iter().zip(policy) {

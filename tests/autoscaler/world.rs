@@ -183,13 +183,13 @@ impl World {
         }
     }
 
-    /// Lets everything run for so many seconds.
+    /// Runs the world for `seconds`.
     pub fn pass(&mut self, seconds: u64) {
         for _ in 0..seconds {
             self.scale();
             self.boot();
             self.ledger.wall_ms += 1_000;
-            // As a leader records the time.
+            // An idle leader records the time with an empty round.
             if self.now() >= self.ledger.state.now().after(30_000) {
                 self.ledger.round(Vec::new());
             }
