@@ -7,7 +7,7 @@ use slotkeeper::server::{ServerConfig, ServerOptions};
 use super::mutation::{Dice, cases, mutated};
 use crate::repeat::Repeat;
 
-/// Lines that are right as they stand.
+/// Valid command lines.
 const RIGHT: [&str; 28] = [
     "status",
     "task-managers list",
@@ -39,7 +39,7 @@ const RIGHT: [&str; 28] = [
     "agent --id tm --slots 1",
 ];
 
-/// What makes each of them wrong, and is named in the answer.
+/// Options that make any command line invalid, with the text that the error must contain.
 const WRONG_ANYWHERE: [(&str, &str); 9] = [
     ("--no-such-option", "--no-such-option"),
     ("--output=xml", "xml"),
@@ -52,7 +52,7 @@ const WRONG_ANYWHERE: [(&str, &str); 9] = [
     ("\u{1}", "''"),
 ];
 
-/// Lines that are wrong in one place of their own, and what the answer names.
+/// Command lines with one mistake, with the text that the error must contain.
 const WRONG: [(&str, &str); 58] = [
     ("no-such-verb", "no-such-verb"),
     ("jobs no-such-verb", "no-such-verb"),
@@ -132,7 +132,7 @@ fn a_command_line_that_can_not_be_meant_ends_with_2_and_one_reason() {
     for (line, named) in lines {
         let mut command = Command::new(env!("CARGO_BIN_EXE_slotkeeper"));
         command.args(line.split(' ')).stdin(Stdio::null()).env_clear().current_dir(folder.path());
-        // Nobody is there, so a line that is taken for a right one does nothing.
+        // No server listens here, so a wrongly accepted command has no effect.
         command.env("SLOTKEEPER_SERVERS", "127.0.0.1:1");
         let output = command.output().unwrap();
         let said = String::from_utf8_lossy(&output.stderr);

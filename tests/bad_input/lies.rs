@@ -12,13 +12,13 @@ use tokio::net::TcpStream;
 use super::consensus_cluster::{Cluster, record};
 use super::peers::{ADDRESSES_BYTES, ListeningTransport, REQUEST_FORMAT, honest_messages, listened_cluster};
 
-/// A request for appending begins so.
+/// The tag of an append request.
 const APPEND: u8 = 0;
-/// One for a heartbeat, which is an append without entries.
+/// The tag of a heartbeat, which is an append without entries.
 const HEARTBEAT: u8 = 11;
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 
-/// What the leader could truly say to one follower.
+/// The real leader's identity, term and last index, for building messages to one follower.
 pub struct Truth {
     address: String,
     /// Cluster, sender and receiver.
@@ -153,7 +153,7 @@ impl Truth {
         ]
     }
 
-    /// Says these messages on one connection; gives the contents of the answers.
+    /// Sends these messages on one connection, and returns the bodies of the answers.
     pub async fn say(&self, messages: &[Vec<u8>]) -> Vec<Vec<u8>> {
         let mut stream = TcpStream::connect(&self.address).await.expect("the node listens");
         for message in messages {
@@ -171,7 +171,7 @@ impl Truth {
     }
 }
 
-/// Whether this is a yes: the log agrees, or a vote is granted.
+/// Whether the answer accepts an append or grants a vote.
 fn is_agreement(answer: &[u8]) -> bool {
     match answer {
         [0, 0, ..] => true,

@@ -1,6 +1,6 @@
 //! Seeded byte mutations.
 
-/// Numbers that look random and are the same everywhere.
+/// A deterministic random number generator (xorshift).
 #[derive(Debug, Clone)]
 pub struct Dice(u64);
 
@@ -29,7 +29,8 @@ pub fn cases(usual: usize) -> usize {
     usual * factor.unwrap_or(1_usize)
 }
 
-/// `bytes` with one to four changes: a flipped bit, another byte, a length that lies, a cut, a doubled or inserted part.
+/// `bytes` with one to four changes: a flipped bit, another byte, a length that lies, a cut, a doubled or
+/// inserted part.
 pub fn mutated(bytes: &[u8], dice: &mut Dice) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
     for _ in 0..=dice.below(4) {

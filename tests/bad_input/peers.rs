@@ -18,12 +18,12 @@ use crate::repeat::Repeat;
 pub const REQUEST_FORMAT: Format = Format { magic: *b"SKpq", version: 1 };
 /// Cluster, sender and receiver at the head of every request, as long as ids are small.
 pub const ADDRESSES_BYTES: usize = 17 + 18 + 18;
-/// What is kept of a conversation.
+/// How much of each connection's traffic is recorded.
 const KEPT_BYTES: usize = 256 << 10;
 
 type Heard = Arc<Mutex<Vec<(String, Vec<u8>)>>>;
 
-/// TCP that writes down what is said, and to whom.
+/// A TCP transport that records the bytes sent to each address.
 #[derive(Debug, Clone, Default)]
 pub struct ListeningTransport {
     heard: Heard,
@@ -89,7 +89,7 @@ impl tokio::io::AsyncRead for Tapped {
     }
 }
 
-/// The whole messages of a conversation.
+/// Splits recorded bytes into complete messages.
 pub fn messages(said: &[u8]) -> Vec<Vec<u8>> {
     let (mut messages, mut rest) = (Vec::new(), said);
     while let Some((length, after)) = rest.split_first_chunk::<4>() {
@@ -103,7 +103,7 @@ pub fn messages(said: &[u8]) -> Vec<Vec<u8>> {
     messages
 }
 
-/// What was said so far, and to whom.
+/// The recorded messages, each with its destination.
 pub fn honest_messages(transport: &ListeningTransport) -> Vec<(String, Vec<u8>)> {
     let heard = transport.heard.lock().unwrap().clone();
     heard
@@ -115,7 +115,8 @@ pub fn honest_messages(transport: &ListeningTransport) -> Vec<(String, Vec<u8>)>
         .collect()
 }
 
-/// A message that no honest node sends: damaged on its way, of another cluster or node, cut, or with too much in it.
+/// A message that no honest node sends: damaged on its way, of another cluster or node, cut, or with too much
+/// in it.
 fn dishonest(message: &[u8], dice: &mut Dice) -> Vec<u8> {
     let reseal = |body: &[u8]| codec::seal_bytes(REQUEST_FORMAT, body).to_vec();
     let body = codec::open_bytes(REQUEST_FORMAT, message).unwrap();
@@ -126,7 +127,7 @@ fn dishonest(message: &[u8], dice: &mut Dice) -> Vec<u8> {
     match dice.below(6) {
         0 => framed(&mutated(message, dice)),
         1 => {
-            // The cluster, or the receiver: the sender's own words about itself are checked by the receiver's answer.
+            // Corrupts the cluster's or the receiver's identity, and leaves the sender's intact.
             let at = *dice.pick(&[dice.clone().below(17), 35 + dice.clone().below(18)]);
             let mut body = body.to_vec();
             body[at] ^= 1 << dice.below(8);
@@ -153,7 +154,7 @@ async fn say(address: &str, bytes: &[u8]) {
     let _ = tokio::time::timeout(Duration::from_secs(5), stream.read_to_end(&mut answer)).await;
 }
 
-/// Three nodes whose words are listened to, with a session and so many records that all of them have applied.
+/// Three nodes with recorded traffic, which have all applied a session and `records` records.
 pub async fn listened_cluster(records: u64) -> (Cluster, ListeningTransport) {
     let transport = ListeningTransport::default();
     let settings = Settings { transport: Arc::new(transport.clone()), ..Settings::default() };

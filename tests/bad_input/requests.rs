@@ -112,7 +112,6 @@ const BODIES: [&str; 22] = [
     "\"\\ud800\"",
 ];
 
-/// Those with which a request can change something.
 const WRITING_METHODS: [&str; 4] = ["POST", "PUT", "DELETE", "PATCH"];
 
 /// One raw request.
@@ -131,7 +130,7 @@ fn request(dice: &mut Dice) -> Vec<u8> {
         request.push_str(&format!("y: {}\r\n", "z".repeat(70_000)));
     }
     request.push_str(&format!("\r\n{body}"));
-    // The line of one that writes stays wrong as it is: another path could make it a right one.
+    // Keeps the request line of a write, because a mutated path could make the request valid.
     let is_writing = WRITING_METHODS.contains(method);
     let kept = if is_writing { request.find('\n').map_or(0, |end| end + 1) } else { 0 };
     let (line, rest) = request.as_bytes().split_at(kept);
@@ -141,20 +140,20 @@ fn request(dice: &mut Dice) -> Vec<u8> {
     }
 }
 
-/// An answer or the end of the connection comes within a second or so, as nobody here has the server wait for the rest of a request. The
-/// other seconds are for a machine that is busy.
+/// The server answers or closes within about a second. The rest is a margin for a busy machine.
 const END_WITHIN: Duration = Duration::from_secs(5);
 
 /// What a client does when it has sent everything.
 #[derive(PartialEq)]
 enum Then {
-    /// It says no more, so that a request that is cut ends too; the server may take it for gone and not answer.
+    /// Closes its sending side, which also ends a truncated request. The server may then not answer.
     HangsUp,
     /// It waits for the answer, after which the server closes.
     Listens,
 }
 
-/// Sends and gives the status of every answer that comes before the connection ends, which it must do in time.
+/// Sends and gives the status of every answer that comes before the connection ends, which it must do in
+/// time.
 fn statuses(address: &str, request: &[u8], then: &Then) -> Vec<u16> {
     let begun = Instant::now();
     let mut stream = TcpStream::connect(address).expect("the server takes connections");
@@ -181,7 +180,7 @@ fn statuses(address: &str, request: &[u8], then: &Then) -> Vec<u16> {
     text.lines().filter_map(is_status).collect()
 }
 
-/// A request with an array of so many items.
+/// A request whose array has `items` elements.
 fn array_of(path: &str, items: usize) -> Vec<u8> {
     let member = if path.ends_with("confirm") { "started" } else { "allocation_ids" };
     let body = format!("{{\"{member}\":[{}0]}}", "0,".repeat(items - 1));

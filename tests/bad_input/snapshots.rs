@@ -10,11 +10,11 @@ use super::consensus_cluster::record;
 use super::lies::{Truth, snapshot, vote};
 use super::peers::listened_cluster;
 
-/// How a refusal of such a snapshot is answered; see the golden bytes in `src/consensus/rpc/messages.rs`.
+/// The tags that refuse an invalid snapshot; see the golden bytes in `src/consensus/rpc/messages.rs`.
 const UNSOUND: [u8; 2] = [7, 8];
-/// How one is answered that only a later release can read.
+/// The tags that refuse a snapshot from a later release.
 const LATER_RELEASE: [u8; 2] = [7, 9];
-/// How an answer begins that refuses with words only.
+/// The tag of a failure that has only a message.
 const FAILED: u8 = 8;
 
 /// Bodies whose checksum will be right and that hold no state, or a wrong one.

@@ -1,4 +1,5 @@
-//! Records, states and identities whose bytes are wrong although their checksums are right, as a faulty writer would leave them.
+//! Records, states and identities whose bytes are wrong although their checksums are right, as a faulty
+//! writer would leave them.
 
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use super::mutation::{Dice, cases, mutated};
 use crate::repeat::Repeat;
 use slotkeeper::domain::FeatureLevel;
 
-/// A run of a cluster of up to so many steps that is the same every time.
+/// A deterministic run of up to `steps` records.
 pub fn played(seed: u8, steps: usize) -> Played {
     let rng = TestRng::from_seed(RngAlgorithm::ChaCha, &[seed; 32]);
     let mut runner = TestRunner::new_with_rng(Config::default(), rng);
@@ -124,7 +125,7 @@ async fn no_node_starts_under_an_identity_of_wrong_content_and_none_is_harmed_by
     let mut dice = Dice::new(repeat.seed);
     for case in 0..cases(200) {
         let wrong = mutated(body, &mut dice);
-        // How often it was saved says nothing of whose it is.
+        // Skips mutations of the save counter, which leave the identity unchanged.
         if codec::decode::<(Identity, u64)>(&wrong, wrong.len()).is_ok_and(|(found, _)| found == identity) {
             continue;
         }
