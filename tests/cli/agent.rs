@@ -128,7 +128,8 @@ async fn a_refused_registration_ends_the_agent_with_1() {
     assert!(refused.err.ends_with("error: detail of invalid_request (invalid_request)\n"), "{}", refused.err);
 }
 
-/// A closed terminal sends it, and a supervisor that wants a reload. The test may run where it is ignored, so `env` sets it back.
+/// A closed terminal or a supervisor's reload sends SIGHUP. `env` resets it in case the test runner ignores
+/// it.
 #[tokio::test]
 async fn a_hang_up_ends_the_agent_in_order() {
     let server = cluster(Arc::default()).await;

@@ -55,7 +55,7 @@ async fn a_run_in_the_open_loop_sends_what_is_due_and_prints_a_table() {
     assert!(run.err.contains("bench: removing its TaskManagers and jobs"), "{}", run.err);
 }
 
-/// A server that leads and answers what a run asks, and gives up a TaskManager that it does not hear for so long.
+/// A scripted leader that answers the benchmark's requests and reports this heartbeat timeout.
 async fn leading_server(heartbeat_timeout_ms: u64) -> ScriptedServer {
     leading_server_with(heartbeat_timeout_ms, (0, 0), granted()).await
 }
@@ -64,7 +64,7 @@ fn granted() -> Reply {
     Reply::ok(json!({"allocations": [], "missing": 0, "revision": 1}))
 }
 
-/// The same with slots and jobs of others, and with this answer to who asks for slots.
+/// Like `leading_server`, with existing slots and jobs. It answers allocation requests with `allocated`.
 async fn leading_server_with(
     heartbeat_timeout_ms: u64,
     (slots, jobs): (u64, u64),
@@ -137,7 +137,7 @@ async fn the_slots_of_a_filled_cluster_are_shared_by_as_many_jobs_as_are_asked_f
     assert_eq!(server.asked().iter().filter(|asked| asked.method == "PUT").count(), 4);
 }
 
-/// Each look at the cluster has all servers hash their states.
+/// Each `GET /v1/cluster` makes all servers hash their states.
 #[tokio::test]
 async fn a_run_does_not_look_at_the_whole_cluster_again_and_again_while_its_leader_stays() {
     let server = leading_server(60_000).await;
@@ -218,7 +218,7 @@ async fn ctrl_c_prints_what_was_measured_until_then_and_tidies_up() {
     assert!(report["operations"][0]["count"].as_u64().unwrap() > 0, "{report:#}");
     let (seconds, not_sent) = (report["seconds"].as_f64().unwrap(), report["not_sent"].as_f64().unwrap());
     assert!(seconds < 600.0 && not_sent <= seconds * 10.0, "it speaks of time that never came: {report:#}");
-    // The second is only said where the removal has succeeded.
+    // The second message appears only after a successful removal.
     for part in ["removing its TaskManagers", "asked to stop before the end"] {
         while !said.next_line().await.unwrap().expect(part).contains(part) {}
     }

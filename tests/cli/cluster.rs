@@ -150,7 +150,7 @@ async fn without_a_leader_the_members_are_shown_as_soon_as_the_status() {
     })
     .await;
     run(&server, &["members", "list"]).await.assert_status(3).assert_out(&MEMBERS);
-    // One try a second for three seconds, and the look at what the server knows.
+    // One attempt a second for three seconds, and one stale read.
     assert!(server.asked().len() <= 4, "{:?}", server.asked());
 }
 
@@ -196,7 +196,7 @@ async fn a_member_that_is_removed_is_called_removed_also_where_the_answer_is_los
     };
     let answer = json!({"node_id": 2, "api_addr": "b:7400", "peer_addr": "b:7401", "role": null});
     let args = ["members", "remove", "2", "--yes"];
-    // What a try finds after one whose answer was lost.
+    // A retry gets this answer if the first answer was lost.
     let found_removed = Reply::problem(404, "unknown_member", false);
     for reply in [Reply::ok(answer.clone()), found_removed] {
         let server = removal(reply).await;
@@ -222,7 +222,7 @@ async fn removing_a_node_that_is_no_member_has_nothing_to_do() {
 
 #[tokio::test]
 async fn all_questions_of_status_together_have_four_seconds() {
-    // Each question alone would be answered within the time of all.
+    // Each request alone fits in the timeout, but together they exceed it.
     let slowly = |reply| Reply::After(Duration::from_millis(1_100), Box::new(reply));
     let server = ScriptedServer::start(move |asked| {
         slowly(match asked.line().as_str() {

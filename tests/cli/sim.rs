@@ -8,7 +8,8 @@ use tempfile::TempDir;
 
 use super::run::{Run, program, run_command};
 
-/// On 4 processors, job 2 waits for job 1. Job 4 backfills; job 3 would delay job 2, so it goes last. Job 5 never ran.
+/// On 4 processors, job 2 waits for job 1. Job 4 backfills; job 3 would delay job 2, so it goes last. Job 5
+/// never ran.
 const SWF: &str = "; MaxNodes: 2\n; MaxProcs: 4\n\
     1 0 0 100 3 -1 -1 3 100 -1 1 1 1 -1 -1 -1 -1 -1\n\
     2 10 0 100 4 -1 -1 4 100 -1 1 2 1 -1 -1 -1 -1 -1\n\
