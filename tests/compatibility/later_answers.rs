@@ -1,6 +1,7 @@
 //! The client reads the answers of a later server, while requests stay strict.
 //!
-//! The answers are generated from the OpenAPI document. Every object has an unknown member and every enum an unknown value.
+//! The answers are generated from the OpenAPI document. Every object has an unknown member and every enum an
+//! unknown value.
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
