@@ -15,7 +15,8 @@ pub(crate) mod sync {
     pub(crate) use shuttle::sync::atomic::AtomicU8;
     pub(crate) use shuttle::sync::{Mutex, MutexGuard};
 
-    /// The scheduler sees nothing of the real one, and would let nobody speak between a look and the registration behind it.
+    /// Replaces the real `AtomicWaker`, which shuttle cannot see. Otherwise shuttle would never switch
+    /// threads between a check and the registration that follows it.
     #[derive(Debug, Default)]
     pub(crate) struct AtomicWaker(Mutex<Option<Waker>>);
 
