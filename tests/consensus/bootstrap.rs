@@ -127,7 +127,7 @@ async fn nodes_with_different_lists_found_nothing() {
     }
 }
 
-/// A cluster of three whose last member was told its place and then could not open its log: it never gets an entry.
+/// A cluster of three whose last member got its id but could not open its log, so it never gets an entry.
 async fn with_a_member_that_never_began() -> Cluster {
     let (places, mut listeners) = places(3).await;
     let list = list_of(&places);
@@ -137,7 +137,7 @@ async fn with_a_member_that_never_began() -> Cluster {
     };
     let broken = Settings { disk: Arc::new(FailingDisk::that_takes_no_log()), ..Settings::default() };
     let third = listeners.remove(2);
-    // The first one asks it again if it ended before its answer was out.
+    // The founder retries if this node exited before it answered.
     let last = async {
         let mut listener = third;
         loop {
@@ -155,12 +155,12 @@ async fn with_a_member_that_never_began() -> Cluster {
     Cluster { settings, places, nodes }
 }
 
-/// Takes the word that a removed member is given for a while, and says nothing to it until its sender has given up.
+/// Accepts a member's removal notice, and withholds the answer until the sender gives up.
 async fn swallow_the_notice(place: &Place) {
     let listener =
         until("the address is free", async || TcpListener::bind(&place.peer_addr).await.ok()).await;
     let (mut stream, _) = listener.accept().await.unwrap();
-    // However the connection ends, nobody gives notice any more.
+    // Both a close and a reset mean that the sender has given up.
     let _ = stream.read_to_end(&mut Vec::new()).await;
 }
 

@@ -20,10 +20,10 @@ use crate::repeat::Repeat;
 
 /// Steps of one run.
 const STEPS: usize = 24;
-/// Replacements of one run: each takes a node in, which gets the vote of a dead one (two changes), or a vote before an old voter is removed
-/// (three). `SLOTKEEPER_REPLACEMENTS` sets another number.
+/// Replacements per run, unless `SLOTKEEPER_REPLACEMENTS` is set. Replacing a dead voter takes two membership
+/// changes, and a live one three.
 const REPLACEMENTS: usize = 4;
-/// For a member that was removed to be told so.
+/// The time limit for a member to learn of its removal.
 const TOLD_WITHIN: Duration = Duration::from_secs(60);
 /// Soon enough that a new node needs a snapshot to catch up.
 const SNAPSHOT_INTERVAL_ENTRIES: u64 = 80;
@@ -32,7 +32,7 @@ fn short_log() -> Settings {
     Settings { snapshot_interval_entries: SNAPSHOT_INTERVAL_ENTRIES, ..Settings::default() }
 }
 
-/// The same sequence for the same seed.
+/// A deterministic random number generator.
 struct Draw(u64);
 
 impl Draw {
@@ -78,7 +78,7 @@ async fn propose_until(
     }
 }
 
-/// Three nodes whose links `switch` can cut; beside the cluster the settings and the peer address of each.
+/// Founds three nodes whose links `switch` can cut. Also returns their settings and peer addresses.
 async fn found(switch: &Switch) -> (Cluster, Vec<Settings>, Vec<String>) {
     let (mut places, mut listeners) = (Vec::new(), Vec::new());
     for _ in 0..3 {
@@ -114,7 +114,7 @@ async fn churn(seed: u64) {
                 consensuses.lock().await[place] = None;
                 cluster.kill(place);
                 if draw.below(2) == 0 {
-                    // The two that are left decide; or, the other time, it is back before they noticed.
+                    // The other two commit meanwhile. Without this wait, the node returns before they notice.
                     progress(acknowledged, before + 5).await;
                 }
                 let node = cluster.places[place].restart(&settings[place]).await;
@@ -171,7 +171,7 @@ impl Clients {
     }
 }
 
-/// Holds what clients were told against what every node remembers.
+/// Compares the acknowledged chain hashes with those of every node.
 async fn compare(cluster: &Cluster, acknowledged: &Acknowledged, seed: u64) {
     let acknowledged = acknowledged.lock().await;
     let mut compared = 0;
@@ -221,7 +221,7 @@ impl Replacing {
         Self { cluster, clients, minter, changes: 0 }
     }
 
-    /// Takes a new node in; whoever leads at that moment is asked.
+    /// Adds a new node through the current leader.
     async fn join(&mut self) -> usize {
         let (place, listener) = Place::new().await;
         let (api_addr, peer_addr) = (place.api_addr.clone(), place.peer_addr.clone());
@@ -249,7 +249,7 @@ impl Replacing {
         self.cluster.nodes.len() - 1
     }
 
-    /// Makes a change through whoever leads, again while it is refused for something that passes.
+    /// Makes a change through the current leader, and retries after temporary errors.
     async fn change(&mut self, change: impl AsyncFn(Consensus) -> Result<(), MembershipError>) {
         until("the change is made", async || {
             let leader = self.cluster.leader().await;
@@ -267,7 +267,7 @@ impl Replacing {
         self.cluster.kill(place);
     }
 
-    /// Puts a new node in the place of an old voter, which is dead already or works to the last.
+    /// Replaces a voter with a new node. With `is_dead`, the voter is killed before the swap.
     async fn replace(&mut self, old: usize, is_dead: bool) {
         let old_id = self.cluster.node(old).id();
         let new = self.join().await;
@@ -278,7 +278,7 @@ impl Replacing {
         }
         self.change(async |leader| leader.promote(new_id).await.map(drop)).await;
         let removed = async |leader: Consensus| match leader.remove(old_id).await {
-            // An earlier try went through although its answer was another one.
+            // An earlier attempt succeeded although it returned an error.
             Err(MembershipError::UnknownMember(_)) => Ok(()),
             other => other.map(drop),
         };
@@ -300,14 +300,14 @@ async fn whatever_was_acknowledged_survives_the_replacement_of_every_member() {
     assert!(wanted >= 3, "three replacements are needed to replace every member");
     for number in 0..wanted {
         let before = replacing.clients.acknowledged.lock().await.len();
-        // Of the three that vote, the oldest goes at first, so that in the end all have gone; later any of them.
+        // Replaces the three founders first, and then random voters.
         let voters: Vec<usize> = (0..replacing.cluster.nodes.len())
             .filter(|place| replacing.cluster.nodes[*place].is_some())
             .collect();
         let old = if number < 3 { voters[0] } else { voters[draw.below(3)] };
         let is_dead = draw.below(2) == 0;
         replacing.replace(old, is_dead).await;
-        // A dead one goes by the change that gives its vote away.
+        // For a dead voter, promotion and removal are one change.
         changes += if is_dead { 2 } else { 3 };
         progress(&replacing.clients.acknowledged, before + 50).await;
     }

@@ -25,7 +25,7 @@ use crate::directories::copy_directory;
 /// Nothing here takes so long unless it is broken.
 pub const DEADLINE: Duration = Duration::from_secs(60);
 
-/// Timers that a machine under load keeps.
+/// Timeouts that are long enough for a loaded machine.
 pub const TIMING: Timing =
     Timing { heartbeat_ms: 100, election_min_ms: 600, election_max_ms: 900, ..Timing::LAN };
 
@@ -41,7 +41,7 @@ pub async fn until<T>(what: &str, mut condition: impl AsyncFnMut() -> Option<T>)
     }
 }
 
-/// As [`until`], for conditions that need nothing but a look.
+/// Like [`until`], for a synchronous condition.
 pub async fn until_true(what: &str, mut condition: impl FnMut() -> bool) {
     until(what, async || condition().then_some(())).await;
 }
@@ -99,7 +99,8 @@ impl Place {
         self.directory.path().join("data")
     }
 
-    /// Empties the directory, as a replaced disk would, when its node has let go of it: the threads of one that was killed write for a moment more.
+    /// Empties the directory, like a disk replacement. Waits for its lock, because a killed node's threads
+    /// keep writing for a moment.
     pub async fn wipe(&self) {
         drop(self.free_directory(Arc::new(RealDisk)).await);
         fs::remove_dir_all(self.path()).unwrap();
@@ -113,7 +114,7 @@ impl Place {
         copy
     }
 
-    /// Puts such a copy in the place of the directory.
+    /// Restores the directory from a copy.
     pub async fn bring_back(&self, copy: TempDir) {
         self.wipe().await;
         copy_directory(copy.path(), &self.path());
@@ -129,7 +130,7 @@ impl Place {
         .await
     }
 
-    /// The address again, after its node has gone.
+    /// Binds the peer address again, once it is free.
     pub async fn listen(&self) -> Box<dyn PeerListener> {
         until("the address is free", async || TcpTransport.listen(&self.peer_addr).await.ok()).await
     }
@@ -265,7 +266,7 @@ impl Cluster {
         (0..self.nodes.len()).find(|place| *place != leader && self.nodes[*place].is_some()).unwrap()
     }
 
-    /// Applies through whoever leads.
+    /// Applies a record through the current leader.
     pub async fn apply(&self, payload: Bytes) -> Arc<Applied> {
         until("a record is applied", async || {
             let leader = self.leader().await;
@@ -278,7 +279,7 @@ impl Cluster {
         .await
     }
 
-    /// Ends a node without a word to anyone.
+    /// Drops a node without a graceful shutdown, and returns its id.
     pub fn kill(&mut self, place: usize) -> u64 {
         let node = self.nodes[place].take().expect("the node runs");
         node.id()
@@ -289,7 +290,7 @@ impl Cluster {
         self.nodes[place] = Some(node);
     }
 
-    /// Waits until all running nodes have applied the same, and checks that it is the same.
+    /// Waits until all running nodes have caught up, and checks that their states are equal.
     pub async fn agree(&self) {
         let leader = self.leader().await;
         let target = self.node(leader).replica.revision();
@@ -311,7 +312,7 @@ impl Cluster {
     }
 }
 
-/// Counts up, as the log does.
+/// Issues consecutive node ids, as the replicated state does.
 #[derive(Default)]
 pub struct CountingMinter {
     minted: AtomicU64,

@@ -25,7 +25,7 @@ const SLOW_SYNC: Duration = Duration::from_millis(50);
 pub struct FailingDisk {
     fails: Arc<AtomicBool>,
     is_slow: Arc<AtomicBool>,
-    /// It never takes a log, whatever else it takes.
+    /// Makes opening the log fail, while other files work.
     takes_no_log: bool,
 }
 
@@ -98,8 +98,8 @@ async fn check_that_the_node_stops_and_the_others_go_on(leads: bool) {
     let acknowledged = cluster.apply(record(3_000)).await.revision;
     disk.fails.store(true, Ordering::SeqCst);
     let failing = cluster.nodes[place].take().unwrap();
-    // On a busy machine anybody may lead by now. A leader uses its disk only for what is proposed to it; its own words are
-    // then lost, or the others may still decide them. Nobody begins to lead without a disk.
+    // On a busy machine, this node may have become leader. A leader writes only on a proposal, so send one;
+    // its outcome does not matter. A node with a failed disk cannot win a later election.
     until("it has used its disk, or does not lead", async || {
         match failing.consensus.propose(record(4_000)).await {
             Err(ProposeError::NoQuorum) => None,

@@ -1,4 +1,5 @@
-//! Clusters whose members have host names, under slow, changing and failing DNS. The resolver is a table; no query is sent.
+//! Clusters whose members have host names, under slow, changing and failing DNS. The resolver is a table; no
+//! query is sent.
 
 use std::collections::BTreeMap;
 use std::io;

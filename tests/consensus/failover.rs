@@ -95,7 +95,7 @@ async fn nobody_stands_again_while_its_disk_still_writes_its_vote_for_itself() {
     let disk = FailingDisk::default();
     let settings = Settings { disk: Arc::new(disk.clone()), ..Settings::default() };
     let mut cluster = Cluster::of_three(settings).await;
-    // Other work on the machine may cost a term more now and then; who stands again loses one each time.
+    // A busy machine may sometimes cost an extra term, but a repeated candidacy would cost one every time.
     for _ in 0..3 {
         let leader = cluster.leader().await;
         let term = cluster.node(leader).consensus.status().term;

@@ -86,7 +86,7 @@ async fn a_leader_that_is_cut_off_soon_takes_no_more_writes() {
         if asked_after > refuses_after {
             break;
         }
-        // The pace of the writes, not a wait for anything.
+        // Paces the writes.
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     another_leader(&cluster, old).await;
@@ -99,7 +99,7 @@ async fn a_leader_that_is_cut_off_soon_takes_no_more_writes() {
             other => panic!("it decided alone: {other:?}"),
         }
     }
-    // A busy machine makes this time shorter, never longer: what is asked for late is looked at later still.
+    // A busy machine can only shorten this time, because a delayed write is more likely to be refused.
     println!("it took the last write {taken_until:.1?} after the cut, {refuses_after:?} are allowed");
     assert!(taken_until <= refuses_after, "{taken_until:?}");
     cluster.agree().await;
@@ -166,7 +166,7 @@ async fn a_leader_that_hears_nobody_is_replaced_although_it_is_heard() {
 async fn a_leader_that_is_answered_too_late_to_take_anything_is_replaced_although_it_is_heard_in_time() {
     let (cluster, switch) = of_three().await;
     let old = cluster.leader().await;
-    // Later than the next heartbeat, when the engine waits no more, and sooner than anybody else gives up.
+    // Longer than openraft waits for a heartbeat's answer, but shorter than the other timeouts.
     let late = Duration::from_millis(TIMING.heartbeat_ms * 3);
     for peer in addresses(&cluster) {
         switch.delay_answers(&cluster.places[old].peer_addr, &peer, late);
@@ -189,12 +189,12 @@ async fn a_leader_that_is_answered_too_late_to_take_anything_is_replaced_althoug
 async fn a_leader_that_is_answered_later_than_its_lease_is_replaced_although_it_goes_on_proposing() {
     let (cluster, switch) = of_three().await;
     let old = cluster.leader().await;
-    // One answer commits an entry, and the other one comes after the news of that have gone out.
+    // One answer commits an entry, and the other arrives after the new commit index has been sent.
     for (distance, tenths) in [(1, 11), (2, 13)] {
         let (own, peer) = (&cluster.places[old], &cluster.places[(old + distance) % 3]);
         switch.delay_answers(&own.peer_addr, &peer.peer_addr, TIMING.lease() * tenths / 10);
     }
-    // One at a time and again when it is refused, as who opens a session.
+    // Proposes one record at a time and retries, like a leader that begins its session.
     let proposing = async {
         let mut tries = tokio::time::interval(Duration::from_millis(10));
         loop {
@@ -218,7 +218,7 @@ async fn proposals_that_were_on_their_way_when_the_leader_was_cut_off_are_unknow
     let old = cluster.leader().await;
     let lonely = cluster.node(old);
     switch.isolate(&cluster.places[old].peer_addr, &addresses(&cluster));
-    // The lease still holds, so it takes them; nobody will confirm them.
+    // The leader's lease still holds, so it accepts these proposals, but no follower receives them.
     let proposed: Vec<_> = (0..10).map(|at| lonely.consensus.propose(record(2_000 + at))).collect();
     let results = tokio::spawn(futures::future::join_all(proposed));
     another_leader(&cluster, old).await;
@@ -244,7 +244,7 @@ async fn a_removed_leader_whose_log_reaches_further_than_what_was_decided_withou
     let leading = &cluster.node(new).consensus;
     until("it is removed", async || leading.remove(lonely.id()).await.ok()).await;
     assert!(leading.status().last_log_index < lonely.consensus.status().last_log_index);
-    // The leader can not give it notice; the third one answers it.
+    // The new leader cannot reach the removed node, which must learn of its removal from the third node.
     switch.heal();
     let (one, other) = (&cluster.places[old].peer_addr, &cluster.places[new].peer_addr);
     switch.cut(one, other);
@@ -275,8 +275,8 @@ async fn a_change_of_the_voters_that_its_leader_could_not_finish_is_finished_by_
     cluster.places.push(place);
     cluster.nodes.push(Some(learner));
     cluster.agree().await;
-    // Answers to the leader come late, and then none comes back: the change is begun and never confirmed to it. Until then the answers
-    // to what is proposed keep its lease.
+    // Delays and then drops the answers to the leader, so that it starts the change but never sees it commit.
+    // Until the cut, answers to proposals keep its lease.
     let own = cluster.places[old].peer_addr.clone();
     for peer in addresses(&cluster) {
         switch.delay_answers(&own, &peer, TIMING.lease() / 2);

@@ -16,7 +16,7 @@ async fn a_node_of_another_cluster_is_refused_and_changes_nothing() {
     ours.apply(session(1)).await;
     let mut theirs = Cluster::of_three(Settings::default()).await;
     theirs.apply(session(1)).await;
-    // A node of ours goes, and a node of theirs listens at its address, as after a name has moved.
+    // A node of the other cluster takes over a follower's address, as after a DNS change.
     let (leader, follower) = (ours.leader().await, ours.follower().await);
     let term = ours.node(leader).consensus.status().term;
     ours.kill(follower);
@@ -46,7 +46,7 @@ async fn a_copy_of_another_members_directory_is_refused_at_this_address() {
     let other = (0..3).find(|place| *place != leader && *place != follower).unwrap();
     cluster.kill(follower);
     cluster.kill(other);
-    // The directory of one follower is started at the address of the other: as that, and as itself.
+    // Starts one follower's directory on the other's port, advertising first that address and then its own.
     let place = &cluster.places[other];
     let options = async |peer_addr: &str| {
         let listener = cluster.places[follower].listen().await;
@@ -76,7 +76,7 @@ async fn a_node_with_another_incarnation_under_a_known_id_is_refused_by_everyone
     let status = cluster.node(leader).consensus.status();
     let term = status.term;
     let id = cluster.kill(follower);
-    // A forged directory: the same cluster and id, another life. Only a hand that edits identities can make one.
+    // A forged directory with the same cluster and node id, but another incarnation.
     let place = &cluster.places[follower];
     drop(place.options(place.listen().await, Bootstrap::Existing, &cluster.settings).await);
     let details = place.identity().details;

@@ -1,7 +1,7 @@
 //! Servers of two releases in one cluster.
 //!
-//! There is only one release to test with, so a follower plays the earlier one: on the way to it, each record gets the version after the
-//! last one that is known here.
+//! There is only one release to test with, so a follower plays the earlier one: on the way to it, each record
+//! gets the version after the last one that is known here.
 
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -70,7 +70,7 @@ impl Transport for TwoReleases {
     }
 }
 
-/// The same request, as if a later release had written the records in it.
+/// Rewrites a request as if a later release had written its records.
 fn of_later_release(request: &[u8]) -> Vec<u8> {
     let later = Format { version: RECORD_FORMAT.version + 1, ..RECORD_FORMAT };
     let mut body = codec::open_bytes(REQUEST_FORMAT, request).unwrap().to_vec();

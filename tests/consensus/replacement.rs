@@ -9,7 +9,7 @@ async fn voters(cluster: &Cluster) -> Vec<u64> {
     cluster.node(cluster.leader().await).consensus.status().voters().collect()
 }
 
-/// Why the place of `old_id` was refused.
+/// The reason why replacing `old_id` was refused.
 fn refusal(outcome: Result<impl std::fmt::Debug, MembershipError>, old_id: u64) -> String {
     match outcome {
         Err(MembershipError::Conflict(MembershipConflict::Place { old_id: named, reason })) => {
@@ -38,7 +38,7 @@ async fn of_two_who_want_the_place_of_a_lost_member_one_gets_it() {
     assert_eq!(voters(&cluster).await.len(), 3);
     assert!(voters(&cluster).await.contains(&winner.node_id));
     assert_eq!(consensus.replace(winner.node_id, lost).await, Ok(winner), "a retry has the same answer");
-    // The one that was lost comes back with its disk, and is told.
+    // The replaced node returns with its data, and learns that it was removed.
     cluster.restart(follower).await;
     assert_eq!(cluster.node(follower).consensus.stopped().await, StopReason::Removed);
 }
@@ -62,7 +62,7 @@ async fn who_answers_keeps_its_place_and_nobody_gets_a_vote_that_nobody_lost() {
     assert!(refusal(consensus.replace(follower, id).await, id).contains("no vote"));
     assert_eq!(consensus.replace(99, follower).await, Err(MembershipError::UnknownMember(99)));
     assert_eq!(voters(&cluster).await, [1, 2, 3]);
-    // Removed by hand before, its place is free.
+    // A voter that was removed earlier can still be replaced.
     consensus.remove(follower).await.unwrap();
     assert_eq!(consensus.replace(id, follower).await.unwrap().node_id, id);
     assert_eq!(voters(&cluster).await.len(), 3);

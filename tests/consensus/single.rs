@@ -52,7 +52,7 @@ async fn a_node_that_is_shut_down_in_order_says_so_and_starts_again() {
     assert_eq!(cluster.apply(record(2_000)).await.revision, Revision(2));
 }
 
-/// A peer port that tells what its node does at the moment at which it is closed.
+/// A peer listener that reports its node's role when it is dropped.
 struct WatchedPort {
     port: Box<dyn PeerListener>,
     node: Arc<OnceLock<Consensus>>,
@@ -78,7 +78,7 @@ impl Drop for WatchedPort {
     }
 }
 
-/// The engine writes an error into the log for each question that comes after its end.
+/// openraft logs an error for each request that arrives after its shutdown.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_is_shut_down_takes_no_more_questions_of_others_when_its_engine_ends() {
     let (place, port) = Place::new().await;

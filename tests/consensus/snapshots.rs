@@ -197,7 +197,7 @@ async fn a_follower_that_the_log_no_longer_reaches_catches_up_by_a_snapshot() {
     let node = cluster.node(follower);
     assert!(node.consensus.received().snapshots > 0, "no snapshot was sent");
     assert!(node.consensus.status().snapshot_index.is_some());
-    // And it goes on like everybody else.
+    // Normal replication resumes.
     cluster.apply(record(6_000)).await;
     cluster.agree().await;
 }
@@ -238,8 +238,8 @@ async fn a_node_that_never_took_a_snapshot_starts_without_one() {
     assert_eq!(fs::read_dir(cluster.places[0].path().join("snapshots")).unwrap().count(), 0);
 }
 
-/// Applies records until the node at `place` has purged its log through `index`: what is purged waits for the next snapshot but one. Gives
-/// the revision that comes next.
+/// Applies records until the node at `place` has purged its log beyond `index`, which takes two snapshots.
+/// Returns the next revision.
 async fn apply_until_purged(cluster: &Cluster, place: usize, index: u64) -> Revision {
     for at in 0..5_000 {
         let applied = cluster.apply(record(2_000 + at)).await;
@@ -354,7 +354,7 @@ async fn a_snapshot_of_many_pieces_arrives_whole() {
     let follower = cluster.follower().await;
     cluster.kill(follower);
     let left_at = cluster.node(cluster.leader().await).consensus.status().last_log_index;
-    // More entries than what they come to, so that a snapshot is less than the way to it.
+    // Repeats jobs, so that the snapshot is smaller than the log that it replaces.
     for round in 0..100 {
         let applied = cluster.apply(jobs(round % 25)).await;
         assert!(applied.outcomes.iter().all(|outcome| outcome.result.is_ok()));

@@ -48,7 +48,8 @@ async fn a_majority_that_was_lost_and_comes_back_ends_for_ever_where_it_finds_th
     for place in [1, 2] {
         old.restart(place).await;
     }
-    // In the order in which they end, as their processes would: who follows the other one asks nobody else until that has gone.
+    // Handles them in the order in which they stop. A follower contacts no other node until its leader is
+    // gone.
     let mut left = vec![1, 2];
     while !left.is_empty() {
         let ends = left.iter().map(|place| Box::pin(old.node(*place).consensus.stopped()));

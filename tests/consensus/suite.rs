@@ -57,14 +57,14 @@ async fn a_committed_hint_that_outlived_its_entry_ends_with_the_log() {
     assert_eq!(log.read_committed().await.unwrap(), None);
 }
 
-/// A log that may be closed and opened again before every call. One type for both, because the engine's suite is compiled anew for
-/// each, which takes longer than all that it does.
+/// A log that can be reopened before every call. One type serves both modes, because openraft's suite takes
+/// longer to compile for a type than to run.
 #[derive(Clone)]
 struct Log {
     directory: DataDir,
     open: Arc<Mutex<LogStore>>,
-    /// One test purges an entry that its log never had, in front of those it has. No log of the engine looks like
-    /// that, and the store's chain of entries rightly refuses it when it is opened again.
+    /// Disables reopening. One test purges an entry that its log never had, which openraft itself never does
+    /// and which the store rejects on reopening.
     stays_open: Arc<AtomicBool>,
 }
 

@@ -38,7 +38,7 @@ impl Switch {
         }
     }
 
-    /// From now on, what `peer` answers to `node` comes so much later; what `node` says comes in time.
+    /// Delays the answers from `peer` to `node` by `late`. Requests are not delayed.
     pub fn delay_answers(&self, node: &str, peer: &str, late: Duration) {
         self.late.lock().unwrap().insert((node.to_owned(), peer.to_owned()), late);
     }
@@ -96,7 +96,7 @@ struct Link {
     stream: BoxedStream,
     /// Bytes have vanished, so what follows would make no sense: after healing the connection is reset.
     lost_bytes: bool,
-    /// What has arrived late, and when it may be read; nothing stands for the end.
+    /// Delayed bytes, and when they become readable. An empty buffer marks the end of the stream.
     held: VecDeque<(Instant, Vec<u8>)>,
     is_at_end: bool,
     waking: Pin<Box<Sleep>>,
@@ -143,7 +143,7 @@ impl AsyncRead for Link {
     ) -> Poll<io::Result<()>> {
         if self.switch.is_cut(&self.peer, &self.own) {
             self.lost_bytes = true;
-            // Deadlines look again.
+            // No waker is needed: the caller's timeout wakes the task.
             return Poll::Pending;
         }
         self.reset_if_lost()?;
