@@ -1,6 +1,7 @@
 //! One example of every variant of everything that is stored. `all` fails if a variant has no example.
 //!
-//! To add a variant, append its example to the list of its type. It needs a level that is not frozen (CONTRIBUTING.md).
+//! To add a variant, append its example to the list of its type. It needs a level that is not frozen
+//! (CONTRIBUTING.md).
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Debug};

@@ -78,7 +78,7 @@ fn choice() -> impl Strategy<Value = Choice> {
 pub struct Played {
     /// Every record.
     pub log: Vec<Record>,
-    /// What each gave.
+    /// The result of each record.
     pub applied: Vec<Applied>,
     /// The state at the end.
     pub state: State,
@@ -101,7 +101,8 @@ pub fn play(steps: &[Step]) -> Result<Played, TestCaseError> {
     Ok(player.played)
 }
 
-/// The step that every run begins with: all TaskManagers, a second queue and most jobs, so that runs have something to disturb.
+/// The step that every run begins with: all TaskManagers, a second queue and most jobs, so that runs have
+/// something to disturb.
 fn furnished() -> Step {
     let choice = |kind, who: u8, what, amount| Choice {
         kind,
@@ -284,7 +285,8 @@ impl Player {
         Epoch(if choice.amount < 40 { current.saturating_sub(1) } else { current })
     }
 
-    /// Mostly TaskManagers that take slots in their current registration; at times any, or an older registration.
+    /// Mostly TaskManagers that take slots in their current registration; at times any, or an older
+    /// registration.
     fn placements(&self, choice: &Choice) -> Vec<Placement> {
         let known = self.played.state.task_managers();
         let accepting: Vec<_> =

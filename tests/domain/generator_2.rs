@@ -8,7 +8,8 @@ use super::generator::{Choice, job_name, queue_name, task_manager_name};
 use crate::level_2::*;
 use crate::support::*;
 
-/// Replaces `older` by a command of level 2, gives it fields of level 2, or leaves it, as `choice.level_2` says.
+/// Replaces `older` by a command of level 2, gives it fields of level 2, or leaves it, as `choice.level_2`
+/// says.
 pub fn vary(state: &State, choice: &Choice, older: Command) -> Command {
     let Choice { who, what, amount, .. } = *choice;
     let id = task_manager(&task_manager_name(who));

@@ -54,14 +54,14 @@ fn is_launched(state: &State, id: &AllocationId) -> bool {
 #[derive(Debug, Default)]
 pub struct Model {
     held: BTreeMap<AllocationId, Held>,
-    /// Who held what has ended.
+    /// The job of each ended allocation.
     ended: BTreeMap<AllocationId, JobId>,
     registrations: BTreeMap<TaskManagerId, Registered>,
     stuck: BTreeMap<TaskManagerId, BTreeSet<u32>>,
 }
 
 impl Model {
-    /// Takes in a command that was done for the first time, what was answered and what was told of it.
+    /// Updates the model with an accepted command that is not a replay, its reply and its events.
     pub fn follow(
         &mut self,
         before: &State,
@@ -315,7 +315,7 @@ impl Model {
         placements.iter().map(grant).collect()
     }
 
-    /// What started runs; what failed has ended, also if both are said of it.
+    /// Confirms the started allocations and ends the failed ones. Failure wins if both are reported.
     fn report(&mut self, id: &TaskManagerId, started: &[AllocationId], failed: &[AllocationId]) {
         for started in started {
             if let Some(held) = self.held.get_mut(started).filter(|held| held.task_manager == *id) {

@@ -36,8 +36,8 @@ fn replayed(logs: &[Vec<Record>]) -> String {
     hashes.collect::<Vec<_>>().join(",")
 }
 
-/// The same by replicas that get the records as bytes, in batches of random length; after some of them another replica
-/// goes on from a snapshot.
+/// Like `replayed`, but replicas apply encoded records in random batches, and sometimes restart from a
+/// snapshot.
 fn replayed_in_batches(logs: &[Vec<Record>], cuts: u64) -> String {
     let mut random = StdRng::seed_from_u64(cuts);
     let hashes = logs.iter().map(|log| {

@@ -1,7 +1,7 @@
 //! Properties of every log, tried on random runs.
 //!
-//! `SLOTKEEPER_SEQUENCES` sets how many runs the tests try together (default below). A failure prints the shrunk steps, the seed,
-//! and the command that repeats it.
+//! `SLOTKEEPER_SEQUENCES` sets how many runs the tests try together (default below). A failure prints the
+//! shrunk steps, the seed, and the command that repeats it.
 
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed, TestRunner};
@@ -16,12 +16,13 @@ use crate::support::difference;
 const SEQUENCES: u32 = 600;
 /// How many tests share them.
 const TESTS: u32 = 2;
-/// Records of most runs, at most.
+/// The maximum number of records in an ordinary run.
 const STEPS_MAX: usize = 20;
-/// Records of the others, one in five: up to 200 commands.
+/// The maximum number of records in a long run (one in five): up to 200 commands.
 const STEPS_OF_LONG_RUNS_MAX: usize = 49;
 
-/// Tries a property of a run and of a random place in its log. Of what fails the shrunk steps are printed, not stored.
+/// Checks a property on random runs, each with a random position in its log. Failures are shrunk and printed,
+/// not stored.
 fn holds(property: impl Fn(&Played, usize) -> Result<(), TestCaseError>) {
     let wanted = std::env::var("SLOTKEEPER_SEQUENCES").ok().and_then(|count| count.parse().ok());
     let cases = wanted.unwrap_or(SEQUENCES).div_ceil(TESTS);
@@ -40,12 +41,12 @@ fn holds(property: impl Fn(&Played, usize) -> Result<(), TestCaseError>) {
     }
 }
 
-/// A record as a replica gets it: through bytes.
+/// Encodes and decodes a record, as replication does.
 fn through_bytes(record: &Record) -> Record {
     slotkeeper::replica::open(&slotkeeper::replica::seal(record)).unwrap()
 }
 
-/// A state as a replica gets it that is too far behind: through bytes, with its indexes derived anew.
+/// Encodes and decodes a state and rebuilds its indexes, as installing a snapshot does.
 fn through_snapshot(state: &State) -> State {
     let parts = (state.without_indexes(), state.setting_changes(), state.former_timeout());
     let bytes = codec::at_level(state.feature_level(), || codec::encode(&parts)).unwrap();
@@ -77,8 +78,9 @@ fn replica_of(played: &Played, count: usize) -> State {
     replica
 }
 
-/// The leader plays command by command on its copy; every invariant is checked after every command, and that a refused
-/// command changes nothing. The replica applies record by record, and goes on from a clone that shares its parts.
+/// The leader plays command by command on its copy; every invariant is checked after every command, and that
+/// a refused command changes nothing. The replica applies record by record, and goes on from a clone that
+/// shares its parts.
 #[test]
 fn a_replica_follows_the_leader_to_the_same_state() {
     holds(|played, cut| {

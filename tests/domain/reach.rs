@@ -9,8 +9,8 @@ use slotkeeper::domain::{Command, Event, Record, Rejection, RoundAfter, StaleDec
 use super::examples::{variant_of, variants_of};
 use super::generator::{play, run};
 
-/// What random runs do not reach: the first two need more entries than a run has, the edges refuse the third, runs are
-/// of one cluster, and only the leader gives the last two.
+/// Rejections that random runs need not reach. The first two need longer runs, the third comes mostly from
+/// the API layer, the fourth needs a second cluster, and only the leader gives the last two.
 const OUT_OF_REACH: [&str; 6] = [
     "IdempotencyTableFull",
     "LimitReached",

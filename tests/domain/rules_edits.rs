@@ -7,8 +7,8 @@ use slotkeeper::domain::*;
 use crate::level_2::*;
 use crate::support::*;
 
-/// Declares a line with slots on `a1`, `a2` and `b1`, whose zone is their first letter, and then edits it. Returns which
-/// slots are kept.
+/// Declares a requirement with slots on `a1`, `a2` and `b1`, whose zone is their first letter, and then edits
+/// it. Returns which slots are kept.
 fn kept_after(mut ledger: Ledger, edit: impl FnOnce(&mut Requirement)) -> [bool; 3] {
     let places = ["a1", "a2", "b1"];
     for id in places {

@@ -13,7 +13,7 @@ fn status(reply: &Reply) -> Vec<(String, u32, u32)> {
     requirements.iter().map(told).collect()
 }
 
-/// The pending lines in the order in which they are to be served.
+/// The pending requirements, in scheduling order.
 fn pending(ledger: &Ledger) -> Vec<String> {
     let lines = ledger.state.indexes().pending().iter();
     lines.map(|line| format!("{}/{}", line.job, line.requirement)).collect()

@@ -55,7 +55,7 @@ fn slots_of_a_declared_line_are_served_and_released_together_as_one_by_one() {
     let mut ledger = compare(&ledger, vec![Command::Fulfil(fulfil(&PLACES))], each.collect());
     ledger.fulfil("job", "reduce", &["left"]);
     ledger.wait_ms(500);
-    // What drains is drained with its last slot, between two others.
+    // The drain completes in the middle of the release, with this TaskManager's last slot.
     ledger.reply(Command::Drain { id: task_manager("right"), deadline_ms: None });
     let mut back = held(&ledger);
     back.rotate_left(4);

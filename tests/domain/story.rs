@@ -11,7 +11,7 @@ use uuid::Uuid;
 
 use crate::support::*;
 
-/// The whole story.
+/// Plays the scenario.
 pub fn told() -> Ledger {
     let mut ledger = Ledger::new();
     beginning(&mut ledger);
