@@ -14,7 +14,7 @@ use super::runbook::{steps, steps_after};
 use crate::cluster::{Cluster, SETTLE};
 use crate::drill::{Drill, wait_until_said};
 
-/// So that a log soon begins behind a snapshot.
+/// Frequent snapshots, so that the log is purged early.
 const SHORT_LOG: [&str; 2] = ["--snapshot-interval", "100"];
 
 #[tokio::test(flavor = "multi_thread")]
@@ -59,7 +59,7 @@ async fn a_server_that_can_not_see_how_far_its_journal_went_is_replaced() {
 async fn a_server_without_a_whole_snapshot_is_replaced() {
     let drill = Drill::begin(&SHORT_LOG).await;
     let deadline = Instant::now() + SETTLE;
-    // With the second one the log goes up to the first, and that is done when the third is there.
+    // The second snapshot starts a purge up to the first. That purge is done by the third.
     while (0..3).any(|number| snapshots_taken(drill.cluster.data_dir(number)) < 3) {
         assert!(Instant::now() < deadline, "too few snapshots\n{}", drill.cluster.all_logs());
         drill.wait_for_acknowledgements(50).await;
@@ -90,7 +90,7 @@ async fn a_damaged_server_comes_back_at_its_own_addresses_and_only_in_the_place_
     drill.end().await;
 }
 
-/// Turns bytes of the log over, in three places.
+/// Inverts bytes of the log in three places.
 pub fn flip_bytes(data_dir: &Path) {
     let file = std::fs::File::options().read(true).write(true).open(data_dir.join("log/db")).unwrap();
     let length = file.metadata().unwrap().len();
@@ -124,7 +124,8 @@ fn snapshots_taken(data_dir: &Path) -> u64 {
     snapshots(data_dir).iter().filter_map(number).max().unwrap_or(0)
 }
 
-/// Starts a server whose directory was damaged; it must end as the runbook says. Gives its status and what it said.
+/// Starts a server whose directory was damaged; it must end as the runbook says. Gives its status and what it
+/// said.
 pub fn is_quarantined(cluster: &mut Cluster, victim: usize) -> (Option<i32>, String) {
     cluster.start_server(victim);
     let status = cluster.wait_exit(victim);
@@ -135,17 +136,17 @@ pub fn is_quarantined(cluster: &mut Cluster, victim: usize) -> (Option<i32>, Str
     (status, said)
 }
 
-/// Damages the directory of a follower that is down, under load; gives what it said when it was started again.
+/// Stops a follower under load, damages its directory and replaces it. Returns the log of its failed restart.
 async fn is_refused_and_replaced(damage: impl FnOnce(&Path)) -> String {
     let drill = Drill::begin(&[]).await;
     drill.wait_for_acknowledgements(200).await;
     one_is_refused_and_replaced(drill, damage).await
 }
 
-/// The same in a cluster that is ready for it.
+/// Like `is_refused_and_replaced`, in a running drill.
 async fn one_is_refused_and_replaced(mut drill: Drill, damage: impl FnOnce(&Path)) -> String {
     let victim = (drill.cluster.leader().await + 1) % 3;
-    // What a killed one has acknowledged last is in its journal, and whole whatever becomes of the log.
+    // Stops it gracefully. After a kill, the journal would hold the last entries and could mask the damage.
     drill.cluster.terminate(victim);
     damage(drill.cluster.data_dir(victim));
     let (status, said) = is_quarantined(&mut drill.cluster, victim);

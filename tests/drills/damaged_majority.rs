@@ -13,7 +13,7 @@ use crate::http::Caller;
 
 const JOBS: usize = 120;
 
-/// Turns a byte over wherever this text stands in the log or in the journal; what is there once may be there again, in an older copy.
+/// Corrupts every occurrence of `text` in the log and the journal, including outdated copies.
 fn harm(data_dir: &Path, text: &str) {
     for file in ["log/db", "journal"] {
         let path = data_dir.join(file);
@@ -26,7 +26,7 @@ fn harm(data_dir: &Path, text: &str) {
     }
 }
 
-/// The ids of jobs, none of which is the beginning of another.
+/// Job ids are padded, so that none is a prefix of another.
 fn job(number: usize) -> String {
     format!("a-job-of-its-own-{number:03}")
 }

@@ -1,4 +1,5 @@
-//! Two of three disks are lost for good, gone or damaged: the steps of "The majority is lost for good". And the way back, where they were not.
+//! Drill of "The majority is lost for good": two of three disks are missing or damaged. Also covers members
+//! that turn out to have survived.
 
 use std::path::Path;
 use std::process::{Command, Output};
@@ -14,8 +15,8 @@ use crate::http::{Answer, Call, Caller};
 
 const HEADING: &str = "The majority is lost for good";
 
-/// Makes a new cluster of one out of the directory of `left`, at its addresses, by the first steps of the runbook.
-/// Gives what the recovery printed.
+/// Makes a new cluster of one out of the directory of `left`, at its addresses, by the first steps of the
+/// runbook. Gives what the recovery printed.
 async fn recover(cluster: &mut Cluster, left: usize) -> String {
     let steps = steps(HEADING);
     let [recover, start, list, ..] = &steps[..] else { panic!("the runbook has other steps: {steps:?}") };
@@ -69,7 +70,7 @@ fn others(left: usize) -> [usize; 2] {
     [(left + 1) % 3, (left + 2) % 3]
 }
 
-/// A new cluster of one from the directory of `left`, which has ended, then of three, under the load that went on.
+/// Recovers a cluster from the stopped server `left`, and grows it to three voters under load.
 async fn is_made_three_again(mut drill: Drill, left: usize) {
     let report = recover(&mut drill.cluster, left).await;
     assert!(report.contains("restore epoch   1"), "{report}");
@@ -107,7 +108,7 @@ async fn where_two_of_three_are_damaged_the_third_shows_no_empty_state_and_is_th
     is_made_three_again(drill, left).await;
 }
 
-/// Asks the one server that is left for everything that the load has made: it shows it or refuses.
+/// Checks that the surviving server either lists the workload's data or refuses the read.
 async fn shows_no_empty_state(cluster: &Cluster, left: usize) {
     for list in ["/v1/jobs", "/v1/task-managers", "/v1/allocations"] {
         for consistency in ["stale", "linearizable"] {
@@ -120,7 +121,7 @@ async fn shows_no_empty_state(cluster: &Cluster, left: usize) {
     }
 }
 
-/// The first answer, whatever it is; who starts or is slow is asked again.
+/// Retries until the server gives any answer.
 async fn first_answer(cluster: &Cluster, number: usize, path: &str) -> Answer {
     let api_addr = cluster.addresses(number).0;
     let caller = Caller::new(std::slice::from_ref(&api_addr), 0);
@@ -180,7 +181,7 @@ async fn allocate(caller: &mut Caller, key: &str) -> Value {
     answer.body["allocations"][0].clone()
 }
 
-/// Runs the command at addresses that nobody has.
+/// Runs `slotkeeper recover` with unused addresses.
 fn recover_from(from: &[&Path], into: &Path, although: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_slotkeeper"));
     command.args(["recover", "--yes", "--api-addr", "127.0.0.1:1", "--peer-addr", "127.0.0.1:2"]);
@@ -240,7 +241,8 @@ async fn beside_the_new_cluster_neither_another_one_is_begun_nor_does_the_old_on
     };
     let said = refused(left);
     assert!(said.contains("a new cluster was begun") && said.contains("--force-recovered"), "{said}");
-    // The other directories know nothing of it, but its server is where a former member was.
+    // The other directories have no record of the recovery, but the new server answers at a former member's
+    // address.
     let said = refused(others(left)[0]);
     assert!(said.contains("a server of cluster") && said.contains("--force-running"), "{said}");
     assert!(!into.exists(), "a refused recovery left a directory");
@@ -265,7 +267,7 @@ async fn a_recovery_that_was_a_mistake_is_taken_back_with_all_that_only_the_majo
     let left = cluster.leader().await;
     cluster.kill(left);
     must(&mut caller, ("PUT", "/v1/jobs/after"), "after", &json!({})).await;
-    // As if nobody could reach them until the new server runs.
+    // Simulates members that are unreachable until the recovered server runs.
     others(left).into_iter().for_each(|number| cluster.kill(number));
     recover(&mut cluster, left).await;
     others(left).into_iter().for_each(|number| cluster.start_server(number));

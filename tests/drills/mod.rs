@@ -1,7 +1,7 @@
-//! Drills: what `docs/operations.md` tells a person to do at night, done by its own words to real servers.
+//! Drills: the procedures of `docs/operations.md`, run against real servers.
 //!
-//! The commands are read out of the document, so that a step that does not work fails here. Where the cluster is under load,
-//! the verdict of `chaos/` is over its whole history; a replica that differs is tried without.
+//! The commands are read from the document, so a broken step fails here. For drills under load, the checker
+//! of `chaos/` verifies the whole history.
 
 mod audit;
 mod backup;

@@ -10,11 +10,11 @@ use crate::directories::copy_directory;
 use crate::drill::{must, turn};
 use crate::http::Caller;
 
-/// Slow machines may not change the leader here: only the one to which more was acknowledged notices the older copy.
+/// Long timeouts keep the leader. Only the leader that received the acknowledgements can detect the rollback.
 const PATIENT: [&str; 2] = ["--profile", "slow"];
 
-/// Brings an older copy of a follower's data directory back, and waits until the server has ended for good because of it. Gives
-/// the number of the follower and that of the leader.
+/// Brings an older copy of a follower's data directory back, and waits until the server has ended for good
+/// because of it. Gives the number of the follower and that of the leader.
 async fn bring_back_an_older_copy(cluster: &mut Cluster) -> (usize, usize) {
     let mut caller = Caller::new(&cluster.api_addrs(), 0);
     must(&mut caller, ("PUT", "/v1/jobs/before"), "before", &json!({})).await;

@@ -12,9 +12,9 @@ use crate::cluster::{Cluster, SETTLE};
 use crate::drill::{cluster_document, member, wait_for_member, wait_until_said};
 use crate::http::Caller;
 
-/// The place of a new server.
+/// A new server that replaces a member.
 pub struct Replacement {
-    /// Hands that know its addresses.
+    /// Runs the runbook's commands with this server's addresses.
     pub hands: Hands,
     /// The id of the member that it replaces.
     pub old_id: u64,
@@ -30,7 +30,7 @@ impl Replacement {
         Self::prepare_at(cluster, old, place).await
     }
 
-    /// The same at the addresses of server number `place`, which does not run.
+    /// Like `prepare`, at the addresses of the stopped server `place`.
     pub async fn prepare_at(cluster: &Cluster, old: usize, place: usize) -> Self {
         let mut caller = Caller::new(&cluster.api_addrs(), 0);
         let old_addr = cluster.addresses(old).0;
@@ -45,7 +45,7 @@ impl Replacement {
         Self { hands, old_id, caller, old_addr, place }
     }
 
-    /// Starts the server by this step, also again.
+    /// Starts or restarts the server with this runbook command.
     pub fn start(&self, cluster: &mut Cluster, step: &str) {
         let child = self.hands.start(step, &cluster.folder().join(format!("server-{}.log", self.place)));
         cluster.adopt(self.place, child);
@@ -77,14 +77,14 @@ impl Replacement {
         new_id
     }
 
-    /// Waits until the old member is none any more, the new server votes, and every server that runs is ready.
+    /// Waits until the old member is removed, the new server votes, and all running servers are ready.
     pub async fn wait_until_done(mut self, cluster: &Cluster) {
         let deadline = Instant::now() + SETTLE;
         while is_member(&cluster_document(&mut self.caller).await, self.old_id) {
             assert!(Instant::now() < deadline, "still a member\n{}", cluster.all_logs());
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        // Only now: it may have the address of the old member, who votes too.
+        // Checked after the removal, because the old voter may have the same address.
         self.wait_for(cluster, "voter").await;
         cluster.wait_until_ready(SETTLE).await;
     }
@@ -95,7 +95,8 @@ fn is_member(document: &Value, node_id: u64) -> bool {
     members.is_none_or(|members| members.iter().any(|member| member["node_id"] == node_id))
 }
 
-/// Replaces member number `old` by the two steps of a part of the runbook: a look at the members, and one command.
+/// Replaces member number `old` by the two steps of a part of the runbook: a look at the members, and one
+/// command.
 pub async fn replace(cluster: &mut Cluster, old: usize, steps: &[String]) {
     let [list, start] = steps else { panic!("the runbook has other steps: {steps:?}") };
     let replacement = Replacement::prepare(cluster, old).await;

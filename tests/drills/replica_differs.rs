@@ -21,7 +21,7 @@ use crate::cluster::{Cluster, SETTLE};
 use crate::drill::{cluster_document, must, turn};
 use crate::http::Caller;
 
-/// As many entries as a snapshot needs at the least, and some more.
+/// The smallest snapshot interval, which `WRITES` exceeds.
 const SHORT_LOG: [&str; 2] = ["--snapshot-interval", "100"];
 const WRITES: usize = 160;
 

@@ -1,4 +1,5 @@
-//! The matrix of route and role, on the leader and through a follower, and what a tenant and a worker can see and touch.
+//! The matrix of route and role, on the leader and through a follower, and what a tenant and a worker can see
+//! and touch.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +7,8 @@ use serde_json::{Value, json};
 
 use super::secured::{ADMIN, Secured, eventually};
 
-/// For each route, the roles that may use it beside admin: viewer, tenant, worker, operator; `*` needs no token.
+/// For each route, the roles that may use it beside admin: viewer, tenant, worker, operator; `*` needs no
+/// token.
 const MATRIX: &str = "
     *    GET /livez; GET /readyz; GET /errors/{code}; POST /v1/tokens/bootstrap
     vtwo GET /; GET /openapi.json; GET /v1/cluster; GET /v1/overview; GET /v1/settings; GET /v1/whoami

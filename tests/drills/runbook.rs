@@ -31,8 +31,8 @@ fn reference(text: &str) -> Option<&str> {
     text.split('*').nth(1)
 }
 
-/// What the table of exit statuses sends a person to: the commands of the part that it names, or of the part that this
-/// one names if it has none of its own.
+/// The commands of the section that the table of exit statuses names for `status`. If that section has none,
+/// follows its reference.
 pub fn steps_after(status: Option<i32>) -> Vec<String> {
     let row = format!("| {} |", status.expect("the server ended by itself"));
     let table = part("How a server ends");
@@ -46,23 +46,23 @@ pub fn steps_after(status: Option<i32>) -> Vec<String> {
     steps(reference(&text).unwrap_or_else(|| panic!("`{heading}` has no commands and names no part")))
 }
 
-/// Does steps, with words filled in.
+/// Runs the runbook's commands with their placeholders filled in.
 pub struct Hands {
     words: BTreeMap<String, String>,
 }
 
 impl Hands {
-    /// Hands that talk to these servers.
+    /// Sets the placeholder `SERVERS`.
     pub fn new(servers: &[String]) -> Self {
         Self { words: BTreeMap::from([("SERVERS".to_owned(), servers.join(","))]) }
     }
 
-    /// Fills in `word` from now on.
+    /// Sets the value of a placeholder.
     pub fn fill(&mut self, word: &str, value: impl ToString) {
         self.words.insert(word.to_owned(), value.to_string());
     }
 
-    /// Runs a step that ends well; gives what it printed as data.
+    /// Runs a command that must succeed, and returns its standard output.
     pub fn run(&self, step: &str) -> String {
         let output = self.command(step).stdin(Stdio::null()).output().unwrap();
         let (out, said) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
@@ -70,7 +70,7 @@ impl Hands {
         out.into_owned()
     }
 
-    /// Starts a step that goes on, with its log in a file.
+    /// Starts a long-running command, with its output in `log`.
     pub fn start(&self, step: &str, log: &Path) -> Child {
         let log = std::fs::File::options().create(true).append(true).open(log).unwrap();
         let mut command = self.command(step);
@@ -91,7 +91,7 @@ impl Hands {
         command
     }
 
-    /// Longer words first, because some begin as others do.
+    /// Replaces longer placeholders first, because some contain others.
     fn filled(&self, step: &str) -> String {
         let mut words: Vec<_> = self.words.iter().collect();
         words.sort_by_key(|(word, _)| std::cmp::Reverse(word.len()));

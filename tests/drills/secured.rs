@@ -19,7 +19,8 @@ pub fn host(cluster: &Cluster, number: usize) -> String {
     format!("{}.{}", cluster.addresses(0).0.rsplit_once('.').unwrap().0, number + 1)
 }
 
-/// Makes the CA, the certificates of four servers and the admin token's file, as the manual says. Gives their folder.
+/// Makes the CA, the certificates of four servers and the admin token's file, as the manual says. Gives their
+/// folder.
 pub fn make_files(cluster: &Cluster, name: &str) -> PathBuf {
     let (folder, mut hands) = (cluster.folder().join(name), Hands::new(&[]));
     let [ca, certificate] = &steps("TLS")[..2] else { unreachable!() };

@@ -1,4 +1,5 @@
-//! The life of tokens on real servers: bootstrap, revocation, expiry, rate limits, workers' tokens, audit, and secrecy.
+//! The life of tokens on real servers: bootstrap, revocation, expiry, rate limits, workers' tokens, audit,
+//! and secrecy.
 
 use std::path::Path;
 
