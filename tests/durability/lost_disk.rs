@@ -1,5 +1,5 @@
-//! Disks that are lost under running servers: the data directory or its snapshot folder is gone. The server ends
-//! and says why, the others serve on, and nothing that was acknowledged is lost.
+//! Disks that are lost under running servers: the data directory or its snapshot folder is gone. The server
+//! ends and says why, the others serve on, and nothing that was acknowledged is lost.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +7,7 @@ use crate::cluster::SETTLE;
 use crate::drill::{Drill, cluster_document, ends_for_its_disk, member, wait_for_member};
 use crate::http::Caller;
 
-/// So that a server whose directory is gone would be found out by its next snapshot only much later.
+/// Rare snapshots, so that the server must notice the missing directory without one.
 const LONG_LOG: [&str; 2] = ["--snapshot-interval", "100000"];
 const SHORT_LOG: [&str; 2] = ["--snapshot-interval", "100"];
 

@@ -38,10 +38,10 @@ async fn a_restarted_server_shows_nothing_older_than_what_it_had_shown() {
     (0..3).for_each(|number| cluster.kill(number));
 
     cluster.start_server(1);
-    // What is known of the replicas is told from the moment when its data is open.
+    // The stale cluster status is available as soon as the data directory is open.
     until(&cluster, 1, "/v1/cluster?consistency=stale", 200).await;
     let alone = once(&cluster, 1, stale).await.unwrap();
-    // Whether it knows without the others that all of its log is committed depends on when that news reached its disk.
+    // It can serve alone only if its last commit index had reached the disk.
     if alone.status == 200 {
         assert!(alone.revision >= shown.revision, "{:?} after {:?}", alone.revision, shown.revision);
         assert_eq!(alone.body, shown.body);

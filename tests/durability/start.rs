@@ -10,7 +10,7 @@ use crate::cluster::{Cluster, SETTLE, free_host};
 use crate::drill::{Drill, must};
 use crate::http::Caller;
 
-/// Status of a server that something outside keeps from starting; `docs/operations.md`.
+/// The exit status when an external cause prevents the start (`docs/operations.md`).
 const UNAVAILABLE: i32 = 3;
 
 #[tokio::test(flavor = "multi_thread")]
