@@ -104,8 +104,8 @@ async fn a_leader_that_sleeps_past_its_successors_election_decides_nothing_when_
     drill.end().await;
 }
 
-/// How long the leader stands still: shorter than an election takes, about as long, longer, and longer than TaskManagers
-/// are forgiven their silence.
+/// Pauses of the leader: shorter than an election, about as long, longer, and longer than a TaskManager's
+/// lease.
 const STOPS: [Duration; 4] =
     [Duration::from_millis(100), Duration::from_secs(1), Duration::from_secs(5), Duration::from_secs(20)];
 
@@ -125,7 +125,7 @@ async fn a_leader_that_stands_still_for_any_time_loses_no_task_manager() {
         let leader = drill.cluster.leader().await;
         drill.cluster.signal(leader, Signal::STOP);
         wait_until_stopped(drill.cluster.pid(leader)).await;
-        // The fault itself.
+        // The duration of the pause.
         tokio::time::sleep(stop).await;
         drill.cluster.signal(leader, Signal::CONT);
         drill.wait_for_acknowledgements(60).await;

@@ -100,7 +100,7 @@ async fn an_agent_that_slept_past_its_deadline_is_fenced_and_ends_its_work_itsel
     let ended =
         caller.read(&format!("/v1/allocations/{}", first_id.as_str().unwrap()), SETTLE).await.unwrap();
     assert!(ended.body["reason"].is_string(), "the slot was not taken back: {}", ended.body);
-    // What it may have on its way, or says before it has looked at its clock.
+    // Messages that the agent may have in flight, or may send before it notices the expiry.
     for (call, body) in [
         ("heartbeat", json!({"epoch": 1, "generation": 1})),
         ("confirm", json!({"epoch": 1, "allocation_ids": [first_id]})),
