@@ -99,7 +99,6 @@ fn ids(count: usize) -> Value {
     Value::from(vec!["00000000-0000-0000-0000-000000000001"; count])
 }
 
-/// What a TaskManager says of itself.
 fn wrong_registrations() -> Vec<Case> {
     at(
         "POST /v1/task-managers",
@@ -131,7 +130,6 @@ fn wrong_registrations() -> Vec<Case> {
     )
 }
 
-/// What a TaskManager says that it has.
 fn wrong_profiles() -> Vec<Case> {
     at(
         "POST /v1/task-managers",
@@ -167,7 +165,6 @@ fn wrong_profiles() -> Vec<Case> {
     )
 }
 
-/// What a job asks for.
 fn wrong_allocations() -> Vec<Case> {
     at(
         "POST /v1/jobs/job/allocations",
@@ -206,7 +203,6 @@ fn wrong_allocations() -> Vec<Case> {
     )
 }
 
-/// What a job declares.
 fn wrong_declarations() -> Vec<Case> {
     at(
         "PUT /v1/jobs/job/requirements",
@@ -237,7 +233,6 @@ fn wrong_declarations() -> Vec<Case> {
     )
 }
 
-/// The rest of the requests of jobs.
 fn wrong_jobs() -> Vec<Case> {
     vec![
         ("PUT /v1/jobs/job", json!({"queue": "a/b"}), "queue"),
@@ -256,7 +251,6 @@ fn wrong_jobs() -> Vec<Case> {
     ]
 }
 
-/// The rest.
 fn wrong_others() -> Vec<Case> {
     vec![
         ("POST /v1/task-managers/tm/heartbeat", json!({"generation": 1}), "epoch"),
@@ -297,7 +291,7 @@ fn wrong_others() -> Vec<Case> {
     ]
 }
 
-/// Reads with parameters that are none, and the parameter that the refusal must name.
+/// Reads with an invalid query, and the parameter that the refusal must name.
 const WRONG_QUERIES: [(&str, &str); 21] = [
     ("/v1/jobs?limit=0", "limit"),
     ("/v1/jobs?limit=1001", "limit"),
@@ -322,13 +316,13 @@ const WRONG_QUERIES: [(&str, &str); 21] = [
     ("/v1/jobs/%FF", "path"),
 ];
 
-/// The state as the corpus finds it.
+/// A cluster with the TaskManager and the job that the cases refer to.
 pub async fn prepared() -> Cluster {
     let cluster = Cluster::single().await;
     let api = cluster.api(0);
     api.register("tm", 2).await;
     api.job("job").await;
-    // Nobody sends heartbeats here, and nobody is to be declared lost meanwhile.
+    // The test sends no heartbeats, and its TaskManager must not expire.
     api.patch("/v1/settings", json!({"heartbeat_timeout": "1h"})).await.expect(200);
     cluster
 }

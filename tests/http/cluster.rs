@@ -1,6 +1,6 @@
-//! Some nodes in one process: each has its own server, leader and replica; the log between them is in memory.
+//! Several nodes in one process, each with its own server, leader and replica, over an in-memory log.
 //!
-//! Who leads and whether there is a quorum is set by the test.
+//! The test chooses the leader, and whether it has a quorum.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -39,7 +39,7 @@ pub struct Shared {
     leadership: Vec<watch::Sender<Leadership>>,
     rule: Mutex<Rule>,
     is_poisoned: AtomicBool,
-    /// Whether what the log has taken is not told yet.
+    /// Whether the results of proposals are held back.
     is_held: watch::Sender<bool>,
 }
 
@@ -47,7 +47,7 @@ pub struct Shared {
 struct Rule {
     leader: Option<usize>,
     term: u64,
-    /// Whether the leader reaches a quorum.
+    /// Whether the leader has lost its quorum.
     is_cut_off: bool,
 }
 
@@ -75,7 +75,7 @@ impl Shared {
         if index < self.addresses.len() { Ok(index) } else { Err(MembershipFailure::UnknownMember(node_id)) }
     }
 
-    /// Makes node `index` the leader, or nobody, and tells every node.
+    /// Sets or clears the leader, and notifies every node.
     pub fn elect(&self, leader: Option<usize>) {
         let term = {
             let mut rule = self.rule.lock().unwrap();
@@ -88,17 +88,17 @@ impl Shared {
         }
     }
 
-    /// Takes the quorum away from the leader, without a word to anybody.
+    /// Takes the quorum away from the leader without notifying any node.
     pub fn cut_off_leader(&self) {
         self.rule.lock().unwrap().is_cut_off = true;
     }
 
-    /// Whether looking at the cluster panics.
+    /// Sets whether reading the cluster status panics.
     pub fn poison(&self, is_poisoned: bool) {
         self.is_poisoned.store(is_poisoned, Ordering::Relaxed);
     }
 
-    /// Whether the log keeps to itself what it has taken, as one whose disk is slow does.
+    /// Holds back or releases the results of proposals, to simulate a slow disk.
     pub fn hold(&self, is_held: bool) {
         self.is_held.send_replace(is_held);
     }
@@ -307,7 +307,6 @@ impl Cluster {
         self.leaders[index].note_disk_full(is_full);
     }
 
-    /// The API of node `index`.
     /// Lets the first node accept pools of this provider. No worker starts.
     pub fn name_provider(&self, name: &str) {
         self.leaders[0].set_providers(vec![slotkeeper::domain::Name::new(name).unwrap()]);

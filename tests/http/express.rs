@@ -136,7 +136,8 @@ fn without_times(mut value: Value) -> Value {
     value
 }
 
-/// What is asked, in order; `$0`, `$1` stand for the slots that the first answer gives, `$epoch` for the TaskManager's epoch.
+/// What is asked, in order; `$0`, `$1` stand for the slots that the first answer gives, `$epoch` for the
+/// TaskManager's epoch.
 fn questions() -> Vec<(&'static str, Option<&'static str>, Value)> {
     let heartbeat = "POST /v1/task-managers/tm-1/heartbeat";
     vec![
@@ -165,7 +166,7 @@ fn questions() -> Vec<(&'static str, Option<&'static str>, Value)> {
         (heartbeat, None, json!({"epoch": 999})),
         (heartbeat, None, json!({})),
         ("POST /v1/task-managers/nobody/heartbeat", None, json!({"epoch": 1})),
-        // Who may wait long goes the ordinary way, and its connection with it.
+        // A request that may wait moves its connection off the fast path.
         (ALLOCATE, None, json!({"slots": 100, "wait": "30ms"})),
         (ALLOCATE, None, json!({"slots": 1})),
     ]
@@ -219,7 +220,7 @@ async fn a_connection_changes_to_the_ordinary_way_with_every_byte_that_it_brough
 async fn a_request_that_comes_in_pieces_is_answered_whole() {
     let mut world = World::new("").await;
     let text = request(ALLOCATE, "", "{\"slots\":1}");
-    // Soon enough for the express lane or not, which depends on the machine: the answer is the same.
+    // Timing decides whether the fast path handles a split request. The answer must be equal either way.
     for cut in [1, text.len() / 2, text.len() - 1] {
         world.raw.send(&text[..cut]).await;
         tokio::time::sleep(Duration::from_millis(60)).await;
@@ -280,7 +281,7 @@ async fn what_is_not_decided_here_any_more_is_answered_by_the_next_leader() {
     assert_eq!((&again.status, &again.body), (&first.status, &first.body));
 }
 
-/// Waits until so many requests are being served, besides the one that asks.
+/// Waits until `count` requests are in flight, besides the request for the metrics.
 pub(super) async fn until_in_flight(cluster: &Cluster, count: u32) {
     let wanted = format!("slotkeeper_http_requests_in_flight {}\n", count + 1);
     let began = Instant::now();
@@ -307,7 +308,7 @@ async fn a_client_that_reads_no_answers_keeps_no_place_from_others() {
     let cluster = Cluster::start(1, options).await;
     let mut raw = Raw::connect(cluster.address(0)).await;
     let many = request(ALLOCATE, "", "{\"slots\":1}").repeat(100);
-    // Until its answers fill all that is between, and the server reads no more.
+    // Sends until unread answers fill the socket buffers and the server stops reading.
     while tokio::time::timeout(Duration::from_secs(2), raw.stream.write_all(many.as_bytes())).await.is_ok() {}
     until_in_flight(&cluster, 0).await;
 }
@@ -420,7 +421,7 @@ async fn refusals_on_one_connection_are_held_together_and_not_one_after_the_othe
         for _ in 0..60 {
             assert_eq!(world.raw.answer().await.body["code"], "insufficient_resources");
         }
-        // One after the other, the end of each window would hold a single one of them.
+        // If they were handled one at a time, each window would hold only one refusal.
         if world.metric("slotkeeper_http_refusals_held_total ").await - before >= 30 {
             return;
         }

@@ -87,7 +87,7 @@ async fn a_leader_that_is_not_heard_is_named_to_nobody() {
     assert_eq!(readiness["reasons"], json!(["this node does not hear the leader"]));
 }
 
-/// Found by a storm: one answer named the leader of one term with the number of another.
+/// An answer must not combine the leader of one term with the number of another.
 #[tokio::test]
 async fn leader_and_term_belong_together_also_while_the_leader_changes() {
     let cluster = Cluster::start(3, HttpOptions::default()).await;
@@ -145,7 +145,7 @@ async fn a_leader_without_a_quorum_serves_no_linearizable_read_and_is_not_ready(
 async fn a_leader_judges_settings_only_once_it_has_proved_that_it_leads() {
     let cluster = Cluster::start(1, impatient()).await;
     let api = cluster.api(0);
-    // Too short for the settings that it knows; others may stand by now.
+    // Invalid under the settings that this node knows, which may be outdated without a quorum.
     let too_short = json!({"heartbeat_timeout": "1s"});
     cluster.shared.cut_off_leader();
     assert_eq!(api.patch("/v1/settings", too_short.clone()).await.expect(503).code(), "no_leader");
@@ -221,7 +221,7 @@ async fn a_leader_that_hands_over_may_answer_later_than_its_successor_leads() {
     let (mut stream, _) = listener.accept().await.unwrap();
     assert!(stream.read(&mut [0; 16 * 1024]).await.unwrap() > 0);
     cluster.elect(Some(0)).await;
-    // The lateness is what matters.
+    // The test needs a late answer.
     tokio::time::sleep(Duration::from_millis(500)).await;
     let answer = "HTTP/1.1 200 OK\r\ncontent-type: application/json\r\ncontent-length: 2\r\n\r\n{}";
     stream.write_all(answer.as_bytes()).await.unwrap();
@@ -244,7 +244,7 @@ async fn a_server_that_stops_passes_back_the_whole_of_an_answer_that_the_leader_
         assert!(client.read_buf(&mut answer).await.unwrap() > 0, "closed without a piece of the answer");
     }
     cluster.stop();
-    // Who takes no connection has told all that there are to go.
+    // Once the server refuses new connections, it has told the open ones to close.
     while TcpStream::connect(cluster.address(0)).await.is_ok() {
         tokio::task::yield_now().await;
     }

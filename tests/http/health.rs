@@ -1,4 +1,5 @@
-//! A TaskManager's health over the API, with the real leader: suspicion, stuck slots, drains, twins and launches.
+//! A TaskManager's health over the API, with the real leader: suspicion, stuck slots, drains, twins and
+//! launches.
 
 use std::time::Duration;
 

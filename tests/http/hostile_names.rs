@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 use super::bad_input::prepared;
 use super::cluster::Cluster;
 
-/// Names as they stand in a path, as a browser, a shell, a log or a file system would suffer from them.
+/// Percent-encoded names that could harm a browser, a shell, a log or a file system.
 const HOSTILE_NAMES: [&str; 64] = [
     // Markup and scripts.
     "%3Cscript%3Ealert(1)%3C%2Fscript%3E",
@@ -82,7 +82,8 @@ const HOSTILE_NAMES: [&str; 64] = [
     "%F0%9F%92%A9",
 ];
 
-/// Sends a request as it is written here, because clients rewrite paths with dots; gives head and body of the answer.
+/// Sends a request as it is written here, because clients rewrite paths with dots; gives head and body of the
+/// answer.
 async fn raw(cluster: &Cluster, method: &str, path: &str) -> (String, String) {
     raw_for(cluster, "host: x\r\n", (method, path)).await
 }

@@ -232,7 +232,7 @@ async fn until_served(cluster: &Cluster) {
     assert!(served.starts_with("HTTP/1.1 200"), "{served}");
 }
 
-/// Waits until the server says that so many requests are on it.
+/// Waits until the server reports `wanted` requests in flight.
 async fn until_in_flight(cluster: &Cluster, wanted: usize) {
     until_it_says(cluster, &format!("slotkeeper_http_requests_in_flight {wanted}")).await;
 }
@@ -277,7 +277,7 @@ async fn a_leader_with_more_to_do_than_it_can_turns_wishes_for_slots_away_and_no
         assert!(refused.headers()["retry-after"].to_str().unwrap().parse::<u64>().unwrap() >= 1);
     }
     let given_back = ask(Method::DELETE, "before");
-    // All that were let in, the deletion, and the question itself.
+    // The admitted requests, the deletion, and the request for the metrics.
     until_in_flight(&cluster, IN_PROGRESS_MAX + 2).await;
     cluster.shared.hold(false);
     while let Some(served) = asked.next().await {
@@ -315,7 +315,7 @@ async fn an_http2_client_that_takes_no_answer_is_cut_and_one_that_took_its_answe
         let stalled = client(window);
         let answer = stalled.get(uri.clone()).await.unwrap();
         assert_eq!(answer.status(), 200);
-        // This one, the content one, and that of the question.
+        // The stalled connection, the healthy one, and the one that reads the metrics.
         until_it_says(&cluster, "slotkeeper_http_connections 3").await;
         until_it_says(&cluster, "slotkeeper_http_connections 2").await;
         assert!(answer.into_body().collect().await.is_err(), "the answer came through a window of {window}");

@@ -10,14 +10,15 @@ use serde_json::json;
 use super::cluster::Cluster;
 
 const TASK_MANAGERS: usize = 400;
-/// Clients that look and clients that write, with one request at a time, and clients that send heartbeats.
+/// The number of reading clients, and of writing clients. Each sends one request at a time.
 const CLIENTS: usize = 4;
 const BEATING: usize = 100;
-/// Heartbeats of each; they come in waves, after each proof of leadership.
+/// Heartbeats per client. They are answered in batches, after each confirmation of leadership.
 const HEARTBEATS: usize = 40;
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// Each of them needs the state or the leases, or both. The deadline is on a thread of its own, because those of the runtime may all hang.
+/// Each request locks the state, the leases or both. The timeout runs outside the runtime, whose threads may
+/// all deadlock.
 #[test]
 fn lists_heartbeats_and_rounds_never_wait_for_each_other_for_ever() {
     let (ended, end) = mpsc::channel();

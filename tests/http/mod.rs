@@ -1,5 +1,5 @@
-//! The HTTP server over real connections on loopback, with the real leader and the real state behind it. Only the
-//! Raft log is replaced: `cluster.rs` applies to every replica at once what the leader proposes.
+//! The HTTP server over real connections on loopback, with the real leader and the real state behind it. Only
+//! the Raft log is replaced: `cluster.rs` applies to every replica at once what the leader proposes.
 
 mod api;
 mod bad_input;

@@ -1,4 +1,5 @@
-//! The OpenAPI document: stored as it is served, complete, and in step with the contract and the problem codes.
+//! The OpenAPI document: stored as it is served, complete, and in step with the contract and the problem
+//! codes.
 //!
 //! `tests/regenerate` rewrites `docs/openapi.json`.
 
@@ -116,7 +117,8 @@ fn every_page_says_what_happened_why_and_what_to_do() {
     }
 }
 
-/// Checks that the pattern at `pointer` and the reader of `T` agree on every concatenation of one text of each part.
+/// Checks that the pattern at `pointer` and the reader of `T` agree on every concatenation of one text of
+/// each part.
 fn assert_pattern_is_the_grammar<T: DeserializeOwned>(pointer: &str, parts: &[&[&str]]) {
     let document = document();
     let pattern = document.pointer(&format!("/components/schemas/{pointer}/pattern")).expect(pointer);

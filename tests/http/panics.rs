@@ -43,10 +43,10 @@ fn runs_its_case_if_it_is_a_child() {
     }
 }
 
-/// On one node that is asked itself and on one that forwards.
+/// Causes a panic in a direct request and in a forwarded one.
 async fn poisoned_requests() {
     let cluster = Cluster::start(2, Default::default()).await;
-    // Both look at the cluster once to learn which it is.
+    // Lets both nodes learn the cluster's id before reading the status panics.
     cluster.api(1).get("/v1/cluster").await.expect(200);
     cluster.shared.poison(true);
     let failed = cluster.api(0).get("/v1/cluster").await.expect(500);

@@ -12,7 +12,8 @@ use slotkeeper::http::HttpOptions;
 use super::api::{Answered, Api};
 use super::cluster::Cluster;
 
-/// Codes that other tests provoke (`elections`, `forwarding`, `limits`, the drills), or that only a fault inside the server can.
+/// Codes that other tests provoke (`elections`, `forwarding`, `limits`, the drills), or that only a fault
+/// inside the server can.
 const ELSEWHERE: [&str; 23] = [
     "file_unavailable",
     "agent_unreachable",

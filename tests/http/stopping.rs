@@ -25,7 +25,7 @@ async fn a_server_that_stops_answers_what_it_has_and_closes() {
     world.raw.send(&request(ALLOCATE, "", "{\"slots\":1}").repeat(2)).await;
     until_in_flight(&world.cluster, 2).await;
     stop(&world, idle).await;
-    // What nobody reads must not break the connection before the answers have arrived.
+    // An unread request must not reset the connection before the answers arrive.
     world.raw.send(&request(ALLOCATE, "", "{\"slots\":1}")).await;
     world.cluster.shared.hold(false);
     assert_eq!(slots_of(&world.raw.answer().await), Some(1));
@@ -55,7 +55,7 @@ async fn who_sends_on_behind_the_last_answer_of_a_server_that_stops_gets_the_who
     let mut world = World::new("").await;
     world.cluster.api(0).register("tm-2", 1_000).await;
     let idle = idle_connection(&world).await;
-    // More than a connection takes that nobody reads.
+    // The answer exceeds the socket's buffer while the client does not read.
     world.raw.send(&request(ALLOCATE, "", "{\"slots\":1000}")).await;
     world.raw.stream.readable().await.unwrap();
     stop(&world, idle).await;

@@ -124,7 +124,7 @@ async fn a_failed_start_is_explained_while_the_job_stays_away() {
     let body = json!({"task_manager_id": "tm-1", "session_id": "s1", "address": "tm-1:6122", "slots": 3});
     let epoch = api.post("/v1/task-managers", body).await.expect(201).json()["epoch"].clone();
     api.job("job").await;
-    // Each time the job stays away for twice as long, so that in the end there is time to look.
+    // Each failure doubles the time on the blocklist, until the test can observe it.
     for _ in 0..6 {
         let wait = json!({"slots": 1, "wait": "60s"});
         let granted = api.post("/v1/jobs/job/allocations", wait).await.expect(200).json();
