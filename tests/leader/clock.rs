@@ -10,7 +10,7 @@ use super::rig::{Rig, eventually, keyed, put_job};
 /// The wall clock when a manual rig begins.
 const START_MS: u64 = 1_700_000_000_000;
 const HOUR_MS: u64 = 3_600_000;
-/// Longer than what is not written down of the time in a session without a round.
+/// Longer than the interval at which an idle leader records the time.
 const QUIET: Duration = Duration::from_secs(120);
 
 fn now_ms(rig: &Rig) -> u64 {
@@ -69,7 +69,7 @@ async fn time_goes_on_at_three_to_five_quarters_whatever_the_wall_clock_shows() 
     assert_eq!(now_ms(&rig), 2_000);
 }
 
-/// On a clock that leaps to the next timer; the wall clock of the machine stands still beside it.
+/// tokio's paused clock jumps to the next timer, while the real wall clock hardly moves.
 #[tokio::test(start_paused = true)]
 async fn the_time_is_recorded_also_while_nothing_is_decided() {
     let rig = Rig::new().await;

@@ -47,7 +47,8 @@ fn holder(standing: &Standing) -> &str {
     &standing.holder.as_ref().unwrap().candidate
 }
 
-/// Moves the clock, and waits until another election's lease of that length shows that leases have been judged.
+/// Moves the clock, and waits until another election's lease of that length shows that leases have been
+/// judged.
 async fn advance(rig: &Rig, ms: u64) {
     let sentinel = name("sentinel");
     rig.leader.campaign(&sentinel, &candidacy("sentinel", ms), future::ready(())).await.unwrap();

@@ -87,7 +87,7 @@ async fn a_process_that_stood_still_begins_a_new_session() {
     eventually("a new session begins", || rig.replica.read().session() > before).await;
 }
 
-/// Found by a test of the whole program that ran many times: one caller was told what another one had asked for.
+/// After a pause, no caller may get the outcome of another caller's round.
 #[tokio::test]
 async fn a_process_that_stood_still_answers_everybody_with_the_outcome_of_their_own_round() {
     let rig = Rig::manual().await;
@@ -125,8 +125,8 @@ async fn a_submission_that_takes_too_long_ends_as_unknown_once_proposed() {
     assert_eq!(commands, 2, "what was refused never happens");
 }
 
-/// Found by a storm: rounds are proposed one after the other without waiting, a leader that loses touch with its quorum for
-/// a moment takes one of them not into the log and the next one does.
+/// Rounds are pipelined. If the leader briefly loses its quorum, the log may reject one round and accept the
+/// next.
 #[tokio::test]
 async fn a_round_that_rests_on_one_that_was_not_taken_does_nothing() {
     let rig = Rig::new().await;

@@ -90,10 +90,10 @@ async fn what_is_not_confirmed_or_granted_after_the_heartbeat_was_sent_is_not_ju
     let seen = rig.generation();
     let pending = granted(&rig.leader.submit(allocate("job", 1, 0)).await.unwrap())[0].id;
     for _ in 0..3 {
-        // On its way since before the grant; the confirmation overtook it.
+        // This heartbeat was sent before the grant, and arrives after the confirmation.
         rig.beat(epoch, before, Some(&[])).await;
     }
-    // The grant that nobody has confirmed may be waiting for its slot.
+    // An unconfirmed grant may still be waiting for its slot.
     for _ in 0..3 {
         rig.beat(epoch, rig.generation(), Some(&[late])).await;
     }

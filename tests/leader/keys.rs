@@ -94,7 +94,7 @@ async fn a_key_is_remembered_across_sessions() {
     assert!(again.replayed);
 }
 
-/// On a clock that leaps to the next timer.
+/// Runs on tokio's paused clock, which jumps to the next timer.
 #[tokio::test(start_paused = true)]
 async fn new_keys_are_refused_without_the_log_while_all_are_taken_and_served_again_when_they_have_aged() {
     let rig = Rig::with(LeaderOptions::default()).await;

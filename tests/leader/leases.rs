@@ -93,7 +93,7 @@ async fn a_heartbeat_keeps_a_task_manager_alive_and_says_what_it_holds() {
     assert!(!is_lost(&rig.replica.read(), "tm"));
 }
 
-/// Moves the clock by more than a session stands at once.
+/// Advances the clock in steps that are small enough to keep the session.
 async fn advance_far(rig: &Rig, ms: u64) {
     for (number, at) in (0..ms).step_by(STEP_MS).enumerate() {
         let (step, sentinel) = ((ms - at).min(STEP_MS as u64), format!("sentinel-{number}"));

@@ -77,7 +77,7 @@ impl LoopbackLog {
         self.inner.lock().unwrap().pending.len()
     }
 
-    /// All rounds that were proposed, as the commands' counts.
+    /// All records that were proposed.
     pub fn proposed(&self) -> Vec<Record> {
         self.inner.lock().unwrap().proposed.clone()
     }

@@ -163,7 +163,7 @@ async fn a_round_is_bounded_in_bytes_and_a_larger_command_goes_alone() {
     assert!(matches!(&*rig.submit(huge).await.result, Err(Rejection::UnknownJob(_))));
 }
 
-/// Each round waits then until the one before it is answered, and rests on what that one left.
+/// Each round then waits for the previous one, and is planned on its result.
 #[tokio::test]
 async fn a_leader_that_takes_its_copy_anew_at_every_chance_goes_on_as_before() {
     let rig = Rig::with(LeaderOptions { copy_changes_max: 1, ..options() }).await;

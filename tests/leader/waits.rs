@@ -115,7 +115,7 @@ async fn a_declaration_of_many_slots_gets_all_that_there_is_room_for() {
     rig.until("all are granted", |state| holds(state, "large") == 2_500).await;
 }
 
-/// Asks for a label that nobody has.
+/// Requires a label that the ordinary TaskManagers lack.
 fn zoned(rules: &mut PlacementRules) {
     labelled(rules, "zone");
 }
@@ -160,7 +160,7 @@ async fn what_can_not_be_served_gives_nobody_of_lower_priority_its_place() {
     assert_eq!(holds(&rig.replica.read(), "growing"), 0);
 }
 
-/// Four who change their jobs over and over; each change lets everybody be tried again.
+/// Starts four clients that keep changing their jobs. Each change makes the scheduler retry waiting demand.
 fn others(rig: &Rig) -> Vec<tokio::task::JoinHandle<()>> {
     let change = |number| {
         let leader = rig.leader.clone();
@@ -211,7 +211,7 @@ async fn a_declaration_behind_thousands_that_can_not_be_served_has_a_turn_too() 
     others.iter().for_each(tokio::task::JoinHandle::abort);
 }
 
-/// A job with 256 lines that want a slot where there is this label.
+/// A job with 256 requirements, each for one slot on a TaskManager with `label`.
 async fn wanting_label(rig: &Rig, (job, priority): (&str, i32), label: &str) {
     let names: Vec<_> = (0..256).map(|number| format!("line-{number}")).collect();
     // Without minimums, so that each is a demand of its own and not part of one gang.
@@ -232,7 +232,7 @@ async fn while_a_request_waits_for_thousands_of_declarations_no_lower_priority_g
         wanting_label(&rig, (&format!("low-{number}"), 0), "zone").await;
     }
     rig.job("asking", 5).await;
-    // The slot comes while the walk after another change is at one place or another.
+    // Varies how far the scheduling pass has come when the slot appears.
     for (number, turns) in (0..600).step_by(100).enumerate() {
         let mut asked = allocate("asking", 1, 30_000);
         let Intent::Allocate(request) = &mut asked.intent else { unreachable!("it allocates") };
