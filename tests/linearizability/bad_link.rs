@@ -72,7 +72,7 @@ fn where_order_is_kept_no_frame_passes_another_one_of_its_direction() {
         assert!(numbers(&departures, direction).is_sorted());
     }
     assert_eq!(link.seen().overtaken, 0);
-    // Waiting for the one before makes a frame later, and never later than the latest may be.
+    // Keeping the order may delay a frame, but never beyond the delay plus the jitter.
     let latest = departures.iter().map(|(at, _, number)| *at - arrivals[*number]).max().unwrap();
     assert!(latest <= HUNDRED_MS + FORTY_MS);
 }

@@ -62,7 +62,7 @@ fn release(at: (u64, u64), job: u8, numbers: &[u16]) -> Operation {
     operation(at, Action::Release { job, ids }, Outcome::Done)
 }
 
-/// An operation whose outcome was told when all was over.
+/// An operation whose outcome was learned after the run.
 fn late(operation: Operation) -> Operation {
     Operation { ended_ns: None, ..operation }
 }
@@ -330,8 +330,8 @@ fn illegal_losses_and_limits() -> Vec<Story> {
     ]
 }
 
-/// What goes on beside a story, without a bearing on it: nothing; heartbeats of the other job; a master that is named again
-/// and again; requests whose answers are lost and that ask for too much.
+/// Unrelated operations to mix into a history: none, another job's heartbeats, repeated puts of a master, or
+/// oversized requests without answers.
 fn beside(kind: usize) -> Vec<Operation> {
     let span = |number: u64| (number * 2, number * 2 + 7);
     match kind {
@@ -375,7 +375,7 @@ fn an_illegal_story_is_found() {
     assert!(looked_at >= 100, "{looked_at}");
 }
 
-/// Whether the check of everything finds something in `history`, whose revisions are `revisions`.
+/// The invariant violations of `history` with these `revisions`.
 fn alarms(mut history: Vec<Operation>, revisions: &[u64]) -> Vec<String> {
     for (operation, revision) in history.iter_mut().zip(revisions) {
         operation.revision = Some(*revision);

@@ -25,7 +25,7 @@ pub fn setting() -> Setting {
     Setting { parts: 1, jobs: JOBS, slots: u32::from(SLOTS), maximum: MAXIMUM }
 }
 
-/// A service that is right.
+/// A correct sequential implementation.
 struct Service {
     maximum: u32,
     held: BTreeMap<u16, (u8, Held)>,
@@ -89,7 +89,8 @@ impl Service {
     }
 }
 
-/// A legal history of `length` operations by `clients` clients; every `lost`th loses its answer (0: none does).
+/// A legal history of `length` operations by `clients` clients; every `lost`th loses its answer (0: none
+/// does).
 pub fn legal(seed: u64, clients: u16, length: usize, lost: u32) -> Vec<Operation> {
     let mut random = StdRng::seed_from_u64(seed);
     let mut service = Service {

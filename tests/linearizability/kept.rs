@@ -12,7 +12,7 @@ const PASS: u8 = 0;
 const VIOLATION: u8 = 1;
 const INVALID: u8 = 2;
 
-/// What a run leaves that asks for so many answers, so many of them during faults, and was short of this beside.
+/// The text of a history file with this required coverage and these shortfalls.
 fn kept(operations: &[Operation], (completed, in_fault): (usize, usize), shortfalls: &[&str]) -> String {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("history.jsonl");
@@ -39,7 +39,7 @@ fn sound() -> Vec<Operation> {
     generator::legal(1, 3, 60, 0)
 }
 
-/// As if nobody had answered those that `is_lost` names.
+/// Removes the answers of the operations that match `is_lost`.
 fn unanswered(mut operations: Vec<Operation>, is_lost: impl Fn(&Operation) -> bool) -> Vec<Operation> {
     for operation in operations.iter_mut().filter(|operation| is_lost(operation)) {
         (operation.ended_ns, operation.revision, operation.outcome) = (None, None, Outcome::Unknown);
