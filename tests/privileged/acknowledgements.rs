@@ -27,7 +27,7 @@ async fn nothing_is_acknowledged_before_a_majority_has_synced_it() {
     let _turn = turn().await;
     let mut cluster = Cluster::start(program::path(), 3, &["--profile", "slow"]).await;
     let mut caller = Caller::new(&cluster.api_addrs(), 0);
-    // Its TaskManager never reports; nothing must be lost by that while the tracer makes everything slow.
+    // The TaskManager sends no heartbeats, and must not expire while tracing slows the servers.
     let settings = json!({"heartbeat_timeout": "1h"});
     must(&mut caller, ("PATCH", "/v1/settings"), "settings", &settings).await;
     let worker =
@@ -46,7 +46,7 @@ async fn nothing_is_acknowledged_before_a_majority_has_synced_it() {
     for client in clients {
         acknowledged.extend(client.await.unwrap());
     }
-    // So few steps stay in the journal; a server that stops gives them to its log, and writes a tip record.
+    // These few writes all fit in the journal. A graceful stop moves them to sled and writes a checkpoint.
     let follower = (cluster.leader().await + 1) % 3;
     assert_eq!(cluster.terminate(follower), Some(0), "{}", cluster.log_tail(follower));
     tracer.detach().unwrap();
@@ -54,7 +54,7 @@ async fn nothing_is_acknowledged_before_a_majority_has_synced_it() {
     let findings = proof::examine(&trace, &traced);
     println!("{} keys, {} appends, {} tips", findings.keys.len(), findings.appends, findings.tips);
     assert!(findings.broken.is_empty(), "{:#?}", findings.broken);
-    // What was not seen is not proven.
+    // Every acknowledged key must appear in the trace, or it was not checked.
     let seen: BTreeSet<String> = findings.keys.into_iter().collect();
     let unseen: Vec<_> = acknowledged.difference(&seen).collect();
     assert!(unseen.is_empty(), "acknowledged, but not in the trace: {unseen:?}");

@@ -1,7 +1,8 @@
 //! Clocks that are wrong: nothing in a cluster may depend on them.
 //!
-//! libfaketime shows a server another wall clock, which a test sets while the server runs; the monotonic clock goes on
-//! unharmed, or both go too fast or too slow. A time namespace gives a restarted server another monotonic clock.
+//! libfaketime shows a server another wall clock, which a test sets while the server runs; the monotonic
+//! clock goes on unharmed, or both go too fast or too slow. A time namespace gives a restarted server another
+//! monotonic clock.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -15,7 +16,8 @@ use super::http::Caller;
 
 const HOUR: i64 = 3_600;
 const DAY: i64 = 24 * HOUR;
-/// A busy machine may change no leader here: only the clocks are on trial, and all times of a profile are in much the same proportion.
+/// Long timeouts, so that a busy machine causes no election. All profiles have similar ratios between their
+/// timeouts.
 const PATIENT: [&str; 2] = ["--profile", "slow"];
 /// Steps of the wall clock, one a second.
 const STEPS: usize = 8;
@@ -42,7 +44,7 @@ impl WallClock {
         clock
     }
 
-    /// Sets the clock so many seconds before or after the right time.
+    /// Sets the clock's offset in seconds.
     fn set(&self, offset: i64) {
         let fresh = self.file.with_extension("fresh");
         std::fs::write(&fresh, format!("{offset:+}")).unwrap();
@@ -50,7 +52,7 @@ impl WallClock {
     }
 }
 
-/// Waits until a server writes something into its log at a time that is off by so much.
+/// Waits until a server logs a timestamp that is off by `offset` seconds.
 async fn wait_until_logged(cluster: &Cluster, number: usize, offset: i64) {
     let deadline = Instant::now() + SETTLE;
     let minute = || {
@@ -81,7 +83,7 @@ async fn no_wall_clock_changes_a_lease_an_order_or_a_token() {
         let leader = drill.cluster.leader().await;
         clocks[leader].set(offset);
         drill.wait_for_acknowledgements(100).await;
-        // The end of its leadership is what a leader writes down.
+        // A transfer makes the leader log a line with a timestamp.
         let key = format!("hand-over-{offset}");
         must(&mut caller, ("POST", "/v1/cluster/transfer-leadership"), &key, &json!({})).await;
         wait_until_logged(&drill.cluster, leader, offset).await;
@@ -90,7 +92,7 @@ async fn no_wall_clock_changes_a_lease_an_order_or_a_token() {
         for (number, clock) in clocks.iter().enumerate() {
             clock.set(if (step + number) % 2 == 0 { HOUR } else { -HOUR });
         }
-        // The pace of the steps, not a wait for anything.
+        // Paces the clock steps.
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
     drill.wait_for_acknowledgements(100).await;
@@ -100,9 +102,9 @@ async fn no_wall_clock_changes_a_lease_an_order_or_a_token() {
     drill.end().await;
 }
 
-/// How fast each server's clocks run, both of them, in times of the right pace.
+/// The rate of each server's wall and monotonic clocks, relative to real time.
 const RATES: [f64; 3] = [1.1, 0.9, 1.0];
-/// By so many seconds the wrong clocks must be off in the end, or they were not wrong.
+/// The minimum final drift in seconds, which shows that the fault had an effect.
 const OFF_BY: f64 = 2.0;
 
 /// How many seconds a server's clock is ahead.
@@ -146,8 +148,8 @@ async fn clocks_that_run_a_tenth_too_fast_or_too_slow_lose_no_task_manager() {
     drill.end().await;
 }
 
-/// Puts a program on a monotonic clock of its own. A new time namespace is that of the children, which older kernels do not
-/// change with the program; so the program is put into it by hand.
+/// Runs a program with a shifted monotonic clock. Older kernels do not enter a new time namespace on exec, so
+/// the command enters it explicitly.
 const ELSEWHERE: [&str; 8] = [
     "unshare",
     "--time",

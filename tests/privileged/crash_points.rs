@@ -1,9 +1,9 @@
-//! A process that is killed at a system call of its own, one after the other: opening, votes, appends, truncations, purges
-//! and snapshots end at every kind of call that changes files.
+//! Crash-point test: kills a writer at successive system calls that change files, during opening, votes,
+//! appends, truncations, purges and snapshots.
 //!
-//! `strace` delivers the kill at the n-th call of one kind; it counts per thread, so one number stands for a few places.
-//! `SLOTKEEPER_CRASH_POINTS=1500` tries so many numbers of each kind instead of those that are spread here. What is written differs
-//! from run to run.
+//! `strace` kills at the n-th call of one kind. It counts per thread, so one number covers a few call sites.
+//! `SLOTKEEPER_CRASH_POINTS=1500` tries calls 1 to 1,500 instead of `NUMBERS`. The data differs from run to
+//! run.
 
 use std::path::Path;
 use std::time::Duration;
@@ -15,10 +15,11 @@ use crate::repeat::Repeat;
 use crate::script::requests_in;
 use crate::store::{directory, open, quick_directory};
 
-/// Every kind of call with which the storage room changes files.
+/// The system calls with which the storage module changes files.
 const CALLS: [&str; 8] =
     ["pwrite64", "write", "fdatasync", "fsync", "sync_file_range", "rename", "unlink", "openat"];
-/// The numbers of the call at which the process is killed: close together where files begin, farther apart later.
+/// The numbers of the call at which the process is killed: close together where files begin, farther apart
+/// later.
 const NUMBERS: [u64; 38] = [
     1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 22, 24, 27, 29, 35, 42, 50, 60,
     72, 86, 103, 124, 149, 179, 215, 258, 310, 372,

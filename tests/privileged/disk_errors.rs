@@ -1,4 +1,5 @@
-//! Disks that refuse or hang under a running server: the process ends, the cluster goes on, and nothing is lost.
+//! Disks that refuse or hang under a running server: the process ends, the cluster goes on, and nothing is
+//! lost.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -8,9 +9,9 @@ use super::trace;
 
 /// Status of a server whose disk refused something; `docs/operations.md`.
 const STORAGE: i32 = 74;
-/// From the first fault to the end of the process. The bars of the design are 2 s after an error and 12 s after a sync that hangs, of
-/// which the watchdog alone may take 11.25 s. A busy machine adds to both, the more so under a tracer, so what it took is
-/// printed, and this much is asserted for both.
+/// The time limit from the first fault to the exit. The targets are 2 s after an error and 12 s after a hung
+/// sync, of which the watchdog may take 11.25 s. Load and tracing add to both, so the test prints the time
+/// and asserts only this bound.
 const END_MAX: Duration = Duration::from_secs(20);
 
 /// Which server has the bad disk.
@@ -22,11 +23,11 @@ enum Role {
 
 /// What `strace` does to a server.
 struct Fault {
-    /// To which of its calls.
+    /// The system call.
     call: &'static str,
-    /// In which file of its data directory; `None`: in all.
+    /// The affected file in the data directory, or `None` for all files.
     file: Option<&'static str>,
-    /// In the words of `strace`.
+    /// The fault, in the syntax of `strace -e inject`.
     what: &'static str,
 }
 
@@ -52,7 +53,7 @@ async fn a_sync_that_failed_once_is_not_tried_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_that_failed_once_is_not_tried_again() {
-    // What `journal-end` lacks is no loss, so not every write may fail here.
+    // Targets only the journal, because a failed write to `journal-end` loses no data.
     let fault = Fault { file: Some("journal"), ..inject("pwrite64", "error=EIO:when=3") };
     ends_and_comes_back(Role::Leader, fault).await.assert_nothing_is_tried_again();
 }
@@ -85,7 +86,7 @@ async fn a_follower_whose_disk_hangs_is_ended_by_its_watchdog() {
     assert!(ending.log.contains("the disk hangs"), "the reason is not named");
 }
 
-/// What a server with a bad disk left.
+/// The log and the trace of a server that exited on a disk fault.
 struct Ending {
     /// The end of its log.
     log: String,
@@ -94,7 +95,8 @@ struct Ending {
 }
 
 impl Ending {
-    /// After an error the kernel may have dropped what it could not write, and a second try would succeed without it.
+    /// After an error the kernel may have dropped what it could not write, and a second try would succeed
+    /// without it.
     fn assert_nothing_is_tried_again(&self) {
         let calls = trace::calls(&self.trace);
         let failed = calls.iter().find(|call| call.returned < 0).expect("a call was made to fail");
@@ -136,7 +138,7 @@ async fn ends_and_comes_back(role: Role, fault: Fault) -> Ending {
     let tracer = Strace::attach(&[pid], &options, drill.cluster.folder()).unwrap();
     wait_until_it_has_exited(pid, &drill.cluster.log_tail(victim)).await;
     let ended = SystemTime::now();
-    // A tracer that holds back a thread keeps what is left of the process until it is gone itself.
+    // The process cannot be reaped while the tracer delays one of its threads.
     drop(tracer);
     let status = drill.cluster.wait_exit(victim);
     let log = drill.cluster.log_tail(victim);
@@ -152,8 +154,7 @@ async fn ends_and_comes_back(role: Role, fault: Fault) -> Ending {
     ending
 }
 
-/// Waits until the first thread of a process is gone, which is what is left when it has asked to exit. Bounded by the
-/// watchdog's 10 s and what a slow machine adds until the first fault and after it.
+/// Waits until the main thread has exited. The deadline covers the watchdog's 10 s and a slow machine.
 async fn wait_until_it_has_exited(pid: u32, log_so_far: &str) {
     let deadline = Instant::now() + 2 * END_MAX;
     while !strace::has_exited(pid) {

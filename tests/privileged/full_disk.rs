@@ -1,7 +1,8 @@
 //! Full disks under running servers.
 //!
-//! Writes are refused with `disk_full`, releases and expiries go on, a server with free space takes over, and a server
-//! that filled its disk returns by the steps of "The disk is full". Each server has its own tmpfs, which needs root.
+//! Writes are refused with `disk_full`, releases and expiries go on, a server with free space takes over, and
+//! a server that filled its disk returns by the steps of "The disk is full". Each server has its own tmpfs,
+//! which needs root.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -15,7 +16,7 @@ use super::drill::{must, turn, wait_until_said};
 use super::http::{Answer, Call, Caller};
 use super::runbook::{Hands, steps_after};
 
-/// Less than the floor of these servers, 16 MiB, is left of 40 MiB with the ballast.
+/// With the ballast, less than the servers' free-space floor of 16 MiB remains.
 const DISK_SIZE: &str = "size=40m";
 const BALLAST_BYTES: usize = 26 << 20;
 const DISK_PAGES_MAX: usize = (40 << 20) / 4096;
@@ -37,7 +38,7 @@ impl SmallDisk {
         std::fs::write(self.ballast(), vec![0; BALLAST_BYTES]).unwrap();
     }
 
-    /// Leaves nothing at all, in a directory that somebody has kept.
+    /// Fills the disk completely, and returns the directory of the filler file.
     fn fill_up(&self) -> PathBuf {
         let kept = self.0.join("kept");
         std::fs::create_dir(&kept).unwrap();
@@ -78,7 +79,8 @@ fn disks(cluster: &Cluster) -> Vec<SmallDisk> {
     (0..3).map(mount).collect::<Result<_, _>>().expect("mounting needs root")
 }
 
-/// Fills them all, and waits until each server has seen it: one that has not looked yet would take the writes of the others.
+/// Fills them all, and waits until each server has seen it: one that has not looked yet would take the writes
+/// of the others.
 async fn fill_all(cluster: &Cluster, disks: &[SmallDisk]) {
     disks.iter().for_each(SmallDisk::fill);
     for number in 0..disks.len() {
@@ -143,7 +145,7 @@ async fn where_all_disks_are_full_a_leader_stays_and_declares_lost_who_is_silent
     let beating = tokio::spawn(async move {
         let path = "/v1/task-managers/tm/heartbeat";
         while heart.unkeyed("POST", path, &heartbeat, SETTLE).await.is_some() {
-            // The pace of heartbeats, not a wait for anything.
+            // The heartbeat interval.
             tokio::time::sleep(Duration::from_millis(300)).await;
         }
     });

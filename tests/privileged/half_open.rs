@@ -13,7 +13,8 @@ use super::drill::{must, turn};
 use super::http::Caller;
 use super::private_network::{DOOMED_CLIENTS, HOST, PrivateNetwork};
 
-/// What a client may be doing when it vanishes: nothing after an answer, waiting for one, and sending a request.
+/// What a client may be doing when it vanishes: nothing after an answer, waiting for one, and sending a
+/// request.
 const REQUESTS: [&str; 3] = [
     "GET /livez HTTP/1.1\r\nhost: a\r\n\r\n",
     "GET /livez HTTP/1.1\r\nhost: a\r\n\r\nGET /v1/task-managers/tm/allocations?generation=2&wait=5s HTTP/1.1\r\nhost: a\r\n\r\n",

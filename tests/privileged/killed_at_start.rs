@@ -1,4 +1,5 @@
-//! Crash recovery: `strace` kills a starting server at one system call after another, and the server must start again.
+//! Crash recovery: `strace` kills a starting server at one system call after another, and the server must
+//! start again.
 
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};

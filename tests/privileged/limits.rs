@@ -19,7 +19,7 @@ const SLOW: Duration = Duration::from_secs(10);
 const ELECTIONS_FOR_ONE: u64 = 2;
 /// How many leaders are killed beside a slow server.
 const ELECTIONS: usize = 3;
-/// What a server may still take once the limit is set; twice as much is asked for beside it.
+/// The memory left to a server under the limit. The ballast allocates twice as much.
 const HEADROOM_BYTES: u64 = 24 << 20;
 
 /// A group that is limited by this controller, if one can be made; says which.
@@ -32,7 +32,7 @@ fn group(controller: &str) -> Option<Group> {
     made
 }
 
-/// What the processes of a group hold that can not be taken from them.
+/// The group's anonymous memory, which the kernel cannot reclaim.
 fn held_bytes(group: &Group) -> u64 {
     let name = if group.version == Version::One { "rss" } else { "anon" };
     group.number("memory.stat", name).unwrap()
@@ -60,7 +60,7 @@ fn kills(group: &Group) -> u64 {
     group.number(file, "oom_kill").unwrap()
 }
 
-/// Gives a process a tenth of a processor; says by what.
+/// Limits a process to a tenth of a processor, and prints the mechanism.
 fn tenth_of(pid: u32) -> Tenth {
     let tenth = Tenth::of(pid);
     println!("the processor is limited by {}", tenth.how());
@@ -74,7 +74,7 @@ async fn a_leader_with_a_tenth_of_a_processor_loses_nothing() {
     let mut caller = Caller::new(&drill.cluster.api_addrs(), 0);
     let first_term = term(&mut caller).await;
     let tenth = tenth_of(drill.cluster.pid(leader));
-    // The fault itself.
+    // The duration of the fault.
     tokio::time::sleep(SLOW).await;
     assert!(tenth.times() > 0, "it was not held back");
     drill.wait_for_acknowledgements(60).await;
@@ -85,7 +85,7 @@ async fn a_leader_with_a_tenth_of_a_processor_loses_nothing() {
     drill.end().await;
 }
 
-/// Kills leaders so that nobody is elected without the vote of a server that has a tenth of a processor.
+/// Kills leaders, so that each election needs the vote of the throttled server.
 #[tokio::test(flavor = "multi_thread")]
 async fn leaders_are_elected_by_a_server_that_has_a_tenth_of_a_processor() {
     // As `docs/operations.md` advises for such machines.
@@ -96,7 +96,7 @@ async fn leaders_are_elected_by_a_server_that_has_a_tenth_of_a_processor() {
     while killed < ELECTIONS {
         let leader = drill.cluster.leader().await;
         if leader == slow {
-            // Killed, it would come back with a whole processor.
+            // Transfers leadership instead, because a restart would remove the CPU limit.
             let mut caller = Caller::new(&drill.cluster.api_addrs(), 0);
             handed_over += 1;
             let key = format!("away-{handed_over}");
@@ -120,7 +120,7 @@ struct Ballast(Child);
 
 impl Ballast {
     fn take_in(group: &Group, bytes: u64) -> Self {
-        // `tail` keeps what has no end of a line.
+        // `tail` buffers its whole input, which has no newline.
         let script = format!("echo $$ > \"$0\" && head -c {bytes} /dev/zero | tail");
         let procs = group.folder.join("cgroup.procs");
         let child =
@@ -131,7 +131,7 @@ impl Ballast {
 
 impl Drop for Ballast {
     fn drop(&mut self) {
-        // It ends by itself or by the kernel once the server's memory is its own.
+        // After the server's death, the ballast finishes or the kernel kills it.
         let _status = self.0.wait();
     }
 }
@@ -143,7 +143,7 @@ async fn a_server_that_is_killed_for_its_memory_comes_back() {
     match group("memory") {
         None => drill.cluster.kill(victim),
         Some(group) => {
-            // It is the first that the kernel ends.
+            // Makes the server the OOM killer's first victim.
             let enter = format!(
                 "echo $$ > {} && echo 1000 > /proc/self/oom_score_adj && exec \"$0\" \"$@\"",
                 group.folder.join("cgroup.procs").display()

@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-/// Runs a program; its words are the error.
+/// Runs a program. A failure includes its standard error.
 pub fn run(program: &str, arguments: &[&str]) -> Result<(), String> {
     let output =
         Command::new(program).args(arguments).output().map_err(|error| format!("{program}: {error}"))?;
     let code = output.status.code().unwrap_or(-1);
-    // Up to 3, the repair of a file system says that it has repaired it.
+    // `e2fsck` exits with 1 to 3 after a successful repair.
     if code == 0 || (program == "e2fsck" && code < 4) {
         return Ok(());
     }
@@ -22,8 +22,8 @@ pub fn run(program: &str, arguments: &[&str]) -> Result<(), String> {
     Err(format!("{program} {arguments:?} ended with {code}: {words}"))
 }
 
-/// Stops processes and waits until none of their threads runs, in the kernel neither: before that, a copy of their disk is
-/// not of one moment. On a busy machine a thread may go on for some milliseconds after the signal.
+/// Stops processes and waits until all their threads have stopped, so that a copy of their disk is
+/// consistent. On a busy machine, a thread may run for milliseconds after the signal.
 pub fn freeze(processes: &[u32]) -> Result<(), String> {
     for process in processes {
         let id = Pid::from_raw(i32::try_from(*process).unwrap()).unwrap();
@@ -71,7 +71,7 @@ impl Mounted {
 impl Drop for Mounted {
     fn drop(&mut self) {
         if run("umount", &[text(&self.point)]).is_err() {
-            // Somebody still holds a file open; the mount must go nevertheless.
+            // A process still has a file open, so unmount lazily.
             run("umount", &["-l", text(&self.point)]).unwrap();
         }
     }

@@ -14,8 +14,8 @@ use crate::repeat::Repeat;
 use crate::script::requests_in;
 use crate::store::{open, quick_directory};
 
-/// Which files are lied about, how many bytes are claimed, which is no more than any write there has, and at which call of one
-/// thread.
+/// The file, the byte count that the skipped write returns, and the call numbers to try. No real write to
+/// that file is smaller than the count.
 const LIES: [(&str, u64, &[u64]); 3] = [
     ("log/db", 16, &[1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 12, 14, 16, 20]),
     ("tip", 256, &[1, 2, 3, 10, 20, 30]),
@@ -24,7 +24,7 @@ const LIES: [(&str, u64, &[u64]); 3] = [
 /// Long enough for a loaded machine.
 const AT_MOST: Duration = Duration::from_secs(60);
 
-/// Lets one call of a writer lie; gives what came of it, or nothing if no thread came so far.
+/// Skips one write and returns the outcome, or `None` if no thread reached that call.
 fn lie(file: &str, claimed_bytes: u64, number: u64, seed: u64) -> Option<String> {
     let room = quick_directory();
     let (home, report, trace) =

@@ -1,9 +1,8 @@
-//! The power fails under load, for all three servers at once or for one of them: they go on with what had reached the disk, and
-//! nothing that was acknowledged is lost.
+//! Power cuts under load, on all three servers or on one. No acknowledged write may be lost.
 //!
-//! Servers that lose their power together share a disk of their own. They are stopped, the disk is copied without what only the
-//! page cache knows, they are killed, and the copy takes the disk's place. `store_power_cut.rs` proves that such a copy
-//! is one. `SLOTKEEPER_POWER_CUTS` sets how many cuts each test makes (5 if not set).
+//! Servers that lose power together share a private disk. The test pauses them, copies the disk without the
+//! page cache, kills them and swaps in the copy. `store_power_cut.rs` shows that such a copy drops unsynced
+//! data. `SLOTKEEPER_POWER_CUTS` sets the number of cuts per test.
 
 use std::ops::Range;
 
@@ -12,9 +11,9 @@ use super::drill::Drill;
 use super::loop_device;
 use super::small_disk::SmallDisk;
 
-/// Snapshots are written, and the log behind them goes, between the cuts.
+/// Frequent snapshots, so that the log is purged between cuts.
 const SHORT_LOG: [&str; 2] = ["--snapshot-interval", "300"];
-/// Its history is read again and again, so a cluster does not live for a night.
+/// Long runs use several clusters, to keep each history short.
 const CUTS_OF_A_CLUSTER: usize = 5;
 /// Unless `SLOTKEEPER_POWER_CUTS` sets another number. Two cuts reach both the leader and a follower.
 const CUTS: usize = 2;
@@ -52,7 +51,7 @@ async fn nothing_is_lost_when_the_power_fails_for_all_at_once() {
     }
 }
 
-/// A follower without something that it had acknowledged would hear of it from the leader, and end.
+/// A follower that had lost an acknowledged entry would learn so from the leader, and exit.
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_lost_when_the_power_fails_for_one_and_the_others_serve_on() {
     for cuts in clusters() {

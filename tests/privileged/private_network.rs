@@ -1,7 +1,7 @@
 //! Network namespaces for one test: one for each server, and one for the clients with a bridge between them.
 //!
-//! No packet leaves them, so every run can use the same addresses. A removed server closes no connection. Dropping the
-//! value deletes the namespaces. Needs root and iproute2, which `tests/run-privileged` installs.
+//! No packet leaves them, so every run can use the same addresses. A removed server closes no connection.
+//! Dropping the value deletes the namespaces. Needs root and iproute2, which `tests/run-privileged` installs.
 
 use std::fs::File;
 use std::os::fd::AsFd;
@@ -9,12 +9,12 @@ use std::process::Command;
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-/// What stands before the number in an address.
+/// The prefix of all addresses.
 pub const HOST: &str = "10.77.0.";
 /// A second address of the clients, which can vanish.
 pub const DOOMED_CLIENTS: &str = "10.77.0.253";
 
-/// Three servers and the clients; `$0` is what all namespaces are called before the dash.
+/// Creates the namespaces of three servers and the clients. `$0` is the prefix of their names.
 const MAKE: &str = "
 ip netns add $0-clients
 ip -n $0-clients link set lo up
@@ -34,19 +34,18 @@ done";
 
 /// The network of one test.
 pub struct PrivateNetwork {
-    /// What its namespaces are called before the dash.
+    /// The prefix of the namespaces' names.
     pub name: String,
 }
 
 impl PrivateNetwork {
-    /// Makes it.
     pub fn new() -> Self {
         let network = Self { name: format!("slotkeeper-test-{}", std::process::id()) };
         network.run(MAKE);
         network
     }
 
-    /// Runs `work` where the clients are. The threads and processes that it starts are there too.
+    /// Runs `work` in the clients' namespace, which its threads and processes inherit.
     pub fn among_clients<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
         let there = File::open(format!("/run/netns/{}-clients", self.name)).unwrap();
         let enter = || {
@@ -62,7 +61,7 @@ impl PrivateNetwork {
         self.run(&format!("ip -n $0-clients link set server{} down", number + 1));
     }
 
-    /// Ends that.
+    /// Undoes `unplug_server`.
     pub fn plug_in_server(&self, number: usize) {
         self.run(&format!("ip -n $0-clients link set server{} up", number + 1));
     }
@@ -81,7 +80,7 @@ impl PrivateNetwork {
 impl Drop for PrivateNetwork {
     fn drop(&mut self) {
         for end in ["1", "2", "3", "clients"] {
-            // What was not made is as good as gone.
+            // The namespace may never have been created.
             let _gone =
                 Command::new("ip").args(["netns", "delete", &format!("{}-{end}", self.name)]).output();
         }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use super::trace::{self, Call};
 
-/// What slots of the tip record and copies of a journal's frame begin at.
+/// The alignment of checkpoint slots and journal frames.
 const BLOCK_BYTES: usize = 4096;
 const ENVELOPE_BYTES: usize = 18;
 
@@ -50,7 +50,7 @@ struct Disk {
     tip_syncs: Vec<Call>,
 }
 
-/// Holds the trace against the rules.
+/// Checks the trace against the rules.
 pub fn examine(trace: &str, servers: &[Traced]) -> Findings {
     let calls = trace::calls(trace);
     let disks: Vec<Disk> = servers.iter().map(|server| Disk::of(server, &calls)).collect();
@@ -164,7 +164,7 @@ fn appends(calls: &[Call], server: &Traced, disk: &Disk, findings: &mut Findings
     }
 }
 
-/// Rule 3.
+/// Rule 3 for one server's checkpoints.
 fn tips(server: &Traced, disk: &Disk, findings: &mut Findings) {
     findings.tips += disk.tip_writes.len();
     for tip in &disk.tip_writes {
@@ -291,8 +291,7 @@ fn number(bytes: &mut &[u8]) -> Option<u64> {
     Some(u64::from_le_bytes(value))
 }
 
-/// A trace made by hand, in which all is well: one request, and the disks of three servers, one of which put the entry into
-/// its log at once.
+/// A valid example trace of one request on three servers, one of which writes the entry directly to sled.
 const GOOD: &str = r#"1 recvfrom(9<TCP:[h1:7400->c:1]>, "POST /v1/jobs/j/allocations HTTP/1.1\r\nidempotency-key: key-7\r\n\r\n{}", 99, 0, NULL, NULL) = 66
 1 pwrite64(5</d1/journal>, "..key-7..", 9, 0) = 9
 1 fdatasync(5</d1/journal> <unfinished ...>

@@ -1,4 +1,5 @@
-//! A file system that turns read-only under a running server: the server exits, the others keep serving, and no acknowledged write is lost.
+//! A file system that turns read-only under a running server: the server exits, the others keep serving, and
+//! no acknowledged write is lost.
 
 use super::cluster::SETTLE;
 use super::drill::{Drill, ends_for_its_disk};
@@ -16,7 +17,7 @@ async fn servers_whose_disk_turns_read_only_end_and_come_back_when_it_is_repaire
         let disk = disks[victim].take().unwrap();
         disk.turn_read_only();
         let said = ends_for_its_disk(&mut drill, victim);
-        // What is under way fails with another error than what comes later.
+        // The OS error depends on whether a write was in flight, so only the advice is checked.
         assert!(said.contains("check the disk and restart it"), "{said}");
         drill.wait_for_acknowledgements(100).await;
         disks[victim] = Some(disk.repair());

@@ -14,12 +14,12 @@ use super::strace::Strace;
 
 /// Elections are due after 200 to 300 ms of silence.
 const LONGER_THAN_AN_ELECTION: Duration = Duration::from_millis(350);
-/// Acknowledgements of one look, which take some ten syncs after one another.
+/// Acknowledgements per observation window, which take about ten consecutive syncs.
 const LOOK: usize = 60;
-/// Other work on the machine may cost a leader its lease now and then; slow syncs would cost it in every look.
+/// Other load may cost the leader its lease in some windows. If slow syncs did, every window would fail.
 const LOOKS_MAX: usize = 12;
 
-/// Makes every sync of these servers so much longer; gives the tracer, and the trace that tells of them.
+/// Delays every sync of these servers. Returns the tracer and its trace file.
 fn slow_down(drill: &Drill, servers: &[usize], longer_by: Duration) -> (Strace, PathBuf) {
     let pids: Vec<u32> = servers.iter().map(|number| drill.cluster.pid(*number)).collect();
     let trace = drill.cluster.folder().join("slow-syncs");

@@ -13,7 +13,7 @@ use super::loop_device::{self, Mounted, run, text};
 const IMAGE_BYTES: u64 = 256 << 20;
 
 pub struct SmallDisk {
-    /// Before the room, so that it is unmounted first.
+    /// Declared before `room`, so that it is unmounted before the directory is removed.
     mounted: Option<Mounted>,
     room: TempDir,
 }
@@ -54,12 +54,12 @@ impl SmallDisk {
         self.put_back("disk.img")
     }
 
-    /// Keeps what has reached the disk up to now, apart from what the page cache knows.
+    /// Copies the disk image, without data that is only in the page cache.
     pub fn copy_what_is_durable(&self) {
         run("cp", &["--sparse=always", text(&self.path("disk.img")), text(&self.path("copy.img"))]).unwrap();
     }
 
-    /// Puts what was kept in the place of the disk, as after a power cut. No server may run.
+    /// Replaces the disk with that copy, as after a power cut. No server may be running.
     pub fn go_on_with_the_copy(mut self) -> Self {
         self.mounted = None;
         std::fs::rename(self.path("copy.img"), self.path("disk.img")).unwrap();

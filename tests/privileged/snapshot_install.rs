@@ -12,11 +12,12 @@ use super::cluster::{Cluster, SETTLE};
 use super::drill::Drill;
 
 const SHORT_LOG: [&str; 2] = ["--snapshot-interval", "100"];
-/// The calls by which something gets into the log, gets its name or becomes durable.
+/// The system calls that write, rename or sync files.
 const CALLS: &str = "pwrite64,fdatasync,fsync,rename";
-/// For so long each waits before it is made: time enough to see it and to kill.
+/// Delays each call long enough for the test to see it and kill the server.
 const HELD_BACK: &str = "delay_enter=40ms";
-/// Sync, name and directory of the snapshot; write and sync of the log and of the tip record.
+/// The snapshot's sync, rename and directory sync, then a write and a sync each of the log and the
+/// checkpoint.
 const POINTS: usize = 7;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -35,7 +36,8 @@ async fn a_server_that_is_killed_while_it_installs_a_snapshot_starts_again_and_c
     assert!(kinds.len() > 1, "all kills came at {kinds:?}");
 }
 
-/// Kills `follower`, and waits until no other server has the log that it needs: that goes back to the snapshot before the newest one.
+/// Kills `follower`, and waits until no other server has the log that it needs: that goes back to the
+/// snapshot before the newest one.
 async fn leave_behind(cluster: &mut Cluster, follower: usize) {
     cluster.kill(follower);
     let saved = |number| cluster.log(number).matches("snapshot saved").count();

@@ -9,7 +9,7 @@ use crate::loop_device::{self, Mounted};
 use crate::script::{Script, requests_in};
 use crate::store::{answer, open, quick_directory};
 
-/// The directory of an image, which has to outlive what is mounted from it, and that: a disk of 96 MiB.
+/// Mounts a disk of 96 MiB. The returned directory holds its image, and must outlive the mount.
 fn small_disk() -> (TempDir, Mounted) {
     let room = quick_directory();
     let image = room.path().join("disk.img");
@@ -18,7 +18,7 @@ fn small_disk() -> (TempDir, Mounted) {
     (room, mounted)
 }
 
-/// Leaves not a byte.
+/// Fills the disk completely.
 fn fill_up(mounted: &Mounted) {
     let mut ballast = fs::File::create(mounted.point.join("ballast")).unwrap();
     while std::io::Write::write_all(&mut ballast, &[0; 4096]).is_ok() {}
@@ -50,7 +50,7 @@ fn a_full_disk_stops_the_store_and_with_space_again_nothing_is_missing() {
     assert_eq!(fatal.borrow_and_update().clone(), Some(error.clone()));
     drop(store);
     fs::remove_file(&ballast).unwrap();
-    // The failed store keeps the engine's file locked in this process, so a copy is opened.
+    // The failed store keeps sled's file locked in this process, so a copy is opened.
     let copy = quick_directory();
     crate::store::copy_directory(&home, copy.path());
     let store = open(copy.path()).unwrap();

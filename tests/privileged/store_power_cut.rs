@@ -1,9 +1,9 @@
 //! Power cuts: what was acknowledged is on the disk and not only in the page cache.
 //!
-//! A file system in a file is mounted through a loop device. A writer process works on it and acknowledges to a file
-//! outside. At a random moment the writer is stopped and the backing file is copied: the copy holds what had reached
-//! the disk, not what only the page cache knew. The copy is repaired as after a crash, mounted, and opened. Killing a
-//! process alone would prove nothing here, because the page cache survives it.
+//! A file system in a file is mounted through a loop device. A writer process works on it and acknowledges to
+//! a file outside. At a random moment the writer is stopped and the backing file is copied: the copy holds
+//! what had reached the disk, not what only the page cache knew. The copy is repaired as after a crash,
+//! mounted, and opened. Killing a process alone would prove nothing here, because the page cache survives it.
 //!
 //! `SLOTKEEPER_STORE_POWER_CUTS` sets how many cuts (8 if not set). `loop_device.rs` says what they need.
 
@@ -145,15 +145,15 @@ fn a_power_cut_shows_when_syncs_are_left_out() {
     );
 }
 
-/// What a cut has taken.
+/// The data loss after a power cut.
 #[derive(Debug, PartialEq)]
 enum Loss {
     None,
     /// Opening says that something is missing.
     Named,
-    /// Nothing is left that could tell: as a directory that never was.
+    /// Data is lost together with the checkpoint, so the directory looks new.
     Whole,
-    /// Opening goes well over less than what was acknowledged, beside a record that could tell.
+    /// Opening succeeds without acknowledged data, although a checkpoint exists.
     Silent,
 }
 

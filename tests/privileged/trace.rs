@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 /// A system call.
 #[derive(Debug, Clone)]
 pub struct Call {
-    /// Its name.
     pub name: String,
     /// What the first argument stands for: the path of a file, or `TCP:[LOCAL->REMOTE]`.
     pub target: String,
