@@ -1,4 +1,5 @@
-//! The providers that need no outside system. `real/` has the others, and both run the suite in `contract.rs`.
+//! The providers that need no outside system. `real/` has the others, and both run the suite in
+//! `contract.rs`.
 
 mod bench;
 mod contract;

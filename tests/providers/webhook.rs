@@ -1,4 +1,5 @@
-//! The provider `webhook` against fixed answers. `real/webhook.rs` runs the contract against the example receiver.
+//! The provider `webhook` against fixed answers. `real/webhook.rs` runs the contract against the example
+//! receiver.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

@@ -1,7 +1,7 @@
 //! A double of YARN's ResourceManager: its Services API and its list of applications.
 //!
-//! Routes, statuses and states follow Hadoop 3's source and documentation. Containers are local processes. The
-//! diagnostics of a failed service are made up; real YARN may say less.
+//! Routes, statuses and states follow Hadoop 3's source and documentation. Containers are local processes.
+//! The diagnostics of a failed service are made up; real YARN may say less.
 
 use std::collections::BTreeMap;
 use std::os::unix::process::CommandExt;

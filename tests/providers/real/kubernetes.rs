@@ -1,4 +1,5 @@
-//! The provider `kubernetes` on a real API server, scheduler and kubelet, with only the rights that the manual lists.
+//! The provider `kubernetes` on a real API server, scheduler and kubelet, with only the rights that the
+//! manual lists.
 
 use std::fs;
 

@@ -1,4 +1,5 @@
-//! The providers that need Docker, Kubernetes or Python. `tests/providers/run` sets these up and runs the tests.
+//! The providers that need Docker, Kubernetes or Python. `tests/providers/run` sets these up and runs the
+//! tests.
 
 mod docker;
 mod kubernetes;
