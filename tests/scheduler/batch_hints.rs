@@ -9,7 +9,7 @@ use slotkeeper::scheduler::{
 
 use super::world::{World, cpu, labels, name, request, static_offer};
 
-/// The same strategy under another name, without its habit.
+/// Wraps a strategy under another name, without its batch hint.
 struct Asked<S>(S, &'static str);
 
 impl<S: Strategy> Strategy for Asked<S> {

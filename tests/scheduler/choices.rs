@@ -161,7 +161,7 @@ fn take(world: &mut World, planner: &mut Planner, step: &Step) -> Result<(), Tes
             }
             world.register(number(*id).as_str(), &offer(*kind), pairs(Some(*zone), Some(*rack)));
         }
-        // Those that are not known any more refuse, which is fine.
+        // These commands may fail for TaskManagers that are gone.
         Step::Cordon(id) => drop(world.try_apply(Command::Cordon { id: number(*id) })),
         Step::Drain(id) => drop(world.try_apply(Command::Drain { id: number(*id), deadline_ms: None })),
         Step::Lose(id) => {

@@ -176,7 +176,7 @@ fn what_can_not_be_planned_is_refused_with_the_reason() {
     assert!(matches!(unknown, Err(Rejection::InvalidCommand { field, .. }) if field == "strategy"));
 }
 
-/// The strategy of one's own that the documentation promises: the TaskManager with the most slots free.
+/// A custom strategy that chooses the TaskManager with the most free slots.
 struct MostSlotsFree;
 
 impl Strategy for MostSlotsFree {

@@ -215,7 +215,7 @@ impl<'a> Reference<'a> {
         }
     }
 
-    /// Slots that fit one after the other on those who would take one now, whatever the queue says.
+    /// How many slots fit on the eligible workers, ignoring the queue's limits.
     fn room(&self) -> u32 {
         let mut room = 0;
         for worker in &self.workers {

@@ -29,13 +29,13 @@ impl World {
         }));
     }
 
-    /// One round of the walk; every answer must stand. Gives the lines that were served, with how many slots.
+    /// Runs one round and applies its grants. Returns each served requirement with its number of slots.
     fn serve(&mut self, walk: &mut RequirementCursor, budget: WalkBudget) -> Vec<(String, usize)> {
         walk.begin_round(budget);
         self.serve_on(walk)
     }
 
-    /// The same within a round.
+    /// Like `serve`, but continues the current round.
     fn serve_on(&mut self, walk: &mut RequirementCursor) -> Vec<(String, usize)> {
         let mut served = Vec::new();
         while let Some(fulfil) = walk.next(&self.state, &self.registry, &self.avoidance) {
@@ -304,7 +304,7 @@ fn a_walk_that_is_held_begins_at_the_top_when_something_has_changed_there() {
 
 #[test]
 fn a_walk_is_not_through_because_those_behind_are_held() {
-    // The change finds the walk among the lines that are let, or among those that are held.
+    // The change comes while the cursor is among the eligible requirements, or among those held back.
     for lines_before_the_change in [8, 24] {
         let mut world = World::with(&["tm-1"], &static_offer(9));
         world.put_job("urgent", "default", 5);

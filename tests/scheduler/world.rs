@@ -10,7 +10,7 @@ pub struct World {
     pub state: State,
     pub registry: Registry,
     pub avoidance: Blocklist,
-    /// What `avoidance` was told.
+    /// A copy of the entries of `avoidance`.
     pub avoided: BTreeSet<(TaskManagerId, Option<JobId>)>,
 }
 
@@ -110,7 +110,7 @@ impl World {
         self.apply(Command::PutJob { id: job(id), queue, priority, job_master_id: None, lease_ms: None });
     }
 
-    /// Keeps `of`, or everybody, away from a TaskManager, or lets them back.
+    /// Adds or removes a TaskManager's blocklist entry for the job `of`, or for all jobs.
     pub fn keep_away(&mut self, id: &TaskManagerId, of: Option<JobId>, is_away: bool) {
         let subject = (id.clone(), of);
         if is_away {
@@ -135,7 +135,7 @@ impl World {
         plan_allocation(&self.state, request, &self.registry, &self.avoidance).unwrap()
     }
 
-    /// Plans and applies; the plan must stand.
+    /// Plans a request and applies the plan, which must be accepted.
     pub fn allocate(&mut self, request: &AllocationRequest) -> Plan {
         let plan = self.plan(request);
         let command = Allocate {

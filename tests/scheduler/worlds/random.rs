@@ -1,4 +1,5 @@
-//! Seeded worlds that mix all features. `SLOTKEEPER_WORLDS` sets their number, and `SLOTKEEPER_SEED` replays one.
+//! Seeded worlds that mix all features. `SLOTKEEPER_WORLDS` sets their number, and `SLOTKEEPER_SEED` replays
+//! one.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -122,7 +123,8 @@ fn disturb(world: &mut World, random: &mut StdRng, step: usize, crashed: &mut BT
             }
             world.pass(1);
             let job = state.jobs().get(&slot.job).unwrap();
-            // Other ends, an incomplete gang, a drain or a lending limit may rightly keep the slot from returning.
+            // Other ends, an incomplete gang, a drain or a lending limit may rightly keep the slot from
+            // returning.
             let is_calm = world.history[since..]
                 .iter()
                 .filter(|(_, event)| matches!(event, Event::AllocationEnded { .. }))
