@@ -1,4 +1,5 @@
-//! What makes daily work short, on a development cluster: output formats, short ids, Flink's paths, metrics, the example client.
+//! What makes daily work short, on a development cluster: output formats, short ids, Flink's paths, metrics,
+//! the example client.
 
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;

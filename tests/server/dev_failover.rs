@@ -1,4 +1,5 @@
-//! A fail-over in `slotkeeper dev`, as a person causes and sees it: `dev kill`, `events`, `wait`, alarms and metrics.
+//! A fail-over in `slotkeeper dev`, as a person causes and sees it: `dev kill`, `events`, `wait`, alarms and
+//! metrics.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Stdio};

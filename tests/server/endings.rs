@@ -80,7 +80,7 @@ fn a_data_directory_in_use_ends_with_3_and_a_signal_ends_the_first_server_with_0
     let folder = tempfile::tempdir().unwrap();
     let data_dir = folder.path().join("data");
     let mut first = alone(&data_dir, &free_address());
-    // The lock file is there a moment before it is locked; an identity is written by who has the lock.
+    // The lock file exists before it is locked. The identity is written only under the lock.
     let identity = data_dir.join("identity");
     super::dev::eventually("the first server has locked its directory", || identity.exists());
     let mut second = alone(&data_dir, &free_address());
@@ -106,7 +106,8 @@ fn a_directory_that_is_started_somewhere_else_ends_with_2_and_says_where_its_nod
     assert!(errors.contains("--peer-addr") && errors.contains(&format!("knows at {own}")), "{errors}");
 }
 
-/// Adds a record to the log of a server that has ended, as a later release would have written it. Gives its index.
+/// Adds a record to the log of a server that has ended, as a later release would have written it. Gives its
+/// index.
 fn append_of_later_release(data_dir: &Path) -> u64 {
     let mut options = DataDirOptions::new(uuid::Uuid::new_v4);
     options.free_space_floor_bytes = Some(0);

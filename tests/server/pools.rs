@@ -133,7 +133,8 @@ fn killed_leaders_start_each_worker_once_and_leak_none() {
         let leader = members.iter().find(|member| member["role"] == "leader").unwrap_or(&members[0]);
         let leader = apis.iter().position(|api| leader["api_addr"] == **api).unwrap();
         call(&servers, &format!("pools set a --min {}", (kill * workers).div_ceil(kills)));
-        // The pause is the point of the fault: it moves the kill over the decision, the call and the record of its result.
+        // The pause is the point of the fault: it moves the kill over the decision, the call and the record
+        // of its result.
         std::thread::sleep(std::time::Duration::from_millis((kill * 13 % 70) as u64));
         running[leader] = None;
         running[leader] = start(leader);

@@ -12,12 +12,12 @@ pub const DEADLINE: Duration = Duration::from_secs(120);
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_slotkeeper");
 
-/// A command of the program, apart from the environment of whoever runs the tests.
+/// A command for the program, without inherited `SLOTKEEPER_*` variables.
 pub fn slotkeeper(arguments: &[&str]) -> Command {
     apart(PROGRAM, arguments)
 }
 
-/// The same for any program.
+/// A command for any program, without inherited `SLOTKEEPER_*` variables.
 pub fn apart(program: &str, arguments: &[&str]) -> Command {
     let mut command = Command::new(program);
     command.args(arguments);
@@ -47,7 +47,7 @@ fn limited(limit: &str, arguments: &[&str]) -> Command {
 /// A running process, killed when the test is done with it.
 pub struct Running {
     child: Child,
-    /// What it says, for when the test fails.
+    /// Its standard error, for failure reports.
     errors: File,
 }
 
@@ -56,7 +56,7 @@ impl Running {
         Self::start_heard(slotkeeper(arguments))
     }
 
-    /// May open so many files.
+    /// Starts the program with a limit of `count` open files.
     pub fn start_with_files(count: u32, arguments: &[&str]) -> Self {
         Self::start_heard(limited(&format!("-n {count}"), arguments))
     }
@@ -66,7 +66,7 @@ impl Running {
         Self::start_with(command, errors.try_clone().unwrap().into(), errors)
     }
 
-    /// What it says goes into a pipe that is full one day, because nobody reads it.
+    /// Starts the program with standard error on an unread pipe, which eventually fills.
     pub fn start_unread(arguments: &[&str]) -> Self {
         Self::start_with(slotkeeper(arguments), Stdio::piped(), tempfile::tempfile().unwrap())
     }
@@ -76,7 +76,7 @@ impl Running {
         Self { child, errors }
     }
 
-    /// What it has said so far. The process writes on where the file stands, so nothing is moved.
+    /// Its standard error so far. Does not move the file offset, which the process shares.
     pub fn said(&self) -> String {
         let mut text = vec![0; usize::try_from(self.errors.metadata().unwrap().len()).unwrap()];
         self.errors.read_exact_at(&mut text, 0).unwrap();

@@ -13,7 +13,7 @@ use super::process::{DEADLINE, Running, apart};
 const TUTORIAL: &str = include_str!("../../docs/tutorial.md");
 /// Within a line it matches any text. As a whole line it allows further lines.
 const WILDCARD: &str = "...";
-/// Read-only commands that show a replica's progress, which a person types too slowly to outrun.
+/// Read-only commands that the test retries, because it can run them before a replica has caught up.
 pub const REPEATED: [&str; 2] = ["slotkeeper status", "slotkeeper members list"];
 
 /// The commands, each with the output below it.
@@ -42,7 +42,8 @@ fn line_matches(pattern: &str, line: &str) -> bool {
     })
 }
 
-/// Whether each expected line matches a printed line of its own. Order is ignored: any node may be the leader.
+/// Whether each expected line matches a printed line of its own. Order is ignored: any node may be the
+/// leader.
 pub fn output_matches(expected: &str, printed: &str) -> bool {
     let (wildcards, patterns): (Vec<_>, Vec<_>) =
         lines(expected).into_iter().partition(|line| line == WILDCARD);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::dev::eventually;
 use super::process::{DEADLINE, Running, run};
 
-/// Addresses that nobody listens at, all different. Clients connect from 127.0.0.1, so none of them takes one of these meanwhile.
+/// Distinct unused addresses. They are on 127.0.0.2, so clients' source ports on 127.0.0.1 cannot take them.
 pub fn free_addresses<const COUNT: usize>() -> [String; COUNT] {
     let listeners = [(); COUNT].map(|()| TcpListener::bind("127.0.0.2:0").unwrap());
     listeners.map(|listener| listener.local_addr().unwrap().to_string())
@@ -45,7 +45,7 @@ fn a_server_that_waits_for_the_others_to_found_a_cluster_says_so() {
     );
     let figures = get(&api, "/metrics").unwrap();
     assert!(figures.starts_with("HTTP/1.1 200") && figures.contains("slotkeeper_"), "{figures}");
-    // More than it takes at once, and they say nothing.
+    // More idle connections than the server's limit.
     let _idle: Vec<TcpStream> = (0..400).map(|_| TcpStream::connect(&api).unwrap()).collect();
     assert!(get(&api, "/livez").unwrap().starts_with("HTTP/1.1 200"), "idle connections keep a probe out");
     let refused = get(&api, "/v1/task-managers").unwrap();
@@ -61,9 +61,9 @@ fn whoever_says_nothing_on_the_peer_port_keeps_nobody_out() {
     let (_running, _folder) =
         start(&api, &first, &["--initial-cluster", &[first.as_str(), &second].join(",")]);
     eventually("the server answers", || get(&api, "/livez").is_some());
-    // One more than it takes at once.
+    // One more than the connection limit.
     let mut silent: Vec<TcpStream> = (0..=512).map(|_| TcpStream::connect(&first).unwrap()).collect();
-    // Sooner than whoever says nothing is closed in any case.
+    // Shorter than the server's timeout for silent connections.
     silent[0].set_read_timeout(Some(Duration::from_secs(5))).unwrap();
     assert_eq!(silent[0].read(&mut [0]).unwrap(), 0, "the oldest one is not closed");
     let newest = silent.last_mut().unwrap();
@@ -77,7 +77,7 @@ fn a_server_that_waits_to_be_taken_in_names_the_cluster_that_it_asked() {
     let [api, peer, cluster] = free_addresses();
     let (running, _folder) = start(&api, &peer, &["--join", &cluster]);
     eventually("the server answers", || get(&api, "/readyz").is_some_and(|answer| answer.contains(&cluster)));
-    // Before the first request has failed for good, which takes longer than anybody looks at a log.
+    // The log must say so early, without waiting for the first join request to time out.
     let sentence = format!("waits to be taken in by the cluster of {cluster}, which has to be");
     eventually("the log says so too", || running.said().contains(&sentence));
 }
