@@ -1,5 +1,6 @@
 //! Simulated TaskManagers: they register, report, hold their assigned slots and stop when their lease
-//! and the work's `keep_for` are over. As with a real supervisor, a pause or a restart does not change that time.
+//! and the work's `keep_for` are over. As with a real supervisor, a pause or a restart does not change that
+//! time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +23,7 @@ pub const INTERVAL_MS: u64 = 300;
 pub const TIMEOUT_MS: u64 = 1_500;
 pub const GRACE_MS: u64 = 1_000;
 const PATIENCE_MS: u64 = 900;
-/// Of the work that they are given so much can not be started.
+/// The share of assigned work that fails to start.
 const FAILED_STARTS_PERCENT: u64 = 5;
 
 pub struct Agent {
@@ -38,18 +39,18 @@ pub struct Agent {
     registering: Option<Registering>,
     epoch: Option<Epoch>,
     generation: Generation,
-    /// Until when it was told to go on, by its own clock.
+    /// The end of its lease, by its own clock.
     pub deadline_ms: u64,
     /// The process that got that deadline.
     leased_process: u32,
-    /// For how long it was told to go on, the longest of all times.
+    /// The longest lease that it was ever granted.
     granted_ms: u64,
-    /// When it last said anything.
+    /// When it last sent a heartbeat or a registration.
     pub last_sent_ms: u64,
     held: BTreeMap<u32, Grant>,
-    /// What it has said to run, once; that may be lost on its way.
+    /// Allocations reported as started. Each report is sent once, and may be lost.
     reported: BTreeSet<AllocationId>,
-    /// What it could not start, and says so until that is taken from it.
+    /// Allocations that failed to start. They are reported until the cluster ends them.
     failed: BTreeSet<AllocationId>,
     pub failed_starts_percent: u64,
     highest: BTreeMap<u32, FencingToken>,
@@ -117,7 +118,7 @@ impl Agent {
         self.epoch.is_some()
     }
 
-    /// Stands still, as a process under SIGSTOP.
+    /// Pauses the agent, like SIGSTOP.
     pub fn stop_until(&mut self, until_ms: u64) {
         self.stopped_until_ms = until_ms;
     }
@@ -127,7 +128,8 @@ impl Agent {
         self.cut_until_ms = until_ms;
     }
 
-    /// The process dies and another one takes its place: with its work, after a reboot, or on another machine.
+    /// The process dies and another one takes its place: with its work, after a reboot, or on another
+    /// machine.
     pub fn restart(&mut self) {
         self.process += 1;
         self.let_go();
@@ -157,7 +159,8 @@ impl Agent {
         self.held.retain(|_, grant| keep_for_ms(grant) > 0);
     }
 
-    /// C5: the cluster has ended `id` by its own decision, and may grant a replacement. The work must have stopped.
+    /// C5: the cluster has ended `id` by its own decision, and may grant a replacement. The work must have
+    /// stopped.
     pub fn check_stopped(&self, now_ms: u64, id: AllocationId, fast_percent: u64) {
         let held = self.held.values().find(|grant| grant.id == id && !self.failed.contains(&id));
         let own = held.map(|grant| self.deadline_ms + keep_for_ms(grant));
@@ -176,8 +179,8 @@ impl Agent {
         (state.feature_level() >= FeatureLevel::THREE).then(|| Arc::new(resumption))
     }
 
-    /// The verdict fell that it is lost. It must have given up by then; nothing makes up for a leader whose clock is fast.
-    /// Gives the time from which on the verdict was right.
+    /// Checks that the lease was over when the TaskManager was declared lost, allowing for a fast clock on
+    /// the leader. Returns the earliest time at which the expiry was correct.
     pub fn check_lost(&self, lost: Option<&TaskManagerSession>, now_ms: u64, fast_percent: u64) -> u64 {
         // The late registration of a dead process has displaced the one that has the deadline.
         if (1..self.leased_process).any(|earlier| Some(&session(earlier)) == lost) {
@@ -207,7 +210,7 @@ impl Agent {
         let is_over = |_: &u32, grant: &mut Grant| now_ms >= self.deadline_ms + keep_for_ms(grant);
         if self.held.extract_if(.., is_over).count() > 0 {
             trace::note(&format!("{} stops by itself", self.id));
-            // It asks for the whole picture when it is heard again.
+            // Makes the next heartbeat fetch the full assignment.
             self.generation = Generation(0);
         }
         if now_ms < self.cut_until_ms {
@@ -233,7 +236,7 @@ impl Agent {
         self.last_sent_ms = now_ms;
     }
 
-    /// Starts what is new, and says what runs and what does not. Gives what runs.
+    /// Starts new work and reports starts, failures and exits. Returns the running allocations.
     fn start_work(&mut self, now_ms: u64, epoch: Epoch, calls: &mut Calls) -> BTreeSet<AllocationId> {
         for id in self.held.values().map(|grant| grant.id) {
             if !self.reported.contains(&id) && self.draw.percent(self.failed_starts_percent) {
@@ -331,7 +334,7 @@ impl Agent {
                 let first_sent_ms = registering.first_sent_ms;
                 self.registering = None;
                 if let Ok(Reply::TaskManagerRegistered { epoch, generation, allocations, .. }) = &*outcome.result
-                    // An answer that comes late says nothing about now.
+                    // The lease in a late answer may have expired already.
                     && now_ms < first_sent_ms + timeout_ms
                 {
                     self.epoch = Some(*epoch);
@@ -365,7 +368,7 @@ impl Agent {
         };
     }
 
-    /// Takes a newer picture of what to hold. A slot never goes back to an older token.
+    /// Adopts an assignment unless it is outdated. Checks that no slot's fencing token decreases.
     fn adopt(&mut self, generation: Generation, grants: Vec<Grant>) {
         if generation < self.generation {
             return;

@@ -22,7 +22,7 @@ pub struct Server {
     pub leader: Leader,
     pub replica: Replica,
     pub log: Arc<dyn Log>,
-    /// The engine, where there is one.
+    /// `None` over the ideal log.
     pub consensus: Option<Consensus>,
 }
 
@@ -41,7 +41,7 @@ pub enum Request {
 /// What the operator asks of the leader.
 #[derive(Debug, Clone)]
 pub enum MemberChange {
-    /// Take the node at this place in.
+    /// Adds the node with this index.
     Add(usize),
     Promote(u64),
     Remove(u64),
@@ -50,30 +50,30 @@ pub enum MemberChange {
 
 #[derive(Debug)]
 pub enum Answer {
-    /// With the heartbeat timeout of that moment, which the answer to a registration tells.
+    /// Includes the current heartbeat timeout, as the response to a registration does.
     Submitted(Result<Outcome, SubmitError>, u64),
     Heartbeat(Result<HeartbeatAnswer, HeartbeatError>),
     JobHeartbeat(Result<(), HeartbeatError>),
     Read(Result<(Revision, Vec<AllocationId>), ()>),
-    /// The id of the node that it is about.
+    /// The id of the affected node.
     Members(Result<u64, MembershipError>),
     Campaign(Result<Standing, HeartbeatError>),
 }
 
 pub type CallId = u64;
 
-/// Where the API of the server at `place` is said to be.
+/// The advertised API address of the server with index `place`.
 pub fn api_addr(place: usize) -> String {
     format!("server-{place}:8080")
 }
 
-/// The server behind such an address.
+/// The inverse of [`api_addr`].
 pub fn place_of(api_addr: &str) -> usize {
     let place = api_addr.strip_prefix("server-").and_then(|rest| rest.strip_suffix(":8080"));
     place.and_then(|place| place.parse().ok()).expect("every address is one of these")
 }
 
-/// How bad the network of the clients is.
+/// Delay, loss and duplication on the client network.
 #[derive(Debug, Clone, Copy)]
 pub struct Weather {
     pub delay_max_ms: u64,
@@ -83,15 +83,15 @@ pub struct Weather {
 
 pub struct Calls {
     draw: Draw,
-    /// Where the servers are, as whoever asks them was told; never empty.
+    /// The indexes of the servers that clients know. Never empty.
     pub addresses: Vec<usize>,
-    /// Whom no request reaches.
+    /// Servers that no request reaches.
     pub unreachable: BTreeSet<usize>,
     pub weather: Weather,
     next: CallId,
     sequence: u64,
     on_their_way: BTreeMap<(u64, u64), (CallId, usize, Request)>,
-    /// What servers have said in this millisecond.
+    /// The responses that servers produced in this millisecond.
     said: Arc<Mutex<Vec<(CallId, Answer)>>>,
     coming_back: BTreeMap<(u64, u64), (CallId, Answer)>,
     arrived: BTreeMap<CallId, Answer>,
@@ -141,7 +141,7 @@ impl Calls {
         self.arrived.remove(&call)
     }
 
-    /// Brings what is due to servers and callers.
+    /// Delivers the requests and responses that are due.
     pub fn deliver(&mut self, now_ms: u64, servers: &[Option<Server>]) {
         while let Some(next) = self.on_their_way.first_entry()
             && next.key().0 <= now_ms
@@ -173,7 +173,7 @@ impl Calls {
         }
     }
 
-    /// Takes over what the servers have said since the last call.
+    /// Sends the responses produced since the last call, and drops some.
     pub fn collect(&mut self, now_ms: u64) {
         let said = std::mem::take(&mut *self.said.lock().unwrap());
         for (call, answer) in said {

@@ -1,7 +1,8 @@
-//! Simulated candidates of one election. They campaign, renew, fall silent, resign, write records and delete the election.
+//! Simulated candidates of one election. They campaign, renew, fall silent, resign, write records and delete
+//! the election.
 //!
-//! - While a candidate believes in its lease, the committed state gives the lease to that candidate. So no two believe
-//!   at once.
+//! - While a candidate believes in its lease, the committed state gives the lease to that candidate. So no
+//!   two believe at once.
 //! - A record is never written in a term after a later term was seen.
 
 use std::collections::BTreeMap;

@@ -15,7 +15,7 @@ use crate::oracle::Oracle;
 use crate::tally::{self, Effect};
 use crate::{market, tenants, trace, upkeep};
 
-/// A client gives a try up after so long at most and tries again.
+/// The upper bound of a client's timeout for one attempt.
 const PATIENCE_MAX_MS: u64 = 2_500;
 
 /// What a client's jobs do.
@@ -23,9 +23,10 @@ const PATIENCE_MAX_MS: u64 = 2_500;
 pub enum Load {
     /// Requests and requirements, in the default queue.
     Plain,
-    /// The same in the queues of `tenants.rs`.
+    /// Requests and requirements, in the queues of `tenants.rs`.
     Tenant,
-    /// Gangs and elastic requirements in those queues. It changes them seldom, so that preemption has time to act.
+    /// Gangs and elastic requirements in those queues. It changes them seldom, so that preemption has time to
+    /// act.
     Steady,
 }
 
@@ -33,7 +34,7 @@ pub struct Client {
     name: String,
     draw: Draw,
     job: JobId,
-    /// What it does before it puts its job.
+    /// A setup command to send before it creates its job.
     first: Option<Command>,
     life: u32,
     is_put: bool,
@@ -46,16 +47,16 @@ pub struct Client {
     patience_ms: u64,
     place: usize,
     pending: Option<Pending>,
-    /// A write that is known, sent once more on purpose.
+    /// A deliberate duplicate of an acknowledged write.
     echo: Option<(CallId, IdempotencyKey, u64)>,
-    /// The last known write, for a duplicate that arrives after the next one.
+    /// The last acknowledged write, for a duplicate that arrives after the next one.
     previous: Option<Pending>,
     reading: Option<(CallId, Revision, u64)>,
     beating: Option<(CallId, u64)>,
     next_at_ms: u64,
     next_beat_ms: u64,
     pub load: Load,
-    /// New writes are begun; else only what puts right what they have left.
+    /// Whether it starts new writes. An inactive client only undoes restrictions (`upkeep::amends`).
     pub is_active: bool,
     pub acknowledged: u64,
 }
@@ -148,7 +149,7 @@ impl Client {
         }
     }
 
-    /// A job with a lease has to say that it lives.
+    /// Sends the heartbeat of a job that has a lease.
     fn beat(&mut self, now_ms: u64, calls: &mut Calls) {
         if self.lease_ms.is_none() || !self.is_put || now_ms < self.next_beat_ms {
             return;
@@ -219,7 +220,7 @@ impl Client {
                 self.submit(Intent::Command(change));
             }
             _ => {
-                // Whoever does not lead must not answer.
+                // Also asks followers and deposed leaders, which must not return stale data.
                 let place =
                     if self.draw.percent(40) { *self.draw.one_of(&calls.addresses) } else { self.place };
                 let call = calls.send(now_ms, place, Request::Read(self.job.clone()));

@@ -17,16 +17,16 @@ use crate::witness::Witness;
 use crate::world::World;
 
 const TROUBLE_MS: u64 = 60_000;
-/// Of 10,000 writes to a peer so many are lost at most where the network is bad: those of one seed in seven.
+/// The highest loss per 10,000 writes to a peer on a bad network, which one seed in seven has.
 const BAD_LOSS_MAX: u64 = 3_000;
-/// How often a node is looked at that has nothing new to show: its picture is costly, and it takes a tenth of a run to take it each millisecond.
+/// The interval for checking an unchanged node. Reading its status every millisecond costs a tenth of a run.
 const QUIET_LOOK_MS: u64 = 10;
-/// At so many looks a node may still run after a write has failed.
+/// How many checks may still find a node running after a failed write.
 const LOOKS_AFTER_FAILURE_MAX: u32 = 5;
-/// The kind of an entry that holds a record of the domain, as its first byte says.
+/// The first byte of a log entry that holds a domain record.
 const RECORD: u8 = 1;
 
-/// How often 500 seeds see at least what their faults do.
+/// The minimum count of each fault effect in 500 seeds.
 pub const EFFECTS: [(Effect, u64); 17] = [
     (Effect::Crash, 12_000),
     (Effect::LostTail, 1_900),
@@ -58,7 +58,7 @@ pub struct Cluster {
     log: Vec<(u64, Bytes)>,
 }
 
-/// A node, in all its lives.
+/// A node, across its restarts.
 pub struct Seat {
     pub place: Place,
     pub running: Option<Running>,
@@ -69,7 +69,7 @@ pub struct Seat {
     /// It was removed and has ended.
     pub is_gone: bool,
     booting: Option<Booting>,
-    /// Up to where it was compared with the log.
+    /// The next index to compare with the committed log.
     compared: u64,
     revision: Option<Revision>,
     /// How often it was seen to run after a write had failed.
@@ -108,7 +108,7 @@ impl Cluster {
         // Few enough for a node that was away to find its place in the log purged.
         let snapshot_interval_entries = world.draw.within(5..=60);
         let list = (0..size).map(peer_addr).collect();
-        // Most clusters are in one room; the others are far apart, and patient.
+        // Most clusters have LAN delays and timeouts; the others have those of a WAN.
         let is_far = world.draw.percent(25);
         let (timing, delay_max_ms, usual_loss_max) =
             if is_far { (Timing::WAN, 80, 300) } else { (Timing::LAN, 15, 80) };
@@ -152,7 +152,7 @@ impl Cluster {
         seat.booting = Some(seat.place.boot(machine, &self.network, &self.founding));
     }
 
-    /// The process at `place` is gone.
+    /// Kills the process at `place`, and crashes its disk.
     pub fn end(&mut self, world: &mut World, place: usize, is_power_cut: bool) {
         self.network.crash(place, is_power_cut);
         (world.servers[place], world.paused[place]) = (None, None);
@@ -163,7 +163,7 @@ impl Cluster {
         self.witness.crashed(place, seat.place.disk.promises());
     }
 
-    /// One millisecond of everything.
+    /// Advances the whole simulation by one millisecond.
     fn step(&mut self, world: &mut World) {
         self.network.tick(world.now_ms);
         for seat in &self.seats {
@@ -199,8 +199,8 @@ impl Cluster {
         }
     }
 
-    /// Looks at what a node shows, and takes over what it has applied since the last look. Who ends has perhaps applied and
-    /// answered something just before.
+    /// Checks a node's status and the entries that it applied since the last check. Includes a node that has
+    /// just stopped, which may have applied and answered a write first.
     fn observe(&mut self, world: &mut World, place: usize) {
         let seat = &mut self.seats[place];
         let Some(running) = &mut seat.running else { return };
@@ -230,7 +230,8 @@ impl Cluster {
         }
     }
 
-    /// A node has ended by itself. Only who was removed may, and whose write has failed; who stood still then learns it when there may be space again.
+    /// Handles a node that stopped by itself, which is allowed only after its removal or a failed write. A
+    /// paused node may notice the failure after the disk has space again.
     fn ended(&mut self, world: &mut World, place: usize, ending: Ending) {
         match ending {
             Ending::Stopped(StopReason::Removed) if self.operator.removes(place) => {
@@ -253,7 +254,8 @@ impl Cluster {
         self.seats[place].is_gone = true;
     }
 
-    /// Holds what a node has applied against what was applied before. Its replica may be ahead of what its status says.
+    /// Compares the entries that a node applied with the committed log, and extends that log. The replica may
+    /// be ahead of the node's status.
     fn compare(&mut self, world: &mut World, place: usize, applied: u64) {
         let seat = &mut self.seats[place];
         while seat.compared <= applied || seat.revision > Some(world.oracle.state().revision()) {
@@ -265,7 +267,7 @@ impl Cluster {
             };
             let at = usize::try_from(index).unwrap();
             match self.log.get(at) {
-                // What a snapshot covers may never have been applied here: it took the place of a log that differs.
+                // An installed snapshot may have replaced diverging entries that were never applied.
                 Some(_) if index <= seat.place.disk.snapshot_index() => {}
                 Some(known) => assert_eq!(
                     (known.0, &known.1),
@@ -283,8 +285,7 @@ impl Cluster {
         }
     }
 
-    /// Whether one node leads and all others follow it, with the members that the operator wants; else what stands
-    /// against it.
+    /// Checks that one node leads, all others follow it, and the members are those that the operator wants.
     fn agreement(&self) -> Result<(), String> {
         let running = self.seats.iter().filter_map(|seat| seat.running.as_ref());
         let all: Vec<Status> = running.map(|running| running.consensus.status()).collect();

@@ -23,7 +23,7 @@ use crate::{planted, trace};
 /// Entries of the log that stay readable for the observer, by index.
 pub type Archive = BTreeMap<u64, (u64, Bytes)>;
 
-/// When what a planted bug acknowledged too early becomes durable.
+/// The delay until a write that a planted bug acknowledged early becomes durable.
 const LATE_MS: u64 = 1_000;
 
 /// Clones share the disk.
@@ -45,7 +45,7 @@ struct State {
     sync_max_ms: u64,
     /// Nothing more can be written until there is space.
     is_full: bool,
-    /// A write that failed is the last of its process.
+    /// The first write error. All later writes fail too, until the next crash.
     failed: watch::Sender<Option<StorageError>>,
     promises: Promises,
     archive: Archive,
@@ -53,9 +53,9 @@ struct State {
     late_votes: Vec<(u64, Bytes)>,
     /// Snapshots that are not durable yet, which only a planted bug leaves behind.
     late_snapshots: Vec<(u64, Snapshot)>,
-    /// How likely a crash is at this moment, because of what was handed over since somebody asked.
+    /// The chance of a crash, set by the writes since the last `take_crash_percent`.
     crash_percent: u64,
-    /// Grows with every crash; handles of an earlier life do nothing.
+    /// Counts crashes, so that writes through older handles are ignored.
     life: u64,
 }
 
@@ -86,12 +86,11 @@ impl SimulatedDisk {
         self.state.lock().unwrap()
     }
 
-    /// From now on a sync takes up to so long.
+    /// Sets the longest duration of a sync.
     pub fn slow_down(&self, sync_max_ms: u64) {
         self.lock().sync_max_ms = sync_max_ms;
     }
 
-    /// Whether there is no space any more.
     pub fn set_full(&self, is_full: bool) {
         self.lock().is_full = is_full;
     }
@@ -134,7 +133,7 @@ impl SimulatedDisk {
         }
     }
 
-    /// The machine is gone. What was not synced is left in part.
+    /// Simulates a crash, which keeps a random prefix of the unsynced writes.
     pub fn crash(&self) {
         let mut state = self.lock();
         state.life += 1;
@@ -185,18 +184,18 @@ impl SimulatedDisk {
         trace::note(&format!("a disk keeps {kept} of the writes under way and ends at {last:?}"));
     }
 
-    /// How likely the machine should crash now. A crash hurts most while something other than an append is under way,
-    /// and truncations are rare.
+    /// How likely the machine should crash now. A crash hurts most while something other than an append is
+    /// under way, and truncations are rare.
     pub fn take_crash_percent(&self) -> u64 {
         std::mem::take(&mut self.lock().crash_percent)
     }
 
-    /// What it has acknowledged.
+    /// The writes that the disk has acknowledged as durable.
     pub fn promises(&self) -> Promises {
         self.lock().promises.clone()
     }
 
-    /// Up to where the newest snapshot goes.
+    /// The last log index in the newest snapshot, or 0.
     pub fn snapshot_index(&self) -> u64 {
         self.lock().seen.snapshots.iter().map(|snapshot| snapshot.id.index).max().unwrap_or(0)
     }
@@ -208,7 +207,7 @@ impl SimulatedDisk {
 }
 
 impl State {
-    /// A write did not fit.
+    /// Fails the store with a disk-full error.
     fn fail(&mut self) -> StorageError {
         trace::note("a write does not fit on the disk");
         tally::saw(Effect::FailedWrite);
@@ -222,8 +221,8 @@ impl State {
         error
     }
 
-    /// Sometimes the newest snapshot does not survive. Where the log goes back to the one before it, the node starts from that one; where
-    /// it does not, the node would have to be replaced.
+    /// Sometimes drops the newest snapshot, but only if the log reaches back to the previous one. Otherwise
+    /// the node could not recover.
     fn damage_newest_snapshot(&mut self) {
         let purged = self.synced.purged.as_ref().map_or(0, |(index, _, _)| *index);
         let [before, _] = self.synced.snapshots.as_slice() else { return };
@@ -235,7 +234,7 @@ impl State {
         }
     }
 
-    /// What planted bugs acknowledged too early becomes durable in the end.
+    /// Persists the due writes that planted bugs acknowledged early.
     fn finish_late(&mut self) {
         let now_ms = self.now_ms;
         for (_, snapshot) in self.late_snapshots.extract_if(.., |(due_ms, _)| *due_ms <= now_ms) {

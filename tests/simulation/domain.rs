@@ -16,7 +16,7 @@ const PLACES: usize = 3;
 const TROUBLE_MS: u64 = 20_000;
 const BRIEF_TROUBLE_MS: u64 = 3_000;
 
-/// How often 500 seeds see at least what their faults do, and 4,500 brief ones.
+/// The minimum count of each fault effect in 500 seeds, or in 4,500 brief ones.
 pub const EFFECTS: [(Effect, u64); 25] = [
     (Effect::TaskSucceeded, 25),
     (Effect::GangStopped, 5),
@@ -48,7 +48,7 @@ pub const EFFECTS: [(Effect, u64); 25] = [
 struct Domain {
     world: World,
     log: IdealLog,
-    /// When a node that is down comes back, and when somebody is elected.
+    /// When each crashed node restarts.
     back_at_ms: [Option<u64>; PLACES],
     elect_at_ms: Option<u64>,
 }
@@ -57,9 +57,9 @@ pub fn run(seed: u64) -> String {
     run_for(seed, TROUBLE_MS)
 }
 
-/// As [`run`], with faults for a moment only: many more beginnings, and ends, for the same time.
+/// Like [`run`] with a short fault phase, which covers more startups and recoveries in the same time.
 pub fn run_briefly(seed: u64) -> String {
-    // Other worlds than those of the long runs.
+    // Avoids the seeds of the long runs.
     run_for(seed + (1 << 32), BRIEF_TROUBLE_MS)
 }
 

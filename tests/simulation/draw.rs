@@ -11,7 +11,7 @@ impl Draw {
         Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x2545_f491_4f6c_dd1d)
     }
 
-    /// A generator of its own for one part of the world, so that parts do not disturb each other.
+    /// Derives an independent generator, so that one component's draws do not change another's.
     pub fn fork(&mut self) -> Self {
         Self(self.next())
     }
@@ -43,7 +43,7 @@ impl Draw {
         self.next() % 10_000 < count
     }
 
-    /// One of these; there must be one.
+    /// A random element. Panics if `all` is empty.
     pub fn one_of<'a, T>(&mut self, all: &'a [T]) -> &'a T {
         &all[self.index(all.len())]
     }

@@ -31,12 +31,12 @@ struct Shared {
     now_ms: u64,
     draw: Draw,
     entries: Vec<Bytes>,
-    /// Who leads in truth, and in which term.
+    /// The actual leader, which the nodes may not know yet.
     leader: Option<usize>,
     term: u64,
     proposals: VecDeque<Proposal>,
     barriers: Vec<Barrier>,
-    /// Proposals of deposed leaders, to be told that nothing is known.
+    /// Proposals of deposed leaders, and when each fails with an unknown outcome.
     abandoned: Vec<(u64, Applying)>,
     sides: Vec<Side>,
 }
@@ -62,13 +62,13 @@ struct Side {
     replica: Option<Replica>,
     applied: usize,
     leadership: watch::Sender<Leadership>,
-    /// What it will learn about who leads, and when.
+    /// A pending leadership update, and when the node receives it.
     news: Option<(u64, Leadership)>,
     waiting: BTreeMap<usize, Applying>,
     lags_until_ms: u64,
 }
 
-/// The gate of one node.
+/// One node's handle to the log.
 struct Gate {
     shared: Arc<Mutex<Shared>>,
     place: usize,
@@ -108,7 +108,7 @@ impl IdealLog {
         Arc::new(Gate { shared: Arc::clone(&self.shared), place })
     }
 
-    /// A node is gone with all that it waited for.
+    /// Crashes a node and abandons its pending proposals.
     pub fn crash(&self, place: usize) {
         let mut shared = self.shared.lock().unwrap();
         if shared.leader == Some(place) {
@@ -124,7 +124,7 @@ impl IdealLog {
         self.shared.lock().unwrap().leader
     }
 
-    /// Another node leads from now on, in a new term; all but it learn it later.
+    /// Makes `place` the leader of a new term. Each node learns this after a random delay.
     pub fn elect(&self, place: usize) {
         let mut shared = self.shared.lock().unwrap();
         shared.depose();
@@ -167,7 +167,7 @@ impl IdealLog {
 }
 
 impl Shared {
-    /// Some of what the leader proposed is on a majority already; the rest will never be.
+    /// Deposes the leader. A random prefix of its proposals commits, and the rest is lost.
     fn depose(&mut self) {
         self.leader = None;
         let kept = self.draw.index(self.proposals.len() + 1);

@@ -10,7 +10,7 @@ use slotkeeper::domain::{SessionNumber, Settings, State, TaskManagerId};
 /// Fewer silent TaskManagers are never taken for a mass loss.
 const MASS_LOSS_MIN: usize = 3;
 
-/// A leader begins its leases so soon after its session is in the log.
+/// The longest delay from the commit of a leader's session to the start of its leases.
 const BEGIN_MS: u64 = 50;
 
 /// A TaskManager was declared lost.
@@ -21,7 +21,7 @@ pub struct Loss {
     pub process: Option<slotkeeper::domain::TaskManagerSession>,
     pub session: SessionNumber,
     pub settings: Settings,
-    /// Who was not lost until then.
+    /// The TaskManagers that were not lost before this expiry.
     pub tracked: Vec<TaskManagerId>,
 }
 
@@ -43,17 +43,17 @@ pub struct Losses {
     rate_off_percent: u64,
     session: SessionNumber,
     begun_at_ms: u64,
-    /// For how long the leases are that the session began with, and by when at the latest they have run out.
+    /// The duration of the session's initial leases. They have all expired by `first_due_at_ms`.
     first_lease_ms: u64,
     first_due_at_ms: u64,
-    /// Since when every message reaches the leader in time: none of those that it has was sent before it stood still.
+    /// When a server last resumed from a pause. It may have handled older messages only then.
     steady_since_ms: u64,
     /// The timeouts, and since when each is in force.
     timeouts: Vec<(u64, u64)>,
     rate_max: usize,
     /// When TaskManagers last registered.
     registered: BTreeMap<TaskManagerId, u64>,
-    /// The earliest times of the verdicts of this session.
+    /// The earliest possible decision time of each expiry in this session.
     verdicts: VecDeque<u64>,
 }
 
@@ -62,7 +62,7 @@ impl Losses {
         Self { rate_off_percent, ..Self::default() }
     }
 
-    /// What is in force at `now_ms`.
+    /// Records the session and the settings at `now_ms`.
     pub fn follow(&mut self, now_ms: u64, state: &State) {
         let settings = state.settings();
         let rate = usize::try_from(settings.expiries_per_second_max).unwrap();
@@ -78,12 +78,12 @@ impl Losses {
         }
     }
 
-    /// So much time by the slowest clock.
+    /// The real time that `ms` takes on the slowest clock.
     fn slow(&self, ms: u64) -> u64 {
         ms * 100 / (100 - self.rate_off_percent) + 1
     }
 
-    /// So much time by the fastest clock.
+    /// The real time that `ms` takes on the fastest clock.
     fn fast(&self, ms: u64) -> u64 {
         ms * 100 / (100 + self.rate_off_percent)
     }
@@ -92,7 +92,7 @@ impl Losses {
         self.registered.get(id).copied().unwrap_or_default()
     }
 
-    /// A server stood still until now, perhaps with messages that had arrived, or while it began its session.
+    /// Records the end of a server's pause, which may have delayed heartbeats or the start of its session.
     pub fn stood_still(&mut self, now_ms: u64) {
         self.steady_since_ms = now_ms;
         self.first_due_at_ms = self.first_due_at_ms.max(now_ms + self.slow(self.first_lease_ms));
@@ -102,8 +102,8 @@ impl Losses {
         self.registered.insert(id, now_ms);
     }
 
-    /// The verdict on a TaskManager that may have used its slots until `deadline_ms` is in the log. `heard_at_ms` says by
-    /// when at the latest a message of somebody arrived.
+    /// Checks the committed expiry of a TaskManager whose lease lasted until `deadline_ms`. `heard_at_ms`
+    /// returns the latest possible arrival of a TaskManager's last message.
     pub fn check(
         &mut self,
         now_ms: u64,
@@ -141,7 +141,7 @@ impl Losses {
         );
     }
 
-    /// By when at the latest the lease of somebody has run out who was last heard at `heard_at_ms`.
+    /// The latest possible end of the lease of a TaskManager that was last heard at `heard_at_ms`.
     fn due_at_ms(&self, id: &TaskManagerId, heard_at_ms: u64) -> u64 {
         let registered_at_ms = self.registered_at_ms(id);
         let heard_at_ms = heard_at_ms.max(registered_at_ms).max(self.steady_since_ms);

@@ -1,7 +1,8 @@
 //! One simulated machine: a runtime of one thread whose clock moves when the driver says so.
 //!
-//! A crash is the end of the runtime: every task of the node is gone at that moment, as after kill -9. A pause is time in
-//! which the driver does not step the machine; afterwards its clock jumps, as after SIGSTOP and SIGCONT.
+//! A crash is the end of the runtime: every task of the node is gone at that moment, as after kill -9. A
+//! pause is time in which the driver does not step the machine; afterwards its clock jumps, as after SIGSTOP
+//! and SIGCONT.
 
 use std::cell::RefCell;
 use std::future::Future;
@@ -20,8 +21,8 @@ pub const START_WALL_MS: u64 = 1_700_000_000_000;
 const STEP: Duration = Duration::from_millis(1);
 
 pub struct Machine {
-    /// The ends of this step and of the next. A timer that is the first one when it is set makes the runtime go through all of them once more, and
-    /// most steps do nothing else; so each is set a step ahead.
+    /// Timers for the ends of this step and the next. Setting a new earliest timer makes the runtime scan its
+    /// timers again, which would dominate idle steps. So each is set one step ahead.
     ends: RefCell<[Pin<Box<Sleep>>; 2]>,
     runtime: Runtime,
     clock: Arc<MachineClock>,
@@ -50,8 +51,8 @@ impl Clock for MachineClock {
 }
 
 impl Machine {
-    /// A machine that is switched on at `now_ms` with a wall clock that is off by `wall_offset_ms`, and clocks that go at
-    /// `rate_percent` of real time.
+    /// A machine that is switched on at `now_ms` with a wall clock that is off by `wall_offset_ms`, and
+    /// clocks that go at `rate_percent` of real time.
     pub fn boot(now_ms: u64, wall_offset_ms: i64, rate_percent: u64) -> Self {
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         let boot = runtime.block_on(async { tokio::time::Instant::now().into_std() });
@@ -73,7 +74,8 @@ impl Machine {
         self.clock.wall_offset_ms.store(offset_ms, Ordering::Relaxed);
     }
 
-    /// Lets the machine run for the millisecond that begins at `now_ms`; by its own clock that may be none or two.
+    /// Lets the machine run for the millisecond that begins at `now_ms`; by its own clock that may be none or
+    /// two.
     pub fn step(&self, now_ms: u64) {
         for _ in self.local_ms(now_ms)..self.local_ms(now_ms + 1) {
             let ends = &mut *self.ends.borrow_mut();
@@ -94,7 +96,7 @@ impl Machine {
         ms * self.clock.rate_percent / 100
     }
 
-    /// The clock goes on, but nothing ran.
+    /// Advances the clock after a pause.
     pub fn jump(&self, by_ms: u64) {
         self.runtime.block_on(tokio::time::advance(Duration::from_millis(self.local_ms(by_ms))));
     }

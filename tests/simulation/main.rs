@@ -38,7 +38,7 @@ mod world;
 
 use tally::Coverage;
 
-/// That of the program.
+/// The allocator that the product uses.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -12,7 +12,6 @@ use slotkeeper::testing::{BatchAction, BatchCommand, BatchSpec, OnDisconnect};
 
 use crate::draw::Draw;
 
-/// There are no more TaskManagers.
 pub const TASK_MANAGERS_MAX: usize = 6;
 const ZONES: [&str; 2] = ["a", "b"];
 
@@ -28,7 +27,7 @@ fn cpu(millis: u64) -> ResourceProfile {
     ResourceProfile::from_plain([millis, 0, 0, 0, 0])
 }
 
-/// Slots that do not say what they have, slots of a core each, or as many cores that are cut as requests ask for them.
+/// A random offer: static slots without a profile, static slots of one core, or dynamic slots.
 pub fn offer(draw: &mut Draw) -> Offer {
     let slots = u32::from(draw.byte() % 4) + 1;
     match draw.index(4) {
@@ -42,14 +41,14 @@ pub fn labels(draw: &mut Draw) -> Labels {
     Labels::from([(zone(), (*draw.one_of(&ZONES)).to_owned())])
 }
 
-/// What each slot must have, if it must have anything.
+/// A random slot profile, usually none.
 pub fn profile(draw: &mut Draw) -> Option<ResourceProfile> {
     let is_any = draw.percent(80);
     let millis = *draw.one_of(&[500, 1_000, 2_000]);
     (!is_any).then(|| cpu(millis))
 }
 
-/// Where slots must be, if that matters.
+/// Random placement rules, usually none.
 pub fn rules(draw: &mut Draw) -> PlacementRules {
     let constraint = match draw.within(0..=99) {
         0..=6 => Constraint::Label {

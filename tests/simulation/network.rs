@@ -1,8 +1,8 @@
-//! The network between the nodes: ordered byte streams over links that delay, break and can be cut, each direction for
-//! itself.
+//! Simulated peer network: ordered byte streams that can be delayed, broken, or partitioned in each
+//! direction.
 //!
-//! What is lost on a link arrives late, as TCP sends it again, or breaks the connection. Through a cut nothing arrives;
-//! when it heals, a connection goes on or breaks.
+//! A lost write arrives late, like a TCP retransmission, or breaks the connection. A partition ("cut")
+//! delivers nothing. When it heals, each connection resumes or breaks.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
@@ -54,7 +54,7 @@ struct Pipe {
     on_its_way: VecDeque<(u64, Vec<u8>)>,
     arrived: VecDeque<u8>,
     reader: Option<Waker>,
-    /// The writer has gone: after what is on its way comes the end.
+    /// The writer has closed. The reader gets end-of-file after the bytes in flight.
     is_closed: bool,
     is_ended: bool,
     breaks_at_ms: Option<u64>,
@@ -71,7 +71,7 @@ fn place_of(address: &str) -> io::Result<usize> {
 }
 
 impl Network {
-    /// A network with delays up to `delay_max_ms`, of whose writes up to so many are lost.
+    /// Draws the network's delay and loss rate, up to these limits.
     pub fn new(mut draw: Draw, delay_max_ms: u64, loss_max_in_ten_thousand: u64) -> Self {
         let state = State {
             now_ms: 0,
@@ -99,7 +99,7 @@ impl Network {
         Box::new(Listener { place, incoming })
     }
 
-    /// Cuts what the first of each pair says to the second, and nothing else.
+    /// Blocks exactly these `(from, to)` directions.
     pub fn cut(&self, pairs: BTreeSet<(usize, usize)>) {
         let mut state = self.state.lock().unwrap();
         state.is_cut_felt &= !pairs.is_empty();
@@ -149,7 +149,7 @@ impl Network {
                 }
             }
         }
-        // A stream that nobody takes is dropped here, outside the lock.
+        // Sends outside the lock, because dropping an undelivered stream takes the lock.
         for (listener, stream) in accepted {
             let _ = listener.send(stream);
         }
@@ -214,7 +214,7 @@ impl State {
         }
     }
 
-    /// Both directions are gone; whoever still holds an end is told so.
+    /// Removes both directions, and wakes their readers to see the reset.
     fn break_off(&mut self, id: u64) {
         let other = self.pipes.get(&id).map(|pipe| pipe.other);
         for id in std::iter::once(id).chain(other) {
@@ -356,7 +356,7 @@ impl Drop for Stream {
         if let Some(pipe) = state.pipes.get_mut(&self.write) {
             pipe.is_closed = true;
         }
-        // What still comes has no reader, and the writer notices; after a power cut only when the connection breaks.
+        // Makes the peer's writes fail. After a power cut, they fail only once the connection breaks.
         if state.pipes.get(&self.read).is_some_and(|pipe| pipe.breaks_at_ms.is_none()) {
             state.pipes.remove(&self.read);
         }

@@ -22,7 +22,7 @@ use crate::network::{Network, peer_addr};
 pub struct Place {
     pub number: usize,
     _directory: TempDir,
-    /// Held for as long as the run: a crash does not take back the lock of what the crashed process leaks.
+    /// Open for the whole run, because a simulated crash does not release a leaked directory lock.
     data_dir: DataDir,
     pub disk: SimulatedDisk,
 }
@@ -34,7 +34,7 @@ pub struct Booting {
     started: Arc<Mutex<Option<Result<Consensus, StartError>>>>,
 }
 
-/// A node whose engine runs.
+/// A node whose consensus layer has started.
 pub struct Running {
     pub consensus: Consensus,
     /// Changes with its role, its leader, its term and the members that it knows.
@@ -49,7 +49,7 @@ pub enum Ending {
     Fault(LeaderFault),
 }
 
-/// The identity is a file; making it durable would only take time.
+/// Skips syncs of the identity file, which would only slow the simulation.
 #[derive(Debug)]
 struct WithoutSync;
 
@@ -95,7 +95,7 @@ pub struct Founding {
 }
 
 impl Founding {
-    /// A first member founds; who comes later waits until the operator has it taken in.
+    /// Initial members found the cluster. Later nodes wait for the operator to add them.
     fn bootstrap(&self, number: usize) -> Bootstrap {
         match number < self.list.len() {
             true => Bootstrap::InitialCluster(self.list.clone()),
@@ -144,12 +144,12 @@ impl Booting {
         self.machine.step(now_ms);
     }
 
-    /// Whether the engine runs, or the node could not start.
+    /// Takes the result of the start, once there is one.
     pub fn started(&self) -> Option<Result<Consensus, StartError>> {
         self.started.lock().unwrap().take()
     }
 
-    /// Wires the leader to the engine, as the program does.
+    /// Connects the leader to the consensus layer, as the server does.
     pub fn serve(self, consensus: Consensus, options: LeaderOptions) -> (Server, Running) {
         let Self { machine, replica, .. } = self;
         let ending = Arc::new(Mutex::new(None));

@@ -12,7 +12,7 @@ use crate::draw::Draw;
 use crate::tally::{self, Effect};
 use crate::trace;
 
-/// After so long without an answer it asks somebody else.
+/// The timeout after which the operator retries on a random server.
 const PATIENCE_MS: u64 = 2_500;
 /// It does not bring in more nodes than this.
 const JOINS_MAX: usize = 4;
@@ -33,9 +33,9 @@ pub struct Operator {
     steps: VecDeque<Step>,
     call: Option<(CallId, u64)>,
     next_at_ms: u64,
-    /// Whom it asks.
+    /// The index of the server for the next request.
     asks: usize,
-    /// The id of every node that is a member, as far as it was told.
+    /// The node id of each confirmed member, by index.
     ids: BTreeMap<usize, u64>,
     leaving: BTreeSet<usize>,
     next_place: usize,
@@ -67,7 +67,7 @@ impl Operator {
         self.leaving.contains(&place)
     }
 
-    /// Who should have a vote, if nothing is under way.
+    /// The expected voters, or `None` during a change.
     pub fn voters(&self) -> Option<Vec<u64>> {
         self.steps.is_empty().then(|| self.ids.values().copied().collect())
     }
@@ -139,7 +139,7 @@ impl Operator {
                 calls.addresses.push(place);
                 self.finish(now_ms);
             }
-            // The answer to an earlier try was lost.
+            // `UnknownMember` means that an earlier attempt succeeded and its answer was lost.
             (Step::Remove(place), Ok(_) | Err(MembershipError::UnknownMember(_))) => {
                 self.ids.remove(&place);
                 calls.addresses.retain(|address| *address != place);

@@ -32,9 +32,9 @@ pub struct Oracle {
     /// The first answer to every key.
     answers: BTreeMap<IdempotencyKey, Outcome>,
     tokens: BTreeMap<(TaskManagerId, u32), FencingToken>,
-    /// The newest revision that anybody outside was told of.
+    /// The newest revision that any client or agent has seen.
     told: Revision,
-    /// What became of TaskManagers since somebody asked, in order.
+    /// TaskManager events since the last `take_fates`, in order.
     fates: Vec<Fate>,
     /// The state's clock after the first record.
     began_at: Option<LogicalTime>,
@@ -70,7 +70,7 @@ impl Oracle {
         self.told
     }
 
-    /// The next committed record.
+    /// Applies and checks the next committed record.
     pub fn committed(&mut self, payload: &[u8]) {
         let record = replica::open(payload).expect("a committed record can be read");
         let previous = self.state.clone();
@@ -267,7 +267,7 @@ impl Oracle {
         std::mem::take(&mut self.fates)
     }
 
-    /// Somebody outside was given `outcome`, under `key` if there was one.
+    /// Checks the `outcome` that a client received for `key` against the log.
     pub fn acknowledged(&mut self, key: &IdempotencyKey, outcome: &Outcome) {
         if self.is_superseded(key, outcome) {
             return;
@@ -281,7 +281,7 @@ impl Oracle {
         self.told = self.told.max(outcome.revision);
     }
 
-    /// Somebody outside read the state at `revision`, having asked when `told_before` was known.
+    /// Checks that a read is not older than `told_before`, the newest revision seen when the read was sent.
     pub fn read(&mut self, who: &str, revision: Revision, told_before: Revision) {
         assert!(
             revision >= told_before,
@@ -290,7 +290,7 @@ impl Oracle {
         self.told = self.told.max(revision);
     }
 
-    /// A replica must be at a place of the one history.
+    /// Checks that the replica's chain hash matches the reference at its revision.
     pub fn check_replica(&self, place: usize, replica: &Replica) {
         let (revision, chain) = {
             let state = replica.read();
@@ -300,7 +300,7 @@ impl Oracle {
         assert_eq!(known, Some(&chain), "server {place} has another history at revision {revision}");
     }
 
-    /// A replica at the end must be the reference.
+    /// Checks that the replica's final state equals the reference.
     pub fn check_final(&self, who: &str, replica: &Replica) {
         let expected: (Revision, StateHash) = (self.state.revision(), self.state.hash());
         assert_eq!(replica.state_hash(), expected, "{who} has another state at the end");

@@ -5,7 +5,7 @@
 
 use std::cell::OnceCell;
 
-/// Those of this harness. All others are the program's own.
+/// The bugs that the harness implements. All others are patches to the product.
 const OF_THE_HARNESS: [&str; 6] = [
     "acknowledgement-before-sync",
     "purge-before-snapshot",
@@ -19,8 +19,8 @@ thread_local! {
     static PLANTED: OnceCell<String> = const { OnceCell::new() };
 }
 
-/// Refuses a name that plants nothing here: a run without the bug would look like one that does not find it. `chaos/planted-bugs` sets
-/// `SLOTKEEPER_PATCHED` in the copy that has the patches.
+/// Refuses a name that plants nothing here: a run without the bug would look like one that does not find it.
+/// `chaos/planted-bugs` sets `SLOTKEEPER_PATCHED` in the copy that has the patches.
 pub fn check() {
     let name = std::env::var("SLOTKEEPER_PLANTED").unwrap_or_default();
     let is_here = name.is_empty() || OF_THE_HARNESS.contains(&name.as_str());

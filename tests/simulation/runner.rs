@@ -1,9 +1,11 @@
-//! Running seeds: each in a process of its own, some twice, and what to say about one that failed.
+//! Runs each seed in its own process, and reports failures.
 //!
-//! `SLOTKEEPER_SEED` runs one seed and prints its whole trace; `SLOTKEEPER_SEEDS` says how many seeds are run, from 1 or
-//! `SLOTKEEPER_FIRST_SEED` on; with `SLOTKEEPER_STOP_AT_FIRST` no seed is begun after one that failed. A long run says now and then how far it is
-//! and what runs the rest. Every 25th seed, the first among them, is run a second time and must leave the same trace. A seed that hangs has failed as
-//! well, and so has a whole run whose faults had hardly any effect.
+//! `SLOTKEEPER_SEED` runs one seed and prints its whole trace. `SLOTKEEPER_SEEDS` sets the number of seeds,
+//! starting at 1 or `SLOTKEEPER_FIRST_SEED`. `SLOTKEEPER_STOP_AT_FIRST` stops after a failure. A long run
+//! prints its progress and how to resume it.
+//!
+//! Every 25th seed, including the first, runs twice and must leave the same trace. A seed that hangs fails,
+//! and so does a run with too little fault coverage.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -18,24 +20,25 @@ use crate::commit::commit;
 use crate::tally::{self, Coverage, Tally};
 use crate::{entropy, planted, trace};
 
-/// Says to a process that it is the run of this seed.
+/// The environment variable that gives a child process its seed.
 const CHILD: &str = "SLOTKEEPER_SIMULATED_SEED";
 const REPEATED_EVERY: u64 = 25;
 const EXTRA_SEEDS_AT_ONCE: u64 = 2;
 const TOLD_EVERY: usize = 250;
 /// In real time. A seed takes seconds, and minutes with the lowest priority on a busy machine.
 const SEED_MAX: Duration = Duration::from_secs(600);
-/// With this the program `timeout` says that it had to end the other.
+/// The exit status of `timeout` when the time ran out.
 const TIMED_OUT: i32 = 124;
 const PASSED: &str = "simulation passed:";
 
-/// What a run came to, in words.
+/// Runs a seed and returns a one-line summary.
 pub type Run = fn(seed: u64) -> String;
 
-/// What the seeds that have ended came to, each in words.
+/// The summary or failure of each finished seed.
 type Ended = BTreeMap<u64, Result<String, String>>;
 
-/// Runs `usual` seeds of the test that is called `test`, or those that the environment asks for, and checks their fault coverage.
+/// Runs `usual` seeds of the test that is called `test`, or those that the environment asks for, and checks
+/// their fault coverage.
 pub fn run_seeds(test: &str, usual: u64, run: Run, coverage: &Coverage) {
     if let Some(seed) = number(CHILD) {
         return run_here(seed, run);
@@ -46,7 +49,7 @@ pub fn run_seeds(test: &str, usual: u64, run: Run, coverage: &Coverage) {
     let mut seen = Tally::default();
     run_and_tally(test, &asked, asked.start, &mut seen);
     if number("SLOTKEEPER_SEED").is_some() {
-        // The replay of one seed is no sample.
+        // One seed is too few to check coverage.
         return;
     }
     // A few seeds can miss a rare fault by chance, so more are run until every fault was seen.
@@ -118,7 +121,7 @@ fn run_all(test: &str, seeds: &Range<u64>, first: u64) -> Ended {
     all.into_inner().unwrap()
 }
 
-/// How far a run is, every so many seeds, and what runs the rest of it should it be interrupted.
+/// A progress line with the variables that resume the run, every `TOLD_EVERY` seeds.
 fn progress(seeds: &Range<u64>, ended: &Ended) -> Option<String> {
     if !ended.len().is_multiple_of(TOLD_EVERY) {
         return None;
@@ -194,7 +197,7 @@ fn number(variable: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|_| panic!("{variable} is not a number: {text}")))
 }
 
-/// Runs one seed on a fresh thread, whose hash seeds nobody has drawn yet.
+/// Runs one seed on a new thread, whose hash keys are not initialized yet.
 fn run_here(seed: u64, run: Run) {
     std::panic::set_hook(Box::new(|panic| {
         // A panic on any task ends the run, as it ends the program.

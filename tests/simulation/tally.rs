@@ -12,25 +12,25 @@ use crate::sharing_rules::Case;
 /// What can be seen of a fault.
 #[derive(Debug, Clone, Copy)]
 pub enum Effect {
-    /// The process of a server was gone.
+    /// A server's process crashed.
     Crash,
     /// Some of what a disk had not synced did not survive a crash.
     LostTail,
-    /// Bytes did not get through a cut.
+    /// A partition held back bytes.
     Cut,
     /// A write did not fit on a disk.
     FailedWrite,
     /// A client was refused because the disk of the leader was full.
     FullDisk,
-    /// A server stood still and went on.
+    /// A server resumed from a pause.
     Pause,
     /// The wall clock of a running server was set.
     ClockJump,
     /// The end of a log was cut off.
     Truncation,
-    /// A server took a snapshot of what its log did not reach.
+    /// A server installed a snapshot beyond the end of its log.
     InstalledSnapshot,
-    /// A member came, got its vote or went.
+    /// A member was added, promoted or removed.
     MembershipChange,
     /// A session began after another one.
     LeaderChange,
@@ -111,7 +111,8 @@ impl Tally {
         }
     }
 
-    /// The effects that were seen less often than a run of `seeds` seeds must see them, each with its minimum.
+    /// The effects that were seen less often than a run of `seeds` seeds must see them, each with its
+    /// minimum.
     pub fn too_rare(&self, coverage: &Coverage, seeds: u64) -> Vec<(Effect, u64)> {
         let count = |effect: &Effect| self.0.get(&format!("{effect:?}")).copied().unwrap_or_default();
         let scaled = |&(effect, least): &(Effect, u64)| (effect, (least * seeds).div_ceil(coverage.seeds));

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::fmt::Write;
 
-/// Lines that are kept.
+/// How many lines are kept for the failure report.
 const KEPT: usize = 60;
 
 #[derive(Default)]

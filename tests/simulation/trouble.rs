@@ -7,20 +7,20 @@ use crate::tally::{self, Effect};
 use crate::trace;
 use crate::world::World;
 
-/// A network that is cut.
+/// A network partition.
 pub struct Cut {
-    /// Who is not heard by whom.
+    /// The blocked `(from, to)` directions.
     pairs: BTreeSet<(usize, usize)>,
-    /// Who is not reached by clients.
+    /// The server that clients cannot reach.
     unreachable: Option<usize>,
     begun_at_ms: u64,
     until_ms: u64,
-    /// It comes and goes so often.
+    /// The interval at which the partition switches on and off.
     flaps_every_ms: Option<u64>,
 }
 
 impl Cluster {
-    /// What may go wrong in this millisecond.
+    /// Injects this millisecond's random faults.
     pub fn trouble(&mut self, world: &mut World) {
         self.free_space(world, false);
         self.come_back(world, false);
@@ -58,7 +58,7 @@ impl Cluster {
         }
     }
 
-    /// No fault from now on; who is down comes back.
+    /// Ends all faults and restarts the crashed nodes.
     pub fn calm_down(&mut self, world: &mut World) {
         self.cut = None;
         self.network.calm_down();
@@ -70,12 +70,12 @@ impl Cluster {
         self.come_back(world, true);
     }
 
-    /// One of those that take part.
+    /// A random node that has not been removed.
     fn somebody(&self, world: &mut World) -> usize {
         *world.draw.one_of(&self.present())
     }
 
-    /// Around a leader most happens that is not committed yet.
+    /// A random node, biased towards the leader, which has the most uncommitted work.
     fn somebody_or_the_leader(&self, world: &mut World, leader_percent: u64) -> usize {
         let somebody = self.somebody(world);
         let serves =
@@ -88,7 +88,7 @@ impl Cluster {
         (0..self.seats.len()).filter(|place| !self.seats[*place].is_gone).collect()
     }
 
-    /// Whoever is due starts again; on a full disk nobody can.
+    /// Restarts the nodes that are due, unless their disks are full.
     fn come_back(&mut self, world: &mut World, all: bool) {
         for place in 0..self.seats.len() {
             let seat = &mut self.seats[place];
@@ -112,13 +112,13 @@ impl Cluster {
         if self.seats[place].running.is_none() {
             return;
         }
-        // Some are back before anybody stands for election.
+        // Some nodes restart within the election timeout.
         let back_in_ms =
             if world.draw.percent(40) { world.draw.within(1..=80) } else { world.draw.within(100..=4_000) };
         self.crash(world, place, back_in_ms);
     }
 
-    /// It is back before anybody stands for election.
+    /// Crashes the leader and restarts it within the election timeout.
     fn restart_the_leader(&mut self, world: &mut World) {
         let (place, back_in_ms) = (self.somebody_or_the_leader(world, 100), world.draw.within(1..=80));
         if self.seats[place].running.is_some() {
@@ -135,7 +135,8 @@ impl Cluster {
         }
     }
 
-    /// A disk runs out of space. Most nodes notice in time and take no writes of clients; some write until it fails.
+    /// Fills a disk. Half of the time the node notices and refuses client writes; otherwise its next write
+    /// fails.
     fn fill_disk(&mut self, world: &mut World, place: usize) {
         let Some(server) = &world.servers[place] else { return };
         let (for_ms, is_noticed) = (world.draw.within(200..=4_000), world.draw.percent(50));
@@ -157,11 +158,11 @@ impl Cluster {
         }
     }
 
-    /// Cuts the network in one of the ways that networks break.
+    /// Starts a partition of a random kind.
     fn begin_cut(&mut self, world: &mut World) {
         let (one, other) = (self.somebody_or_the_leader(world, 70), self.somebody(world));
         let present = self.present();
-        // A ring of three is no cut.
+        // A ring of three nodes is fully connected.
         let ring = if present.len() > 3 { 7 } else { 0 };
         let kind = [0, 1, 2, 3, 4, 5, 6, ring, 8][world.draw.index(9)];
         let at = |place: usize| present.iter().position(|present| *present == place);
@@ -172,8 +173,8 @@ impl Cluster {
         let apart = if other == one { (one + 1) % self.seats.len() } else { other };
         let is_minor = |place: usize| place == one || place == other;
         let is_cut = |from: usize, to: usize| match kind {
-            // One alone, all the time or on and off; one that is not heard; one that does not hear; a link; a bridge that
-            // only `one` stands on; two apart from the rest; a ring.
+            // 0: isolated node; 1: flapping node; 2: cannot send; 3: cannot receive; 4: one broken link; 5:
+            // `apart` reaches only `one`; 6: two nodes split off; 7: ring.
             0 | 1 => from == one || to == one,
             2 => from == one,
             3 => to == one,
@@ -197,7 +198,7 @@ impl Cluster {
         });
     }
 
-    /// Keeps the network as the cut says, until it is over.
+    /// Applies the current partition, or heals it when it is over.
     fn tend_cut(&mut self, world: &mut World) {
         if self.cut.take_if(|cut| cut.until_ms <= world.now_ms).is_some() {
             trace::note("the network is whole");

@@ -26,7 +26,7 @@ pub fn first_command(number: usize, draw: &mut Draw) -> Option<Command> {
     }
 }
 
-/// Something changes under everybody.
+/// A random administrative command.
 pub fn change(draw: &mut Draw, state: &State) -> Command {
     let id = task_manager(draw.index(TASK_MANAGERS_MAX));
     match draw.index(8) {
@@ -62,7 +62,7 @@ fn put_queue(slots: Option<u64>) -> Command {
     Command::PutQueue { name: queue(), maximum, phase: QueuePhase::Running }
 }
 
-/// The next step on the way to where every TaskManager takes work and the queue has no maximum; nothing if it is so.
+/// The next command that uncordons a TaskManager or lifts the queue's maximum, if one is needed.
 pub fn amends(state: &State) -> Option<Command> {
     let is_closed = |one: &TaskManager| one.returns_as.is_some() || !(one.is_accepting() || one.is_lost());
     if let Some((id, _)) = state.task_managers().iter().find(|(_, one)| is_closed(one)) {

@@ -10,17 +10,17 @@ use slotkeeper::consensus::{Role, Status};
 use crate::disk::Promises;
 
 pub struct Witness {
-    /// Who led in each term.
+    /// The leader of each term.
     leaders: BTreeMap<u64, u64>,
-    /// Where each node is; an id is never given to two.
+    /// The index of each node id. Two nodes never share an id.
     places: BTreeMap<u64, usize>,
-    /// The last look at each place in its present life.
+    /// Each node's last figures since its restart.
     seen: BTreeMap<usize, Figures>,
-    /// What each disk had acknowledged when the present life began.
+    /// What each disk had acknowledged at its last crash.
     floors: BTreeMap<usize, Promises>,
 }
 
-/// What never falls while a node runs, but for `committed`: a new leader first has to learn what is.
+/// Figures that never decrease while a node runs, except `committed`, which a new leader must relearn.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Figures {
     term: u64,
@@ -63,14 +63,14 @@ impl Witness {
         }
     }
 
-    /// The life of the node at `place` is over. What it only had in memory may be less in the next one: applied and
-    /// committed begin again with the snapshot. What its disk had acknowledged may not.
+    /// Records a crash. The applied and committed indexes may fall back to the snapshot, but `promises` must
+    /// survive.
     pub fn crashed(&mut self, place: usize, promises: Promises) {
         self.seen.remove(&place);
         self.floors.insert(place, promises);
     }
 
-    /// The node at `place` shows `status`, and its disk has acknowledged `promises`.
+    /// Checks C1 to C3 on a node's status and on the writes that its disk has acknowledged.
     pub fn look(&mut self, place: usize, status: &Status, promises: &Promises) {
         let home = *self.places.entry(status.node_id).or_insert(place);
         assert_eq!(home, place, "C1: two nodes have the id {}", status.node_id);
@@ -88,7 +88,7 @@ impl Witness {
         assert!(figures.are_in_order(), "C3: server {place} has {figures:?}");
         assert!(status.applied_index <= status.last_log_index, "C3: server {place} has {status:?}");
         let Some(floor) = self.floors.get_mut(&place) else { return };
-        // What a later leader has cut off is not promised any more.
+        // Entries that a later leader truncated need not survive.
         floor.last = floor.last.min(promises.last);
         assert!(
             figures.term >= floor.term()

@@ -17,9 +17,9 @@ use crate::sharing_rules::deadlocked_gangs;
 use crate::tally::{self, Effect};
 use crate::{trace, upkeep};
 
-/// How long everything may take to be well again after the last fault.
+/// The time limit for recovery after the last fault.
 const HEALING_MS: u64 = 30_000;
-/// By how much the clocks of machines go wrong in some runs.
+/// The largest clock drift, in the runs that have drift.
 const RATE_OFF_PERCENT: u64 = 5;
 /// How far wall clocks may be off: far beyond the retention of idempotency keys.
 const WALL_OFFSET_MAX_MS: u64 = 3_600_000;
@@ -28,12 +28,12 @@ pub struct World {
     pub now_ms: u64,
     pub draw: Draw,
     pub servers: Vec<Option<Server>>,
-    /// Until when a machine stands still, and since when it does.
+    /// The end and the start of each machine's pause.
     pub paused: Vec<Option<(u64, u64)>>,
     pub calls: Calls,
     pub oracle: Oracle,
     rounds_in_flight_max: usize,
-    /// Changes after which a leader takes its copy anew: from each command to one in a hundred.
+    /// The number of changes after which a leader refreshes its copy of the state: 1 to 128.
     copy_changes_max: u64,
     rate_off_percent: u64,
     losses: Losses,
@@ -105,7 +105,7 @@ impl World {
         Machine::boot(self.now_ms, offset_ms, rate_percent)
     }
 
-    /// The servers run for a millisecond, those that are not stopped.
+    /// Runs each server that is not paused for one millisecond.
     pub fn run_servers(&mut self) {
         trace::at(self.now_ms);
         self.calls.deliver(self.now_ms, &self.servers);
@@ -128,7 +128,7 @@ impl World {
         }
     }
 
-    /// Everybody outside does what is due, then time goes on.
+    /// Runs the checks, steps clients, agents and candidates, and advances the time.
     pub fn run_the_others(&mut self) {
         self.check_losses();
         for (place, server) in self.servers.iter().enumerate() {
@@ -148,7 +148,7 @@ impl World {
         self.now_ms += 1;
     }
 
-    /// Holds every verdict on a TaskManager against what it was told and what was known of the others.
+    /// Checks each expiry against the TaskManager's lease and the heartbeats of the others.
     fn check_losses(&mut self) {
         self.losses.follow(self.now_ms, self.oracle.state());
         let delay_max_ms = self.calls.weather.delay_max_ms;
@@ -176,7 +176,7 @@ impl World {
         }
     }
 
-    /// Something happens to the people outside now and then.
+    /// Randomly pauses, disconnects or restarts agents, and shifts the servers' wall clocks.
     pub fn trouble_outside(&mut self) {
         if self.draw.in_ten_thousand(4) {
             let (agent, stops_ms) = (self.draw.index(self.agents.len()), self.draw.within(100..=4_000));
@@ -215,13 +215,13 @@ impl World {
         }
     }
 
-    /// How long a machine may stand still: most of the time long enough for a successor, sometimes for many.
+    /// A random pause, usually long enough for one leader change and sometimes for many.
     pub fn draw_pause_ms(&mut self) -> u64 {
         let max_ms = if self.draw.percent(10) { 20_000 } else { 4_000 };
         self.draw.within(50..=max_ms)
     }
 
-    /// Stops a machine; it does not know.
+    /// Pauses a machine, like SIGSTOP.
     pub fn pause(&mut self, place: usize, for_ms: u64) {
         if self.paused[place].is_none() {
             trace::note(&format!("server {place} stands still for {for_ms} ms"));
@@ -229,7 +229,7 @@ impl World {
         }
     }
 
-    /// No new trouble from outside; what is begun is finished, who stands still goes on.
+    /// Ends pauses and client network faults. Clients finish their pending writes.
     pub fn calm_down(&mut self) {
         trace::note("all faults are over");
         for (until_ms, _) in self.paused.iter_mut().flatten() {
@@ -247,8 +247,8 @@ impl World {
         }
     }
 
-    /// Every write is known, every TaskManager is registered and takes work, every replica is where the log is.
-    /// Preemption has ended (P3), and no gangs block each other (G2).
+    /// Whether every write is answered, every TaskManager is registered and takes work, and every replica has
+    /// caught up. Preemption must have ended (P3), and no gangs may block each other (G2).
     pub fn is_well(&self) -> bool {
         let revision = self.oracle.state().revision();
         self.clients.iter().all(|client| !client.is_waiting())
@@ -260,7 +260,7 @@ impl World {
             && deadlocked_gangs(self.oracle.state()).is_none()
     }
 
-    /// Runs `step` until all is well; it says what is not in what it ran below the servers.
+    /// Runs `step` until the cluster has recovered. `step` returns an error while consensus has not settled.
     pub fn heal(&mut self, mut step: impl FnMut(&mut Self) -> Result<(), String>) {
         let until_ms = self.now_ms + HEALING_MS;
         // A fresh write must pass after the last fault.

@@ -6,15 +6,15 @@ use bytes::Bytes;
 use slotkeeper::codec;
 use slotkeeper::storage::{LogBounds, LogEntry, Snapshot};
 
-/// As the real store does it.
+/// Matches the real store.
 const KEPT_SNAPSHOTS: usize = 2;
 
-/// What the disk has made durable and acknowledged, and a node therefore never goes below, whatever happens. What a
-/// planted bug acknowledges is not among it: others have to find that.
+/// Durable, acknowledged writes, which a node must never lose. Excludes early acknowledgements by planted
+/// bugs, which other checks must detect.
 #[derive(Debug, Clone, Default)]
 pub struct Promises {
     pub vote: Option<Bytes>,
-    /// The last entry of the log; a truncation takes it back.
+    /// The last log index. A truncation lowers it.
     pub last: u64,
     pub snapshot: u64,
 }

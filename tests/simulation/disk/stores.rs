@@ -23,7 +23,7 @@ impl Stores for SimulatedDisk {
     }
 }
 
-/// The log and the snapshots of one life of the machine.
+/// The log and snapshot stores, valid until the next crash.
 struct Handle {
     disk: SimulatedDisk,
     life: u64,
@@ -56,7 +56,7 @@ impl Handle {
                     state.seen.check();
                 }
                 Write::Truncate(kept) => {
-                    // Of one entry either all or nothing goes.
+                    // Only a truncation of several entries can be torn.
                     let is_long = last > kept.map_or(0, |kept| kept + 1);
                     tally::saw(Effect::Truncation);
                     state.crash_percent = if is_long { 90 } else { 20 };
@@ -161,7 +161,7 @@ impl SnapshotStorage for Handle {
         if state.is_full {
             return Err(state.fail());
         }
-        // Its own are of what it has applied.
+        // A snapshot beyond the end of the log must have come from the leader.
         if state.seen.bounds().last.map_or(0, |(last, _)| last) < id.index {
             tally::saw(Effect::InstalledSnapshot);
         }
