@@ -1,7 +1,7 @@
 //! Parts of tests that run in a process of their own: this test binary, started again with a role.
 //!
-//! A writer acknowledges outside the file system under test; an opener reports how opening ended, so that an abort or a
-//! hang of the process under test is an outcome and not the end of the test.
+//! A writer acknowledges outside the file system under test; an opener reports how opening ended, so that an
+//! abort or a hang of the process under test is an outcome and not the end of the test.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt;
@@ -27,7 +27,7 @@ const SEED: &str = "SLOTKEEPER_STORAGE_SEED";
 pub enum Role {
     /// Writes the script without end.
     Writer,
-    /// The same on a disk that only claims to sync.
+    /// Like `Writer`, on a disk that skips syncs.
     LyingWriter,
     /// Writes a part of the script, saves a snapshot now and then, and ends.
     BoundedWriter,
@@ -46,7 +46,7 @@ pub fn start(role: Role, home: &Path, report: &Path, seed: u64) -> Child {
     start_under(&[], role, (home, report), seed)
 }
 
-/// The same under another program, such as a tracer.
+/// Like `start`, under another program such as a tracer.
 pub fn start_under(program: &[&str], role: Role, (home, report): (&Path, &Path), seed: u64) -> Child {
     let own = std::env::current_exe().unwrap();
     let mut words = program.iter().map(std::ffi::OsStr::new).chain([own.as_os_str()]);
@@ -106,7 +106,8 @@ pub fn progress(report: &Path) -> (u64, u64) {
     (u64::from_le_bytes(submitted.try_into().unwrap()), u64::from_le_bytes(acknowledged.try_into().unwrap()))
 }
 
-/// Submits the script with up to 24 requests under way; writes down each number before it submits and after it is told.
+/// Submits the script with up to 24 requests in flight. Records the counts before each submission and after
+/// each acknowledgement.
 fn write_without_end(home: &Path, report: &Path, seed: u64, disk: Arc<dyn Disk>) {
     let report = Arc::new(OpenOptions::new().create(true).truncate(false).write(true).open(report).unwrap());
     report.write_all_at(&[0; 16], 0).unwrap();
@@ -128,7 +129,7 @@ fn write_without_end(home: &Path, report: &Path, seed: u64, disk: Arc<dyn Disk>)
     }
 }
 
-/// Requests of a bounded writer, and between two of its snapshots.
+/// The number of requests that a bounded writer submits.
 const BOUND: u64 = 320;
 const SNAPSHOT_EVERY: u64 = 40;
 

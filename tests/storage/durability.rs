@@ -214,14 +214,15 @@ fn check_after_crash(store: &LogStore, known: &Acknowledged, name: &str) {
     }
     let bounds = store.bounds();
     assert!(bounds.purged.as_ref().map(|purged| purged.0) >= known.purged, "{name}: {bounds:?} of {known:?}");
-    // A truncation under way may have cut at most four entries that were acknowledged before it was asked for.
+    // A truncation under way may have cut at most four entries that were acknowledged before it was asked
+    // for.
     let last = bounds.last.map(|last| last.0 + 4);
     assert!(last >= known.last, "{name}: {bounds:?} of {known:?}");
 }
 
 #[test]
 fn after_a_failed_sync_or_write_nothing_is_acknowledged_or_tried_again() {
-    // Large entries go to the engine at once, small ones into the journal.
+    // Large entries go directly to sled, and small ones to the journal.
     let operations = [
         (journal_write(), 3, 10),
         (journal_sync(), 1, 10),
@@ -321,7 +322,7 @@ fn no_value_exceeds_the_cap_and_the_engine_makes_no_blob_files() {
     receiver.recv().unwrap().unwrap();
     store.shutdown();
     let engine = loop {
-        // The engine lets go of its file a moment after the store is closed.
+        // sled releases its file lock a moment after the store is closed.
         if let Ok(engine) = sled::Config::new().path(home.path().join("log")).segment_size(8 << 20).open() {
             break engine;
         }
@@ -362,7 +363,7 @@ fn what_a_purge_leaves_is_removed_also_while_the_log_never_rests() {
         if *event != engine_sync() || next > LAST {
             return;
         }
-        // Each step finds the next one waiting.
+        // Keeps the writer's queue from becoming empty.
         handle.append(large(next), Box::new(|result| result.unwrap()));
         if next == LAST {
             copy_directory(&from, &to);

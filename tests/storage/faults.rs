@@ -23,23 +23,24 @@ use crate::repeat::Repeat;
 
 const EARLY_REQUESTS: u64 = 700;
 const PAGE: usize = 4096;
-/// Pages that are drawn until a fault changes one.
+/// The limit on attempts to find a page that the fault changes.
 const TRIES_MAX: usize = 1_000;
 
 fn later_identity(home: &Path) -> Identity {
     Identity { details: b"later details".to_vec(), ..directory(home).identity().unwrap() }
 }
 
-/// The same history three times: some way back, closed in order, and killed at the end.
+/// Three copies of one store: at an earlier time, after a clean shutdown, and after a kill.
 struct Subjects {
-    /// Of the script.
+    /// The script's seed.
     seed: u64,
     early: TempDir,
     closed: TempDir,
     killed: TempDir,
 }
 
-/// The seed of a script that purges before and after the early copy: `drawn`, or the next one. All but one in a hundred do.
+/// The seed of a script that purges before and after the early copy: `drawn`, or the next one. All but one in
+/// a hundred do.
 fn purging_seed(drawn: u64) -> u64 {
     let purges = |script: &mut Script, requests: u64| {
         (0..requests).filter(|_| matches!(script.next_request(), Request::Purge { .. })).count()
@@ -67,7 +68,8 @@ fn prepare(drawn: u64) -> Subjects {
     subjects
 }
 
-/// Writes some requests and a snapshot that the log reaches, copies the directory while it is open, and closes it.
+/// Writes some requests and a snapshot that the log reaches, copies the directory while it is open, and
+/// closes it.
 fn write(home: &Path, script: &mut Script, requests: u64, copy: &Path) {
     let directory = directory(home);
     let store = LogStore::open(&directory, log_options()).unwrap();
@@ -129,7 +131,8 @@ fn file_in(home: &Path, place: &str, dice: &mut Dice) -> PathBuf {
 const FAULTS: [&str; 6] =
     ["bit flip", "zeroed page", "zeroed stretch", "truncation", "misplaced page", "stale page"];
 
-/// Damages the content in one place; gives false if the fault would change nothing. `foreign` is what another file holds.
+/// Damages the content in one place; gives false if the fault would change nothing. `foreign` is what another
+/// file holds.
 fn damage(content: &mut Vec<u8>, (earlier, foreign): (&[u8], &[u8]), fault: &str, dice: &mut Dice) -> bool {
     let before = content.clone();
     let place = dice.below(content.len() as u64) as usize;
@@ -154,7 +157,8 @@ fn damage(content: &mut Vec<u8>, (earlier, foreign): (&[u8], &[u8]), fault: &str
     *content != before
 }
 
-/// Takes one of the pages that have changed back to what it was. In a file that has only grown, that is the first one that was written since.
+/// Takes one of the pages that have changed back to what it was. In a file that has only grown, that is the
+/// first one that was written since.
 fn make_stale(content: &mut [u8], earlier: &[u8], dice: &mut Dice) {
     let (whole_pages, mut earlier) = (earlier.len() / PAGE, earlier.to_vec());
     earlier.resize(content.len(), 0);
@@ -167,7 +171,8 @@ fn make_stale(content: &mut [u8], earlier: &[u8], dice: &mut Dice) {
     }
 }
 
-/// What every run begins with. The small files of the engine are left to chance: they may be as they were earlier.
+/// The cases that every run starts with. sled's small files are left to the random cases, because they may
+/// have no stale page.
 fn each_fault_in_each_place() -> impl Iterator<Item = (&'static str, &'static str)> {
     let places = PLACES.into_iter().filter(|place| *place != "engine rest");
     places.flat_map(|place| FAULTS.map(|fault| (fault, place)))
@@ -184,7 +189,7 @@ fn tell(table: &BTreeMap<(String, String), u64>) {
     }
 }
 
-/// Most faults hit the engine's file, which is the largest and the least careful.
+/// Favours sled's main file, which is the largest and has the fewest checks.
 fn drawn_place(dice: &mut Dice) -> &'static str {
     PLACES[match dice.below(26) {
         0..11 => 0,
@@ -207,8 +212,8 @@ fn outcome_of(home: &Path, report: &Path, seed: u64) -> String {
     }
 }
 
-/// Whether nothing was lost, or a server would end with the right status. Damage is a quarantine; only what the engine makes of damage in
-/// its own files may count as an error of the disk.
+/// Whether the data is intact or the exit status is right. Damage must cause a quarantine, but damage in
+/// sled's files may also appear as a storage error.
 fn is_right(outcome: &str, place: &str) -> bool {
     let is_status = |status: u8| outcome.starts_with(&format!("status {status}: "));
     outcome.starts_with("intact")

@@ -9,7 +9,7 @@ use tempfile::TempDir;
 
 use super::store::{CLUSTER, Waiting, directory_options, entry, open, quick_directory};
 
-/// Each of them says whose the directory is.
+/// The files that identify the directory's node.
 const NAMING_FILES: [&str; 5] = ["identity", "tip", "journal", "journal-end", "log/db"];
 
 /// The closed directory of a node that has acknowledged six entries; nodes of one cluster have the same.
@@ -25,7 +25,7 @@ fn closed_directory(node_id: u64) -> TempDir {
     home
 }
 
-/// Whose the directory is after all, and what is left of its log.
+/// The identity and the log entries that can be salvaged from a directory.
 fn found_in(path: &Path) -> (Identity, Salvage) {
     let directory = DataDir::open_damaged(path, directory_options(Arc::new(RealDisk))).unwrap();
     (directory.identity().unwrap(), Salvage::read(&directory).unwrap())

@@ -1,10 +1,8 @@
-//! The store against a simple model: any order of requests, closed or crashed and opened again every few steps.
+//! Model test of the store: random requests, with a shutdown or a crash and a reopening every few steps.
 //!
-//! Requests are submitted without waiting until the store is closed or a wait is drawn, so that the writer shares
-//! records and steps between them. Sizes fall on both sides of the record cap. After each opening everything the
-//! model knows must be read, and nothing else. After a crash that is the state after some number of changes, at least
-//! of those that had been acknowledged. `SLOTKEEPER_MODEL_CASES` sets how many runs there are (5,000 if not set, about 15 ms of
-//! processor time each).
+//! Requests are pipelined, so that the writer batches them. Sizes fall on both sides of the record cap. After
+//! each opening, the store must equal the model. After a crash, it must equal the model after a prefix of the
+//! changes that includes all acknowledged ones. `SLOTKEEPER_MODEL_CASES` sets the number of runs.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -39,7 +37,7 @@ enum Step {
     Committed(u8),
     NextTerm,
     Wait,
-    /// The process dies after so many operations on the disk.
+    /// The process dies after this number of disk operations.
     CrashAfter(u8),
     Reopen,
 }
@@ -71,7 +69,8 @@ fn steps() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// What a request changes. An append changes entry by entry, because the writer may make a part of it durable.
+/// What a request changes. An append changes entry by entry, because the writer may make a part of it
+/// durable.
 #[derive(Debug, Clone)]
 enum Change {
     Append(LogEntry),
@@ -263,7 +262,8 @@ impl Run {
         }
     }
 
-    /// Lets the process die before one of its next operations on the disk; the run finds out when it opens again.
+    /// Lets the process die before one of its next operations on the disk; the run finds out when it opens
+    /// again.
     fn crash_after(&mut self, operations: u8) {
         if self.crash.is_due {
             return;
@@ -332,7 +332,7 @@ fn a_store_behaves_like_its_model_over_any_steps_and_reopenings() {
     let cases: u32 =
         std::env::var("SLOTKEEPER_MODEL_CASES").ok().and_then(|count| count.parse().ok()).unwrap_or(300);
     let crashes = AtomicUsize::new(0);
-    // Not by the cores, or a seed would mean other cases on another machine.
+    // Fixed, so that a seed gives the same cases on every machine.
     let threads = 2_u32;
     let repeat = Repeat::new();
     std::thread::scope(|scope| {

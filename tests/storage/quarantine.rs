@@ -23,8 +23,8 @@ struct Scene {
 }
 
 impl Scene {
-    /// Early: vote 1, entries 0 to 5, purged through 1. Middle: entries to 8, vote 2, purged through 3. Now: entries
-    /// to 12 and a hint. Each entry is a record of its own.
+    /// Early: vote 1, entries 0 to 5, purged through 1. Middle: entries to 8, vote 2, purged through 3. Now:
+    /// entries to 12 and a hint. Each entry is a record of its own.
     fn new() -> Scene {
         let scene = Scene { early: quick_directory(), middle: quick_directory(), home: quick_directory() };
         scene.live(|store| store.vote_now(b"vote 1").unwrap());
@@ -41,7 +41,7 @@ impl Scene {
         scene
     }
 
-    /// Each in a life of its own, because the engine gets what was added in one life as few records.
+    /// Reopens the store for each entry. Otherwise several entries would share one sled record.
     fn append_each(&self, indexes: std::ops::Range<u64>) {
         for index in indexes {
             self.live(|store| store.append_now(vec![entry(index, 1, 50)]).unwrap());
@@ -58,7 +58,7 @@ impl Scene {
         self.home.path().join(name)
     }
 
-    /// Replaces a file or directory by what it was then.
+    /// Restores a file or directory from an earlier copy.
     fn take_back(&self, then: &TempDir, name: &str) {
         let (from, to) = (then.path().join(name), self.path(name));
         if from.is_dir() {
@@ -74,7 +74,7 @@ impl Scene {
     }
 }
 
-/// Opens the engine of a closed store past the guard.
+/// Opens the sled database of a closed store directly, without the store's checks.
 pub fn edit_engine<T>(home: &Path, change: impl FnOnce(&sled::Db) -> T) -> T {
     let config = sled::Config::new().path(home.join("log")).segment_size(8 << 20).flush_every_ms(None);
     let deadline = std::time::Instant::now() + std::time::Duration::from_secs(5);
@@ -107,7 +107,7 @@ fn flip(engine: &sled::Db, key: &[u8], place_from_end: usize) {
 const VOTE: [u8; 2] = [1, 1];
 const PURGE_MARK: [u8; 2] = [1, 2];
 
-/// What was done, and how to recognise the answer.
+/// A name, a function that causes the damage, and a check of the reported damage.
 type Case = (&'static str, fn(&Scene), fn(&Damage) -> bool);
 
 const CASES: [Case; 25] = [
@@ -335,8 +335,8 @@ fn chunk_key(index: u64, number: u32) -> Vec<u8> {
     [&record_key(index)[..], &number.to_be_bytes()].concat()
 }
 
-/// A store that crashed while the engine got entry 13: its first chunk is there, its record is not. What goes through the journal was
-/// acknowledged before.
+/// A store that crashed while writing entry 13 to sled: its first chunk exists, but its record does not. An
+/// entry that fits in the journal was acknowledged before the crash.
 fn half_written(payload_bytes: usize) -> TempDir {
     let (scene, crashed) = (Scene::new(), quick_directory());
     let store = open(scene.home.path()).unwrap();

@@ -17,8 +17,8 @@ fn remains(path: &Path) -> Salvage {
     Salvage::read(&DataDir::open_damaged(path, options).unwrap()).unwrap()
 }
 
-/// Entries of any size, terms that change, ends that are cut off and begin anew in a later term, and purges, in several lives.
-/// Gives the directory as a kill leaves it, where what was acknowledged last is in the journal only, and what it must hold.
+/// Runs random appends, term changes, truncations and purges across restarts. Returns the directory as a kill
+/// leaves it, with the last entries only in the journal, and the expected entries.
 fn killed(seed: u64) -> (tempfile::TempDir, Vec<LogEntry>) {
     let (home, killed) = (quick_directory(), quick_directory());
     let path = home.path();
@@ -85,7 +85,7 @@ fn everything_that_a_log_holds_is_found_without_its_engine() {
     }
 }
 
-/// A closed log of 250 entries, and the content of its engine's file. Nothing of it is left in the journal.
+/// A closed log of 250 entries, none of them in the journal, and the content of sled's file.
 fn closed() -> (tempfile::TempDir, Vec<u8>) {
     let home = quick_directory();
     let store = open(home.path()).unwrap();
@@ -140,11 +140,11 @@ fn starts_on_a_damaged_log_that_are_killed_at_any_moment_take_nothing_else_from_
     fs::write(home.path().join("log/db"), &content).unwrap();
     let reports = tempfile::tempdir().unwrap();
     let report = reports.path().join("report");
-    // A kill counts if it came while the engine had the file.
+    // Counts the kills that came while sled had the file open.
     let mut caught = 0;
     for after_ms in (0..80).cycle().take(800) {
         let mut opener = child::start(Role::Opener, home.path(), &report, 1);
-        // The moment is the fault.
+        // Varies the moment of the kill.
         std::thread::sleep(Duration::from_millis(after_ms));
         let _ended_already = opener.kill();
         opener.wait().unwrap();

@@ -1,8 +1,8 @@
 //! An endless, repeatable sequence of requests, and the state that a store has after any number of them.
 //!
-//! A writer in one process and a checker in another make the same sequence from the same seed, so what is left after
-//! a crash can be compared exactly: it must be the state after some number of requests, at least as many as were
-//! acknowledged and at most as many as were submitted.
+//! A writer in one process and a checker in another make the same sequence from the same seed, so what is
+//! left after a crash can be compared exactly: it must be the state after some number of requests, at least
+//! as many as were acknowledged and at most as many as were submitted.
 
 use std::collections::VecDeque;
 
@@ -35,7 +35,7 @@ fn vote(term: u64) -> Bytes {
     Bytes::from(format!("vote for {term}"))
 }
 
-/// Numbers that look random and are the same everywhere.
+/// A deterministic random number generator (xorshift).
 #[derive(Debug, Clone)]
 pub struct Dice(u64);
 
@@ -140,7 +140,8 @@ impl Found {
     }
 }
 
-/// Finds how many requests the state of a store is made of, if it is the state after any number in this range.
+/// Finds how many requests the state of a store is made of, if it is the state after any number in this
+/// range.
 pub fn requests_in(store: &LogStore, seed: u64, acknowledged: u64, submitted: u64) -> Option<u64> {
     let mut script = Script::new(seed);
     for _ in 0..acknowledged {

@@ -209,7 +209,8 @@ fn a_failure_at_any_step_leaves_the_snapshot_before_usable() {
     }
 }
 
-/// Changes the file of a snapshot between its last write and the reading back; gives the sync before which that happens.
+/// Changes the file of a snapshot between its last write and the reading back; gives the sync before which
+/// that happens.
 fn meddle(disk: &WatchedDisk, written: PathBuf, change: impl Fn(&Path) + Send + 'static) -> Event {
     let sync = Event::Sync(written.file_name().unwrap().to_str().unwrap().to_owned());
     let awaited = sync.clone();
@@ -244,7 +245,7 @@ fn while_a_snapshot_is_read_back_nobody_waits_for_the_others() {
     let store = SnapshotStore::open(&directory_on(home.path(), disk.shared()).unwrap()).unwrap();
     let save = |store: &SnapshotStore, index| store.save(id(index), b"", &|writer| writer.write_all(b"body"));
     save(&store, 10).unwrap();
-    // Who opens a pipe to read waits until somebody writes.
+    // Opening a FIFO for reading blocks until a writer opens it.
     let pipe = home.path().join("snapshots/snap-3-20-2.tmp");
     let sync = meddle(&disk, pipe.clone(), |written| {
         fs::remove_file(written).unwrap();

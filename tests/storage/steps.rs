@@ -7,7 +7,7 @@ use slotkeeper::storage::{LogStore, StorageError};
 use super::store::{Waiting, directory_on, entry, log_options, quick_directory};
 use super::watched_disk::{Event, WatchedDisk, engine_sync, tip_sync, tip_write};
 
-/// Too large for the journal, so that each entry goes to the engine at once.
+/// Too large for the journal, so that each entry goes directly to sled.
 const ENTRY_BYTES: usize = 200_000;
 
 #[test]

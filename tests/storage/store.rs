@@ -27,7 +27,7 @@ pub fn directory(path: &Path) -> DataDir {
     directory_on(path, Arc::new(RealDisk)).unwrap()
 }
 
-/// The same on a disk of the test's choice.
+/// Like `directory`, on the given disk.
 pub fn directory_on(path: &Path, disk: Arc<dyn Disk>) -> Result<DataDir, StorageError> {
     let directory = DataDir::open(path, directory_options(disk))?;
     if directory.identity().is_none() {

@@ -1,4 +1,5 @@
-//! A real disk that records what is asked of it, and on request fails, holds an operation back, or shows it first.
+//! A real disk that records what is asked of it, and on request fails, holds an operation back, or shows it
+//! first.
 
 use std::fs::File;
 use std::io;
@@ -23,7 +24,7 @@ type Look = Box<dyn FnMut(&Event) + Send>;
 #[derive(Default)]
 struct State {
     events: Vec<Event>,
-    /// Operations equal to this fail, the first `0` of them do not.
+    /// The operation that fails, and how many more times it succeeds first.
     failing: Option<(Event, usize)>,
     held: Option<Event>,
     look: Option<Look>,
@@ -48,7 +49,7 @@ fn name(path: &Path) -> String {
     path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default()
 }
 
-/// The sync of the engine's file.
+/// The sync of sled's file.
 pub fn engine_sync() -> Event {
     Event::Sync("db".to_owned())
 }
