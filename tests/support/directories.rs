@@ -4,8 +4,8 @@ use std::path::Path;
 
 /// Copies all files below a directory, as they are at one moment.
 ///
-/// A running store writes in the background. A copy with one file from before such a write and one from after it is
-/// a state that no crash leaves, so the copy is repeated until the source has not changed under it.
+/// A running store writes in the background. A copy with one file from before such a write and one from after
+/// it is a state that no crash leaves, so the copy is repeated until the source has not changed under it.
 pub fn copy_directory(from: &Path, to: &Path) {
     for _ in 0..100 {
         copy_files(from, to);

@@ -25,14 +25,14 @@ pub fn cluster() -> ClusterId {
     ClusterId(Uuid::from_u64_pair(0x5107_5107_5107_5107, 1))
 }
 
-/// A state and how it came to be.
+/// A state and the log that produced it.
 #[derive(Debug, Clone)]
 pub struct Ledger {
     /// The state after the whole log.
     pub state: State,
     /// Every record so far.
     pub log: Vec<Record>,
-    /// What each record gave.
+    /// The result of each record.
     pub applied: Vec<Applied>,
     /// The wall clock of the leader.
     pub wall_ms: u64,
@@ -64,7 +64,7 @@ impl Ledger {
         applied
     }
 
-    /// One round of the session in force.
+    /// Applies one round in the current session.
     pub fn round(&mut self, commands: Vec<KeyedCommand>) -> Applied {
         let at = LogicalTime(self.wall_ms);
         self.apply(Record::Round(Batch { session: self.state.session(), at, commands }))
@@ -105,7 +105,7 @@ impl Ledger {
         self.applied.last().map(|applied| applied.events.clone()).unwrap_or_default()
     }
 
-    /// Lets the leader's wall clock go on, a minute at a time, as the clamp of logical time demands.
+    /// Advances the leader's wall clock a minute at a time, because logical time clamps larger steps.
     pub fn wait_ms(&mut self, mut milliseconds: u64) {
         while milliseconds > 0 {
             let step = milliseconds.min(60_000);
@@ -174,7 +174,7 @@ impl Ledger {
         }
     }
 
-    /// A fulfilment of a line of the version that stands.
+    /// A fulfilment of a requirement at the job's current version.
     pub fn fulfilment(&self, job_id: &str, line: &str, places: &[&str]) -> Fulfil {
         let version = self.find_job(job_id).requirements_version;
         Fulfil {
@@ -185,7 +185,7 @@ impl Ledger {
         }
     }
 
-    /// Grants slots to a line; they must fit.
+    /// Grants slots to a requirement; they must fit.
     pub fn fulfil(&mut self, job_id: &str, line: &str, places: &[&str]) -> Vec<AllocationId> {
         let fulfilment = self.fulfilment(job_id, line, places);
         match self.reply(Command::Fulfil(fulfilment)) {
@@ -194,7 +194,7 @@ impl Ledger {
         }
     }
 
-    /// Declares lines of `(name, min, desired)`.
+    /// Declares requirements as `(name, min, desired)`.
     pub fn declare(&mut self, job_id: &str, version: u64, lines: &[(&str, u32, u32)]) -> Reply {
         let lines = lines.iter().map(|(name, min, desired)| requirement(name, *min, *desired)).collect();
         self.reply(declaration(job_id, version, lines))
@@ -236,8 +236,8 @@ impl Ledger {
     }
 }
 
-/// The first part in which two states differ, apart from what every command and every round moves: time, revision,
-/// chain and the idempotency table.
+/// The first part in which two states differ, apart from what every command and every round moves: time,
+/// revision, chain and the idempotency table.
 pub fn difference(left: &State, right: &State) -> Option<&'static str> {
     let parts = [
         ("cluster", left.cluster() == right.cluster()),
@@ -260,27 +260,22 @@ pub fn difference(left: &State, right: &State) -> Option<&'static str> {
     parts.iter().find(|(_, is_equal)| !is_equal).map(|(part, _)| *part)
 }
 
-/// The id of a TaskManager.
 pub fn task_manager(id: &str) -> TaskManagerId {
     TaskManagerId::new(id).unwrap()
 }
 
-/// The id of a job.
 pub fn job(id: &str) -> JobId {
     JobId::new(id).unwrap()
 }
 
-/// The id of a job leader.
 pub fn job_master(id: &str) -> JobMasterId {
     JobMasterId::new(id).unwrap()
 }
 
-/// The name of a queue.
 pub fn queue(name: &str) -> QueueName {
     QueueName::new(name).unwrap()
 }
 
-/// The name of a requirement line.
 pub fn requirement_name(name: &str) -> RequirementName {
     RequirementName::new(name).unwrap()
 }
@@ -290,13 +285,13 @@ pub fn profile(cpu_millis: u64, task_heap_bytes: u64) -> ResourceProfile {
     ResourceProfile::from_plain([cpu_millis, task_heap_bytes, 0, 0, 0])
 }
 
-/// A line without profile and rules.
+/// A requirement without a profile or rules.
 pub fn requirement(name: &str, min: u32, desired: u32) -> Requirement {
     let rules = PlacementRules::default();
     Requirement { name: requirement_name(name), profile: None, min, desired, rules, work: None }
 }
 
-/// An idempotency key and what it is used for.
+/// An idempotency key with a request fingerprint.
 pub fn request_key(key: &str, fingerprint: u8) -> RequestKey {
     RequestKey { key: IdempotencyKey::new(key).unwrap(), fingerprint: [fingerprint; 16] }
 }
@@ -314,7 +309,7 @@ pub fn register(id: &str, session: &str, offer: Offer) -> Command {
     }
 }
 
-/// The verdict on one registration.
+/// The command that declares one registration lost.
 pub fn expire(id: &str, epoch: Epoch) -> Command {
     Command::ExpireTaskManager { id: task_manager(id), epoch }
 }
@@ -330,7 +325,7 @@ pub fn put_job(id: &str, queue_name: &str) -> Command {
     }
 }
 
-/// The command that declares lines.
+/// The command that declares requirements.
 pub fn declaration(job_id: &str, version: u64, requirements: Vec<Requirement>) -> Command {
     let version = RequirementVersion(version);
     Command::PutRequirements(PutRequirements { job: job(job_id), job_master_id: None, version, requirements })

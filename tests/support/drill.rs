@@ -23,10 +23,10 @@ use crate::http::{Answer, Caller};
 use crate::repeat::Repeat;
 use crate::{processes, verdict, workload};
 
-/// Two clusters at a time: most of what these tests do is to wait, and a third one would leave too little of two cores to each.
+/// Allows two clusters at a time. These tests mostly wait, but three clusters would overload two cores.
 static TURNS: Semaphore = Semaphore::const_new(2);
 
-/// For tests that have a cluster and no workload; they keep it for as long as the cluster.
+/// Waits for a permit to run a cluster. Hold it until the cluster has stopped.
 pub async fn turn() -> SemaphorePermit<'static> {
     // The usual soft limit of 1,024 open files is too low for the connections of a thousand TaskManagers.
     let maximum = getrlimit(Resource::Nofile).maximum;
@@ -37,13 +37,12 @@ pub async fn turn() -> SemaphorePermit<'static> {
 
 /// A cluster under load.
 pub struct Drill {
-    /// Its servers.
     pub cluster: Cluster,
     workload: JoinHandle<Result<usize, String>>,
     stop: Arc<AtomicBool>,
-    /// Where the history goes.
+    /// The history file.
     pub report: PathBuf,
-    /// Of the clients' choices.
+    /// Prints the workload's seed on failure.
     _repeat: Repeat,
     _turn: SemaphorePermit<'static>,
 }
@@ -58,7 +57,7 @@ impl Drill {
         Self::begin_prepared(extra, lose_one_after, |_| ()).await.0
     }
 
-    /// The same with disks made ready: `prepare` gets the cluster before its first server starts.
+    /// Like `begin_with`, but calls `prepare` before the first server starts, for example to set up disks.
     pub async fn begin_prepared<T>(
         extra: &[&str],
         lose_one_after: Option<Duration>,
@@ -86,7 +85,7 @@ impl Drill {
         (drill, prepared)
     }
 
-    /// Waits until so many more operations have been acknowledged.
+    /// Waits for `more` further acknowledged operations.
     pub async fn wait_for_acknowledgements(&self, more: usize) {
         // Only what is added is read, and not parsed: the last line may be half written.
         let (mut history, mut seen) = (None, 0);
@@ -175,7 +174,7 @@ pub async fn lost_task_managers(cluster: &Cluster) -> usize {
     answer.body["items"].as_array().map_or(0, Vec::len)
 }
 
-/// Waits until a server has ended for its disk; gives the end of its log.
+/// Waits for a server to exit with the storage error status. Returns the end of its log.
 pub fn ends_for_its_disk(drill: &mut Drill, victim: usize) -> String {
     let status = drill.cluster.wait_exit(victim);
     let said = drill.cluster.log_tail(victim);

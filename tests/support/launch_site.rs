@@ -67,7 +67,7 @@ impl Site {
         fs::read_to_string(self.path(name)).unwrap_or_default()
     }
 
-    /// Starts the agent behind the words of `wrapper`, and waits until it is registered.
+    /// Starts the agent under the command `wrapper`, and waits until it is registered.
     pub fn agent(&self, wrapper: &[&str]) -> Owned {
         let words = [wrapper, &[PROGRAM, "agent", "--config", "agent.toml"]].concat();
         let mut agent = command(words[0], &words[1..]);

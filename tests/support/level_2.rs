@@ -172,7 +172,7 @@ pub fn gpu_share(id: u16, millis: u16) -> DeviceShare {
     DeviceShare { device: gpu(id), position: id, millis }
 }
 
-/// A registration, changed to have so many GPUs.
+/// A registration, changed to have `count` GPUs.
 pub fn with_gpus(mut registration: Command, count: u16) -> Command {
     if let Command::RegisterTaskManager { capabilities, .. } = &mut registration {
         capabilities.devices = (0..count).map(gpu).collect();

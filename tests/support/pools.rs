@@ -1,4 +1,5 @@
-//! Builders, stored examples and random commands for pools, beside `domain.rs`, which must be included as `support`.
+//! Builders, stored examples and random commands for pools, beside `domain.rs`, which must be included as
+//! `support`.
 
 #![allow(dead_code)]
 

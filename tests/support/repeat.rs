@@ -1,13 +1,14 @@
 //! The seed of a test's random choices.
 //!
-//! `SLOTKEEPER_SEED` or `SLOTKEEPER_FIRST_SEED` sets it; otherwise each run draws one. A failing test prints the seed, the
-//! commit and the command that repeats it. Keep the value on the test's thread for as long as the test may fail.
+//! `SLOTKEEPER_SEED` or `SLOTKEEPER_FIRST_SEED` sets it; otherwise each run draws one. A failing test prints
+//! the seed, the commit and the command that repeats it. Keep the value on the test's thread for as long as
+//! the test may fail.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::commit::commit;
 
-/// The seed, printed when the test fails. The threads' interleaving it can not fix.
+/// The seed, printed when the test fails. It does not determine how threads interleave.
 pub struct Repeat {
     pub seed: u64,
 }
@@ -27,7 +28,7 @@ impl Drop for Repeat {
         let thread = std::thread::current();
         if let (true, Some(test)) = (std::thread::panicking(), thread.name()) {
             let (seed, program, commit) = (self.seed, env!("CARGO_CRATE_NAME"), commit());
-            // Above all how many cases a night tries: with the usual number the one that failed does not come.
+            // Includes settings such as the case count, without which the failed case may not run.
             let given: String = std::env::vars_os()
                 .filter_map(|(name, value)| {
                     Some((name.into_string().ok()?, value.to_str()?.parse::<u64>().ok()?))
