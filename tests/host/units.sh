@@ -2,7 +2,7 @@
 # The scripts in single quotes run in slots, and `check` calls the functions.
 # shellcheck disable=SC2016,SC2317
 #
-# Runs on the test host, and judges the shipped units. The exit status is the number of wrong results.
+# Runs on the test host, and judges the package and its units. The exit status is the number of wrong results.
 
 # shellcheck source=tests/host/deploy.sh
 . ./deploy.sh
@@ -35,6 +35,14 @@ long_work_outlives() {
   local before
   before=$(epoch)
   "$@" && await 120 agent_has ".epoch > $before" && kill -0 "$long_pid" && [ "$(long_work)" = "$long_before" ]
+}
+
+installing_starts_and_enables_nothing() { [[ $(xargs <first-states) == "inactive disabled inactive disabled" ]]; }
+
+the_package_has_completions() {
+  bash -c '. /usr/share/bash-completion/completions/slotkeeper && complete -p slotkeeper' &&
+    grep -q '^#compdef slotkeeper' /usr/share/zsh/vendor-completions/_slotkeeper &&
+    grep -q '^complete -c slotkeeper' /usr/share/fish/vendor_completions.d/slotkeeper.fish
 }
 
 the_shipped_file_offers_the_machine_and_enforces_limits() {
@@ -93,7 +101,7 @@ work_cannot_raise_its_limits() {
 work_reaches_neither_the_agent_nor_the_work_of_another_user() {
   local other path closed=
   other=$(dirname "$(readlink "/proc/$long_pid/cwd")")
-  for path in /etc/slotkeeper/agent/{worker.token,secret} "$other"/{work,scratch,stdout.log,open} "/proc/$long_pid/environ" \
+  for path in /etc/slotkeeper/agent/{agent.toml,worker.token,secret} "$other"/{work,scratch,stdout.log,open} "/proc/$long_pid/environ" \
     /run/slotkeeper-supervisor/socket /var/lib/slotkeeper-agent/{supervisors,agent.json}; do
     [[ -e $path ]] || return
     closed+="[[ ! -r $path && ! -w $path ]] && "
@@ -125,11 +133,23 @@ work_outlives_a_restart() { long_work_outlives systemctl restart slotkeeper-agen
 
 work_outlives_a_crash() { long_work_outlives systemctl kill --signal KILL slotkeeper-agent; }
 
-upgrade() { install slotkeeper /usr/local/bin/ && systemctl restart slotkeeper-agent; }
+processes_and_configuration() {
+  systemctl show --property MainPID slotkeeper-{server,agent,supervisor}
+  stat --format '%n %U %G %a' /etc/slotkeeper/*/*
+  md5sum /etc/slotkeeper/*/*
+}
+
+a_package_upgrade_restarts_nothing_and_keeps_the_configuration() {
+  processes_and_configuration >before
+  dpkg --install slotkeeper_*-2_*.deb >printed && grep "systemctl restart slotkeeper-agent" printed || return
+  processes_and_configuration | diff before - && run true && kill -0 "$long_pid" &&
+    [[ $(readlink "/proc/$(systemctl show --value --property MainPID slotkeeper-agent)/exe") == *"(deleted)" ]]
+}
 
 work_outlives_an_upgrade_and_new_work_gets_the_new_program() {
-  long_work_outlives upgrade && run 'echo $PPID >/tmp/parent' || return
-  [[ $(readlink "/proc/$(<"/proc/$long_pid/root/tmp/parent")/exe") == /usr/local/bin/slotkeeper ]]
+  systemctl restart slotkeeper-server && await 120 slotkeeper status || return
+  long_work_outlives systemctl restart slotkeeper-agent && run 'echo $PPID >/tmp/parent' || return
+  [[ $(readlink "/proc/$(<"/proc/$long_pid/root/tmp/parent")/exe") == /usr/bin/slotkeeper ]]
 }
 
 a_mistyped_key_fails_the_reload_and_the_restart() {
@@ -145,6 +165,21 @@ required_isolation_stops_an_agent_that_shares_its_cgroup() {
 
 stopping_the_supervisors_stops_the_work() { systemctl stop slotkeeper-supervisor && ! kill -0 "$long_pid"; }
 
+removing_the_package_stops_everything_and_keeps_the_configuration() {
+  systemctl restart slotkeeper-agent && slotkeeper alloc last --create-job --launcher sleep --profile cpu=0.1,heap=16MiB --wait 60s -- 8888 &&
+    await 60 pgrep -fx '/bin/sleep 8888' && dpkg --remove slotkeeper || return
+  ! pgrep -a -u slotkeeper,slotkeeper-agent,slotkeeper-work && ! compgen -G '/etc/systemd/system/*.wants/slotkeeper-*' &&
+    grep launchers.red "$CONFIG"
+}
+
+the_data_and_the_keys_outlive_a_purge() {
+  cp /etc/slotkeeper/server/server.toml . && dpkg --purge slotkeeper || return
+  [[ ! -e $CONFIG && -s /var/lib/slotkeeper-agent/agent.json ]] && dpkg --install slotkeeper_*-2_*.deb || return
+  cp server.toml /etc/slotkeeper/server && systemctl start slotkeeper-server && await 120 slotkeeper jobs get last
+}
+
+check installing_starts_and_enables_nothing
+check the_package_has_completions
 check the_shipped_file_offers_the_machine_and_enforces_limits
 check a_reload_adds_a_launcher_and_keeps_the_work
 check the_memory_limit_holds_and_is_reported
@@ -160,8 +195,11 @@ check private_files_of_work_count_for_the_budget_and_are_removed
 check hooks_have_no_capabilities
 check work_outlives_a_restart
 check work_outlives_a_crash
+check a_package_upgrade_restarts_nothing_and_keeps_the_configuration
 check work_outlives_an_upgrade_and_new_work_gets_the_new_program
 check a_mistyped_key_fails_the_reload_and_the_restart
 check required_isolation_stops_an_agent_that_shares_its_cgroup
 check stopping_the_supervisors_stops_the_work
+check removing_the_package_stops_everything_and_keeps_the_configuration
+check the_data_and_the_keys_outlive_a_purge
 exit "$wrong"
