@@ -4,6 +4,7 @@ import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
 import org.apache.flink.runtime.checkpoint.CompletedCheckpoint;
+import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
 
 /** The record {@code restore}: an application's newest state, from which it resumes. */
 final class RestorePoint {
@@ -37,6 +38,12 @@ final class RestorePoint {
 
     boolean exists() throws ApiException {
         return election.get(KEY).isPresent();
+    }
+
+    /** A leader of 0.2.0 reports no status and writes no restore point. It may have followed a newer leader. */
+    boolean isUpToDate() throws ApiException {
+        Optional<JsonNode> cluster = election.read("cluster", JsonNode.class);
+        return exists() && cluster.filter(record -> record.path("reports_status").asBoolean()).isPresent();
     }
 
     void set(CompletedCheckpoint checkpoint) throws ApiException {

@@ -302,8 +302,7 @@ final class Rollout {
             state.warning = "the savepoint did not complete, so the last checkpoint counts";
         } else if (state.next == null && state.endsAs == Phase.FINISHED) {
             point.clear();
-        } else if (run != null && !point.exists() && (state.run == null || state.run.isAdopted)) {
-            // The plug-in of 0.2.0 wrote no restore point.
+        } else if (run != null && (state.run == null || state.run.isAdopted) && !point.isUpToDate()) {
             storage.as(run.configuration);
             try (ClusterStore store = new ClusterStore(run.configuration)) {
                 store.during(new Leadership(lock, System.nanoTime(), Api.TIME_LIMIT)).pointAtNewestCheckpoint();
