@@ -1,5 +1,6 @@
 """The tests of `run` on `flink apply`: upgrades under faults, rollback, savepoints, takeover and drains."""
 
+import contextlib
 import json
 import os
 import shutil
@@ -232,23 +233,38 @@ def test_a_given_path_outlives_a_failed_or_interrupted_start(sandbox: Sandbox, f
     app.job.check_result()
 
 
-def test_apply_takes_over_from_the_released_plug_in(sandbox: Sandbox, flink: Flink) -> None:
+def take_over_from_the_released_plug_in(sandbox: Sandbox, flink: Flink, follows_newer_leader: bool) -> None:
     """The plug-in of 0.2.0 writes no status and no restore point. The test needs the git history."""
     own = Flink(flink.version, sandbox.folder)
     sources, plugin = sandbox.folder / "released", own.home / "lib/slotkeeper-flink.jar"
     sources.mkdir()
     archive = subprocess.check_output(["git", "-C", TOP, "archive", "ca9ff27:flink"])
     subprocess.run(["tar", "-xC", sources], input=archive, check=True)
-    current = plugin.rename(sandbox.folder / "current.jar")
-    subprocess.run([sources / "build", own.home, plugin], check=True)
+    current, released = plugin.rename(sandbox.folder / "current.jar"), sandbox.folder / "released.jar"
+    subprocess.run([sources / "build", own.home, released], check=True)
+    shutil.copy(current if follows_newer_leader else released, plugin)
     app = Sums(patient_fleet(sandbox, own, agents=1, servers=1), sandbox, own)
     app.up("--storage-dir", app.storage, "--jar", own.jobs, "--class", "RunningSums", "--", *app.named("up"), options=LEASE)
     app.checkpoint()
-    assert app.listed()["restore"] is None
+    if follows_newer_leader:
+        released.rename(plugin)
+        os.kill(app.slotkeeper.pid_of(app.leader()), signal.SIGKILL)
+        app.checkpoint()
+        wait_for("the restore point's files to go", lambda: not exists(app.listed()["restore"]["path"]))
+    else:
+        assert app.listed()["restore"] is None
     current.rename(plugin)
     app.apply()
     assert app.checkpoint()["latest"]["restored"]
     app.finish()
+
+
+def test_apply_takes_over_from_the_released_plug_in(sandbox: Sandbox, flink: Flink) -> None:
+    take_over_from_the_released_plug_in(sandbox, flink, follows_newer_leader=False)
+
+
+def test_apply_ignores_a_restore_point_that_the_released_plug_in_has_outdated(sandbox: Sandbox, flink: Flink) -> None:
+    take_over_from_the_released_plug_in(sandbox, flink, follows_newer_leader=True)
 
 
 def test_a_drain_of_a_taskmanager_alone_keeps_the_leader(sandbox: Sandbox, flink: Flink) -> None:
@@ -330,6 +346,10 @@ class Faults:
         election = "/v1/elections/flink.app.controller"
         wait_for("the next controller", lambda: self.fleet.api(election).get("allocation_id") not in (None, old))
 
+    def next_jobmanager_runs(self) -> bool:
+        option, running = f"high-availability.cluster-id={self.app.state()['next']['id']}", self.fleet.sandbox.launched()
+        return any(key in running and option in held["launch"]["args"] for key, held in self.app.jobmanagers().items())
+
     def kill_jobmanager(self, phase: str) -> None:
         app = self.app
         if phase == "saving" and app.keys["upgrade"] == "savepoint":
@@ -342,11 +362,16 @@ class Faults:
         self.signal_controller(signal.SIGSTOP)
         if phase == "starting":
             wait_for("the new job", lambda: app.rest("/jobs")["jobs"])
+        elif phase == "switching":
+            # The last kill has ended it, and the servers replace it without the controller.
+            wait_for("the next version's JobManager", self.next_jobmanager_runs)
         running = self.fleet.sandbox.launched()
         victims = app.jobmanagers().keys() & running.keys()
-        assert victims or phase == "switching"
+        assert victims
         for key in victims:
-            os.kill(running[key], signal.SIGKILL)
+            # The old leader exits by itself in a switch.
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(running[key], signal.SIGKILL)
         wait_for("their end", lambda: not victims & app.jobmanagers().keys())
         if phase == "preparing":
             self.stall.unlink()
