@@ -16,6 +16,7 @@ import subprocess
 import tempfile
 import time
 import urllib.request
+from collections.abc import Sequence
 from pathlib import Path
 
 TOP = Path(__file__).resolve().parents[2]
@@ -127,7 +128,8 @@ class Sandbox:
 class Slotkeeper:
     """A client of running servers."""
 
-    def __init__(self, servers):
+    def __init__(self, servers, program=PROGRAM):
+        self.program = program
         self.servers, self.scheme, self.opener, self.options = servers, "http", _opener, []
 
     def use_credentials(self, ca, token_file):
@@ -137,7 +139,7 @@ class Slotkeeper:
 
     def command(self, *arguments):
         return [
-            PROGRAM,
+            self.program,
             "--servers",
             ",".join(self.servers),
             "--timeout",
@@ -176,12 +178,14 @@ class Slotkeeper:
 
 
 class Fleet(Slotkeeper):
-    """Servers, and agents that offer one Flink installation."""
+    """Servers, and agents that offer one Flink installation. Each starts with the current `program`."""
 
-    def __init__(self, sandbox, flink_home=None, agents=0, server_options=(), is_secure=False, host="127.0.0.1", servers=3):
+    def __init__(
+        self, sandbox, flink_home=None, agents=0, server_options=(), is_secure=False, host="127.0.0.1", servers=3, program=PROGRAM
+    ):
         self.host = host
         ports = [f"{host}:{port}" for port in free_ports(2 * servers)]
-        super().__init__(ports[:servers])
+        super().__init__(ports[:servers], program)
         self.sandbox, self.peers, self.server_options = sandbox, ports[servers:], list(server_options)
         if is_secure:
             self.secure()
@@ -204,7 +208,7 @@ class Fleet(Slotkeeper):
 
     def create_certificates(self) -> None:
         for words in (["ca"], ["cert", "server", "--host", self.host]):
-            subprocess.run([PROGRAM, "tls", *words, "--dir", self.secrets], check=True, stdout=subprocess.DEVNULL)
+            subprocess.run([self.program, "tls", *words, "--dir", self.secrets], check=True, stdout=subprocess.DEVNULL)
 
     def renew_ca(self) -> None:
         """Restarts all servers with a certificate of another CA, which replaces the old one in its file."""
@@ -228,27 +232,31 @@ class Fleet(Slotkeeper):
         name = f"server-{index}"
         addresses = ["--api-addr", self.servers[index], "--peer-addr", self.peers[index]]
         cluster = ["--data-dir", self.sandbox.folder / name, "--initial-cluster", ",".join(self.peers)]
-        self.sandbox.start(name, [PROGRAM, "server", *addresses, *cluster, *self.server_options])
+        self.sandbox.start(name, [self.program, "server", *addresses, *cluster, *self.server_options])
 
     def start_agent(self, name, options=("--slots", 8, "--total-profile", "cpu=16,heap=16GiB")):
         identity = ["--id", name, "--address", "127.0.0.1", "--work-dir", self.sandbox.folder / name]
         offer = ["--flink-home", self.flink_home, *options]
         if self.scheme == "https":
             identity += ["--tls-ca", self.ca, "--token-file", self.create_token(name, "--role", "worker", "--task-manager", name)]
-        self.sandbox.start(name, [PROGRAM, "agent", "--servers", ",".join(self.servers), *identity, *offer])
-        wait_for(name, lambda: name in [agent["task_manager_id"] for agent in self.api("/v1/task-managers")["items"]])
+        self.sandbox.start(name, [self.program, "agent", "--servers", ",".join(self.servers), *identity, *offer])
+        wait_for(name, lambda: name in self.epochs())
+
+    def epochs(self) -> dict[str, int]:
+        """Of each registered agent. An agent that stops its work also deregisters."""
+        return {agent["task_manager_id"]: agent["epoch"] for agent in self.api("/v1/task-managers")["items"]}
 
     def restart_server(self, index: int) -> None:
         self.sandbox.stop(f"server-{index}")
         self.start_server(index)
         wait_for("the server", lambda: http(f"{self.scheme}://{self.servers[index]}/v1/overview", opener=self.opener))
 
-    def restart_agent(self, name: str) -> None:
+    def restart_agent(self, name: str, command: Sequence = ()) -> None:
         """Stops an agent if it runs, and waits until the next one has registered."""
-        epoch = self.api(f"/v1/task-managers/{name}")["epoch"]
+        epoch = self.epochs().get(name)
         self.sandbox.stop(name)
-        self.sandbox.start(name, self.sandbox.processes[name].args)
-        wait_for(name, lambda: self.api(f"/v1/task-managers/{name}")["epoch"] != epoch)
+        self.sandbox.start(name, command or self.sandbox.processes[name].args)
+        wait_for(name, lambda: self.epochs().get(name, epoch) != epoch)
 
     def leader(self):
         """The index of the leading server."""
