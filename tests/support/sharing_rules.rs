@@ -1,8 +1,8 @@
 //! The rules of fair sharing (`docs/invariants.md`), checked on the commands of a log.
 //!
-//! The checker replays each round on a copy of the state, so it needs nothing from the scheduler. The scheduler's tests and the
-//! simulation both use it. Reservations, waiting requests and the blocklist are not in the log, so D1 and P2 skip the decisions
-//! that those could explain. `seen` has the cases that were judged.
+//! The checker replays each round on a copy of the state, so it needs nothing from the scheduler. The
+//! scheduler's tests and the simulation both use it. Reservations, claims, waiting requests and the blocklist
+//! are not in the log, so D1 and P2 skip the decisions that those could explain. `seen` has the judged cases.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,6 +45,8 @@ pub struct Rules {
     /// Jobs that have sent a request, and jobs for which slots were revoked.
     requesters: BTreeSet<JobId>,
     askers: BTreeSet<JobId>,
+    /// Jobs with a failed process. Each may claim free room while it waits to restart.
+    crashed: BTreeSet<JobId>,
     failed_starts: BTreeMap<(TaskManagerId, JobId), u32>,
     blocklist_until: LogicalTime,
     /// Since the last change from outside: the slots taken for each job since it last got one, and each preemption with what all jobs held then.
@@ -107,7 +109,8 @@ impl Rules {
                     self.note_outside_change();
                 }
                 // The job may now claim its own room.
-                Event::AllocationEnded { job, reason: EndReason::Exited { .. }, .. } => {
+                Event::AllocationEnded { job, reason: EndReason::Exited { exit, .. }, .. } => {
+                    self.crashed.extend((exit.code != Some(0)).then(|| job.clone()));
                     self.askers.insert(job.clone());
                     self.note_outside_change();
                 }
@@ -319,7 +322,10 @@ impl Rules {
     /// P2: without any one victim, or gang of victims, the asker would get less.
     fn check_need(&mut self, state: &State, id: &JobId, units: &[Vec<AllocationId>]) {
         let job = job_of(state, id);
-        let is_known = !self.requesters.contains(id) && state.now() >= self.blocklist_until;
+        let may_claim = |other| other != id && state.jobs().get(other).is_some_and(|job| job.pending() > 0);
+        let is_known = !self.requesters.contains(id)
+            && state.now() >= self.blocklist_until
+            && !self.crashed.iter().any(may_claim);
         let Some(profile) = only_profile(job).filter(|_| is_known) else { return };
         let earlier = state.indexes().revoked().iter().filter(|(asker, _)| asker == id);
         let earlier: Vec<_> = earlier.map(|(_, victim)| *victim).collect();
