@@ -16,13 +16,9 @@ from pathlib import Path
 import torch
 from clusters import step
 from fleet import PATIENCE_SECONDS, PROGRAM, TOP, Fleet, Sandbox, Slotkeeper, wait_for
+from network import HUB, add_host, add_hub
 
-HUB = "10.78.0.254"
 AGENTS = {"agent-1": "10.78.0.1", "agent-2": "10.78.0.2"}
-
-
-def ip(*lines: str, prefix: tuple[str, ...] = ()) -> None:
-    subprocess.run([*prefix, "ip", "-batch", "-"], input="\n".join(lines), text=True, check=True)
 
 
 def replace_in(file: Path, old: str, new: object) -> None:
@@ -37,7 +33,7 @@ class Scenario:
         self.example = shutil.copytree(TOP / "examples/training", self.folder / "example")
         replace_in(self.example / "agent.toml", "/opt/pytorch/bin/python", sys.executable)
         replace_in(self.example / "job.yaml", "/mnt/shared", self.folder)
-        ip("link set lo up", "link add hub type bridge", f"address add {HUB}/24 dev hub", "link set hub up")
+        add_hub()
         self.fleet = Fleet(sandbox, is_secure=True, host=HUB)
         for name, address in AGENTS.items():
             self.start_agent(name, address)
@@ -47,12 +43,7 @@ class Scenario:
 
     def start_agent(self, name: str, address: str) -> None:
         """The agent has room for one rank. It is not told its address, and its id is no host name."""
-        holder = self.sandbox.start(f"network-of-{name}", ["unshare", "--net", "sleep", "infinity"])
-        namespace = f"/proc/{holder.pid}/ns/net"
-        wait_for("the namespace", lambda: not os.path.samefile(namespace, "/proc/self/ns/net"))
-        inside = ("nsenter", f"--net={namespace}")
-        ip(f"link add name {name} type veth peer name eth0 netns {holder.pid}", f"link set dev {name} master hub up")
-        ip("link set lo up", f"address add {address}/24 dev eth0", "link set eth0 up", prefix=inside)
+        inside = add_host(self.sandbox, name, address)
         token = self.fleet.create_token(name, "--role", "worker", "--task-manager", name)
         cluster = ["--servers", ",".join(self.fleet.servers), "--tls-ca", self.fleet.ca, "--token-file", token]
         offer = ["--config", self.example / "agent.toml", "--total-profile", "cpu=1,heap=1GiB"]

@@ -1,0 +1,113 @@
+"""Two tenants run a Flink application, gangs and batches on a full, secured fleet, under random faults."""
+
+import argparse
+import os
+import random
+import signal
+import sys
+import time
+import traceback
+from collections.abc import Iterator
+from typing import Optional
+
+from audit import Audit
+from clusters import Flink, step
+from faults import MACHINE_FAULTS, OPERATIONS, SERVER_FAULTS, Faults
+from fleet import Sandbox
+from hosts import HEARTBEAT_TIMEOUT_SECONDS, Hosts
+from work import KEEP_SECONDS, Research, Streams
+
+# A fault ends within the lease, within `keep_for`, or after the cluster has placed the work again.
+SHORT, MEDIUM, LONG = 4, HEARTBEAT_TIMEOUT_SECONDS + 7, HEARTBEAT_TIMEOUT_SECONDS + KEEP_SECONDS * 5 // 4 + 10
+
+
+def shuffled(choices: tuple, rng: random.Random) -> Iterator:
+    """Gives each choice once before it repeats any."""
+    while True:
+        yield from rng.sample(choices, len(choices))
+
+
+class Scenario:
+    def __init__(self, sandbox: Sandbox, seed: int) -> None:
+        flink = Flink("2.3", sandbox.folder)
+        self.hosts, self.rng = Hosts(sandbox, flink), random.Random(seed)
+        self.audit = Audit(self.hosts)
+        # The application starts on a full fleet.
+        self.research = Research(self.hosts)
+        self.streams = Streams(self.hosts, flink)
+        self.execution = self.streams.wait_for_progress()
+
+    def run_round(self, operation: Optional[str], on_machine: Optional[str], on_servers: Optional[str], seconds: int) -> None:
+        # The choice of targets depends on the placement, and must not shift the later rounds of the seed.
+        faults = Faults(self.hosts, self.streams, random.Random(self.rng.random()))
+        if on_machine == "pause_machine":
+            # A paused supervisor cannot enforce `keep_for`.
+            seconds = min(seconds, MEDIUM)
+        self.audit.note_cgroups()
+        places = set(self.streams.places())
+        # These pauses are the timing of the faults, and wait for no condition.
+        for name, pause in ((operation, self.rng.uniform(0, 20)), (on_machine, self.rng.uniform(0, 2)), (on_servers, 0)):
+            if name:
+                getattr(faults, name)()
+                step(name)
+                time.sleep(pause)
+        step(f"for {seconds} s: disturbed {sorted(faults.disturbed)}, drained {sorted(faults.drained)}")
+        time.sleep(seconds)
+        faults.repairs.close()
+        may_restart = self.streams.released_name or places & (faults.disturbed | faults.drained)
+
+        self.hosts.wait_until_whole()
+        self.research.submit_more()
+        before, self.execution = self.execution, self.streams.wait_for_progress()
+        self.audit.expect(may_restart or before == self.execution, "the Flink job restarted without a fault on its machines")
+        self.streams.check_guarantee()
+        self.research.check_guarantee()
+        self.audit.check_ends(faults.disturbed, faults.drained, on_servers == "kill_servers" and seconds == LONG)
+
+    def run(self, minutes: int) -> str:
+        lists = (OPERATIONS, MACHINE_FAULTS, SERVER_FAULTS, (SHORT, MEDIUM, MEDIUM, LONG))
+        plans = zip(*(shuffled(choices, self.rng) for choices in lists))
+        rounds, end = 0, time.monotonic() + 60 * minutes
+        while time.monotonic() < end or rounds < max(map(len, lists)):
+            rounds += 1
+            print(f"round {rounds} at {time.strftime('%H:%M:%S')}", flush=True)
+            self.run_round(*next(plans))
+        step("all work runs to its end")
+        self.research.finish()
+        self.streams.finish()
+        self.audit.check_ends((), ())
+        self.audit.check_leftovers()
+        assert not self.audit.violations, self.audit.violations
+        if not self.audit.causes["preempted"] or not self.streams.outcomes["stable"]:
+            raise RuntimeError("the run had no preemption or no successful upgrade")
+        counts = {"jobs": self.research.submitted, "releases": self.streams.outcomes, "ends": self.audit.causes}
+        return f"{rounds} rounds; " + "; ".join(f"{name} {dict(count)}" for name, count in counts.items())
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser("chaos/everything/run", description=__doc__)
+    parser.add_argument("--seed", type=int, default=random.randrange(10**6), help="fixes the order and timing of the faults")
+    parser.add_argument("--minutes", type=int, default=15, help="1 to 20; the run goes on until each fault has occurred")
+    arguments = parser.parse_args()
+    if not 1 <= arguments.minutes <= 20:
+        parser.error("--minutes must be from 1 to 20, because the input of the Flink job lasts half an hour")
+    if os.getppid() != 1:
+        parser.error("start it with chaos/everything/run, which makes the namespaces")
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    print(f"seed {arguments.seed}", flush=True)
+    scenario = None
+    try:
+        with Sandbox() as sandbox:
+            scenario = Scenario(sandbox, arguments.seed)
+            summary = scenario.run(arguments.minutes)
+    except (Exception, KeyboardInterrupt) as error:
+        traceback.print_exc()
+        is_violation = scenario is not None and isinstance(error, (AssertionError, TimeoutError))
+        print(f"{'VIOLATION' if is_violation else 'INVALID'} with --seed {arguments.seed}: {error}")
+        return 1 if is_violation else 2
+    print(f"PASS {summary}")
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
