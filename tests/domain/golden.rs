@@ -4,7 +4,7 @@
 //!   names, so only these bytes show a swapped or added field.
 //! - `tests/golden/log-1.txt` has a log of level 1 with its chain hash and state hash.
 //! - `tests/golden/values-2.txt` and `values-3.txt` have every example that their level holds.
-//! - The files of released levels are frozen by their hash. `tests/regenerate` writes the other one.
+//! - The files of released levels are frozen by their hash. `tests/regenerate` writes that of an open level.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -15,10 +15,11 @@ use slotkeeper::domain::*;
 use super::{examples, story};
 
 /// The files of released levels, with the BLAKE3 hash of each. Never change a line of this table.
-const FROZEN: [(&str, &str); 3] = [
+const FROZEN: [(&str, &str); 4] = [
     ("values.txt", "d948c1eddba7780441af0756f031c32e150e446cb435846335d9941ef4427df4"),
     ("log-1.txt", "1f75e056a5e20f12bfb28be96b98f1217c608768930b18c2380f4fdac50a96d8"),
     ("values-2.txt", "992ddc6beaca08d91cc531c3f20b117a89a014b4cd9378bf8f0fb592e3a4cf0e"),
+    ("values-3.txt", "b062976603c068fc6ae3ce7edb58013cb41d596a7952ba1ae418544de65d18e4"),
 ];
 
 const HOW_TO_CHANGE: &str =
