@@ -9,7 +9,7 @@
 #   CI_SEED              the seed of all random choices; by default derived from the commit id
 #   CI_ACCEPT_NOT_DONE   the checks that this machine may be unable to do; each tier has a default.
 #                        Any other such check fails the run. All of them are listed at the end.
-#   CI_BUDGET_SECONDS    the time limit of the whole run; by default 85 minutes
+#   CI_BUDGET_SECONDS    the time limit of the whole run; by default 85 minutes for .ci/run, and 8 hours for .ci/full
 #
 # Each line of STEPS is `NAME LIMIT [LANE NICENESS | alone]`, with the limit in seconds. Steps without a lane run in order. The steps
 # of a lane run in order in the background, at low priority, and use the processor time that waiting tests leave. A step that is
@@ -32,7 +32,6 @@ export SLOTKEEPER_PORT_3="${SLOTKEEPER_PORT_3:-27413}"
 # The steps write here what they could not do.
 export CI_NOT_DONE="${CI_NOT_DONE:-}"
 ACCEPTED=",${CI_ACCEPT_NOT_DONE-$MAY_BE_NOT_DONE},"
-BUDGET="${CI_BUDGET_SECONDS:-5100}"
 # The programs that the tests were built with, which also check debug assertions.
 export SLOTKEEPER_BIN="$BUILT/debug/slotkeeper" CHAOS_BIN="$BUILT/debug/examples/slotkeeper-chaos" LAB_PROFILE=dev
 # A source tree without history gets the seed 1.

@@ -110,6 +110,7 @@ step_scripts() {
   local scripts
   mapfile -t scripts < <(grep -rlE --exclude-dir=target '^(#!/usr/bin/env bash|# shellcheck shell=bash)' benches chaos deploy docker tests)
   shellcheck --external-sources "${scripts[@]}"
+  shellcheck deploy/debian/{postinst,prerm,postrm} chaos/everything/task.sh
   shellcheck --external-sources --check-sourced .ci/run .ci/full
 }
 
@@ -126,21 +127,8 @@ step_package() {
   cargo package --locked --allow-dirty --no-verify
 }
 
-# Installs from the packaged crate, which also shows that the package has every file that the build reads.
-step_install() {
-  local work="$BUILT/install" program
-  program="$work/root/bin/slotkeeper"
-  rm -rf "$work/root" "$work/crate" "$work/package"
-  mkdir -p "$work/crate"
-  cargo package --locked --allow-dirty --no-verify --target-dir "$work"
-  tar -xzmf "$work"/package/slotkeeper-*.crate -C "$work/crate" --strip-components 1
-  cargo install --locked --path "$work/crate" --root "$work/root" --target-dir "$work/build"
-  [ "$(ls "$work/root/bin")" = slotkeeper ] || { say "more than slotkeeper was installed"; return 1; }
-  readelf --sections --wide "$program" >"$work/sections"
-  if grep -E '\.debug_(info|line)' "$work/sections"; then say "the installed program has debug information"; return 1; fi
-  "$program" --version
-  du -h "$program"
-}
+# Installs from the packaged crate and from a git URL, and runs a batch job and Flink with each program.
+step_install() { tests/install/run; }
 
 step_metrics() { tests/check-metrics; }
 
@@ -212,6 +200,12 @@ step_flink() {
 # Flink and plain processes through an outage of all servers, and restarts of all agents.
 step_survival() { chaos/survival; }
 
+# From the last release to this tree, under a running Flink job.
+step_flink-upgrade() { chaos/flink-upgrade; }
+
+# All features together under random faults.
+step_everything() { chaos/everything/run --seed "$CI_SEED"; }
+
 # Real PyTorch through the death of a rank and of the leader.
 step_training() {
   if [ "$(id -u)" != 0 ] || ! command -v micromamba >/dev/null || ! chaos/doctor --need netns; then
@@ -278,7 +272,7 @@ step_fuzz() { chaos/fuzz --seconds "$FUZZ_SECONDS" --seed "$CI_SEED"; }
 
 # Twice and ten times the capacity, twelve thousand idle and slow connections, a greedy tenant: nothing is lost, broken or unbounded, and a good
 # part of the capacity is served all the time.
-step_overload() { benches/overload --clients 2000 --seconds 4 --factors 2,10 --turns 1 --without-speed-bars; }
+step_overload() { benches/overload --clients 2000 --seconds 4 --factors 2,10 --turns 1; }
 
 # The image, the cluster and one fault in containers.
 step_containers() {
