@@ -153,7 +153,6 @@ fn report(gaps_ms: &[f64], calls_ms: &[f64], seen: &Seen) -> Value {
     let mut sorted = gaps_ms.to_vec();
     sorted.sort_by(f64::total_cmp);
     json!({
-        "gaps_ms": gaps_ms,
         "gap_ms_median": sorted.get(sorted.len() / 2),
         "gap_ms_max": sorted.last(),
         "call_ms_max": calls_ms.iter().copied().fold(0.0, f64::max),

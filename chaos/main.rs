@@ -121,9 +121,6 @@ struct HandOverArguments {
     /// Clients that allocate and release meanwhile.
     #[arg(long, default_value_t = 64)]
     clients: usize,
-    /// Where to write what they saw, as JSON.
-    #[arg(long)]
-    report: Option<PathBuf>,
 }
 
 /// See `chaos/linearizability`, which makes the namespaces.
@@ -254,10 +251,7 @@ async fn run_hand_overs(arguments: &HandOverArguments) -> Result<bool, String> {
         seen["failed"],
         seen["failures"],
     );
-    if let Some(file) = &arguments.report {
-        std::fs::write(file, seen.to_string()).map_err(|error| format!("{}: {error}", file.display()))?;
-    }
-    Ok(true)
+    Ok(seen["failed"] == 0)
 }
 
 async fn run_storm(arguments: StormArguments) -> Result<bool, String> {
