@@ -1,6 +1,7 @@
 """The work of the two tenants, and the checks of its results. Each tenant uses only its own token."""
 
 import collections
+import uuid
 from pathlib import Path
 
 from applications import Sums
@@ -51,12 +52,12 @@ class Streams:
 
     def check_guarantee(self) -> None:
         """Asks for all that the queue has lent, except room for a move of the application."""
-        cores = GUARANTEES["streams"] - 4
+        job, cores = f"reclaim-{uuid.uuid4()}", GUARANTEES["streams"] - 4
         wanted = {"name": "lent", "min": cores, "desired": cores, "profile": {"cpu_cores": 1}}
-        self.tenant.cli("jobs", "put", "reclaim", "--queue", "streams")
-        self.tenant.api("/v1/jobs/reclaim/requirements", "PUT", {"version": 1, "requirements": [wanted]})
-        wait_for("the guarantee of streams", lambda: len(self.tenant.allocations("reclaim")) == cores, GUARANTEE_SECONDS, 1)
-        self.tenant.cli("jobs", "delete", "reclaim")
+        self.tenant.cli("jobs", "put", job, "--queue", "streams")
+        self.tenant.api(f"/v1/jobs/{job}/requirements", "PUT", {"version": 1, "requirements": [wanted]})
+        wait_for("the guarantee of streams", lambda: len(self.tenant.allocations(job)) == cores, GUARANTEE_SECONDS, 1)
+        self.tenant.cli("jobs", "delete", job)
 
     def finish(self) -> None:
         self.app.finish()
