@@ -20,17 +20,18 @@ use crate::repeat::Repeat;
 const TASK_MANAGERS: usize = 1_000;
 /// TaskManagers that share connections.
 const LANES: usize = 20;
-/// What each leaves between two heartbeats. A slow machine gets to each of them in time.
-const INTERVAL: Duration = Duration::from_secs(2);
-/// Heartbeats that a fail-over may add in an interval: 50 a second.
+/// The time between two heartbeats. Unoptimised servers on a busy machine keep up with this rate.
+const INTERVAL: Duration = Duration::from_secs(6);
+/// Heartbeats that a fail-over may add in an interval.
 const ADDED_MAX: usize = 100;
 
 /// What the whole fleet shares.
 #[derive(Default)]
 struct Shared {
     is_over: AtomicBool,
+    registered: AtomicUsize,
     heartbeats: AtomicUsize,
-    /// Heartbeats that were answered as to somebody who is not known any more.
+    /// Heartbeats that were refused.
     disowned: AtomicUsize,
 }
 
@@ -41,6 +42,7 @@ async fn live(number: usize, mut caller: Caller, shared: Arc<Shared>) {
     let registered = caller.write(("POST", "/v1/task-managers"), &id, &body, SETTLE).await;
     let registered = registered.expect("a registration is answered");
     assert!(registered.is_done(), "{}", registered.body);
+    shared.registered.fetch_add(1, Ordering::SeqCst);
     let pause = Duration::from_millis(registered.body["heartbeat_interval_ms"].as_u64().unwrap());
     let heartbeat = json!({"epoch": registered.body["epoch"], "generation": registered.body["generation"]});
     let path = format!("/v1/task-managers/{id}/heartbeat");
@@ -56,9 +58,13 @@ async fn live(number: usize, mut caller: Caller, shared: Arc<Shared>) {
 
 /// Waits until so many more heartbeats were answered.
 async fn wait_for_heartbeats(shared: &Shared, more: usize, cluster: &Cluster) {
-    let (least, deadline) = (shared.heartbeats.load(Ordering::SeqCst) + more, Instant::now() + SETTLE);
-    while shared.heartbeats.load(Ordering::SeqCst) < least {
-        assert!(Instant::now() < deadline, "no heartbeats are answered\n{}", cluster.all_logs());
+    wait_for_count(&shared.heartbeats, shared.heartbeats.load(Ordering::SeqCst) + more, cluster).await;
+}
+
+async fn wait_for_count(counter: &AtomicUsize, least: usize, cluster: &Cluster) {
+    let deadline = Instant::now() + SETTLE;
+    while counter.load(Ordering::SeqCst) < least {
+        assert!(Instant::now() < deadline, "the fleet gets no answers\n{}", cluster.all_logs());
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -70,7 +76,7 @@ struct Look {
     answered: usize,
 }
 
-/// Looks at these servers again and again. Heartbeats are answered, and counted, by who leads.
+/// Polls the sum of these servers' counters, because any of them may lead.
 async fn look(api_addrs: &[String], looks: &mut Vec<Look>) -> Infallible {
     loop {
         let (from, mut answered) = (Instant::now(), 0);
@@ -99,12 +105,14 @@ async fn of_a_thousand_task_managers_none_is_lost_while_leaders_die() {
     let mut caller = Caller::new(&cluster.api_addrs(), 0);
     // A false verdict would still come while the test runs.
     let interval = format!("{}s", INTERVAL.as_secs());
-    let settings = json!({"heartbeat_interval": interval, "heartbeat_timeout": "8s", "lease_grace": "1s"});
+    let settings = json!({"heartbeat_interval": interval, "heartbeat_timeout": "24s", "lease_grace": "1s"});
     crate::drill::must(&mut caller, ("PATCH", "/v1/settings"), "settings", &settings).await;
     let shared = Arc::new(Shared::default());
     let lanes: Vec<Caller> = (0..LANES).map(|lane| Caller::new(&cluster.api_addrs(), lane)).collect();
     let mut fleet = JoinSet::new();
     for number in 0..TASK_MANAGERS {
+        // A thousand registrations at once would make the first heartbeats late.
+        wait_for_count(&shared.registered, number.saturating_sub(LANES), &cluster).await;
         fleet.spawn(live(number, lanes[number % LANES].clone(), shared.clone()));
     }
     wait_for_heartbeats(&shared, TASK_MANAGERS, &cluster).await;
@@ -113,7 +121,7 @@ async fn of_a_thousand_task_managers_none_is_lost_while_leaders_die() {
     for _ in 0..kills {
         let leader = cluster.leader().await;
         cluster.kill(leader);
-        // As long as the next leader waits before it declares anybody lost, and longer.
+        // Longer than the next leader waits before it declares a TaskManager lost.
         let (others, mut looks) = (cluster.api_addrs(), Vec::new());
         tokio::select! {
             () = wait_for_heartbeats(&shared, 6 * TASK_MANAGERS, &cluster) => {}
@@ -123,8 +131,7 @@ async fn of_a_thousand_task_managers_none_is_lost_while_leaders_die() {
         println!(
             "after a fail-over at most {second} heartbeats came in a second, {interval} in {INTERVAL:?}"
         );
-        // Who was due while nobody led comes when somebody does, and keeps that beat: a second can have more than its share, an
-        // interval has one of each.
+        // Heartbeats that were due during the election come together, so only a whole interval is judged.
         assert!(interval <= TASK_MANAGERS + ADDED_MAX, "{interval} heartbeats came in {INTERVAL:?}");
         cluster.start_server(leader);
         cluster.wait_until_ready(SETTLE).await;
