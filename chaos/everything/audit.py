@@ -74,7 +74,7 @@ class Audit:
             "directories of deleted batches": [path for path in task_folders if path.exists()],
             "scratch directories": list(folder.glob("agent-*/*/scratch")),
             "directories of workers": [path for path in folder.glob("pool/*/*") if path.is_dir()],
-            "checkpoint directories beyond the last two": list(folder.glob("storage/checkpoints/*"))[2:],
+            "directories of more than two Flink starts": list({path.name for path in folder.glob("storage/**/app-*")})[2:],
             "cgroups": [path for path in self.cgroups if path.exists()],
         }
         return {kind: items for kind, items in found.items() if items}

@@ -138,7 +138,15 @@ final class RunView {
     List<String> folders() {
         return stored.isAdopted ? List.of() : List.of(
                 configuration.get(CheckpointingOptions.CHECKPOINTS_DIRECTORY),
-                HighAvailabilityServicesUtils.getClusterHighAvailableStoragePath(configuration).toString());
+                HighAvailabilityServicesUtils.getClusterHighAvailableStoragePath(configuration).toString(),
+                resultStore("job"),
+                resultStore("application"));
+    }
+
+    /** Flink's default folder for results of this kind, which Flink never removes. */
+    private String resultStore(String kind) {
+        return configuration.get(HighAvailabilityOptions.HA_STORAGE_PATH) + "/" + kind + "-result-store/"
+                + configuration.get(HighAvailabilityOptions.HA_CLUSTER_ID);
     }
 
     /** Whether all tasks have run without a restart for {@code stable_after}. */
