@@ -77,10 +77,10 @@ def fetch(version):
 class Flink:
     """A Flink installation in `folder` that has the plug-in, made of links to the downloaded one, and the test job."""
 
-    def __init__(self, version, folder, program=PROGRAM):
+    def __init__(self, version, folder):
         self.download, self.home, self.folder = fetch(version), folder / "flink", folder
         subprocess.run(["cp", "--recursive", "--symbolic-link", self.download, self.home], check=True)
-        subprocess.run([program, "flink", "install", self.home], check=True)
+        subprocess.run([PROGRAM, "flink", "install", self.home], check=True)
         self.version = next((self.home / "lib").glob("flink-dist-*.jar")).stem.removeprefix("flink-dist-")
         self.jobs = self.build("tests/flink/java")
 
