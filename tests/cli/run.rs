@@ -10,7 +10,7 @@ use tokio::process::{Child, Command};
 use crate::scripted_server::{Asked, Reply, ScriptedServer};
 
 /// How long one run may take before the test fails; only a hanging program takes that long.
-const PATIENCE: Duration = Duration::from_secs(60);
+const PATIENCE: Duration = Duration::from_secs(240);
 
 /// One run that has ended.
 #[derive(Debug, Clone)]

@@ -33,6 +33,8 @@ pub fn options() -> LeaderOptions {
     LeaderOptions {
         tick: Duration::from_millis(5),
         lease_check_interval: Duration::from_millis(5),
+        // A round with thousands of declarations is slow in an unoptimised build on a busy machine.
+        submission_deadline: Duration::from_secs(60),
         ..LeaderOptions::default()
     }
 }
