@@ -288,7 +288,9 @@ impl Rules {
                         .filter(|id| id != last && !(is_gang && gang(owner).any(|member| member == id)))
                         .collect();
                     queue.policy.guaranteed.iter().any(|(resource, guaranteed)| {
-                        used_after_notices(state, name, &resource, &earlier) > guaranteed
+                        used_after_notices(state, name, &resource, &earlier)
+                            + self.claimed(state, name, &resource)
+                            > guaranteed
                     })
                 };
                 assert!(
@@ -304,6 +306,16 @@ impl Rules {
             assert!(path.iter().any(is_guaranteed), "B3: {} reclaims without a guarantee", asker.queue);
             self.saw(Case::Reclaim);
         }
+    }
+
+    /// What the restarting jobs of a queue may have claimed. It counts as used, because no other job gets it.
+    fn claimed(&self, state: &State, name: &QueueName, resource: &Resource) -> u64 {
+        let jobs = self.crashed.iter().filter_map(|id| state.jobs().get(id));
+        let amount = |line: &RequirementState| {
+            u64::from(line.pending()) * line.requirement.profile.clone().unwrap_or_default().amount(resource)
+        };
+        let within = jobs.filter(|job| state.is_within_queue(&job.queue, name));
+        within.flat_map(|job| job.requirements.values()).map(amount).sum()
     }
 
     /// P1 and P3. A preemption that recurs with the same holdings would recur for ever.
