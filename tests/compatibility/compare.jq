@@ -10,6 +10,8 @@ def varies: IN(
 # Members that a later release may raise.
 def grows: IN("feature_level", "feature_level_max");
 
+def version: [scan("[0-9]+") | tonumber];
+
 # Whether $now keeps the input. A range that lists its choices may gain some.
 def is_kept_by($now):
   def choices: strings | select(startswith("one of ")) | ltrimstr("one of ") | split(", ");
@@ -21,5 +23,6 @@ def is_kept_by($now):
 | (try ($new | getpath($path[:-1]) | if has($path[-1]) then [.[$path[-1]]] else [] end) catch []) as $found
 | select($found == [] or if any($path[]; varies) then ($was | type) != ($found[0] | type)
     elif $path[-1] | grows then ($was | type) != ($found[0] | type) or $found[0] < $was
+    elif $path[-1] == "release" then ($found[0] | version) < ($was | version)
     else $was | is_kept_by($found[0]) | not end)
 | "\($path | map(tostring) | join(" / ")): \($was | tojson) is now \(if $found == [] then "missing" else $found[0] | tojson end)"
