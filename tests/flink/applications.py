@@ -194,7 +194,9 @@ def test_savepoints_suspension_and_rollback_after_a_takeover(sandbox: Sandbox, f
     first = wait_for("a savepoint", lambda: list(app.storage.glob("savepoints/app/periodic-*/*/_metadata")))[0]
     wait_for("its removal", lambda: not first.parents[1].exists())
     assert app.processes() == before and exists(manual) and exists(suspended)
-    assert len({folder.name for folder in app.storage.glob("*/app-*")}) == 1
+    assert len(list(app.storage.glob("checkpoints/app-*"))) == 1
+    # Those of the present start, and of `flink up`, whose files always stay.
+    assert len({folder.name for folder in app.storage.glob("*-result-store/app-*")}) == 2
 
     step("a rollback to the version of `flink up` keeps the newest state")
     app.verb("rollback", "--to", 1)
