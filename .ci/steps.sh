@@ -92,13 +92,13 @@ install_cargo_deny() {
   fi
 }
 
-# The advisories need a copy of the RustSec database, which cargo-deny keeps below Cargo's home once it could fetch it.
+# The advisories need a copy of the RustSec database, which cargo-deny keeps below Cargo's home. The full tier fetches a missing one.
 step_dependencies() {
   local databases="${CARGO_HOME:-$HOME/.cargo}/advisory-dbs"
   install_cargo_deny
   cargo deny --version
   cargo deny --locked check --hide-inclusion-graph bans licenses sources
-  if compgen -G "$databases/advisory-db-*" >/dev/null; then
+  if compgen -G "$databases/advisory-db-*/crates" >/dev/null || { [ "$TIER" = full ] && cargo deny fetch db; }; then
     cargo deny --offline --locked check --hide-inclusion-graph advisories
   else
     not_done ADVISORIES "no copy of the RustSec database on this machine"
