@@ -339,6 +339,12 @@ impl Rules {
             && state.now() >= self.blocklist_until
             && !self.crashed.iter().any(may_claim);
         let Some(profile) = only_profile(job).filter(|_| is_known) else { return };
+        // An earlier asker claims free room along with that of its victims.
+        if room(state, job, profile) > 0
+            && state.indexes().revoked().iter().any(|(asker, _)| may_claim(asker))
+        {
+            return;
+        }
         let earlier = state.indexes().revoked().iter().filter(|(asker, _)| asker == id);
         let earlier: Vec<_> = earlier.map(|(_, victim)| *victim).collect();
         let gain = |spared: Option<usize>| {

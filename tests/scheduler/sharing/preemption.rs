@@ -52,6 +52,20 @@ fn a_queue_takes_back_its_guarantee_and_no_more_when_the_grace_period_ends() {
 }
 
 #[test]
+fn a_second_asker_does_not_count_on_free_room_that_the_first_has_claimed() {
+    let mut cluster = Cluster::new(&[10], &["a", "b guaranteed=3", "c guaranteed=3"]);
+    cluster.preempt(Preemption::On, 15);
+    cluster.start("borrower", "a", 0, &[up_to(8)]);
+    for (id, leaf, victims) in [("first", "b", 1), ("second", "c", 4)] {
+        cluster.add(id, leaf, 0, &[gang(3)]);
+        cluster.wait(1);
+        assert_eq!(cluster.victims.len(), victims);
+    }
+    cluster.wait(30);
+    assert_eq!((cluster.held(["borrower", "first", "second"]), cluster.victims.len()), ([4, 3, 3], 4));
+}
+
+#[test]
 fn a_victim_may_give_its_slots_back_early() {
     let mut cluster = borrowed(Preemption::On);
     let allocations = cluster.victims.clone();
