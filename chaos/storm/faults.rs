@@ -278,6 +278,11 @@ impl Scene {
 
     /// Takes a shaper away after a while, which must have held something back.
     pub(super) async fn speed_up_later(&mut self, flow: Flow) -> Evidence {
+        // On a busy machine, a new server may receive nothing for seconds.
+        let deadline = Instant::now() + SETTLE;
+        while self.network.held_back(flow).await? == 0 && Instant::now() < deadline {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
         self.hold().await;
         let held_back = self.network.held_back(flow).await?;
         self.network.speed_up(flow).await?;
