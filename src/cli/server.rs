@@ -110,7 +110,11 @@ pub(super) fn check_config(
 /// Runs a development cluster.
 pub(super) fn run_dev(verb: DevVerb, extensions: Extensions, printer: &Printer) -> ExitCode {
     let flink_home = verb.flink_home.as_deref();
-    let ready = |cluster: &DevCluster| announce(cluster, flink_home.is_some(), printer);
+    let port = verb.options.port;
+    let ready = |cluster: &DevCluster| {
+        warn_of_other_port(cluster, port, printer);
+        announce(cluster, flink_home.is_some(), printer);
+    };
     ended(dev::run_with(verb.options, flink_home, &verb.launchers, extensions, ready), printer)
 }
 
@@ -138,6 +142,17 @@ fn own_name() -> String {
     name.map_or_else(|| "slotkeeper".to_owned(), |name| name.to_string_lossy().into_owned())
 }
 
+/// Without the warning, a user's next command would silently reach an earlier `dev`.
+fn warn_of_other_port(cluster: &DevCluster, port: u16, printer: &Printer) {
+    let suffix = format!(":{port}");
+    if port != 0 && !cluster.servers.iter().any(|server| server.api_addr.ends_with(&suffix)) {
+        printer.talk(&format!(
+            "warning: this cluster is not on port {port}, because a port is taken or the data directory \
+             has other ports; commands need `--servers` to reach it"
+        ));
+    }
+}
+
 fn announce(cluster: &DevCluster, has_flink: bool, printer: &Printer) {
     let servers: Vec<&str> = cluster.servers.iter().map(|server| server.api_addr.as_str()).collect();
     let data_dir = cluster.data_dir.display().to_string();
@@ -151,6 +166,7 @@ fn announce(cluster: &DevCluster, has_flink: bool, printer: &Printer) {
             "servers        {servers}\n\
              TaskManagers   {task_managers}\n\
              data           {data_dir} ({keep})\n\
+             dashboard      http://{first}/ui/\n\
              \n\
              Try, in another terminal and the same folder:\n  \
              {flink}{slotkeeper} status\n  \

@@ -119,3 +119,14 @@ fn what_a_killed_start_has_written_of_the_addresses_keeps_no_later_one_from_star
     let (dev, _) = start(&arguments);
     end(dev);
 }
+
+#[test]
+fn it_warns_when_its_port_is_taken() {
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = taken.local_addr().unwrap().port().to_string();
+    let mut dev = Running::start(&["dev", "--port", &port]);
+    let printed = dev.lines_until("Ctrl-C ends it.");
+    assert!(printed.contains("/ui/") && !printed.contains(&format!(":{port}/")), "{printed}");
+    eventually("it warns", || dev.said().contains(&format!("not on port {port}")));
+    end(dev);
+}
