@@ -9,6 +9,7 @@ use utoipa::ToSchema;
 
 use super::ids::{AllocationId, JobId};
 use super::output::{FileListing, LogPiece, Process};
+use crate::domain::ids::{ClusterId, FencingToken};
 
 /// How long an agent may take to answer, beyond the wait that the question asks for.
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -118,4 +119,15 @@ pub(crate) struct DeletedWork {
     /// For each job id, the fencing token up to which the agent may remove the results.
     #[schema(value_type = BTreeMap<String, u64>)]
     pub(crate) up_to: BTreeMap<JobId, u64>,
+    /// The answer applies only to work that this cluster granted.
+    #[schema(value_type = Option<uuid::Uuid>)]
+    pub(crate) cluster_id: Option<ClusterId>,
+}
+
+impl DeletedWork {
+    /// A restored or new cluster cannot tell a deleted job from one that it never knew.
+    pub(crate) fn applies_to(&self, process: &Process) -> bool {
+        let token = FencingToken(process.fencing_token);
+        self.cluster_id.is_some_and(|cluster| cluster.has_granted(process.allocation_id, token))
+    }
 }

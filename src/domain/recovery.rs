@@ -10,7 +10,7 @@ use uuid::Uuid;
 
 use super::election::Term;
 use super::hash::ValueHasher;
-use super::ids::{ClusterId, Epoch, FencingToken, Generation, LogicalTime, Revision};
+use super::ids::{AllocationId, ClusterId, Epoch, FencingToken, Generation, LogicalTime, Revision};
 use super::outcome::ChainHash;
 use super::state::State;
 use crate::codec::FeatureLevel;
@@ -61,6 +61,11 @@ impl ClusterId {
     #[must_use]
     pub fn is_succeeded_by(self, other: Self) -> bool {
         self.0.as_u64_pair().0 == other.0.as_u64_pair().0 && self.restore_epoch() < other.restore_epoch()
+    }
+
+    /// Whether this cluster made the grant, and not another cluster or the one that it was restored from.
+    pub(crate) fn has_granted(self, allocation: AllocationId, token: FencingToken) -> bool {
+        allocation.counter_in(self).is_some() && token.0 >> TOKEN_BITS == self.restore_epoch()
     }
 }
 

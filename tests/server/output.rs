@@ -6,6 +6,8 @@ use std::process::Command;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
+use super::process::Running;
+use super::waiting::free_addresses;
 use crate::launch_site::{Owned, Site, outcome, until};
 
 const KEYS: &str = "slots = 2\nisolation = 'off'\noutput_file_size = '1KiB'";
@@ -183,4 +185,45 @@ fn results_of_a_batch_stay_until_the_budget_is_reached_or_the_job_is_deleted() {
         "was deleted, and its output with it (output_removed)",
     );
     until("the results are gone", || !tasks.iter().any(exists) && site.read("work/removed.jsonl").is_empty());
+}
+
+/// Runs a batch of one task to its end, and returns the path of its result.
+fn batch_result(site: &Site, job: &str) -> std::path::PathBuf {
+    let script = format!("touch result; printf %s $PWD/result >{:?}", site.path(job));
+    site.ask(&["submit", job, "--tasks", "1", "--launcher", "sh", "--", &script]);
+    site.ask(&["wait", "job", job, "--for", "completed"]);
+    site.read(job).into()
+}
+
+#[test]
+fn a_restored_or_new_cluster_removes_no_results_of_a_batch_that_it_never_knew() {
+    for is_restored in [true, false] {
+        let mut site = site("");
+        printed(cli(&site, "backup backup"));
+        let agent = site.agent(&[]);
+        let unknown = batch_result(&site, "unknown");
+        drop(agent);
+        site.cluster.signal(Signal::KILL);
+        site.cluster.status();
+
+        let [api, peer] = free_addresses();
+        fs::write(site.path("agent.toml"), site.read("agent.toml").replace(&site.server, &api)).unwrap();
+        let options =
+            format!("--data-dir {} --api-addr {api} --peer-addr {peer}", site.path("new").display());
+        site.server = api;
+        let start = if is_restored {
+            printed(cli(&site, &format!("restore backup {options}")));
+            format!("server {options} --free-space-floor 1MiB")
+        } else {
+            format!("server {options} --free-space-floor 1MiB --initial-cluster {peer}")
+        };
+        let _server = Running::start(&start.split(' ').collect::<Vec<_>>());
+        let _agent = site.agent(&[]);
+        let deleted = batch_result(&site, "deleted");
+        assert!(deleted.exists());
+        printed(cli(&site, "jobs delete deleted --yes"));
+        // One answer covers both jobs, and the agent removes the older results first.
+        until("the deleted job's result is gone", || !deleted.exists());
+        assert!(unknown.exists(), "restored: {is_restored}");
+    }
 }

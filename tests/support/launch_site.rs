@@ -33,7 +33,7 @@ impl Drop for Owned {
 
 pub struct Site {
     pub cluster: Owned,
-    server: String,
+    pub server: String,
     dir: tempfile::TempDir,
 }
 

@@ -75,5 +75,5 @@ pub(crate) async fn check_kept_jobs(
     // A state that lags does no harm, because later work has higher fencing tokens than it knows.
     let state = app.state();
     let up_to = request.job_ids.iter().map(|id| (id.clone(), job::deleted_up_to(&state, id))).collect();
-    Ok(Answer::read(state.revision(), DeletedWork { up_to }))
+    Ok(Answer::read(state.revision(), DeletedWork { up_to, cluster_id: state.cluster() }))
 }

@@ -129,6 +129,7 @@ impl Retention {
     fn remove_deleted(&mut self, deleted: &DeletedWork) {
         let tasks =
             deleted.up_to.iter().flat_map(|(job, up_to)| locked(&self.catalog).ended_tasks(job, *up_to));
+        let tasks = tasks.filter(|task| deleted.applies_to(&task.process));
         let tasks: BTreeMap<Uuid, bool> = tasks.map(|task| (task.id(), task.process.removed)).collect();
         if tasks.is_empty() {
             return;
