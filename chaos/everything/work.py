@@ -117,6 +117,8 @@ class Research:
 
     def check_guarantee(self) -> None:
         def is_met() -> bool:
+            # All batches can end together, and a queue without demand gets nothing.
+            self.submit_more()
             return len(self.tenant.api("/v1/allocations")["items"]) >= GUARANTEES["research"]
 
         wait_for("the guarantee of research", is_met, GUARANTEE_SECONDS, 1)
