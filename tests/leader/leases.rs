@@ -150,6 +150,19 @@ async fn a_timeout_that_is_lowered_shortens_no_lease_of_the_session() {
 }
 
 #[tokio::test]
+async fn a_new_registration_after_a_lowered_timeout_keeps_the_longer_lease() {
+    let rig = Rig::manual().await;
+    let epoch = rig.task_manager("tm", 1).await;
+    let promised_ms = answered(&rig, "tm", epoch).await.deadline_ms;
+    lower(&rig).await;
+    assert!(rig.submit(register("tm", "second", 1)).await.result.is_ok());
+    advance_far(&rig, promised_ms - 1).await;
+    assert!(!is_lost(&rig.replica.read(), "tm"));
+    rig.clock.advance(Duration::from_millis(1));
+    rig.until("it is lost", |state| is_lost(state, "tm")).await;
+}
+
+#[tokio::test]
 async fn one_barrier_serves_all_heartbeats_that_wait() {
     let rig = rig().await;
     let mut epochs = Vec::new();

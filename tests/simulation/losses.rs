@@ -149,7 +149,7 @@ impl Losses {
         let periods = self.timeouts.iter().zip(ends).filter(|((from_ms, _), _)| *from_ms <= heard_at_ms);
         let renewed =
             periods.map(|((_, timeout_ms), end_ms)| heard_at_ms.min(end_ms) + self.slow(*timeout_ms));
-        let first_due_at_ms = if registered_at_ms <= self.begun_at_ms { self.first_due_at_ms } else { 0 };
-        renewed.max().unwrap_or(0).max(first_due_at_ms)
+        // A new registration does not shorten the session's initial lease.
+        renewed.max().unwrap_or(0).max(self.first_due_at_ms)
     }
 }

@@ -46,11 +46,18 @@ pub(crate) struct Leases<Holder> {
     by_due: BTreeSet<(Instant, Holder)>,
     /// No lease expires before this time.
     spared_until: Option<Instant>,
+    spans_epochs: bool,
 }
 
 impl<Holder: Ord + Hash + Clone> Leases<Holder> {
     pub(crate) fn new() -> Self {
-        Self { leases: HashMap::new(), by_due: BTreeSet::new(), spared_until: None }
+        Self { leases: HashMap::new(), by_due: BTreeSet::new(), spared_until: None, spans_epochs: false }
+    }
+
+    /// Leases that a new epoch never shortens. A TaskManager's new registration adopts work that still runs
+    /// under the earlier lease, which is the longer one after the timeout was lowered.
+    pub(crate) fn spanning_epochs() -> Self {
+        Self { spans_epochs: true, ..Self::new() }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -64,9 +71,11 @@ impl<Holder: Ord + Hash + Clone> Leases<Holder> {
     /// Starts the lease of `holder`, or replaces the one of another epoch. The lease of the same epoch stays
     /// as it is.
     pub(crate) fn start(&mut self, holder: &Holder, epoch: Epoch, due: Instant) {
-        if self.leases.get(holder).is_some_and(|lease| lease.epoch == epoch) {
-            return;
-        }
+        let due = match self.leases.get(holder) {
+            Some(lease) if lease.epoch == epoch => return,
+            Some(lease) if self.spans_epochs => due.max(lease.due),
+            _ => due,
+        };
         self.end(holder);
         self.by_due.insert((due, holder.clone()));
         self.leases.insert(holder.clone(), Lease { epoch, due, last_seen: None, is_judged: false });

@@ -102,7 +102,7 @@ pub(crate) struct Held {
 impl Held {
     pub(crate) fn new(timeout: Duration) -> Self {
         Self {
-            task_managers: Leases::new(),
+            task_managers: Leases::spanning_epochs(),
             jobs: Leases::new(),
             reported: HashMap::new(),
             replaced: HashMap::new(),
