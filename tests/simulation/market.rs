@@ -94,7 +94,8 @@ pub fn add_devices(
 /// At times lets the work outlive its lease, once the cluster can store that.
 pub fn add_keep_for(draw: &mut Draw, state: &State, work: &mut Option<Arc<WorkSpec>>) {
     if state.feature_level() >= FeatureLevel::THREE && draw.percent(50) {
-        let terms = OnDisconnect { keep_for_ms: draw.within(500..=3_000), replace: draw.percent(20) };
+        // The grace, the kill margin and a failover together hide an early replacement of up to 3 s.
+        let terms = OnDisconnect { keep_for_ms: draw.within(500..=8_000), replace: draw.percent(20) };
         let max_duration_ms = draw.percent(20).then(|| draw.within(500..=3_000));
         let work_before = work.as_deref().cloned().unwrap_or_default();
         *work = Some(Arc::new(WorkSpec { on_disconnect: Some(terms), max_duration_ms, ..work_before }));

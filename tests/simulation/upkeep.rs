@@ -21,7 +21,8 @@ pub fn first_command(number: usize, draw: &mut Draw) -> Option<Command> {
             mass_loss_share_percent: Some(*draw.one_of(&[30, 50, 100])),
             ..SettingsPatch::default()
         })),
-        1 => Some(put_queue(Some(draw.within(4..=16)))),
+        // Below the size of most fleets, so that concurrent requests compete for the last of the quota.
+        1 => Some(put_queue(Some(draw.within(2..=6)))),
         _ => None,
     }
 }
