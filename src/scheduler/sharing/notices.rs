@@ -39,7 +39,12 @@ pub(super) fn without_victims(state: &State) -> Forecast {
 
 /// The victims of `asker` that can still be spared, the highest priority last. A gang is spared whole.
 fn units_of(state: &State, asker: &JobId) -> Vec<Unit> {
-    let has_notice = |id| state.allocations().get(&id).is_some_and(|slot| slot.revocation.is_some());
+    let is_ending = |id| {
+        state
+            .allocations()
+            .get(&id)
+            .is_some_and(|slot| slot.revocation.is_some() || slot.stopping().is_some())
+    };
     let (mut units, mut gangs) = (BTreeMap::<_, Unit>::new(), BTreeMap::new());
     for id in victims_for(state, asker) {
         let Some(slot) = state.allocations().get(&id).filter(|slot| slot.stopping().is_none()) else {
@@ -52,7 +57,7 @@ fn units_of(state: &State, asker: &JobId) -> Vec<Unit> {
             .and_then(|name| job.requirements.get(name))
             .is_some_and(|line| line.requirement.min > 0);
         let goes_whole =
-            is_member && *gangs.entry(&slot.job).or_insert_with(|| gang_slots(job).all(has_notice));
+            is_member && *gangs.entry(&slot.job).or_insert_with(|| gang_slots(job).all(is_ending));
         units
             .entry((job.priority, &slot.job, (!goes_whole).then_some(std::cmp::Reverse(id))))
             .or_default()

@@ -209,7 +209,7 @@ impl<'a> Search<'a> {
         self.taken.extend(&unit);
         // A gang absorbs its earlier victims, so that it is spared only as a whole.
         let (_, job) = held(self.placer.state, unit[0]);
-        if gang_slots(job).all(|id| self.taken.contains(&id)) {
+        if !gang_slots(job).any(|id| self.stays(id)) {
             let members: BTreeSet<_> = gang_slots(job).collect();
             if members.contains(&unit[0]) {
                 unit.extend(self.units.extract_if(.., |earlier| members.contains(&earlier[0])).flatten());

@@ -1,6 +1,7 @@
 //! Worked examples of preemption.
 
-use slotkeeper::domain::{Preemption, SchedulingPatch};
+use slotkeeper::domain::{Command, FeatureLevel, Preemption, Requirement, SchedulingPatch, WorkSpec};
+use slotkeeper::testing::OnDisconnect;
 
 use super::cluster::*;
 use crate::scheduler::world::job;
@@ -69,7 +70,7 @@ fn a_second_asker_does_not_count_on_free_room_that_the_first_has_claimed() {
 fn a_victim_may_give_its_slots_back_early() {
     let mut cluster = borrowed(Preemption::On);
     let allocations = cluster.victims.clone();
-    cluster.apply(slotkeeper::domain::Command::Release { job: job("borrower"), allocations }).unwrap();
+    cluster.apply(Command::Release { job: job("borrower"), allocations }).unwrap();
     cluster.settle();
     assert_eq!(cluster.held(["borrower", "owner"]), [6, 4]);
 }
@@ -196,6 +197,25 @@ fn a_victim_shrinks_to_its_minimum_and_then_goes_as_a_whole() {
 }
 
 #[test]
+fn a_gang_with_a_stopping_member_gets_and_keeps_notice_as_a_whole() {
+    let mut cluster = Cluster::new(&[4], &["q"]);
+    let confirmed_in = cluster.state.session();
+    cluster.apply(Command::RaiseFeatureLevel { level: FeatureLevel::THREE, confirmed_in }).unwrap();
+    cluster.preempt(Preemption::On, 10);
+    let on_disconnect = Some(OnDisconnect { keep_for_ms: 60_000, replace: false });
+    let work = WorkSpec { on_disconnect, max_duration_ms: Some(1_000), ..WorkSpec::default() };
+    let master = Requirement { work: Some(work.into()), ..gang(1).named("master") };
+    cluster.start("victim", "q", 0, &[master, slots(2, 3).named("workers")]);
+    // The master is past its maximum duration, and keeps its slot until its work has stopped.
+    cluster.wait(2);
+    cluster.add("asker", "q", 1, &[up_to(2)]);
+    cluster.wait(5);
+    assert_eq!((cluster.held(["victim"]), cluster.noticed(["victim"])), ([4], [3]));
+    cluster.wait(10);
+    assert_eq!(cluster.held(["victim", "asker"]), [1, 2]);
+}
+
+#[test]
 fn the_throttle_limits_the_victims_that_have_notice_at_a_time() {
     let mut cluster = Cluster::new(&[8], &["q"]);
     cluster.preempt(Preemption::On, 10);
@@ -223,7 +243,7 @@ fn freed_capacity_goes_to_the_asker_also_under_a_new_scheduler() {
             cluster.restart_scheduler();
         }
         let allocations = vec![cluster.victims[0]];
-        cluster.apply(slotkeeper::domain::Command::Release { job: job("low"), allocations }).unwrap();
+        cluster.apply(Command::Release { job: job("low"), allocations }).unwrap();
         cluster.wait(60);
         assert_eq!(cluster.held(["low", "bystander", "asker"]), [1, 0, 3], "restarts: {restarts}");
         assert_eq!(cluster.victims.len(), 3, "restarts: {restarts}");
