@@ -193,6 +193,7 @@ impl Client {
                 let mut requirements = tenants::requirements(&mut self.draw);
                 let workers = requirements.last_mut().unwrap();
                 market::add_devices(&mut self.draw, oracle.state(), &mut workers.work, &mut workers.rules);
+                market::add_keep_for(&mut self.draw, oracle.state(), &mut workers.work);
                 self.put_requirements(requirements);
             }
             65..=74 if self.load == Load::Steady => {

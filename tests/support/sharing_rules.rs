@@ -42,7 +42,7 @@ pub enum Case {
 #[derive(Default)]
 pub struct Rules {
     pub seen: BTreeSet<Case>,
-    /// Jobs that have sent a request, and jobs for which slots were revoked.
+    /// Jobs that have sent a request, and jobs that may have claimed room.
     requesters: BTreeSet<JobId>,
     askers: BTreeSet<JobId>,
     /// Jobs with a failed process. Each may claim free room while it waits to restart.
@@ -96,6 +96,12 @@ impl Rules {
     pub fn follow(&mut self, events: &[Event], now: LogicalTime) {
         for event in events {
             match event {
+                // Kept work may end long after the change that moved it.
+                Event::AllocationEnded { reason: EndReason::Revoked(notice), .. }
+                    if notice.cause == RevocationCause::Moved =>
+                {
+                    self.note_outside_change()
+                }
                 Event::AllocationGranted { job, .. }
                 | Event::AllocationEnded { reason: EndReason::Revoked(_), job, .. } => {
                     self.taken.retain(|(asker, ..)| asker != job)
@@ -112,6 +118,11 @@ impl Rules {
                 Event::AllocationEnded { job, reason: EndReason::Exited { exit, .. }, .. } => {
                     self.crashed.extend((exit.code != Some(0)).then(|| job.clone()));
                     self.askers.insert(job.clone());
+                    self.note_outside_change();
+                }
+                // A move claims the room for its replacement.
+                Event::AllocationMoving(step) => {
+                    self.askers.insert(step.job.clone());
                     self.note_outside_change();
                 }
                 Event::AllocationActive { .. } | Event::AllocationRevoking { .. } | Event::Election(_) => {}
@@ -225,8 +236,7 @@ impl Rules {
         cause: RevocationCause,
     ) {
         self.askers.insert(id.clone());
-        let stays =
-            |slot: &&AllocationId| !victims.contains(slot) && slot_of(state, **slot).revocation.is_none();
+        let stays = |slot: &&AllocationId| !victims.contains(slot) && !is_ending(slot_of(state, **slot));
         let mut units: BTreeMap<(&JobId, Option<AllocationId>), Vec<AllocationId>> = BTreeMap::new();
         for victim in victims {
             let slot = slot_of(state, *victim);
@@ -244,7 +254,7 @@ impl Rules {
             if cause == RevocationCause::GangIncomplete {
                 let both_are_broken = is_broken(job) && is_broken(job_of(state, id));
                 assert!(
-                    gang(job_of(state, id)).all(|member| stays(&member)),
+                    gang(job_of(state, id)).all(|member| slot_of(state, *member).revocation.is_none()),
                     "G2: {id} is giving way itself"
                 );
                 assert!(goes_whole && both_are_broken, "G2: {} was dissolved for {id}", slot.job);
@@ -279,9 +289,8 @@ impl Rules {
                 // The last victim, or gang, may be only partly borrowed.
                 let borrows_before = |last: &AllocationId| {
                     let owner = job_of(state, &slot_of(state, *last).job);
-                    let is_gang = gang(owner).all(|member| {
-                        victims.contains(member) || slot_of(state, *member).revocation.is_some()
-                    });
+                    let is_gang = gang(owner)
+                        .all(|member| victims.contains(member) || is_ending(slot_of(state, *member)));
                     let earlier: Vec<_> = victims
                         .iter()
                         .copied()
@@ -340,8 +349,9 @@ impl Rules {
             && !self.crashed.iter().any(may_claim);
         let Some(profile) = only_profile(job).filter(|_| is_known) else { return };
         // An earlier asker claims free room along with that of its victims.
+        let has_demand = |asker| may_claim(asker) || self.requesters.contains(asker);
         if room(state, job, profile) > 0
-            && state.indexes().revoked().iter().any(|(asker, _)| may_claim(asker))
+            && state.indexes().revoked().iter().any(|(asker, _)| has_demand(asker))
         {
             return;
         }
@@ -408,6 +418,11 @@ fn job_of<'a>(state: &'a State, id: &JobId) -> &'a Job {
 
 fn slot_of(state: &State, id: AllocationId) -> &Allocation {
     state.allocations().get(&id).unwrap()
+}
+
+/// Whether the slot has notice, or waits for its work to stop.
+fn is_ending(slot: &Allocation) -> bool {
+    slot.revocation.is_some() || slot.lingering.as_ref().is_some_and(|lingering| lingering.stopping.is_some())
 }
 
 fn gang(job: &Job) -> impl Iterator<Item = &AllocationId> {
