@@ -62,7 +62,7 @@ class Audit:
                     if "/slotkeeper-" in path:
                         self.cgroups.add(Path(f"/sys/fs/cgroup/{controller}{path}"))
 
-    def leftovers(self) -> dict[str, list]:
+    def leftovers(self, kept_starts: int) -> dict[str, list]:
         hosts, folder, granted = self.hosts, self.hosts.folder, self.events("allocation_granted")
         ends = collections.Counter(event["allocation_id"] for event in self.events("allocation_ended"))
         tasks = [event for event in granted if event["job_id"].startswith(("batch", "gang"))]
@@ -74,16 +74,16 @@ class Audit:
             "directories of deleted batches": [path for path in task_folders if path.exists()],
             "scratch directories": list(folder.glob("agent-*/*/scratch")),
             "directories of workers": [path for path in folder.glob("pool/*/*") if path.is_dir()],
-            "directories of more than two Flink starts": list({path.name for path in folder.glob("storage/**/app-*")})[2:],
+            "directories of surplus Flink starts": list({path.name for path in folder.glob("storage/**/app-*")})[kept_starts:],
             "cgroups": [path for path in self.cgroups if path.exists()],
         }
         return {kind: items for kind, items in found.items() if items}
 
-    def check_leftovers(self) -> None:
+    def check_leftovers(self, kept_starts: int) -> None:
         try:
-            wait_for("the clean-up", lambda: not self.leftovers(), 120, 2)
+            wait_for("the clean-up", lambda: not self.leftovers(kept_starts), 120, 2)
         except TimeoutError:
-            raise AssertionError(f"left over: {self.leftovers()}") from None
+            raise AssertionError(f"left over: {self.leftovers(kept_starts)}") from None
         sandbox = self.hosts.sandbox
         for name in reversed(sandbox.processes):
             sandbox.stop(name)

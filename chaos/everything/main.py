@@ -76,7 +76,7 @@ class Scenario:
         self.research.finish()
         self.streams.finish()
         self.audit.check_ends((), ())
-        self.audit.check_leftovers()
+        self.audit.check_leftovers(self.streams.kept_starts)
         assert not self.audit.violations, self.audit.violations
         if not self.audit.causes["preempted"] or not self.streams.outcomes["stable"]:
             raise RuntimeError("the run had no preemption or no successful upgrade")

@@ -23,6 +23,7 @@ class Streams:
         self.app = Sums(self.tenant, hosts.sandbox, flink, config=INCREMENTAL, savepoints={"every": "2m", "keep": 1})
         self.app.apply()
         self.stable_name, self.released_name, self.requests = "first", None, 1
+        self.kept_starts = 1
         self.outcomes: collections.Counter[str] = collections.Counter()
 
     def places(self) -> list[str]:
@@ -41,8 +42,10 @@ class Streams:
             version = self.app.verb("history")[-1]
             self.outcomes[version["outcome"]] += 1
             if version["outcome"] == "stable":
-                self.stable_name = self.released_name
+                self.stable_name, self.kept_starts = self.released_name, 2
             else:
+                # The stable version has now started from two folders, and runs in a third.
+                self.kept_starts = 3
                 # Faults can fail a good version too, but never without a stated cause.
                 print(f"    {self.released_name}: {version['outcome']}: {version['error']}", flush=True)
             self.released_name = None
