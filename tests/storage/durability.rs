@@ -291,6 +291,33 @@ fn hang(sync: &Event, bytes: usize) {
 }
 
 #[test]
+fn a_sync_that_hangs_fails_the_later_steps_that_the_writer_has_taken() {
+    let (home, disk) = (quick_directory(), WatchedDisk::default());
+    let options = LogOptions { sync_limit: Duration::from_secs(1), ..log_options() };
+    let store = open_on(&disk, home.path(), options);
+    // The writer runs this callback, so it takes the next three requests together.
+    let (entered, has_entered) = channel();
+    let (resume, resumed) = channel();
+    let pause = move |_| {
+        entered.send(()).unwrap();
+        resumed.recv().unwrap()
+    };
+    store.append(vec![entry(1, 1, 10)], Box::new(pause));
+    has_entered.recv().unwrap();
+    let (done, hanging) = answer();
+    store.append(vec![entry(2, 1, 10)], done);
+    let (done, truncation) = answer();
+    store.truncate_after(Some(1), done);
+    let (done, last) = answer();
+    store.append(vec![entry(2, 2, 10)], done);
+    disk.hold(journal_sync());
+    resume.send(()).unwrap();
+    let answers = [hanging, truncation, last].map(|answer| answer.recv_timeout(Duration::from_secs(20)));
+    disk.release();
+    assert_eq!(answers, [const { Ok(Err(StorageError::SyncTooSlow { limit_ms: 1_000 })) }; 3]);
+}
+
+#[test]
 fn the_fatal_channel_wakes_who_waits_on_it() {
     let (home, disk) = (quick_directory(), WatchedDisk::default());
     let store = open_on(&disk, home.path(), log_options());

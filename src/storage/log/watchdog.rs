@@ -20,7 +20,7 @@ pub(crate) fn watch(queue: &Arc<Queue>, limit: Duration) {
             let limit_ms = u64::try_from(limit.as_millis()).unwrap_or(u64::MAX);
             let error = StorageError::SyncTooSlow { limit_ms };
             // Fail before logging, because the message may go to the hung disk.
-            queue.fail(error.clone(), Vec::new());
+            queue.fail(error.clone());
             tracing::error!(%error, "the log has failed, nothing is acknowledged any more");
         }
     }

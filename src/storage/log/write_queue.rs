@@ -3,6 +3,7 @@
 //! - A request updates the cache and enters the queue under one lock, so both see the same order.
 //! - The first fatal error is latched. Queued, in-flight and later requests all fail with it, and it is
 //!   visible before any of their callbacks runs.
+//! - Callbacks stay here until they run, so the watchdog can answer them while the writer hangs.
 //! - Callbacks run outside the lock.
 
 use std::collections::VecDeque;
@@ -30,26 +31,21 @@ pub(crate) enum Request {
     Barrier,
 }
 
-/// A request and its callback.
-pub(crate) struct Queued {
-    pub(crate) request: Request,
-    pub(crate) done: Done,
-}
-
 /// What the writer takes at once.
 pub(crate) struct Work {
-    pub(crate) queued: VecDeque<Queued>,
+    pub(crate) requests: VecDeque<Request>,
     pub(crate) committed: Option<Bytes>,
 }
 
 #[derive(Default)]
 struct State {
     cache: LogCache,
-    queued: VecDeque<Queued>,
+    /// The requests that the writer has not taken.
+    queued: VecDeque<Request>,
     /// A committed hint that no value carries yet.
     committed: Option<Bytes>,
-    /// Callbacks of the step under way.
-    under_way: Vec<Done>,
+    /// The callbacks of all unanswered requests, oldest first.
+    callbacks: VecDeque<Done>,
     /// When the writer began what it is doing.
     began: Option<Instant>,
     statistics: LogStatistics,
@@ -60,7 +56,7 @@ struct State {
 impl State {
     /// Whether nothing will be written any more.
     fn is_over(&self) -> bool {
-        self.fatal.is_some() || (self.closing && self.queued.is_empty() && self.began.is_none())
+        self.fatal.is_some() || (self.closing && self.callbacks.is_empty() && self.began.is_none())
     }
 }
 
@@ -115,7 +111,7 @@ impl Queue {
         LogStatistics {
             mirror_bytes: state.cache.bytes(),
             mirror_entries: state.cache.entry_count(),
-            queue_length: state.queued.len() + state.under_way.len(),
+            queue_length: state.callbacks.len(),
             ..state.statistics.clone()
         }
     }
@@ -134,7 +130,8 @@ impl Queue {
         };
         match refusal {
             Ok(request) => {
-                state.queued.push_back(Queued { request, done });
+                state.queued.push_back(request);
+                state.callbacks.push_back(done);
                 drop(state);
                 self.work.notify_one();
             }
@@ -162,29 +159,27 @@ impl Queue {
             return None;
         }
         state.began = Some(Instant::now());
-        Some(Work { queued: std::mem::take(&mut state.queued), committed: state.committed.take() })
+        Some(Work { requests: std::mem::take(&mut state.queued), committed: state.committed.take() })
     }
 
-    /// Notes that a step begins whose callbacks are these.
-    pub(crate) fn begin(&self, callbacks: Vec<Done>) {
-        let mut state = self.lock();
-        state.under_way = callbacks;
-        state.began = Some(Instant::now());
+    /// Notes that a step or background maintenance begins, so that the watchdog times it.
+    pub(crate) fn begin(&self) {
+        self.lock().began = Some(Instant::now());
     }
 
-    /// Notes that the step under way is durable, and answers its callers unless the store has failed
+    /// Notes that the oldest `requests` are durable, and answers their callers unless the store has failed
     /// meanwhile.
-    pub(crate) fn complete(&self, written_bytes: u64) -> Result<(), StorageError> {
+    pub(crate) fn complete(&self, requests: usize, written_bytes: u64) -> Result<(), StorageError> {
         let mut state = self.lock();
         if let Some(error) = &state.fatal {
             return Err(error.clone());
         }
         let took = state.began.take().map_or(Duration::ZERO, |began| began.elapsed());
         state.statistics.note_sync(took, written_bytes);
+        let callbacks: Vec<Done> = state.callbacks.drain(..requests).collect();
         if state.is_over() {
             self.closed.notify_all();
         }
-        let callbacks = std::mem::take(&mut state.under_way);
         drop(state);
         for done in callbacks {
             done(Ok(()));
@@ -201,20 +196,13 @@ impl Queue {
         }
     }
 
-    /// Marks the start of background maintenance, so that the watchdog covers it too.
-    pub(crate) fn begin_upkeep(&self) {
-        self.lock().began = Some(Instant::now());
-    }
-
-    /// Latches the first fatal error and fails all current and later requests with it. `rest` holds the
-    /// callbacks of requests that the writer has taken but not started.
-    pub(crate) fn fail(&self, error: StorageError, rest: Vec<Done>) {
+    /// Latches the first fatal error and fails all current and later requests with it.
+    pub(crate) fn fail(&self, error: StorageError) {
         let mut state = self.lock();
         let error = state.fatal.get_or_insert(error).clone();
         state.began = None;
-        let mut waiting = std::mem::take(&mut state.under_way);
-        waiting.extend(rest);
-        waiting.extend(std::mem::take(&mut state.queued).into_iter().map(|queued| queued.done));
+        state.queued.clear();
+        let waiting = std::mem::take(&mut state.callbacks);
         // Publish first, so that a caller whose request fails can find the cause.
         self.fatal.send_if_modified(|known| {
             let is_first = known.is_none();

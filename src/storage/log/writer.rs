@@ -20,10 +20,10 @@ use super::sled::{SledStore, panic_text};
 use super::wal::checkpoint::CheckpointFile;
 use super::wal::frames::Additions;
 use super::wal::{self, ADDITIONS_BYTES_MAX, Wal};
-use super::write_queue::{Queue, Queued, Request, Work};
+use super::write_queue::{Queue, Request, Work};
 use crate::codec;
 use crate::storage::data_dir::owner::Owner;
-use crate::storage::{Damage, Done, LogEntry, StorageError, format};
+use crate::storage::{Damage, LogEntry, StorageError, format};
 
 /// Size at which a step takes no more requests. Between syncs, sled moves old data to the end of its file and
 /// reuses the space. The kernel may overwrite that space before it persists the new file size, so after about
@@ -66,38 +66,35 @@ impl Writer {
                 reason: format!("the writer panicked: {}", panic_text(panic.as_ref())),
             },
         };
+        // Fail before logging, because the message may go to the failed disk.
+        self.queue.fail(error.clone());
         tracing::error!(%error, "the log has failed, nothing is acknowledged any more");
-        self.queue.fail(error, Vec::new());
         self.engine.abandon();
     }
 
     fn work(&mut self) -> Result<(), StorageError> {
         while let Some(work) = self.queue.take(self.log_index.has_removable()) {
-            let Work { mut queued, committed } = work;
+            let Work { requests: mut queued, committed } = work;
             if let Some(committed) = committed {
                 self.log_index.note_committed(committed);
             }
             let is_idle = queued.is_empty();
             while let Some(next) = queued.pop_front() {
-                let mut bytes = added_bytes(&next.request).unwrap_or(0);
+                let mut bytes = added_bytes(&next).unwrap_or(0);
                 let mut step = vec![next];
                 if !step[0].stands_alone() {
                     while bytes < STEP_BYTES_MAX
                         && let Some(next) = queued.pop_front_if(|next| !next.stands_alone())
                     {
-                        bytes += added_bytes(&next.request).unwrap_or(0);
+                        bytes += added_bytes(&next).unwrap_or(0);
                         step.push(next);
                     }
                 }
-                if let Err(error) = self.step(step) {
-                    let rest = queued.into_iter().map(|queued| queued.done).collect();
-                    self.queue.fail(error.clone(), rest);
-                    return Err(error);
-                }
+                self.step(step)?;
             }
             let is_due = is_idle || self.journal.is_due();
             if is_due || self.has_written {
-                self.queue.begin_upkeep();
+                self.queue.begin();
                 if is_due {
                     self.settle()?;
                 }
@@ -108,10 +105,9 @@ impl Writer {
         self.settle()
     }
 
-    fn step(&mut self, step: Vec<Queued>) -> Result<(), StorageError> {
-        let (requests, callbacks): (Vec<Request>, Vec<Done>) =
-            step.into_iter().map(|queued| (queued.request, queued.done)).unzip();
-        self.queue.begin(callbacks);
+    fn step(&mut self, requests: Vec<Request>) -> Result<(), StorageError> {
+        let count = requests.len();
+        self.queue.begin();
         let written_bytes = match additions_of(requests) {
             Ok(additions) => self.add(additions)?,
             Err(requests) => {
@@ -121,7 +117,7 @@ impl Writer {
                 self.write_through(requests)?
             }
         };
-        self.queue.complete(written_bytes)
+        self.queue.complete(count, written_bytes)
     }
 
     /// Puts a step into the WAL.
@@ -287,9 +283,9 @@ fn additions_of(requests: Vec<Request>) -> Result<Additions, Vec<Request>> {
     Ok(additions)
 }
 
-impl Queued {
+impl Request {
     fn stands_alone(&self) -> bool {
-        matches!(self.request, Request::Truncate(_))
+        matches!(self, Self::Truncate(_))
     }
 }
 

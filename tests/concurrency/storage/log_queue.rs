@@ -11,7 +11,7 @@ use shuttle::sync::{Arc, Mutex, mpsc};
 use shuttle::thread;
 
 use super::cache::LogCache;
-use super::write_queue::{Queue, Queued, Request, Work};
+use super::write_queue::{Queue, Request, Work};
 use super::{LogEntry, StorageError};
 use crate::schedules;
 
@@ -86,19 +86,18 @@ impl Scene {
     }
 
     fn write(&self) {
-        while let Some(Work { queued, .. }) = self.queue.take(false) {
-            let (requests, callbacks): (Vec<_>, Vec<_>) =
-                queued.into_iter().map(|Queued { request, done }| (request, done)).unzip();
-            self.queue.begin(callbacks);
+        while let Some(Work { requests, .. }) = self.queue.take(false) {
+            let count = requests.len();
+            self.queue.begin();
             for request in requests {
                 let Request::Append(entries) = request else { continue };
                 self.disk.lock().unwrap().extend(entries.iter().map(|entry| entry.index));
             }
             let had_failed = self.has_failed.load(Ordering::SeqCst);
-            let completed = self.queue.complete(0);
+            let completed = self.queue.complete(count, 0);
             assert!(completed.is_err() || !had_failed, "a step was acknowledged after the failure");
             if let Err(error) = completed {
-                return self.queue.fail(error, Vec::new());
+                return self.queue.fail(error);
             }
             self.queue.rest();
         }
@@ -149,7 +148,7 @@ fn after_a_failure_everybody_is_answered_once_and_nobody_is_acknowledged_any_mor
         let scene = Scene::new();
         let writer = spawn(&scene, |scene| scene.write());
         let watchdog = spawn(&scene, |scene| {
-            scene.queue.fail(StorageError::SyncTooSlow { limit_ms: 1 }, Vec::new());
+            scene.queue.fail(StorageError::SyncTooSlow { limit_ms: 1 });
             scene.has_failed.store(true, Ordering::SeqCst);
         });
         join(spawn_callers(&scene));
