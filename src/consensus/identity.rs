@@ -3,6 +3,7 @@
 //! A value is durable before it is reported. Once set, only the join progress and the address change.
 
 use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -55,6 +56,8 @@ pub(crate) struct LocalNode {
     /// The peer addresses this node was told to found a cluster with, if it was.
     initial_cluster: Option<Vec<String>>,
     standing: watch::Sender<Option<Standing>>,
+    /// Held from reading the standing until its change is saved, so that no change overwrites another.
+    changing: Mutex<()>,
 }
 
 impl LocalNode {
@@ -70,7 +73,8 @@ impl LocalNode {
     ) -> Result<Self, StorageError> {
         let standing = directory.identity().map(|identity| standing_of(&identity)).transpose()?;
         let address = NodeAddress { api_addr, peer_addr, incarnation: directory.incarnation() };
-        Ok(Self { directory, address, initial_cluster, standing: watch::Sender::new(standing) })
+        let standing = watch::Sender::new(standing);
+        Ok(Self { directory, address, initial_cluster, standing, changing: Mutex::default() })
     }
 
     pub(crate) fn directory(&self) -> &DataDir {
@@ -137,6 +141,7 @@ impl LocalNode {
 
     /// Takes an identity, or finds that it is the one the node has. Durable when this returns; blocks.
     pub(crate) fn adopt(&self, adoption: &Adoption) -> Result<Result<(), Refusal>, StorageError> {
+        let _changing = self.begin_change();
         if let Some(standing) = self.standing() {
             let is_same = standing.cluster_id == adoption.cluster_id && standing.node_id == adoption.node_id;
             return Ok(if is_same { Ok(()) } else { Err(Refusal::WrongCluster) });
@@ -155,6 +160,7 @@ impl LocalNode {
 
     /// Remembers that the node has seen itself among the members. Blocks.
     pub(crate) fn note_member(&self) -> Result<(), StorageError> {
+        let _changing = self.begin_change();
         match self.standing() {
             Some(standing) if matches!(standing.phase, JoinPhase::Founding | JoinPhase::Joining) => {
                 self.save(Standing { phase: JoinPhase::Member, ..standing })
@@ -165,6 +171,7 @@ impl LocalNode {
 
     /// Remembers the address at which the node runs now. Blocks.
     pub(crate) fn note_moved(&self) -> Result<(), StorageError> {
+        let _changing = self.begin_change();
         self.standing().map_or(Ok(()), |mut standing| {
             standing.members.insert(standing.node_id, self.address.clone());
             self.save(standing)
@@ -182,7 +189,12 @@ impl LocalNode {
     }
 
     fn end_as(&self, phase: JoinPhase) -> Result<(), StorageError> {
+        let _changing = self.begin_change();
         self.standing().map_or(Ok(()), |standing| self.save(Standing { phase, ..standing }))
+    }
+
+    fn begin_change(&self) -> MutexGuard<'_, ()> {
+        self.changing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// A node that was given a list founds a cluster only with exactly this list.
@@ -294,6 +306,27 @@ mod tests {
         drop(node);
         let refused = open(directory.path()).check();
         assert!(matches!(refused, Err(StartError::Outdated { node_id: 2 })));
+    }
+
+    #[test]
+    fn a_concurrent_change_does_not_remove_the_mark_of_an_outdated_directory() {
+        let changes = [LocalNode::note_member, LocalNode::note_moved];
+        for change in changes.into_iter().cycle().take(20) {
+            let directory = tempfile::tempdir().unwrap();
+            let node = open(directory.path());
+            node.adopt(&adoption(1, &["a", "b"])).unwrap().unwrap();
+            let start = std::sync::Barrier::new(2);
+            std::thread::scope(|scope| {
+                scope.spawn(|| {
+                    start.wait();
+                    change(&node).unwrap();
+                });
+                start.wait();
+                node.note_outdated().unwrap();
+            });
+            drop(node);
+            assert_eq!(open(directory.path()).standing().unwrap().phase, JoinPhase::Outdated);
+        }
     }
 
     #[test]
