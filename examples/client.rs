@@ -7,7 +7,7 @@ use slotkeeper::api::jobs::PutJob;
 use slotkeeper::client::Client;
 
 #[tokio::main]
-async fn main() -> anyhow::Result<()> {
+async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut arguments = std::env::args().skip(1);
     let client = Client::connect(&arguments.next().unwrap_or_else(|| "127.0.0.1:7400".to_owned())).await?;
     let rounds: u32 = arguments.next().map_or(Ok(20), |count| count.parse())?;

@@ -1,6 +1,6 @@
 //! Read barrier (Raft's ReadIndex): one quorum round trip serves all callers that asked before it began.
 //!
-//! - A barrier passes only after a majority has accepted a heartbeat sent after the call.
+//! - A barrier passes only after a majority has answered a request sent after the call.
 //! - The local replica then contains every write acknowledged before the call.
 //! - Neither a leader lease nor an earlier round's read index is used.
 //! - Every call has a deadline.
@@ -9,14 +9,12 @@ use std::future::Future;
 use std::time::Duration;
 
 use openraft::ReadPolicy;
-use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{LinearizableReadError, RaftError};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use super::errors::BarrierError;
 use super::proposals::leader;
-use super::rpc::client::Peers;
 use super::types::{Raft, TypeConfig};
 
 /// Most callers that may wait for a barrier.
@@ -34,9 +32,9 @@ pub(crate) struct Barriers {
 
 impl Barriers {
     /// A queue, and the task that answers it.
-    pub(crate) fn new(raft: Raft, peers: Peers, within: Duration) -> (Self, impl Future<Output = ()>) {
+    pub(crate) fn new(raft: Raft, within: Duration) -> (Self, impl Future<Output = ()>) {
         let (waiting, questions) = mpsc::channel(WAITING_MAX);
-        (Self { waiting, within }, answer_in_rounds((raft, peers), questions, within))
+        (Self { waiting, within }, answer_in_rounds(raft, questions, within))
     }
 
     /// Waits for a round that begins after this call.
@@ -54,14 +52,10 @@ impl Barriers {
     }
 }
 
-async fn answer_in_rounds(
-    (raft, peers): (Raft, Peers),
-    mut waiting: mpsc::Receiver<Question>,
-    within: Duration,
-) {
+async fn answer_in_rounds(raft: Raft, mut waiting: mpsc::Receiver<Question>, within: Duration) {
     let mut questions = Vec::new();
     while waiting.recv_many(&mut questions, WAITING_MAX).await > 0 {
-        let passed = timeout(within, round(&raft, &peers)).await.unwrap_or(Err(BarrierError::NoQuorum));
+        let passed = timeout(within, round(&raft)).await.unwrap_or(Err(BarrierError::NoQuorum));
         for question in questions.drain(..) {
             // The caller may have stopped waiting.
             let _ = question.send(passed.clone());
@@ -69,15 +63,9 @@ async fn answer_in_rounds(
     }
 }
 
-async fn round(raft: &Raft, peers: &Peers) -> Result {
-    let asked_at = Instant::now();
+async fn round(raft: &Raft) -> Result {
     match raft.ensure_linearizable(ReadPolicy::ReadIndex).await {
-        Ok(_) => {
-            let voters =
-                raft.metrics().borrow_watched().membership_config.membership().get_joint_config().clone();
-            peers.heartbeat_acks().by_majorities(&voters, peers.node_id(), asked_at).await;
-            Ok(())
-        }
+        Ok(_) => Ok(()),
         Err(RaftError::APIError(error)) => Err(refusal(raft, error)),
         Err(RaftError::Fatal(_)) => Err(BarrierError::Stopped),
     }

@@ -188,7 +188,7 @@ impl Running {
         let within = Duration::from_millis(timing.proposal_timeout_ms);
         let (proposals, submitting) = Proposals::new(raft.clone(), within);
         let within = Duration::from_millis(timing.barrier_timeout_ms);
-        let (barriers, answering) = Barriers::new(raft.clone(), peers.clone(), within);
+        let (barriers, answering) = Barriers::new(raft.clone(), within);
         let first = status_of(cluster_id, &raft.metrics().borrow_watched());
         let (published, status) = watch::channel(first);
         tasks.spawn(submitting);

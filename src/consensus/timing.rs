@@ -95,6 +95,11 @@ impl Timing {
         Duration::from_millis(self.answer_timeout_ms)
     }
 
+    /// The next heartbeat waits for this one, so a connection that lost it is replaced soon.
+    pub(crate) fn heartbeat_timeout(&self) -> Duration {
+        self.answer_timeout().min(self.lease() * HEARTBEAT_LEASES)
+    }
+
     pub(crate) fn retry(&self) -> Duration {
         Duration::from_millis(self.retry_ms)
     }
@@ -144,6 +149,9 @@ impl FromStr for Timing {
     }
 }
 
+/// Leases for which a heartbeat's response may be outstanding.
+const HEARTBEAT_LEASES: u32 = 4;
+
 /// Leases for which a leader without a timely quorum stays silent. It accepts no writes then, and its late
 /// heartbeats would prevent an election. Followers need two leases and one openraft tick; the rest allows for
 /// varying link delay.
@@ -171,7 +179,7 @@ pub(crate) fn engine_config(
         allow_log_reversion: None,
         max_payload_entries: 64,
         max_append_entries: Some(4_096),
-        api_batch_linger_ms: 0,
+        api_batch_linger_ms: Some(0),
         // `snapshot/policy.rs` asks for snapshots, and for the log behind them to be purged.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,

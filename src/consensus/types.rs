@@ -33,7 +33,9 @@ impl RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = leader_id_std::LeaderId<u64, u64>;
     type Vote = openraft::Vote<Self::LeaderId>;
-    type Payload = openraft::EntryPayload<Payload, u64, NodeAddress>;
+    type Membership = openraft::Membership<u64, NodeAddress>;
+    type MembershipEdit = openraft::ChangeMembers<u64, NodeAddress>;
+    type Payload = openraft::EntryPayload<Payload, Self::Membership>;
     type Entry = openraft::Entry<<Self::LeaderId as RaftLeaderId>::Committed, Self::Payload>;
     // openraft deprecates this alias in favour of another crate, which would have to be pinned too.
     #[allow(deprecated)]

@@ -116,14 +116,10 @@ mod tests {
 
     /// Tells a process of this test which task has to panic.
     const FAIL_POINT: &str = "SLOTKEEPER_FAIL_POINT";
-    /// The modules of a server's own tasks: the round loop, openraft's core, its clock, and the task that
-    /// applies entries.
-    const TASKS: [&str; 4] = [
-        "slotkeeper::leader::round::supervisor",
-        "openraft::core::raft_core",
-        "openraft::core::tick",
-        "openraft::core::sm::worker",
-    ];
+    /// The modules of a server's own tasks: the round loop, openraft's core, and the task that applies
+    /// entries.
+    const TASKS: [&str; 3] =
+        ["slotkeeper::leader::round::supervisor", "openraft::core::raft_core", "openraft::core::sm::worker"];
 
     /// Makes a task panic when it logs, so that the product needs no fail point of its own.
     struct FailPoint(String);

@@ -16,7 +16,6 @@ use uuid::Uuid;
 
 use super::connection::{Connection, ConnectionError, seal_request};
 use super::dialer::Dialer;
-use super::heartbeat_acks::HeartbeatAcks;
 use super::log_retention::LogRetention;
 use super::match_index::MatchIndexes;
 use super::messages::{Addresses, AppendReply, Endpoint, Refusal, Reply, Request};
@@ -95,7 +94,6 @@ struct Shared {
     removed: watch::Sender<bool>,
     estranged: watch::Sender<Option<Target>>,
     acknowledged: Arc<MatchIndexes>,
-    heartbeat_acks: HeartbeatAcks,
     log_retention: LogRetention,
     logged_outdated: Mutex<BTreeSet<u64>>,
 }
@@ -119,7 +117,6 @@ impl Peers {
             removed: watch::Sender::new(false),
             estranged: watch::Sender::new(None),
             acknowledged,
-            heartbeat_acks: HeartbeatAcks::default(),
             log_retention: LogRetention::default(),
             logged_outdated: Mutex::default(),
         };
@@ -134,11 +131,6 @@ impl Peers {
     /// The last member whose address answered with `WrongCluster`. Updated at each such refusal.
     pub(crate) fn estranged(&self) -> watch::Receiver<Option<Target>> {
         self.shared.estranged.subscribe()
-    }
-
-    /// When each peer last confirmed this node's leadership.
-    pub(crate) fn heartbeat_acks(&self) -> &HeartbeatAcks {
-        &self.shared.heartbeat_acks
     }
 
     pub(crate) fn node_id(&self) -> u64 {

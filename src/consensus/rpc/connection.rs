@@ -1,9 +1,7 @@
 //! Message framing on a peer connection: length-prefixed, checksummed messages in order.
 //!
-//! A truncated, corrupt or oversized message ends the connection. A connection with outstanding responses is
-//! never treated as idle.
+//! A truncated, corrupt or oversized message ends the connection.
 
-use std::collections::VecDeque;
 use std::io;
 
 use bytes::{Bytes, BytesMut};
@@ -11,10 +9,9 @@ use futures::{FutureExt, SinkExt, StreamExt};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use thiserror::Error;
-use tokio::time::Instant;
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
-use super::messages::{ANSWER_FORMAT, Addresses, AppendReply, Envelope, REQUEST_FORMAT, Reply, Request};
+use super::messages::{ANSWER_FORMAT, Addresses, Envelope, REQUEST_FORMAT, Reply, Request};
 use super::transport::BoxedStream;
 use crate::codec::{self, CodecError};
 
@@ -49,10 +46,6 @@ impl From<io::Error> for ConnectionError {
 /// A connection, from either side.
 pub(crate) struct Connection {
     pub(crate) frames: Frames,
-    /// Send times of abandoned heartbeats that are still unanswered.
-    pub(crate) owed: VecDeque<Instant>,
-    /// Send time of the newest abandoned heartbeat that the peer accepted, until the stream records it.
-    pub(crate) accepted_late: Option<Instant>,
 }
 
 impl Connection {
@@ -64,7 +57,7 @@ impl Connection {
             .new_codec();
         let mut frames = Framed::new(stream, codec);
         frames.set_backpressure_boundary(WRITE_BUFFER_BYTES);
-        Self { frames, owed: VecDeque::new(), accepted_late: None }
+        Self { frames }
     }
 
     pub(crate) async fn send(&mut self, message: Bytes) -> Result<(), ConnectionError> {
@@ -84,23 +77,8 @@ impl Connection {
         open_reply(&self.frames.next().await.ok_or(ConnectionError::Closed)??)
     }
 
-    /// Consumes the response to an abandoned heartbeat.
-    pub(crate) fn settle(&mut self, message: &BytesMut) {
-        let sent_at = self.owed.pop_front();
-        if matches!(open_reply(message), Ok(Reply::Append(AppendReply::Matched(_)))) {
-            self.accepted_late = sent_at;
-        }
-    }
-
     /// Whether the connection can carry a new request: neither closed nor with something unexpected to read.
     pub(crate) fn is_usable(&mut self) -> bool {
-        while !self.owed.is_empty() {
-            match self.frames.next().now_or_never() {
-                Some(Some(Ok(message))) => self.settle(&message),
-                Some(_) => return false,
-                None => return true,
-            }
-        }
         self.frames.next().now_or_never().is_none()
     }
 }
@@ -195,17 +173,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_connection_that_owes_answers_skips_them_before_it_is_used_again() {
+    async fn a_connection_with_an_unread_answer_or_without_a_peer_is_not_used_again() {
         let (mut client, mut server) = pair();
         assert!(client.is_usable());
-        client.owed = [Instant::now(); 2].into();
         server.send(seal_reply(&Reply::Done)).await.unwrap();
-        assert!(client.is_usable());
-        assert_eq!((client.owed.len(), client.accepted_late), (1, None));
-        let sent_at = client.owed[0];
-        server.send(seal_reply(&Reply::Append(AppendReply::Matched(None)))).await.unwrap();
-        assert!(client.is_usable());
-        assert_eq!((client.owed.len(), client.accepted_late), (0, Some(sent_at)));
+        assert!(!client.is_usable());
+        let (mut client, server) = pair();
         drop(server);
         assert!(!client.is_usable());
     }

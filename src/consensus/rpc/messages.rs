@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
-use openraft::raft::{StreamAppendError, StreamAppendResult, TransferLeaderError, TransferLeaderResponse};
+use openraft::raft::{AppendError, AppendResult, TransferLeaderError, TransferLeaderResponse};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -168,22 +168,22 @@ pub(crate) enum AppendReply {
     HigherVote(Vote),
 }
 
-impl From<StreamAppendResult<TypeConfig>> for AppendReply {
-    fn from(result: StreamAppendResult<TypeConfig>) -> Self {
+impl From<AppendResult<TypeConfig>> for AppendReply {
+    fn from(result: AppendResult<TypeConfig>) -> Self {
         match result {
             Ok(matched) => Self::Matched(matched.map(Into::into)),
-            Err(StreamAppendError::Conflict(log_id)) => Self::Conflict(log_id.into()),
-            Err(StreamAppendError::HigherVote(vote)) => Self::HigherVote(vote.into()),
+            Err(AppendError::Conflict { log_id, .. }) => Self::Conflict(log_id.into()),
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote.into()),
         }
     }
 }
 
-impl From<AppendReply> for StreamAppendResult<TypeConfig> {
+impl From<AppendReply> for AppendResult<TypeConfig> {
     fn from(reply: AppendReply) -> Self {
         match reply {
             AppendReply::Matched(matched) => Ok(matched.map(Into::into)),
-            AppendReply::Conflict(log_id) => Err(StreamAppendError::Conflict(log_id.into())),
-            AppendReply::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote.into())),
+            AppendReply::Conflict(log_id) => Err(AppendError::Conflict { log_id: log_id.into(), hint: None }),
+            AppendReply::HigherVote(vote) => Err(AppendError::HigherVote(vote.into())),
         }
     }
 }

@@ -4,7 +4,7 @@
 //! - `dialer` opens connections, with host names from `crate::dns`.
 //! - `network` adapts openraft to the sending side, `client` and `append_stream`.
 //! - `server` accepts connections and dispatches to `append_receiver` and `heartbeat_receiver`.
-//! - `heartbeat_acks`, `match_index`, `log_retention` and `peer_streams` track the state of each peer.
+//! - `match_index`, `log_retention` and `peer_streams` track the state of each peer.
 
 pub(crate) mod append_receiver;
 pub(crate) mod append_stream;
@@ -13,7 +13,6 @@ pub(crate) mod connection;
 pub(crate) mod counters;
 pub(crate) mod dialer;
 pub(crate) mod handshake_limit;
-pub(crate) mod heartbeat_acks;
 pub(crate) mod heartbeat_receiver;
 pub(crate) mod log_retention;
 pub(crate) mod match_index;

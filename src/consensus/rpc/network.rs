@@ -17,8 +17,8 @@ use openraft::network::{
     RaftNetworkFactory,
 };
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RPCTypes};
 
@@ -158,21 +158,13 @@ impl NetStreamAppend<TypeConfig> for Network {
         &'s mut self,
         input: S,
         _option: RPCOption,
-    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<StreamAppendResult<TypeConfig>>>>>
+    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<AppendResult<TypeConfig>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         Box::pin(async move {
             let opened = self.peers.connection(&self.target, self.purpose).await;
-            let (connection, _) = match opened {
-                Ok(opened) => opened,
-                Err(error) => {
-                    // openraft backs off only between requests of a stream, and this one never asks for a
-                    // request.
-                    tokio::time::sleep(self.peers.timing().retry()).await;
-                    return Err(self.rpc_error(&error, RPCTypes::AppendEntries));
-                }
-            };
+            let (connection, _) = opened.map_err(|error| self.rpc_error(&error, RPCTypes::AppendEntries))?;
             let stream =
                 AppendStream::new(self.peers.clone(), self.target.clone(), self.purpose, connection, input);
             let this = &*self;
@@ -266,7 +258,7 @@ mod tests {
             let (mut voter, late) = (Connection::new(Box::new(far)), self.0);
             tokio::spawn(async move {
                 let vote: VoteRequest<TypeConfig> = match voter.next_request().await.unwrap().unwrap().body {
-                    Request::Vote(vote) | Request::PreVote(vote) => vote.into(),
+                    Request::Vote(vote) | Request::PreVote(vote) => vote.into_raft(None),
                     other => panic!("{other:?}"),
                 };
                 tokio::time::sleep(late).await;

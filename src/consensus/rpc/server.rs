@@ -25,6 +25,7 @@ use super::receiver_context::ReceiverContext;
 use super::tls::{self, warn_rarely};
 use super::transport::{BoxedStream, PeerListener};
 use crate::background;
+use crate::consensus::engine_state;
 use crate::consensus::identity::LocalNode;
 use crate::consensus::membership::moves::AddressBook;
 use crate::consensus::peer_status::PeerStatus;
@@ -300,12 +301,16 @@ impl Server {
                     Err(error) => failed(&error),
                 }
             }
-            (Request::Vote(vote), Some(raft)) => raft
-                .vote(vote.into())
-                .await
-                .map_or_else(|error| failed(&error), |vote| Reply::Vote(vote.into())),
+            (Request::Vote(vote), Some(raft)) => {
+                let own = match vote.leadership_transfer {
+                    true => engine_state::look(raft, |state| *state.vote_ref()).await,
+                    false => None,
+                };
+                let response = raft.vote(vote.into_raft(own)).await;
+                response.map_or_else(|error| failed(&error), |vote| Reply::Vote(vote.into()))
+            }
             (Request::PreVote(vote), Some(raft)) => raft
-                .pre_vote(vote.into())
+                .pre_vote(vote.into_raft(None))
                 .await
                 .map_or_else(|error| failed(&error), |vote| Reply::Vote(vote.into())),
             (Request::TransferLeader(request), Some(raft)) => {

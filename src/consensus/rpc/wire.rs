@@ -148,7 +148,7 @@ impl From<raft::AppendEntriesRequest<TypeConfig>> for AppendRequest {
             vote: request.vote.into(),
             prev_log_id: request.prev_log_id.map(Into::into),
             entries: request.entries.into_iter().map(Into::into).collect(),
-            leader_commit: known_commit(request.vote.into(), request.leader_commit.map(Into::into)),
+            leader_commit: request.leader_commit.map(Into::into),
         }
     }
 }
@@ -168,10 +168,8 @@ impl TryFrom<AppendRequest> for raft::AppendEntriesRequest<TypeConfig> {
 
 /// Drops a commit position that the leader of `vote` cannot know.
 ///
-/// A replication stream of openraft that outlives its leadership can send its old vote with the commit
-/// position of a later term. The follower would then commit entries that the later leader has replaced. The
-/// sender filters to protect followers of the first release, and the receiver filters to protect itself from
-/// leaders of that release.
+/// A leader of release 0.1.0 can send its old vote with the commit position of a later term. The follower
+/// would then commit entries that the later leader has replaced.
 fn known_commit(vote: Vote, leader_commit: Option<LogId>) -> Option<LogId> {
     leader_commit.filter(|commit| commit.term <= vote.term)
 }
@@ -187,14 +185,27 @@ pub(crate) struct VoteRequest {
 
 impl From<raft::VoteRequest<TypeConfig>> for VoteRequest {
     fn from(request: raft::VoteRequest<TypeConfig>) -> Self {
-        let raft::VoteRequest { vote, last_log_id, leadership_transfer } = request;
+        let raft::VoteRequest { vote, last_log_id, leadership_transfer_from } = request;
+        let leadership_transfer = leadership_transfer_from.is_some();
         Self { vote: vote.into(), last_log_id: last_log_id.map(Into::into), leadership_transfer }
     }
 }
 
-impl From<VoteRequest> for raft::VoteRequest<TypeConfig> {
-    fn from(VoteRequest { vote, last_log_id, leadership_transfer }: VoteRequest) -> Self {
-        Self { vote: vote.into(), last_log_id: last_log_id.map(Into::into), leadership_transfer }
+impl VoteRequest {
+    /// The request for a voter whose vote is `own`. openraft wants the vote of the leader that asked for a
+    /// transfer, which the message lacks. A term has one leader, so it is `own` if that is a leader's vote of
+    /// the term before. A delayed request therefore cannot override the lease of a later leader.
+    pub(crate) fn into_raft(self, own: Option<types::Vote>) -> raft::VoteRequest<TypeConfig> {
+        let has_asked = |own: &types::Vote| {
+            self.leadership_transfer
+                && own.committed
+                && own.leader_id.term.checked_add(1) == Some(self.vote.term)
+        };
+        raft::VoteRequest {
+            vote: self.vote.into(),
+            last_log_id: self.last_log_id.map(Into::into),
+            leadership_transfer_from: own.filter(has_asked),
+        }
     }
 }
 
@@ -288,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn a_commit_of_a_later_term_than_the_vote_is_neither_sent_nor_accepted() {
+    fn a_commit_of_a_later_term_than_the_vote_is_not_accepted() {
         let vote = types::Vote::new_committed(5, 1);
         for (term, is_kept) in [(4, true), (5, true), (6, false)] {
             let commit = types::log_id(term, 9);
@@ -298,10 +309,21 @@ mod tests {
                 entries: Vec::new(),
                 leader_commit: Some(commit),
             });
-            assert_eq!(sent.leader_commit, is_kept.then_some(commit.into()));
-            let unfiltered = AppendRequest { leader_commit: Some(commit.into()), ..sent };
-            let received = raft::AppendEntriesRequest::<TypeConfig>::try_from(unfiltered).unwrap();
+            let received = raft::AppendEntriesRequest::<TypeConfig>::try_from(sent).unwrap();
             assert_eq!(received.leader_commit, is_kept.then_some(commit));
+        }
+    }
+
+    #[test]
+    fn a_transfer_overrides_only_the_lease_of_the_leader_of_the_term_before() {
+        let vote = types::Vote::new(5, 1).into();
+        let request = VoteRequest { vote, last_log_id: None, leadership_transfer: true };
+        let former = types::Vote::new_committed(4, 2);
+        assert_eq!(request.into_raft(Some(former)).leadership_transfer_from, Some(former));
+        for own in
+            [types::Vote::new(4, 2), types::Vote::new_committed(3, 2), types::Vote::new_committed(5, 2)]
+        {
+            assert_eq!(request.into_raft(Some(own)).leadership_transfer_from, None, "{own}");
         }
     }
 

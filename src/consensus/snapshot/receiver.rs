@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use tokio::time::timeout;
 
 use crate::background;
@@ -72,28 +71,11 @@ pub(crate) async fn receive(
         Err(error) => return Ok(refuse(context, &addresses, &begin, &error)),
     };
     let snapshot = Snapshot { meta: begin.meta, snapshot: body };
-    Ok(install(raft, begin.vote, snapshot)
-        .await
-        .map_or_else(Reply::Failed, |vote| Reply::Snapshot(vote.into())))
-}
-
-/// Installs the snapshot and returns this node's vote, once everything that the snapshot covers is durable
-/// here.
-async fn install(raft: &Raft, vote: Vote, snapshot: Snapshot) -> Result<Vote, String> {
-    let prev_log_id = snapshot.meta.last_log_id;
-    let response = raft.install_full_snapshot(vote, snapshot).await.map_err(|error| error.to_string())?;
-    if response.vote != vote {
-        return Ok(response.vote);
-    }
-    // openraft skips a snapshot that ends within the committed log, and answers at once although that log may
-    // not be flushed. The leader would count those entries as durable. The answer to an empty append waits
-    // for the flush.
-    let flush = AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit: None };
-    match raft.append_entries(flush).await.map_err(|error| error.to_string())? {
-        AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_) => Ok(vote),
-        AppendEntriesResponse::HigherVote(higher) => Ok(higher),
-        AppendEntriesResponse::Conflict => Err("the log does not hold the snapshot's last entry".to_owned()),
-    }
+    // openraft answers once everything that the snapshot covers is durable here.
+    Ok(match raft.install_full_snapshot(begin.vote, snapshot).await {
+        Ok(response) => Reply::Snapshot(response.vote.into()),
+        Err(error) => Reply::Failed(error.to_string()),
+    })
 }
 
 fn committed(raft: &Raft) -> Option<LogId> {

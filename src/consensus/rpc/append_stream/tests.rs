@@ -28,7 +28,7 @@ fn append(before: u64, entries: u64, committed: u64) -> AppendEntriesRequest<Typ
 type Requests = mpsc::UnboundedSender<AppendEntriesRequest<TypeConfig>>;
 
 /// A stream that goes on by itself: where its requests go in, its other end, and what it tells openraft.
-fn stream() -> (Requests, Connection, mpsc::UnboundedReceiver<Answer>) {
+fn stream(purpose: Purpose) -> (Requests, Connection, mpsc::UnboundedReceiver<Answer>) {
     let (near, far) = tokio::io::duplex(1 << 16);
     let (connection, follower) = (Connection::new(Box::new(near)), Connection::new(Box::new(far)));
     let me = Endpoint { node_id: 1, incarnation: Uuid::nil() };
@@ -38,33 +38,33 @@ fn stream() -> (Requests, Connection, mpsc::UnboundedReceiver<Answer>) {
     let address = NodeAddress { api_addr: "a:1".into(), peer_addr: "a:2".into(), incarnation: Uuid::nil() };
     let ((requests, mut wanted), (tell, told)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
     let input = futures::stream::poll_fn(move |context| wanted.poll_recv(context));
-    let stream = AppendStream::new(peers, Target { node_id: 2, address }, Purpose::Log, connection, input);
+    let stream = AppendStream::new(peers, Target { node_id: 2, address }, purpose, connection, input);
     tokio::spawn(stream.map(move |answer| tell.send(answer)).count());
     (requests, follower, told)
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_late_answer_behind_which_there_are_nothing_but_news_waits_for_the_answer_to_those() {
-    let (lease, moment) = (Timing::LAN.lease(), NEWS_WAIT * 2);
-    for (late, entries_behind, waits) in [(lease, 0, true), (lease, 1, false), (lease / 2, 0, false)] {
-        let (requests, mut follower, mut told) = stream();
-        requests.send(append(5, 1, 5)).unwrap();
-        tokio::time::sleep(late).await;
-        requests.send(append(6, entries_behind, 6)).unwrap();
-        tokio::time::sleep(moment).await;
-        let mut is_told_of = async |index| {
-            let answer = Reply::Append(AppendReply::Matched(Some(log_id(1, index).into())));
-            follower.send(seal_reply(&answer)).await.unwrap();
-            matches!(timeout(moment, told.recv()).await, Ok(Some(Ok(_))))
-        };
-        assert_eq!(is_told_of(6).await, !waits, "{late:?} late, {entries_behind} entries behind it");
-        assert!(is_told_of(6 + entries_behind).await, "the last answer never waits");
+async fn a_heartbeat_waits_for_a_late_answer_but_not_as_long_as_entries_do() {
+    let timing = Timing::LAN;
+    let (requests, mut follower, mut told) = stream(Purpose::Heartbeat);
+    requests.send(append(5, 0, 5)).unwrap();
+    tokio::time::sleep(timing.lease() * 2).await;
+    let answer = Reply::Append(AppendReply::Matched(Some(log_id(1, 5).into())));
+    follower.send(seal_reply(&answer)).await.unwrap();
+    assert_eq!(told.recv().await, Some(Ok(Ok(Some(log_id(1, 5))))));
+
+    for (purpose, waited) in
+        [(Purpose::Heartbeat, timing.lease() * 4), (Purpose::Log, timing.answer_timeout())]
+    {
+        let (requests, _follower, mut told) = stream(purpose);
+        requests.send(append(5, 0, 5)).unwrap();
+        assert_eq!(told.recv().await, Some(Err(CallError::Timeout(waited))));
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn news_of_what_is_committed_go_with_the_next_entries_or_alone_after_a_moment() {
-    let (requests, mut follower, _told) = stream();
+    let (requests, mut follower, _told) = stream(Purpose::Log);
     let mut received = async || match follower.next_request().await.unwrap().unwrap().body {
         Request::Append(append) => (append.entries.len(), append.leader_commit.unwrap().index),
         other => panic!("{other:?}"),

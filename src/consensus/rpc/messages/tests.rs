@@ -79,15 +79,15 @@ fn the_layout_of_appends_does_not_change() {
     let heartbeat = raft::AppendEntriesRequest { entries: Vec::new(), leader_commit: None, ..sent };
     golden(Request::Heartbeat(heartbeat.into()), &[&[11], LEADER, LAST, &[0, 0]]);
 
-    let results: [(StreamAppendResult<TypeConfig>, &[&[u8]]); 4] = [
+    let results: [(AppendResult<TypeConfig>, &[&[u8]]); 4] = [
         (Ok(None), &[&[0, 0, 0]]),
         (Ok(Some(last())), &[&[0, 0], LAST]),
-        (Err(StreamAppendError::Conflict(last())), &[&[0, 1, 4, 9]]),
-        (Err(StreamAppendError::HigherVote(candidate())), &[&[0, 2], CANDIDATE]),
+        (Err(AppendError::Conflict { log_id: last(), hint: None }), &[&[0, 1, 4, 9]]),
+        (Err(AppendError::HigherVote(candidate())), &[&[0, 2], CANDIDATE]),
     ];
     for (sent, parts) in results {
         let Reply::Append(received) = golden(Reply::Append(sent.clone().into()), parts) else { panic!() };
-        assert_eq!(StreamAppendResult::<TypeConfig>::from(received), sent);
+        assert_eq!(AppendResult::<TypeConfig>::from(received), sent);
     }
 }
 
@@ -97,10 +97,11 @@ fn the_layout_of_votes_does_not_change() {
         let ordinary = raft::VoteRequest::<TypeConfig>::new(candidate(), Some(last()));
         golden(Request::PreVote(ordinary.clone().into()), &[&[2], CANDIDATE, LAST, &[0]]);
 
-        let sent = raft::VoteRequest { leadership_transfer: flag, ..ordinary };
+        let former_leader = types::Vote::new_committed(4, 2);
+        let sent = raft::VoteRequest { leadership_transfer_from: flag.then_some(former_leader), ..ordinary };
         let parts = [&[1], CANDIDATE, LAST, &[u8::from(flag)]];
         let Request::Vote(received) = golden(Request::Vote(sent.clone().into()), &parts) else { panic!() };
-        assert_eq!(raft::VoteRequest::from(received), sent);
+        assert_eq!(received.into_raft(Some(former_leader)), sent);
 
         let sent = raft::VoteResponse::<TypeConfig>::new(candidate(), Some(last()), flag);
         let parts = [&[1], CANDIDATE, &[u8::from(flag)], LAST];

@@ -7,6 +7,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use futures::lock::Mutex;
+use openraft::raft::AppendEntriesRequest;
 use uuid::Uuid;
 
 use super::*;
@@ -80,7 +81,7 @@ async fn a_skipped_snapshot_is_acknowledged_only_after_the_log_is_flushed() {
     let (vote, last) = (Vote::new_committed(1, 1), log_id(1, 0));
     let append =
         |entries, leader_commit| AppendEntriesRequest { vote, prev_log_id: None, entries, leader_commit };
-    raft.append_entries(append(Vec::new(), None)).await.unwrap();
+    raft.append_entries(append(Vec::new(), None)).await.unwrap().unwrap();
 
     // The leader and another follower have committed an entry that this node has not flushed.
     let gate = disk.0.lock().await;
@@ -92,10 +93,10 @@ async fn a_skipped_snapshot_is_acknowledged_only_after_the_log_is_flushed() {
 
     let meta = SnapshotMeta { last_log_id: Some(last), ..SnapshotMeta::default() };
     let snapshot = Snapshot { meta, snapshot: SnapshotBody::own(Bytes::new()) };
-    let mut installing = pin!(install(&raft, vote, snapshot));
+    let mut installing = pin!(raft.install_full_snapshot(vote, snapshot));
     let early = timeout(Duration::from_millis(200), installing.as_mut()).await;
     drop(gate);
     assert!(early.is_err(), "acknowledged before the flush: {early:?}");
-    assert_eq!(installing.await, Ok(vote));
+    assert_eq!(installing.await.unwrap().vote, vote);
     raft.shutdown().await.unwrap();
 }
