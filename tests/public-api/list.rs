@@ -1,9 +1,12 @@
-//! Prints every public item in a file of rustdoc's JSON, one a line.
+//! Prints every public item in a file of rustdoc's JSON, and the lines of `shapes.rs`, sorted.
+
+mod shapes;
 
 use std::collections::BTreeSet;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let file = std::env::args_os().nth(1).ok_or("usage: list RUSTDOC_JSON")?;
+    let krate: rustdoc_types::Crate = serde_json::from_slice(&std::fs::read(&file)?)?;
     let builder = public_api::Builder::from_rustdoc_json(file);
     let api = builder.omit_blanket_impls(true).omit_auto_trait_impls(true).build()?;
     let is_trait_impl = |line: &str| line.starts_with("impl") && line.contains(" for ");
@@ -11,22 +14,36 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         api.items().filter(|item| is_trait_impl(&item.to_string())).map(|item| item.id()).collect();
     // The trait fixes the members of its implementations.
     let items = api.items().filter(|item| item.parent_id().is_none_or(|id| !trait_impls.contains(&id)));
-    let lines: BTreeSet<String> = items
+    let mut lines: BTreeSet<String> = items
         .map(ToString::to_string)
         .filter(|line| !line.starts_with("impl") || is_trait_impl(line))
         .filter(|line| !line.contains("StructuralPartialEq") && !line.contains("TrivialClone"))
         .filter(|line| !line.contains("ComposeSchema"))
         .map(|line| shortened(&line))
-        .filter(|line| !line.contains(" testing::"))
         .collect();
+    for item in api.items() {
+        let line = item.to_string();
+        let (Some(path), Some(item)) = (path_in(&line), krate.index.get(&item.id())) else { continue };
+        lines.extend(shapes::lines(&krate, item, path));
+    }
+    lines.retain(|line| !line.contains(" testing::"));
     lines.iter().for_each(|line| println!("{line}"));
     Ok(())
+}
+
+/// The path of the item that `line` declares, without the crate.
+fn path_in(line: &str) -> Option<&str> {
+    let (_, rest) = line.split_once("slotkeeper::")?;
+    Some(rest.split(|c| !is_in_path(c)).next()?.trim_end_matches(':'))
+}
+
+fn is_in_path(c: char) -> bool {
+    c.is_alphanumeric() || c == '_' || c == ':'
 }
 
 /// Keeps the path of the item itself and only the names of other types, so that moving a type changes no
 /// signature that names it.
 fn shortened(line: &str) -> String {
-    let is_in_path = |c: char| c.is_alphanumeric() || c == '_' || c == ':';
     let own = if line.starts_with("impl") { line.find(" for ").unwrap_or(0) } else { 0 };
     let own = line[own..].find("slotkeeper::").map(|start| own + start);
     let (mut short, mut start) = (String::new(), 0);
