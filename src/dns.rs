@@ -13,6 +13,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use async_trait::async_trait;
+use futures::FutureExt as _;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
@@ -143,10 +144,13 @@ impl NameCache {
         let receiver = state.subscribe();
         if starts {
             let (resolver, host) = (Arc::clone(&self.resolver), host.to_owned());
-            tokio::spawn(async move {
-                let result = resolver.lookup(&host).await;
-                state.send_modify(|state| state.finish(&host, now, result));
-            });
+            tokio::spawn(
+                async move {
+                    let result = resolver.lookup(&host).await;
+                    state.send_modify(|state| state.finish(&host, now, result));
+                }
+                .boxed(),
+            );
         }
         receiver
     }

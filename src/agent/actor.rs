@@ -10,6 +10,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::FutureExt as _;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tracing::{info, warn};
@@ -338,7 +339,7 @@ impl Actor {
                 }
             }
             let _ = messages.send(Message::Deregistered).await;
-        });
+        }.boxed());
     }
 
     /// How the agent ended, if it has.

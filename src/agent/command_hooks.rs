@@ -9,6 +9,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures::FutureExt as _;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWriteExt, BufReader};
 use tokio::process::{Child, ChildStdin, Command};
 use tracing::{info, warn};
@@ -97,16 +98,16 @@ impl CommandHooks {
         let group = KillOnDrop::of(&child);
         let allocation = work.allocation_id.to_string();
         if let Some(stdin) = child.stdin.take() {
-            tokio::spawn(write_document(stdin, work.document.to_string()));
+            tokio::spawn(write_document(stdin, work.document.to_string()).boxed());
         }
         if let Some(stdout) = child.stdout.take() {
-            tokio::spawn(log_lines(stdout, hook, allocation.clone(), None));
+            tokio::spawn(log_lines(stdout, hook, allocation.clone(), None).boxed());
         }
         let tail = Tail::new(STDERR_BYTES_MAX);
         let reading = child
             .stderr
             .take()
-            .map(|stderr| tokio::spawn(log_lines(stderr, hook, allocation, Some(tail.clone()))));
+            .map(|stderr| tokio::spawn(log_lines(stderr, hook, allocation, Some(tail.clone())).boxed()));
         let problem = match tokio::time::timeout(self.time_limit, child.wait()).await {
             Ok(Ok(status)) if status.success() => {
                 group.spare();

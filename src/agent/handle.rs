@@ -5,6 +5,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 
+use futures::FutureExt as _;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
 
@@ -191,17 +192,17 @@ impl AgentBuilder {
             position,
         };
         let mut talking = JoinSet::new();
-        talking.spawn(contact.clone().stay_registered());
-        talking.spawn(contact.clone().follow_assignments());
+        talking.spawn(contact.clone().stay_registered().boxed());
+        talking.spawn(contact.clone().follow_assignments().boxed());
         if let Some(launches) = &launches {
-            talking.spawn(contact.clone().send_usage(launches.meters()));
-            talking.spawn(contact.clone().answer_questions(launches.results.clone()));
-            talking.spawn(contact.clone().remove_deleted_results(launches.results.clone()));
+            talking.spawn(contact.clone().send_usage(launches.meters()).boxed());
+            talking.spawn(contact.clone().answer_questions(launches.results.clone()).boxed());
+            talking.spawn(contact.clone().remove_deleted_results(launches.results.clone()).boxed());
         }
-        talking.spawn(contact.send_reports());
+        talking.spawn(contact.send_reports().boxed());
         let mut serving = JoinSet::new();
         if let Some(socket) = socket {
-            serving.spawn(socket.serve(view.clone(), Arc::clone(&surroundings.clock)));
+            serving.spawn(socket.serve(view.clone(), Arc::clone(&surroundings.clock)).boxed());
         }
         let reloadable = launches.as_ref().map_or_else(Weak::new, Arc::downgrade);
         let actor = Actor {
@@ -219,7 +220,7 @@ impl AgentBuilder {
         Ok(AgentHandle {
             messages,
             view,
-            running: tokio::spawn(actor.run()),
+            running: tokio::spawn(actor.run().boxed()),
             registration,
             launches: reloadable,
         })

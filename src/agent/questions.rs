@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use tokio::task::JoinSet;
 use tracing::debug;
 
@@ -37,12 +38,15 @@ impl Contact {
                 after = number;
                 let client = self.surroundings.client.with_limits(ANSWER_TIMEOUT, ANSWER_TIMEOUT);
                 let (id, results) = (self.id.clone(), results.clone());
-                answering.spawn(async move {
-                    let finding = results.answer(question).await;
-                    if let Err(error) = client.answer_question(id.as_str(), number, finding).await {
-                        debug!(%error, "an answer is not taken");
+                answering.spawn(
+                    async move {
+                        let finding = results.answer(question).await;
+                        if let Err(error) = client.answer_question(id.as_str(), number, finding).await {
+                            debug!(%error, "an answer is not taken");
+                        }
                     }
-                });
+                    .boxed(),
+                );
             }
         }
     }

@@ -66,14 +66,17 @@ impl Runner {
     fn start(&mut self, work: Arc<Work>) {
         let (hooks, messages, id) = (Arc::clone(&self.hooks), self.messages.clone(), work.allocation_id);
         info!(allocation = %id, job = work.job_id, slot = work.slot_index, token = work.fencing_token, "starting work");
-        let task = tokio::spawn(async move {
-            let result = contained(hooks.start(&work)).await;
-            if let Err(reason) = &result {
-                warn!(allocation = %id, reason, "work did not start");
+        let task = tokio::spawn(
+            async move {
+                let result = contained(hooks.start(&work)).await;
+                if let Err(reason) = &result {
+                    warn!(allocation = %id, reason, "work did not start");
+                }
+                // A closed channel means that the agent has ended.
+                let _ = messages.send(Message::StartFinished { id, result }).await;
             }
-            // A closed channel means that the agent has ended.
-            let _ = messages.send(Message::StartFinished { id, result }).await;
-        });
+            .boxed(),
+        );
         self.starts.insert(id, task);
     }
 
@@ -93,7 +96,7 @@ impl Runner {
                 warn!(allocation = %id, problem, "work did not stop; the slot takes nothing new until it has");
             }
             let _ = messages.send(Message::StopFinished { id, result }).await;
-        });
+        }.boxed());
     }
 }
 

@@ -9,6 +9,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use tokio::task::JoinSet;
 
 use super::context::Context;
@@ -66,20 +67,23 @@ pub(super) fn refresh(
         Failure::usage(format!("the CAs cannot be written into the work directory: {error}"))
     })?;
     let client = context.client.with_stale_reads();
-    task.spawn(async move {
-        loop {
-            tokio::time::sleep(interval).await;
-            let changed = client.authorities().await.ok().filter(|answer| answer.pem != known);
-            let Some(newer) = changed.and_then(|answer| Authorities::from_pem(&answer.pem).ok()) else {
-                continue;
-            };
-            trusted.renew(&newer);
-            tracing::info!("the cluster's new CAs are in use");
-            match write_copy(copy.as_deref(), newer.pem()) {
-                Ok(()) => known = newer.pem().to_owned(),
-                Err(error) => tracing::warn!(%error, "Flink's processes do not get the new CAs"),
+    task.spawn(
+        async move {
+            loop {
+                tokio::time::sleep(interval).await;
+                let changed = client.authorities().await.ok().filter(|answer| answer.pem != known);
+                let Some(newer) = changed.and_then(|answer| Authorities::from_pem(&answer.pem).ok()) else {
+                    continue;
+                };
+                trusted.renew(&newer);
+                tracing::info!("the cluster's new CAs are in use");
+                match write_copy(copy.as_deref(), newer.pem()) {
+                    Ok(()) => known = newer.pem().to_owned(),
+                    Err(error) => tracing::warn!(%error, "Flink's processes do not get the new CAs"),
+                }
             }
         }
-    });
+        .boxed(),
+    );
     Ok(task)
 }

@@ -3,6 +3,7 @@
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use ratatui::Frame;
 use ratatui::crossterm::event::{self, KeyCode, KeyEvent, KeyModifiers};
 use ratatui::layout::{Constraint, Layout};
@@ -199,12 +200,15 @@ pub(super) async fn run(top: &Top, context: &Context) -> Result<(), Failure> {
     let refreshing =
         refresh(context.client.clone(), shown_tab, screen, Duration::from_millis(top.interval.ms.max(100)));
     let mut signals = StopSignals::listen().map_err(failed)?;
-    let task = tokio::spawn(async move {
-        tokio::select! {
-            () = refreshing => {}
-            _ = signals.next() => {}
+    let task = tokio::spawn(
+        async move {
+            tokio::select! {
+                () = refreshing => {}
+                _ = signals.next() => {}
+            }
         }
-    });
+        .boxed(),
+    );
     let ended = tokio::task::block_in_place(|| interact(&tab, &shown, || task.is_finished()));
     task.abort();
     ratatui::try_restore().and(ended).map_err(failed)

@@ -11,6 +11,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
@@ -98,12 +99,12 @@ impl PipelinedConnection {
             stream.set_nodelay(true)?;
             if scheme == "https" {
                 let connector = tokio_rustls::TlsConnector::from(Arc::new(credentials.tls_config()));
-                tokio::spawn(carry(
-                    connector.connect(crate::tls::server_name(authority)?, stream).await?,
-                    waiting,
-                ));
+                tokio::spawn(
+                    carry(connector.connect(crate::tls::server_name(authority)?, stream).await?, waiting)
+                        .boxed(),
+                );
             } else {
-                tokio::spawn(carry(stream, waiting));
+                tokio::spawn(carry(stream, waiting).boxed());
             }
             Ok::<_, std::io::Error>(())
         };

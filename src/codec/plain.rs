@@ -104,7 +104,7 @@ pub fn decode_yielding<T: DeserializeOwned>(
     if bytes.len() > limit_bytes {
         return Err(CodecError::TooLarge { found_bytes: bytes.len(), limit_bytes });
     }
-    let (value, left) = read_value(Unread { bytes, yield_now })
+    let (value, left) = read_value(Unread { bytes, yield_now: &yield_now })
         .map_err(|error| CodecError::Malformed { reason: error.to_string() })?;
     match left {
         0 => Ok(value),
@@ -113,7 +113,7 @@ pub fn decode_yielding<T: DeserializeOwned>(
 }
 
 /// The value at the beginning of what is `unread`, and how many bytes follow it.
-fn read_value<T: DeserializeOwned>(unread: Unread<'_, impl Fn()>) -> Result<(T, usize), DecodeError> {
+fn read_value<T: DeserializeOwned>(unread: Unread<'_>) -> Result<(T, usize), DecodeError> {
     let bytes = unread.bytes;
     let mut decoder = DecoderImpl::new(unread, options(), ());
     // bincode's limit is fixed at compile time, and it allocates strings at their declared length. Use up the
@@ -127,12 +127,13 @@ fn read_value<T: DeserializeOwned>(unread: Unread<'_, impl Fn()>) -> Result<(T, 
 const STEP_BYTES: usize = 32 << 10;
 
 /// What is still to be read.
-struct Unread<'a, R> {
+struct Unread<'a> {
     bytes: &'a [u8],
-    yield_now: R,
+    /// Not a type parameter, so that each stored type is compiled for one reader.
+    yield_now: &'a dyn Fn(),
 }
 
-impl<'a, R: Fn()> Unread<'a, R> {
+impl<'a> Unread<'a> {
     #[inline]
     fn leave(&mut self, left: &'a [u8]) {
         if left.len() / STEP_BYTES != self.bytes.len() / STEP_BYTES {
@@ -142,7 +143,7 @@ impl<'a, R: Fn()> Unread<'a, R> {
     }
 }
 
-impl<R: Fn()> Reader for Unread<'_, R> {
+impl Reader for Unread<'_> {
     #[inline]
     fn read(&mut self, bytes: &mut [u8]) -> Result<(), DecodeError> {
         bytes.copy_from_slice(self.take_bytes(bytes.len())?);
@@ -160,7 +161,7 @@ impl<R: Fn()> Reader for Unread<'_, R> {
     }
 }
 
-impl<'a, R: Fn()> BorrowReader<'a> for Unread<'a, R> {
+impl<'a> BorrowReader<'a> for Unread<'a> {
     #[inline]
     fn take_bytes(&mut self, length: usize) -> Result<&'a [u8], DecodeError> {
         // `ok_or` would build and drop an error for every byte, which costs a call.

@@ -7,6 +7,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{InitializeError, RaftError};
@@ -77,9 +78,9 @@ impl Consensus {
         check_identity(&local, &dialer, extras.has_moved).await?;
         let acknowledged = Arc::new(MatchIndexes::default());
         let server = Server::new(Arc::clone(&local), replica.clone(), Arc::clone(&acknowledged), extras.tls);
-        tasks.spawn(serve(Arc::clone(&server), options.listener, stop.clone()));
+        tasks.spawn(serve(Arc::clone(&server), options.listener, stop.clone()).boxed());
         if let Bootstrap::Join(request) = &options.bootstrap {
-            tasks.spawn(ask_to_join(Arc::clone(&local), Arc::clone(request)));
+            tasks.spawn(ask_to_join(Arc::clone(&local), Arc::clone(request)).boxed());
         }
         let mint_cluster_id = options.mint_cluster_id.as_ref();
 
@@ -108,7 +109,7 @@ impl Consensus {
         let entries_min = options.snapshot_interval_entries;
         let pace =
             SnapshotPolicy { raft: raft.clone(), store: Arc::clone(&store), newest_bytes, entries_min };
-        tasks.spawn(pace.run(replica.clone(), peers.log_retention().clone()));
+        tasks.spawn(pace.run(replica.clone(), peers.log_retention().clone()).boxed());
         if founds {
             initialize(&raft, &standing).await.map_err(failed)?;
         }
@@ -191,21 +192,25 @@ impl Running {
         let (barriers, answering) = Barriers::new(raft.clone(), within);
         let first = status_of(cluster_id, &raft.metrics().borrow_watched());
         let (published, status) = watch::channel(first);
-        tasks.spawn(submitting);
-        tasks.spawn(answering);
-        tasks.spawn(status::publish(raft.clone(), cluster_id, published));
-        tasks.spawn(fast_failover::run(raft.clone(), server.peer_streams().clone(), peers.clone()));
-        tasks.spawn(membership.dialer.clone().prefetch_members(raft.clone()));
-        tasks.spawn(finish_changes(Arc::clone(&membership)));
+        tasks.spawn(submitting.boxed());
+        tasks.spawn(answering.boxed());
+        tasks.spawn(status::publish(raft.clone(), cluster_id, published).boxed());
+        tasks.spawn(fast_failover::run(raft.clone(), server.peer_streams().clone(), peers.clone()).boxed());
+        tasks.spawn(membership.dialer.clone().prefetch_members(raft.clone()).boxed());
+        tasks.spawn(finish_changes(Arc::clone(&membership)).boxed());
         moves::start(&membership, server.book(), hints, &mut tasks);
         let asking = (raft.clone(), peers.clone());
-        tasks.spawn(rollback_guard::watch(server.suspicions(), asking, Arc::clone(&local), stop.clone()));
-        tasks.spawn(superseded_guard::watch(peers.clone(), Arc::clone(&local), stop.clone()));
-        tasks.spawn(watch_membership(raft.clone(), local, stop.clone()));
-        tasks.spawn(watch_for_removal(server.removed(), stop.clone()));
-        tasks.spawn(watch_for_removal(peers.removed(), stop.clone()));
-        tasks.spawn(removal_probe::ask_whether_it_was_removed(raft.clone(), peers.clone(), standing.clone()));
-        tasks.spawn(watch_health(raft.clone(), Arc::clone(&store), stop.clone()));
+        tasks.spawn(
+            rollback_guard::watch(server.suspicions(), asking, Arc::clone(&local), stop.clone()).boxed(),
+        );
+        tasks.spawn(superseded_guard::watch(peers.clone(), Arc::clone(&local), stop.clone()).boxed());
+        tasks.spawn(watch_membership(raft.clone(), local, stop.clone()).boxed());
+        tasks.spawn(watch_for_removal(server.removed(), stop.clone()).boxed());
+        tasks.spawn(watch_for_removal(peers.removed(), stop.clone()).boxed());
+        tasks.spawn(
+            removal_probe::ask_whether_it_was_removed(raft.clone(), peers.clone(), standing.clone()).boxed(),
+        );
+        tasks.spawn(watch_health(raft.clone(), Arc::clone(&store), stop.clone()).boxed());
         let tasks = Mutex::new(tasks);
         let shared = Shared {
             engine,

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
@@ -30,12 +31,15 @@ impl Barriers {
     /// Starts serving barriers of `log`, at least `spacing` apart, until `end`.
     pub(crate) fn start(log: Arc<dyn Log>, spacing: Duration, end: CancellationToken) -> Self {
         let (asks, asked) = mpsc::channel(WAITING_MAX);
-        tokio::spawn(async move {
-            tokio::select! {
-                () = end.cancelled() => {}
-                () = serve(log, spacing, asked) => {}
+        tokio::spawn(
+            async move {
+                tokio::select! {
+                    () = end.cancelled() => {}
+                    () = serve(log, spacing, asked) => {}
+                }
             }
-        });
+            .boxed(),
+        );
         Self { asks }
     }
 

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use futures::future::join_all;
 use tokio::task::JoinSet;
 
@@ -56,7 +57,8 @@ impl Autoscaling {
         let mut task = JoinSet::new();
         task.spawn(
             Self { leader: leader.clone(), replica: replica.clone(), cluster, clock, security, providers }
-                .run(),
+                .run()
+                .boxed(),
         );
         task
     }
@@ -97,7 +99,7 @@ impl Autoscaling {
             }
             let due = reconciler.due(&self.replica.read(), self.leader.providers(), now());
             for call in due {
-                calls.spawn(self.clone().make(call));
+                calls.spawn(self.clone().make(call).boxed());
             }
             tokio::time::sleep((cost * 10).clamp(PAUSE, PAUSE_MAX)).await;
         }

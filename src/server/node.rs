@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use tokio::net::{TcpListener, TcpSocket, lookup_host};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -159,7 +160,7 @@ impl Node {
         let security = extensions.security.start(&config, &metrics, deps.clock.wall_ms())?;
         let credentials = extensions.security.credentials(&security)?;
         let mut watching = JoinSet::new();
-        watching.spawn(extensions.security.reload(security.clone()));
+        watching.spawn(extensions.security.reload(security.clone()).boxed());
         let consensus_options = ConsensusOptions {
             data_dir: data_dir.clone(),
             stores: Arc::new(DiskStores::default()),
@@ -183,13 +184,13 @@ impl Node {
             start_leader(&config, (&log, &replica), (&deps, &metrics), extensions.strategies);
         consensus.set_node_id_minter(LogMinter::new(&leader));
         let (cluster, looking) = ConsensusView::new(consensus.clone(), log, deps.clock.clone());
-        watching.spawn(looking);
+        watching.spawn(looking.boxed());
         let view = (cluster.clone() as Arc<dyn http::ClusterView>, deps.clock.clone(), security.clone());
         let autoscaling = Autoscaling::start(extensions.providers, (&leader, &replica), view);
-        watching.spawn(space_watch::run(data_dir.clone(), consensus.clone(), leader.clone()));
+        watching.spawn(space_watch::run(data_dir.clone(), consensus.clone(), leader.clone()).boxed());
         if let Some(place) = place {
             let ids = (consensus.status().node_id, place);
-            watching.spawn(Replacement::new(&api_addr, (&deps, &credentials), ids)?.run());
+            watching.spawn(Replacement::new(&api_addr, (&deps, &credentials), ids)?.run().boxed());
         }
         let stopping = CancellationToken::new();
         let clock = deps.clock;

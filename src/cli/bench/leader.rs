@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
@@ -60,7 +61,7 @@ impl LeaderWatch {
         let wanted = Arc::new(Notify::new());
         let credentials = client.credentials().clone();
         let mut looking = JoinSet::new();
-        looking.spawn(look(client, (leader_id, address), Arc::clone(&wanted)));
+        looking.spawn(look(client, (leader_id, address), Arc::clone(&wanted)).boxed());
         Ok(Self { view: LeaderView { address: view, wanted, credentials }, _looking: looking })
     }
 }

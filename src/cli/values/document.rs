@@ -55,7 +55,8 @@ fn from_json<T: DeserializeOwned>(text: &str) -> Result<T, String> {
         let cause = if error.is_data() { "" } else { "not valid JSON: " };
         located(Some(error.line() as u64), path, &format!("{cause}{error}"))
     };
-    let mut deserializer = serde_json::Deserializer::from_str(text);
+    // The server reads bytes too, so both share one compiled reader of each request.
+    let mut deserializer = serde_json::Deserializer::from_slice(text.as_bytes());
     let value = serde_path_to_error::deserialize(&mut deserializer)
         .map_err(|error| described(&error.path().to_string(), error.inner()))?;
     deserializer.end().map_err(|error| described("", &error))?;

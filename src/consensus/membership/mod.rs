@@ -22,6 +22,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures::FutureExt as _;
 use futures::future::join_all;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, ForwardReason, ForwardToLeader, RaftError};
@@ -306,16 +307,19 @@ impl Membership {
     /// Notifies a node of its removal, in the background.
     pub(crate) fn give_notice(&self, target: Target) {
         let peers = self.peers.clone();
-        tokio::spawn(async move {
-            let until = Instant::now() + NOTICE_WITHIN;
-            while Instant::now() < until {
-                if peers.call(&target, &Request::Removed, NEW_NODE_WITHIN).await.is_ok() {
-                    break;
+        tokio::spawn(
+            async move {
+                let until = Instant::now() + NOTICE_WITHIN;
+                while Instant::now() < until {
+                    if peers.call(&target, &Request::Removed, NEW_NODE_WITHIN).await.is_ok() {
+                        break;
+                    }
+                    tokio::time::sleep(Duration::from_millis(100)).await;
                 }
-                tokio::time::sleep(Duration::from_millis(100)).await;
+                peers.forget(target.node_id);
             }
-            peers.forget(target.node_id);
-        });
+            .boxed(),
+        );
     }
 
     /// Finishes a change that a leader before this one began and did not end.

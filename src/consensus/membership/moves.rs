@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use futures::future::join_all;
 use openraft::async_runtime::WatchReceiver as _;
 use tokio::sync::Notify;
@@ -82,12 +83,12 @@ pub(crate) fn start(
     hints: Vec<String>,
     tasks: &mut JoinSet<()>,
 ) {
-    tasks.spawn(announce_own(Arc::clone(membership), Arc::clone(book), hints));
+    tasks.spawn(announce_own(Arc::clone(membership), Arc::clone(book), hints).boxed());
     if membership.dialer.has_tls() {
-        tasks.spawn(remind_of_own(Arc::clone(membership)));
+        tasks.spawn(remind_of_own(Arc::clone(membership)).boxed());
     }
-    tasks.spawn(follow_announcements(Arc::clone(membership), Arc::clone(book)));
-    tasks.spawn(follow_membership(Arc::clone(membership), Arc::clone(book)));
+    tasks.spawn(follow_announcements(Arc::clone(membership), Arc::clone(book)).boxed());
+    tasks.spawn(follow_membership(Arc::clone(membership), Arc::clone(book)).boxed());
 }
 
 /// Announces this node to the members and to `hints`, until a committed membership has its address.

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
+use futures::FutureExt as _;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -56,9 +57,9 @@ pub(crate) async fn serve_with(
     let overdue = (server.limiter.clone(), server.app.options.clone());
     // Dropping this set aborts the background tasks.
     let mut upkeep = JoinSet::new();
-    upkeep.spawn(server.app.long_polls.clone().follow(server.app.services.replica.clone()));
-    upkeep.spawn(crate::http::handlers::alarms::exchange(server.app.clone()));
-    upkeep.spawn(async move { overdue.0.close_the_overdue(&overdue.1).await });
+    upkeep.spawn(server.app.long_polls.clone().follow(server.app.services.replica.clone()).boxed());
+    upkeep.spawn(crate::http::handlers::alarms::exchange(server.app.clone()).boxed());
+    upkeep.spawn(async move { overdue.0.close_the_overdue(&overdue.1).await }.boxed());
     loop {
         tokio::select! {
             () = stopping.cancelled() => break,

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use futures::FutureExt as _;
 use tokio::sync::Notify;
 
 use crate::domain::election::{Candidacy, Election, ElectionName, Term};
@@ -157,7 +158,7 @@ pub(crate) async fn expire(shared: Arc<Shared>, session: Arc<Session>, internal_
         }
         let mut table = session.elections.table();
         while let Some((name, term)) = table.judge_next(now) {
-            tokio::spawn(submit_verdict(session.clone(), internal_queue.clone(), name, term));
+            tokio::spawn(submit_verdict(session.clone(), internal_queue.clone(), name, term).boxed());
         }
         if let Some(due) = table.next_due() {
             pause = interval.min(due.saturating_duration_since(now));

@@ -11,6 +11,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::FutureExt as _;
+
 use super::leases::RateLimit;
 use crate::domain::{Command, Epoch, JobId, Settings, TaskManagerId};
 use crate::leader::alarms::Alarm;
@@ -173,7 +175,7 @@ pub(crate) async fn run(shared: Arc<Shared>, session: Arc<Session>, internal_que
         shared.alarms.set(alarm, metrics);
         metrics.tracked.set(i64::try_from(session.leases.held().task_managers.len()).unwrap_or(i64::MAX));
         for verdict in verdicts {
-            tokio::spawn(submit(shared.clone(), session.clone(), internal_queue.clone(), verdict));
+            tokio::spawn(submit(shared.clone(), session.clone(), internal_queue.clone(), verdict).boxed());
         }
     }
     shared.alarms.set(None, &shared.deps.metrics.leases);
