@@ -166,13 +166,12 @@ async fn a_leader_that_hears_nobody_is_replaced_although_it_is_heard() {
 async fn a_leader_that_is_answered_too_late_to_take_anything_is_replaced_although_it_is_heard_in_time() {
     let (cluster, switch) = of_three().await;
     let old = cluster.leader().await;
-    // Longer than openraft waits for a heartbeat's answer, but shorter than the other timeouts.
-    let late = Duration::from_millis(TIMING.heartbeat_ms * 3);
+    // Longer than the lease, but shorter than a heartbeat's timeout.
+    let late = TIMING.lease() * 3 / 2;
     for peer in addresses(&cluster) {
         switch.delay_answers(&cluster.places[old].peer_addr, &peer, late);
     }
     let lonely = cluster.node(old);
-    // Nothing is proposed meanwhile: the answers to entries do count, and would keep its lease.
     until_true("its lease has run out", || {
         let status = lonely.consensus.status();
         !status.is_leader() || status.quorum_contact_age.is_some_and(|age| age > TIMING.lease())
@@ -276,28 +275,20 @@ async fn a_change_of_the_voters_that_its_leader_could_not_finish_is_finished_by_
     cluster.nodes.push(Some(learner));
     cluster.agree().await;
     // Delays and then drops the answers to the leader, so that it starts the change but never sees it commit.
-    // Until the cut, answers to proposals keep its lease.
     let own = cluster.places[old].peer_addr.clone();
     for peer in addresses(&cluster) {
         switch.delay_answers(&own, &peer, TIMING.lease() / 2);
     }
     let consensus = cluster.node(old).consensus.clone();
-    let proposing = consensus.clone();
-    let proposing = tokio::spawn(async move {
-        loop {
-            drop(proposing.propose(record(4_000)));
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    });
     let promoting = tokio::spawn(async move { consensus.promote(id).await });
     let followers: Vec<&Node> =
         (0..3).filter(|place| *place != old).map(|place| cluster.node(place)).collect();
     let has_begun = |node: &&Node| node.consensus.status().voters().any(|voter| voter == id);
-    until_true("the change has reached the others", || followers.iter().all(has_begun)).await;
+    // One follower's answer could commit the change, so the cut must not wait for the second follower.
+    until_true("the change has reached a follower", || followers.iter().any(has_begun)).await;
     for other in addresses(&cluster).iter().filter(|other| **other != own) {
         switch.cut(other, &own);
     }
-    proposing.abort();
     let new = another_leader(&cluster, old).await;
     let status = cluster.node(new).consensus.status();
     assert!(
