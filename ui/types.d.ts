@@ -130,6 +130,8 @@ declare namespace Api {
   }
   interface Job {
     job_id: string;
+    name?: string;
+    owner?: string;
     queue: string;
     priority: number;
     state: string;

@@ -6,8 +6,9 @@
 #![no_main]
 
 use slotkeeper::codec;
-use slotkeeper::domain::{FeatureLevel, Record, State};
-use slotkeeper::replica::{Replica, seal};
+use slotkeeper::domain::{FeatureLevel, State};
+use slotkeeper::replica::Replica;
+use slotkeeper::testing::{LogRecord, apply_record, seal_record};
 
 /// Checking costs time in proportion to the state, after each record.
 const RECORDS_MAX: usize = 64;
@@ -17,20 +18,20 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     let mut state = State::new();
     for record in &records {
         let before = state.clone();
-        state.apply(record);
+        apply_record(&mut state, record);
         assert_eq!(state.violations(), [], "after {record:?}");
         assert_eq!(state.violations_since(&before), [], "after {record:?}");
     }
     assert_eq!(restored_in_the_middle(&records), state.hash(), "a restored replica goes another way");
 });
 
-fn records(mut input: &[u8]) -> Vec<Record> {
+fn records(mut input: &[u8]) -> Vec<LogRecord> {
     let mut records = Vec::new();
     while let Some((length, rest)) = input.split_first_chunk::<2>() {
         let (content, rest) = rest.split_at(usize::from(u16::from_le_bytes(*length)).min(rest.len()));
         let decode =
             |level| codec::at_level(FeatureLevel(level), || codec::decode(content, content.len())).ok();
-        records.extend((1..=FeatureLevel::NEWEST.0).find_map::<Record, _>(decode));
+        records.extend((1..=FeatureLevel::NEWEST.0).find_map::<LogRecord, _>(decode));
         input = rest;
         if records.len() == RECORDS_MAX {
             break;
@@ -39,17 +40,17 @@ fn records(mut input: &[u8]) -> Vec<Record> {
     records
 }
 
-fn restored_in_the_middle(records: &[Record]) -> slotkeeper::domain::StateHash {
+fn restored_in_the_middle(records: &[LogRecord]) -> slotkeeper::domain::StateHash {
     let (first, second) = records.split_at(records.len() / 2);
     let replica = Replica::new();
     let restored = Replica::new();
     for record in first {
-        replica.apply(&seal(record)).expect("a record is one");
+        replica.apply(&seal_record(record)).expect("a record is one");
     }
     let snapshot = replica.snapshot().encode().expect("a state has an encoded form");
     restored.install(&snapshot).expect("a snapshot of a replica can be installed");
     for record in second {
-        restored.apply(&seal(record)).expect("a record is one");
+        restored.apply(&seal_record(record)).expect("a record is one");
     }
     restored.state_hash().1
 }

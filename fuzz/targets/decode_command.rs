@@ -2,13 +2,14 @@
 #![no_main]
 
 use slotkeeper::codec::{self, FeatureLevel};
-use slotkeeper::replica::{open, record_format, seal};
+use slotkeeper::replica::record_format;
+use slotkeeper::testing::{open_record, seal_record};
 
 libfuzzer_sys::fuzz_target!(|content: &[u8]| {
     for level in (1..=FeatureLevel::NEWEST.0).map(FeatureLevel) {
-        let Ok(record) = open(&codec::seal_bytes(record_format(level), content)) else { continue };
+        let Ok(record) = open_record(&codec::seal_bytes(record_format(level), content)) else { continue };
         assert_eq!(
-            open(&seal(&record)).as_ref(),
+            open_record(&seal_record(&record)).as_ref(),
             Ok(&record),
             "a record reads otherwise after it was written again"
         );

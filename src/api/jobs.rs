@@ -1,7 +1,8 @@
 //! JSON types for jobs.
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use utoipa::openapi::{ObjectBuilder, RefOr, Schema, Type};
+use utoipa::{PartialSchema, ToSchema};
 
 use super::resources::Used;
 use super::tolerant::{self, Fallback};
@@ -11,7 +12,34 @@ use crate::domain::ids::{Epoch, JobId, JobMasterId, QueueName, RequirementVersio
 /// The queue of a job that names none.
 pub const DEFAULT_QUEUE: &str = "default";
 
-/// Creates a job, or replaces its whole configuration. Missing members are reset to their defaults.
+/// Creates a job, or replaces its whole configuration. Missing members are reset, except the name.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+#[schema(example = json!({"queue": "default", "priority": 10, "job_master_id": "jm-1", "lease": "30s"}))]
+#[schema(as = PutJob)]
+#[non_exhaustive]
+pub struct JobSpec {
+    /// The queue that the job is charged to; missing is `default`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub queue: Option<QueueName>,
+    /// Higher goes first.
+    pub priority: i32,
+    /// The job master that may act for the job. Every put replaces it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub job_master_id: Option<JobMasterId>,
+    /// How long the job lives without a heartbeat; missing or null is forever.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub lease: Option<DurationText>,
+    /// A text for people, which need not be unique. Missing keeps a running job's name; null removes it.
+    #[serde(deserialize_with = "super::settings::given", skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub name: Option<Option<String>>,
+}
+
+/// A [`JobSpec`] without a name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 #[schema(example = json!({"queue": "default", "priority": 10, "job_master_id": "jm-1", "lease": "30s"}))]
@@ -30,6 +58,12 @@ pub struct PutJob {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub lease: Option<DurationText>,
+}
+
+impl From<PutJob> for JobSpec {
+    fn from(PutJob { queue, priority, job_master_id, lease }: PutJob) -> Self {
+        Self { queue, priority, job_master_id, lease, name: None }
+    }
 }
 
 /// Renews a job's lease.
@@ -124,6 +158,56 @@ pub struct Job {
     pub batch: Option<super::batches::BatchProgress>,
 }
 
+/// One job, with its owner and its name.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct JobView {
+    /// The other members.
+    #[serde(flatten)]
+    pub job: Job,
+    /// The name of the token that created it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<String>,
+    /// A text for people, which need not be unique.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+}
+
+impl std::ops::Deref for JobView {
+    type Target = Job;
+
+    fn deref(&self) -> &Job {
+        &self.job
+    }
+}
+
+/// The schema `Job` with more properties, so that generated clients keep their type.
+impl PartialSchema for JobView {
+    fn schema() -> RefOr<Schema> {
+        let mut schema = Job::schema();
+        if let RefOr::T(Schema::Object(object)) = &mut schema {
+            for (member, description) in [
+                ("owner", "The name of the token that created it."),
+                ("name", "A text for people, which need not be unique."),
+            ] {
+                let text = ObjectBuilder::new().schema_type(Type::String).description(Some(description));
+                object.properties.insert(member.to_owned(), text.into());
+            }
+        }
+        schema
+    }
+}
+
+impl ToSchema for JobView {
+    fn name() -> std::borrow::Cow<'static, str> {
+        Job::name()
+    }
+
+    fn schemas(schemas: &mut Vec<(String, RefOr<Schema>)>) {
+        Job::schemas(schemas);
+    }
+}
+
 /// A job ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct JobDeleted {
@@ -156,4 +240,8 @@ pub struct PatchJob {
     #[serde(deserialize_with = "super::settings::given", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub lease: Option<Option<DurationText>>,
+    /// A text for people, which need not be unique; null removes it.
+    #[serde(deserialize_with = "super::settings::given", skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub name: Option<Option<String>>,
 }

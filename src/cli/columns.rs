@@ -16,6 +16,9 @@ const EVENT_COLUMNS: [&str; 7] =
 const FIRST: [&str; 7] =
     ["allocation_id", "worker_id", "token_id", "node_id", "name", "job_id", "task_manager_id"];
 
+/// These columns of a job come last, so that scripts find the others where release 0.3 has them.
+const LAST_OF_JOB: [&str; 2] = ["owner", "name"];
+
 /// The rows of an answer.
 pub(super) struct Columns {
     names: Vec<String>,
@@ -80,8 +83,14 @@ impl Columns {
             names.extend(row.keys().filter(|name| !names.contains(*name)).cloned().collect::<Vec<_>>());
             rows.push(row);
         }
+        let is_job = names.iter().any(|name| name == "requirements_version");
+        if is_job && names.iter().any(|name| LAST_OF_JOB.contains(&name.as_str())) {
+            names.retain(|name| !LAST_OF_JOB.contains(&name.as_str()));
+            names.extend(LAST_OF_JOB.map(String::from));
+        }
         names.sort_by_cached_key(|name| {
-            (FIRST.iter().position(|first| first == name).unwrap_or(FIRST.len()), name.clone())
+            let last = LAST_OF_JOB.iter().position(|last| is_job && last == name);
+            (last, FIRST.iter().position(|first| first == name).unwrap_or(FIRST.len()), name.clone())
         });
         Self { names, rows, is_list }
     }

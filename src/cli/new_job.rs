@@ -5,7 +5,7 @@ use super::exit::Exit;
 use super::failure::Failure;
 use crate::api::ProblemCode;
 use crate::api::ids::{JobId, JobMasterId, QueueName};
-use crate::api::jobs::{JobState, PutJob};
+use crate::api::jobs::{JobSpec, JobState};
 
 /// What a job is created with.
 #[derive(Debug, Clone, clap::Args)]
@@ -16,6 +16,9 @@ pub(super) struct NewJob {
     /// Priority of the job; higher goes first [default: 0]
     #[arg(long, value_name = "NUMBER", allow_negative_numbers = true)]
     pub(super) priority: Option<i32>,
+    /// Name of the job, for people; it need not be unique
+    #[arg(long, value_name = "NAME")]
+    pub(super) name: Option<String>,
 }
 
 impl NewJob {
@@ -26,15 +29,22 @@ impl NewJob {
         job_master_id: Option<JobMasterId>,
         context: &Context,
     ) -> Result<bool, Failure> {
-        match context.client.job(id.as_str()).await {
+        match context.client.job_view(id.as_str()).await {
             Ok(job) if job.state == JobState::Running => {
-                if self.queue.iter().all(|queue| *queue == job.queue)
+                let has_other_name = self.name.is_some() && self.name != job.name;
+                if !has_other_name
+                    && self.queue.iter().all(|queue| *queue == job.queue)
                     && self.priority.is_none_or(|priority| priority == job.priority)
                 {
                     return Ok(false);
                 }
-                let message =
-                    format!("job `{id}` exists, in queue `{}` with priority {}", job.queue, job.priority);
+                let message = match &job.name {
+                    Some(name) if has_other_name => format!("job `{id}` exists, with the name `{name}`"),
+                    None if has_other_name => format!("job `{id}` exists, without a name"),
+                    _ => {
+                        format!("job `{id}` exists, in queue `{}` with priority {}", job.queue, job.priority)
+                    }
+                };
                 return Err(Failure::new(Exit::Refused, message)
                     .with_hint("choose another id, or change the job with `slotkeeper jobs set`"));
             }
@@ -48,13 +58,14 @@ impl NewJob {
             }
             None => context.client.clone(),
         };
-        let job = PutJob {
+        let job = JobSpec {
             queue: self.queue.clone(),
             priority: self.priority.unwrap_or(0),
             job_master_id,
             lease: None,
+            name: self.name.clone().map(Some),
         };
-        client.put_job(id.as_str(), &job).await.map_err(Failure::of_what_stands)?;
+        client.put_job_view(id.as_str(), &job).await.map_err(Failure::of_what_stands)?;
         Ok(true)
     }
 }

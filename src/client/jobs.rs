@@ -5,7 +5,9 @@ use super::error::ClientError;
 use super::request::{Method, Request, Target};
 use crate::api::Page;
 use crate::api::jobs::PatchJob;
-use crate::api::jobs::{Job, JobDeleted, JobHeartbeat, JobHeartbeatAnswer, JobState, PutJob};
+use crate::api::jobs::{
+    Job, JobDeleted, JobHeartbeat, JobHeartbeatAnswer, JobSpec, JobState, JobView, PutJob,
+};
 
 /// Which jobs to list, and which page of them.
 #[derive(Debug, Clone, Default)]
@@ -26,6 +28,14 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn put_job(&self, job_id: &str, job: &PutJob) -> Result<Job, ClientError> {
+        Ok(self.put_job_view(job_id, &job.clone().into()).await?.job)
+    }
+
+    /// As [`Client::put_job`], with the job's name and owner.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn put_job_view(&self, job_id: &str, job: &JobSpec) -> Result<JobView, ClientError> {
         let target = Target::new(&["v1", "jobs", job_id])?;
         self.call(Request::new(Method::Put, target).with_body(job)?).await
     }
@@ -48,6 +58,10 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn jobs(&self, filter: &JobFilter) -> Result<Page<Job>, ClientError> {
+        self.call(Self::list_jobs(filter)?).await
+    }
+
+    fn list_jobs(filter: &JobFilter) -> Result<Request, ClientError> {
         let limit = filter.limit.map(|limit| limit.to_string());
         let state = filter.state.map(|state| match state {
             JobState::Running => "running",
@@ -58,17 +72,25 @@ impl Client {
             .query_if("state", state)
             .query_if("limit", limit.as_deref())
             .query_if("cursor", filter.cursor.as_deref());
-        self.call(Request::new(Method::Get, target)).await
+        Ok(Request::new(Method::Get, target))
     }
 
     /// All jobs that `filter` lets through, page after page.
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn all_jobs(&self, mut filter: JobFilter) -> Result<Vec<Job>, ClientError> {
+    pub async fn all_jobs(&self, filter: JobFilter) -> Result<Vec<Job>, ClientError> {
+        Ok(self.all_job_views(filter).await?.into_iter().map(|view| view.job).collect())
+    }
+
+    /// As [`Client::all_jobs`], with the names and owners.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn all_job_views(&self, mut filter: JobFilter) -> Result<Vec<JobView>, ClientError> {
         let mut all = Vec::new();
         loop {
-            let page = self.jobs(&filter).await?;
+            let page: Page<JobView> = self.call(Self::list_jobs(&filter)?).await?;
             all.extend(page.items);
             match page.next_cursor {
                 Some(cursor) => filter.cursor = Some(cursor),
@@ -82,6 +104,14 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn job(&self, job_id: &str) -> Result<Job, ClientError> {
+        Ok(self.job_view(job_id).await?.job)
+    }
+
+    /// As [`Client::job`], with the job's name and owner.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn job_view(&self, job_id: &str) -> Result<JobView, ClientError> {
         let target = Target::new(&["v1", "jobs", job_id])?;
         self.call(Request::new(Method::Get, target)).await
     }
@@ -104,6 +134,19 @@ impl Client {
         patch: &PatchJob,
         job_master_id: Option<&str>,
     ) -> Result<Job, ClientError> {
+        Ok(self.patch_job_view(job_id, patch, job_master_id).await?.job)
+    }
+
+    /// As [`Client::patch_job`], with the job's name and owner.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn patch_job_view(
+        &self,
+        job_id: &str,
+        patch: &PatchJob,
+        job_master_id: Option<&str>,
+    ) -> Result<JobView, ClientError> {
         let target = Target::new(&["v1", "jobs", job_id])?.query_if("job_master_id", job_master_id);
         self.call(Request::new(Method::Patch, target).with_body(patch)?).await
     }

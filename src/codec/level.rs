@@ -6,7 +6,7 @@
 //!
 //! - A field marked `#[serde(with = "level_2")]` takes no bytes below level 2 and is read as its default.
 //! - A variant marked `#[serde(with = "level_2::variant")]` does not exist below level 2.
-//! - `level_3` marks fields and variants in the same way.
+//! - `level_3` and `level_4` mark fields and variants in the same way.
 //! - Encoding refuses a value that its level can not hold. It never drops a field silently.
 
 use std::cell::Cell;
@@ -27,8 +27,10 @@ impl FeatureLevel {
     pub const TWO: Self = Self(2);
     /// The level of release 0.3.
     pub const THREE: Self = Self(3);
+    /// The level of release 0.4.
+    pub const FOUR: Self = Self(4);
     /// The highest level that this release supports.
-    pub const NEWEST: Self = Self::THREE;
+    pub const NEWEST: Self = Self::FOUR;
 }
 
 impl Default for FeatureLevel {
@@ -200,6 +202,12 @@ pub(crate) mod level_3 {
             super::variant::serialize(&(), serializer)
         }
     }
+}
+
+/// Marks a field that level 4 added. The default of its type must mean "as at level 3".
+#[allow(dead_code, reason = "every level has the same items")]
+pub(crate) mod level_4 {
+    attributes!(FeatureLevel::FOUR);
 }
 
 #[cfg(test)]

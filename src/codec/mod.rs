@@ -23,8 +23,8 @@ pub use envelope::{
     ENVELOPE_BYTES, Format, check_version, open, open_bytes, open_known, seal, seal_bytes, sealed_bytes,
 };
 pub use error::CodecError;
-pub(crate) use level::level_3;
 pub use level::{FeatureLevel, at_level, level_2, needed_by};
+pub(crate) use level::{level_3, level_4};
 pub use pieces::{Pieces, seal_into};
 pub use plain::{LARGEST_DECODABLE_BYTES, decode, decode_yielding, encode, encode_onto, encoded_bytes};
 

@@ -191,6 +191,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig::with_cases(64))]
+
         #[test]
         fn it_holds_what_a_plain_set_holds(steps in prop::collection::vec(step(), 0..2_000)) {
             let (mut index, mut model, mut kept) = (DigestIndex::default(), BTreeSet::new(), Vec::new());

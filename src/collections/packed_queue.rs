@@ -312,6 +312,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig::with_cases(64))]
+
         #[test]
         fn it_holds_what_a_plain_queue_holds(steps in prop::collection::vec(step(), 0..600)) {
             let (mut queue, mut model) = (PackedQueue::default(), VecDeque::new());

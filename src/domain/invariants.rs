@@ -13,6 +13,7 @@ mod amounts;
 mod batches;
 mod devices;
 mod elections;
+mod extension;
 mod growth;
 mod membership;
 mod pools;
@@ -245,6 +246,12 @@ const LATER_INVARIANTS: &[Invariant] = &[
         name: "rights end with their subjects",
         description: "The token of an allocation names only its job's queue and ends with the allocation. Only a deleted election has a former owner.",
         check: Check::State(tokens::rights_end_with_their_subjects),
+    },
+    Invariant {
+        number: 31,
+        name: "details end with their subjects",
+        description: "Only a known job has an owner or a name.",
+        check: Check::State(extension::details_end_with_their_subjects),
     },
 ];
 

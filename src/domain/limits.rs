@@ -5,6 +5,8 @@
 
 /// Bytes of a name. Beyond it: `invalid_request`.
 pub const NAME_BYTES_MAX: usize = 128;
+/// Bytes of a job's name. Beyond it: `invalid_request`.
+pub(crate) const JOB_NAME_BYTES_MAX: usize = 256;
 /// Bytes of an idempotency key. Beyond it: `invalid_request`.
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 128;
 /// Bytes of an address. Beyond it: `invalid_request`.

@@ -8,6 +8,7 @@
 //!
 //! `model` has the entities, `state` holds them, `log` has commands and outcomes, and `apply` executes the
 //! commands. `indexes` and `capacity` are derived data. `check`, `limits` and `invariants` state the rules.
+//! `extension` has all that level 4 and later levels add to the state and the log.
 
 #![deny(
     clippy::float_arithmetic,
@@ -23,6 +24,7 @@ pub mod apply;
 pub mod capacity;
 mod charge;
 pub mod check;
+mod extension;
 mod forecast;
 pub mod idempotency;
 pub mod indexes;
@@ -61,6 +63,9 @@ pub use command::{
 pub use constraint::{Constraint, LabelOperator, Labels, PlacementRules, Preference};
 pub use devices::{Device, DeviceDemand, DeviceRoom, DeviceShare};
 pub use event::Event;
+pub(crate) use extension::command::{ExtendedCommand, JobDetailsPatch};
+pub(crate) use extension::record::{LogRecord, Operation, Round, Step};
+pub(crate) use extension::state::JobDetails;
 pub(crate) use forecast::Forecast;
 pub use ids::{
     AllocationId, ClusterId, Epoch, FencingToken, Generation, IdempotencyKey, JobId, JobMasterId,
@@ -117,6 +122,9 @@ pub use self::{
 };
 
 pub(crate) mod testing {
+    pub use super::extension::command::{ExtendedCommand, JobDetailsPatch};
+    pub use super::extension::record::{LogRecord, Operation, Round, Step};
+    pub use super::extension::state::JobDetails;
     pub use super::log::token::AllocationToken;
     pub use super::model::batch::{BatchAction, BatchCommand, BatchJob, BatchPhase, BatchSpec};
     pub use super::model::disconnect::{Lingering, OnDisconnect, Resumption, Stopping};

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::allocation::{Allocation, EndedAllocation};
 use super::command::RequestKey;
 use super::election::Elections;
+use super::extension::state::Extension;
 use super::idempotency::IdempotencyTable;
 use super::ids::{
     AllocationId, ClusterId, Epoch, FencingToken, JobId, LogicalTime, QueueName, Revision, SessionNumber,
@@ -26,7 +27,7 @@ use super::queue::Queue;
 use super::settings::{FormerTimeout, SettingChanges, Settings};
 use super::task_manager::TaskManager;
 use super::token::Tokens;
-use crate::codec::{FeatureLevel, level_2, level_3};
+use crate::codec::{FeatureLevel, level_2, level_3, level_4};
 use crate::collections::cow_map::CowMap;
 use crate::collections::cow_queue::CowQueue;
 
@@ -83,6 +84,8 @@ pub struct State {
     pub(super) ended: CowQueue<Arc<EndedAllocation>>,
     #[serde(with = "level_2")]
     pub(super) level_2: Level2,
+    #[serde(with = "level_4")]
+    pub(super) extension: Extension,
     pub(super) idempotency: IdempotencyTable,
     pub(super) minted_nodes: Vec<MintedNode>,
     /// Encoded beside the state (`replica/format.rs`), so that states of earlier logs keep their bytes and
@@ -124,6 +127,7 @@ impl State {
             allocations: CowMap::new(),
             ended: CowQueue::default(),
             level_2: Level2::default(),
+            extension: Extension::default(),
             idempotency: IdempotencyTable::default(),
             minted_nodes: Vec::new(),
             setting_changes: SettingChanges::default(),
@@ -150,6 +154,7 @@ impl State {
             allocations: self.allocations.clone(),
             ended: self.ended.clone(),
             level_2: self.level_2.clone(),
+            extension: self.extension.clone(),
             idempotency: self.idempotency.without_index(),
             minted_nodes: self.minted_nodes.clone(),
             setting_changes: self.setting_changes.clone(),
@@ -204,6 +209,7 @@ impl State {
             allocations,
             ended,
             level_2: added,
+            extension,
             idempotency,
             minted_nodes,
             // These two come beside the state, and what is derived is not encoded.
@@ -212,7 +218,8 @@ impl State {
             indexes: _,
         } = self;
         let small = (cluster, revision, session, session_node, now, chain, counters, settings);
-        let before = (small, (task_managers, jobs, queues, allocations, ended), level_2::Field(added));
+        let later = (level_2::Field(added), level_4::Field(extension));
+        let before = (small, (task_managers, jobs, queues, allocations, ended), later);
         ((before, level_3::Field(&idempotency.sequences)), idempotency, minted_nodes.as_slice())
     }
 

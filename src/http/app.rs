@@ -21,7 +21,7 @@ use super::response::error::Refusal;
 use crate::clock::Clock;
 use crate::consensus::SystemResolver;
 use crate::domain::{ClusterId, JobId, Outcome, Rejection, Reply, RequestKey, Revision, State, StrategyName};
-use crate::leader::{Intent, Leader, Leadership, Submission, SubmitError};
+use crate::leader::{Intent, Leader, Leadership, Request, SubmitError};
 use crate::replica::Replica;
 use crate::telemetry::Metrics;
 
@@ -174,7 +174,16 @@ impl App {
 
     /// Submits a write to the leader and waits for its outcome.
     pub(crate) async fn submit(&self, key: Option<RequestKey>, intent: Intent) -> Result<Written, Refusal> {
-        let Outcome { result, revision, replayed } = self.outcome_of(key, intent, None).await?;
+        self.submit_request(key, intent.into()).await
+    }
+
+    /// Like `submit`, for a request of any level.
+    pub(crate) async fn submit_request(
+        &self,
+        key: Option<RequestKey>,
+        request: Request,
+    ) -> Result<Written, Refusal> {
+        let Outcome { result, revision, replayed } = self.outcome_of(key, request, None).await?;
         match Arc::unwrap_or_clone(result) {
             Ok(reply) => Ok(Written { reply, revision, replayed }),
             Err(rejection) => Err(Refusal::by_state(&rejection, revision, replayed)),
@@ -185,12 +194,12 @@ impl App {
     pub(crate) async fn outcome_of(
         &self,
         key: Option<RequestKey>,
-        intent: Intent,
+        request: Request,
         waiting_since: Option<Revision>,
     ) -> Result<Outcome, Refusal> {
-        let in_progress = self.admit(&intent)?;
-        let waits = matches!(&intent, Intent::Allocate(request) if request.wait_ms > 0);
-        let submitted = self.services.leader.hand_in_since(Submission { key, intent }, waiting_since)?;
+        let in_progress = self.admit(&request)?;
+        let waits = matches!(&request, Request::Allocate(request) if request.wait_ms > 0);
+        let submitted = self.services.leader.hand_in_since(key, request, waiting_since)?;
         let outcome = if waits {
             // Boxed, so that the many requests that do not wait need no memory for this future.
             Box::pin(self.admission.count(in_progress, submitted)).await
@@ -218,8 +227,8 @@ impl App {
     }
 
     /// Under overload, sheds a write that adds demand.
-    fn admit(&self, intent: &Intent) -> Result<InProgress<'_>, Refusal> {
-        if !intent.asks_for_more() {
+    fn admit(&self, request: &Request) -> Result<InProgress<'_>, Refusal> {
+        if !request.asks_for_more() {
             return Ok(self.admission.enter());
         }
         self.admission.admit().map_err(|retry_after| {

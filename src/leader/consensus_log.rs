@@ -28,19 +28,22 @@ impl ConsensusLog {
     pub fn new(consensus: Consensus) -> Arc<Self> {
         let mut status = consensus.watch_status();
         let (published, leadership) = watch::channel(leadership_of(&status.borrow_and_update()));
-        tokio::spawn(async move {
-            while status.changed().await.is_ok() {
-                let now = leadership_of(&status.borrow_and_update());
-                published.send_if_modified(|before| {
-                    let is_new = *before != now;
-                    *before = now;
-                    is_new
-                });
+        tokio::spawn(
+            async move {
+                while status.changed().await.is_ok() {
+                    let now = leadership_of(&status.borrow_and_update());
+                    published.send_if_modified(|before| {
+                        let is_new = *before != now;
+                        *before = now;
+                        is_new
+                    });
+                }
+                published.send_replace(Leadership::default());
+                // Keeps the last value readable until all receivers are dropped.
+                published.closed().await;
             }
-            published.send_replace(Leadership::default());
-            // Keeps the last value readable until all receivers are dropped.
-            published.closed().await;
-        });
+            .boxed(),
+        );
         Arc::new(Self { consensus, leadership })
     }
 }

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -14,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use super::alarms::{Alarm, Alarms};
 use super::context::{LeaderDeps, LeaderOptions, Shared};
 use super::fault::LeaderFault;
-use super::intent::{AllocationRequest, Intent, Submission, SubmitError, WAIT_MAX_MS};
+use super::intent::{AllocationRequest, Request, Submission, SubmitError, WAIT_MAX_MS};
 use super::internal_queue::InternalQueue;
 use super::liveness::{Heartbeat, HeartbeatAnswer};
 use super::liveness::{health, reconcile};
@@ -23,8 +24,8 @@ use super::round::submission::{PlanQuestion, Queued, RETRY_AFTER_MS, Work, reply
 use super::round::supervisor::Supervisor;
 use super::session::Session;
 use crate::domain::{
-    AllocationId, Command, JobId, JobMasterId, Outcome, RefusalCount, Rejection, RequirementName, State,
-    TaskManagerId,
+    AllocationId, Command, JobId, JobMasterId, Outcome, RefusalCount, Rejection, RequestKey, RequirementName,
+    State, TaskManagerId,
 };
 use crate::scheduler::{Blocklist, Plan, Registry, explain_requirement};
 
@@ -99,7 +100,7 @@ impl Leader {
             options,
         });
         let rounds = Supervisor { shared: shared.clone(), inbox, internal_queue, stop: stop.clone() };
-        let task = tokio::spawn(rounds.run());
+        let task = tokio::spawn(rounds.run().boxed());
         (Self { shared, inbox: ends, stop }, LeaderTask { task })
     }
 
@@ -120,37 +121,39 @@ impl Leader {
         &self,
         submission: Submission,
     ) -> Result<impl Future<Output = Result<Outcome, SubmitError>> + use<>, SubmitError> {
-        self.hand_in_since(submission, None)
+        self.hand_in_since(submission.key, submission.intent.into(), None)
     }
 
-    /// Like [`Self::hand_in`], for a request that goes on with a wait which began in an earlier revision.
+    /// Like [`Self::hand_in`], for a request of any level. It may go on with a wait that began in an earlier
+    /// revision.
     pub(crate) fn hand_in_since(
         &self,
-        submission: Submission,
+        key: Option<RequestKey>,
+        request: Request,
         waiting_since: Option<crate::domain::Revision>,
     ) -> Result<impl Future<Output = Result<Outcome, SubmitError>> + use<>, SubmitError> {
-        self.check_takes(submission.intent.is_release())?;
-        let wait_ms = match &submission.intent {
-            Intent::Allocate(request) => request.wait_ms.min(WAIT_MAX_MS),
-            Intent::Command(_) | Intent::PutRequirements(_) => 0,
+        self.check_takes(request.is_release())?;
+        let wait_ms = match &request {
+            Request::Allocate(request) => request.wait_ms.min(WAIT_MAX_MS),
+            Request::Apply(_) => 0,
         };
         let patience = self.shared.options.submission_deadline + Duration::from_millis(wait_ms);
         let (reply_to, pending) = reply_to();
         let arrived = self.shared.deps.clock.now();
-        match self.refusal_of_key(&submission) {
+        match self.refusal_of_key(key.as_ref(), &request) {
             Some(refusal) => reply_to.answer(Ok(refusal)),
-            None => self.enqueue(Work::Submit(Queued { submission, reply_to, arrived, waiting_since }))?,
+            None => self.enqueue(Work::Submit(Queued { key, request, reply_to, arrived, waiting_since }))?,
         }
         Ok(pending.wait(patience))
     }
 
     /// Refuses a new key if the applied state has no room for it. All clients get this refusal until keys
     /// expire, so it needs no round.
-    fn refusal_of_key(&self, submission: &Submission) -> Option<Outcome> {
-        if !self.shared.lacks_room_for_keys.load(Ordering::Relaxed) || submission.intent.is_release() {
+    fn refusal_of_key(&self, key: Option<&RequestKey>, request: &Request) -> Option<Outcome> {
+        if !self.shared.lacks_room_for_keys.load(Ordering::Relaxed) || request.is_release() {
             return None;
         }
-        let (key, session) = (submission.key.as_ref()?, self.shared.session().ok()?);
+        let (key, session) = (key?, self.shared.session().ok()?);
         let state = self.shared.deps.replica.read();
         let has_room = state.idempotency().may_take_a_key(session.clock.stamp(state.now()), state.settings());
         (!has_room && state.replay(key).is_none()).then(|| Outcome {

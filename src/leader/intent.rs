@@ -4,7 +4,7 @@
 //! any node. An intent never enters the log; planning turns it into a command first.
 
 use super::log::LeaderAddress;
-use crate::domain::{Command, PutRequirements, RequestKey};
+use crate::domain::{Command, Operation, PutRequirements, RequestKey};
 
 /// Something that a caller wants to be done, once.
 #[derive(Debug, Clone)]
@@ -36,13 +36,54 @@ pub enum Intent {
 impl Intent {
     /// Whether it is a job's wish for slots, or for a place among those that have some.
     pub fn asks_for_more(&self) -> bool {
-        matches!(self, Self::Allocate(_) | Self::PutRequirements(_) | Self::Command(Command::PutJob { .. }))
-            || matches!(self, Self::Command(command @ Command::Batch(_)) if !command.is_release())
+        match self {
+            Self::Command(command) => asks_for_more(command),
+            Self::Allocate(_) | Self::PutRequirements(_) => true,
+        }
+    }
+}
+
+fn asks_for_more(command: &Command) -> bool {
+    matches!(command, Command::PutJob { .. } | Command::Batch(_)) && !command.is_release()
+}
+
+/// Like [`Intent`], with the commands of any level.
+#[derive(Debug)]
+pub(crate) enum Request {
+    /// An operation that needs no planning.
+    Apply(Operation),
+    /// As [`Intent::Allocate`].
+    Allocate(AllocationRequest),
+}
+
+impl From<Intent> for Request {
+    fn from(intent: Intent) -> Self {
+        match intent {
+            Intent::Command(command) => Self::Apply(Operation::Released(command)),
+            Intent::PutRequirements(put) => Self::Apply(Operation::Released(Command::PutRequirements(put))),
+            Intent::Allocate(request) => Self::Allocate(request),
+        }
+    }
+}
+
+impl Request {
+    /// The released command that it is or extends.
+    pub(crate) fn command(&self) -> Option<&Command> {
+        match self {
+            Self::Apply(operation) => operation.released(),
+            Self::Allocate(_) => None,
+        }
+    }
+
+    /// As [`Intent::asks_for_more`].
+    pub(crate) fn asks_for_more(&self) -> bool {
+        let is_demand = |command| matches!(command, &Command::PutRequirements(_)) || asks_for_more(command);
+        matches!(self, Self::Allocate(_)) || self.command().is_some_and(is_demand)
     }
 
     /// Whether it only ends things, so that it is served also where the disk is full.
     pub(crate) fn is_release(&self) -> bool {
-        matches!(self, Self::Command(command) if command.is_release())
+        matches!(self, Self::Apply(operation) if operation.is_release())
     }
 }
 

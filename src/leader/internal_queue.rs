@@ -5,9 +5,10 @@
 
 use std::sync::Arc;
 
+use futures::FutureExt as _;
 use tokio::sync::mpsc;
 
-use super::intent::{Intent, Submission, SubmitError};
+use super::intent::{Intent, SubmitError};
 use super::round::submission::{Answer, Queued, RETRY_AFTER_MS, Work, reply_to};
 use crate::clock::Clock;
 use crate::domain::Command;
@@ -27,17 +28,21 @@ impl InternalQueue {
     pub(crate) fn spawn_all(&self, commands: Vec<Command>) -> Option<tokio::task::JoinHandle<()>> {
         (!commands.is_empty()).then(|| {
             let queue = self.clone();
-            tokio::spawn(async move {
-                futures::future::join_all(commands.into_iter().map(|command| queue.submit(command))).await;
-            })
+            tokio::spawn(
+                async move {
+                    futures::future::join_all(commands.into_iter().map(|command| queue.submit(command)))
+                        .await;
+                }
+                .boxed(),
+            )
         })
     }
 
     /// Hands `command` to the round loop and waits for what comes of it.
     pub(crate) async fn submit(&self, command: Command) -> Answer {
         let (reply_to, pending) = reply_to();
-        let submission = Submission::unkeyed(Intent::Command(command));
-        let queued = Queued { submission, reply_to, arrived: self.clock.now(), waiting_since: None };
+        let request = Intent::Command(command).into();
+        let queued = Queued { key: None, request, reply_to, arrived: self.clock.now(), waiting_since: None };
         match self.lane.try_send(Work::Submit(queued)) {
             Ok(()) => pending.answered().await,
             Err(mpsc::error::TrySendError::Full(_)) => {

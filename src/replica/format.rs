@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use crate::codec::{self, CodecError, FeatureLevel, Format, Pieces};
 use crate::domain::{
-    Command, FormerTimeout, KeyedCommand, Record, RoundAfter, SettingChanges, State, StateHash,
+    Command, FormerTimeout, KeyedCommand, LogRecord, Record, SettingChanges, State, StateHash, Step,
 };
 
 use super::ReplicaError;
@@ -38,23 +38,25 @@ pub const fn state_format(level: FeatureLevel) -> Format {
 /// # Panics
 /// Never: every field of a record has an encoded form.
 pub fn seal(record: &Record) -> Bytes {
+    seal_record(&record.clone().into())
+}
+
+/// Like [`seal`], for a record of any level.
+pub fn seal_record(record: &LogRecord) -> Bytes {
     let seal_at = |level| codec::at_level(level, || codec::seal(record_format(level), record));
     let (sealed, needed) = codec::needed_by(|| seal_at(level_set_by(record)));
     sealed.or_else(|_| seal_at(needed)).expect("every record has an encoded form")
 }
 
 /// An older release must refuse the record that sets a level. If it could read it, it would ignore it.
-fn level_set_by(record: &Record) -> FeatureLevel {
-    let raised = |keyed: &KeyedCommand| match keyed.command {
-        Command::RaiseFeatureLevel { level, .. } => Some(level),
+fn level_set_by(record: &LogRecord) -> FeatureLevel {
+    let raised = |step: &Step| match step.operation.released()? {
+        Command::RaiseFeatureLevel { level, .. } => Some(*level),
         _ => None,
     };
     let level = match record {
-        Record::Begin(_) => None,
-        Record::Found { level, .. } => Some(*level),
-        Record::Round(batch) | Record::RoundAfter(RoundAfter { batch, .. }) => {
-            batch.commands.iter().filter_map(raised).max()
-        }
+        LogRecord::Found(level, _) => Some(*level),
+        _ => record.round().and_then(|round| round.steps.iter().filter_map(raised).max()),
     };
     level.unwrap_or_default().clamp(FeatureLevel::ONE, FeatureLevel::NEWEST)
 }
@@ -69,7 +71,12 @@ pub fn command_bytes(keyed: &KeyedCommand) -> usize {
 /// # Panics
 /// Never: every field of a command has an encoded form.
 pub fn measure_command(keyed: &KeyedCommand) -> (usize, FeatureLevel) {
-    let measure = || codec::encoded_bytes(keyed).expect("every command has an encoded form");
+    measure_step(&keyed.clone().into())
+}
+
+/// Like [`measure_command`], for a command of any level.
+pub(crate) fn measure_step(step: &Step) -> (usize, FeatureLevel) {
+    let measure = || codec::encoded_bytes(step).expect("every command has an encoded form");
     codec::needed_by(|| codec::at_level(FeatureLevel::NEWEST, measure))
 }
 
@@ -84,8 +91,17 @@ pub fn check_release(body: &[u8]) -> Result<(), ReplicaError> {
 /// The record that `payload` holds.
 ///
 /// # Errors
-/// [`ReplicaError::Record`] names what is wrong with the bytes.
+/// [`ReplicaError::Record`] names what is wrong with the bytes, or says that they hold a command of a feature
+/// level above 3, for which [`Record`] has no variant.
 pub fn open(payload: &[u8]) -> Result<Record, ReplicaError> {
+    open_record(payload)?.into_released().ok_or_else(|| {
+        let reason = "a `Record` cannot hold a command of a feature level above 3".to_owned();
+        ReplicaError::Record(CodecError::Malformed { reason })
+    })
+}
+
+/// Like [`open`], for a record of any level.
+pub fn open_record(payload: &[u8]) -> Result<LogRecord, ReplicaError> {
     let (version, body) = codec::open_known(RECORD_FORMAT, payload).map_err(ReplicaError::Record)?;
     codec::at_level(FeatureLevel(version), || codec::decode(body, body.len())).map_err(ReplicaError::Record)
 }

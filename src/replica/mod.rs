@@ -8,7 +8,7 @@
 //! hashes, and `history` recent events. The module does no I/O.
 
 mod error;
-mod format;
+pub(crate) mod format;
 mod hashed;
 mod history;
 mod recent;
@@ -28,6 +28,7 @@ pub use format::{
     RECORD_FORMAT, STATE_FORMAT, check_release, command_bytes, measure_command, open, record_format, seal,
     state_format,
 };
+pub(crate) use format::{measure_step, open_record, seal_record};
 use hashed::Hashed;
 pub(crate) use history::{Compacted, EventOffset, EventPage, RecordedEvent};
 use history::{EventBlock, History};
@@ -100,10 +101,10 @@ impl Replica {
     /// # Errors
     /// [`ReplicaError::Record`] if the payload is not a record; nothing is changed and the node has to stop.
     pub fn apply(&self, payload: &[u8]) -> Result<Arc<Applied>, ReplicaError> {
-        let record = open(payload)?;
+        let record = open_record(payload)?;
         let applied = {
             let mut state = self.shared.state.write().expect("a panic while applying ends the process");
-            let applied = Arc::new(state.apply(&record));
+            let applied = Arc::new(state.apply_record(&record));
             self.recent_mut().push(applied.revision, applied.chain);
             let events = EventBlock::split(&applied.events, &state);
             self.history().push(applied.revision, events);

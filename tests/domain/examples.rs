@@ -13,7 +13,7 @@ use slotkeeper::codec;
 use slotkeeper::domain::*;
 use uuid::Uuid;
 
-use super::{elections, examples_2, examples_3};
+use super::{elections, examples_2, examples_3, rules_extension};
 use crate::support::*;
 use crate::{pools, tokens};
 
@@ -147,6 +147,14 @@ pub fn all() -> Vec<Example> {
     );
     // These types occur only inside fields and variants of level 2, so they carry no mark of their own.
     examples[older..].iter_mut().for_each(|example| example.level = example.level.max(FeatureLevel::TWO));
+    let older = examples.len();
+    add(&mut examples, "ExtendedCommand", rules_extension::examples());
+    add(
+        &mut examples,
+        "Operation",
+        vec![slotkeeper::testing::Operation::from(rules_extension::examples().remove(0))],
+    );
+    examples[older..].iter_mut().for_each(|example| example.level = FeatureLevel::FOUR);
     examples
 }
 

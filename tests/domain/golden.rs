@@ -3,7 +3,7 @@
 //! - `tests/golden/values.txt` has one example of every variant of feature level 1: label, then hex. The encoding has no
 //!   names, so only these bytes show a swapped or added field.
 //! - `tests/golden/log-1.txt` has a log of level 1 with its chain hash and state hash.
-//! - `tests/golden/values-2.txt` and `values-3.txt` have every example that their level holds.
+//! - `tests/golden/values-2.txt` and the later ones have every example that their level holds.
 //! - The files of released levels are frozen by their hash. `tests/regenerate` writes that of an open level.
 
 use std::collections::BTreeMap;

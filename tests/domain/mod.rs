@@ -23,6 +23,7 @@ mod rules_disconnect;
 mod rules_edits;
 mod rules_elections;
 mod rules_expiry;
+mod rules_extension;
 mod rules_feature_level;
 mod rules_health;
 mod rules_idempotency;

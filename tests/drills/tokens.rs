@@ -67,6 +67,34 @@ async fn a_token_ends_on_every_server_with_its_streams_and_keeps_to_its_rate() {
     assert_eq!(secured.status(0, ADMIN, "GET /v1/jobs", &none).await, 200);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_job_keeps_the_name_of_its_token_and_its_own_name_across_a_failover() {
+    let mut secured = Secured::start().await;
+    let token = secured.token("alice --role tenant --queue default");
+    secured.run(&token, "jobs put first --name nightly");
+    secured.run(ADMIN, "jobs put first --priority 3");
+    let claimed = secured.json(&token, "PUT /v1/jobs/second", &json!({"owner": "bob"})).await;
+    assert_eq!(claimed["code"], "invalid_request");
+    let leader = secured.cluster.leader().await;
+    secured.cluster.kill(leader);
+
+    let printed = secured.run(&token, "jobs get first -o json");
+    let job: Value = serde_json::from_str(&printed).unwrap();
+    assert_eq!(
+        (&job["owner"], &job["name"], &job["priority"]),
+        (&json!("alice"), &json!("nightly"), &json!(3))
+    );
+    let csv = secured.run(&token, "jobs list -o csv");
+    assert!(csv.starts_with("job_id,") && csv.ends_with(",alice,nightly\r\n"), "{csv}");
+    let table = secured.run(&token, "jobs list");
+    assert!(table.contains("OWNER  NAME\n") && table.ends_with("alice  nightly\n"), "{table}");
+
+    assert!(!secured.run(&token, "jobs set first --no-name").contains("nightly"));
+    let file = secured.cluster.folder().join("job.json");
+    std::fs::write(&file, printed).unwrap();
+    assert!(secured.run(&token, &format!("jobs put first --file {}", file.display())).contains("nightly"));
+}
+
 fn files_below(folder: &Path) -> Vec<std::path::PathBuf> {
     let entries = std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
     entries.flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] }).collect()

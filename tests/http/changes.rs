@@ -2,6 +2,7 @@
 
 use reqwest::Method;
 use serde_json::{Value, json};
+use slotkeeper::domain::FeatureLevel;
 
 use super::api::Api;
 use super::cluster::Cluster;
@@ -41,6 +42,34 @@ async fn a_replaced_master_is_refused_on_every_route_that_writes() {
         call("job_master_id=new").await.expect(200);
         assert_ne!(api.get("/v1/jobs/job").await.text, before, "{method} {path}");
     }
+}
+
+#[tokio::test]
+async fn a_name_needs_level_4_and_changes_only_when_a_write_names_it() {
+    let cluster = Cluster::single().await;
+    cluster.raise_level(FeatureLevel::THREE).await;
+    let api = cluster.api(0);
+    let named = json!({"name": "<b>Größe</b>, \"=1\""});
+    assert_eq!(api.put("/v1/jobs/job", named.clone()).await.expect(409).code(), "upgrade_not_finalized");
+    api.get("/v1/jobs/job").await.expect(404);
+
+    cluster.raise_level(FeatureLevel::FOUR).await;
+    assert_eq!(api.put("/v1/jobs/job", named.clone()).await.expect(201).json()["name"], named["name"]);
+    api.put("/v1/jobs/job", json!({"priority": 1})).await.expect(200);
+    let listed = api.get("/v1/jobs").await.json()["items"][0].clone();
+    assert_eq!(
+        (&listed["name"], listed.get("owner")),
+        (&named["name"], None),
+        "an open cluster has no owners"
+    );
+    let patch = async |body: Value| api.call(Method::PATCH, "/v1/jobs/job", &[], body.to_string()).await;
+    for name in [String::new(), "a\u{1b}[2J".to_owned(), "a\u{202e}b".to_owned(), "x".repeat(257)] {
+        assert_eq!(patch(json!({"name": name})).await.expect(400).code(), "invalid_request");
+    }
+    assert_eq!(patch(json!({"priority": 2})).await.expect(200).json()["name"], named["name"]);
+    assert_eq!(patch(json!({"name": null})).await.expect(200).json().get("name"), None);
+    api.put("/v1/jobs/job", named).await.expect(200);
+    assert_eq!(api.put("/v1/jobs/job", json!({"name": null})).await.expect(200).json().get("name"), None);
 }
 
 #[tokio::test]

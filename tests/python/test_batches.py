@@ -32,6 +32,15 @@ def test_a_tenants_batch_gets_its_files_and_names_its_failures(tmp_path):
         assert tenant.wait("job", timeout=PATIENCE_SECONDS)["status"] == "succeeded"
 
 
+def test_a_batch_has_a_name_and_its_token_as_owner(tmp_path):
+    with secure_cluster(tmp_path) as admin:
+        tenant = Client(admin.server, PATIENCE_SECONDS, token=admin.tenant("team")["token"], tls_ca=admin.ca)
+        tenant.submit("job", "sh", ["true"], name="nightly")
+        assert (tenant.job("job")["name"], tenant.job("job")["owner"]) == ("nightly", "team-token")
+        with pytest.raises(ValueError, match="with the name 'nightly'"):
+            tenant.submit("job", "sh", ["true"], name="weekly")
+
+
 def test_a_batch_leaves_its_job_as_it_is_and_can_be_measured_and_cancelled():
     with dev_cluster() as cluster:
         epoch = cluster.register("tm-1", 1, launchers=["sh"])

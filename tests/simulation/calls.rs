@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use slotkeeper::consensus::{Consensus, MembershipError};
 use slotkeeper::domain::election::{Candidacy, ElectionName};
-use slotkeeper::domain::{AllocationId, JobId, JobMasterId, Outcome, Revision};
+use slotkeeper::domain::{AllocationId, JobId, JobMasterId, Outcome, RequestKey, Revision};
 use slotkeeper::leader::{
     Heartbeat, HeartbeatAnswer, HeartbeatError, Leader, Log, Standing, Submission, SubmitError,
 };
 use slotkeeper::replica::Replica;
+use slotkeeper::testing::{self, ExtendedCommand, Operation};
 
 use crate::draw::Draw;
 use crate::machine::Machine;
@@ -29,6 +30,8 @@ pub struct Server {
 #[derive(Debug, Clone)]
 pub enum Request {
     Submit(Box<Submission>),
+    /// A command of feature level 4.
+    SubmitExtended(Option<RequestKey>, Box<ExtendedCommand>),
     Heartbeat(Heartbeat),
     JobHeartbeat(JobId, Option<JobMasterId>),
     /// Which allocations the job holds, linearizable.
@@ -189,6 +192,10 @@ async fn answer(leader: &Leader, replica: &Replica, log: &dyn Log, request: Requ
     match request {
         Request::Submit(submission) => {
             let result = leader.submit(*submission).await;
+            Answer::Submitted(result, replica.read().settings().heartbeat_timeout_ms)
+        }
+        Request::SubmitExtended(key, command) => {
+            let result = testing::submit_operation(leader, key, Operation::Extended(command)).await;
             Answer::Submitted(result, replica.read().settings().heartbeat_timeout_ms)
         }
         Request::Heartbeat(heartbeat) => Answer::Heartbeat(leader.heartbeat(heartbeat).await),

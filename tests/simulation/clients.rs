@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 
 use slotkeeper::domain::{
-    AllocationId, AllocationMode, Command, FeatureLevel, IdempotencyKey, JobId, JobMasterId, Outcome,
+    AllocationId, AllocationMode, Command, FeatureLevel, IdempotencyKey, JobId, JobMasterId, Name, Outcome,
     PutRequirements, QueueName, Rejection, Reply, RequestKey, Requirement, RequirementName,
     RequirementVersion, Revision,
 };
 use slotkeeper::leader::{AllocationRequest, HeartbeatError, Intent, Submission, SubmitError};
+use slotkeeper::testing::{ExtendedCommand, JobDetailsPatch};
 
 use crate::calls::{Answer, CallId, Calls, Request, place_of};
 use crate::draw::Draw;
@@ -65,9 +66,22 @@ pub struct Client {
 struct Pending {
     key: IdempotencyKey,
     submission: Submission,
+    /// With these, the command is sent as one of feature level 4.
+    details: Option<JobDetailsPatch>,
     call: Option<(CallId, u64)>,
     tries: u32,
     next_try_ms: u64,
+}
+
+impl Pending {
+    fn request(&self) -> Request {
+        match (self.submission.clone(), self.details.clone()) {
+            (Submission { key, intent: Intent::Command(command) }, Some(details)) => {
+                Request::SubmitExtended(key, Box::new(ExtendedCommand::WriteJob { command, details }))
+            }
+            (submission, _) => Request::Submit(Box::new(submission)),
+        }
+    }
 }
 
 impl Client {
@@ -144,7 +158,7 @@ impl Client {
             {
                 *confirmed_in = oracle.state().session();
             }
-            let call = calls.send(now_ms, self.place, Request::Submit(Box::new(pending.submission.clone())));
+            let call = calls.send(now_ms, self.place, pending.request());
             pending.call = Some((call, now_ms));
         }
     }
@@ -169,16 +183,7 @@ impl Client {
             return self.submit(Intent::Command(step));
         }
         if !self.is_put {
-            let priority = i32::from(self.draw.byte() % 3);
-            let queue =
-                if is_tenant { tenants::leaf(&mut self.draw) } else { QueueName::new("default").unwrap() };
-            return self.submit(Intent::Command(Command::PutJob {
-                id: self.job.clone(),
-                queue,
-                priority,
-                job_master_id: self.master.clone(),
-                lease_ms: self.lease_ms,
-            }));
+            return self.put_job(oracle.state().feature_level(), is_tenant);
         }
         if self.version == 0 && self.life % 3 == 1 && oracle.state().feature_level() >= FeatureLevel::THREE {
             self.version += 1;
@@ -230,12 +235,30 @@ impl Client {
         }
     }
 
+    fn put_job(&mut self, level: FeatureLevel, is_tenant: bool) {
+        let priority = i32::from(self.draw.byte() % 3);
+        let queue =
+            if is_tenant { tenants::leaf(&mut self.draw) } else { QueueName::new("default").unwrap() };
+        self.submit(Intent::Command(Command::PutJob {
+            id: self.job.clone(),
+            queue,
+            priority,
+            job_master_id: self.master.clone(),
+            lease_ms: self.lease_ms,
+        }));
+        if level >= FeatureLevel::FOUR && self.life.is_multiple_of(2) {
+            let name = Some(Some(format!("life {}", self.life).into()));
+            let details = JobDetailsPatch { owner: Name::new(&self.name).ok(), name };
+            self.pending.as_mut().expect("it was just submitted").details = Some(details);
+        }
+    }
+
     fn submit(&mut self, intent: Intent) {
         self.keys += 1;
         let key = IdempotencyKey::new(&format!("{}{}:{}", self.key_prefix, self.name, self.keys)).unwrap();
         let request = RequestKey { key: key.clone(), fingerprint: [0; 16] };
         let submission = Submission { key: Some(request), intent };
-        self.pending = Some(Pending { key, submission, call: None, tries: 0, next_try_ms: 0 });
+        self.pending = Some(Pending { key, submission, details: None, call: None, tries: 0, next_try_ms: 0 });
     }
 
     fn allocate(&mut self, state: &slotkeeper::domain::State) {
@@ -357,7 +380,7 @@ impl Client {
                 if self.draw.percent(20) {
                     let pending = previous.filter(|_| self.keys.is_multiple_of(2)).unwrap_or(pending);
                     let place = *self.draw.one_of(&calls.addresses);
-                    let call = calls.send(now_ms, place, Request::Submit(Box::new(pending.submission)));
+                    let call = calls.send(now_ms, place, pending.request());
                     self.echo = Some((call, pending.key, now_ms));
                 }
             }

@@ -24,7 +24,7 @@ mod operator;
 mod oracle;
 mod planted;
 mod runner;
-#[path = "../support/sharing_rules.rs"]
+#[path = "../support/sharing_rules/mod.rs"]
 mod sharing_rules;
 mod tally;
 mod tenants;

@@ -6,11 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use slotkeeper::domain::{
-    AllocationId, Applied, Batch, ChainHash, Condition, EndReason, Event, FencingToken, Grant,
-    IdempotencyKey, JobId, LogicalTime, Outcome, Record, Rejection, Revision, State, StateHash,
-    TaskManagerId,
+    AllocationId, Applied, ChainHash, Command, Condition, EndReason, Event, FencingToken, Grant,
+    IdempotencyKey, JobId, LogicalTime, Outcome, Rejection, Reply, Revision, State, StateHash, TaskManagerId,
 };
-use slotkeeper::replica::{self, Replica};
+use slotkeeper::replica::Replica;
+use slotkeeper::testing::{self, ExtendedCommand, Operation, Round};
 
 use crate::losses::Loss;
 use crate::sharing_rules::Rules;
@@ -72,25 +72,20 @@ impl Oracle {
 
     /// Applies and checks the next committed record.
     pub fn committed(&mut self, payload: &[u8]) {
-        let record = replica::open(payload).expect("a committed record can be read");
+        let record = testing::open_record(payload).expect("a committed record can be read");
         let previous = self.state.clone();
-        let applied = self.state.apply(&record);
+        let applied = testing::apply_record(&mut self.state, &record);
         self.records += 1;
         self.began_at.get_or_insert(self.state.now());
         self.chains.push(applied.chain);
         assert_eq!(self.state.violations(), [], "after {record:?}");
         assert_eq!(self.state.violations_since(&previous), [], "after {record:?}");
-        let batch = match &record {
-            Record::Begin(_) | Record::Found { .. } => None,
-            Record::Round(batch) => Some(batch),
-            Record::RoundAfter(round) => Some(&round.batch),
-        };
-        if let Some(batch) = batch {
-            for (keyed, outcome) in batch.commands.iter().zip(&applied.outcomes) {
-                self.answered(keyed.key.as_ref().map(|key| &key.key), outcome);
-            }
+        let steps = record.round().into_iter().flat_map(|round| &round.steps);
+        for (step, outcome) in steps.zip(&applied.outcomes) {
+            self.answered(step.key.as_ref().map(|key| &key.key), outcome);
+            self.check_details(&step.operation, outcome);
         }
-        self.check_sharing(&previous, batch, &applied);
+        self.check_sharing(&previous, record.round(), &applied);
         for event in &applied.events {
             self.happened(event, &previous);
         }
@@ -103,7 +98,20 @@ impl Oracle {
         ));
     }
 
-    fn check_sharing(&mut self, before: &State, batch: Option<&Batch>, applied: &Applied) {
+    /// A job has the owner and the name that it was created with. Clients never change them.
+    fn check_details(&self, operation: &Operation, outcome: &Outcome) {
+        let Operation::Extended(command) = operation else { return };
+        let ExtendedCommand::WriteJob { command: Command::PutJob { id, .. }, details } = &**command else {
+            return;
+        };
+        if matches!(*outcome.result, Ok(Reply::JobPut { created: true, .. })) && !outcome.replayed {
+            let found = testing::job_details(&self.state, id);
+            assert_eq!((&found.owner, Some(&found.name)), (&details.owner, details.name.as_ref()), "{id}");
+            tally::saw(Effect::NamedJob);
+        }
+    }
+
+    fn check_sharing(&mut self, before: &State, round: Option<&Round>, applied: &Applied) {
         let is_decision = |event: &Event| {
             matches!(
                 event,
@@ -112,12 +120,15 @@ impl Oracle {
                     | Event::AllocationEnded { .. }
             )
         };
-        match batch.filter(|_| applied.events.iter().any(is_decision)) {
-            Some(batch) => self.rules.check(before, batch),
+        match round.filter(|_| applied.events.iter().any(is_decision)) {
+            Some(round) => self.rules.check(before, round),
             // A replay would only cost time.
-            None => self.rules.follow(&applied.events, self.state.now()),
+            None => {
+                let steps = round.into_iter().flat_map(|round| &round.steps);
+                self.rules.follow(before, steps.zip(&applied.outcomes), &applied.events, &self.state)
+            }
         }
-        std::mem::take(&mut self.rules.seen).into_iter().for_each(|case| tally::saw(Effect::Sharing(case)));
+        std::mem::take(&mut self.rules.seen).into_keys().for_each(|case| tally::saw(Effect::Sharing(case)));
     }
 
     /// The state's clock may not have gone faster than 5/4 of real time, which begins at zero.

@@ -62,6 +62,8 @@ pub enum Effect {
     TaskSucceeded,
     /// A member of a batch's gang was stopped because of another.
     GangStopped,
+    /// A job was created with an owner and a name.
+    NamedJob,
     /// A round had a case of the rules of sharing.
     Sharing(#[allow(dead_code, reason = "the tally reads its name")] Case),
 }

@@ -125,6 +125,16 @@ def test_writes_need_a_confirmation(page, cluster):
     assert cluster.allocations("job") == []
 
 
+def test_a_job_shows_its_name_as_text_and_is_found_by_it(page, cluster):
+    cluster.put_job("named", name=MARKUP)
+    cluster.put_job("other")
+    main = visit(page, cluster.servers[0], "jobs?q=onerror")
+    expect(row(page, "named")).to_contain_text(MARKUP)
+    expect(row(page, "other")).to_have_count(0)
+    visit(page, cluster.servers[0], "jobs/named")
+    expect(main).to_contain_text(f"Jobs · {MARKUP} · created")
+
+
 def test_markup_in_free_text_stays_text(page, cluster):
     server = cluster.servers[0]
     epoch = cluster.register("tm-1", address=MARKUP, labels={"note": MARKUP}, launchers=["run"])

@@ -7,7 +7,7 @@ import { bytes, count, date, number, profileText, words } from "../format.js";
 import { href, matcher } from "../route.js";
 import { badge, card, empty, filter, heading, link, logLink, meter, rowLimit, sentence, table, tile } from "../widgets.js";
 import { failuresCard, loadBatch, progressCard, tasksCard } from "./batch.js";
-import { jobBadge } from "./jobs.js";
+import { jobBadge, jobDetails } from "./jobs.js";
 import { allocationColumns } from "./task-manager.js";
 
 const ENDED_MAX = 20;
@@ -54,7 +54,8 @@ export const job = {
     const [heldFound, endedFound] = [held.filter(isFound), ended.filter(isFound)];
     const isCut = held.length >= HELD_MAX && held.length < shown.slots_allocated;
     return [
-      heading([shown.job_id, jobBadge(shown)], [h("a", { href: href("jobs") }, "Jobs"), ` · created ${date(shown.created_at)}`],
+      heading([shown.job_id, jobBadge(shown)],
+        [h("a", { href: href("jobs") }, "Jobs"), jobDetails(shown) && ` · ${jobDetails(shown)}`, ` · created ${date(shown.created_at)}`],
         filter(route, "Filter by TaskManager or allocation id"),
         h("a.button", { href: href("logs", shown.job_id) }, "Logs"),
         cluster && [h("a.button", { href: href("flink", cluster.name) }, "Flink cluster"), webUiButton(cluster)]),

@@ -14,12 +14,11 @@ export const jobs = {
   load: (route, onPartial) => list("/v1/jobs", { state: route.query.get("show") === "finished" ? "finished" : "running" }, onPartial),
   render: (all, route) => {
     const [show, matches] = [route.query.get("show") ?? "", matcher(route)];
-    const found = all.filter((job) => matches(`${job.job_id} queue=${job.queue} ${job.batch ? `status=${job.batch.status}` : ""}`)
-      && (show !== "waiting" || job.slots_pending > 0));
+    const found = all.filter((job) => matches(searchText(job)) && (show !== "waiting" || job.slots_pending > 0));
     found.sort((a, b) => b.slots_pending - a.slots_pending || b.slots_allocated - a.slots_allocated);
     const advice = all.length > 0 || show ? "None matches the filter." : ["Create one with ", h("code", {}, "slotkeeper jobs put NAME"), "."];
     return [
-      heading("Jobs", count(found.length, "job"), filter(route, "Filter by name, queue or batch status"),
+      heading("Jobs", count(found.length, "job"), filter(route, "Filter by id, name, owner, queue or batch status"),
         choice("show", show, [["", "Current"], ["waiting", "Waiting"], ["finished", "Finished"]])),
       card(null, found.length === 0 ? empty("No jobs", advice) : table(columns, found, rowLimit(route))),
     ];
@@ -27,11 +26,19 @@ export const jobs = {
 };
 
 /** @param {Api.Job} job */
+const searchText = ({ job_id: id, name, owner, queue, batch }) =>
+  [id, name, owner && `owner=${owner}`, `queue=${queue}`, batch && `status=${batch.status}`].filter(Boolean).join(" ");
+
+/** @param {Api.Job} job */
+export const jobDetails = ({ name, owner }) => [name, owner && `by ${owner}`].filter(Boolean).join(" · ");
+
+/** @param {Api.Job} job */
 export const jobBadge = (job) => badge(job.end_reason ?? job.batch?.status ?? (job.slots_pending > 0 ? "waiting" : job.state));
 
 /** @type {Column<Api.Job>[]} */
 const columns = [
-  ["Job", (job) => [link("jobs", job.job_id), flinkCluster(job.job_id) && h("span.chip", {}, "Flink")]],
+  ["Job", (job) => [link("jobs", job.job_id), flinkCluster(job.job_id) && h("span.chip", {}, "Flink"),
+    jobDetails(job) && h("div", {}, h("small", {}, jobDetails(job)))]],
   ["State", jobBadge],
   ["Tasks", ({ batch }) => batch && [h("small", {}, `${number(batch.succeeded)} of ${number(batch.tasks)} succeeded`), progressBar(batch)], "nowrap"],
   ["Queue", (job) => h("a", { href: href("queues", "", { q: job.queue }) }, job.queue)],

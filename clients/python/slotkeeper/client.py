@@ -16,7 +16,12 @@ from .transport import Refused, Unavailable
 POLL_PAUSE_MIN, POLL_PAUSE_MAX = 0.02, 0.5
 
 
-class Job(TypedDict):
+class JobDetails(TypedDict, total=False):
+    owner: str
+    name: str
+
+
+class Job(JobDetails):
     job_id: str
     queue: str
     priority: int
@@ -90,9 +95,9 @@ class Client(Output):
                 return
             query["cursor"] = page["next_cursor"]
 
-    def put_job(self, job_id: str, *, queue: str | None = None, priority: int = 0) -> Job:
+    def put_job(self, job_id: str, *, queue: str | None = None, priority: int = 0, name: str | None = None) -> Job:
         """Creates a job, or replaces its configuration. Without `queue` it is in a tenant's only queue, or else in `default`."""
-        named = {} if queue is None else {"queue": queue}
+        named = {member: value for member, value in (("queue", queue), ("name", name)) if value is not None}
         return cast(Job, self.request("PUT", job_path(job_id), {**named, "priority": priority}))
 
     def job(self, job_id: str) -> Job:
@@ -136,6 +141,7 @@ class Client(Output):
         files: Iterable[str | Path] = (),
         queue: str | None = None,
         priority: int | None = None,
+        name: str | None = None,
         **members: object,
     ) -> Batch:
         """Stores a batch, and returns at once. Creates the job unless it is running.
@@ -148,7 +154,7 @@ class Client(Output):
         inputs = read_inputs(files)
         launch = {"launcher": launcher, "args": list(args), "env": dict(env or {})}
         body = {"launch": launch, "on_disconnect": {"keep_for": "10m"}, **members}
-        self._create_unless_running(job_id, queue=queue, priority=priority)
+        self._create_unless_running(job_id, queue=queue, priority=priority, name=name)
         if inputs:
             body["files_id"] = self.request("POST", f"{job_path(job_id)}/inputs", {"files": inputs})["files_id"]
         return cast(Batch, self.request("PUT", f"{job_path(job_id)}/batch", body))
@@ -163,6 +169,9 @@ class Client(Output):
             job = None
         if job is None or job["state"] != "running":
             self.request("PUT", job_path(job_id), given)
+        elif "name" in given and job.get("name") != given["name"]:
+            known = f"with the name {job['name']!r}" if "name" in job else "without a name"
+            raise ValueError(f"job `{job_id}` exists, {known}")
         elif any(job[name] != value for name, value in given.items()):
             raise ValueError(f"job `{job_id}` exists, in queue `{job['queue']}` with priority {job['priority']}")
 

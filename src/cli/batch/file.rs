@@ -69,7 +69,7 @@ pub(super) fn read(path: &Path) -> Result<Submission, Failure> {
     };
     Ok(Submission {
         id: file.name,
-        job: NewJob { queue: file.queue, priority: file.priority },
+        job: NewJob { queue: file.queue, priority: file.priority, name: None },
         files: file.files.iter().map(|file| folder.join(file)).collect(),
         request,
         source,

@@ -73,6 +73,7 @@ impl Submit {
         *id = self.job.clone().or(id.take());
         job.queue = self.new_job.queue.clone().or(job.queue.take());
         job.priority = self.new_job.priority.or(job.priority);
+        job.name.clone_from(&self.new_job.name);
         files.extend_from_slice(&self.files);
         request.tasks = self.tasks.unwrap_or(request.tasks);
         request.parallel = self.parallel.or(request.parallel);

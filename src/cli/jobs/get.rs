@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use super::{details, usage};
 use crate::api::allocations::Allocation;
-use crate::api::jobs::Job;
+use crate::api::jobs::JobView;
 use crate::api::usage::UsageGroup;
 use crate::cli::allocations::allocations_table;
 use crate::cli::context::Context;
@@ -21,14 +21,14 @@ pub(in crate::cli) struct Get {
 #[derive(Serialize)]
 struct Shown {
     #[serde(flatten)]
-    job: Job,
+    job: JobView,
     allocations: Vec<Allocation>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     usage: Vec<UsageGroup>,
 }
 
 pub(super) async fn run(get: &Get, context: &Context) -> Result<(), Failure> {
-    let job = context.client.job(&get.id).await?;
+    let job = context.client.job_view(&get.id).await?;
     let allocations = context.client.all_allocations_of_job(&get.id).await?;
     let usage = usage::fetch(context, &job).await;
     let batch = match job.batch {

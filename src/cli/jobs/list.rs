@@ -1,7 +1,7 @@
 //! `slotkeeper jobs list`.
 
 use super::state_text;
-use crate::api::jobs::{Job, JobState};
+use crate::api::jobs::{JobState, JobView};
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 use crate::cli::table::Table;
@@ -32,17 +32,21 @@ fn state(text: &str) -> Result<JobState, String> {
 pub(super) async fn run(list: &List, context: &Context) -> Result<(), Failure> {
     watch::show(context, list.watch, |context| async move {
         let filter = JobFilter { queue: list.queue.clone(), state: list.state, ..JobFilter::default() };
-        let jobs = context.client.all_jobs(filter).await?;
+        let jobs = context.client.all_job_views(filter).await?;
         context.printer.list(&jobs, |jobs| table(jobs).render());
         Ok(())
     })
     .await
 }
 
-fn table(jobs: &[Job]) -> Table {
-    let mut table = Table::new(&["JOB", "STATE", "QUEUE", "PRIORITY", "SLOTS", "PENDING", "CREATED"]);
+fn table(jobs: &[JobView]) -> Table {
+    let mut header = vec!["JOB", "STATE", "QUEUE", "PRIORITY", "SLOTS", "PENDING", "CREATED"];
+    if jobs.iter().any(|job| job.owner.is_some() || job.name.is_some()) {
+        header.extend(["OWNER", "NAME"]);
+    }
+    let mut table = Table::new(&header);
     for job in jobs {
-        table.row([
+        let cells = [
             job.job_id.to_string(),
             state_text(job).to_owned(),
             job.queue.to_string(),
@@ -50,7 +54,10 @@ fn table(jobs: &[Job]) -> Table {
             job.slots_allocated.to_string(),
             job.slots_pending.to_string(),
             job.created_at.to_string(),
-        ]);
+            job.owner.clone().unwrap_or_default(),
+            job.name.clone().unwrap_or_default(),
+        ];
+        table.row(&cells[..header.len()]);
     }
     table
 }

@@ -13,7 +13,7 @@ use super::amounts::held;
 use super::context::Context;
 use super::failure::Failure;
 use super::table::Details;
-use crate::api::jobs::{Job, JobEndReason, JobState};
+use crate::api::jobs::{Job, JobEndReason, JobState, JobView};
 use crate::api::units::DurationText;
 
 /// Create, show, change and end jobs
@@ -72,9 +72,11 @@ fn state_text(job: &Job) -> &'static str {
     }
 }
 
-fn details(job: &Job) -> Details {
+fn details(job: &JobView) -> Details {
     Details::default()
         .with("job", &job.job_id)
+        .with_some("name", job.name.as_ref())
+        .with_some("owner", job.owner.as_ref())
         .with("state", state_text(job))
         .with_some("finished at", job.finished_at)
         .with("queue", &job.queue)

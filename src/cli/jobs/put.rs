@@ -6,7 +6,7 @@ use serde::Deserialize;
 
 use super::details;
 use crate::api::ids::{JobMasterId, QueueName};
-use crate::api::jobs::{Job, JobState, PutJob};
+use crate::api::jobs::{Job, JobSpec, JobState};
 use crate::api::units::DurationText;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
@@ -32,8 +32,11 @@ pub(in crate::cli) struct Put {
     /// End the job after this long without a heartbeat of its job master; without it the job never expires
     #[arg(long, value_name = "DURATION", value_parser = DurationText::parse, requires = "job_master_id")]
     lease: Option<DurationText>,
+    /// A name for people, which need not be unique; without it a running job keeps its name
+    #[arg(long)]
+    name: Option<String>,
     /// JSON or YAML: the body of the API, or the output of `get`; `-` is standard input
-    #[arg(long, short, value_name = "FILE", conflicts_with_all = ["queue", "priority", "job_master_id", "lease"])]
+    #[arg(long, short, value_name = "FILE", conflicts_with_all = ["queue", "priority", "job_master_id", "lease", "name"])]
     file: Option<PathBuf>,
 }
 
@@ -46,11 +49,14 @@ struct JobFile {
     job_master_id: Option<JobMasterId>,
     lease: Option<DurationText>,
     lease_ms: Option<u64>,
+    #[serde(deserialize_with = "crate::api::settings::given")]
+    name: Option<Option<String>>,
 }
 
 impl PutBack for JobFile {
     const REPORTED: &[&str] = &[
         "job_id",
+        "owner",
         "state",
         "end_reason",
         "finished_at",
@@ -74,7 +80,7 @@ pub(super) async fn run(put: &Put, context: &Context) -> Result<(), Failure> {
     if let Some(before) = &before {
         confirm_loss(before, &request, context)?;
     }
-    let job = context.client.put_job(&put.id, &request).await;
+    let job = context.client.put_job_view(&put.id, &request).await;
     let job = job.map_err(|error| source.failure(error, Failure::from))?;
     context.printer.data(&job, |job| details(job).render());
     for change in before.iter().flat_map(|before| side_effects(before, &job)) {
@@ -85,15 +91,21 @@ pub(super) async fn run(put: &Put, context: &Context) -> Result<(), Failure> {
     Ok(())
 }
 
-fn request(put: &Put) -> Result<(PutJob, Source), Failure> {
+fn request(put: &Put) -> Result<(JobSpec, Source), Failure> {
     let Some(file) = &put.file else {
         let (queue, job_master_id) = (put.queue.clone(), put.job_master_id.clone());
         return Ok((
-            PutJob { queue, priority: put.priority, job_master_id, lease: put.lease },
+            JobSpec {
+                queue,
+                priority: put.priority,
+                job_master_id,
+                lease: put.lease,
+                name: put.name.clone().map(Some),
+            },
             Source::default(),
         ));
     };
-    let (Printed(JobFile { queue, priority, job_master_id, lease, lease_ms }), source) =
+    let (Printed(JobFile { queue, priority, job_master_id, lease, lease_ms, name }), source) =
         document::read_with_source(file)?;
     if lease.is_some() && lease_ms.is_some() {
         return Err(Failure::usage(format!(
@@ -102,12 +114,12 @@ fn request(put: &Put) -> Result<(PutJob, Source), Failure> {
         )));
     }
     let lease = lease.or(lease_ms.map(|ms| DurationText { ms }));
-    Ok((PutJob { queue, priority, job_master_id, lease }, source))
+    Ok((JobSpec { queue, priority, job_master_id, lease, name }, source))
 }
 
 /// A put resets what it does not name. A change of priority must not remove the job master or the lease
 /// unnoticed.
-fn confirm_loss(job: &Job, request: &PutJob, context: &Context) -> Result<(), Failure> {
+fn confirm_loss(job: &Job, request: &JobSpec, context: &Context) -> Result<(), Failure> {
     let master = job.job_master_id.as_ref().filter(|_| request.job_master_id.is_none());
     let lease = job.lease_ms.filter(|_| request.lease.is_none());
     let gone: Vec<String> = master

@@ -32,6 +32,12 @@ pub(in crate::cli) struct Set {
     /// Remove the job master and the lease
     #[arg(long, group = "fields", conflicts_with_all = ["job_master_id", "lease"])]
     no_job_master: bool,
+    /// A name for people, which need not be unique
+    #[arg(long, group = "fields")]
+    name: Option<String>,
+    /// Remove the name
+    #[arg(long, group = "fields", conflicts_with = "name")]
+    no_name: bool,
     /// Change nothing unless this is the job's current master
     #[arg(long, value_name = "ID")]
     if_job_master_id: Option<JobMasterId>,
@@ -51,9 +57,10 @@ pub(super) async fn run(set: &Set, context: &Context) -> Result<(), Failure> {
         priority: set.priority,
         job_master_id: if set.no_job_master { Some(None) } else { set.job_master_id.clone().map(Some) },
         lease: if set.no_job_master || set.no_lease { Some(None) } else { set.lease.map(Some) },
+        name: if set.no_name { Some(None) } else { set.name.clone().map(Some) },
     };
     let fence = set.if_job_master_id.as_ref().map(JobMasterId::as_str);
-    let job = context.client.patch_job(&set.id, &patch, fence).await?;
+    let job = context.client.patch_job_view(&set.id, &patch, fence).await?;
     context.printer.data(&job, |job| details(job).render());
     Ok(())
 }

@@ -14,6 +14,7 @@ mod batches;
 mod disconnect;
 mod elections;
 mod expiry;
+mod extension;
 mod health;
 mod inputs;
 mod jobs;
@@ -34,10 +35,11 @@ mod tokens;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+pub(crate) use self::extension::check_job_name;
 pub(crate) use self::inputs::check_files;
 pub use self::shape::{check_demand, check_devices};
 use super::allocation::{FailedWork, FailureCause};
-use super::command::{Batch, Command, KeyedCommand, Record};
+use super::command::{Command, KeyedCommand, Record};
 use super::event::Event;
 use super::hash::ValueHasher;
 use super::idempotency::{Keeping, KeyDigest, Remembered};
@@ -46,6 +48,7 @@ use super::limits;
 use super::outcome::{Applied, ChainHash, Outcome, Rejection, Reply};
 use super::queue::QueueConfig;
 use super::state::State;
+use super::{LogRecord, Operation, Round, Step};
 use crate::codec::{FeatureLevel, at_level};
 
 /// A round between `State::begin_round` and `State::end_round`.
@@ -84,24 +87,29 @@ impl State {
     /// Applies one record of the log: the revision grows by one, the chain hash takes in the record, its
     /// outcomes and its events.
     pub fn apply(&mut self, record: &Record) -> Applied {
+        self.apply_record(&record.clone().into())
+    }
+
+    /// Like [`Self::apply`], for a record of any level.
+    pub(crate) fn apply_record(&mut self, record: &LogRecord) -> Applied {
         match record {
-            Record::Begin(start) => self.begin_session(start, FeatureLevel::ONE),
-            Record::Found { level, start } => self.begin_session(start, *level),
-            Record::Round(batch) => self.apply_batch(batch, true, Keeping::Retention),
-            Record::RoundAfter(round) => {
-                self.apply_batch(&round.batch, round.after == self.revision, Keeping::RetentionAtAnyRate)
+            LogRecord::Begin(start) => self.begin_session(start, FeatureLevel::ONE),
+            LogRecord::Found(level, start) => self.begin_session(start, *level),
+            LogRecord::Round(round) => self.apply_round(round, true, Keeping::Retention),
+            LogRecord::RoundAfter(after, round) => {
+                self.apply_round(round, *after == self.revision, Keeping::RetentionAtAnyRate)
             }
         }
     }
 
-    /// Applies a batch; `follows` tells whether this is the state that it was decided on.
-    fn apply_batch(&mut self, batch: &Batch, follows: bool, keeping: Keeping) -> Applied {
-        let mut round = self.open_round(batch.session, batch.at, follows, keeping);
-        let digests: Vec<_> = batch.commands.iter().map(digest_of).collect();
+    /// Applies a round; `follows` tells whether this is the state that it was decided on.
+    fn apply_round(&mut self, decided: &Round, follows: bool, keeping: Keeping) -> Applied {
+        let mut round = self.open_round(decided.session, decided.at, follows, keeping);
+        let digests: Vec<_> = decided.steps.iter().map(digest_of).collect();
         self.idempotency.fetch(digests.iter().flatten().copied());
         round.outcomes.reserve(digests.len());
-        for (keyed, digest) in batch.commands.iter().zip(digests) {
-            self.take_in(&mut round, keyed, digest);
+        for (step, digest) in decided.steps.iter().zip(digests) {
+            self.take_in(&mut round, step, digest);
         }
         self.end_round(round)
     }
@@ -137,17 +145,22 @@ impl State {
 
     /// Applies one command of a round, or gives the remembered answer to its key.
     pub fn apply_command(&mut self, round: &mut RoundInProgress, keyed: &KeyedCommand) -> Outcome {
-        self.take_in(round, keyed, digest_of(keyed)).clone()
+        self.apply_step(round, &keyed.clone().into())
+    }
+
+    /// Like [`Self::apply_command`], for a command of any level.
+    pub(crate) fn apply_step(&mut self, round: &mut RoundInProgress, step: &Step) -> Outcome {
+        self.take_in(round, step, digest_of(step)).clone()
     }
 
     fn take_in<'a>(
         &mut self,
         round: &'a mut RoundInProgress,
-        keyed: &KeyedCommand,
+        step: &Step,
         digest: Option<KeyDigest>,
     ) -> &'a Outcome {
-        let outcome = self.answer(round, keyed, digest);
-        at_level(self.feature_level(), || round.hasher.write(&(keyed, &outcome)));
+        let outcome = self.answer(round, step, digest);
+        at_level(self.feature_level(), || round.hasher.write(&(step, &outcome)));
         round.outcomes.push_mut(outcome)
     }
 
@@ -160,29 +173,24 @@ impl State {
         Applied { revision, outcomes, events, chain: self.chain }
     }
 
-    fn answer(
-        &mut self,
-        round: &mut RoundInProgress,
-        keyed: &KeyedCommand,
-        digest: Option<KeyDigest>,
-    ) -> Outcome {
+    fn answer(&mut self, round: &mut RoundInProgress, step: &Step, digest: Option<KeyDigest>) -> Outcome {
         let revision = round.revision;
         let first = |result| Outcome { result: Arc::new(result), revision, replayed: false };
         if !round.is_current {
             return first(Err(Rejection::StaleSession));
         }
-        let Some((request, digest)) = keyed.key.as_ref().zip(digest) else {
-            return first(self.execute(round, &keyed.command));
+        let Some((request, digest)) = step.key.as_ref().zip(digest) else {
+            return first(self.execute(round, &step.operation));
         };
         if let Some(outcome) = self.idempotency.replay_under(digest, request) {
             return outcome;
         }
         self.idempotency.forget(self.now, &self.settings, round.keeping, FORGOTTEN_PER_KEY_MAX);
         let is_full = self.idempotency.is_full(&self.settings);
-        if is_full && !keyed.command.is_release() {
+        if is_full && !step.operation.is_release() {
             return first(Err(Rejection::IdempotencyTableFull));
         }
-        let outcome = first(self.execute(round, &keyed.command));
+        let outcome = first(self.execute(round, &step.operation));
         if !is_full && !matches!(&*outcome.result, Err(Rejection::StaleDecision(_))) {
             let result = outcome.result.clone();
             self.idempotency.remember_under(
@@ -199,17 +207,20 @@ impl State {
         outcome
     }
 
-    fn execute(&mut self, round: &mut RoundInProgress, command: &Command) -> Result<Reply, Rejection> {
+    fn execute(&mut self, round: &mut RoundInProgress, operation: &Operation) -> Result<Reply, Rejection> {
         let (revision, events) = (round.revision, &mut round.events);
         let mut transaction = Transaction { state: self, revision, events, changed_batches: BTreeSet::new() };
-        let result = transaction.execute(command);
+        let result = match operation {
+            Operation::Released(command) => transaction.execute(command),
+            Operation::Extended(command) => transaction.execute_extended(command),
+        };
         transaction.settle_batches();
         result
     }
 }
 
-fn digest_of(keyed: &KeyedCommand) -> Option<KeyDigest> {
-    keyed.key.as_ref().map(|request| KeyDigest::from(&request.key))
+fn digest_of(step: &Step) -> Option<KeyDigest> {
+    step.key.as_ref().map(|request| KeyDigest::from(&request.key))
 }
 
 /// Old keys that one round forgets at most; more wait for the next round, so that no round stalls.

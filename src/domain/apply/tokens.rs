@@ -6,7 +6,9 @@ use std::sync::Arc;
 use super::Transaction;
 use super::shape::{check_length, check_room, invalid};
 use crate::domain::election::ElectionName;
-use crate::domain::token::{Access, OWNED_ELECTIONS_MAX, TOKEN_QUEUES_MAX, TOKENS_MAX, Token, TokenId};
+use crate::domain::token::{
+    ALLOCATION_TOKEN_PREFIX, Access, OWNED_ELECTIONS_MAX, TOKEN_QUEUES_MAX, TOKENS_MAX, Token, TokenId,
+};
 use crate::domain::{
     AllocationId, AllocationToken, Event, Name, QueueName, Rejection, Reply, TaskManagerId, TokenCommand,
     TokenEvent, TokenRejection,
@@ -87,7 +89,8 @@ impl Transaction<'_> {
         }
         let token = Token {
             hash: *hash,
-            name: Name::new(&format!("allocation-{allocation}")).expect("the form is a valid name"),
+            name: Name::new(&format!("{ALLOCATION_TOKEN_PREFIX}{allocation}"))
+                .expect("the form is a valid name"),
             access: Access::Tenant([self.job_of(&slot.job, None)?.queue.clone()].into()),
             created_at: state.now,
             expires_at: None,

@@ -486,3 +486,10 @@ fn i28_notices_a_planned_move_of_an_unknown_slot() {
         line.moves.planned.insert(AllocationId(uuid::Uuid::nil()), None);
     });
 }
+
+#[test]
+fn i31_notices_the_details_of_an_unknown_job() {
+    notices(31, |state| {
+        state.extension.jobs.insert(JobId::new("gone").unwrap(), Arc::default());
+    });
+}

@@ -1,6 +1,6 @@
 //! Log records and commands. A command is a finished decision and carries all that `apply` needs.
 //!
-//! The encoding is positional, so variants may only be appended, never reordered.
+//! These types are released and never change. `domain/extension/` has the later commands.
 
 use std::sync::Arc;
 
@@ -166,7 +166,7 @@ pub struct Fulfil {
     pub placements: Vec<Placement>,
 }
 
-/// A write to a job. Append only.
+/// A write to a job.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum JobWrite {
     /// As [`Command::Release`].
@@ -177,7 +177,7 @@ pub enum JobWrite {
     Patch(JobPatch),
 }
 
-/// What can be done to the state. Append only.
+/// What can be done to the state.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Command {
     /// A TaskManager registers, or registers again.

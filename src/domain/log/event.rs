@@ -1,6 +1,6 @@
 //! Events: notifications of state changes. The state never depends on them.
 //!
-//! Variants may only be appended, because events are part of the chain hash and of the event stream.
+//! `Event` is released and never changes. Events are part of the chain hash and of the event stream.
 
 use serde::{Deserialize, Serialize};
 

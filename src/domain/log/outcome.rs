@@ -1,7 +1,7 @@
 //! Command outcomes: a reply or a rejection, identical on every replica.
 //!
-//! Variants may only be appended, because the idempotency table stores them. Each rejection has a stable code
-//! and refers only to the state, never to the leader or the network.
+//! These types are released and never change. Each rejection has a stable code and refers only to the state,
+//! never to the leader or the network.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Commands, rejections and events of tokens. Variants may only be appended.
+//! Commands, rejections and events of tokens.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -22,6 +22,9 @@ pub const TOKEN_QUEUES_MAX: usize = 64;
 /// Elections that tenants own. Beyond it: `limit_reached`.
 pub const OWNED_ELECTIONS_MAX: usize = 100_000;
 
+/// The name of an allocation's token is this and the allocation's id.
+pub(crate) const ALLOCATION_TOKEN_PREFIX: &str = "allocation-";
+
 /// What a token may do.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Access {

@@ -2,7 +2,7 @@
 
 use crate::api::ProblemCode;
 use crate::api::elections::Campaign;
-use crate::api::jobs::{PatchJob, PutJob};
+use crate::api::jobs::{JobSpec, PatchJob};
 use crate::api::plan::DryRun;
 use crate::api::task_managers::Registration;
 use crate::api::tokens::Role;
@@ -146,7 +146,7 @@ fn sees_job(state: &State, actor: &Actor, job: JobId) -> Result<(), Refusal> {
 fn put_job(state: &State, actor: &Actor, request: &Credentials<'_>) -> Result<Verdict, Refusal> {
     let id: JobId = parsed("job_id", request.subject)?;
     let queue = if request.method == "PUT" {
-        parse_json::<PutJob>(request.body)?.queue.or_else(|| Some(actor.default_queue()))
+        parse_json::<JobSpec>(request.body)?.queue.or_else(|| Some(actor.default_queue()))
     } else {
         sees_job(state, actor, id.clone())?;
         parse_json::<PatchJob>(request.body)?.queue

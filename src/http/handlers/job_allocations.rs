@@ -49,7 +49,7 @@ pub(crate) async fn allocate(
     let waiting = SharedLimit { what: "waiting requests", max: app.services.leader.waiting_length() };
     let _share = waits.then(|| waiting.open(&app, &actor)).transpose()?;
     let answered = app
-        .outcome_of(key, Intent::Allocate(request), waiting_since)
+        .outcome_of(key, Intent::Allocate(request).into(), waiting_since)
         .await
         .and_then(|outcome| answer(&outcome));
     let refusal = match answered {

@@ -1,13 +1,18 @@
 //! `/v1/jobs`: creates, reads and deletes jobs, and renews their leases.
 
+use std::sync::Arc;
+
 use axum::extract::State;
 
 use crate::api::Page;
 use crate::api::jobs::PatchJob;
-use crate::api::jobs::{Job, JobDeleted, JobHeartbeat, JobHeartbeatAnswer, JobState, PutJob};
+use crate::api::jobs::{JobDeleted, JobHeartbeat, JobHeartbeatAnswer, JobSpec, JobState, JobView};
 use crate::api::units::DurationText;
+use crate::domain::apply::check_job_name;
 use crate::domain::{Command, JobId, QueueName, Rejection, Reply};
-use crate::domain::{JobPatch, JobWrite, RequestKey};
+use crate::domain::{
+    ExtendedCommand, FeatureLevel, JobDetailsPatch, JobPatch, JobWrite, Operation, RequestKey,
+};
 use crate::http::App;
 use crate::http::access::Actor;
 use crate::http::request::extract::{JsonBody, Key, PathParameters, QueryParameters};
@@ -16,7 +21,7 @@ use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
 use crate::http::response::render;
 use crate::http::routes::routes;
-use crate::leader::Intent;
+use crate::leader::{Intent, Request};
 
 routes! {
     list_jobs: Read, Listing;
@@ -30,22 +35,26 @@ routes! {
 /// The shortest lease of a job: below it the network alone would end jobs.
 const LEASE_MS_MIN: u64 = 100;
 
-/// Puts a job: creates it (201), or changes queue, priority, job master and lease of a running one (200).
-#[utoipa::path(put, path = "/v1/jobs/{job_id}", tag = "Jobs", request_body = PutJob,
+/// Puts a job: creates it (201), or changes the configuration of a running one (200).
+#[utoipa::path(put, path = "/v1/jobs/{job_id}", tag = "Jobs", request_body = JobSpec,
     params(("job_id" = String, Path, description = "The job"),
         ("job_master_id" = Option<String>, Query, description = "Refuse with `stale_job_master` unless this is the job's master")),
-    responses((status = 201, body = Job), (status = 200, body = Job)))]
+    responses((status = 201, body = JobView), (status = 200, body = JobView)))]
 pub(crate) async fn put_job(
     State(app): State<App>,
     path: PathParameters,
     query: QueryParameters,
     caller: (Key, Actor),
-    JsonBody(request): JsonBody<PutJob>,
-) -> Result<Answer<Job>, Refusal> {
+    JsonBody(request): JsonBody<JobSpec>,
+) -> Result<Answer<JobView>, Refusal> {
     let (Key(key), actor) = caller;
     let id: JobId = path.get("job_id")?;
     let lease_ms = lease_ms(request.lease)?;
-    let PutJob { queue, priority, job_master_id, .. } = request;
+    let JobSpec { queue, priority, job_master_id, name, .. } = request;
+    // Below level 4 the state cannot hold an owner, and the caller has not asked for one.
+    let stores_owner = app.state().feature_level() >= FeatureLevel::FOUR;
+    let owner = actor.0.as_ref().filter(|_| stores_owner).and_then(|token| app.state().owner_behind(token));
+    let details = JobDetailsPatch { owner, name: name.map(|name| name.map(Arc::from)) };
     let queue = queue.unwrap_or_else(|| actor.default_queue());
     let command = match fence(query)? {
         None => Command::PutJob { id: id.clone(), queue, priority, job_master_id, lease_ms },
@@ -59,27 +68,28 @@ pub(crate) async fn put_job(
             Command::WriteJob { id: id.clone(), job_master_id: master, write: JobWrite::Patch(patch) }
         }
     };
-    write(&app, key, &id, command).await
+    write(&app, key, &id, command, details).await
 }
 
 /// Changes the named fields of a running job.
 #[utoipa::path(patch, path = "/v1/jobs/{job_id}", tag = "Jobs", request_body = PatchJob,
     params(("job_id" = String, Path, description = "The job"),
         ("job_master_id" = Option<String>, Query, description = "Refuse with `stale_job_master` unless this is the job's master")),
-    responses((status = 200, body = Job)))]
+    responses((status = 200, body = JobView)))]
 pub(crate) async fn patch_job(
     State(app): State<App>,
     path: PathParameters,
     query: QueryParameters,
     Key(key): Key,
     JsonBody(request): JsonBody<PatchJob>,
-) -> Result<Answer<Job>, Refusal> {
+) -> Result<Answer<JobView>, Refusal> {
     let id: JobId = path.get("job_id")?;
-    let PatchJob { queue, priority, job_master_id, lease } = request;
+    let PatchJob { queue, priority, job_master_id, lease, name } = request;
+    let details = JobDetailsPatch { owner: None, name: name.map(|name| name.map(Arc::from)) };
     let patch = JobPatch { queue, priority, job_master_id, lease_ms: lease.map(lease_ms).transpose()? };
     let command =
         Command::WriteJob { id: id.clone(), job_master_id: fence(query)?, write: JobWrite::Patch(patch) };
-    write(&app, key, &id, command).await
+    write(&app, key, &id, command, details).await
 }
 
 /// The job master that a write names in its query.
@@ -101,12 +111,21 @@ async fn write(
     key: Option<RequestKey>,
     id: &JobId,
     command: Command,
-) -> Result<Answer<Job>, Refusal> {
-    let written = app.submit(key, Intent::Command(command)).await?;
+    details: JobDetailsPatch,
+) -> Result<Answer<JobView>, Refusal> {
+    if let Some(Some(name)) = &details.name {
+        check_job_name(name).map_err(|rejection| Refusal::from(&rejection))?;
+    }
+    let operation = if details == JobDetailsPatch::default() {
+        Operation::Released(command)
+    } else {
+        ExtendedCommand::WriteJob { command, details }.into()
+    };
+    let written = app.submit_request(key, Request::Apply(operation)).await?;
     let Reply::JobPut { created, job } = written.reply else {
         return Err(crate::http::app::unexpected(&written.reply));
     };
-    let body = render::job(id, &job);
+    let body = render::written_job(&app.state(), id, &job);
     Ok(Answer::written(written.revision, written.replayed, body).created(created))
 }
 
@@ -116,12 +135,12 @@ async fn write(
         ("state" = Option<JobState>, Query, description = "Only in this state"),
         ("limit" = Option<u32>, Query, description = "Items of a page, 1 to 1000, default 100"),
         ("cursor" = Option<String>, Query, description = "`next_cursor` of the page before")),
-    responses((status = 200, body = Page<Job>)))]
+    responses((status = 200, body = Page<JobView>)))]
 pub(crate) async fn list_jobs(
     State(app): State<App>,
     actor: Actor,
     mut query: QueryParameters,
-) -> Result<Answer<Page<Job>>, Refusal> {
+) -> Result<Answer<Page<JobView>>, Refusal> {
     let page = PageOf::<JobId>::take(&mut query)?;
     let queue = query.take::<QueueName>("queue")?;
     let wanted = query.take_with("state", |text| match text {
@@ -135,24 +154,24 @@ pub(crate) async fn list_jobs(
     let body = page.fill(visible, |id, job| {
         let in_queue = queue.as_ref().is_none_or(|queue| job.queue == *queue);
         let in_state = wanted.is_none_or(|wanted| render::job_state(job.phase) == wanted);
-        (in_queue && in_state).then(|| (render::job_with_batch(id, job), 0))
+        (in_queue && in_state).then(|| (render::job_view(&state, id, job), 0))
     });
     Ok(Answer::read(state.revision(), body))
 }
 
 /// One job.
 #[utoipa::path(get, path = "/v1/jobs/{job_id}", tag = "Jobs",
-    params(("job_id" = String, Path, description = "The job")), responses((status = 200, body = Job)))]
+    params(("job_id" = String, Path, description = "The job")), responses((status = 200, body = JobView)))]
 pub(crate) async fn get_job(
     State(app): State<App>,
     path: PathParameters,
     query: QueryParameters,
-) -> Result<Answer<Job>, Refusal> {
+) -> Result<Answer<JobView>, Refusal> {
     query.finish()?;
     let id: JobId = path.get("job_id")?;
     let state = app.state();
     let job = state.jobs().get(&id).ok_or_else(|| Refusal::from(&Rejection::UnknownJob(id.clone())))?;
-    Ok(Answer::read(state.revision(), render::job_with_batch(&id, job)))
+    Ok(Answer::read(state.revision(), render::job_view(&state, &id, job)))
 }
 
 /// Ends a job: everything that it held is released.

@@ -52,6 +52,9 @@ fn rule(owner: &str, member: &str) -> Option<Rule> {
         "delete" if owner == "ChangeQueues" => Rule::Name(""),
         "name" if in_path("/v1/pools") || owner.contains("Pool") => Rule::Name(""),
         "name" if owner.contains("/flink/") => Rule::Bounded("^[A-Za-z0-9_-]+$".to_owned(), 64),
+        "name" if matches!(owner, "PutJob" | "PatchJob") => {
+            Rule::Bounded(r"^[^\x00-\x1f\x7f-\x9f]+$".to_owned(), limits::JOB_NAME_BYTES_MAX)
+        }
         "launcher" | "launchers" | "provider" => Rule::Key,
         "kind" if owner.starts_with("Device") => {
             Rule::Bounded(patterns::key(), limits::DEVICE_KIND_BYTES_MAX)

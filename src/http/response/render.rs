@@ -3,7 +3,7 @@
 use crate::api::allocations::{Allocation, AllocationState, Ended, EndedAllocation};
 use crate::api::constraints::{Constraint, LabelOperator};
 use crate::api::devices::{DeviceAmount, DeviceRequest, DeviceShare, DeviceStatus};
-use crate::api::jobs::{Job, JobEndReason, JobState};
+use crate::api::jobs::{Job, JobEndReason, JobState, JobView};
 use crate::api::launch::{Exit, Launch, OnDisconnect};
 use crate::api::queues::{Queue, QueueState};
 use crate::api::queues::{QueueOrdering, ResourceSeconds};
@@ -174,7 +174,7 @@ pub(crate) fn job_state(phase: JobPhase) -> JobState {
 }
 
 /// A job.
-pub(crate) fn job(id: &JobId, job: &JobSummary) -> Job {
+fn job(id: &JobId, job: &JobSummary) -> Job {
     let (finished_at, end_reason) = match job.phase {
         JobPhase::Running => (None, None),
         JobPhase::Finished { at, reason: JobEnd::Deleted } => {
@@ -203,8 +203,20 @@ pub(crate) fn job(id: &JobId, job: &JobSummary) -> Job {
     }
 }
 
-pub(crate) fn job_with_batch(id: &JobId, record: &domain::Job) -> Job {
-    Job { batch: record.batch.as_deref().map(super::batches::progress), ..job(id, &record.summary()) }
+pub(crate) fn job_view(state: &domain::State, id: &JobId, record: &domain::Job) -> JobView {
+    let batch = record.batch.as_deref().map(super::batches::progress);
+    with_details(Job { batch, ..job(id, &record.summary()) }, state.job_details(id))
+}
+
+/// The answer to a write. A replayed answer may be of an earlier job with this id, and then has no details.
+pub(crate) fn written_job(state: &domain::State, id: &JobId, summary: &JobSummary) -> JobView {
+    let is_present = state.jobs().get(id).is_some_and(|present| present.created_at == summary.created_at);
+    let details = if is_present { state.job_details(id) } else { domain::JobDetails::default() };
+    with_details(job(id, summary), details)
+}
+
+fn with_details(job: Job, domain::JobDetails { owner, name }: domain::JobDetails) -> JobView {
+    JobView { job, owner: owner.map(|owner| owner.to_string()), name: name.as_deref().map(str::to_owned) }
 }
 
 pub(crate) fn queue_state(phase: QueuePhase) -> QueueState {

@@ -13,12 +13,11 @@ use super::inbox::Inbox;
 use super::speculation::{Awaiting, Draft, Measured, RoundLimits, SealedRound, Speculation};
 use super::submission::{PlanQuestion, Queued, RETRY_AFTER_MS, ReplyChannel, Work};
 use crate::domain::{
-    Command, JobId, KeyedCommand, LogicalTime, Outcome, Rejection, Reply, RequestKey, TaskManager,
-    TaskManagerId,
+    Command, JobId, LogicalTime, Outcome, Rejection, Reply, RequestKey, Step, TaskManager, TaskManagerId,
 };
 use crate::leader::context::Shared;
 use crate::leader::intent::AllocationRequest;
-use crate::leader::intent::{Intent, Submission, SubmitError, WAIT_MAX_MS};
+use crate::leader::intent::{Request, SubmitError, WAIT_MAX_MS};
 use crate::leader::liveness;
 
 use crate::background;
@@ -204,42 +203,40 @@ impl BatchBuilder {
     }
 
     fn accept_submission(&mut self, draft: &mut Draft, queued: Queued) -> Result<(), Box<Queued>> {
-        let Queued { submission: Submission { key, intent }, reply_to, arrived, waiting_since } = queued;
-        let Some(reply_to) = self.answer_known_key(draft, (key.as_ref(), &intent), reply_to) else {
+        let Queued { key, request, reply_to, arrived, waiting_since } = queued;
+        let Some(reply_to) = self.answer_known_key(draft, (key.as_ref(), &request), reply_to) else {
             return Ok(());
         };
-        let command = match intent {
-            Intent::Command(command) => command,
-            Intent::PutRequirements(declaration) => Command::PutRequirements(declaration),
-            Intent::Allocate(request) => {
+        let operation = match request {
+            Request::Apply(operation) => operation,
+            Request::Allocate(request) => {
                 self.let_wait(draft, (key, request), reply_to, arrived, waiting_since);
                 return Ok(());
             }
         };
-        if !self.is_current(&command) {
+        if operation.released().is_some_and(|command| !self.is_current(command)) {
             reply_to.answer(Err(SubmitError::LeadershipLost));
             return Ok(());
         }
-        let measured = Measured::of(KeyedCommand { key, command });
+        let measured = Measured::of_step(Step { key, operation });
         if draft.has_room(&measured) {
             self.decide_command(draft, measured, reply_to);
             return Ok(());
         }
-        let KeyedCommand { key, command } = measured.keyed;
-        let submission = Submission { key, intent: Intent::Command(command) };
-        Err(Box::new(Queued { submission, reply_to, arrived, waiting_since }))
+        let Step { key, operation } = measured.step;
+        Err(Box::new(Queued { key, request: Request::Apply(operation), reply_to, arrived, waiting_since }))
     }
 
     /// Serves a key that is answered or already waiting. For any other key, returns the reply channel.
     fn answer_known_key(
         &mut self,
         draft: &mut Draft,
-        (key, intent): (Option<&RequestKey>, &Intent),
+        (key, request): (Option<&RequestKey>, &Request),
         reply_to: ReplyChannel,
     ) -> Option<ReplyChannel> {
         let Some(key) = key else { return Some(reply_to) };
         if let Some(outcome) = self.speculation.state().replay(key) {
-            if let Intent::Command(Command::RegisterTaskManager { id, .. }) = intent {
+            if let Some(Command::RegisterTaskManager { id, .. }) = request.command() {
                 self.note_registration(id, &outcome);
             }
             draft.attach_to_batch(reply_to, outcome);
@@ -297,7 +294,7 @@ impl BatchBuilder {
         if !reply_to.claim() {
             return;
         }
-        let registers = registered_id(&measured.keyed.command);
+        let registers = measured.step.operation.released().and_then(registered_id);
         let timeout_before = liveness::timeout(self.speculation.state().settings());
         let outcome = self.decide(draft, measured, vec![reply_to]);
         let timeout = liveness::timeout(self.speculation.state().settings());

@@ -14,8 +14,8 @@ use bytes::Bytes;
 use super::submission::ReplyChannel;
 use crate::consensus::RECORD_BYTES_MAX;
 use crate::domain::{
-    Applied, Batch, ChainHash, Command, Event, FeatureLevel, KeyedCommand, LogicalTime, Outcome, Record,
-    Rejection, Revision, RoundAfter, RoundInProgress, SessionNumber, State,
+    Applied, ChainHash, Command, Event, FeatureLevel, KeyedCommand, LogRecord, LogicalTime, Outcome,
+    Rejection, Revision, Round, RoundInProgress, SessionNumber, State, Step,
 };
 use crate::leader::liveness::Touched;
 use crate::replica;
@@ -62,7 +62,7 @@ pub(crate) struct Draft {
     at: LogicalTime,
     limits: RoundLimits,
     progress: Option<RoundInProgress>,
-    commands: Vec<KeyedCommand>,
+    commands: Vec<Step>,
     bytes: usize,
     awaiting: Vec<Awaiting>,
 }
@@ -70,7 +70,7 @@ pub(crate) struct Draft {
 /// A command and how many bytes it adds to a round.
 #[derive(Debug)]
 pub(crate) struct Measured {
-    pub(crate) keyed: KeyedCommand,
+    pub(crate) step: Step,
     bytes: usize,
     /// The feature level that the command needs.
     level: FeatureLevel,
@@ -79,8 +79,13 @@ pub(crate) struct Measured {
 impl Measured {
     /// Measures `keyed`.
     pub(crate) fn of(keyed: KeyedCommand) -> Self {
-        let (bytes, level) = replica::measure_command(&keyed);
-        Self { keyed, bytes, level }
+        Self::of_step(keyed.into())
+    }
+
+    /// Measures a command of any level.
+    pub(crate) fn of_step(step: Step) -> Self {
+        let (bytes, level) = replica::measure_step(&step);
+        Self { step, bytes, level }
     }
 }
 
@@ -201,7 +206,8 @@ impl Speculation {
     ) -> Outcome {
         // A member that supports only the current level could not read the record.
         let (needed, current) = (measured.level, self.state.feature_level());
-        if needed > current && !matches!(measured.keyed.command, Command::RaiseFeatureLevel { .. }) {
+        let is_raise = matches!(measured.step.operation.released(), Some(Command::RaiseFeatureLevel { .. }));
+        if needed > current && !is_raise {
             // A later leader may have raised the level and done this very command. So the refusal waits
             // for a round, even an empty one, which a deposed leader cannot commit.
             if !askers.is_empty() {
@@ -209,27 +215,26 @@ impl Speculation {
             }
             return self.refuse(draft, askers, Rejection::UpgradeNotFinalized { needed, current });
         }
-        if measured.keyed.key.is_some() && !self.may_take_a_key(draft) {
-            if !measured.keyed.command.is_release() {
+        if measured.step.key.is_some() && !self.may_take_a_key(draft) {
+            if !measured.step.operation.is_release() {
                 return self.refuse(draft, askers, Rejection::IdempotencyTableFull);
             }
-            measured.keyed.key = None;
+            measured.step.key = None;
         }
         let progress = draft.progress.get_or_insert_with(|| self.state.begin_round(self.session, draft.at));
         // Checked within the round, because its start forgets expired keys.
-        if let Some(tenant) = measured.keyed.key.as_ref().and_then(|key| self.state.tenant_without_room(key))
-        {
-            if !measured.keyed.command.is_release() {
+        if let Some(tenant) = measured.step.key.as_ref().and_then(|key| self.state.tenant_without_room(key)) {
+            if !measured.step.operation.is_release() {
                 return self.refuse(draft, askers, Rejection::KeyShareUsed(tenant));
             }
-            measured.keyed.key = None;
+            measured.step.key = None;
         }
         let events_before = progress.events().len();
-        let outcome = self.state.apply_command(progress, &measured.keyed);
+        let outcome = self.state.apply_step(progress, &measured.step);
         let events = progress.events().len() - events_before;
         self.changes += 1 + u64::try_from(events).expect("a length in memory fits 64 bits");
         let position = draft.commands.len();
-        draft.commands.push(measured.keyed);
+        draft.commands.push(measured.step);
         draft.bytes += measured.bytes;
         let awaiting =
             askers.into_iter().map(|reply_to| Awaiting { source: Source::Command(position), reply_to });
@@ -265,8 +270,8 @@ impl Speculation {
         let after = self.state.revision();
         let Applied { revision, chain, events, .. } = self.state.end_round(progress);
         let commands = draft.commands.len();
-        let batch = Batch { session: self.session, at: draft.at, commands: draft.commands };
-        let payload = replica::seal(&Record::RoundAfter(RoundAfter { after, batch }));
+        let round = Round { session: self.session, at: draft.at, steps: draft.commands };
+        let payload = replica::seal_record(&LogRecord::RoundAfter(after, round));
         let decided = Decided { revision, chain, touched: Touched::by(&events), awaiting: draft.awaiting };
         Ok(SealedRound { payload, commands, decided })
     }
@@ -277,7 +282,9 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
-    use crate::domain::{AllocationId, ClusterId, Command, IdempotencyKey, JobId, RequestKey, SessionStart};
+    use crate::domain::{
+        AllocationId, ClusterId, Command, IdempotencyKey, JobId, Record, RequestKey, SessionStart,
+    };
     use crate::replica::Replica;
 
     const LIMITS: RoundLimits = RoundLimits { bytes: 1 << 20, commands: 100 };

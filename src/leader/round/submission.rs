@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
-use crate::domain::{JobId, Outcome, Rejection};
-use crate::leader::intent::{AllocationRequest, Submission, SubmitError};
+use crate::domain::{JobId, Outcome, Rejection, RequestKey};
+use crate::leader::intent::{AllocationRequest, Request, SubmitError};
 use crate::scheduler::{Explanation, Plan};
 
 /// What a caller gets.
@@ -109,7 +109,8 @@ pub(crate) fn reply_to() -> (ReplyChannel, Pending) {
 /// A submission in the queue.
 #[derive(Debug)]
 pub(crate) struct Queued {
-    pub(crate) submission: Submission,
+    pub(crate) key: Option<RequestKey>,
+    pub(crate) request: Request,
     pub(crate) reply_to: ReplyChannel,
     pub(crate) arrived: Instant,
     /// The place in the order, for a request that continues an earlier wait.
@@ -126,7 +127,7 @@ pub(crate) struct PlanQuestion {
 /// A plan of moves, in the queue.
 #[derive(Debug)]
 pub(crate) struct Moving {
-    pub(crate) key: Option<crate::domain::RequestKey>,
+    pub(crate) key: Option<RequestKey>,
     pub(crate) plan: crate::scheduler::Rearrangement,
     pub(crate) reply_to: ReplyChannel,
 }

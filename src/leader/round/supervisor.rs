@@ -7,6 +7,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -120,17 +121,17 @@ impl Supervisor {
         tracing::info!(term = session.term, session = %session.number, "a leadership session begins");
         self.shared.deps.metrics.rounds.sessions.inc();
         let internal_queue = [
-            tokio::spawn(failure_detector::run(
-                self.shared.clone(),
-                session.clone(),
-                self.internal_queue.clone(),
-            )),
-            tokio::spawn(election_leases::expire(
-                self.shared.clone(),
-                session.clone(),
-                self.internal_queue.clone(),
-            )),
-            tokio::spawn(timers::run(self.shared.clone(), session.clone(), self.internal_queue.clone())),
+            tokio::spawn(
+                failure_detector::run(self.shared.clone(), session.clone(), self.internal_queue.clone())
+                    .boxed(),
+            ),
+            tokio::spawn(
+                election_leases::expire(self.shared.clone(), session.clone(), self.internal_queue.clone())
+                    .boxed(),
+            ),
+            tokio::spawn(
+                timers::run(self.shared.clone(), session.clone(), self.internal_queue.clone()).boxed(),
+            ),
         ];
         self.shared.session.send_replace(Some(session.clone()));
         let speculation = Speculation::new(state, session.number);

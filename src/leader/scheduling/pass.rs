@@ -129,7 +129,9 @@ impl BatchBuilder {
             if !is_applied {
                 break;
             }
-            if let Command::Revoke { allocations, cause, grace_ms, .. } = &command.keyed.command {
+            if let Some(Command::Revoke { allocations, cause, grace_ms, .. }) =
+                command.step.operation.released()
+            {
                 tracing::info!(%job, victims = allocations.len(), ?cause, grace_ms, "slots are revoked");
             }
             let outcome = self.decide(draft, command, Vec::new());

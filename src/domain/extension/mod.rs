@@ -1,0 +1,12 @@
+//! What feature level 4 and later levels add to the state and the log.
+//!
+//! Programs build and match `Job`, `Command` and the other released types, so those gain no field or variant.
+//! No caller can name the types of this module, so they may grow.
+//!
+//! - A new stored fact is a field in `state`.
+//! - A new command, or a new member of a released one, is a variant or a field in `command`.
+//! - `record` carries both kinds of commands through the log.
+
+pub(super) mod command;
+pub(super) mod record;
+pub(super) mod state;

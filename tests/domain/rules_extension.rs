@@ -1,0 +1,179 @@
+//! The extension of feature level 4: its encoding, and a job's owner and name.
+
+use slotkeeper::codec::{at_level, decode, encode};
+use slotkeeper::domain::*;
+use slotkeeper::replica::{self, Replica};
+use slotkeeper::testing::*;
+
+use super::examples::variants_of;
+use super::{examples_3, story};
+use crate::support::*;
+
+fn put(id: &str) -> Command {
+    Command::PutJob { id: job(id), queue: queue("default"), priority: 0, job_master_id: None, lease_ms: None }
+}
+
+fn with_details(command: Command, owner: Option<&str>, name: Option<Option<&str>>) -> ExtendedCommand {
+    let owner = owner.map(|owner| Name::new(owner).unwrap());
+    ExtendedCommand::WriteJob {
+        command,
+        details: JobDetailsPatch { owner, name: name.map(|name| name.map(Into::into)) },
+    }
+}
+
+/// One of each variant, for the golden file.
+pub fn examples() -> Vec<ExtendedCommand> {
+    vec![with_details(put("job"), Some("alice"), Some(Some("nightly run")))]
+}
+
+/// A replica that takes sealed records, as a follower does.
+struct Follower(Replica);
+
+impl Follower {
+    fn at(level: FeatureLevel) -> Self {
+        let start = SessionStart { cluster: cluster(), node_id: 1, at: LogicalTime(START_MS) };
+        let replica = Replica::new();
+        replica.apply(&replica::seal(&Record::Found { level, start })).unwrap();
+        Self(replica)
+    }
+
+    fn record(&self, operation: Operation, after_ms: u64) -> LogRecord {
+        let state = self.0.read();
+        let steps = vec![Step { key: None, operation }];
+        LogRecord::RoundAfter(
+            state.revision(),
+            Round { session: state.session(), at: state.now().after(after_ms), steps },
+        )
+    }
+
+    fn apply_after(&self, operation: Operation, after_ms: u64) -> Result<Reply, Rejection> {
+        let applied = self.0.apply(&seal_record(&self.record(operation, after_ms))).unwrap();
+        assert_eq!(self.0.read().violations(), []);
+        (*applied.outcomes[0].result).clone()
+    }
+
+    fn apply(&self, command: ExtendedCommand) -> Result<Reply, Rejection> {
+        self.apply_after(command.into(), 0)
+    }
+
+    fn apply_released(&self, command: Command) {
+        self.apply_after(Operation::Released(command), 0).unwrap();
+    }
+
+    #[track_caller]
+    fn assert_details(&self, owner: Option<&str>, name: Option<&str>) {
+        let details = job_details(&self.0.read(), &job("job"));
+        assert_eq!((details.owner.as_ref().map(Name::as_str), details.name.as_deref()), (owner, name));
+    }
+}
+
+#[test]
+fn a_released_record_has_the_same_bytes_in_both_types_at_every_level() {
+    assert!(variants_of::<Command>().len() <= 64, "the index of extended commands is taken");
+    let mut records = story::told().log;
+    let commands = examples_3::commands().into_iter().map(|command| KeyedCommand { key: None, command });
+    let batch = Batch { session: SessionNumber(1), at: LogicalTime(1), commands: commands.collect() };
+    records.push(Record::RoundAfter(RoundAfter { after: Revision(1), batch }));
+    let start = SessionStart { cluster: cluster(), node_id: 1, at: LogicalTime(1) };
+    records.push(Record::Found { level: FeatureLevel::TWO, start });
+    for record in records {
+        let twin = LogRecord::from(record.clone());
+        for level in (1..=FeatureLevel::NEWEST.0).map(FeatureLevel) {
+            let bytes = at_level(level, || encode(&record));
+            assert_eq!(at_level(level, || encode(&twin)), bytes);
+            if let Ok(bytes) = bytes {
+                assert_eq!(at_level(level, || decode(&bytes, bytes.len())), Ok(twin.clone()));
+            }
+        }
+        assert_eq!(replica::open(&seal_record(&twin)), Ok(record));
+    }
+}
+
+#[test]
+fn an_extended_command_needs_level_4() {
+    let follower = Follower::at(FeatureLevel::THREE);
+    let record = follower.record(examples().remove(0).into(), 0);
+    let sealed = seal_record(&record);
+    assert!(slotkeeper::codec::check_version(replica::record_format(FeatureLevel::THREE), &sealed).is_err());
+    assert_eq!(open_record(&sealed), Ok(record.clone()));
+    assert!(replica::open(&sealed).is_err(), "the released type cannot hold it");
+    let bytes = at_level(FeatureLevel::FOUR, || encode(&record)).unwrap();
+    assert!(at_level(FeatureLevel::THREE, || decode::<LogRecord>(&bytes, bytes.len())).is_err());
+    let refused = Rejection::UpgradeNotFinalized { needed: FeatureLevel::FOUR, current: FeatureLevel::THREE };
+    assert_eq!(follower.apply(examples().remove(0)), Err(refused));
+}
+
+#[test]
+fn a_job_keeps_its_first_owner_and_its_name_until_that_is_changed() {
+    let follower = Follower::at(FeatureLevel::FOUR);
+    follower.apply(with_details(put("job"), Some("alice"), Some(Some("first")))).unwrap();
+    follower.apply(with_details(put("job"), Some("bob"), None)).unwrap();
+    follower.apply_released(put("job"));
+    follower.assert_details(Some("alice"), Some("first"));
+    let patch = Command::WriteJob {
+        id: job("job"),
+        job_master_id: None,
+        write: JobWrite::Patch(JobPatch::default()),
+    };
+    follower.apply(with_details(patch.clone(), None, Some(Some("größer, \"zwei\"")))).unwrap();
+    follower.assert_details(Some("alice"), Some("größer, \"zwei\""));
+    follower.apply(with_details(patch, None, Some(None))).unwrap();
+    follower.assert_details(Some("alice"), None);
+}
+
+#[test]
+fn the_details_are_in_the_snapshot_and_its_hash() {
+    let [named, other, restored] = [FeatureLevel::FOUR; 3].map(Follower::at);
+    named.apply(with_details(put("job"), Some("alice"), Some(Some("first")))).unwrap();
+    other.apply(with_details(put("job"), Some("alice"), Some(Some("other")))).unwrap();
+    assert_ne!(named.0.read().chain(), other.0.read().chain());
+    restored.0.install(&named.0.snapshot().encode().unwrap()).unwrap();
+    restored.assert_details(Some("alice"), Some("first"));
+    assert_eq!(restored.0.state_hash(), named.0.state_hash());
+}
+
+#[test]
+fn the_details_last_as_long_as_the_record_of_their_job() {
+    let follower = Follower::at(FeatureLevel::FOUR);
+    let create_and_delete = || {
+        follower.apply(with_details(put("job"), Some("alice"), Some(Some("first")))).unwrap();
+        follower.apply_released(Command::DeleteJob { id: job("job") });
+        follower.assert_details(Some("alice"), Some("first"));
+    };
+    create_and_delete();
+    follower.apply_released(put("job"));
+    follower.assert_details(None, None);
+    follower.apply_released(Command::DeleteJob { id: job("job") });
+
+    create_and_delete();
+    while follower.0.read().due_at().is_some() {
+        follower.apply_after(Operation::Released(Command::ExpireDue), limits::TIME_STEP_MAX_MS).unwrap();
+    }
+    follower.assert_details(None, None);
+}
+
+#[test]
+fn a_refused_write_changes_neither_the_job_nor_its_details() {
+    let follower = Follower::at(FeatureLevel::FOUR);
+    for name in ["", " ", "two\nlines", &"x".repeat(257)] {
+        let refused = follower.apply(with_details(put("job"), None, Some(Some(name))));
+        assert!(
+            matches!(refused, Err(Rejection::InvalidCommand { field, .. }) if field == "name"),
+            "{name:?}"
+        );
+    }
+    assert!(follower.0.read().jobs().is_empty());
+    follower.apply(with_details(put("job"), None, Some(Some(&"x".repeat(256))))).unwrap();
+    let stranger = Some(JobMasterId::new("stranger").unwrap());
+    let fenced = Command::WriteJob {
+        id: job("job"),
+        job_master_id: stranger,
+        write: JobWrite::Patch(JobPatch::default()),
+    };
+    assert_eq!(
+        follower.apply(with_details(fenced, None, Some(None))),
+        Err(Rejection::StaleJobMaster(job("job")))
+    );
+    assert!(follower.apply(with_details(Command::DeleteJob { id: job("job") }, None, Some(None))).is_err());
+    follower.assert_details(None, Some(&"x".repeat(256)));
+}
