@@ -12,8 +12,9 @@ use super::pass::Inputs;
 use super::preemption::victims_for;
 use super::reservation::{Reservation, Scope, reserve_slots};
 use crate::domain::pool::WorkerPhase;
-use crate::domain::{Forecast, Job, LogicalTime, Queue, State, TaskManagerId};
+use crate::domain::{Forecast, Job, LogicalTime, Placement, Queue, State, TaskManagerId};
 use crate::scheduler::blocklist::{Reserved, spare_of};
+use crate::scheduler::exact::Placed;
 use crate::scheduler::filter::Part;
 use crate::scheduler::placer::{Placer, hosts};
 use crate::scheduler::supply::Supply;
@@ -39,9 +40,15 @@ pub(super) struct Claim {
     pub(super) slots: u32,
     /// The TaskManagers on which the room is.
     pub(super) near: Vec<TaskManagerId>,
+    /// For each part, the TaskManager of each slot that it last reserved.
+    reserved_on: Vec<Vec<TaskManagerId>>,
 }
 
 impl Claim {
+    pub(super) fn new(ticket: Ticket, basis: Basis, slots: u32, near: Vec<TaskManagerId>) -> Self {
+        Self { ticket, basis, slots, near, reserved_on: Vec::new() }
+    }
+
     pub(super) fn has_victims(&self) -> bool {
         matches!(self.basis, Basis::Victims { .. })
     }
@@ -52,6 +59,24 @@ impl Claim {
             .into_iter()
             .map(|part| Part { near: &self.near, ..part })
             .collect()
+    }
+
+    /// The slots that it last reserved, if they are still enough and free. Elsewhere it could take the room
+    /// that has just been freed for a newer claim.
+    fn place_as_before<'a>(&'a self, placer: &Placer<'a>, parts: &[Part<'a>]) -> Option<Placed> {
+        if !parts.iter().map(|part| part.slots as usize).eq(self.reserved_on.iter().map(Vec::len)) {
+            return None;
+        }
+        let advised = parts.iter().zip(&self.reserved_on).map(|(part, advice)| Part { advice, ..*part });
+        placer.place_all(&advised.collect::<Vec<_>>())
+    }
+
+    fn note_reserved(&mut self, mut placed: Placed) {
+        placed.sort_by_key(|(index, _)| *index);
+        let hosts = |(_, placements): (_, Vec<Placement>)| {
+            placements.into_iter().map(|placement| placement.task_manager).collect()
+        };
+        self.reserved_on = placed.into_iter().map(hosts).collect();
     }
 }
 
@@ -90,10 +115,7 @@ impl Scheduler {
             claim.near.extend(near.cloned());
             self.reconsider(state, ticket);
         } else if self.claims.len() < OWN_CLAIMS_MAX {
-            self.add_claim(
-                state,
-                Claim { ticket, basis: Basis::OwnSlot, slots: 1, near: near.into_iter().cloned().collect() },
-            );
+            self.add_claim(state, Claim::new(ticket, Basis::OwnSlot, 1, near.into_iter().cloned().collect()));
         }
     }
 
@@ -105,12 +127,7 @@ impl Scheduler {
                 && Some(demand.since) <= self.last_order
                 && self.claim_of(demand.ticket()).is_none()
         });
-        let claim = |demand: &Demand| Claim {
-            ticket: demand.ticket(),
-            basis: Basis::Workers,
-            slots: 1,
-            near: Vec::new(),
-        };
+        let claim = |demand: &Demand| Claim::new(demand.ticket(), Basis::Workers, 1, Vec::new());
         let restored: Vec<_> = gangs.take(WORKER_CLAIMS_MAX).map(claim).collect();
         self.claims.extend(restored);
     }
@@ -164,15 +181,23 @@ impl Scheduler {
         let quota =
             if start.is_some() { Cow::Owned(Queue::default()) } else { self.quota(state, job, binding) };
         let placer = Placer { capacity: &capacity, ..self.placer(inputs, &quota, &earlier) };
-        let (reserved, cost) = match (placer.place(&parts, demand.is_elastic()), claim) {
-            (Some(placed), _) => reserve_slots(&placer, &parts, &placed),
+        let placed = claim
+            .filter(|claim| claim.basis == Basis::OwnSlot)
+            .and_then(|claim| claim.place_as_before(&placer, &parts))
+            .or_else(|| placer.place(&parts, demand.is_elastic()));
+        let (reserved, cost) = match (&placed, claim) {
+            (Some(placed), _) => reserve_slots(&placer, &parts, placed),
             // It also needs what the victims of other jobs leave.
             (None, Some(claim)) if start.is_some() => {
                 (claim.near.iter().map(|id| (id.clone(), None)).collect(), super::demand::least_usage(&parts))
             }
             (None, _) => return false,
         };
+        let claim = self.claims.iter_mut().find(|claim| claim.ticket == demand.ticket());
         let is_claim = claim.is_some();
+        if let Some((claim, placed)) = claim.zip(placed) {
+            claim.note_reserved(placed);
+        }
         self.reservations.push(Reservation {
             holder: demand.ticket(),
             is_claim,
@@ -225,7 +250,7 @@ impl Scheduler {
         self.reconsider(state, ticket);
         match self.claims.iter_mut().find(|claim| claim.ticket == ticket) {
             Some(claim) => claim.near = near,
-            None => self.claims.push(Claim { ticket, basis: Basis::Workers, slots: 1, near }),
+            None => self.claims.push(Claim::new(ticket, Basis::Workers, 1, near)),
         }
         self.reservations.push(Reservation {
             holder: ticket,

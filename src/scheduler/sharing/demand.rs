@@ -229,6 +229,13 @@ pub(super) fn gang_slots(job: &Job) -> impl Iterator<Item = crate::domain::Alloc
     members.flat_map(|line| line.granted.iter().copied())
 }
 
+/// Whether the job's gang has notice as a whole.
+pub(super) fn is_gang_revoked(state: &State, job: &Job) -> bool {
+    let members = || gang_slots(job).filter_map(|id| state.allocations().get(&id));
+    members().all(|slot| slot.revocation.is_some() || slot.stopping().is_some())
+        && members().any(|slot| slot.revocation.is_some())
+}
+
 /// The least that `parts` take. A default slot's size depends on its TaskManager, and counts as 0.
 pub(super) fn least_usage(parts: &[Part<'_>]) -> Usage {
     let nothing = ResourceProfile::default();

@@ -2,11 +2,13 @@
 
 use std::sync::Arc;
 
-use super::claims::last_order;
-use super::demand::{Demand, Kind};
+use super::claims::{Basis, last_order};
+use super::demand::{Demand, Kind, is_gang_revoked};
 use super::{Scheduler, blocked};
 use crate::domain::pool::WorkerPhase;
-use crate::domain::{EndReason, Event, JobId, LogicalTime, PoolEvent, Revision, State, TaskManagerId};
+use crate::domain::{
+    EndReason, Event, JobId, LogicalTime, PoolEvent, Revision, RevocationCause, State, TaskManagerId,
+};
 
 impl Scheduler {
     /// Derives what an earlier leader knew: the claims, the restart delays and the moves.
@@ -29,6 +31,7 @@ impl Scheduler {
                     self.claims.retain(|claim| claim.ticket != demand.ticket() || claim.has_victims());
                 }
             }
+            self.end_restart_claims_after_delay(state, &ended.job, ended.ended_at);
             self.follow_exit(
                 state,
                 &ended.job,
@@ -39,10 +42,21 @@ impl Scheduler {
             );
         }
         for job in state.jobs().keys() {
+            self.end_restart_claims_after_delay(state, job, state.now());
             self.review_moves(state, job);
             self.claim_for_restart(state, job);
         }
         self.restore_worker_claims();
+    }
+
+    /// The earlier leader has served or dropped each claim whose restart delay was over at `at`.
+    fn end_restart_claims_after_delay(&mut self, state: &State, id: &JobId, at: LogicalTime) {
+        let Some(job) = state.jobs().get(id).filter(|_| self.restarts.has(id)) else { return };
+        for demand in self.backlog.of_job(id) {
+            if self.restarts.delayed_until(demand, job, at).is_none() {
+                self.claims.retain(|claim| claim.ticket != demand.ticket() || claim.has_victims());
+            }
+        }
     }
 
     /// Takes in the events of one command; `state` is the state after it.
@@ -94,8 +108,17 @@ impl Scheduler {
                     self.note_freed_quota(&job.queue);
                 }
                 self.follow_exit(state, job, task_manager, reason, state.now(), state.revision().next());
+                if matches!(reason, EndReason::Revoked(notice) if notice.cause != RevocationCause::Moved) {
+                    self.end_restart_claims_of_gang(state, job);
+                }
             }
             Event::AllocationRevoking { job, task_manager, .. } => {
+                if state.jobs().get(job).is_some_and(|job| is_gang_revoked(state, job)) {
+                    self.end_restart_claims_of_gang(state, job);
+                } else {
+                    // A notice may have been withdrawn.
+                    self.wake_job(state, job);
+                }
                 self.note_task_manager(state, task_manager);
                 self.review_moves(state, job);
             }
@@ -128,10 +151,8 @@ impl Scheduler {
 
     /// A claim on workers that only add quota names none of them, so it is checked when any of them changes.
     fn review_worker_claims(&mut self, state: &State) {
-        let on_workers = self
-            .claims
-            .iter()
-            .filter(|claim| claim.basis == super::claims::Basis::Workers && state.has_lenders());
+        let on_workers =
+            self.claims.iter().filter(|claim| claim.basis == Basis::Workers && state.has_lenders());
         on_workers
             .map(|claim| claim.ticket)
             .collect::<Vec<_>>()
@@ -166,11 +187,26 @@ impl Scheduler {
                 };
                 if is_crash_loop {
                     self.end_claim(state, ticket);
-                } else if exit.code != Some(0) {
+                } else if exit.code != Some(0) && !job.is_some_and(|job| is_gang_revoked(state, job)) {
                     self.claim_own_slot(state, ticket, Some(host));
                 }
             }
             _ => {}
+        }
+    }
+
+    /// The claim of a gang covers all that it lacks, so it would take back the room of its revoked slots.
+    fn end_restart_claims_of_gang(&mut self, state: &State, id: &JobId) {
+        let Some(job) = state.jobs().get(id) else { return };
+        let is_of_gang = |demand: &&Demand| {
+            let has_minimum = demand.lines(job).any(|line| line.requirement.min > 0);
+            demand.kind == Kind::Gang || (has_minimum && is_gang_revoked(state, job))
+        };
+        let is_restart =
+            |ticket: &_| self.claim_of(*ticket).is_some_and(|claim| claim.basis == Basis::OwnSlot);
+        let tickets = self.backlog.of_job(id).filter(is_of_gang).map(Demand::ticket).filter(is_restart);
+        for ticket in tickets.collect::<Vec<_>>() {
+            self.end_claim(state, ticket);
         }
     }
 

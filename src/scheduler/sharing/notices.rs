@@ -81,11 +81,8 @@ impl Scheduler {
         let near: Vec<_> = hosts_of(state, victims_for(state, job)).into_iter().collect();
         let waiting = self.backlog.of_job(job).filter(|demand| demand.needs.is_some());
         let claims: Vec<_> = waiting
-            .map(|demand| Claim {
-                ticket: demand.ticket(),
-                basis: Basis::Victims { is_restored: true },
-                slots: demand.slots,
-                near: near.clone(),
+            .map(|demand| {
+                Claim::new(demand.ticket(), Basis::Victims { is_restored: true }, demand.slots, near.clone())
             })
             .collect();
         claims.into_iter().for_each(|claim| self.add_claim(state, claim));

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::binding::Binding;
-use super::demand::{Demand, Kind, Ticket};
+use super::demand::{Demand, Kind, Ticket, is_gang_revoked};
 use super::{Decision, Scheduler};
 use crate::domain::{
     Allocate, AllocationMode, Command, FeatureLevel, Fulfil, Job, LogicalTime, Placement, Queue, QueuePhase,
@@ -187,6 +187,14 @@ impl Scheduler {
         let Inputs { state, now, .. } = inputs;
         let demand = self.backlog.get(ticket).expect("a listed demand waits");
         let job = state.jobs().get(&demand.job).expect("a listed job runs");
+        // A member that started now would be left alone when the others end.
+        let is_giving_way =
+            demand.kind == Kind::Gang && self.claim_of(ticket).is_none() && is_gang_revoked(state, job);
+        if is_giving_way {
+            self.reconsider(state, ticket);
+            self.block(inputs, ticket, false, true);
+            return None;
+        }
         let is_delayed =
             demand.absent_until.is_some() || self.restarts.delayed_until(demand, job, now).is_some();
         let binding = if self.reservations.is_empty() {
@@ -231,10 +239,15 @@ impl Scheduler {
         let (state, tree, claim) = (inputs.state, &self.backlog.tree, self.claim_of(demand.ticket()));
         let leaf = tree.find(&job.queue)?;
         let has_equals = tree.is_fair(leaf) && self.retries.classes.contains_key(&demand.ticket());
+        // Each slot moves the demand back in the order, maybe behind a reservation that it passes now.
+        let passes_reservation = self.reservations.iter().enumerate().any(|(index, known)| {
+            let is_rival = known.queue != job.queue || tree.is_fair(leaf);
+            is_rival && known.holder != demand.ticket() && !binding.fleet.contains(&index)
+        });
         let batch = match claim {
             _ if binding.uses_kept || !demand.is_elastic() => 1,
             Some(claim) => claim.slots,
-            None if has_equals || tree.is_contested(leaf) => 1,
+            None if has_equals || passes_reservation || tree.is_contested(leaf) => 1,
             None => GROWTH_BATCH_MAX,
         };
         let targets =

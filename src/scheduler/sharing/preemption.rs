@@ -221,7 +221,7 @@ impl Scheduler {
         ));
         self.add_claim(
             state,
-            Claim { ticket: demand.ticket(), basis: Basis::Victims { is_restored: false }, slots, near },
+            Claim::new(demand.ticket(), Basis::Victims { is_restored: false }, slots, near),
         );
         self.preemptions.unclaimed.remove(&for_job);
         self.backlog.progress(demand.ticket()).searches_at = state.now().after(1);

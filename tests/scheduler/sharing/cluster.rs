@@ -9,11 +9,14 @@ use slotkeeper::domain::*;
 use slotkeeper::scheduler::{
     Blocklist, Cause, Decision, Explanation, Registry, Scheduler, SlotRequest, Ticket,
 };
+use slotkeeper::testing::Round;
 
 use super::rules::Rules;
 use crate::scheduler::world::{job, tm};
 
 pub const CPU: Resource = Resource::Plain(0);
+/// Every TaskManager has it.
+pub const LAUNCHER: &str = "run";
 const DECISIONS_MAX: usize = 5_000;
 
 pub struct Cluster {
@@ -142,8 +145,9 @@ impl Cluster {
             Command::Allocate(_) | Command::Fulfil(_) | Command::Revoke { .. }
         );
         if is_decision {
-            self.rules.check(&self.state, &batch);
+            self.rules.check(&self.state, &Round::from(batch.clone()));
         }
+        let before = self.state.clone();
         let mut round = self.state.begin_round(batch.session, at);
         let mut result = Ok(Reply::Done);
         for keyed in &batch.commands {
@@ -154,7 +158,7 @@ impl Cluster {
         }
         let events = self.state.end_round(round).events;
         if !is_decision {
-            self.rules.follow(&events, at);
+            self.rules.follow(&before, [], &events, &self.state);
         }
         if !events.is_empty() && replayed_seed().is_some() {
             println!("{} ms: {:?}\n  {events:?}", at.0, batch.commands);
@@ -216,10 +220,22 @@ impl Cluster {
             address: Arc::from("localhost:1"),
             offer: Offer::Dynamic { total, slot_profile: size(1, 0) },
             labels: Labels::new(),
-            capabilities: Capabilities::default(),
+            capabilities: Capabilities {
+                launchers: [Name::new(LAUNCHER).unwrap()].into(),
+                ..Capabilities::default()
+            },
             resumes: None,
         })
         .unwrap();
+    }
+
+    /// The process of an allocation exits. The scheduler does not run yet.
+    pub fn exit(&mut self, allocation: AllocationId, code: i32) {
+        let id = self.state.allocations().get(&allocation).unwrap().task_manager.clone();
+        let epoch = self.state.task_managers().get(&id).unwrap().epoch;
+        let exited = vec![(allocation, Exit { code: Some(code), ..Exit::default() })];
+        self.apply(Command::Report { id, epoch, started: vec![allocation], failed: Vec::new(), exited })
+            .unwrap();
     }
 
     pub fn lose(&mut self, id: &str) {

@@ -12,12 +12,13 @@ mod exact;
 mod explain;
 mod fleets;
 mod gangs;
+mod launched;
 mod limits;
 mod optimal;
 mod order;
 mod preemption;
 mod properties;
 mod reservations;
-#[path = "../../support/sharing_rules.rs"]
+#[path = "../../support/sharing_rules/mod.rs"]
 mod rules;
 mod shares;

@@ -12,34 +12,51 @@ use super::cluster::*;
 use super::draw::Draw;
 use super::rules::{Case, deadlocked_gangs, unused_kept};
 
-const LEAVES: [&str; 5] = ["a", "b", "c", "x", "y"];
-const JOBS: [&str; 7] = ["j0", "j1", "j2", "j3", "j4", "j5", "j6"];
+pub const LEAVES: [&str; 5] = ["a", "b", "c", "x", "y"];
+pub const JOBS: [&str; 7] = ["j0", "j1", "j2", "j3", "j4", "j5", "j6"];
 
-/// Runs `run` for each seed. Each of `cases` must occur in a tenth of the seeds.
-fn for_seeds(cases: &[Case], run: impl Fn(&mut Draw) -> Cluster) {
+/// Runs `run` for each seed. Each of `cases` must occur in a tenth of the seeds. Where those are of D1 or P2, the
+/// rule must judge at least a fifth of its cases.
+pub fn for_seeds(cases: &[Case], run: impl Fn(&mut Draw) -> Cluster) {
     let seeds = std::env::var("SLOTKEEPER_SHARING_SEEDS").map_or(20, |seeds| seeds.parse().unwrap());
     let (mut seen, mut failed) = (BTreeMap::<Case, u64>::new(), Vec::new());
+    let mut totals = BTreeMap::<Case, u64>::new();
     for seed in replayed_seed().map_or(0..seeds, |seed| seed..seed + 1) {
         match catch_unwind(AssertUnwindSafe(|| run(&mut Draw::new(seed)))) {
             Ok(cluster) => {
                 assert_eq!(cluster.state.violations(), [], "seed {seed}");
-                cluster.rules.seen.into_iter().for_each(|case| *seen.entry(case).or_default() += 1);
+                for (case, count) in cluster.rules.seen {
+                    *seen.entry(case).or_default() += 1;
+                    *totals.entry(case).or_default() += count;
+                }
             }
             Err(_) => failed.push(seed),
         }
     }
+    println!("{seeds} seeds saw {totals:?}");
     assert!(failed.is_empty(), "these seeds failed: {failed:?}");
     for case in cases.iter().filter(|_| replayed_seed().is_none()) {
         assert!(seen.get(case).is_some_and(|count| count * 10 >= seeds), "{case:?} is too rare: {seen:?}");
+        let (judged, skipped) = match case {
+            Case::ContestedGrant | Case::ContestedGrantAfterExit => {
+                (Case::ContestedGrant, Case::SkippedGrant)
+            }
+            Case::NeededVictims | Case::NeededVictimsAfterExit => (Case::NeededVictims, Case::SkippedVictims),
+            _ => continue,
+        };
+        assert!(
+            totals[&judged] * 4 >= totals.get(&skipped).copied().unwrap_or(0),
+            "too many are skipped: {totals:?}"
+        );
     }
 }
 
-fn count(draw: &mut Draw, from: u64, to: u64) -> u32 {
+pub fn count(draw: &mut Draw, from: u64, to: u64) -> u32 {
     u32::try_from(draw.within(from..=to)).unwrap()
 }
 
 /// 16 cores and 32 GiB. `a`, `b` and `c` are below the root, `x` and `y` below `team`. The guarantees fit the fleet.
-fn cluster(draw: &mut Draw, limit_percent: u64) -> Cluster {
+pub fn cluster(draw: &mut Draw, limit_percent: u64) -> Cluster {
     let mut queues = Vec::new();
     for name in ["a", "b", "c", "team", "x parent=team", "y parent=team"] {
         let guaranteed = if name == "team" { 6 } else { draw.within(1..=3) };
@@ -58,7 +75,7 @@ fn cluster(draw: &mut Draw, limit_percent: u64) -> Cluster {
 }
 
 /// Elastic demand, a gang, or a gang of two requirements, of slots with up to `cores_max` cores.
-fn requirements(draw: &mut Draw, cores_max: u64) -> Vec<Requirement> {
+pub fn requirements(draw: &mut Draw, cores_max: u64) -> Vec<Requirement> {
     let (min, more, cores) = (count(draw, 1, 3), count(draw, 0, 4), draw.within(1..=cores_max));
     let lines = match draw.index(4) {
         0 => vec![slots(min, min + more)],
@@ -81,7 +98,7 @@ fn change_a_job(cluster: &mut Cluster, draw: &mut Draw, cores_max: u64) {
     }
 }
 
-fn preempting(draw: &mut Draw, limit_percent: u64) -> Cluster {
+pub fn preempting(draw: &mut Draw, limit_percent: u64) -> Cluster {
     let mut cluster = cluster(draw, limit_percent);
     cluster.preempt(Preemption::On, *draw.one_of(&[0, 2]));
     let preemption_slots_max = Some(*draw.one_of(&[1, 3, 100]));

@@ -2,12 +2,19 @@
 //!
 //! The checker replays each round on a copy of the state, so it needs nothing from the scheduler. The
 //! scheduler's tests and the simulation both use it. Reservations, claims, waiting requests and the blocklist
-//! are not in the log, so D1 and P2 skip the decisions that those could explain. `seen` has the judged cases.
+//! are not in the log, so the rules skip the decisions that those could explain, for as long as they may last.
+//! `seen` counts the judged and the skipped cases.
+
+mod claims;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use slotkeeper::domain::quota::LimitKind;
 use slotkeeper::domain::*;
+use slotkeeper::testing::{Operation, Round, Step, apply_step};
+
+use self::claims::Claims;
 
 /// More than a first failed start keeps a TaskManager on the leader's blocklist. Each further one doubles it.
 const BLOCKLIST_MS: u64 = 2_000;
@@ -37,47 +44,60 @@ pub enum Case {
     GangPreempted,
     /// G2: an incomplete gang gave its slots to another.
     GangDissolved,
+    /// D1: as `ContestedGrant`, for a job of which a process has exited.
+    ContestedGrantAfterExit,
+    /// B3: as `Reclaim`, from a queue with such a job.
+    ReclaimAfterExit,
+    /// P2: as `NeededVictims`, while such a job lacks slots.
+    NeededVictimsAfterExit,
+    /// P1, P3: as `FurtherPreemption`, after a batch has changed in between.
+    FurtherPreemptionOfBatch,
+    /// D1 did not judge a contested grant.
+    SkippedGrant,
+    /// P2 did not judge a preemption, because of a claim, a request or the blocklist.
+    SkippedVictims,
 }
 
 #[derive(Default)]
 pub struct Rules {
-    pub seen: BTreeSet<Case>,
-    /// Jobs that have sent a request, and jobs that may have claimed room.
-    requesters: BTreeSet<JobId>,
-    askers: BTreeSet<JobId>,
-    /// Jobs with a failed process. Each may claim free room while it waits to restart.
-    crashed: BTreeSet<JobId>,
+    pub seen: BTreeMap<Case, u64>,
+    claims: Claims,
     failed_starts: BTreeMap<(TaskManagerId, JobId), u32>,
     blocklist_until: LogicalTime,
     /// Since the last change from outside: the slots taken for each job since it last got one, and each preemption with what all jobs held then.
     taken: BTreeSet<(JobId, TaskManagerId, u32)>,
     preemptions: BTreeSet<(JobId, Vec<(u64, usize)>)>,
+    has_batch_changed: bool,
 }
 
 impl Rules {
     /// The job may have demand that the state does not show.
     pub fn note_request(&mut self, job: &JobId) {
-        self.requesters.insert(job.clone());
+        self.claims.note_request(job);
         self.note_outside_change();
     }
 
     fn note_outside_change(&mut self) {
         self.taken.clear();
         self.preemptions.clear();
+        self.has_batch_changed = false;
     }
 
     /// Checks a round that is applied to `state`.
-    pub fn check(&mut self, state: &State, batch: &Batch) {
+    pub fn check(&mut self, state: &State, decided: &Round) {
         let mut state = state.clone();
-        let mut round = state.begin_round(batch.session, batch.at);
-        for (index, keyed) in batch.commands.iter().enumerate() {
-            for step in steps(&state, keyed) {
+        let mut round = state.begin_round(decided.session, decided.at);
+        self.claims.follow(&state, &[], &state);
+        for (index, whole) in decided.steps.iter().enumerate() {
+            for step in slot_by_slot(&state, whole) {
                 let (before, known) = (state.clone(), round.events().len());
-                state.apply_command(&mut round, &step);
-                self.check_step(&before, &step.command, &round.events()[known..], &state);
+                let outcome = apply_step(&mut state, &mut round, &step);
+                let events = &round.events()[known..];
+                self.check_step(&before, step.operation.released(), events, &state);
+                self.follow(&before, [(&step, &outcome)], events, &state);
             }
-            if let Command::Fulfil(Fulfil { job: id, requirement, .. }) = &keyed.command {
-                let next = batch.commands.get(index + 1).map(|next| &next.command);
+            if let Some(Command::Fulfil(Fulfil { job: id, requirement, .. })) = whole.operation.released() {
+                let next = decided.steps.get(index + 1).and_then(|next| next.operation.released());
                 let goes_on = matches!(next, Some(Command::Fulfil(next)) if next.job == *id);
                 let job = job_of(&state, id);
                 if job.requirements[requirement].requirement.min > 0 && !is_whole(job) {
@@ -89,11 +109,32 @@ impl Rules {
     }
 
     fn saw(&mut self, case: Case) {
-        self.seen.insert(case);
+        *self.seen.entry(case).or_default() += 1;
     }
 
-    /// Takes in the events of a record that is not checked.
-    pub fn follow(&mut self, events: &[Event], now: LogicalTime) {
+    /// Takes in steps with their outcomes and events, without checking them.
+    pub fn follow<'a>(
+        &mut self,
+        before: &State,
+        steps: impl IntoIterator<Item = (&'a Step, &'a Outcome)>,
+        events: &[Event],
+        after: &State,
+    ) {
+        for (step, outcome) in steps {
+            let is_undecided =
+                matches!(*outcome.result, Err(Rejection::StaleSession | Rejection::StaleDecision(_)));
+            match step.operation.released().filter(|_| !is_undecided && !outcome.replayed) {
+                Some(Command::Allocate(answer)) => self.claims.note_answer(&answer.job),
+                Some(Command::Revoke { for_job, .. }) => self.claims.note_preemption(for_job, after.now()),
+                _ => {}
+            }
+        }
+        self.claims.follow(before, events, after);
+        self.follow_changes(events, after.now());
+    }
+
+    /// Forgets the preemptions so far at each event that they did not cause and that changes demand or supply.
+    fn follow_changes(&mut self, events: &[Event], now: LogicalTime) {
         for event in events {
             match event {
                 // Kept work may end long after the change that moved it.
@@ -114,31 +155,33 @@ impl Rules {
                     *earlier = (*earlier + 1).min(8);
                     self.note_outside_change();
                 }
-                // The job may now claim its own room.
-                Event::AllocationEnded { job, reason: EndReason::Exited { exit, .. }, .. } => {
-                    self.crashed.extend((exit.code != Some(0)).then(|| job.clone()));
-                    self.askers.insert(job.clone());
-                    self.note_outside_change();
-                }
-                // A move claims the room for its replacement.
-                Event::AllocationMoving(step) => {
-                    self.askers.insert(step.job.clone());
-                    self.note_outside_change();
-                }
-                Event::AllocationActive { .. } | Event::AllocationRevoking { .. } | Event::Election(_) => {}
+                Event::BatchChanged { .. } => self.has_batch_changed |= !self.preemptions.is_empty(),
+                // A new leader has lost the waiting requests.
+                Event::SessionBegan { .. } if !self.claims.has_any_request() => {}
+                Event::AllocationEnded { reason: EndReason::GangStopped(_), .. }
+                | Event::AllocationActive { .. }
+                | Event::AllocationRevoking { .. }
+                | Event::Election(_)
+                | Event::Token(_)
+                | Event::JobForgotten { .. }
+                | Event::KeptCordonChanged { .. }
+                | Event::NodeIdMinted { .. } => {}
                 _ => self.note_outside_change(),
             }
         }
     }
 
-    fn check_step(&mut self, before: &State, command: &Command, events: &[Event], after: &State) {
-        self.follow(events, after.now());
+    fn check_step(&mut self, before: &State, command: Option<&Command>, events: &[Event], after: &State) {
         if let Some(Event::AllocationGranted { job, .. }) = events.first() {
             self.check_limits(before, job_of(after, job), after);
         }
         match command {
-            Command::Fulfil(fulfil) => self.check_order(before, fulfil),
-            Command::Revoke { allocations, for_job, cause, .. } => {
+            Some(Command::Fulfil(fulfil)) => {
+                self.claims.note_decision(before, &fulfil.job);
+                self.check_order(before, fulfil)
+            }
+            Some(Command::Revoke { allocations, for_job, cause, .. }) => {
+                self.claims.note_decision(before, for_job);
                 self.check_revocation(before, for_job, allocations, *cause)
             }
             _ => {}
@@ -182,9 +225,6 @@ impl Rules {
 
     /// D1: no sibling leaf that is ahead could have used the slot.
     fn check_order(&mut self, state: &State, fulfil: &Fulfil) {
-        if self.askers.contains(&fulfil.job) || state.now() < self.blocklist_until {
-            return;
-        }
         let job = job_of(state, &fulfil.job);
         let (queue, line) = (&state.queues()[&job.queue], &job.requirements[&fulfil.requirement]);
         if line.requirement.min > 0 && !is_whole(job) && job.requirements.len() > 1 {
@@ -202,21 +242,29 @@ impl Rules {
                 && !has_devices(wanted)
                 && shape.slots_possible(wanted.profile.as_ref()) > 0
                 && room(state, rival, wanted.profile.as_ref()) > 0;
+            if !competes {
+                continue;
+            }
+            // Work with a time limit may pass a reservation.
+            let has_time_limit =
+                line.requirement.work.as_ref().is_some_and(|work| work.max_duration_ms.is_some());
             let is_bound_alike = wanted.profile == line.requirement.profile
-                && line.requirement.work.is_none()
+                && !has_time_limit
                 && job.priority <= rival.priority
                 && other.ceilings().next().is_none()
                 && queue.policy.lending_limit.is_empty();
-            if competes && (is_bound_alike || !self.may_be_reserved_against(state, rival)) {
-                let (own, others) = (rank(state, queue), rank(state, other));
-                assert!(
-                    own <= others,
-                    "D1: {} at {own:?} went before {} at {others:?}",
-                    job.queue,
-                    rival.queue
-                );
-                self.saw(Case::ContestedGrant);
+            let is_explained = self.claims.may_claim(state, &fulfil.job)
+                || self.claims.may_be_delayed(state, &pending.job)
+                || state.now() < self.blocklist_until
+                || (!is_bound_alike && self.may_be_reserved_against(state, rival));
+            if is_explained {
+                self.saw(Case::SkippedGrant);
+                continue;
             }
+            let (own, others) = (rank(state, queue), rank(state, other));
+            assert!(own <= others, "D1: {} at {own:?} went before {} at {others:?}", job.queue, rival.queue);
+            self.saw(Case::ContestedGrant);
+            self.claims.has_exited(&fulfil.job).then(|| self.saw(Case::ContestedGrantAfterExit));
         }
     }
 
@@ -225,7 +273,9 @@ impl Rules {
         let is_due = |other: &PendingRequirement| {
             other.priority.0 > job.priority || other.pending_since.after(delay_ms) <= state.now()
         };
-        !self.requesters.is_empty() || !self.askers.is_empty() || state.indexes().pending().iter().any(is_due)
+        self.claims.has_any_request()
+            || state.jobs().keys().any(|id| self.claims.may_claim(state, id))
+            || state.indexes().pending().iter().any(is_due)
     }
 
     fn check_revocation(
@@ -235,7 +285,6 @@ impl Rules {
         victims: &[AllocationId],
         cause: RevocationCause,
     ) {
-        self.askers.insert(id.clone());
         let stays = |slot: &&AllocationId| !victims.contains(slot) && !is_ending(slot_of(state, **slot));
         let mut units: BTreeMap<(&JobId, Option<AllocationId>), Vec<AllocationId>> = BTreeMap::new();
         for victim in victims {
@@ -314,22 +363,28 @@ impl Rules {
             let path = apart(&asker.queue, &job.queue);
             assert!(path.iter().any(is_guaranteed), "B3: {} reclaims without a guarantee", asker.queue);
             self.saw(Case::Reclaim);
+            let has_exited =
+                |(id, other): (&JobId, &Arc<Job>)| other.queue == job.queue && self.claims.has_exited(id);
+            state.jobs().iter().any(has_exited).then(|| self.saw(Case::ReclaimAfterExit));
         }
     }
 
     /// What the restarting jobs of a queue may have claimed. It counts as used, because no other job gets it.
     fn claimed(&self, state: &State, name: &QueueName, resource: &Resource) -> u64 {
-        let jobs = self.crashed.iter().filter_map(|id| state.jobs().get(id));
-        let amount = |line: &RequirementState| {
-            u64::from(line.pending()) * line.requirement.profile.clone().unwrap_or_default().amount(resource)
-        };
-        let within = jobs.filter(|job| state.is_within_queue(&job.queue, name));
-        within.flat_map(|job| job.requirements.values()).map(amount).sum()
+        let mut sum = 0;
+        for (id, job) in state.jobs().iter().filter(|(_, job)| state.is_within_queue(&job.queue, name)) {
+            for line in job.requirements.values() {
+                let each = line.requirement.profile.clone().unwrap_or_default().amount(resource);
+                sum += u64::from(self.claims.kept_slots(state, id, line)) * each;
+            }
+        }
+        sum
     }
 
     /// P1 and P3. A preemption that recurs with the same holdings would recur for ever.
     fn check_progress(&mut self, state: &State, id: &JobId, victims: &[AllocationId]) {
         (!self.preemptions.is_empty()).then(|| self.saw(Case::FurtherPreemption));
+        self.has_batch_changed.then(|| self.saw(Case::FurtherPreemptionOfBatch));
         let noticed =
             |job: &Job| job.allocations.iter().filter(|id| slot_of(state, **id).revocation.is_some()).count();
         let holdings = state.jobs().values().map(|job| (job.usage.slots, noticed(job))).collect();
@@ -343,17 +398,19 @@ impl Rules {
     /// P2: without any one victim, or gang of victims, the asker would get less.
     fn check_need(&mut self, state: &State, id: &JobId, units: &[Vec<AllocationId>]) {
         let job = job_of(state, id);
-        let may_claim = |other| other != id && state.jobs().get(other).is_some_and(|job| job.pending() > 0);
-        let is_known = !self.requesters.contains(id)
-            && state.now() >= self.blocklist_until
-            && !self.crashed.iter().any(may_claim);
-        let Some(profile) = only_profile(job).filter(|_| is_known) else { return };
+        let Some(profile) = only_profile(job) else { return };
+        let others = || state.jobs().iter().filter(|(other, _)| *other != id);
         // An earlier asker claims free room along with that of its victims.
-        let has_demand = |asker| may_claim(asker) || self.requesters.contains(asker);
-        if room(state, job, profile) > 0
-            && state.indexes().revoked().iter().any(|(asker, _)| has_demand(asker))
-        {
-            return;
+        let has_free_room = room(state, job, profile) > 0;
+        let takes_room = |other| {
+            self.claims.may_keep_free_room(state, other)
+                || (has_free_room && self.claims.may_claim(state, other))
+        };
+        let is_explained = self.claims.has_request(id)
+            || state.now() < self.blocklist_until
+            || others().any(|(other, _)| takes_room(other));
+        if is_explained {
+            return self.saw(Case::SkippedVictims);
         }
         let earlier = state.indexes().revoked().iter().filter(|(asker, _)| asker == id);
         let earlier: Vec<_> = earlier.map(|(_, victim)| *victim).collect();
@@ -371,6 +428,9 @@ impl Rules {
             );
         }
         self.saw(Case::NeededVictims);
+        let is_restarted =
+            |(other, job): (&JobId, &Arc<Job>)| self.claims.has_exited(other) && job.pending() > 0;
+        others().any(is_restarted).then(|| self.saw(Case::NeededVictimsAfterExit));
     }
 }
 
@@ -398,17 +458,17 @@ pub fn unused_kept(state: &State, name: &QueueName, resource: &Resource) -> u64 
 }
 
 /// A grant above the minimum is judged slot by slot.
-fn steps(state: &State, keyed: &KeyedCommand) -> Vec<KeyedCommand> {
-    match &keyed.command {
-        Command::Fulfil(fulfil)
+fn slot_by_slot(state: &State, step: &Step) -> Vec<Step> {
+    match &step.operation {
+        Operation::Released(Command::Fulfil(fulfil))
             if job_of(state, &fulfil.job).requirements[&fulfil.requirement].below_minimum() == 0 =>
         {
             let single =
                 |placement: &Placement| Fulfil { placements: vec![placement.clone()], ..fulfil.clone() };
             let commands = fulfil.placements.iter().map(single).map(Command::Fulfil);
-            commands.map(|command| KeyedCommand { key: None, command }).collect()
+            commands.map(|command| KeyedCommand { key: None, command }.into()).collect()
         }
-        _ => vec![keyed.clone()],
+        _ => vec![step.clone()],
     }
 }
 
