@@ -22,9 +22,8 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
 TOP=$PWD
 BUILT="${CARGO_TARGET_DIR:-$TOP/target}"
 export CARGO_TERM_COLOR="${CARGO_TERM_COLOR:-never}"
-# Incremental builds and debug information are of no use here and cost a quarter of the build time.
-export CARGO_INCREMENTAL="${CARGO_INCREMENTAL:-0}" CARGO_PROFILE_DEV_DEBUG="${CARGO_PROFILE_DEV_DEBUG:-false}"
-export CARGO_PROFILE_DEV_CODEGEN_UNITS="${CARGO_PROFILE_DEV_CODEGEN_UNITS:-4}"
+# An incremental build is of no use here, and writes gigabytes.
+export CARGO_INCREMENTAL="${CARGO_INCREMENTAL:-0}"
 export SLOTKEEPER_PROJECT="${SLOTKEEPER_PROJECT:-slotkeeper-ci}"
 # Not the default ports, which a developer's cluster may use.
 export SLOTKEEPER_PORT_1="${SLOTKEEPER_PORT_1:-27411}" SLOTKEEPER_PORT_2="${SLOTKEEPER_PORT_2:-27412}"

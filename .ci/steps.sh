@@ -22,7 +22,10 @@ step_tools() {
 # The full tier leaves the unit tests to the step `unit`.
 step_build-tests() {
   if [ "$TIER" = run ]; then
-    cargo test --locked --no-run
+    cargo build --locked
+    cargo test --locked --no-run --message-format json-render-diagnostics |
+      jq --slurp --exit-status 'any(.target.kind == ["lib"] and .target.name == "slotkeeper" and (.profile.test | not) and .fresh)' >/dev/null ||
+      { say "the tests do not build, or cargo test has compiled the library of cargo build again"; return 1; }
   else
     cargo build --locked --config "profile.dev.package.slotkeeper.opt-level=$TEST_OPT_LEVEL" --examples --test '*'
   fi
@@ -45,6 +48,8 @@ step_test() {
   seeded tests/run --locked "${arguments[@]}"
 }
 
+step_drills() { seeded tests/run --locked --test drills; }
+
 step_privileged() { seeded tests/run-privileged --locked; }
 
 # One after the other, because each uses all processors.
@@ -66,7 +71,7 @@ step_format() {
 step_lint() {
   cargo clippy --locked --all-targets -- -D warnings
   # `--all-targets` leaves out a test with `test = false`.
-  cargo clippy --locked --test privileged --test real-providers -- -D warnings
+  cargo clippy --locked --test drills --test privileged --test real-providers -- -D warnings
 }
 
 # The program without debug assertions, as users build it, and the laboratory, which is a workspace of its own.

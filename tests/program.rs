@@ -2,7 +2,6 @@
 
 mod bad_input;
 mod cli;
-mod drills;
 mod durability;
 mod failover;
 mod linearizability;
@@ -55,12 +54,11 @@ mod task_managers;
 #[path = "support/tokens.rs"]
 #[allow(dead_code)]
 mod tokens;
+#[path = "support/tutorial.rs"]
+mod tutorial;
 #[path = "../chaos/verdict.rs"]
 #[allow(dead_code)]
 mod verdict;
 #[path = "../chaos/workload.rs"]
 #[allow(dead_code)]
 mod workload;
-#[path = "providers/yarn_double.rs"]
-#[allow(dead_code)]
-mod yarn_double;

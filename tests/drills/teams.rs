@@ -4,8 +4,8 @@ use serde_json::{Value, json};
 
 use super::secured::{ADMIN, Secured, eventually};
 use crate::cluster::SETTLE;
-use crate::server::process::Running;
-use crate::server::tutorial;
+use crate::process::Running;
+use crate::tutorial;
 
 /// Puts the queues `red` and `blue` below `org`, and returns a token for each.
 pub fn teams(secured: &Secured) -> [String; 2] {
@@ -78,7 +78,8 @@ async fn work_runs_only_where_its_queue_may_and_has_a_token_until_it_ends() {
         .await;
     let own = std::fs::read_to_string(copy).unwrap();
     replace_leader(&mut secured).await;
-    assert_eq!(secured.json(&own, "GET /v1/jobs/child", &Value::Null).await["queue"], "red");
+    let child = secured.json(&own, "GET /v1/jobs/child", &Value::Null).await;
+    assert_eq!((&child["queue"], &child["owner"]), (&json!("red"), &json!("red")));
     assert_eq!(secured.status(0, &own, "GET /v1/jobs/blue", &Value::Null).await, 404);
 
     let both = secured.token("both --role tenant --queue blue --queue red");
@@ -120,6 +121,8 @@ async fn a_tenant_in_a_nested_queue_follows_the_tutorial() {
                 // Machines are the operator's part.
                 let token = if line.contains("task-manager") { ADMIN } else { red.as_str() };
                 let expected = expected.replace("default", "red").replace("127.0.0.1:", "127");
+                // A token gives its jobs an owner.
+                let expected = expected.replace("PENDING  CREATED", "PENDING  CREATED  OWNER  NAME");
                 eventually(command, async || {
                     let (status, printed) = typed(&secured, token, line);
                     let is_right = status == Some(i32::from(expected.starts_with("error:")))

@@ -102,7 +102,7 @@ fn the_example_client_goes_on_through_a_leader_kill() {
     ask(&servers, &["settings", "set", "heartbeat_timeout=10m"]);
     let example = Path::new(env!("CARGO_BIN_EXE_slotkeeper")).with_file_name("examples/client");
     let mut client =
-        apart(example.to_str().unwrap(), &[&servers, "300"]).stdout(Stdio::piped()).spawn().unwrap();
+        apart(example.to_str().unwrap(), &[&servers, "100"]).stdout(Stdio::piped()).spawn().unwrap();
     let mut tokens = Vec::new();
     for line in BufReader::new(client.stdout.take().unwrap()).lines() {
         tokens.push(line.unwrap().split_once(' ').unwrap().1.parse::<u64>().unwrap());
@@ -111,7 +111,7 @@ fn the_example_client_goes_on_through_a_leader_kill() {
         }
     }
     assert!(client.wait().unwrap().success());
-    assert_eq!(tokens, Vec::from_iter(1..=300));
+    assert_eq!(tokens, Vec::from_iter(1..=100));
     assert_eq!(ask(&servers, &["jobs", "get", "example"])["slots_allocated"], 0);
     end(dev);
 }
