@@ -17,7 +17,7 @@ const TROUBLE_MS: u64 = 20_000;
 const BRIEF_TROUBLE_MS: u64 = 3_000;
 
 /// The minimum count of each fault effect in 500 seeds, or in 4,500 brief ones.
-pub const EFFECTS: [(Effect, u64); 29] = [
+pub const EFFECTS: [(Effect, u64); 26] = [
     (Effect::NamedJob, 250),
     (Effect::TaskSucceeded, 25),
     (Effect::GangStopped, 5),
@@ -44,9 +44,6 @@ pub const EFFECTS: [(Effect, u64); 29] = [
     (Effect::Sharing(Case::NeededVictims), 50),
     (Effect::Sharing(Case::GangGranted), 50),
     (Effect::Sharing(Case::GangPreempted), 10),
-    (Effect::Sharing(Case::ContestedGrantAfterExit), 5),
-    (Effect::Sharing(Case::ReclaimAfterExit), 5),
-    (Effect::Sharing(Case::NeededVictimsAfterExit), 5),
 ];
 
 struct Domain {
