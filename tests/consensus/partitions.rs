@@ -4,7 +4,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use slotkeeper::consensus::{BarrierError, Bootstrap, ProposeError, RequestMembership, StopReason};
+use slotkeeper::consensus::{
+    BarrierError, Bootstrap, MembershipError, ProposeError, RequestMembership, Status, StopReason,
+};
+use tokio::task::JoinHandle;
 
 use super::cluster::{
     Cluster, CountingMinter, Node, Place, Settings, TIMING, record, session, until, until_true,
@@ -253,14 +256,12 @@ async fn a_removed_leader_whose_log_reaches_further_than_what_was_decided_withou
     assert!(results.await.unwrap().iter().all(Result::is_err), "nothing of it was acknowledged");
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_change_of_the_voters_that_its_leader_could_not_finish_is_finished_by_the_next() {
-    let (mut cluster, switch) = of_three().await;
-    let old = cluster.leader().await;
+/// Adds a learner, and returns its id.
+async fn add_learner(cluster: &mut Cluster, switch: &Switch, leader: usize) -> u64 {
     let (place, listener) = Place::new().await;
     let settings = Settings { transport: switch.transport(&place.peer_addr), ..Settings::default() };
     let minter = Arc::new(CountingMinter::default());
-    let leading = cluster.node(old).consensus.clone();
+    let leading = cluster.node(leader).consensus.clone();
     leading.set_node_id_minter(minter);
     let (api_addr, peer_addr) = (place.api_addr.clone(), place.peer_addr.clone());
     let request: RequestMembership = Arc::new(move || {
@@ -274,31 +275,68 @@ async fn a_change_of_the_voters_that_its_leader_could_not_finish_is_finished_by_
     cluster.places.push(place);
     cluster.nodes.push(Some(learner));
     cluster.agree().await;
-    // Delays and then drops the answers to the leader, so that it starts the change but never sees it commit.
-    let own = cluster.places[old].peer_addr.clone();
-    for peer in addresses(&cluster) {
-        switch.delay_answers(&own, &peer, TIMING.lease() / 2);
+    id
+}
+
+/// Delays the answers to the leader, so that a follower has an entry long before it commits. Until the
+/// returned task is aborted, answers to its proposals keep the lease.
+fn delay_commits(cluster: &Cluster, switch: &Switch, leader: usize) -> JoinHandle<()> {
+    for peer in addresses(cluster) {
+        switch.delay_answers(&cluster.places[leader].peer_addr, &peer, TIMING.lease() / 2);
     }
+    let proposing = cluster.node(leader).consensus.clone();
+    tokio::spawn(async move {
+        loop {
+            drop(proposing.propose(record(4_000)));
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_promotion_that_its_leader_could_not_commit_is_committed_by_the_next() {
+    let (mut cluster, switch) = of_three().await;
+    let old = cluster.leader().await;
+    let id = add_learner(&mut cluster, &switch, old).await;
+    let proposing = delay_commits(&cluster, &switch, old);
     let consensus = cluster.node(old).consensus.clone();
     let promoting = tokio::spawn(async move { consensus.promote(id).await });
-    let followers: Vec<&Node> =
-        (0..3).filter(|place| *place != old).map(|place| cluster.node(place)).collect();
-    let has_begun = |node: &&Node| node.consensus.status().voters().any(|voter| voter == id);
-    // One follower's answer could commit the change, so the cut must not wait for the second follower.
-    until_true("the change has reached a follower", || followers.iter().any(has_begun)).await;
-    for other in addresses(&cluster).iter().filter(|other| **other != own) {
-        switch.cut(other, &own);
+    let is_voter = |place| cluster.node(place).consensus.status().voters().any(|voter| voter == id);
+    until_true("the change has reached the others", || (0..3).all(is_voter)).await;
+    let own = &cluster.places[old].peer_addr;
+    for other in addresses(&cluster).iter().filter(|other| *other != own) {
+        switch.cut(other, own);
     }
+    proposing.abort();
     let new = another_leader(&cluster, old).await;
-    let status = cluster.node(new).consensus.status();
-    assert!(
-        status.voters().any(|voter| voter == id),
-        "the change did not reach the others before the cut: {status:?}"
-    );
-    cluster.status_when(new, "the change is finished", |status| !status.is_changing_voters).await;
     assert_eq!(cluster.node(new).consensus.status().voters().count(), 4);
     switch.heal();
-    assert!(promoting.await.unwrap().is_err());
+    // One more voter is a single entry. The old leader learns that it was committed, unless it has given up.
+    let promoted = promoting.await.unwrap();
+    assert!(matches!(promoted, Ok(_) | Err(MembershipError::Unknown)), "{promoted:?}");
+    cluster.apply(record(5_000)).await;
+    cluster.agree().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_change_of_the_voters_that_its_leader_could_not_finish_is_finished_by_the_next() {
+    let (mut cluster, switch) = of_three().await;
+    let old = cluster.leader().await;
+    let id = add_learner(&mut cluster, &switch, old).await;
+    let (follower, lost) = ((old + 1) % 3, cluster.kill((old + 2) % 3));
+    let proposing = delay_commits(&cluster, &switch, old);
+    let consensus = cluster.node(old).consensus.clone();
+    let replacing = tokio::spawn(async move { consensus.replace(id, lost).await });
+    cluster.status_when(follower, "it has the joint configuration", |status| status.is_changing_voters).await;
+    proposing.abort();
+    replacing.abort();
+    cluster.kill(old);
+    switch.heal();
+    cluster.restart(old).await;
+    let is_finished = |status: &Status| !status.is_changing_voters;
+    let status = cluster.status_when(follower, "the change is finished", is_finished).await;
+    let voters: Vec<u64> = status.voters().collect();
+    assert!(voters.len() == 3 && voters.contains(&id) && !voters.contains(&lost), "{status:?}");
     cluster.apply(record(5_000)).await;
     cluster.agree().await;
 }
