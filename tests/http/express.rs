@@ -327,7 +327,7 @@ async fn who_finds_no_room_is_turned_away_both_ways_and_told_when_to_come_again(
             others.push(other);
         }
         until_in_flight(&world.cluster, 1_024).await;
-        let refusal = world.ask(ALLOCATE, Some("k"), &json!({"slots": 1})).await;
+        let mut refusal = world.ask(ALLOCATE, Some("k"), &json!({"slots": 1})).await;
         assert_eq!(
             (&*refusal.status, &refusal.body["code"]),
             ("HTTP/1.1 429 Too Many Requests", &json!("overloaded"))
@@ -338,6 +338,9 @@ async fn who_finds_no_room_is_turned_away_both_ways_and_told_when_to_come_again(
         for _ in 0..3 {
             assert_eq!(world.raw.answer().await.status, refusal.status);
         }
+        // The revision depends on how the leader happened to batch the held requests.
+        let revision = refusal.headers.iter_mut().find(|line| line.starts_with("slotkeeper-revision:"));
+        revision.unwrap().truncate("slotkeeper-revision".len());
         refusals.push((refusal, world.counted().await));
     }
     assert_eq!(refusals[0], refusals[1]);
