@@ -60,8 +60,10 @@ impl Scheduler {
                     is_slots || now >= holder.since.after(delay_ms) || own.1.priority > ahead.1.priority;
                 is_due && !self.backlog.tree.precedes(state, (own.0, &own.1), (ahead.0, &ahead.1))
             };
+            // Work in a claim's room would make its notices look useless, and they would be withdrawn.
             let backfills = reservation
                 .start
+                .filter(|_| !reservation.is_claim)
                 .zip(demand.duration_ms)
                 .is_some_and(|(start, duration_ms)| now.after(duration_ms) <= start);
             match &reservation.scope {

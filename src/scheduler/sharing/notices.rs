@@ -1,6 +1,6 @@
 //! Keeps the notices in step with the claims that they serve, so that no victim ends in vain.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::claims::{Basis, Claim};
 use super::demand::{Ticket, gang_slots};
@@ -157,7 +157,10 @@ impl Scheduler {
         askers.first()?;
         let mut serving = self.begin_serving(state);
 
-        for claim in self.claims.clone().into_iter().filter(|claim| claim.basis != Basis::Workers) {
+        let mut claims: VecDeque<_> =
+            self.claims.iter().filter(|claim| claim.basis != Basis::Workers).cloned().collect();
+        let mut postponed = BTreeSet::new();
+        while let Some(claim) = claims.pop_front() {
             let job = self.backlog.get(claim.ticket)?.job.clone();
             if !claim.has_victims() || victims_for(state, &job).next().is_none() {
                 self.assume_served(inputs, &mut serving, &claim, &mut Vec::new());
@@ -168,6 +171,14 @@ impl Scheduler {
                 .then(|| self.assume_served(inputs, &mut serving, &claim, &mut units_of(state, &job)))
                 .flatten();
             let Some((slots, spared)) = served else {
+                // The state has no order of the claims, and this one may count on the victims of a later one.
+                let is_restored = claim.basis == Basis::Victims { is_restored: true };
+                if is_restored && askers.contains(&job) && askers.len() > 1 && postponed.insert(claim.ticket)
+                {
+                    self.add_claim(state, claim.clone());
+                    claims.push_back(claim);
+                    continue;
+                }
                 self.end_claim(state, claim.ticket);
                 if !self.has_claim_on_victims(&job) {
                     return Some(cancel(&job));

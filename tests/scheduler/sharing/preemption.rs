@@ -280,3 +280,31 @@ fn a_waiting_request_preempts_as_a_requirement_does() {
     cluster.wait(1);
     assert_eq!(cluster.held(["low", "high"]), [1, 3]);
 }
+
+#[test]
+fn short_work_does_not_backfill_the_room_of_a_claim() {
+    let mut cluster = Cluster::new(&[2], &["q"]);
+    cluster.preempt(Preemption::On, 10);
+    cluster.start("low", "q", 0, &[up_to(1)]);
+    cluster.start("high", "q", 1, &[gang(2)]);
+    cluster.wait(1);
+    cluster.start("short", "q", 0, &[up_to(1).lasting(3)]);
+    cluster.wait(10);
+    assert_eq!((cluster.held(["low", "high", "short"]), cluster.victims.len()), ([0, 2, 0], 1));
+}
+
+#[test]
+fn a_new_scheduler_keeps_notices_that_count_on_the_victims_of_another_job() {
+    for (first, second) in [("a", "z"), ("z", "a")] {
+        let mut cluster = Cluster::new(&[4], &["q"]);
+        cluster.preempt(Preemption::On, 10);
+        cluster.start("low", "q", 0, &[up_to(2).of(2, 0)]);
+        cluster.start(first, "q", 1, &[gang(1)]);
+        cluster.wait(1);
+        cluster.start(second, "q", 1, &[gang(1).of(3, 0)]);
+        cluster.wait(3);
+        cluster.restart_scheduler();
+        cluster.wait(8);
+        assert_eq!((cluster.held(["low", "a", "z"]), cluster.victims.len()), ([0, 1, 1], 2), "{first} first");
+    }
+}

@@ -420,6 +420,10 @@ impl Rules {
             room(&state, job_of(&state, id), profile).min(job.pending())
         };
         let with_all = gain(None);
+        // It may also need what the victims of an earlier asker leave over.
+        if with_all == 0 && state.indexes().revoked().iter().any(|(asker, _)| asker != id) {
+            return self.saw(Case::SkippedVictims);
+        }
         for spared in 0..units.len() {
             assert!(
                 gain(Some(spared)) < with_all,
