@@ -24,6 +24,7 @@ pub(super) fn cancel(job: &JobId) -> Decision {
 
 /// A forecast in which the claims are served one by one. Each sees its own victims and those of older claims,
 /// so that it cannot take what was freed for a newer one.
+#[derive(Clone)]
 struct Serving<'a> {
     future: Forecast,
     /// The jobs whose victims have yet to end.
@@ -166,15 +167,17 @@ impl Scheduler {
                 self.assume_served(inputs, &mut serving, &claim, &mut Vec::new());
                 continue;
             }
+            // The state has no order of the claims, and this one may count on the victims of a later one.
+            let is_restored = claim.basis == Basis::Victims { is_restored: true };
+            let may_go_last = is_restored && askers.contains(&job) && askers.len() > 1;
+            let before = (may_go_last && postponed.insert(claim.ticket)).then(|| serving.clone());
             let served = askers
                 .contains(&job)
                 .then(|| self.assume_served(inputs, &mut serving, &claim, &mut units_of(state, &job)))
                 .flatten();
             let Some((slots, spared)) = served else {
-                // The state has no order of the claims, and this one may count on the victims of a later one.
-                let is_restored = claim.basis == Basis::Victims { is_restored: true };
-                if is_restored && askers.contains(&job) && askers.len() > 1 && postponed.insert(claim.ticket)
-                {
+                if let Some(before) = before {
+                    serving = before;
                     self.add_claim(state, claim.clone());
                     claims.push_back(claim);
                     continue;
