@@ -142,6 +142,9 @@ impl Actor {
         self.start_with_lease();
         if let Some(launches) = &self.runner.launches {
             launches.settle(|id| self.state.slots.may_be_wanted(id));
+            if let Some(notices) = self.state.slots.notices() {
+                launches.pass_notices(notices, |id| self.state.slots.may_be_wanted(id));
+            }
         }
     }
 
@@ -169,7 +172,8 @@ impl Actor {
                 slots.disowned(epoch);
                 Vec::new()
             }
-            Message::Reported { epoch, report } => {
+            Message::Reported { epoch, report, ends } => {
+                slots.forget_ends(&ends);
                 slots.reported(epoch, report);
                 Vec::new()
             }
@@ -177,7 +181,7 @@ impl Actor {
                 self.runner.forget_start(id);
                 slots.start_finished(id, result)
             }
-            Message::Exited { id, exit } => slots.exited(id, exit),
+            Message::Ended { id, exit, details } => slots.ended(id, exit, details),
             Message::Expired { id } => slots.expired(id),
             Message::Displaced => self.displaced(),
             Message::StopFinished { id, result } => slots.stop_finished(id, result),
@@ -356,9 +360,11 @@ impl Actor {
         let slots = &self.state.slots;
         self.position.send_if_modified(|current| {
             let held = slots.accounted_for();
+            let report = slots.report();
             let position = Position {
                 registration: slots.registration(),
-                report: slots.report(),
+                ends: slots.ends_beside(&report),
+                report,
                 emptied: current.emptied
                     + u64::from(
                         (held.is_empty() && !current.held.is_empty())

@@ -161,12 +161,12 @@ fn program_of(command: &str) -> Option<&str> {
 
 /// Kills a command's process group unless the command succeeded. After a success, the remaining processes are
 /// the work itself.
-struct KillOnDrop {
+pub(super) struct KillOnDrop {
     group: Option<rustix::process::Pid>,
 }
 
 impl KillOnDrop {
-    fn of(child: &Child) -> Self {
+    pub(super) fn of(child: &Child) -> Self {
         let id = child.id().and_then(|id| i32::try_from(id).ok());
         Self { group: id.and_then(rustix::process::Pid::from_raw) }
     }

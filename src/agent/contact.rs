@@ -100,7 +100,7 @@ impl Contact {
                 }
                 Err(ClientError::Refused(problem)) if problem.code == ProblemCode::InvalidRequest => {
                     if is_refused_as_new(&problem) && drop_new_members(&mut registration) {
-                        debug!("registering without the members that a server of release 0.2 does not know");
+                        debug!("registering without the members that an older server does not know");
                     } else if let Some(earlier) = accepted.take().filter(|earlier| *earlier != registration) {
                         warn!(%problem, "the cluster refuses the reloaded configuration; registering as before");
                         registration = earlier;
@@ -232,19 +232,15 @@ impl Contact {
     pub(super) async fn send_reports(mut self) {
         let mut stuck = StuckReport::default();
         loop {
-            if self
-                .registered(|position| !position.report.is_empty() || stuck.is_due(position))
-                .await
-                .is_err()
-            {
+            if self.registered(|position| position.has_news() || stuck.is_due(position)).await.is_err() {
                 return;
             }
             let position = self.position.borrow().clone();
             let Some(registration) = position.registration else { continue };
             let (epoch, report) = (registration.epoch, &position.report);
             let news = match self.report(epoch, &position, &mut stuck).await {
-                Ok(()) if report.is_empty() => continue,
-                Ok(()) => Message::Reported { epoch, report: report.clone() },
+                Ok(()) if !position.has_news() => continue,
+                Ok(()) => Message::Reported { epoch, report: report.clone(), ends: position.ends.clone() },
                 Err(error) if disowns(&error) => Message::Disowned { epoch },
                 Err(error) => {
                     warn!(%error, cause = error.cause(), "a report is not taken");
@@ -255,8 +251,9 @@ impl Contact {
             if !self.tell(news).await {
                 return;
             }
-            let taken =
-                self.position.wait_for(|now| now.report != *report || now.registration != Some(registration));
+            let taken = self.position.wait_for(|now| {
+                now.report != *report || now.ends != position.ends || now.registration != Some(registration)
+            });
             let _ = tokio::time::timeout(PAUSE, taken).await;
         }
     }
@@ -284,10 +281,16 @@ impl Contact {
                 Err(error) => return Err(error),
             };
         }
-        if !position.report.is_empty() {
-            client.report_status(self.id(), &position.report.request(epoch)).await?;
+        if !position.has_news() {
+            return Ok(());
         }
-        Ok(())
+        match client.report_status(self.id(), &position.report.request(epoch, &position.ends)).await {
+            // A server of release 0.3 takes the rest, which says the same less exactly.
+            Err(ClientError::Refused(problem)) if is_refused_as_new(&problem) => {
+                client.report_status(self.id(), &position.report.request(epoch, &[])).await.map(drop)
+            }
+            answer => answer.map(drop),
+        }
     }
 
     /// Waits until there is a registration and `ready` holds.
@@ -304,11 +307,17 @@ impl Contact {
 fn is_refused_as_new(problem: &Problem) -> bool {
     let text = problem.to_string();
     text.contains("unknown")
-        && ["host", "enforces_limits", "resumes", "stop_graces"].iter().any(|member| text.contains(member))
+        && ["host", "enforces_limits", "resumes", "stop_graces", "problem", "ends"]
+            .iter()
+            .any(|member| text.contains(member))
 }
 
 /// Whether the registration had any.
 fn drop_new_members(registration: &mut task_managers::Registration) -> bool {
+    // A server of release 0.3 knows all but this one.
+    if registration.problem.take().is_some() {
+        return true;
+    }
     registration.enforces_limits.take().is_some()
         | registration.host.take().is_some()
         | registration.resumes.take().is_some()

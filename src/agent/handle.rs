@@ -12,6 +12,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use super::actor::{Actor, ActorState};
 use super::config::{AgentConfig, Surroundings};
 use super::contact::Contact;
+use super::health::{HealthCheck, Monitor};
 use super::hooks::{Hooks, NoHooks};
 use super::launch::{Adopted, LaunchConfig, LaunchSetupError, Launchers, Launches};
 use super::message::{Message, Position};
@@ -68,6 +69,7 @@ impl Agent {
             launch: None,
             devices: Vec::new(),
             queues: Vec::new(),
+            health_check: None,
         }
     }
 
@@ -107,7 +109,7 @@ impl Agent {
         launch: Option<LaunchConfig>,
         devices: Vec<Device>,
     ) -> Result<AgentHandle, LaunchSetupError> {
-        AgentBuilder { config, surroundings, hooks, launch, devices, queues: Vec::new() }.start().await
+        AgentBuilder { hooks, launch, devices, ..Self::builder(config, surroundings) }.start().await
     }
 }
 
@@ -120,6 +122,7 @@ pub struct AgentBuilder {
     launch: Option<LaunchConfig>,
     devices: Vec<Device>,
     queues: Vec<QueueName>,
+    health_check: Option<HealthCheck>,
 }
 
 impl AgentBuilder {
@@ -136,6 +139,10 @@ impl AgentBuilder {
     /// Keeps the agent for these queues and those below them.
     pub fn queues(self, queues: Vec<QueueName>) -> Self {
         Self { queues, ..self }
+    }
+
+    pub(crate) fn health_check(self, health_check: Option<HealthCheck>) -> Self {
+        Self { health_check, ..self }
     }
 
     /// The devices that the agent offers.
@@ -168,7 +175,7 @@ impl AgentBuilder {
         opened: Option<(Launches, Adopted)>,
         (messages, inbox): (mpsc::Sender<Message>, mpsc::Receiver<Message>),
     ) -> Result<AgentHandle, AgentStartError> {
-        let Self { config, surroundings, hooks, devices, queues, .. } = self;
+        let Self { config, surroundings, hooks, devices, queues, health_check, .. } = self;
         let socket = bind(&config).await?;
         let (launches, adopted) = opened.map(|(launches, adopted)| (Arc::new(launches), adopted)).unzip();
         let adopted = adopted.unwrap_or_default();
@@ -184,6 +191,10 @@ impl AgentBuilder {
         launches.iter().for_each(|launches| offer_launchers(&mut registration, launches));
         let id = registration.task_manager_id.clone();
         let registration = watch::Sender::new(registration);
+        let mut talking = JoinSet::new();
+        if let Some(monitor) = Monitor::new(health_check, launches.as_ref()) {
+            talking.spawn(monitor.begin(&registration).await.boxed());
+        }
         let contact = Contact {
             surroundings: surroundings.clone(),
             id,
@@ -191,7 +202,6 @@ impl AgentBuilder {
             messages: messages.clone(),
             position,
         };
-        let mut talking = JoinSet::new();
         talking.spawn(contact.clone().stay_registered().boxed());
         talking.spawn(contact.clone().follow_assignments().boxed());
         if let Some(launches) = &launches {

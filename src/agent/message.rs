@@ -4,9 +4,11 @@ use std::time::Instant;
 
 use uuid::Uuid;
 
+use super::launch::EndDetails;
 use super::report::Report;
 use super::slots::Registration;
 use crate::api::Problem;
+use crate::api::attempts::ProcessEnd;
 use crate::api::launch::Exit;
 use crate::api::task_managers::{AssignedAllocations, HeartbeatAnswer, StuckSlot, TaskManagerRegistered};
 
@@ -26,11 +28,11 @@ pub(super) enum Message {
     /// The cluster does not know registration `epoch` any more.
     Disowned { epoch: u64 },
     /// The cluster has taken a report.
-    Reported { epoch: u64, report: Report },
+    Reported { epoch: u64, report: Report, ends: Vec<ProcessEnd> },
     /// A start came to an end.
     StartFinished { id: Uuid, result: Result<(), String> },
-    /// A launched process has ended by itself.
-    Exited { id: Uuid, exit: Exit },
+    /// A launched process has ended.
+    Ended { id: Uuid, exit: Exit, details: EndDetails },
     /// A supervisor has killed a process at its deadline.
     Expired { id: Uuid },
     /// A stop came to an end.
@@ -50,6 +52,8 @@ pub(super) struct Position {
     pub(super) registration: Option<Registration>,
     /// What the cluster has yet to be told.
     pub(super) report: Report,
+    /// The ends of tasks that go with `report`.
+    pub(super) ends: Vec<ProcessEnd>,
     /// What heartbeats name as held.
     pub(super) held: Vec<Uuid>,
     /// Grows whenever the cluster may be waiting for a shorter `held`.
@@ -60,4 +64,10 @@ pub(super) struct Position {
     pub(super) stuck: Vec<StuckSlot>,
     /// How many registrations were answered. Two of them may have the same epoch.
     pub(super) registrations: u64,
+}
+
+impl Position {
+    pub(super) fn has_news(&self) -> bool {
+        !self.report.is_empty() || !self.ends.is_empty()
+    }
 }

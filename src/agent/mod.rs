@@ -16,6 +16,7 @@ mod config;
 mod contact;
 pub mod flink;
 mod handle;
+mod health;
 mod hooks;
 mod launch;
 mod lease;
@@ -33,6 +34,7 @@ mod work;
 pub use command_hooks::CommandHooks;
 pub use config::{AgentConfig, Surroundings, new_session_id};
 pub use handle::{Agent, AgentBuilder, AgentEnd, AgentHandle, AgentStartError};
+pub(crate) use health::HealthCheck;
 pub use hooks::{HookFailure, Hooks, NoHooks};
 #[cfg(fuzzing)]
 pub(crate) use launch::fuzzing;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use uuid::Uuid;
 
+use crate::api::attempts::ProcessEnd;
 use crate::api::ids::{AllocationId, Epoch};
 use crate::api::launch::Exit;
 use crate::api::task_managers::{ExitedAllocation, FailedAllocation, FailureCause, StatusReport};
@@ -44,7 +45,7 @@ impl Report {
     }
 
     /// The request that carries this report.
-    pub(super) fn request(&self, epoch: u64) -> StatusReport {
+    pub(super) fn request(&self, epoch: u64, ends: &[ProcessEnd]) -> StatusReport {
         let failed = self.failed.iter().map(|(id, GivenUp { cause, reason })| FailedAllocation {
             allocation_id: AllocationId(*id),
             reason: reason.clone(),
@@ -59,6 +60,7 @@ impl Report {
             allocation_ids: self.started.iter().copied().map(AllocationId).collect(),
             failed: failed.collect(),
             exited: exited.collect(),
+            ends: ends.to_vec(),
         }
     }
 }

@@ -19,10 +19,13 @@ use super::capacity::Amounts;
 use super::launch::Adopted;
 use super::report::{EXITS_MAX, GivenUp, Report};
 use super::work::{StopReason, Work};
+use crate::api::attempts::ProcessEnd;
 use crate::api::ids::AllocationId;
 use crate::api::launch::Exit;
+use crate::api::stop::StopNotice;
 use crate::api::task_managers::{FailureCause, StuckSlot};
 
+mod ends;
 mod reconcile;
 #[cfg(test)]
 mod tests;
@@ -104,6 +107,10 @@ pub struct Slots {
     given_up: BTreeMap<Uuid, GivenUp>,
     /// Desired work whose process has ended by itself.
     exited: BTreeMap<Uuid, Exit>,
+    /// The ends of tasks that the cluster has not taken yet, desired or not.
+    ends: BTreeMap<Uuid, ProcessEnd>,
+    /// Of desired work.
+    notices: BTreeMap<Uuid, StopNotice>,
     /// What the cluster has taken of the reports under this registration.
     acknowledged: Report,
     /// Whether work may start: there is a lease, and the TaskManager does not leave.
@@ -128,7 +135,7 @@ impl Slots {
             self.desired.insert(work.allocation_id, Arc::clone(&work));
             self.slots.insert(index, Slot { phase: Phase::Running(work), highest_token });
         }
-        self.exited.extend(adopted.exited);
+        adopted.exited.into_iter().for_each(|exited| self.note_end(exited, None));
         self.given_up.extend(adopted.expired.into_iter().map(|id| (id, lease_expired())));
     }
 
@@ -172,6 +179,7 @@ impl Slots {
         }
         self.desired = allocations.into_iter().map(|work| (work.allocation_id, Arc::new(work))).collect();
         let desired = &self.desired;
+        self.notices = desired.iter().filter_map(|(id, work)| Some((*id, work.task()?.notice?))).collect();
         self.given_up.retain(|id, _| desired.contains_key(id));
         self.exited.retain(|id, _| desired.contains_key(id));
         self.acknowledged.exited.retain(|id, _| desired.contains_key(id));
@@ -205,15 +213,6 @@ impl Slots {
                 vec![Effect::Stop(work, stopped)]
             }
         }
-    }
-
-    /// The launched process of a piece of work has ended by itself.
-    pub fn exited(&mut self, id: Uuid, exit: Exit) -> Vec<Effect> {
-        let effect = self.stop_ended(id, StopReason::Withdrawn);
-        if effect.is_some() {
-            self.exited.insert(id, exit);
-        }
-        effect.into_iter().collect()
     }
 
     /// A supervisor has killed a launched process at its deadline.
@@ -290,8 +289,9 @@ impl Slots {
     /// Makes [`Self::leave`] keep launched work for the next agent. False if there is no such work.
     pub(super) fn prepare_to_detach(&mut self) -> bool {
         let in_slots = self.slots.values().filter_map(|slot| slot.phase.work());
-        self.is_detaching =
-            !self.exited.is_empty() || in_slots.chain(self.desired.values()).any(|work| work.is_launched());
+        self.is_detaching = !self.exited.is_empty()
+            || !self.ends.is_empty()
+            || in_slots.chain(self.desired.values()).any(|work| work.is_launched());
         self.is_detaching
     }
 
@@ -299,6 +299,11 @@ impl Slots {
     pub(super) fn unfinished(&self) -> usize {
         let works = self.slots.values().filter_map(|slot| slot.phase.work());
         works.filter(|work| !(self.is_detaching && work.is_launched())).count()
+    }
+
+    /// The notices in the list of the current registration.
+    pub(super) fn notices(&self) -> Option<&BTreeMap<Uuid, StopNotice>> {
+        self.registration.map(|_| &self.notices)
     }
 
     /// Whether the cluster may still have this allocation here.
@@ -362,7 +367,9 @@ impl Slots {
         let mut ids = self.occupying();
         let failed = self.given_up.keys().filter(|id| !self.acknowledged.failed.contains_key(id));
         let exited = self.exited.keys().filter(|id| !self.acknowledged.exited.contains_key(id));
-        let unreported: Vec<Uuid> = failed.chain(exited).filter(|id| !ids.contains(id)).copied().collect();
+        let unreported = failed.chain(exited).chain(self.ends.keys());
+        let unreported: std::collections::BTreeSet<Uuid> =
+            unreported.filter(|id| !ids.contains(id)).copied().collect();
         ids.extend(unreported);
         ids
     }

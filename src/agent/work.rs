@@ -2,9 +2,9 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use serde::Serialize;
+use serde::{Deserialize as _, Serialize};
 use uuid::Uuid;
 
 use crate::api::allocations::{Allocation, AllocationState};
@@ -12,12 +12,14 @@ use crate::api::batches::Task;
 use crate::api::devices::DeviceShare;
 use crate::api::launch::Launch;
 use crate::api::resources::Profile;
-use crate::api::units::DurationText;
+use crate::api::units::{DurationText, Timestamp};
 
 /// The kind of device that `CUDA_VISIBLE_DEVICES` names.
 pub(super) const GPU: &str = "gpu";
 /// The member that an agent with GPUs adds to the document of work that has none.
 const HIDES_GPUS: &str = "hides_gpus";
+/// The most time between a grant and its start. With more, this machine's clock differs from the servers'.
+const START_DELAY_MAX: Duration = Duration::from_secs(60);
 
 /// One allocation that this TaskManager should run.
 #[derive(Debug, Clone, PartialEq)]
@@ -54,15 +56,52 @@ impl Work {
         else {
             return Vec::new();
         };
-        let variables = [
+        let mut variables = vec![
             ("RANK", index.to_string()),
+            // Each task is a node of its own, because it sees only the devices of its slot.
+            ("NODE_RANK", index.to_string()),
             ("WORLD_SIZE", count.to_string()),
-            // A process sees only the devices of its own slot.
-            ("LOCAL_RANK", "0".to_owned()),
             ("MASTER_ADDR", host),
             ("MASTER_PORT", port.to_string()),
         ];
-        variables.map(|(name, value)| (name.to_owned(), value)).into()
+        // With it, frameworks assume that a process for each GPU has been started, and start none themselves.
+        if self.gpus().len() <= 1 {
+            variables.push(("LOCAL_RANK", "0".to_owned()));
+        }
+        variables.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+    }
+
+    /// Refuses rank 0 if another program has its port. The next attempt gets another one.
+    pub(super) fn check_master_port(&self) -> Result<(), String> {
+        let port =
+            self.task().filter(|task| task.index == 0 && task.count > 1).and_then(|task| task.master_port);
+        let Some(port) = port else { return Ok(()) };
+        match std::net::TcpListener::bind((std::net::Ipv4Addr::UNSPECIFIED, port)) {
+            Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => {
+                Err(format!("another program listens on MASTER_PORT {port}"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Libraries would otherwise start a thread for each core of the machine. A job or a launcher may set its own.
+    pub(super) fn thread_count(&self) -> Option<(String, String)> {
+        let millis = self.profile.cpu_cores.millis;
+        (millis > 0).then(|| ("OMP_NUM_THREADS".to_owned(), (millis / 1000).max(1).to_string()))
+    }
+
+    /// The time from `now` until the time limit of a task.
+    pub(super) fn time_left(&self, now: SystemTime) -> Option<Duration> {
+        let limit = Duration::from_millis(self.task()?.max_duration?.ms);
+        let ends_at = self.document.get("revoke_at").and_then(|at| Timestamp::deserialize(at).ok());
+        let by_clock = ends_at.and_then(|at| {
+            SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(at.unix_ms))?.duration_since(now).ok()
+        });
+        Some(
+            by_clock
+                .filter(|left| (limit.saturating_sub(START_DELAY_MAX)..limit).contains(left))
+                .unwrap_or(limit),
+        )
     }
 
     /// How long the work may go on beyond the lease.

@@ -5,6 +5,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use utoipa::ToSchema;
 
 use super::allocations::Preference;
+use super::attempts::Attempt;
 use super::constraints::Constraint;
 use super::ids::{AllocationId, JobId, StrategyName, TaskManagerId};
 use super::launch::{Exit, Launch, OnDisconnect};
@@ -74,6 +75,14 @@ pub struct BatchRequest {
     /// `keep_for`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_disconnect: Option<OnDisconnect>,
+    /// The time between SIGTERM and SIGKILL, up to the launcher's `stop_grace_max`; missing is its `stop_grace`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub stop_grace: Option<DurationText>,
+    /// A signal for the first process, so long before `max_duration` and at the notice of a preemption or drain.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, example = "USR1@90s")]
+    pub signal: Option<super::stop::StopSignal>,
 }
 
 pub(crate) fn one() -> u32 {
@@ -98,6 +107,8 @@ impl BatchRequest {
             max_duration: None,
             devices: Default::default(),
             on_disconnect: None,
+            stop_grace: None,
+            signal: None,
         }
     }
 }
@@ -197,6 +208,44 @@ pub struct Batch {
     pub expires_at: Option<Timestamp>,
     /// The last 50 attempts that did not succeed, oldest first.
     pub failures: Vec<FailedAttempt>,
+    /// The machines that get no task for now, because tasks have failed there.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub avoided: Vec<AvoidedMachine>,
+    /// The lost machines that may still run tasks. Those start elsewhere only afterwards.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unreachable: Vec<UnreachableMachine>,
+    /// Attempts that left processes behind, which had to be killed.
+    #[serde(default)]
+    pub attempts_with_left_processes: u32,
+    /// The oldest records of attempts that the cluster has dropped for its budget.
+    #[serde(default)]
+    pub attempts_dropped: u64,
+}
+
+/// A machine that a batch keeps away from.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct AvoidedMachine {
+    /// The machine.
+    #[schema(value_type = String)]
+    pub task_manager_id: TaskManagerId,
+    /// When it gets another chance.
+    #[schema(value_type = String, format = DateTime)]
+    pub until: Timestamp,
+}
+
+/// A lost machine with tasks of a batch.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct UnreachableMachine {
+    /// The machine. Removing it ends the wait.
+    #[schema(value_type = String)]
+    pub task_manager_id: TaskManagerId,
+    /// The number of its tasks.
+    pub tasks: u32,
+    /// When they have surely stopped.
+    #[schema(value_type = String, format = DateTime)]
+    pub until: Timestamp,
 }
 
 /// An attempt that failed or was interrupted.
@@ -219,7 +268,7 @@ pub struct FailedAttempt {
     pub detail: Option<String>,
     /// How its process ended.
     pub exit: Option<Exit>,
-    /// Whether the cluster ended it, which uses up no retry.
+    /// Whether the cluster, an operator or its machine ended it, which uses up no retry.
     pub interrupted: bool,
     /// When it ended.
     #[schema(value_type = String, format = DateTime)]
@@ -245,6 +294,9 @@ pub struct BatchTask {
     pub task_manager_id: Option<TaskManagerId>,
     /// Why it has failed, for example `exit status 3`.
     pub cause: Option<String>,
+    /// Its newest attempt, running or ended; missing before the first, and if its record was dropped.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_attempt: Option<Attempt>,
 }
 
 /// The part that an allocation has in a batch or a ranked request.
@@ -268,6 +320,13 @@ pub struct Task {
     /// The upload that appears in its working directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub files_id: Option<String>,
+    /// Its time limit, counted from its grant.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub max_duration: Option<DurationText>,
+    /// Why it is going to be stopped. Only the lists for its TaskManager have it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub notice: Option<super::stop::StopNotice>,
 }
 
 impl Task {

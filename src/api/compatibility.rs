@@ -69,6 +69,8 @@ impl From<AllocationRequest> for SlotRequest {
             waiting_since_revision: None,
             ranks: false,
             files_id: None,
+            stop_grace: None,
+            signal: None,
         }
     }
 }
@@ -228,6 +230,7 @@ impl From<RegisterTaskManager> for Registration {
             stop_graces: BTreeMap::new(),
             host: None,
             resumes: None,
+            problem: None,
         }
     }
 }
@@ -247,7 +250,13 @@ pub struct Confirm {
 
 impl From<Confirm> for StatusReport {
     fn from(old: Confirm) -> Self {
-        Self { epoch: old.epoch, allocation_ids: old.allocation_ids, failed: old.failed, exited: Vec::new() }
+        Self {
+            epoch: old.epoch,
+            allocation_ids: old.allocation_ids,
+            failed: old.failed,
+            exited: Vec::new(),
+            ends: Vec::new(),
+        }
     }
 }
 

@@ -1,12 +1,12 @@
 //! JSON types for jobs.
 
 use serde::{Deserialize, Serialize};
-use utoipa::openapi::{ObjectBuilder, RefOr, Schema, Type};
-use utoipa::{PartialSchema, ToSchema};
+use utoipa::ToSchema;
 
 use super::resources::Used;
 use super::tolerant::{self, Fallback};
 use super::units::{DurationText, Timestamp};
+use super::view::view_of;
 use crate::domain::ids::{Epoch, JobId, JobMasterId, QueueName, RequirementVersion, Revision};
 
 /// The queue of a job that names none.
@@ -173,38 +173,15 @@ pub struct JobView {
     pub name: Option<String>,
 }
 
-impl std::ops::Deref for JobView {
-    type Target = Job;
+view_of!(JobView, job: Job, [
+    ("owner", String, "The name of the token that created it."),
+    ("name", String, "A text for people, which need not be unique."),
+]);
 
-    fn deref(&self) -> &Job {
-        &self.job
-    }
-}
-
-/// The schema `Job` with more properties, so that generated clients keep their type.
-impl PartialSchema for JobView {
-    fn schema() -> RefOr<Schema> {
-        let mut schema = Job::schema();
-        if let RefOr::T(Schema::Object(object)) = &mut schema {
-            for (member, description) in [
-                ("owner", "The name of the token that created it."),
-                ("name", "A text for people, which need not be unique."),
-            ] {
-                let text = ObjectBuilder::new().schema_type(Type::String).description(Some(description));
-                object.properties.insert(member.to_owned(), text.into());
-            }
-        }
-        schema
-    }
-}
-
-impl ToSchema for JobView {
-    fn name() -> std::borrow::Cow<'static, str> {
-        Job::name()
-    }
-
-    fn schemas(schemas: &mut Vec<(String, RefOr<Schema>)>) {
-        Job::schemas(schemas);
+impl Job {
+    /// Whether it has neither finished nor a batch that has ended.
+    pub(crate) fn is_active(&self) -> bool {
+        self.state == JobState::Running && self.batch.as_ref().is_none_or(|batch| !batch.status.is_final())
     }
 }
 

@@ -8,6 +8,7 @@
 //! pagination, and `objects` the strict parsing.
 
 pub mod allocations;
+pub mod attempts;
 pub mod batches;
 pub mod cluster;
 mod compatibility;
@@ -35,11 +36,13 @@ pub(crate) mod relay;
 pub mod requirements;
 pub mod resources;
 pub mod settings;
+pub mod stop;
 pub mod task_managers;
 pub mod tokens;
 mod tolerant;
 pub mod units;
 pub mod usage;
+mod view;
 
 /// The id types that the API types use.
 pub use crate::domain::ids;

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::view::view_of;
 use crate::domain::ids::Revision;
 
 /// TaskManagers by state.
@@ -49,6 +50,33 @@ pub struct Overview {
     /// The alarms of all members. With `consistency=stale`, a follower has only its own.
     #[serde(default)]
     pub alarms: Vec<Alarm>,
+}
+
+/// The overview, with the batches that have ended.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct OverviewView {
+    /// The other members.
+    #[serde(flatten)]
+    pub overview: Overview,
+    /// Those of `jobs` whose batch has ended.
+    #[serde(default)]
+    pub batches_ended: u64,
+    /// Those of `batches_ended` that have failed.
+    #[serde(default)]
+    pub batches_failed: u64,
+}
+
+view_of!(OverviewView, overview: Overview, [
+    ("batches_ended", Integer, "Those of `jobs` whose batch has ended."),
+    ("batches_failed", Integer, "Those of `batches_ended` that have failed."),
+]);
+
+impl OverviewView {
+    /// The jobs that hold or may get slots.
+    pub(crate) fn active_jobs(&self) -> u64 {
+        self.jobs.saturating_sub(self.batches_ended)
+    }
 }
 
 /// A condition that needs an operator.

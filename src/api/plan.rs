@@ -93,6 +93,8 @@ impl DryRun {
             waiting_since_revision: None,
             ranks: false,
             files_id: None,
+            stop_grace: None,
+            signal: None,
         };
         (self.job_id, request)
     }

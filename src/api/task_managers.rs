@@ -12,6 +12,7 @@ use super::objects::{object_only, unique_map};
 use super::resources::Profile;
 use super::tolerant::{self, Fallback};
 use super::units::{DurationText, Timestamp};
+use super::view::view_of;
 use crate::domain::ids::{
     AllocationId, Epoch, Generation, Name, Revision, TaskManagerId, TaskManagerSession,
 };
@@ -79,6 +80,9 @@ pub struct Registration {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schema(value_type = BTreeMap<String, String>)]
     pub stop_graces: BTreeMap<Name, DurationText>,
+    /// The check that it fails; cut after 256 bytes. It gets no new slots until it registers without one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
 }
 
 /// A new process takes over from earlier ones on the same machine. It keeps the named allocations, and
@@ -220,6 +224,9 @@ pub struct StatusReport {
     /// Launched processes that have ended. Their allocations end.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub exited: Vec<ExitedAllocation>,
+    /// The ends of tasks, also of those that were stopped; at most 10,000.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ends: Vec<super::attempts::ProcessEnd>,
 }
 
 /// The answer to a [`StatusReport`].
@@ -367,6 +374,22 @@ pub struct TaskManager {
     pub enforces_limits: Option<bool>,
 }
 
+/// One TaskManager, with the cause of its bad health.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct TaskManagerView {
+    /// The other members.
+    #[serde(flatten)]
+    pub task_manager: TaskManager,
+    /// Why all work, or the batches of some queues, keep away from it, and how that ends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
+}
+
+view_of!(TaskManagerView, task_manager: TaskManager, [
+    ("problem", String, "Why all work, or the batches of some queues, keep away from it, and how that ends."),
+]);
+
 /// Takes a TaskManager out of service gently.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
@@ -415,6 +438,8 @@ pub enum TaskManagerHealth {
     Suspect,
     /// It was lost or restarted repeatedly.
     Flapping,
+    /// It fails one of its own checks, or the tasks that others complete.
+    Unhealthy,
 }
 
 impl Fallback for TaskManagerHealth {
@@ -428,6 +453,7 @@ impl TaskManagerHealth {
             Self::Healthy => "healthy",
             Self::Suspect => "suspect",
             Self::Flapping => "flapping",
+            Self::Unhealthy => "unhealthy",
         }
     }
 }

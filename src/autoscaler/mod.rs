@@ -11,6 +11,7 @@
 
 mod cheapest;
 mod needs;
+mod orders;
 mod reconciler;
 mod scaler;
 

@@ -13,8 +13,8 @@ pub(super) struct Needs {
     pub(super) by_pool: BTreeMap<PoolName, Share>,
     /// Running and starting workers that demand is about to use.
     pub(super) claimed: BTreeSet<TaskManagerId>,
-    /// The jobs that need new workers.
-    pub(super) ordering: BTreeSet<JobId>,
+    /// The jobs that need new workers, and of which pools.
+    pub(super) ordering: BTreeMap<JobId, BTreeSet<PoolName>>,
 }
 
 /// What the demand needs of one pool.
@@ -69,7 +69,11 @@ impl Needs {
                     *since = Some(since.map_or(assigned.since, |known| known.min(assigned.since)));
                 }
                 if supplies[supply].starting.is_empty() {
-                    needs.ordering.insert(assigned.job.clone());
+                    needs
+                        .ordering
+                        .entry(assigned.job.clone())
+                        .or_default()
+                        .insert(supplies[supply].name.clone());
                 }
                 if !is_fixed {
                     Group::add(&mut groups, Group { part, eligible, slots: assigned.slots });

@@ -2,14 +2,15 @@
 //!
 //! - A call is made only for an intent that is committed, and any leader repeats it until its result is
 //!   committed too.
-//! - A worker is ended only when it is vacated.
+//! - A worker is ended only when it is vacated. Its unreachable work counts as stopped only when the provider no
+//!   longer lists it, because a provider can accept a stop that it cannot carry out.
 //! - A listed worker that the state does not have is an orphan, and is ended.
 //! - No call is made while the pools are paused.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::domain::pool::{WorkerPhase, is_vacated};
+use crate::domain::pool::{TERMINATING, WorkerPhase, is_vacated};
 use crate::domain::{LogicalTime, Name, PoolCommand, State, TaskManagerId, WorkerReport};
 
 /// Starts and stops in flight at one provider.
@@ -50,6 +51,12 @@ pub enum Observed {
     Failed(Arc<str>),
 }
 
+impl Observed {
+    fn is_terminating(&self) -> bool {
+        matches!(self, Self::Alive(Some(cause)) if &**cause == TERMINATING)
+    }
+}
+
 /// The workers of a list, which is empty for other calls, or the provider's error.
 pub type CallResult = Result<BTreeMap<String, Observed>, Arc<str>>;
 
@@ -61,7 +68,7 @@ pub struct Reconciler {
     paused: BTreeMap<Call, LogicalTime>,
     listed_at: BTreeMap<Name, LogicalTime>,
     orphans: BTreeSet<Call>,
-    /// Starting workers that a list has had, and since when the lists lack them.
+    /// Workers that a list has had, and since when the lists lack them.
     seen: BTreeMap<TaskManagerId, Option<LogicalTime>>,
 }
 
@@ -122,7 +129,9 @@ impl Reconciler {
         match (&call.action, result) {
             (Action::Start(id), Ok(_)) => report(Some(id.clone()), WorkerReport::Started(None)),
             (Action::Start(id), Err(cause)) => report(Some(id.clone()), WorkerReport::Failed(cause.clone())),
-            (Action::Stop(id), Ok(_)) => report(known(id), WorkerReport::Stopped),
+            (Action::Stop(id), Ok(_)) => {
+                report(known(id).filter(|id| !may_run_work(state, id)), WorkerReport::Stopped)
+            }
             (Action::Stop(id), Err(cause)) => {
                 report(known(id), WorkerReport::StopFailed(format!("it could not be ended: {cause}").into()))
             }
@@ -131,7 +140,12 @@ impl Reconciler {
                 let own =
                     state.pools().workers().iter().filter(|(_, worker)| worker.provider == call.provider);
                 own.filter_map(|(id, worker)| {
-                    let news = match listed.get(id.as_str())? {
+                    let Some(observed) = listed.get(id.as_str()) else {
+                        let has_ended = worker.phase == WorkerPhase::Stopping && may_run_work(state, id);
+                        return has_ended.then(|| PoolCommand::Report(id.clone(), WorkerReport::Stopped));
+                    };
+                    let news = match observed {
+                        _ if observed.is_terminating() => return None,
                         Observed::Failed(cause) if worker.phase < WorkerPhase::Stopping => {
                             WorkerReport::Failed(cause.clone())
                         }
@@ -150,8 +164,8 @@ impl Reconciler {
         }
     }
 
-    /// Reports the starting workers that their provider had and has no more. A worker that was never listed
-    /// is left to `start_timeout`, and a registered one to its lease, because its work may still run.
+    /// Reports the starting and the lost workers that their provider had and has no more. A worker that was
+    /// never listed is left to `start_timeout`, and one that still answers to its lease.
     pub(crate) fn vanished(
         &mut self,
         state: &State,
@@ -161,20 +175,22 @@ impl Reconciler {
     ) -> Vec<PoolCommand> {
         let (Action::List, Ok(listed)) = (&call.action, result) else { return Vec::new() };
         let workers = state.pools().workers();
-        self.seen.retain(|id, _| workers.get(id).is_some_and(|worker| worker.phase < WorkerPhase::Running));
-        let starting = workers
+        self.seen.retain(|id, _| workers.get(id).is_some_and(|worker| worker.phase < WorkerPhase::Stopping));
+        let own = workers
             .iter()
-            .filter(|(_, worker)| worker.provider == call.provider && worker.phase < WorkerPhase::Running);
+            .filter(|(_, worker)| worker.provider == call.provider && worker.phase < WorkerPhase::Stopping);
         let mut reports = Vec::new();
-        for (id, _) in starting {
-            if listed.contains_key(id.as_str()) {
+        for (id, worker) in own {
+            let is_starting = worker.phase < WorkerPhase::Running;
+            if listed.get(id.as_str()).is_some_and(|observed| !(is_starting && observed.is_terminating())) {
                 self.seen.insert(id.clone(), None);
-            } else if self
-                .seen
-                .get_mut(id)
-                .is_some_and(|since| now >= since.get_or_insert(now).after(MISSING_MS))
-            {
-                let cause = "the worker was removed from its provider before it registered";
+                continue;
+            }
+            let is_gone =
+                self.seen.get_mut(id).is_some_and(|since| now >= since.get_or_insert(now).after(MISSING_MS));
+            if is_gone && (is_starting || may_run_work(state, id)) {
+                let when = if is_starting { " before it registered" } else { "" };
+                let cause = format!("the worker was removed from its provider{when}");
                 reports.push(PoolCommand::Report(id.clone(), WorkerReport::Failed(cause.into())));
             }
         }
@@ -191,11 +207,12 @@ impl Reconciler {
                 let is_known = |id: &str| {
                     TaskManagerId::new(id).is_ok_and(|id| state.pools().workers().contains_key(&id))
                 };
-                let unknown = listed.iter().flat_map(BTreeMap::keys).filter(|id| !is_known(id));
-                self.orphans.extend(
-                    unknown
-                        .map(|id| Call { provider: call.provider.clone(), action: Action::Stop(id.clone()) }),
-                );
+                let unknown = (listed.iter().flatten())
+                    .filter(|(id, observed)| !is_known(id) && !observed.is_terminating());
+                self.orphans.extend(unknown.map(|(id, _)| Call {
+                    provider: call.provider.clone(),
+                    action: Action::Stop(id.clone()),
+                }));
             }
             // If the result was committed, the call is not due any more; if not, it must not be repeated at
             // full speed.
@@ -207,6 +224,11 @@ impl Reconciler {
             }
         }
     }
+}
+
+/// Whether the worker is lost with allocations, whose work may still run.
+fn may_run_work(state: &State, id: &TaskManagerId) -> bool {
+    state.task_managers().get(id).is_some_and(|known| known.is_lost() && !known.slots.is_empty())
 }
 
 /// The state keeps only the start of a long cause.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::needs::{Needs, Share};
+use super::orders::Orders;
 use crate::domain::pool::{Pool, Worker, WorkerPhase};
 use crate::domain::{
     AllocationPhase, Condition, Generation, Job, JobId, LogicalTime, PoolCommand, State, TaskManager,
@@ -23,6 +24,9 @@ pub struct Scaler {
     idle: IdleSince,
     /// Jobs that got workers after failed starts, and have started nothing since: how often, and when last.
     retried: BTreeMap<JobId, (u32, LogicalTime)>,
+    orders: Orders,
+    /// Since when each worker has been both unhealthy and empty.
+    unhealthy: BTreeMap<TaskManagerId, LogicalTime>,
 }
 
 /// The workers of one pool that are not stopping.
@@ -51,9 +55,10 @@ impl Scaler {
                 .get(job)
                 .is_some_and(|(tries, at)| now < at.after(RETRY_MS << (tries - 1).min(DOUBLINGS_MAX)))
         };
-        let needs =
-            outlook.provision(backs_off).map(|provision| Needs::of(state, &provision)).unwrap_or_default();
-        let mut commands = Vec::new();
+        self.orders.forget_served(state);
+        let provision = outlook.provision(backs_off, |job| self.orders.is_postponed(job, now));
+        let needs = provision.map(|provision| Needs::of(state, &provision)).unwrap_or_default();
+        let mut commands = self.replace_unhealthy(state, now);
         let mut censuses = self.count(outlook, &needs, &mut commands);
         let mut after = pools.last_worker();
         for (name, pool) in pools.all() {
@@ -74,9 +79,36 @@ impl Scaler {
             commands.extend(self.stops(pool, census, share, outlook.now));
         }
         if after > pools.last_worker() {
-            for job in needs.ordering.into_iter().filter(|job| outlook.blocklist.by(job).is_some()) {
-                let (tries, at) = self.retried.entry(job).or_default();
-                (*tries, *at) = (tries.saturating_add(1), now);
+            for (job, pools) in needs.ordering {
+                pools.into_iter().for_each(|pool| self.orders.note(job.clone(), pool, now));
+                if outlook.blocklist.by(&job).is_some() {
+                    let (tries, at) = self.retried.entry(job).or_default();
+                    (*tries, *at) = (tries.saturating_add(1), now);
+                }
+            }
+        }
+        commands
+    }
+
+    /// Gives up the workers that have been unhealthy and empty for their pool's `idle_timeout`.
+    fn replace_unhealthy(&mut self, state: &State, now: LogicalTime) -> Vec<PoolCommand> {
+        let earlier = std::mem::take(&mut self.unhealthy);
+        let mut commands = Vec::new();
+        for (id, health) in state.doubtful_machines().filter(|(_, health)| health.takes_no_work()) {
+            let is_empty = state.task_managers().get(id).is_some_and(|known| known.slots.is_empty());
+            let worker =
+                state.pools().workers().get(id).filter(|worker| worker.phase == WorkerPhase::Running);
+            let Some(pool) =
+                worker.filter(|_| is_empty).and_then(|worker| state.pools().all().get(&worker.pool))
+            else {
+                continue;
+            };
+            let since = earlier.get(id).copied().unwrap_or(now);
+            self.unhealthy.insert(id.clone(), since);
+            if now >= since.after(pool.config.idle_timeout_ms) {
+                let problem = health.problem.as_deref().unwrap_or("it fails tasks that others complete");
+                let cause = format!("the worker is unhealthy: {problem}");
+                commands.push(PoolCommand::Report(id.clone(), WorkerReport::Failed(cause.into())));
             }
         }
         commands
@@ -120,7 +152,13 @@ impl Scaler {
         censuses
     }
 
-    fn stops(&self, pool: &Pool, mut census: Census<'_>, share: Share, now: LogicalTime) -> Vec<PoolCommand> {
+    fn stops(
+        &mut self,
+        pool: &Pool,
+        mut census: Census<'_>,
+        share: Share,
+        now: LogicalTime,
+    ) -> Vec<PoolCommand> {
         let config = &pool.config;
         let load = census.held + share.waiting_slots;
         let is_due = |id: &TaskManagerId, worker: &Worker| {
@@ -143,6 +181,9 @@ impl Scaler {
 
             if active > config.max || (is_due(id, worker) && (is_surplus || !is_current(pool, worker))) {
                 stops.push(PoolCommand::StopIdle { id: id.clone(), generation: self.idle[id].0 });
+                if pool.failures > 0 {
+                    self.orders.note_unused(worker, now);
+                }
                 active -= 1;
                 spares -= usize::from(is_due(id, worker) && is_current(pool, worker));
             }
@@ -152,7 +193,7 @@ impl Scaler {
 }
 
 /// Whether work runs that was granted to the job after `since`.
-fn has_started(state: &State, job: &Job, since: LogicalTime) -> bool {
+pub(super) fn has_started(state: &State, job: &Job, since: LogicalTime) -> bool {
     let newest_first = job.allocations.iter().rev().filter_map(|id| state.allocations().get(id));
     newest_first.take_while(|slot| slot.granted_at > since).any(|slot| slot.phase == AllocationPhase::Active)
 }

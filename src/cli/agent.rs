@@ -75,6 +75,18 @@ pub(super) struct AgentVerb {
     /// Command that stops the work of a slot; the slot is free once it has succeeded
     #[arg(long, env = "SLOTKEEPER_ON_STOP", value_name = "COMMAND")]
     on_stop: Option<String>,
+    /// Command that checks this machine; while it fails, the agent gets no new work
+    #[arg(long, env = "SLOTKEEPER_HEALTH_CHECK", value_name = "COMMAND")]
+    health_check: Option<String>,
+    /// Time between two runs of the health check
+    #[arg(
+        long,
+        env = "SLOTKEEPER_HEALTH_INTERVAL",
+        value_name = "DURATION",
+        value_parser = DurationText::parse,
+        default_value = "30s"
+    )]
+    health_interval: DurationText,
     /// How long a command may take before it is killed
     #[arg(
         long,
@@ -274,6 +286,11 @@ async fn serve(
         .map_err(|error| Failure::new(Exit::Unavailable, format!("signals can not be received: {error}")))?;
     let mut agent =
         Agent::builder(config, surroundings).hooks(hooks).devices(devices).queues(verb.queues.clone());
+    agent = agent.health_check(verb.health_check.clone().map(|command| crate::agent::HealthCheck {
+        command,
+        interval: Duration::from_millis(verb.health_interval.ms),
+        time_limit: Duration::from_millis(verb.hook_timeout.ms),
+    }));
     if let Some(launch) = launch {
         agent = agent.launch(launch);
     }

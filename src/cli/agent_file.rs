@@ -49,6 +49,9 @@ struct LauncherKeys {
     #[serde(default)]
     env: BTreeMap<String, String>,
     stop_grace: Option<DurationText>,
+    stop_grace_max: Option<DurationText>,
+    #[serde(default)]
+    stop_first: bool,
     user: Option<String>,
     #[serde(default)]
     env_files: BTreeMap<String, std::path::PathBuf>,
@@ -231,6 +234,9 @@ fn launcher(mut keys: LauncherKeys) -> Result<Launcher, String> {
     }
     launcher.stop_grace =
         keys.stop_grace.map_or(launcher.stop_grace, |grace| Duration::from_millis(grace.ms));
+    launcher.stop_grace_max =
+        keys.stop_grace_max.map_or(launcher.stop_grace_max, |grace| Duration::from_millis(grace.ms));
+    launcher.stop_first = keys.stop_first;
     Ok(launcher)
 }
 

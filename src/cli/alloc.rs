@@ -143,6 +143,8 @@ pub(super) async fn run(alloc: &Alloc, context: &Context) -> Result<(), Failure>
         waiting_since_revision: None,
         ranks: false,
         files_id: None,
+        stop_grace: None,
+        signal: None,
         on_disconnect: alloc.process.on_disconnect(),
         devices: alloc.process.devices()?,
     };

@@ -7,6 +7,7 @@ use super::failure::Failure;
 use crate::api::devices::{DeviceAmount, DeviceRequest};
 use crate::api::ids::Name;
 use crate::api::launch::{Launch, OnDisconnect};
+use crate::api::stop::StopSignal;
 use crate::api::units::DurationText;
 
 /// What runs in the slots.
@@ -38,6 +39,19 @@ pub(super) struct LaunchOptions {
     /// Arguments that are appended to the launcher's command
     #[arg(last = true, value_name = "ARGS", requires = "launcher")]
     args: Vec<String>,
+}
+
+/// How the processes of `submit` and `run` are told to stop.
+#[derive(Debug, Clone, clap::Args)]
+#[command(next_help_heading = "Process")]
+pub(super) struct StopOptions {
+    /// Time between SIGTERM and SIGKILL, up to the launcher's stop_grace_max [default: its stop_grace]
+    #[arg(long, value_name = "DURATION", value_parser = DurationText::parse)]
+    pub(super) stop_grace: Option<DurationText>,
+    /// Signal for the first process, so long before `--max-duration` and at the notice of a preemption or drain;
+    /// for example `USR1@90s`
+    #[arg(long, value_name = "SIGNAL@DURATION", value_parser = StopSignal::parse)]
+    pub(super) signal: Option<StopSignal>,
 }
 
 impl LaunchOptions {

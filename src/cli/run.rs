@@ -10,10 +10,11 @@ use super::allocations::{end_reason, exit_text, reasons_text, stderr_text};
 use super::context::Context;
 use super::exit::{Exit, status_of_process};
 use super::failure::Failure;
-use super::launch_options::LaunchOptions;
+use super::launch_options::{LaunchOptions, StopOptions};
 use super::new_job::NewJob;
 use super::values;
 use crate::api::allocations::{Allocation, AllocationDetails, EndedAllocation, Release, SlotRequest};
+use crate::api::attempts::LEFT_PROCESSES;
 use crate::api::batches::InputFile;
 use crate::api::ids::{AllocationId, JobId};
 use crate::api::reasons::RefusalReasonCount;
@@ -60,6 +61,8 @@ pub(super) struct Run {
     #[command(flatten)]
     process: LaunchOptions,
     #[command(flatten)]
+    stop: StopOptions,
+    #[command(flatten)]
     rules: Rules,
 }
 
@@ -80,6 +83,8 @@ pub(super) async fn run(run: &Run, context: &Context) -> Result<ExitCode, Failur
         max_duration: run.process.max_duration,
         on_disconnect: run.process.on_disconnect(),
         devices: run.process.devices()?,
+        stop_grace: run.stop.stop_grace,
+        signal: run.stop.signal.clone(),
         ..SlotRequest::default()
     };
     run.new_job.create(&run.job, None, context).await?;
@@ -272,10 +277,13 @@ fn status(end: &EndedAllocation) -> u8 {
 }
 
 fn tell_failure(end: &EndedAllocation, context: &Context) {
+    let place = format!("{} on `{}`", end.allocation_id, end.task_manager_id);
     if status(end) == 0 {
+        if end.exit.as_ref().is_some_and(|exit| exit.stderr_tail.ends_with(LEFT_PROCESSES)) {
+            context.printer.talk(&format!("warning: {place} {}", super::batch::LEFT_BEHIND));
+        }
         return;
     }
-    let place = format!("{} on `{}`", end.allocation_id, end.task_manager_id);
     let text = match (&end.exit, &end.reason_detail) {
         (Some(exit), _) => format!("{place} ended with {}\n{}", exit_text(exit), exit.stderr_tail),
         (None, Some(detail)) => format!("{place} ended: {}: {detail}", end_reason(end)),

@@ -17,7 +17,7 @@ use super::members::list::members_table;
 use super::table::{Details, Table};
 use super::watch::{self, WatchOption};
 use crate::api::cluster::{Cluster, Member, Readiness};
-use crate::api::overview::Overview;
+use crate::api::overview::OverviewView;
 use crate::client::{Client, ClientError};
 
 /// The limit of all requests together, so that a health check ends before its caller's timeout.
@@ -42,7 +42,7 @@ struct Shown {
     ready: Option<Readiness>,
     cluster: Cluster,
     /// `None` if the server has not heard from a leader since it started.
-    overview: Option<Overview>,
+    overview: Option<OverviewView>,
 }
 
 pub(super) async fn run(status: &Status, context: &Context) -> Result<(), Failure> {
@@ -86,14 +86,15 @@ async fn look(client: &Client, limit: Duration) -> Result<Shown, ClientError> {
     let until = Instant::now() + limit;
     let rest = || within(client, until.saturating_duration_since(Instant::now()));
     let cluster = rest().cluster().await?;
-    let overview = rest().overview().await?;
+    let overview = rest().overview_view().await?;
     let ready = rest().readiness().await?;
     Ok(Shown { ready: Some(ready), cluster, overview: Some(overview) })
 }
 
 /// One server's own view. If it has heard no leader since it started, it knows only the members.
 async fn look_without_leader(client: Client) -> Result<Shown, ClientError> {
-    let (cluster, ready, overview) = tokio::join!(client.cluster(), client.readiness(), client.overview());
+    let (cluster, ready, overview) =
+        tokio::join!(client.cluster(), client.readiness(), client.overview_view());
     Ok(Shown { ready: ready.ok(), cluster: cluster?, overview: overview.ok() })
 }
 
@@ -174,12 +175,12 @@ fn upgrade_notice(cluster: &Cluster) -> String {
     }
 }
 
-fn alarms(overview: &Overview) -> String {
+fn alarms(overview: &OverviewView) -> String {
     let lines = overview.alarms.iter().map(|alarm| format!("\nALARM {}: {}\n", alarm.code, alarm.detail));
     lines.collect()
 }
 
-fn counts(overview: &Overview) -> Table {
+fn counts(overview: &OverviewView) -> Table {
     let mut table =
         Table::new(&["TASK MANAGERS", "ACTIVE", "LOST", "SLOTS", "FREE", "ALLOCATED", "JOBS", "PENDING"]);
     let task_managers = &overview.task_managers;
@@ -190,7 +191,7 @@ fn counts(overview: &Overview) -> Table {
         overview.slots_total,
         overview.slots_free,
         overview.slots_allocated,
-        overview.jobs,
+        overview.active_jobs(),
         overview.pending_slots,
     ]);
     table

@@ -18,7 +18,7 @@ use super::exit::Exit;
 use super::failure::Failure;
 use super::table::printable;
 use crate::api::jobs::JobState;
-use crate::api::overview::Overview;
+use crate::api::overview::OverviewView;
 use crate::api::units::DurationText;
 use crate::client::{Client, ClientError, JobFilter, TaskManagerFilter};
 use crate::server::signals::StopSignals;
@@ -40,7 +40,7 @@ pub(super) struct Top {
 
 #[derive(Default)]
 struct Screen {
-    overview: Option<Overview>,
+    overview: Option<OverviewView>,
     /// For each tab: the slots in use, and the cells.
     rows: [Vec<(u64, [String; 5])>; 3],
     error: Option<String>,
@@ -56,6 +56,7 @@ async fn rows(client: &Client, tab: usize) -> Result<Vec<(u64, [String; 5])>, Cl
             .all_jobs(JobFilter { state: Some(JobState::Running), ..JobFilter::default() })
             .await?
             .iter())
+        .filter(|job| job.is_active())
         .map(|job| {
             row(
                 &job.job_id,
@@ -95,7 +96,7 @@ async fn refresh(
 ) {
     loop {
         let shown = *tab.borrow_and_update();
-        let read = tokio::try_join!(client.overview(), rows(&client, shown));
+        let read = tokio::try_join!(client.overview_view(), rows(&client, shown));
         screen.send_modify(|screen| match read {
             Ok((overview, rows)) => {
                 (screen.overview, screen.rows[shown], screen.error) = (Some(overview), rows, None)
@@ -129,7 +130,8 @@ fn draw(frame: &mut Frame<'_>, screen: &Screen, tab: usize, selection: &mut Tabl
             (counts.task_managers.total - counts.task_managers.lost, counts.task_managers.lost);
         let title = format!(
             " {task_managers} TaskManagers, {lost} lost, {} jobs, revision {} ",
-            counts.jobs, counts.revision
+            counts.active_jobs(),
+            counts.revision
         );
         let label = format!(
             "{} of {} slots held, {} pending",
@@ -194,7 +196,7 @@ pub(super) async fn run(top: &Top, context: &Context) -> Result<(), Failure> {
     let failed = |error: std::io::Error| {
         Failure::new(Exit::Unavailable, format!("the terminal cannot be used: {error}"))
     };
-    let overview = Some(context.client.overview().await?);
+    let overview = Some(context.client.overview_view().await?);
     let ((tab, shown_tab), (screen, shown)) =
         (watch::channel(0), watch::channel(Screen { overview, ..Screen::default() }));
     let refreshing =

@@ -24,9 +24,9 @@ pub(super) enum Wait {
         /// Job id
         #[arg(value_name = "JOB")]
         id: String,
-        /// Condition to wait for
-        #[arg(long = "for", value_name = "CONDITION", default_value = "satisfied")]
-        condition: JobCondition,
+        /// Condition to wait for [default: completed for a batch, otherwise satisfied]
+        #[arg(long = "for", value_name = "CONDITION")]
+        condition: Option<JobCondition>,
     },
     /// Wait for an allocation
     Allocation {
@@ -86,6 +86,8 @@ pub(super) enum TaskManagerCondition {
 /// The result of one read.
 enum Check {
     Met,
+    /// No condition was named, and the job has a batch.
+    HasBatch,
     /// With the current state, in words.
     NotYet(String),
     /// The condition can no longer be met; with the reason.
@@ -99,7 +101,7 @@ impl Check {
 }
 
 pub(super) async fn run(wait: &Wait, context: &Context) -> Result<(), Failure> {
-    if let Wait::Job { id, condition: JobCondition::Completed } = wait {
+    if let Wait::Job { id, condition: Some(JobCondition::Completed) } = wait {
         return super::batch::wait::run(id, context).await;
     }
     let wait = match wait {
@@ -112,6 +114,7 @@ pub(super) async fn run(wait: &Wait, context: &Context) -> Result<(), Failure> {
     let (subject, id, condition) = wait.words();
     let mut state = None;
     match tokio::time::timeout(context.deadline, follow(wait, &context.client, &mut state)).await {
+        Ok(Ok(Check::HasBatch)) => super::batch::wait::run(&id, context).await,
         Ok(Ok(Check::Met)) => {
             let met =
                 json!({"id": id, "condition": condition, "revision": context.client.observed_revision()});
@@ -168,7 +171,9 @@ impl Wait {
     /// The kind of object, its id and the condition.
     fn words(&self) -> (&'static str, String, String) {
         match self {
-            Self::Job { id, condition } => ("job", id.clone(), name(condition)),
+            Self::Job { id, condition } => {
+                ("job", id.clone(), name(&condition.unwrap_or(JobCondition::Satisfied)))
+            }
             Self::Allocation { id, condition } => ("allocation", id.clone(), name(condition)),
             Self::TaskManager { id, condition } => ("TaskManager", id.clone(), name(condition)),
         }
@@ -203,8 +208,8 @@ impl Wait {
     /// Recognizes a state that may be over before the next read.
     fn is_met_by(&self, event: &Event) -> bool {
         match self {
-            Self::Job { condition: JobCondition::Running, .. } => event.kind == "job_put",
-            Self::Job { condition: JobCondition::Finished, .. } => event.kind == "job_finished",
+            Self::Job { condition: Some(JobCondition::Running), .. } => event.kind == "job_put",
+            Self::Job { condition: Some(JobCondition::Finished), .. } => event.kind == "job_finished",
             Self::Job { .. } => false,
             Self::Allocation { condition, .. } => event.kind == format!("allocation_{}", name(condition)),
             Self::TaskManager { condition: TaskManagerCondition::Removed, .. } => {
@@ -229,7 +234,8 @@ fn name(condition: &impl ValueEnum) -> String {
     condition.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
 }
 
-async fn check_job(client: &Client, id: &str, condition: JobCondition) -> Result<Check, ClientError> {
+async fn check_job(client: &Client, id: &str, named: Option<JobCondition>) -> Result<Check, ClientError> {
+    let condition = named.unwrap_or(JobCondition::Satisfied);
     let may_appear = matches!(condition, JobCondition::Running | JobCondition::Satisfied);
     let job = match client.job(id).await {
         Err(error) if may_appear && error.code() == Some(ProblemCode::UnknownJob) => {
@@ -239,7 +245,11 @@ async fn check_job(client: &Client, id: &str, condition: JobCondition) -> Result
     };
     let is_finished = job.state == JobState::Finished;
     Ok(match condition {
+        _ if named.is_none() && job.batch.is_some() => Check::HasBatch,
         JobCondition::Running => Check::met_if(!is_finished, "it has finished"),
+        JobCondition::Finished if !is_finished && !job.is_active() => Check::NotYet(
+            "its batch has ended, and the job stays until it is deleted; see `--for completed`".to_owned(),
+        ),
         JobCondition::Finished => Check::met_if(is_finished, "it is running"),
         JobCondition::Completed => unreachable!("a batch has its own wait"),
         JobCondition::Idle => {

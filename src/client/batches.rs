@@ -6,6 +6,7 @@ use super::call::Client;
 use super::error::ClientError;
 use super::request::{Method, Request, Target};
 use crate::api::Page;
+use crate::api::attempts::Attempt;
 use crate::api::batches::{
     Batch, BatchRequest, BatchStatus, BatchTask, FilesUploaded, InputFile, InputFiles, StoredFiles,
 };
@@ -76,19 +77,22 @@ impl Client {
         status: Option<BatchStatus>,
     ) -> Result<Vec<BatchTask>, ClientError> {
         let target = Target::new(&["v1", "jobs", job_id, "batch", "tasks"])?
-            .query("limit", "1000")
             .query_if("status", status.map(BatchStatus::as_str));
-        let (mut all, mut cursor) = (Vec::new(), None::<String>);
-        loop {
-            let page: Page<_> = self
-                .call(Request::new(Method::Get, target.clone().query_if("cursor", cursor.as_deref())))
-                .await?;
-            all.extend(page.items);
-            cursor = page.next_cursor;
-            if cursor.is_none() {
-                return Ok(all);
-            }
-        }
+        self.pages_of(target.query("limit", "1000")).await
+    }
+
+    /// The ended attempts of a batch, or of one task, in the order of their ends.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn all_batch_attempts(
+        &self,
+        job_id: &str,
+        task: Option<u32>,
+    ) -> Result<Vec<Attempt>, ClientError> {
+        let task = task.map(|index| index.to_string());
+        let target = Target::new(&["v1", "jobs", job_id, "batch", "attempts"])?;
+        self.pages_of(target.query("limit", "1000").query_if("task", task.as_deref())).await
     }
 
     pub(crate) async fn has_task_succeeded(&self, job_id: &str, index: u32) -> Result<bool, ClientError> {

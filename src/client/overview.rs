@@ -3,7 +3,7 @@
 use super::call::Client;
 use super::error::ClientError;
 use super::request::{Method, Request, Target};
-use crate::api::overview::Overview;
+use crate::api::overview::{Overview, OverviewView};
 
 impl Client {
     /// Counts over the whole state.
@@ -11,6 +11,14 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn overview(&self) -> Result<Overview, ClientError> {
+        Ok(self.overview_view().await?.overview)
+    }
+
+    /// As [`Client::overview`], with the batches that have ended.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn overview_view(&self) -> Result<OverviewView, ClientError> {
         self.call(Request::new(Method::Get, Target::new(&["v1", "overview"])?)).await
     }
 }

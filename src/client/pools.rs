@@ -31,10 +31,14 @@ impl Client {
         list: &str,
         pool: Option<&str>,
     ) -> Result<Vec<T>, ClientError> {
+        self.pages_of(Target::new(&["v1", list])?.query_if("pool", pool)).await
+    }
+
+    /// The items of all pages of a list.
+    pub(super) async fn pages_of<T: DeserializeOwned>(&self, list: Target) -> Result<Vec<T>, ClientError> {
         let (mut all, mut cursor) = (Vec::new(), None::<String>);
         loop {
-            let target =
-                Target::new(&["v1", list])?.query_if("pool", pool).query_if("cursor", cursor.as_deref());
+            let target = list.clone().query_if("cursor", cursor.as_deref());
             let page: Page<T> = self.call(Request::new(Method::Get, target)).await?;
             all.extend(page.items);
             cursor = page.next_cursor;

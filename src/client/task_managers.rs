@@ -10,7 +10,7 @@ use crate::api::task_managers::KeptCordon;
 use crate::api::task_managers::StuckSlots;
 use crate::api::task_managers::{
     AssignedAllocations, Confirmed, Drain, Heartbeat, HeartbeatAnswer, Registration, StatusReport,
-    TaskManager, TaskManagerChanged, TaskManagerRegistered, TaskManagerState,
+    TaskManager, TaskManagerChanged, TaskManagerRegistered, TaskManagerState, TaskManagerView,
 };
 use crate::api::units::DurationText;
 
@@ -69,6 +69,14 @@ impl Client {
     pub async fn report_status(&self, id: &str, confirm: &StatusReport) -> Result<Confirmed, ClientError> {
         let target = Target::new(&["v1", "task-managers", id, "confirm"])?;
         self.call(Request::new(Method::Post, target).with_body(confirm)?.repeatable()).await
+    }
+
+    /// As [`Client::task_manager`], with the cause of bad health.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn task_manager_view(&self, id: &str) -> Result<TaskManagerView, ClientError> {
+        self.call(Request::new(Method::Get, Target::new(&["v1", "task-managers", id])?)).await
     }
 
     /// One page of the TaskManagers.

@@ -184,7 +184,8 @@ impl Indexes {
         let deadline = self.deadlines.iter().next().map(|(at, _)| *at);
         let flapping = self.flapping.first().map(|(until, _)| *until);
         let job = self.job_timers.first().map(|(at, _)| *at);
-        [drain, lost, finished, confirm, deadline, flapping, job].into_iter().flatten().min()
+        let quarantine = state.extension.quarantines.iter().next().map(|(until, _)| *until);
+        [drain, lost, finished, confirm, deadline, flapping, job, quarantine].into_iter().flatten().min()
     }
 
     /// The oldest grant that is not confirmed, and when its time is up, if the settings limit that.
@@ -220,7 +221,9 @@ impl Indexes {
     }
 
     fn add_dates(&mut self, id: &TaskManagerId, task_manager: &TaskManager) {
-        if let Health::Flapping { until } = task_manager.status.health {
+        if let Health::Flapping { until } = task_manager.status.health
+            && task_manager.status.health != Health::UNHEALTHY
+        {
             self.flapping.insert((until, id.clone()));
         }
         match task_manager.condition {

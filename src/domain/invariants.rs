@@ -250,8 +250,14 @@ const LATER_INVARIANTS: &[Invariant] = &[
     Invariant {
         number: 31,
         name: "details end with their subjects",
-        description: "Only a known job has an owner or a name.",
+        description: "Only a known job has an owner or a name. A TaskManager is unhealthy exactly while it fails a check or is quarantined for all work.",
         check: Check::State(extension::details_end_with_their_subjects),
+    },
+    Invariant {
+        number: 32,
+        name: "records agree with their batches",
+        description: "Only a batch has records of attempts, within the cluster's budget. A succeeded attempt has exited by itself with status 0, and its task never runs again.",
+        check: Check::State(extension::records_agree_with_their_batches),
     },
 ];
 

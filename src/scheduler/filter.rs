@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use crate::domain::capacity::EquivalenceClass;
 use crate::domain::capacity::{Availability, Capacity};
+use crate::domain::devices::WHOLE_DEVICE;
 use crate::domain::{
     AllocationId, Constraint, Labels, Name, PlacementRules, ResourceProfile, State, TaskManagerId,
 };
@@ -137,6 +138,11 @@ impl<'a> Part<'a> {
     /// The devices of each slot, if it has any.
     pub(super) fn devices(&self) -> Option<&'a DeviceDemand> {
         WorkSpec::devices_of(self.work)
+    }
+
+    /// Whether a slot gets only a part of some device.
+    pub(super) fn has_device_share(&self) -> bool {
+        self.devices().is_some_and(|devices| devices.0.values().any(|millis| *millis < WHOLE_DEVICE.into()))
     }
 
     /// What queues are charged for a slot that gets `profile` of an offer; `None` beyond 64 bits.

@@ -15,10 +15,9 @@ use super::filter::{Filter, Part, Waiting};
 use super::planner::{Explains, plan};
 use super::registry::Registry;
 use super::request::Plan;
-use super::strategies::MostUtilization;
-use super::strategy::{Order, View};
+use super::strategies::{FewestMachines, MostUtilization};
+use super::strategy::{Order, Strategy, View};
 use crate::domain::capacity::Capacity;
-use crate::domain::devices::WHOLE_DEVICE;
 use crate::domain::{AllocationMode, Constraint, Placement, Queue, State, TaskManagerId};
 
 /// Orders of the parts that are tried with their own strategies, and again with packing.
@@ -53,10 +52,23 @@ impl<'a> Placer<'a> {
         PlacementContext::new(self.capacity, filter, self.quota, avoided)
     }
 
+    fn strategy(&self, part: &Part<'_>) -> &'a dyn Strategy {
+        let is_unnamed = part.rules.strategy.is_none() && self.quota.policy.strategy.is_none();
+        let is_gang = || self.state.jobs().get(part.job).is_some_and(|job| job.is_gang_batch());
+        if part.slots > 1 && part.launcher().is_some() && is_unnamed && is_gang() {
+            let has_shares = part.has_device_share();
+            return if has_shares {
+                &FewestMachines { has_shares: true }
+            } else {
+                &FewestMachines { has_shares: false }
+            };
+        }
+        self.registry.of_queue(part.rules.strategy.as_ref(), self.quota, self.state.settings())
+    }
+
     /// Plans one part.
     pub(super) fn plan(&self, part: Part<'a>, mode: AllocationMode, explains: Explains) -> Plan {
-        let strategy =
-            self.registry.of_queue(part.rules.strategy.as_ref(), self.quota, self.state.settings());
+        let strategy = self.strategy(&part);
         plan(
             self.context(part),
             if self.packs { &MostUtilization } else { strategy },
@@ -67,8 +79,7 @@ impl<'a> Placer<'a> {
 
     /// The best candidates for the first slot of `part` with their scores, the strategy's choice first.
     pub(super) fn scores(&self, part: Part<'a>) -> Vec<(TaskManagerId, i64)> {
-        let strategy =
-            self.registry.of_queue(part.rules.strategy.as_ref(), self.quota, self.state.settings());
+        let strategy = self.strategy(&part);
         let mut context = self.context(part);
         for rank in
             context.filter.ranks(self.capacity).into_iter().filter(|_| {
@@ -166,12 +177,8 @@ impl<'a> Placer<'a> {
     /// shares first, then last.
     fn search(&self, parts: &[Part<'a>], mut order: Vec<usize>) -> Found {
         order.sort_by_key(|index| Reverse(parts[*index].devices()));
-        let has_share = |part: &&Part<'_>| {
-            part.devices()
-                .is_some_and(|devices| devices.0.values().any(|millis| *millis < WHOLE_DEVICE.into()))
-        };
         let mut result = Found::Nothing;
-        for _ in 0..parts.iter().filter(has_share).count().clamp(1, 2) {
+        for _ in 0..parts.iter().filter(|part| part.has_device_share()).count().clamp(1, 2) {
             // An exclusive slot needs an empty TaskManager, which the job's other slots may then share.
             order.sort_by_key(|index| !parts[*index].is_exclusive());
             match exact::search(&order.iter().map(|index| self.context(parts[*index])).collect::<Vec<_>>()) {

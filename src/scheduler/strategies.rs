@@ -1,6 +1,7 @@
 //! The built-in placement strategies. Each is stateless and depends only on its `View`.
 
 mod any_fit;
+mod fewest_machines;
 mod least_fragmentation;
 mod least_utilization;
 mod most_utilization;
@@ -8,6 +9,7 @@ mod optimal;
 mod vectors;
 
 pub use any_fit::AnyFit;
+pub(super) use fewest_machines::FewestMachines;
 pub use least_fragmentation::LeastFragmentation;
 pub use least_utilization::LeastUtilization;
 pub use most_utilization::MostUtilization;

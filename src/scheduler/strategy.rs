@@ -81,6 +81,16 @@ impl<'v> View<'v> {
         self.context.filter.part.devices()
     }
 
+    /// How many more slots a candidate takes without two of this request on one device.
+    pub(super) fn room_apart(&self, candidate: Candidate<'_>) -> u32 {
+        let part = &self.context.filter.part;
+        let room = part.fits(candidate.shape);
+        let before = self.context.capacity.seat(candidate.id());
+        let Some((devices, before)) = part.devices().zip(before) else { return room };
+        let given = candidate.slots_used().saturating_sub(before.shape.slots_used());
+        room.min(before.shape.devices().slots_apart(devices).saturating_sub(given))
+    }
+
     pub(super) fn lowest(&self, score: &impl Score) -> Option<Candidate<'v>> {
         self.context.lowest(score, self.slots_left)
     }

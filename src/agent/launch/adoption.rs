@@ -10,7 +10,7 @@ use tracing::{info, warn};
 use uuid::Uuid;
 
 use super::link::Link;
-use super::protocol::End;
+use super::protocol::{End, EndDetails};
 use super::table::Table;
 use super::work_dir::{Sessions, WorkDir};
 use crate::agent::work::Work;
@@ -21,11 +21,20 @@ use crate::api::task_managers::Resumes;
 /// Earlier sessions that a registration may name.
 const SESSIONS_MAX: usize = 16;
 
+/// A process that has ended while no agent ran.
+#[derive(Debug)]
+pub(in crate::agent) struct Exited {
+    pub(in crate::agent) id: Uuid,
+    pub(in crate::agent) is_task: bool,
+    pub(in crate::agent) exit: Exit,
+    pub(in crate::agent) details: EndDetails,
+}
+
 /// The work of earlier agents that the cluster may still count on.
 #[derive(Debug, Default)]
 pub(in crate::agent) struct Adopted {
     pub(in crate::agent) running: Vec<Work>,
-    pub(in crate::agent) exited: Vec<(Uuid, Exit)>,
+    pub(in crate::agent) exited: Vec<Exited>,
     /// Killed because the lease was over.
     pub(in crate::agent) expired: Vec<Uuid>,
     pub(super) sessions: Vec<TaskManagerSession>,
@@ -53,10 +62,17 @@ impl Adopted {
             if processes > 0 {
                 warn!(processes, dir = %dir.0.display(), "killed processes that an earlier agent left running");
             }
+            let is_task = dir.allocation().is_some_and(|allocation| allocation.get("task").is_some());
             match dir.end()? {
-                Some(End::Exited(exit)) => adopted.exited.push((id, exit)),
-                Some(End::Expired) => adopted.expired.push(id),
-                Some(End::NotStarted(_) | End::Stopped(_)) | None => ended.push(id),
+                Some((End::Exited(exit), details)) => {
+                    adopted.exited.push(Exited { id, is_task, exit, details })
+                }
+                // Without a report, the cluster would count it as a crash of this machine.
+                Some((End::Stopped(exit), details)) if is_task => {
+                    adopted.exited.push(Exited { id, is_task, exit, details: details.stopped() });
+                }
+                Some((End::Expired, _)) => adopted.expired.push(id),
+                Some((End::NotStarted(_) | End::Stopped(_), _)) | None => ended.push(id),
             }
         }
         settled.sort();
@@ -86,7 +102,7 @@ impl Adopted {
 
     /// The allocations whose processes have ended.
     pub(super) fn ended(&self) -> impl Iterator<Item = Uuid> {
-        self.exited.iter().map(|(id, _)| *id).chain(self.expired.iter().copied())
+        self.exited.iter().map(|exited| exited.id).chain(self.expired.iter().copied())
     }
 
     fn ids(&self) -> impl Iterator<Item = Uuid> {

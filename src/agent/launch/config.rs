@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use super::link::Supervision;
 use crate::api::ids::{Name, QueueName};
+use crate::api::units::DurationText;
 
 /// The `PATH` of launched processes if the agent has none.
 const DEFAULT_PATH: &str = "/usr/local/bin:/usr/bin:/bin";
@@ -33,6 +34,10 @@ pub struct Launcher {
     pub env: BTreeMap<String, String>,
     /// The time between SIGTERM and SIGKILL.
     pub stop_grace: Duration,
+    /// The longest `stop_grace` that a job may ask for, unless `stop_grace` is longer.
+    pub stop_grace_max: Duration,
+    /// Whether SIGTERM goes to the first process alone, and to the others when that has ended.
+    pub stop_first: bool,
     /// The user of its processes, as a name or `UID:GID`. The default is the agent's own.
     pub user: Option<String>,
     /// Variables whose values the agent reads from these files at each start.
@@ -52,6 +57,8 @@ impl Launcher {
             env_allowed: Vec::new(),
             env: BTreeMap::new(),
             stop_grace: Duration::from_secs(10),
+            stop_grace_max: Duration::from_secs(300),
+            stop_first: false,
             user: None,
             env_files: BTreeMap::new(),
             pids_max: None,
@@ -95,6 +102,16 @@ impl Launcher {
             let hint = if program.contains(' ') { "; give each argument as an item of its own" } else { "" };
             format!("the program `{program}` does not exist or is not executable{hint}")
         })
+    }
+
+    /// The grace of a process whose job asks for `wanted`.
+    pub(super) fn grace_for(&self, wanted: Option<DurationText>) -> Result<Duration, String> {
+        let Some(wanted) = wanted else { return Ok(self.stop_grace) };
+        let longest = DurationText::from(self.stop_grace_max.max(self.stop_grace));
+        if wanted.ms > longest.ms {
+            return Err(format!("a `stop_grace` of {wanted} is above its `stop_grace_max` of {longest}"));
+        }
+        Ok(Duration::from_millis(wanted.ms))
     }
 
     /// The `PATH` of this launcher's processes.

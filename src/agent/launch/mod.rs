@@ -5,6 +5,7 @@
 //! `work_dir` and `log_files` have the files, which `results` serves and removes. `adoption` takes over from
 //! an earlier agent. `user` runs work as another user, and `secrets` reads its `env_files`.
 
+mod account;
 mod adoption;
 mod cgroup;
 mod config;
@@ -30,18 +31,20 @@ use std::fs::File;
 use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tracing::{info, warn};
 use uuid::Uuid;
 
-pub(super) use self::adoption::Adopted;
+use self::account::Account;
+pub(super) use self::adoption::{Adopted, Exited};
 pub use self::config::{LaunchConfig, LaunchSetupError, Launcher};
 use self::link::Link;
 pub(crate) use self::link::{Supervision, prepare_cgroups, spawn_supervisor};
 pub(super) use self::meter::Meters;
+pub(super) use self::protocol::EndDetails;
 use self::protocol::{Plan, Request, boot_clock};
 pub(super) use self::results::Results;
 pub(crate) use self::supervisor::Supervisor;
@@ -54,6 +57,7 @@ use super::message::Message;
 use super::work::{StopReason, Work};
 use crate::api::ids::{Name, TaskManagerSession};
 use crate::api::launch::Launch;
+use crate::api::stop::{GRACE_VARIABLE, SIGNAL_VARIABLE, StopNotice};
 use crate::api::task_managers::RegisterTaskManager;
 use crate::client::Client;
 
@@ -66,6 +70,7 @@ pub(crate) struct Launchers(BTreeMap<Name, (Launcher, Resolved)>);
 struct Resolved {
     program: PathBuf,
     user: Option<User>,
+    account: Account,
 }
 
 impl Launchers {
@@ -74,7 +79,8 @@ impl Launchers {
             let invalid = |problem| LaunchSetupError::Launcher { name: name.clone(), problem };
             let program = launcher.check().map_err(invalid)?;
             let user = launcher.user.as_deref().map_or(Ok(None), User::find).map_err(invalid)?;
-            Ok((name.clone(), (launcher.clone(), Resolved { program, user })))
+            let account = Account::of(user.as_ref());
+            Ok((name.clone(), (launcher.clone(), Resolved { program, user, account })))
         });
         checked.collect::<Result<_, _>>().map(Self)
     }
@@ -98,6 +104,8 @@ pub(super) struct Launches {
     unsettled: Mutex<BTreeSet<Uuid>>,
     pub(super) results: Results,
     pub(super) enforces_limits: bool,
+    /// Notified when work has failed, which may be the fault of this machine.
+    pub(super) failures: Arc<Notify>,
     _lock: File,
 }
 
@@ -127,6 +135,7 @@ impl Launches {
             hooks,
             results: Results::open(&config, &work_dir).map_err(unusable)?,
             work_dir,
+            failures: Arc::clone(&table.failures),
             table,
             inputs: inputs::Inputs::default(),
             starting_supervisor: tokio::sync::Mutex::default(),
@@ -180,6 +189,28 @@ impl Launches {
         *locked(&self.launchers) = launchers;
     }
 
+    /// Why no work could start now. Blocks.
+    pub(super) fn problem(&self) -> Option<String> {
+        let launchers: Vec<_> = locked(&self.launchers)
+            .0
+            .iter()
+            .map(|(name, (launcher, _))| (name.clone(), launcher.clone()))
+            .collect();
+        let broken = |(name, launcher): &(Name, Launcher)| {
+            Some(format!("launcher `{name}`: {}", launcher.check().err()?))
+        };
+        launchers.iter().find_map(broken)
+    }
+
+    /// Passes the notices of the work that the cluster lists to the supervisors.
+    pub(super) fn pass_notices(
+        &self,
+        notices: &BTreeMap<Uuid, StopNotice>,
+        is_listed: impl Fn(Uuid) -> bool,
+    ) {
+        self.table.pass_notices(notices, is_listed);
+    }
+
     pub(super) fn meters(&self) -> Arc<Meters> {
         Arc::clone(&self.table.meters)
     }
@@ -211,7 +242,7 @@ impl Launches {
 
     fn plan(&self, work: &Work, launch: &Launch) -> Result<Plan, String> {
         let (name, launchers) = (&launch.launcher, locked(&self.launchers));
-        let (launcher, Resolved { program, user }) =
+        let (launcher, Resolved { program, user, account }) =
             launchers.0.get(name).ok_or_else(|| format!("this TaskManager has no launcher `{name}`"))?;
         let dir = self.work_dir.of(work.allocation_id);
         let text = |path: PathBuf| {
@@ -221,10 +252,14 @@ impl Launches {
         };
         let mut own = work.variables(&self.task_manager_id, "granted");
         own.extend([(SCRATCH, text(dir.scratch())?), (tree::MARKER, text(dir.0)?)]);
+        let time_left = work.time_left(SystemTime::now());
+        let deadline = time_left.and_then(|left| SystemTime::UNIX_EPOCH.elapsed().ok()?.checked_add(left));
+        own.extend(deadline.map(|deadline| ("SLOTKEEPER_DEADLINE", deadline.as_secs().to_string())));
         // The leader tells a fault of the job by the first words of these messages.
         for (variable, value) in &launch.env {
             // The servers repeat the variables of a task here.
-            if own.iter().any(|own| (own.0, &own.1) == (variable, value)) {
+            let is_repeated = own.iter().any(|own| (own.0, &own.1) == (variable, value));
+            if is_repeated || [GRACE_VARIABLE, SIGNAL_VARIABLE].contains(&variable.as_str()) {
                 continue;
             }
             if own.iter().any(|(own, _)| own == variable) || launcher.env_files.contains_key(variable) {
@@ -237,12 +272,16 @@ impl Launches {
             }
         }
         let mut env = BTreeMap::from([("PATH".to_owned(), launcher.path())]);
+        env.extend(["USER", "LOGNAME"].map(|variable| (variable.to_owned(), account.name.clone())));
+        env.insert("HOME".to_owned(), text(self.work_dir.of(work.allocation_id).scratch())?);
+        env.extend(work.thread_count());
         env.extend(work.rank_variables());
         env.extend(work.device_order());
         env.extend(launcher.env.clone().into_iter().chain(launch.env.clone()));
         env.extend(secrets::read(&launcher.env_files)?);
         env.extend(own.into_iter().map(|(name, value)| (name.to_owned(), value)));
 
+        let has_own_home = [&launcher.env, &launch.env].iter().any(|given| given.contains_key("HOME"));
         Ok(Plan {
             id: work.allocation_id,
             allocation: serde_json::Value::clone(&work.document),
@@ -254,11 +293,37 @@ impl Launches {
             has_secrets: !launcher.env_files.is_empty(),
             pids_max: launcher.pids_max,
             profile: work.profile.clone(),
-            stop_grace: launcher.stop_grace,
+            stop_grace: launcher
+                .grace_for(launch.stop_grace())
+                .map_err(|problem| format!("launcher `{name}`: {problem}"))?,
+            stop_first: launcher.stop_first,
+            signal: launch.stop_signal(),
+            time_left,
+            is_task: work.task().is_some(),
+            home: account.home.clone().filter(|_| !has_own_home),
             keep_for: work.keep_for(),
             output_file_bytes: self.config.output_file_bytes,
             output_files_kept: self.config.output_files_kept,
         })
+    }
+
+    async fn launch(&self, work: &Work, launch: Launch) -> Result<(), HookFailure> {
+        work.check_master_port().map_err(HookFailure)?;
+        let mut plan = self.plan(work, &launch).map_err(HookFailure)?;
+        plan.files
+            .extend(self.inputs.of(work, &self.client, &self.task_manager_id).await.map_err(HookFailure)?);
+        let plan = self.with_token(work, &launch.launcher, plan).await.map_err(HookFailure)?;
+        self.ensure_supervisor()
+            .await
+            .map_err(|error| HookFailure(LaunchSetupError::Supervisor(error).to_string()))?;
+        let mut progress =
+            self.table.start(plan).ok_or_else(|| HookFailure("the supervisor has ended".to_owned()))?;
+        self.results.starting(work);
+        match progress.wait_for(|progress| !matches!(progress, Progress::Starting)).await.as_deref() {
+            Ok(Progress::NotStarted(problem)) => Err(HookFailure(problem.clone())),
+            Ok(_) => Ok(()),
+            Err(_) => Err(HookFailure(AGENT_ENDED.to_owned())),
+        }
     }
 
     /// Replaces a supervisor that has died, or has ended with the work directory.
@@ -289,21 +354,7 @@ const AGENT_ENDED: &str = "the agent has ended";
 impl Hooks for Launches {
     async fn start(&self, work: &Work) -> Result<(), HookFailure> {
         let Some(launch) = work.launch() else { return self.hooks.start(work).await };
-        let mut plan = self.plan(work, &launch).map_err(HookFailure)?;
-        plan.files
-            .extend(self.inputs.of(work, &self.client, &self.task_manager_id).await.map_err(HookFailure)?);
-        let plan = self.with_token(work, &launch.launcher, plan).await.map_err(HookFailure)?;
-        self.ensure_supervisor()
-            .await
-            .map_err(|error| HookFailure(LaunchSetupError::Supervisor(error).to_string()))?;
-        let mut progress =
-            self.table.start(plan).ok_or_else(|| HookFailure("the supervisor has ended".to_owned()))?;
-        self.results.starting(work);
-        match progress.wait_for(|progress| !matches!(progress, Progress::Starting)).await.as_deref() {
-            Ok(Progress::NotStarted(problem)) => Err(HookFailure(problem.clone())),
-            Ok(_) => Ok(()),
-            Err(_) => Err(HookFailure(AGENT_ENDED.to_owned())),
-        }
+        self.launch(work, launch).await.inspect_err(|_| self.failures.notify_one())
     }
 
     async fn stop(&self, work: &Work, reason: StopReason) -> Result<(), HookFailure> {

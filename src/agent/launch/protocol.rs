@@ -18,8 +18,10 @@ use uuid::Uuid;
 use super::cgroup::Cgroup;
 use super::start_file::StartFile;
 use super::user::User;
+use crate::api::attempts::StoppedBy;
 use crate::api::launch::Exit;
 use crate::api::resources::Profile;
+use crate::api::stop::{StopNotice, StopSignal};
 
 /// The version of these messages and of the files in the work directory.
 pub(super) const VERSION: u32 = 1;
@@ -66,6 +68,11 @@ pub(super) enum Request {
     /// SIGTERM, and SIGKILL after the grace.
     Terminate(Uuid),
     Kill(Uuid),
+    /// The process is going to be stopped, or no longer is.
+    Notice {
+        id: Uuid,
+        notice: Option<StopNotice>,
+    },
 }
 
 /// Everything needed to run one process. It has no `Debug`, because it may hold secrets.
@@ -87,6 +94,20 @@ pub(super) struct Plan {
     pub(super) pids_max: Option<std::num::NonZeroU32>,
     pub(super) profile: Profile,
     pub(super) stop_grace: Duration,
+    /// Whether SIGTERM goes to the first process alone.
+    #[serde(default)]
+    pub(super) stop_first: bool,
+    #[serde(default)]
+    pub(super) signal: Option<StopSignal>,
+    /// Until its time limit.
+    #[serde(default)]
+    pub(super) time_left: Option<Duration>,
+    /// Whether it is the process of a batch or a `run`, and so is expected to end.
+    #[serde(default)]
+    pub(super) is_task: bool,
+    /// Replaces `HOME` in `env` if the work can write to it.
+    #[serde(default)]
+    pub(super) home: Option<PathBuf>,
     pub(super) keep_for: Duration,
     pub(super) output_file_bytes: u64,
     pub(super) output_files_kept: usize,
@@ -108,6 +129,8 @@ pub(super) enum Notice {
     Ended {
         id: Uuid,
         end: End,
+        #[serde(default)]
+        details: EndDetails,
     },
     /// For the agent's log.
     Warning {
@@ -123,10 +146,27 @@ pub(super) enum End {
     NotStarted(String),
     /// By itself.
     Exited(Exit),
-    /// On request, or because the supervisor had to end.
+    /// After something had told it to stop.
     Stopped(Exit),
     /// The lease and `keep_for` were over.
     Expired,
+}
+
+/// What a supervisor of release 0.3 does not say of an [`End`].
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(in crate::agent) struct EndDetails {
+    /// Of [`End::Stopped`]. A supervisor says `Cluster` for every stop that its agent asks for.
+    pub(in crate::agent) stopped_by: Option<StoppedBy>,
+    pub(in crate::agent) memory_peak_bytes: u64,
+    pub(in crate::agent) left_processes: bool,
+}
+
+impl EndDetails {
+    /// Completes the details of an [`End::Stopped`].
+    pub(super) fn stopped(self) -> Self {
+        Self { stopped_by: self.stopped_by.or(Some(StoppedBy::Cluster)), ..self }
+    }
 }
 
 /// The time since the machine started, which all its processes share. It includes suspension.

@@ -6,17 +6,19 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use rustix::process::Signal;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tracing::{info, warn};
 use uuid::Uuid;
 
 use super::link::{Connected, Link};
 use super::meter::Meters;
-use super::protocol::{End, Notice, Plan, Reader, Request, boot_clock};
+use super::protocol::{End, EndDetails, Notice, Plan, Reader, Request, boot_clock};
 use super::work_dir::WorkDir;
 use crate::agent::message::Message;
 use crate::agent::work::Work;
+use crate::api::attempts::StoppedBy;
 use crate::api::launch::Exit;
+use crate::api::stop::StopNotice;
 
 #[derive(Debug, Clone)]
 pub(super) enum Progress {
@@ -35,6 +37,8 @@ pub(super) struct Table {
     work_dir: WorkDir,
     messages: mpsc::Sender<Message>,
     pub(super) meters: Arc<Meters>,
+    /// Notified when a process fails.
+    pub(super) failures: Arc<Notify>,
 }
 
 #[derive(Default)]
@@ -45,6 +49,10 @@ struct State {
     /// The link that gets new processes.
     own: Option<u64>,
     processes: BTreeMap<Uuid, Process>,
+    /// The notices that the supervisors have.
+    notices: BTreeMap<Uuid, StopNotice>,
+    /// Adopted processes, whose supervisors may have any notice.
+    unsure: Vec<Uuid>,
     lease_ends_at: Option<Duration>,
     is_closed: bool,
 }
@@ -58,7 +66,7 @@ struct Process {
 
 impl Table {
     pub(super) fn new(work_dir: WorkDir, messages: mpsc::Sender<Message>) -> Self {
-        Self { state: Arc::default(), work_dir, messages, meters: Arc::default() }
+        Self { state: Arc::default(), work_dir, messages, meters: Arc::default(), failures: Arc::default() }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -93,6 +101,7 @@ impl Table {
                 .processes
                 .insert(id, Process { link, keep_for: work.keep_for(), progress, is_killed: false });
             running.cgroup.into_iter().for_each(|cgroup| self.meters.start(id, cgroup, running.started_at));
+            state.unsure.push(id);
             adopted.push(work);
         }
         Ok(adopted)
@@ -134,6 +143,26 @@ impl Table {
         Some(process.progress.subscribe())
     }
 
+    /// Tells the supervisors how `wanted` differs from the notices that they have. A process that is no longer
+    /// listed is being stopped, and keeps its notice.
+    pub(super) fn pass_notices(&self, wanted: &BTreeMap<Uuid, StopNotice>, is_listed: impl Fn(Uuid) -> bool) {
+        let State { links, processes, notices, unsure, .. } = &mut *self.state();
+        let named = notices.keys().chain(wanted.keys()).copied();
+        let changed = named.filter(|id| notices.get(id) != wanted.get(id)).chain(std::mem::take(unsure));
+        let changed: Vec<_> = changed.filter(|id| is_listed(*id)).collect();
+        for id in changed {
+            let Some(link) = processes.get(&id).and_then(|process| links.get(&process.link)) else {
+                continue;
+            };
+            let notice = wanted.get(&id).copied();
+            link.send(Request::Notice { id, notice });
+            match notice {
+                Some(notice) => notices.insert(id, notice),
+                None => notices.remove(&id),
+            };
+        }
+    }
+
     /// Kills the processes whose `keep_for` is at most `overdue`, also within their grace.
     pub(super) fn kill_overdue(&self, overdue: Duration) {
         let State { links, processes, .. } = &mut *self.state();
@@ -149,6 +178,7 @@ impl Table {
     pub(super) fn remove(&self, id: Uuid) {
         self.meters.stop(id);
         let mut state = self.state();
+        state.notices.remove(&id);
         let Some(Process { link, .. }) = state.processes.remove(&id) else { return };
         if state.own != Some(link) && state.processes.values().all(|other| other.link != link) {
             state.links.remove(&link);
@@ -185,16 +215,23 @@ impl Table {
             }
             Notice::Stuck { id, problem } => self.set_progress(id, Progress::Stuck(problem)),
             Notice::Warning { id, text } => warn!(allocation = %id, "{text}"),
-            Notice::Ended { id, end } => self.ended(id, end),
+            Notice::Ended { id, end, details } => self.ended(id, end, details),
         }
     }
 
-    fn ended(&self, id: Uuid, end: End) {
+    fn ended(&self, id: Uuid, end: End, details: EndDetails) {
         let message = match end {
             End::NotStarted(problem) => return self.set_progress(id, Progress::NotStarted(problem)),
-            End::Exited(exit) | End::Stopped(exit) => {
+            End::Exited(exit) => {
                 info!(allocation = %id, exit.code, exit.signal, exit.out_of_memory, "process ended");
-                Message::Exited { id, exit }
+                if exit.code != Some(0) {
+                    self.failures.notify_one();
+                }
+                Message::Ended { id, exit, details }
+            }
+            End::Stopped(exit) => {
+                info!(allocation = %id, exit.code, exit.signal, "process ended after a stop");
+                Message::Ended { id, exit, details: details.stopped() }
             }
             End::Expired => Message::Expired { id },
         };
@@ -223,9 +260,14 @@ impl Table {
             }
             let killed = || {
                 let stderr_tail = "slotkeeper: the supervisor of this process has ended\n".to_owned();
-                End::Stopped(Exit { signal: Some(Signal::KILL.as_raw()), stderr_tail, ..Exit::default() })
+                let exit = Exit { signal: Some(Signal::KILL.as_raw()), stderr_tail, ..Exit::default() };
+                (
+                    End::Stopped(exit),
+                    EndDetails { stopped_by: Some(StoppedBy::SupervisorLoss), ..EndDetails::default() },
+                )
             };
-            self.ended(id, dir.end().ok().flatten().unwrap_or_else(killed));
+            let (end, details) = dir.end().ok().flatten().unwrap_or_else(killed);
+            self.ended(id, end, details);
         }
     }
 }

@@ -29,7 +29,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::cgroup::Cgroup;
-use super::protocol::{End, VERSION};
+use super::protocol::{End, EndDetails, VERSION};
 use super::tree::{Identity, Pauses, Tree};
 use super::user::{User, owned_bytes, remove_owned};
 use crate::api::ids::TaskManagerSession;
@@ -62,6 +62,8 @@ struct Opened {
 #[derive(Serialize, Deserialize)]
 struct Exited {
     end: End,
+    #[serde(default)]
+    details: EndDetails,
 }
 
 /// What it takes to find the processes of an allocation without their supervisor.
@@ -278,14 +280,14 @@ impl AllocationDir {
         write(&self.0.join(RUNNING), processes).map(drop)
     }
 
-    pub(super) fn mark_exited(&self, end: End) -> io::Result<()> {
-        write(&self.0.join(EXIT), &Exited { end })?;
+    pub(super) fn mark_exited(&self, end: End, details: EndDetails) -> io::Result<()> {
+        write(&self.0.join(EXIT), &Exited { end, details })?;
         remove_if_present(&self.0.join(RUNNING))
     }
 
     /// How the processes ended, if that was recorded.
-    pub(super) fn end(&self) -> io::Result<Option<End>> {
-        Ok(read::<Exited>(&self.0.join(EXIT))?.map(|exited| exited.end))
+    pub(super) fn end(&self) -> io::Result<Option<(End, EndDetails)>> {
+        Ok(read::<Exited>(&self.0.join(EXIT))?.map(|exited| (exited.end, exited.details)))
     }
 
     /// After a failure the next agent does it again.

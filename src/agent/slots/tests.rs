@@ -277,7 +277,7 @@ fn work_that_waits_for_the_resources_of_a_stuck_slot_is_given_up() {
 fn an_exit_is_held_until_its_report_is_taken_and_never_restarted() {
     let exit = Exit { code: Some(3), ..Exit::default() };
     let (mut slots, _) = admitted(vec![work(1, 0)]);
-    assert_eq!(slots.exited(id(1), exit.clone()), [stop(1, 0, StopReason::Withdrawn)]);
+    assert_eq!(slots.ended(id(1), exit.clone(), Default::default()), [stop(1, 0, StopReason::Withdrawn)]);
     assert_eq!(slots.start_finished(id(1), Ok(())), [], "the exit may overtake the end of the start");
     assert_eq!(slots.stop_finished(id(1), Ok(())), []);
     assert_eq!(slots.report().exited[&id(1)], exit);
@@ -291,7 +291,7 @@ fn an_exit_is_held_until_its_report_is_taken_and_never_restarted() {
 fn an_exit_that_the_agent_caused_keeps_the_reason_of_the_stop() {
     let mut slots = running(vec![work(1, 0)]);
     slots.fence(Duration::ZERO);
-    assert_eq!(slots.exited(id(1), Exit::default()), []);
+    assert_eq!(slots.ended(id(1), Exit::default(), Default::default()), []);
     slots.stop_finished(id(1), Ok(()));
     assert!(slots.report().exited.is_empty() && slots.report().failed.contains_key(&id(1)));
 }

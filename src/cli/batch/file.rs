@@ -46,6 +46,8 @@ struct File {
     #[serde(default, deserialize_with = "crate::api::unique_map")]
     devices: DeviceRequest,
     on_disconnect: Option<OnDisconnect>,
+    stop_grace: Option<DurationText>,
+    signal: Option<crate::api::stop::StopSignal>,
 }
 
 pub(super) fn read(path: &Path) -> Result<Submission, Failure> {
@@ -66,6 +68,8 @@ pub(super) fn read(path: &Path) -> Result<Submission, Failure> {
         max_duration: file.max_duration,
         devices: file.devices,
         on_disconnect: file.on_disconnect,
+        stop_grace: file.stop_grace,
+        signal: file.signal,
     };
     Ok(Submission {
         id: file.name,

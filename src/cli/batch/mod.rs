@@ -2,13 +2,16 @@
 
 mod file;
 pub(super) mod submit;
+pub(super) mod tasks;
 pub(super) mod wait;
 
 use super::allocations::{exit_text, stderr_text};
 use super::context::Context;
 use super::failure::Failure;
-use super::table::{Details, Table, printable};
-use crate::api::batches::{Batch, BatchProgress, BatchStatus, FailedAttempt};
+use super::table::{Details, printable};
+use crate::api::batches::{Batch, BatchProgress, BatchStatus, FailedAttempt, UnreachableMachine};
+
+pub(super) const LEFT_BEHIND: &str = "left processes behind, which were killed; their output may be cut off";
 
 /// Stop the tasks of a batch, and keep the job with its output
 #[derive(Debug, clap::Args)]
@@ -21,37 +24,6 @@ pub(super) struct Cancel {
 pub(super) async fn cancel(Cancel { id }: &Cancel, context: &Context) -> Result<(), Failure> {
     let batch = context.client.cancel_batch(id).await?;
     context.printer.done(&batch, &summary(&batch));
-    Ok(())
-}
-
-/// List the tasks of a batch, with the cause of each failure
-#[derive(Debug, clap::Args)]
-pub(super) struct Tasks {
-    /// Job id
-    #[arg(value_name = "JOB")]
-    id: String,
-    /// Filter by status: waiting, running, succeeded, failed or cancelled
-    #[arg(long, value_parser = BatchStatus::parse)]
-    status: Option<BatchStatus>,
-}
-
-pub(super) async fn tasks(Tasks { id, status }: &Tasks, context: &Context) -> Result<(), Failure> {
-    fn cell(value: Option<impl ToString>) -> String {
-        value.map_or_else(|| "-".to_owned(), |value| value.to_string())
-    }
-    context.printer.list(&context.client.all_batch_tasks(id, *status).await?, |tasks| {
-        let mut table = Table::new(&["TASK", "STATUS", "ATTEMPT", "TASK MANAGER", "CAUSE"]);
-        for task in tasks {
-            table.row([
-                task.index.to_string(),
-                task.status.as_str().to_owned(),
-                cell(task.attempt),
-                cell(task.task_manager_id.as_ref()),
-                cell(task.cause.as_ref()),
-            ]);
-        }
-        table.render()
-    });
     Ok(())
 }
 
@@ -95,13 +67,44 @@ fn failure_text(failure: &FailedAttempt) -> String {
     stderr_text(&format!("task {task}, attempt {attempt}, on `{task_manager_id}`: {cause}{last}"))
 }
 
+fn unreachable_text(
+    UnreachableMachine { task_manager_id: id, tasks, until, .. }: &UnreachableMachine,
+) -> String {
+    format!(
+        "`{id}` is lost with {tasks} of the tasks, which may run there until {until}; if it is off, \
+         `slotkeeper task-managers remove {id}` ends the wait"
+    )
+}
+
+fn left_processes_text(batch: &Batch) -> Option<String> {
+    let count = batch.attempts_with_left_processes;
+    (count > 0).then(|| format!("{count} of the attempts {LEFT_BEHIND}"))
+}
+
+fn dropped_text(batch: &Batch) -> Option<String> {
+    let count = batch.attempts_dropped;
+    (count > 0).then(|| format!("the cluster has dropped the records of the {count} oldest attempts"))
+}
+
 pub(super) fn details(batch: &Batch) -> String {
     let details = Details::default()
         .with(if batch.gang { "gang" } else { "batch" }, counts(&batch.progress))
         .with("parallel", batch.parallel)
         .with("retries", batch.retries)
         .with_some("ended at", batch.ended_at)
-        .with_some("kept until", batch.expires_at);
+        .with_some("kept until", batch.expires_at)
+        .with_some("warning", left_processes_text(batch))
+        .with_some("note", dropped_text(batch));
+    let details = batch
+        .unreachable
+        .iter()
+        .fold(details, |details, lost| details.with("waits for", unreachable_text(lost)));
+    let details = batch.avoided.iter().fold(details, |details, machine| {
+        details.with(
+            "avoids",
+            format!("`{}` until {}; tasks have failed there", machine.task_manager_id, machine.until),
+        )
+    });
     batch
         .failures
         .iter()

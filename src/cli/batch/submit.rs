@@ -12,7 +12,7 @@ use crate::cli::alloc::Rules;
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
-use crate::cli::launch_options::LaunchOptions;
+use crate::cli::launch_options::{LaunchOptions, StopOptions};
 use crate::cli::new_job::NewJob;
 
 use crate::cli::values::source::Source;
@@ -54,6 +54,8 @@ pub(in crate::cli) struct Submit {
     #[command(flatten)]
     process: LaunchOptions,
     #[command(flatten)]
+    stop: StopOptions,
+    #[command(flatten)]
     rules: Rules,
 }
 
@@ -79,6 +81,8 @@ impl Submit {
         request.parallel = self.parallel.or(request.parallel);
         request.retries = self.retries.unwrap_or(request.retries);
         request.gang |= self.gang;
+        request.stop_grace = self.stop.stop_grace.or(request.stop_grace);
+        request.signal = self.stop.signal.clone().or(request.signal.take());
         request.on_disconnect.get_or_insert(OnDisconnect::new(KEEP_FOR, false));
         Ok(given)
     }
@@ -142,7 +146,7 @@ pub(in crate::cli) async fn run(submit: &Submit, context: &Context) -> Result<()
         let _ = client.delete_job(id).await;
     }
     let batch = submitted.map_err(|error| source.failure(error, Failure::from))?;
-    let sentence = format!("job {id} is submitted; `slotkeeper wait job {id} --for completed` waits for it");
+    let sentence = format!("job {id} is submitted; `slotkeeper wait job {id}` waits for it");
     context.printer.done(&batch, &sentence);
     super::warn_if_never_fits(id, context).await;
     if client.launchers(job.queue.as_ref()).await.is_ok_and(|offers| offers.pools > 0) {

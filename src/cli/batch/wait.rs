@@ -1,9 +1,10 @@
-//! `slotkeeper wait job --for completed`.
+//! `slotkeeper wait job` for a batch.
 
 use std::time::Duration;
 
 use super::{counts, failure_text, summary};
 use crate::api::batches::{Batch, BatchStatus};
+use crate::cli::allocations::stderr_text;
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
@@ -16,7 +17,13 @@ pub(in crate::cli) async fn run(id: &str, context: &Context) -> Result<(), Failu
         super::warn_if_never_fits(id, context).await;
     }
     let (bar, mut last) = (progress_bar(), None);
+    let mut told = Vec::new();
     let ended = context.client.wait_for_batch(id, |batch| {
+        for lost in batch.unreachable.iter().filter(|lost| !told.contains(*lost)).cloned().collect::<Vec<_>>()
+        {
+            bar.suspend(|| context.printer.talk(&format!("note: {}", super::unreachable_text(&lost))));
+            told.push(lost);
+        }
         bar.set_length(batch.progress.tasks.into());
         bar.set_position((batch.progress.succeeded + batch.progress.failed).into());
         bar.set_message(counts(&batch.progress));
@@ -32,6 +39,9 @@ pub(in crate::cli) async fn run(id: &str, context: &Context) -> Result<(), Failu
             .with_hint(format!("`slotkeeper jobs describe {id}` shows what runs and what waits")),
         None => Failure::new(Exit::Unavailable, format!("no server answered within {limit}")),
     })??;
+    if let Some(text) = super::left_processes_text(&batch) {
+        context.printer.talk(&format!("warning: {text}; see `slotkeeper jobs tasks {id}`"));
+    }
     let has_succeeded = batch.progress.status == BatchStatus::Succeeded;
     if has_succeeded || !context.printer.is_for_people() {
         context.printer.done(&batch, &summary(&batch));
@@ -53,6 +63,17 @@ async fn failure(batch: &Batch, context: &Context) -> Failure {
         .take(FAILURES_SHOWN)
         .collect();
     failure.causes.extend(shown.iter().copied().map(failure_text));
+    // The cause of a task that was interrupted too often is not that of its last attempt.
+    let given_up =
+        failed.iter().find(|task| shown.iter().any(|ended| ended.interrupted && ended.task == task.index));
+    let unexplained = given_up.or(failed.first().filter(|_| shown.is_empty()));
+    failure.causes.extend(
+        unexplained
+            .and_then(|task| Some(stderr_text(&format!("task {}: {}", task.index, task.cause.as_ref()?)))),
+    );
+    if !batch.gang && failed.len() > shown.len().max(1) {
+        failure.causes.push(format!("and {} more tasks", failed.len() - shown.len().max(1)));
+    }
     let task = shown.iter().find(|ended| ended.cause != "start_failed").map(|ended| ended.task);
     failure.hint = task.map(|task| format!("see `slotkeeper jobs tasks {id} --status failed` and `slotkeeper logs {id} --task {task} --stderr`"));
     failure

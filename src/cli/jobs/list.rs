@@ -1,6 +1,7 @@
 //! `slotkeeper jobs list`.
 
 use super::state_text;
+use crate::api::batches::BatchStatus;
 use crate::api::jobs::{JobState, JobView};
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
@@ -14,25 +15,43 @@ pub(in crate::cli) struct List {
     /// Filter by queue
     #[arg(long)]
     queue: Option<String>,
-    /// Filter by state: running or finished
-    #[arg(long, value_parser = state)]
-    state: Option<JobState>,
+    /// Filter by state; a job with a batch is running until the batch ends, and finished afterwards
+    #[arg(long, value_enum)]
+    state: Option<State>,
     #[command(flatten)]
     watch: WatchOption,
 }
 
-fn state(text: &str) -> Result<JobState, String> {
-    match text {
-        "running" => Ok(JobState::Running),
-        "finished" => Ok(JobState::Finished),
-        _ => Err("a state is running or finished".to_owned()),
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum State {
+    Running,
+    Finished,
+    Waiting,
+    Succeeded,
+    Failed,
+    Cancelled,
+}
+
+impl State {
+    fn includes(self, job: &JobView) -> bool {
+        let status = match self {
+            Self::Running => return job.is_active(),
+            Self::Finished => return !job.is_active(),
+            Self::Waiting => BatchStatus::Waiting,
+            Self::Succeeded => BatchStatus::Succeeded,
+            Self::Failed => BatchStatus::Failed,
+            Self::Cancelled => BatchStatus::Cancelled,
+        };
+        job.batch.as_ref().is_some_and(|batch| batch.status == status)
     }
 }
 
 pub(super) async fn run(list: &List, context: &Context) -> Result<(), Failure> {
     watch::show(context, list.watch, |context| async move {
-        let filter = JobFilter { queue: list.queue.clone(), state: list.state, ..JobFilter::default() };
-        let jobs = context.client.all_job_views(filter).await?;
+        let state = list.state.filter(|state| *state != State::Finished).map(|_| JobState::Running);
+        let filter = JobFilter { queue: list.queue.clone(), state, ..JobFilter::default() };
+        let mut jobs = context.client.all_job_views(filter).await?;
+        jobs.retain(|job| list.state.is_none_or(|state| state.includes(job)));
         context.printer.list(&jobs, |jobs| table(jobs).render());
         Ok(())
     })

@@ -60,7 +60,11 @@ pub(super) async fn run(set: &Set, context: &Context) -> Result<(), Failure> {
         name: if set.no_name { Some(None) } else { set.name.clone().map(Some) },
     };
     let fence = set.if_job_master_id.as_ref().map(JobMasterId::as_str);
-    let job = context.client.patch_job_view(&set.id, &patch, fence).await?;
+    let mut job = context.client.patch_job_view(&set.id, &patch, fence).await?;
+    if context.printer.is_for_people() {
+        // The answer to a write lacks the batch, which has the true state.
+        job.job.batch = context.client.job(&set.id).await.ok().and_then(|read| read.batch);
+    }
     context.printer.data(&job, |job| details(job).render());
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! `slotkeeper task-managers get`.
 
-use crate::api::task_managers::TaskManager;
+use crate::api::task_managers::{TaskManager, TaskManagerView};
 use crate::cli::allocations::{allocations_table, one_line};
 use crate::cli::amounts::amounts;
 use crate::cli::context::Context;
@@ -17,7 +17,7 @@ pub(in crate::cli) struct Get {
 }
 
 pub(super) async fn run(get: &Get, context: &Context) -> Result<(), Failure> {
-    let item = context.client.task_manager(&get.id).await?;
+    let item = context.client.task_manager_view(&get.id).await?;
     context.printer.data(&item, |item| {
         let mut parts = vec![details(item).render()];
         if !item.allocations.is_empty() {
@@ -56,7 +56,7 @@ pub(super) fn launchers(item: &TaskManager) -> String {
     item.launchers.iter().map(shown).collect::<Vec<_>>().join(",")
 }
 
-fn details(item: &TaskManager) -> Details {
+fn details(item: &TaskManagerView) -> Details {
     let labels: Vec<String> = item.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
     let devices: Vec<String> =
         item.devices.iter().map(|device| format!("{}:{}={}", device.kind, device.id, device.free)).collect();
@@ -64,6 +64,7 @@ fn details(item: &TaskManager) -> Details {
         .with("task manager", &item.task_manager_id)
         .with("state", item.state.as_str())
         .with("health", item.health.as_str())
+        .with_some("problem", item.problem.as_ref())
         .with_some("held back until", item.held_back_until)
         .with_some("drain deadline", item.drain_deadline)
         .with_some("lost since", item.lost_since)

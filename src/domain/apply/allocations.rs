@@ -64,7 +64,12 @@ impl Transaction<'_> {
                 unknown.push(*allocation);
             }
         }
+        // A released task runs again, which must wait until its process has stopped.
+        let is_level_4 = self.state.feature_level() >= crate::domain::FeatureLevel::FOUR;
+        let tasks: Vec<_> =
+            held.extract_if(.., |id| is_level_4 && self.allocation(*id).batch_task().is_some()).collect();
         self.end_allocations(held, &EndReason::Released);
+        tasks.into_iter().for_each(|id| self.evict(id, EndReason::Released));
         Ok(Reply::Released { released, unknown })
     }
 

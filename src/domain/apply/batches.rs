@@ -8,8 +8,8 @@ use std::sync::Arc;
 use super::Transaction;
 use super::shape::{check_requirement, invalid};
 use crate::domain::{
-    Allocation, AllocationId, AttemptResult, BatchAction, BatchCommand, BatchJob, BatchSpec, EndReason,
-    EndedAttempt, Event, Job, JobEnd, JobId, PutRequirements, Rejection, Reply, RequirementVersion, limits,
+    AllocationId, BatchAction, BatchCommand, BatchJob, BatchSpec, EndReason, Event, Job, JobEnd, JobId,
+    PutRequirements, Rejection, Reply, RequirementVersion, limits,
 };
 
 impl Transaction<'_> {
@@ -66,24 +66,6 @@ impl Transaction<'_> {
         self.change_work_of(id, |job| change(Arc::make_mut(job.batch.as_mut().expect("the job has a batch"))))
     }
 
-    pub(super) fn note_task_end(&mut self, id: AllocationId, allocation: &Allocation, reason: &EndReason) {
-        let Some(task) = allocation.batch_task() else { return };
-        // A process that fails during its eviction is not at fault.
-        let evicted = allocation.stopping().filter(|stopping| {
-            AttemptResult::of(reason) == Some(AttemptResult::Failed)
-                && AttemptResult::of(&stopping.reason).is_some()
-        });
-        let ended = EndedAttempt {
-            index: task.index,
-            attempt: task.attempt,
-            allocation: id,
-            task_manager: allocation.task_manager.clone(),
-            reason: evicted.map_or(reason, |stopping| &stopping.reason).clone(),
-            at: self.state.now,
-        };
-        self.change_batch(&allocation.job, |batch| batch.end_task(ended));
-    }
-
     /// The members of a gang get SIGTERM together, so that they can write a last checkpoint.
     pub(super) fn note_task_eviction(&mut self, job: &JobId) {
         self.change_batch(job, |batch| batch.is_stopping = batch.is_gang() && batch.ended_at.is_none());
@@ -97,6 +79,7 @@ impl Transaction<'_> {
             {
                 self.evict(allocation, reason);
             }
+            self.review_avoided(&id);
             self.changed_batches.remove(&id);
             let Some(batch) = self.batch_of(&id) else { continue };
             let (name, demand, phase) = (batch.spec.requirement.name.clone(), batch.demand(), batch.phase());
@@ -134,6 +117,9 @@ impl Transaction<'_> {
         match self.batch_of(&id) {
             Some(batch) if is_due(batch.retries_at()) => {
                 self.change_batch(&id, |batch| batch.end_backoffs(now))
+            }
+            Some(batch) if is_due(batch.faults.review_at) => {
+                self.change_batch(&id, |batch| batch.faults.review_at = None);
             }
             Some(batch) if is_due(batch.expires_at) && is_idle => self.finish_job(&id, JobEnd::Deleted),
             // The job has other work, so it stays for another period.

@@ -3,14 +3,17 @@
 //! With `keep_for` and without `replace`, the cluster ends an allocation only after its work has stopped. It
 //! learns that from the TaskManager, or waits until the TaskManager must have stopped the work by itself.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::Transaction;
 use super::task_managers::Registration;
+use crate::domain::capacity::Availability;
 use crate::domain::devices::position_of;
 use crate::domain::{
-    Allocation, AllocationId, AllocationPhase, DeviceRoom, EndReason, Event, Lingering, Offer, OnDisconnect,
-    Rejection, ResourceProfile, Stopping, TakenSlots, TaskManager, TaskManagerId, WorkSpec,
+    Allocation, AllocationId, AllocationPhase, DeviceRoom, EndReason, Event, Job, Lingering, LogicalTime,
+    Offer, OnDisconnect, Rejection, ResourceProfile, State, Stopping, TakenSlots, TaskManager, TaskManagerId,
+    WorkSpec,
 };
 
 /// The time for a TaskManager to notice its deadline and kill the work.
@@ -50,6 +53,30 @@ impl Adopted {
         self.free = free;
         self.slots.insert(allocation.slot_index, id);
         Some(())
+    }
+}
+
+/// The allocations of one job on one lost TaskManager.
+#[derive(Debug, Default)]
+pub(crate) struct UnreachableWork {
+    pub(crate) slots: u32,
+    /// When the work has surely stopped.
+    pub(crate) until: LogicalTime,
+}
+
+impl State {
+    pub(crate) fn unreachable_work(&self, job: &Job) -> BTreeMap<&TaskManagerId, UnreachableWork> {
+        let mut lost = BTreeMap::<_, UnreachableWork>::new();
+        let has_lost = self.indexes.capacity.totals(Availability::Lost).task_managers > 0;
+        for held in job.allocations.iter().take_while(|_| has_lost).filter_map(|id| self.allocations.get(id))
+        {
+            if let Some(until) = held.unreachable_until() {
+                let work = lost.entry(&held.task_manager).or_default();
+                work.slots += 1;
+                work.until = work.until.max(until);
+            }
+        }
+        lost
     }
 }
 

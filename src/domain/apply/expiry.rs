@@ -27,6 +27,7 @@ impl Transaction<'_> {
             || self.expire_deadline()
             || self.expire_hold_back()
             || self.expire_job_timer()
+            || self.expire_quarantine()
     }
 
     fn expire_drain(&mut self) -> bool {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::Transaction;
-use super::shape::invalid;
+use super::shape::{cut_reason, invalid};
 use crate::domain::{
     Command, ExtendedCommand, FeatureLevel, JobDetails, JobDetailsPatch, JobWrite, Rejection, Reply, limits,
 };
@@ -36,6 +36,17 @@ impl Transaction<'_> {
         }
         match command {
             ExtendedCommand::WriteJob { command, details } => self.write_job_with_details(command, details),
+            ExtendedCommand::RegisterUnhealthy {
+                command: command @ Command::RegisterTaskManager { .. },
+                problem,
+            } => {
+                self.details.problem = Some(cut_reason(problem));
+                self.execute(command)
+            }
+            ExtendedCommand::RegisterUnhealthy { .. } => {
+                Err(invalid("command", "only a registration has a problem"))
+            }
+            ExtendedCommand::Report { command, ends } => self.report_with_ends(command, ends),
         }
     }
 

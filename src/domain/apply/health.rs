@@ -8,8 +8,8 @@ use super::Transaction;
 use super::shape::{check_length, check_profile, cut_reason, invalid};
 use crate::domain::devices::{DeviceShare, WHOLE_DEVICE, position_of};
 use crate::domain::{
-    AllocationPhase, Condition, EndReason, Epoch, Event, Generation, Health, LogicalTime, Offer, Rejection,
-    Reply, ResourceProfile, StuckSlot, TaskManager, TaskManagerId, WorkerStatus, limits,
+    AllocationPhase, Condition, EndReason, Epoch, Event, Generation, Health, LogicalTime, MachineHealth,
+    Offer, Rejection, Reply, ResourceProfile, StuckSlot, TaskManager, TaskManagerId, WorkerStatus, limits,
 };
 
 /// Losses and restarts count as one series while they are at most this far apart, hold-back included.
@@ -207,9 +207,16 @@ impl Transaction<'_> {
 
     /// Changes a known TaskManager and its index entries, with an event if its health or stuck slots differ.
     pub(super) fn change_status(&mut self, id: &TaskManagerId, change: impl FnOnce(&mut TaskManager)) {
+        let is_unhealthy = self.state.machine_health(id).is_some_and(MachineHealth::takes_no_work);
         let record = self.state.task_managers.get_mut(id).expect("the TaskManager is known");
         let before = record.clone();
-        change(Arc::make_mut(record));
+        let changed = Arc::make_mut(record);
+        change(changed);
+        if is_unhealthy {
+            changed.status.health = Health::UNHEALTHY;
+        } else if changed.status.health == Health::UNHEALTHY {
+            changed.status.health = Health::Healthy;
+        }
         self.state.indexes.replace_task_manager(id, &before, record);
         let WorkerStatus { health, stuck, .. } = &record.status;
         if (health, stuck) != (&before.status.health, &before.status.stuck) {

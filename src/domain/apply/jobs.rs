@@ -70,7 +70,7 @@ impl Transaction<'_> {
             if known.is_running() {
                 self.count_job(&known.queue, |jobs| jobs.checked_sub(1));
             } else {
-                self.state.extension.jobs.remove(id);
+                self.state.extension.remove_job(id);
             }
         }
         self.count_job(put.queue, |jobs| jobs.checked_add(1));
@@ -189,7 +189,7 @@ impl Transaction<'_> {
     pub(super) fn forget_job(&mut self, id: &JobId) {
         let job = self.state.jobs.remove(id).expect("only a known job is forgotten");
         self.state.indexes.remove_job(id, &job);
-        self.state.extension.jobs.remove(id);
+        self.state.extension.remove_job(id);
         self.events.push(Event::JobForgotten { id: id.clone() });
     }
 

@@ -10,6 +10,7 @@
 //! takes and frees slots.
 
 mod allocations;
+mod attempts;
 mod batches;
 mod disconnect;
 mod elections;
@@ -18,7 +19,9 @@ mod extension;
 mod health;
 mod inputs;
 mod jobs;
+mod machines;
 mod moves;
+mod notices;
 mod placing;
 mod pools;
 mod queues;
@@ -48,7 +51,7 @@ use super::limits;
 use super::outcome::{Applied, ChainHash, Outcome, Rejection, Reply};
 use super::queue::QueueConfig;
 use super::state::State;
-use super::{LogRecord, Operation, Round, Step};
+use super::{AttemptCause, EndReason, LogRecord, Operation, Round, Step};
 use crate::codec::{FeatureLevel, at_level};
 
 /// A round between `State::begin_round` and `State::end_round`.
@@ -81,6 +84,20 @@ struct Transaction<'a> {
     events: &'a mut Vec<Event>,
     /// The batches that the end of the command settles.
     changed_batches: BTreeSet<JobId>,
+    /// The jobs whose allocations have got or lost a notice.
+    changed_notices: BTreeSet<JobId>,
+    details: Details,
+}
+
+/// What the rules of level 4 know beyond the arguments of the released code that they call.
+#[derive(Default)]
+struct Details {
+    /// The problem of the TaskManager that registers.
+    problem: Option<Arc<str>>,
+    /// The exact cause of the attempts that end for this reason.
+    cause: Option<(EndReason, AttemptCause)>,
+    /// Until when the processes of the ending allocations may still run.
+    may_run_until: Option<LogicalTime>,
 }
 
 impl State {
@@ -209,12 +226,20 @@ impl State {
 
     fn execute(&mut self, round: &mut RoundInProgress, operation: &Operation) -> Result<Reply, Rejection> {
         let (revision, events) = (round.revision, &mut round.events);
-        let mut transaction = Transaction { state: self, revision, events, changed_batches: BTreeSet::new() };
+        let mut transaction = Transaction {
+            state: self,
+            revision,
+            events,
+            changed_batches: BTreeSet::new(),
+            changed_notices: BTreeSet::new(),
+            details: Details::default(),
+        };
         let result = match operation {
             Operation::Released(command) => transaction.execute(command),
             Operation::Extended(command) => transaction.execute_extended(command),
         };
         transaction.settle_batches();
+        transaction.settle_notices();
         result
     }
 }
@@ -237,7 +262,7 @@ impl Transaction<'_> {
                     task_managers::Registration { session, address, offer, labels, capabilities, resumes };
                 self.register_task_manager(id, registration)
             }
-            Command::DeregisterTaskManager { id } => self.deregister_task_manager(id),
+            Command::DeregisterTaskManager { id } => self.remove_task_manager(id),
             Command::ExpireTaskManager { id, epoch } => self.expire_task_manager(id, *epoch),
             Command::Cordon { id } => self.cordon(id),
             Command::Uncordon { id } => self.uncordon(id),

@@ -18,7 +18,7 @@ use crate::domain::outcome::StaleDecision;
 use crate::domain::resources::{ResourceProfile, Usage};
 use crate::domain::state::State;
 use crate::domain::task_manager::TaskManager;
-use crate::domain::{Charging, DeviceDemand, DeviceRoom, DeviceShare, JobId, WorkSpec};
+use crate::domain::{Charging, DeviceDemand, DeviceRoom, DeviceShare, FeatureLevel, JobId, WorkSpec};
 
 /// A list for one command. Most commands have one slot, which needs no heap allocation.
 pub(super) type MostlyOne<T> = SmallVec<[T; 1]>;
@@ -73,6 +73,7 @@ impl Transaction<'_> {
         let (mut queue_used, mut usage) = (queue.used.clone(), Usage::default());
         let charging = Charging::of(self.state, job, wanted, work.map(Arc::as_ref));
         let demand = WorkSpec::devices_of(work.map(Arc::as_ref)).map(|demand| (demand, demand.charge()));
+        let is_gang = job.is_gang_batch() && self.state.feature_level() >= FeatureLevel::FOUR;
         let mut places = LookupCache::default();
         let mut slots: MostlyOne<PlannedSlot> = MostlyOne::with_capacity(placements.len());
         let mut task_managers = self.state.task_managers.finder();
@@ -104,7 +105,7 @@ impl Transaction<'_> {
                 None => (place.profile()?, None),
                 Some((demand, charge)) => {
                     charged = place.profile()?.checked_add(charge).ok_or(StaleDecision::QueueMaximum)?;
-                    (&charged, Some(place.plan_devices(demand)?))
+                    (&charged, Some(place.plan_devices(demand, is_gang)?))
                 }
             };
             if place.whole_charge.is_none() {
@@ -182,8 +183,15 @@ impl<'a> Place<'a> {
     }
 
     /// Plans the devices of one more slot, without changing the state.
-    fn plan_devices(&mut self, demand: &DeviceDemand) -> Result<Arc<Vec<DeviceShare>>, StaleDecision> {
-        let shares = self.device_room.take(demand, self.task_manager.status.devices());
+    fn plan_devices(
+        &mut self,
+        demand: &DeviceDemand,
+        is_gang: bool,
+    ) -> Result<Arc<Vec<DeviceShare>>, StaleDecision> {
+        let status = &self.task_manager.status;
+        // NCCL refuses two ranks on one card.
+        let shares =
+            self.device_room.take_apart(demand, status.devices(), is_gang.then_some(&status.device_room));
         shares.map(Arc::new).ok_or(StaleDecision::Resources)
     }
 

@@ -196,11 +196,8 @@ impl Transaction<'_> {
 
     fn notice(&mut self, id: &TaskManagerId, deadline_ms: u64) -> Result<(), Rejection> {
         let known = self.task_manager(id)?;
-        let grace_ms = |held: &_| {
-            let launch = self.allocation(*held).work.as_ref()?.launch.as_ref()?;
-            let grace_ms = known.status.capabilities.as_ref()?.stop_graces_ms.get(&launch.launcher)?;
-            Some(grace_ms.saturating_add(STOP_MARGIN_MS))
-        };
+        let grace_ms =
+            |held: &_| Some(self.state.stop_grace_ms(known, *held)?.saturating_add(STOP_MARGIN_MS));
         let stopping_ms = known.slots.allocations().filter_map(grace_ms).max().unwrap_or(0);
         self.drain(id, Some(deadline_ms.saturating_sub(stopping_ms)))?;
         if self.phase_of(id) != Some(WorkerPhase::Running) {

@@ -7,7 +7,7 @@ use uuid::Uuid;
 use super::Transaction;
 use super::placing::PlannedSlots;
 use crate::domain::model::batch::count;
-use crate::domain::{AllocationId, Endpoint, JobId, OnDisconnect, Task, WorkSpec};
+use crate::domain::{AllocationId, Endpoint, FeatureLevel, JobId, OnDisconnect, Task, WorkSpec};
 
 /// Below the ephemeral ports of Linux and the node ports of Kubernetes, and without PyTorch's defaults.
 const FIRST_PORT: u16 = 20_000;
@@ -36,19 +36,25 @@ impl Transaction<'_> {
             return if is_ranked { self.ranks(planned, 1) } else { Vec::new() };
         }
         let Some(batch) = self.batch_of(job).filter(|_| !planned.slots.is_empty()) else { return Vec::new() };
-        if !batch.is_gang() {
+        let is_gang = batch.is_gang();
+        // With any `keep_for`, an allocation ends only after its work has stopped. Attempts then never
+        // overlap.
+        if (is_gang || self.state.feature_level() >= FeatureLevel::FOUR)
+            && let Some(work) = planned.work.as_mut().filter(|work| needs_keep_for(work))
+        {
+            Arc::make_mut(work).on_disconnect = Some(OnDisconnect { keep_for_ms: 1, replace: false });
+        }
+        if !is_gang {
             return self.change_batch(job, |batch| {
                 let count = batch.spec.tasks;
-                let begun = planned.slots.iter().map(|_| batch.begin_attempt());
+                let begun = planned
+                    .slots
+                    .iter()
+                    .map(|slot| batch.begin_attempt(Some(&planned.places[slot.place].id)));
                 begun.map(|(index, attempt)| Task { index, count, attempt, master: None }).collect()
             });
         }
-        // With any `keep_for`, an allocation ends only after its work has stopped. Attempts then never
-        // overlap.
-        if let Some(work) = planned.work.as_mut().filter(|work| needs_keep_for(work)) {
-            Arc::make_mut(work).on_disconnect = Some(OnDisconnect { keep_for_ms: 1, replace: false });
-        }
-        let (_, attempt) = self.change_batch(job, |batch| batch.begin_attempt());
+        let (_, attempt) = self.change_batch(job, |batch| batch.begin_attempt(None));
         self.ranks(planned, attempt)
     }
 

@@ -73,6 +73,7 @@ impl Transaction<'_> {
         let record =
             self.state.task_managers.get_mut(&task_manager).expect("an allocation's TaskManager is known");
         Arc::make_mut(record).generation = generation;
+        self.changed_notices.insert(job.clone());
         self.events.push(Event::AllocationRevoking { id, job, task_manager, at });
     }
 

@@ -337,7 +337,7 @@ impl Transaction<'_> {
     }
 
     /// Changes the slots or moves of a requirement, if the job still has it. A requirement that was already
-    /// waiting keeps its place in the order.
+    /// waiting keeps its place in the order, and a batch keeps that of its submission.
     pub(super) fn change_requirement(
         &mut self,
         id: &JobId,
@@ -345,7 +345,9 @@ impl Transaction<'_> {
         change: impl FnOnce(&mut RequirementState),
     ) {
         let (now, revision) = (self.state.now, self.revision);
+        let is_level_4 = self.state.feature_level() >= FeatureLevel::FOUR;
         let job = Arc::make_mut(self.state.jobs.get_mut(id).expect("an allocation's job is known"));
+        let keeps_its_place = is_level_4 && job.batch.is_some();
         let Some(line) = job.requirements.get_mut(name) else { return };
         let before = u64::from(line.pending());
         change(line);
@@ -356,7 +358,8 @@ impl Transaction<'_> {
             .change_load(&job.queue, |load| load.pending_slots = load.pending_slots + after - before);
         let (has_waited, waits) = (before > 0, after > 0);
         if !has_waited {
-            wait_from(line, now, revision);
+            let place = if keeps_its_place { line.pending_in } else { revision };
+            wait_from(line, now, place);
         }
         if waits == has_waited {
             return;

@@ -19,7 +19,7 @@ use crate::domain::limits;
 use crate::domain::model::cordons::KeptCordon;
 use crate::domain::outcome::{Rejection, Reply};
 use crate::domain::task_manager::{Condition, Offer, TaskManager};
-use crate::domain::{Capabilities, Exit, Resumption, WorkerStatus};
+use crate::domain::{Capabilities, Exit, Health, MachineHealth, Resumption, WorkerStatus};
 
 /// What a TaskManager says of itself when it registers.
 pub(super) struct Registration<'a> {
@@ -32,6 +32,25 @@ pub(super) struct Registration<'a> {
 }
 
 impl Registration<'_> {
+    fn check(&self) -> Result<(), Rejection> {
+        check_length("address", self.address.len(), limits::ADDRESS_BYTES_MAX)?;
+        check_length(
+            "host",
+            self.capabilities.host.as_deref().map_or(0, str::len),
+            limits::ADDRESS_BYTES_MAX,
+        )?;
+        check_labels("labels", self.labels)?;
+        check_offer(self.offer)?;
+        check_length("launchers", self.capabilities.launchers.len(), limits::LAUNCHERS_MAX)?;
+        check_length("stop_graces", self.capabilities.stop_graces_ms.len(), limits::LAUNCHERS_MAX)?;
+        check_devices("devices", &self.capabilities.devices)?;
+        if let Some(Resumption { sessions, allocations }) = self.resumes {
+            check_length("resumes.session_ids", sessions.len(), limits::RESUMED_SESSIONS_MAX)?;
+            check_length("resumes.allocation_ids", allocations.len(), limits::ALLOCATIONS_PER_REQUEST_MAX)?;
+        }
+        Ok(())
+    }
+
     /// The capabilities as the record keeps them.
     fn stored_capabilities(&self) -> Option<Arc<Capabilities>> {
         let capabilities = Capabilities { devices: Vec::new(), host: None, ..self.capabilities.clone() };
@@ -45,24 +64,12 @@ impl Transaction<'_> {
         id: &TaskManagerId,
         registration: Registration<'_>,
     ) -> Result<Reply, Rejection> {
-        check_length("address", registration.address.len(), limits::ADDRESS_BYTES_MAX)?;
-        check_length(
-            "host",
-            registration.capabilities.host.as_deref().map_or(0, str::len),
-            limits::ADDRESS_BYTES_MAX,
-        )?;
-        check_labels("labels", registration.labels)?;
-        check_offer(registration.offer)?;
-        check_length("launchers", registration.capabilities.launchers.len(), limits::LAUNCHERS_MAX)?;
-        check_length("stop_graces", registration.capabilities.stop_graces_ms.len(), limits::LAUNCHERS_MAX)?;
-        check_devices("devices", &registration.capabilities.devices)?;
-        if let Some(Resumption { sessions, allocations }) = registration.resumes {
-            check_length("resumes.session_ids", sessions.len(), limits::RESUMED_SESSIONS_MAX)?;
-            check_length("resumes.allocation_ids", allocations.len(), limits::ALLOCATIONS_PER_REQUEST_MAX)?;
-        }
+        registration.check()?;
         self.check_worker_may_register(id)?;
         let capabilities = &self.with_queues_of_pool(id, registration.capabilities)?;
         let registration = Registration { capabilities, ..registration };
+        let is_new_session =
+            self.state.task_managers.get(id).is_none_or(|known| known.session != *registration.session);
         let created = match self.state.task_managers.get(id) {
             Some(known) if known.session == *registration.session && !known.is_lost() => {
                 if known.offer != *registration.offer {
@@ -111,6 +118,7 @@ impl Transaction<'_> {
                 true
             }
         };
+        self.note_registered_health(id, is_new_session);
         self.note_worker_registered(id, registration.capabilities);
         let record = self.state.task_managers.get(id).expect("it has just registered");
         let (epoch, generation) = (record.epoch, record.generation);
@@ -209,7 +217,20 @@ impl Transaction<'_> {
         self.finish_drain(id);
     }
 
-    pub(super) fn deregister_task_manager(&mut self, id: &TaskManagerId) -> Result<Reply, Rejection> {
+    /// An operator removes a TaskManager. Its tasks start again when an agent that still answers has stopped
+    /// them. For a silent one, the operator vouches.
+    pub(super) fn remove_task_manager(&mut self, id: &TaskManagerId) -> Result<Reply, Rejection> {
+        let known = self.task_manager(id)?;
+        let answers = !known.is_lost() && known.status.health != Health::Suspect;
+        let is_sole_copy = |held: &&AllocationId| self.allocation(**held).sole_copy_kept_for_ms().is_some();
+        let graces = known.slots.allocations().filter(is_sole_copy);
+        let grace_ms = graces.filter_map(|held| self.state.stop_grace_ms(known, *held)).max();
+        let noticed_at = self.state.now.after_at_least(self.state.settings.heartbeat_timeout_ms);
+        self.details.may_run_until = grace_ms.filter(|_| answers).map(|ms| noticed_at.after_at_least(ms));
+        self.deregister_task_manager(id)
+    }
+
+    fn deregister_task_manager(&mut self, id: &TaskManagerId) -> Result<Reply, Rejection> {
         let held: Vec<_> = self.task_manager(id)?.slots.allocations().copied().collect();
         self.end_allocations(held, &EndReason::TaskManagerLeft);
         self.forget_task_manager(id);
@@ -230,6 +251,7 @@ impl Transaction<'_> {
     pub(super) fn forget_task_manager(&mut self, id: &TaskManagerId) {
         let record = self.state.task_managers.remove(id).expect("only a known TaskManager is forgotten");
         self.state.indexes.remove_task_manager(id, &record);
+        self.set_machine_health(id, MachineHealth::default());
         if self.state.feature_level() >= FeatureLevel::TWO
             && let Some(condition) = record.condition_on_return()
         {
@@ -299,6 +321,7 @@ impl Transaction<'_> {
             _ => self.set_condition(id, Condition::Active),
         }
         self.forget_flaps(id);
+        self.trust_again(id);
         Ok(Reply::Done)
     }
 
@@ -417,6 +440,9 @@ impl Transaction<'_> {
         Arc::make_mut(record).condition = condition;
         self.state.indexes.replace_task_manager(id, &before, record);
         self.events.push(Event::TaskManagerChanged { id: id.clone(), condition });
+        if [before.condition, condition].iter().any(|either| matches!(either, Condition::Draining { .. })) {
+            self.note_drain_change(id);
+        }
     }
 
     /// A lost TaskManager that returns with its work goes on draining until `deadline`.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::domain::{Command, Name};
+use crate::domain::{Command, Name, ProcessEnd};
 
 /// A command of feature level 4 or later.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -16,13 +16,29 @@ pub enum ExtendedCommand {
         /// The change of the details.
         details: JobDetailsPatch,
     },
+    /// Registers a TaskManager that fails one of its own checks.
+    RegisterUnhealthy {
+        /// A `RegisterTaskManager`.
+        command: Command,
+        /// What is wrong.
+        problem: Arc<str>,
+    },
+    /// Reports work, and how the processes of tasks have ended.
+    Report {
+        /// A `Report`.
+        command: Command,
+        /// Also of processes that the cluster has stopped.
+        ends: Vec<ProcessEnd>,
+    },
 }
 
 impl ExtendedCommand {
     /// The released command that this one extends. The leader admits and follows both alike.
     pub fn released(&self) -> Option<&Command> {
         match self {
-            Self::WriteJob { command, .. } => Some(command),
+            Self::WriteJob { command, .. }
+            | Self::RegisterUnhealthy { command, .. }
+            | Self::Report { command, .. } => Some(command),
         }
     }
 }

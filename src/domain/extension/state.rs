@@ -5,15 +5,29 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::attempts::{AttemptHistory, JobAttempts};
+use super::machines::MachineHealth;
 use crate::collections::cow_map::CowMap;
+use crate::collections::cow_set::CowSet;
 use crate::domain::token::{ALLOCATION_TOKEN_PREFIX, Token};
-use crate::domain::{AllocationId, JobId, Name, State};
+use crate::domain::{AllocationId, JobId, LogicalTime, Name, State, TaskManagerId};
 
 /// The parts of the state that feature level 4 added. Below it, all have their defaults.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(in crate::domain) struct Extension {
     /// A job without an entry has the default.
     pub(in crate::domain) jobs: CowMap<JobId, Arc<JobDetails>>,
+    pub(in crate::domain) attempts: AttemptHistory,
+    pub(in crate::domain) machines: CowMap<TaskManagerId, Arc<MachineHealth>>,
+    /// The quarantined `machines`, by the end of their quarantine.
+    pub(in crate::domain) quarantines: CowSet<(LogicalTime, TaskManagerId)>,
+}
+
+impl Extension {
+    pub(in crate::domain) fn remove_job(&mut self, id: &JobId) {
+        self.jobs.remove(id);
+        self.attempts.remove_job(id);
+    }
 }
 
 /// What a job has beside its `Job`.
@@ -26,6 +40,19 @@ pub struct JobDetails {
 }
 
 impl State {
+    pub(crate) fn attempts_of(&self, id: &JobId) -> Option<&JobAttempts> {
+        self.extension.attempts.by_job.get(id).map(Arc::as_ref)
+    }
+
+    pub(crate) fn machine_health(&self, id: &TaskManagerId) -> Option<&MachineHealth> {
+        self.extension.machines.get(id).map(Arc::as_ref)
+    }
+
+    /// The TaskManagers that fail a check or are blamed.
+    pub(crate) fn doubtful_machines(&self) -> impl Iterator<Item = (&TaskManagerId, &MachineHealth)> {
+        self.extension.machines.iter().map(|(id, health)| (id, &**health))
+    }
+
     pub(crate) fn job_details(&self, id: &JobId) -> JobDetails {
         self.extension.jobs.get(id).map(|details| JobDetails::clone(details)).unwrap_or_default()
     }

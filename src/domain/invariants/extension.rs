@@ -1,10 +1,56 @@
-//! The invariant of the state's extension.
+//! The invariants of the state's extension.
 
 use super::{Checked, Finding, require};
+use crate::domain::extension::attempts::ATTEMPT_RECORDS_MAX;
+use crate::domain::{AttemptCause, AttemptOutcome, BatchPhase, Health, ProcessExit};
 
 pub(super) fn details_end_with_their_subjects(state: &Checked<'_>) -> Finding {
     for (id, _) in state.each(&state.extension.jobs) {
         require(state.jobs.contains_key(id), || format!("job {id} has left its details"))?;
     }
+    for (id, health) in state.each(&state.extension.machines) {
+        let is_listed = health
+            .quarantined_until
+            .is_none_or(|until| state.extension.quarantines.contains(&(until, id.clone())));
+        require(state.task_managers.contains_key(id) && is_listed, || format!("{id} has left its health"))?;
+    }
+    for (until, id) in state.each(state.extension.quarantines.iter()) {
+        let is_current =
+            state.machine_health(id).is_some_and(|health| health.quarantined_until == Some(*until));
+        require(is_current, || format!("{id} has left its quarantine"))?;
+    }
+    for (id, known) in state.each(&state.task_managers) {
+        let takes_no_work = state.machine_health(id).is_some_and(|health| health.takes_no_work());
+        require(takes_no_work == (known.status.health == Health::UNHEALTHY), || {
+            format!("the health of {id} differs from its cause")
+        })?;
+    }
     Ok(())
+}
+
+pub(super) fn records_agree_with_their_batches(state: &Checked<'_>) -> Finding {
+    let history = &state.extension.attempts;
+    let mut count = 0;
+    for (id, own) in state.each(&history.by_job) {
+        let batch = state.jobs.get(id).and_then(|job| job.batch.as_ref());
+        let batch = batch.ok_or_else(|| format!("job {id} has left its attempts"))?;
+        count += own.records.len() as u64;
+        let oldest = own.records.keys().next();
+        require(oldest.is_none_or(|number| history.oldest.contains(&(*number, id.clone()))), || {
+            format!("the oldest attempt of job {id} is not listed")
+        })?;
+        for record in
+            state.each(own.records.values()).filter(|record| record.outcome == AttemptOutcome::Succeeded)
+        {
+            let is_own_exit = (record.cause, record.exit) == (AttemptCause::Exited, ProcessExit::Code(0));
+            // A member of a gang waits for the others.
+            let is_done = batch.is_gang() || batch.phase_of(record.task) == BatchPhase::Succeeded;
+            require(is_own_exit && is_done, || {
+                format!("task {} of job {id} has a false success", record.task)
+            })?;
+        }
+    }
+    require(count == history.count && count <= ATTEMPT_RECORDS_MAX, || {
+        format!("{count} attempts are miscounted")
+    })
 }

@@ -493,3 +493,15 @@ fn i31_notices_the_details_of_an_unknown_job() {
         state.extension.jobs.insert(JobId::new("gone").unwrap(), Arc::default());
     });
 }
+
+#[test]
+fn i31_notices_an_unhealthy_task_manager_without_a_cause() {
+    notices(31, |state| task_manager(state).status.health = crate::domain::Health::UNHEALTHY);
+}
+
+#[test]
+fn i32_notices_the_attempts_of_an_unknown_job() {
+    notices(32, |state| {
+        state.extension.attempts.by_job.insert(JobId::new("gone").unwrap(), Arc::default());
+    });
+}

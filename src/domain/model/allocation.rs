@@ -230,7 +230,7 @@ impl EndReason {
 
     /// Whether the agent has refused what the job asked for. Released agents say so only in words.
     pub(crate) fn is_fault_of_job(&self) -> bool {
-        matches!(self, Self::StartFailed(detail) if detail.contains("the variable `"))
+        matches!(self, Self::StartFailed(detail) if detail.contains("the variable `") || detail.contains("`stop_grace_max`"))
     }
 
     /// The exact name of a reason that level 2 added. [`Self::code`] gives the nearest older name for it.

@@ -10,12 +10,15 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::allocation::EndReason;
+use super::attempt::{AttemptCause, INTERRUPTION_POINTS_MAX, StopNotice, TaskHistory, Verdict};
+use super::batch_faults::{BatchFaults, RETRY_WAIT_MS};
 use super::ids::{AllocationId, FencingToken, JobId, LogicalTime, TaskManagerId};
 use super::job::Requirement;
 use super::task::InputFile;
+use crate::codec::level_4;
 use crate::collections::cow_map::CowMap;
 use crate::collections::cow_set::CowSet;
-use crate::domain::limits;
+use crate::domain::{AttemptOutcome, limits};
 
 /// The wait before a retry. It doubles with each further failure of the task, up to the maximum.
 const BACKOFF_MS: u64 = 1_000;
@@ -24,6 +27,8 @@ const BACKOFF_MAX_MS: u64 = 60_000;
 const FREE_FAILED_STARTS: u32 = 2;
 /// While so many tasks wait for a retry, no new task starts.
 const DELAYED_MAX: usize = 1_000;
+/// The retries that are looked at for one slot.
+const RETRIES_EXAMINED_MAX: usize = 64;
 
 /// What a job submits.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -103,6 +108,8 @@ pub(crate) struct OpenTask {
     /// The result of the present attempt so far, and its cause.
     result: Option<(AttemptResult, Arc<str>)>,
     has_stopped_member: bool,
+    #[serde(with = "level_4")]
+    history: TaskHistory,
 }
 
 /// Consecutive tasks that have failed for the same cause.
@@ -121,6 +128,29 @@ pub(crate) struct EndedAttempt {
     pub(crate) task_manager: TaskManagerId,
     pub(crate) reason: EndReason,
     pub(crate) at: LogicalTime,
+    #[serde(with = "level_4")]
+    pub(crate) verdict: Option<Verdict>,
+}
+
+impl EndedAttempt {
+    /// `None` for a member that was only stopped with its gang.
+    pub(crate) fn result(&self) -> Option<AttemptResult> {
+        let is_excused = self.verdict.as_ref().is_some_and(|verdict| verdict.is_excused);
+        if is_excused { Some(AttemptResult::Interrupted) } else { AttemptResult::of(&self.reason) }
+    }
+
+    /// The name of the cause, if the reason has only the nearest.
+    pub(crate) fn exact_cause(&self) -> Option<&'static str> {
+        let cause = self.verdict.as_ref()?.cause;
+        (cause != AttemptCause::of(&self.reason)).then(|| cause.code())
+    }
+}
+
+/// The end of the attempt of a task, or of a whole gang.
+pub(in crate::domain) struct AttemptSummary {
+    pub(in crate::domain) outcome: AttemptOutcome,
+    /// The machines that have failed what others have completed.
+    pub(in crate::domain) blamed: Vec<TaskManagerId>,
 }
 
 /// The batch of a job.
@@ -153,6 +183,11 @@ pub struct BatchJob {
     pub(crate) failed_attempts: VecDeque<Arc<EndedAttempt>>,
     /// The TaskManagers that may have its output, each with its newest grant.
     pub(crate) task_managers: CowMap<TaskManagerId, FencingToken>,
+    #[serde(with = "level_4")]
+    pub(crate) faults: BatchFaults,
+    /// The notice of any member of the gang's present attempt.
+    #[serde(with = "level_4")]
+    pub(crate) gang_notice: Option<StopNotice>,
 }
 
 pub(crate) fn count(length: usize) -> u32 {
@@ -178,6 +213,8 @@ impl BatchJob {
             failed_ranges: CowMap::new(),
             failed_attempts: VecDeque::new(),
             task_managers: CowMap::new(),
+            faults: BatchFaults::default(),
+            gang_notice: None,
         }
     }
 
@@ -232,6 +269,11 @@ impl BatchJob {
         (range.first <= index).then_some(&*range.cause)
     }
 
+    /// The machines that get no task of it now.
+    pub fn avoided(&self) -> impl Iterator<Item = &TaskManagerId> {
+        self.faults.avoided.keys()
+    }
+
     pub(crate) fn retries_at(&self) -> Option<LogicalTime> {
         self.delayed.iter().next().map(|(at, _)| *at)
     }
@@ -251,14 +293,40 @@ impl BatchJob {
             let members = if running == 0 || self.is_stopping { self.spec.tasks } else { running };
             (members, members)
         } else {
-            let fresh = if self.delayed.len() < DELAYED_MAX { self.spec.tasks - self.next } else { 0 };
-            (0, self.spec.requirement.desired.min(running + count(self.ready.len()) + fresh))
+            (0, self.spec.requirement.desired.min(running + count(self.ready.len()) + self.fresh()))
         }
     }
 
-    /// Begins an attempt of the next unit, retries first. Returns its index and the attempt's number.
-    pub(in crate::domain) fn begin_attempt(&mut self) -> (u32, u32) {
-        let index = self.ready.iter().next().copied().unwrap_or(self.next);
+    /// The tasks that may start for the first time.
+    fn fresh(&self) -> u32 {
+        if self.delayed.len() < DELAYED_MAX { self.spec.tasks - self.next } else { 0 }
+    }
+
+    /// The machines on which all waiting tasks have failed, each with the end of the wait for another.
+    pub(in crate::domain) fn avoided_by_retries(&self) -> Vec<(&TaskManagerId, LogicalTime)> {
+        let waiting = self.ready.iter().chain(self.delayed.iter().map(|(_, unit)| unit));
+        let waiting = waiting.take(if self.fresh() > 0 { 0 } else { RETRIES_EXAMINED_MAX });
+        let histories: Vec<_> = waiting.filter_map(|unit| Some(&self.open.get(unit)?.history)).collect();
+        let Some(newest) = histories.iter().max_by_key(|history| history.avoids_until) else {
+            return Vec::new();
+        };
+        let has_failed_all =
+            |machine: &&TaskManagerId| histories.iter().all(|history| history.failed_on.contains(machine));
+        newest.failed_on.iter().filter(has_failed_all).map(|machine| (machine, newest.avoids_until)).collect()
+    }
+
+    /// Begins an attempt of the next unit. Retries go first, unless they have failed on `machine`. Returns the
+    /// unit's index and the attempt's number.
+    pub(in crate::domain) fn begin_attempt(&mut self, machine: Option<&TaskManagerId>) -> (u32, u32) {
+        let is_untried = |unit: &&u32| {
+            self.open
+                .get(unit)
+                .zip(machine)
+                .is_none_or(|(task, machine)| !task.history.failed_on.contains(machine))
+        };
+        let untried = self.ready.iter().take(RETRIES_EXAMINED_MAX).find(is_untried);
+        let is_fresh_next = self.fresh() > 0 && self.ready.len() < RETRIES_EXAMINED_MAX;
+        let index = *untried.or(self.ready.iter().next().filter(|_| !is_fresh_next)).unwrap_or(&self.next);
         if !self.ready.remove(&index) {
             self.next += self.unit_size();
             self.open.insert(index, OpenTask::default());
@@ -268,67 +336,136 @@ impl BatchJob {
         (index, task.attempts)
     }
 
-    /// Takes in the end of a task's allocation.
-    pub(in crate::domain) fn end_task(&mut self, ended: EndedAttempt) {
+    /// Takes in the end of a task's allocation. Returns a summary if that ends the attempt of its unit.
+    pub(in crate::domain) fn end_task(
+        &mut self,
+        ended: EndedAttempt,
+        may_run_until: Option<LogicalTime>,
+    ) -> Option<AttemptSummary> {
         let (unit, now, is_gang) = (self.unit_of(ended.index), ended.at, self.is_gang());
         self.running.remove(&ended.index);
         if self.ended_at.is_some() {
-            return;
+            return None;
         }
-        if let Some(result) = AttemptResult::of(&ended.reason) {
-            let task = self.open.get_mut(&unit).expect("a running task is open");
+        let task = self.open.get_mut(&unit).expect("a running task is open");
+        if ended.verdict.is_some() {
+            task.history.may_run_until = task.history.may_run_until.max(may_run_until);
+        }
+        if let Some(result) = ended.result() {
             if task.result.as_ref().is_none_or(|(known, _)| *known < result) {
                 let rank = if is_gang { format!("rank {}: ", ended.index) } else { String::new() };
-                task.result = Some((result, (rank + &short_cause(&ended.reason)).into()));
+                let cause = ended.exact_cause().map_or_else(|| short_cause(&ended.reason), str::to_owned);
+                task.result = Some((result, (rank + &cause).into()));
+                task.history.verdict.clone_from(&ended.verdict);
             }
-            self.has_run |= result != AttemptResult::NotStarted;
-            if result != AttemptResult::Succeeded {
+            self.has_run |= !matches!(ended.reason, EndReason::StartFailed(_));
+            if result == AttemptResult::Succeeded {
+                self.faults.clear(&ended.task_manager);
+            } else {
                 self.is_stopping = is_gang;
                 if self.failed_attempts.len() == limits::FAILED_ATTEMPTS_MAX {
                     self.failed_attempts.pop_front();
                 }
                 self.failed_attempts.push_back(Arc::new(ended));
             }
-        } else if let Some(task) = self.open.get_mut(&unit) {
+        } else {
             task.has_stopped_member = true;
         }
-        if !is_gang || self.running.is_empty() {
-            self.is_stopping = false;
-            self.end_attempt(unit, now);
+        if is_gang && !self.running.is_empty() {
+            return None;
         }
+        self.is_stopping = false;
+        self.gang_notice = None;
+        Some(self.end_attempt(unit, now))
     }
 
-    fn end_attempt(&mut self, unit: u32, now: LogicalTime) {
+    fn end_attempt(&mut self, unit: u32, now: LogicalTime) -> AttemptSummary {
         let mut task = self.open.remove(&unit).expect("a running task is open");
         // The evicted member of a gang may have finished just in time, and the others not.
         let is_partial = std::mem::take(&mut task.has_stopped_member);
         let result =
             task.result.take().filter(|(result, _)| !is_partial || *result != AttemptResult::Succeeded);
-        match result {
-            Some((AttemptResult::Succeeded, _)) => self.succeeded += self.unit_size(),
-            Some((AttemptResult::NotStarted, _)) if task.failed_starts < FREE_FAILED_STARTS => {
-                task.failed_starts += 1;
-                self.run_again(unit, task, None);
+        let verdict = task.history.verdict.take();
+        if let Some(Verdict { cause, suspect: Some(machine), .. }) = &verdict {
+            let is_failed_start = *cause == AttemptCause::StartFailed;
+            self.faults.note_failure(machine, &mut task.history, is_failed_start, self.succeeded, now);
+            task.history.avoids_until = now.after(RETRY_WAIT_MS);
+        }
+        let mut blamed = Vec::new();
+        let outcome = match result {
+            Some((AttemptResult::Succeeded, _)) => {
+                self.succeeded += self.unit_size();
+                blamed = self.faults.note_success(task.history, now);
+                AttemptOutcome::Succeeded
             }
-            None | Some((AttemptResult::Interrupted, _)) => self.run_again(unit, task, None),
-            Some(_) if task.failures < self.spec.retries => {
-                let backoff_ms = (BACKOFF_MS << task.failures.min(8)).min(BACKOFF_MAX_MS);
-                task.failures += 1;
-                self.run_again(unit, task, Some(now.after(backoff_ms)));
+            None => {
+                self.run_again(unit, task, None);
+                AttemptOutcome::Interrupted
+            }
+            Some((AttemptResult::Interrupted, cause)) => {
+                self.note_interruption(unit, task, verdict.as_ref(), &cause);
+                AttemptOutcome::Interrupted
             }
             Some((result, cause)) => {
-                self.fail(unit, self.unit_size(), cause.clone());
-                // The other tasks would fail in the same way, with ever longer pauses.
-                let starts_nowhere =
-                    result == AttemptResult::NotStarted && self.running.is_empty() && !self.has_run;
-                if starts_nowhere && self.next < self.spec.tasks {
-                    let first = std::mem::replace(&mut self.next, self.spec.tasks);
-                    self.fail(first, self.spec.tasks - first, cause);
-                }
+                self.note_failure(unit, task, result, cause, now);
+                AttemptOutcome::Failed
+            }
+        };
+        if self.unfinished() == 0 {
+            // Without retries, no task shows by itself that another machine completes it.
+            let failing = self.faults.failing().filter(|_| self.succeeded > 0);
+            blamed.extend(failing.map(|(machine, _)| machine.clone()));
+            self.end(now);
+        }
+        AttemptSummary { outcome, blamed }
+    }
+
+    fn note_interruption(&mut self, unit: u32, mut task: OpenTask, verdict: Option<&Verdict>, cause: &str) {
+        let Some(verdict) = verdict else { return self.run_again(unit, task, None) };
+        if self.is_gang() {
+            // The other members have failed because this one was taken away.
+            let members = self.failed_attempts.iter_mut().filter(|ended| ended.attempt == task.attempts);
+            for verdict in members.filter_map(|ended| Arc::make_mut(ended).verdict.as_mut()) {
+                verdict.is_excused = true;
             }
         }
-        if self.unfinished() == 0 {
-            self.end(now);
+        task.history.interruption_points += verdict.interruption_points;
+        if task.history.interruption_points < INTERRUPTION_POINTS_MAX {
+            let restart_at = task.history.may_run_until.take();
+            return self.run_again(unit, task, restart_at);
+        }
+        let problem =
+            if verdict.cause.is_crash() { "its machines keep crashing" } else { "interrupted too often" };
+        self.fail(unit, self.unit_size(), format!("{problem}; last: {cause}").into());
+    }
+
+    fn note_failure(
+        &mut self,
+        unit: u32,
+        mut task: OpenTask,
+        result: AttemptResult,
+        cause: Arc<str>,
+        now: LogicalTime,
+    ) {
+        if result == AttemptResult::NotStarted && task.failed_starts < FREE_FAILED_STARTS {
+            task.failed_starts += 1;
+            return self.run_again(unit, task, None);
+        }
+        if task.failures < self.spec.retries {
+            let backoff_ms = (BACKOFF_MS << task.failures.min(8)).min(BACKOFF_MAX_MS);
+            task.failures += 1;
+            if !task.history.failed_on.is_empty() {
+                task.history.avoids_until = now.after(backoff_ms + RETRY_WAIT_MS);
+            }
+            return self.run_again(unit, task, Some(now.after(backoff_ms)));
+        }
+        self.fail(unit, self.unit_size(), cause.clone());
+        // The other tasks would fail in the same way, with ever longer pauses. While a machine is untried, a
+        // failed start is excused and does not come here.
+        let starts_nowhere = result == AttemptResult::NotStarted && self.running.is_empty() && !self.has_run;
+        if starts_nowhere && self.next < self.spec.tasks {
+            let first = std::mem::replace(&mut self.next, self.spec.tasks);
+            self.fail(first, self.spec.tasks - first, cause);
         }
     }
 
@@ -365,6 +502,7 @@ impl BatchJob {
         self.ended_at.get_or_insert(now);
         self.expires_at = Some(now.after(limits::BATCH_RETENTION_MS));
         (self.delayed, self.ready, self.is_stopping) = Default::default();
+        self.faults = BatchFaults::default();
     }
 }
 

@@ -2,7 +2,8 @@
 //!
 //! - Amounts are in thousandths of a device. A share lies on one device.
 //! - A decision names only the TaskManager. The devices follow from one fixed rule, which the planner and
-//!   `apply` share: the fullest device that has room, and the first among equals.
+//!   `apply` share: the fullest device that has room, and the first among equals. The members of a gang
+//!   take different devices while there are any; the number of shares that fit is the same either way.
 //! - Queues and jobs are charged the amounts as the named resource `<kind>.millidevices`.
 
 use std::collections::BTreeMap;
@@ -160,6 +161,15 @@ impl DeviceRoom {
         demand.0.iter().map(fitting).min().unwrap_or(u32::MAX)
     }
 
+    /// How many slots of `demand` fit if no two share a device.
+    pub(crate) fn slots_apart(&self, demand: &DeviceDemand) -> u32 {
+        let fitting = |(kind, millis): (&Name, &u32)| {
+            let (count, each) = DeviceDemand::split(*millis);
+            self.free_of(kind).iter().map(|free| u32::from(*free >= each)).sum::<u32>() / count
+        };
+        demand.0.iter().map(fitting).min().unwrap_or(u32::MAX)
+    }
+
     /// The position of the device on which `millis` go.
     pub fn choose(free: &[u16], millis: u16) -> Option<usize> {
         let fitting = free.iter().enumerate().filter(|(_, free)| **free >= millis);
@@ -170,14 +180,24 @@ impl DeviceRoom {
     #[must_use]
     pub fn after(&self, demand: &DeviceDemand, slots: u32) -> Option<Self> {
         let mut after = self.clone();
-        (0..slots).try_for_each(|_| after.take_with(demand, |_, _, _| Some(())))?;
+        (0..slots).try_for_each(|_| after.take_with(demand, None, |_, _, _| Some(())))?;
         Some(after)
     }
 
     /// Takes one slot of `demand` from `devices`, whose room this is. After `None` the room is of no use.
     pub fn take(&mut self, demand: &DeviceDemand, devices: &[Device]) -> Option<Vec<DeviceShare>> {
+        self.take_apart(demand, devices, None)
+    }
+
+    /// Like [`Self::take`]. It prefers the devices of which nothing was taken since the room was `earlier`.
+    pub(crate) fn take_apart(
+        &mut self,
+        demand: &DeviceDemand,
+        devices: &[Device],
+        earlier: Option<&Self>,
+    ) -> Option<Vec<DeviceShare>> {
         let mut shares = Vec::new();
-        self.take_with(demand, |kind, position, millis| {
+        self.take_with(demand, earlier, |kind, position, millis| {
             let device = devices.iter().filter(|device| device.kind == *kind).nth(position)?.clone();
             shares.push(DeviceShare { device, position: u16::try_from(position).ok()?, millis });
             Some(())
@@ -188,13 +208,19 @@ impl DeviceRoom {
     fn take_with(
         &mut self,
         demand: &DeviceDemand,
+        earlier: Option<&Self>,
         mut note: impl FnMut(&Name, usize, u16) -> Option<()>,
     ) -> Option<()> {
         for (kind, millis) in &demand.0 {
             let room = self.kinds_mut().iter_mut().find(|room| room.kind == *kind)?;
             let (count, each) = DeviceDemand::split(*millis);
             for _ in 0..count {
-                let position = Self::choose(&room.free, each)?;
+                let apart = earlier.and_then(|earlier| {
+                    let pairs = room.free.iter().zip(earlier.free_of(kind));
+                    let untouched = pairs.map(|(now, before)| if now == before { *now } else { 0 });
+                    Self::choose(&untouched.collect::<Vec<_>>(), each)
+                });
+                let position = apart.or_else(|| Self::choose(&room.free, each))?;
                 room.free[position] -= each;
                 note(kind, position, each)?;
             }

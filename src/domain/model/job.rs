@@ -133,7 +133,12 @@ impl Job {
     /// When `Command::ExpireDue` has work with its batch or its uploads.
     pub(in crate::domain) fn due_at(&self) -> Option<LogicalTime> {
         let batch = self.batch.as_ref().and_then(|batch| batch.expires_at.or(batch.retries_at()));
-        self.uploads.values().map(|upload| upload.kept_until).chain(batch).min()
+        let review = self.batch.as_ref().and_then(|batch| batch.faults.review_at);
+        self.uploads.values().map(|upload| upload.kept_until).chain(batch).chain(review).min()
+    }
+
+    pub(crate) fn is_gang_batch(&self) -> bool {
+        self.batch.as_ref().is_some_and(|batch| batch.is_gang())
     }
 
     pub(crate) fn input_bytes(&self) -> u64 {

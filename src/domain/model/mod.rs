@@ -1,7 +1,9 @@
 //! The entities of the replicated state, and their identifiers.
 
 pub mod allocation;
+pub(super) mod attempt;
 pub(super) mod batch;
+mod batch_faults;
 pub mod constraint;
 pub(crate) mod cordons;
 pub mod devices;

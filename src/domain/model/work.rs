@@ -54,6 +54,13 @@ pub struct Launch {
 }
 
 impl Launch {
+    /// The variable with the job's own grace. An agent that does not know it refuses the work.
+    pub(crate) const STOP_GRACE_MS: &'static str = "SLOTKEEPER_STOP_GRACE_MS";
+
+    pub(crate) fn stop_grace_ms(&self) -> Option<u64> {
+        self.env.get(Self::STOP_GRACE_MS)?.parse().ok()
+    }
+
     /// Bytes of the arguments and the environment, with one terminator each.
     pub fn bytes(&self) -> usize {
         let texts = self.args.iter().chain(self.env.iter().flat_map(|(name, value)| [name, value]));

@@ -49,6 +49,11 @@ pub enum Health {
     },
 }
 
+impl Health {
+    /// The released value for a TaskManager whose `MachineHealth` takes no work: a hold-back without an end.
+    pub(crate) const UNHEALTHY: Self = Self::Flapping { until: LogicalTime(u64::MAX) };
+}
+
 /// A slot whose allocation has ended and whose work could not be stopped.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StuckSlot {

@@ -1,4 +1,4 @@
-//! The alarms of the other members, and those for tokens that end soon and for paused pools.
+//! The alarms of the other members, and those for tokens that end soon, unhealthy TaskManagers and paused pools.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -33,7 +33,21 @@ pub(super) fn of_state(app: &App) -> Vec<Alarm> {
     }
     let paused = || Alarm { code: "pools_paused".to_owned(), detail: super::pools::PAUSED.to_owned() };
     let are_paused = app.state().pools().are_paused();
-    are_paused.then(paused).into_iter().chain(token_alarm(app)).collect()
+    are_paused.then(paused).into_iter().chain(token_alarm(app)).chain(health_alarms(app)).collect()
+}
+
+fn health_alarms(app: &App) -> Vec<Alarm> {
+    const NAMED_MAX: usize = 20;
+    let state = app.state();
+    let living = (state.doubtful_machines())
+        .filter(|(id, _)| state.task_managers().get(id).is_some_and(|known| !known.is_lost()));
+    let mut details = living.filter_map(|(id, health)| {
+        Some(format!("`{id}`: {}", crate::http::response::render::machine_problem(id, health)?))
+    });
+    let mut named: Vec<_> = details.by_ref().take(NAMED_MAX).collect();
+    let more = details.count();
+    named.extend((more > 0).then(|| format!("{more} more; see `slotkeeper task-managers list`")));
+    named.into_iter().map(|detail| Alarm { code: "task_manager_unhealthy".to_owned(), detail }).collect()
 }
 
 /// Every role reads alarms, so this one names no token.

@@ -4,15 +4,16 @@ use std::ops::Bound;
 
 use axum::extract::State;
 
+use crate::api::attempts::Attempt;
 use crate::api::batches::{Batch, BatchRequest, BatchStatus, BatchTask};
 use crate::api::{Page, ProblemCode};
 use crate::domain::{self, BatchAction, BatchCommand, BatchJob, Command, JobId, Rejection, RequestKey};
 use crate::http::App;
-use crate::http::request::convert;
 use crate::http::request::extract::{JsonBody, Key, PathParameters, QueryParameters};
 use crate::http::request::pagination::PageOf;
+use crate::http::request::{convert, terms};
 use crate::http::response::error::Refusal;
-use crate::http::response::{Answer, batches};
+use crate::http::response::{Answer, attempts, batches};
 use crate::http::routes::routes;
 use crate::leader::Intent;
 
@@ -21,6 +22,7 @@ routes! {
     get_batch: Read, Job;
     cancel_batch: Leader, Job;
     list_batch_tasks: Read, Job;
+    list_batch_attempts: Read, Job;
 }
 
 /// Submits the batch of a job, and answers with its present progress.
@@ -35,7 +37,9 @@ pub(crate) async fn put_batch(
     JsonBody(request): JsonBody<BatchRequest>,
 ) -> Result<Answer<Batch>, Refusal> {
     app.check_strategy("strategy", request.strategy.as_ref())?;
-    write(&app, key, path.get("job_id")?, BatchAction::Submit(convert::batch(request)?.into())).await
+    let spec = convert::batch(request)?;
+    terms::check_stop_terms(spec.requirement.work.as_deref(), app.state().feature_level())?;
+    write(&app, key, path.get("job_id")?, BatchAction::Submit(spec.into())).await
 }
 
 /// Cancels a batch: its tasks stop. The job stays, with its output. An ended batch keeps its status.
@@ -57,7 +61,8 @@ async fn write(
 ) -> Result<Answer<Batch>, Refusal> {
     let command = Command::Batch(BatchCommand { job: id.clone(), action });
     let written = app.submit(key, Intent::Command(command)).await?;
-    let body = batches::batch(&id, batch_of(&app.state(), &id)?);
+    let state = app.state();
+    let body = batches::batch(&state, &id, batch_of(&state, &id)?);
     Ok(Answer::written(written.revision, written.replayed, body))
 }
 
@@ -78,7 +83,7 @@ pub(crate) async fn get_batch(
 ) -> Result<Answer<Batch>, Refusal> {
     query.finish()?;
     let (id, state) = (path.get("job_id")?, app.state());
-    Ok(Answer::read(state.revision(), batches::batch(&id, batch_of(&state, &id)?)))
+    Ok(Answer::read(state.revision(), batches::batch(&state, &id, batch_of(&state, &id)?)))
 }
 
 /// Lists the tasks of a job's batch by their index.
@@ -97,11 +102,40 @@ pub(crate) async fn list_batch_tasks(
     let wanted = query.take_with("status", BatchStatus::parse)?;
     query.finish()?;
     let state = app.state();
-    let batch = batch_of(&state, &path.get("job_id")?)?;
+    let id = path.get("job_id")?;
+    let batch = batch_of(&state, &id)?;
     let first = if let (Bound::Excluded(last), _) = page.range() { last.saturating_add(1) } else { 0 };
-    let body = page.fill((first..batch.spec.tasks).map(|index| (index, ())), |index, ()| {
+    let mut body = page.fill((first..batch.spec.tasks).map(|index| (index, ())), |index, ()| {
         let is_wanted = wanted.is_none_or(|wanted| batches::status(batch.phase_of(*index)) == wanted);
         is_wanted.then(|| (batches::batch_task(&state, batch, *index), 0))
     });
+    attempts::add_newest(&state, &id, &mut body.items);
+    Ok(Answer::read(state.revision(), body))
+}
+
+/// Lists the ended attempts of a job's batch, in the order of their ends.
+///
+/// `attempts_dropped` of the batch counts older ones that the cluster no longer has.
+#[utoipa::path(get, path = "/v1/jobs/{job_id}/batch/attempts", tag = "Batches", params(
+        ("job_id" = String, Path, description = "The job"),
+        ("task" = Option<u32>, Query, description = "Only of this task"),
+        ("limit" = Option<u32>, Query, description = "Items of a page, 1 to 1000, default 100"),
+        ("cursor" = Option<String>, Query, description = "`next_cursor` of the page before")),
+    responses((status = 200, body = Page<Attempt>)))]
+pub(crate) async fn list_batch_attempts(
+    State(app): State<App>,
+    path: PathParameters,
+    mut query: QueryParameters,
+) -> Result<Answer<Page<Attempt>>, Refusal> {
+    let page = PageOf::<u64>::take(&mut query)?;
+    let task = query.take::<u32>("task")?;
+    query.finish()?;
+    let id = path.get("job_id")?;
+    let state = app.state();
+    batch_of(&state, &id)?;
+    let own = state.attempts_of(&id);
+    let records = own.into_iter().flat_map(|own| own.records.range(page.range()));
+    let wanted = records.filter(|(_, record)| task.is_none_or(|task| record.task == task));
+    let body = page.fill(wanted, |_, record| Some((attempts::ended(own?, record)?, 0)));
     Ok(Answer::read(state.revision(), body))
 }

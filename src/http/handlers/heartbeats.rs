@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use axum::extract::State;
 
+use crate::api::attempts::{ProcessEnd, StoppedBy};
 use crate::api::launch::Exit;
 use crate::api::task_managers::{
     AssignedAllocations, Confirmed, FailedAllocation, FailureCause, Heartbeat, HeartbeatAnswer,
@@ -13,7 +14,8 @@ use crate::api::task_managers::{
 use crate::api::task_managers::{ExitedAllocation, StuckSlots, TaskManagerChanged};
 use crate::api::units::DurationText;
 use crate::domain::{
-    self, Command, FailedWork, Generation, Rejection, Reply, Revision, TaskManagerId, limits,
+    self, Command, ExtendedCommand, FailedWork, FeatureLevel, Generation, Operation, Rejection, Reply,
+    Revision, TaskManagerId, limits,
 };
 use crate::http::App;
 use crate::http::request::convert;
@@ -22,7 +24,7 @@ use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
 use crate::http::response::render;
 use crate::http::routes::routes;
-use crate::leader::{self, Intent};
+use crate::leader::{self, Intent, Request};
 
 routes! {
     heartbeat_task_manager: Leader, Worker;
@@ -58,7 +60,7 @@ pub(crate) async fn heartbeat_task_manager(
     let body = HeartbeatAnswer {
         generation: answer.generation,
         deadline_ms: answer.deadline_ms,
-        allocations: answer.allocations.as_deref().map(render::allocations),
+        allocations: answer.allocations.as_deref().map(|grants| render::assignments(&app.state(), grants)),
     };
     Ok(Answer::read(answer.revision, body))
 }
@@ -116,7 +118,7 @@ fn assigned(app: &App, id: &TaskManagerId) -> Result<Answer<AssignedAllocations>
     let body = AssignedAllocations {
         epoch: task_manager.epoch,
         generation: task_manager.generation,
-        allocations: render::allocations(&state.assigned(id)),
+        allocations: render::assignments(&state, &state.assigned(id)),
     };
     Ok(Answer::read(state.revision(), body))
 }
@@ -143,12 +145,44 @@ pub(crate) async fn confirm_allocations(
         failed: request.failed.into_iter().map(failed_work).collect(),
         exited: request.exited.into_iter().map(exit).collect(),
     };
-    let written = app.submit(key, Intent::Command(command)).await?;
+    convert::check_count("ends", request.ends.len(), limits::ALLOCATIONS_PER_REQUEST_MAX)?;
+    let is_level_4 = || app.state().feature_level() >= FeatureLevel::FOUR;
+    if !request.ends.is_empty() && !is_level_4() {
+        // A new leader may not have applied the level yet.
+        app.services.leader.caught_up().await?;
+    }
+    let operation = if !request.ends.is_empty() && is_level_4() {
+        ExtendedCommand::Report { command, ends: request.ends.into_iter().map(process_end).collect() }.into()
+    } else {
+        Operation::Released(command)
+    };
+    let written = app.submit_request(key, Request::Apply(operation)).await?;
     let Reply::Confirmed { active, failed, unknown } = written.reply else {
         return Err(crate::http::app::unexpected(&written.reply));
     };
     let revision: Revision = written.revision;
     Ok(Answer::written(revision, written.replayed, Confirmed { active, failed, unknown, revision }))
+}
+
+fn process_end(end: ProcessEnd) -> domain::ProcessEnd {
+    let stopped_by = end.stopped_by.map(|cause| match cause {
+        StoppedBy::Cluster => domain::StoppedBy::Cluster,
+        StoppedBy::TimeLimit => domain::StoppedBy::TimeLimit,
+        StoppedBy::Notice => domain::StoppedBy::Notice,
+        StoppedBy::Agent => domain::StoppedBy::Agent,
+        StoppedBy::Lease => domain::StoppedBy::Lease,
+        StoppedBy::Supervisor => domain::StoppedBy::Supervisor,
+        StoppedBy::SupervisorLoss => domain::StoppedBy::SupervisorLoss,
+    });
+    domain::ProcessEnd {
+        allocation: end.allocation_id,
+        stopped_by,
+        code: end.code,
+        signal: end.signal,
+        out_of_memory: end.out_of_memory,
+        memory_peak_bytes: end.memory_peak_bytes,
+        left_processes: end.left_processes,
+    }
 }
 
 fn failed_work(failed: FailedAllocation) -> FailedWork {

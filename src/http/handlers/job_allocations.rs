@@ -45,6 +45,9 @@ pub(crate) async fn allocate(
     app.check_strategy("strategy", request.strategy.as_ref())?;
     let waiting_since = request.waiting_since_revision.map(crate::domain::Revision);
     let request = convert::allocation(job.clone(), request)?;
+    if request.work.is_some() {
+        crate::http::request::terms::check_stop_terms(request.work.as_deref(), app.state().feature_level())?;
+    }
     let waits = request.wait_ms > 0;
     let waiting = SharedLimit { what: "waiting requests", max: app.services.leader.waiting_length() };
     let _share = waits.then(|| waiting.open(&app, &actor)).transpose()?;

@@ -133,6 +133,7 @@ async fn write(
 #[utoipa::path(get, path = "/v1/jobs", tag = "Jobs", params(
         ("queue" = Option<String>, Query, description = "Only in this queue"),
         ("state" = Option<JobState>, Query, description = "Only in this state"),
+        ("ended" = Option<bool>, Query, description = "Only those that have finished or whose batch has ended, or only the others"),
         ("limit" = Option<u32>, Query, description = "Items of a page, 1 to 1000, default 100"),
         ("cursor" = Option<String>, Query, description = "`next_cursor` of the page before")),
     responses((status = 200, body = Page<JobView>)))]
@@ -148,13 +149,16 @@ pub(crate) async fn list_jobs(
         "finished" => Ok(JobState::Finished),
         _ => Err("it is running or finished".to_owned()),
     })?;
+    let ended = query.take::<bool>("ended")?;
     query.finish()?;
     let state = app.state();
     let visible = state.jobs().range(page.range()).filter(|(_, job)| actor.sees_queue(&state, &job.queue));
     let body = page.fill(visible, |id, job| {
         let in_queue = queue.as_ref().is_none_or(|queue| job.queue == *queue);
         let in_state = wanted.is_none_or(|wanted| render::job_state(job.phase) == wanted);
-        (in_queue && in_state).then(|| (render::job_view(&state, id, job), 0))
+        let has_ended = !job.is_running() || job.batch.as_ref().is_some_and(|batch| batch.ended_at.is_some());
+        (in_queue && in_state && ended.is_none_or(|ended| ended == has_ended))
+            .then(|| (render::job_view(&state, id, job), 0))
     });
     Ok(Answer::read(state.revision(), body))
 }

@@ -2,7 +2,7 @@
 
 use axum::extract::State;
 
-use crate::api::overview::{Alarm, Overview, TaskManagerCounts};
+use crate::api::overview::{Alarm, Overview, OverviewView, TaskManagerCounts};
 use crate::domain;
 use crate::domain::capacity::Availability;
 use crate::http::request::extract::QueryParameters;
@@ -16,16 +16,25 @@ routes! {
 }
 
 /// Counts over the whole state at one revision.
-#[utoipa::path(get, path = "/v1/overview", tag = "Cluster", responses((status = 200, body = Overview)))]
+#[utoipa::path(get, path = "/v1/overview", tag = "Cluster", responses((status = 200, body = OverviewView)))]
 pub(crate) async fn get_overview(
     State(app): State<App>,
     query: QueryParameters,
-) -> Result<Answer<Overview>, Refusal> {
+) -> Result<Answer<OverviewView>, Refusal> {
     query.finish()?;
     let mut alarms = alarms(&app);
     alarms.extend(app.alarms_of_members.borrow().iter().cloned());
     let state = app.state();
-    Ok(Answer::read(state.revision(), Overview { alarms, ..overview(&state) }))
+    let mut body = OverviewView {
+        overview: Overview { alarms, ..overview(&state) },
+        batches_ended: 0,
+        batches_failed: 0,
+    };
+    for batch in state.jobs().values().filter(|job| job.is_running()).filter_map(|job| job.batch.as_ref()) {
+        body.batches_ended += u64::from(batch.ended_at.is_some());
+        body.batches_failed += u64::from(batch.phase() == domain::BatchPhase::Failed);
+    }
+    Ok(Answer::read(state.revision(), body))
 }
 
 /// The alarms of this server.

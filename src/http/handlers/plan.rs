@@ -73,6 +73,8 @@ pub(crate) async fn explain_job(
         .explain_job(job_id.clone())
         .await?
         .map_err(|rejection| Refusal::from(&rejection))?;
+    let is_disk_full = app.services.leader.alarms().contains(&crate::leader::Alarm::DiskFull);
+    let disk = if is_disk_full { "; the leader's disk is full, so ended work keeps its slots" } else { "" };
     let causes: Vec<_> = found
         .missing
         .into_iter()
@@ -80,7 +82,7 @@ pub(crate) async fn explain_job(
             requirement: missing.requirement,
             slots: missing.slots,
             cause: missing.cause.code().to_owned(),
-            detail: missing.detail,
+            detail: missing.detail + disk,
             position: missing.position,
             reasons: error::reasons(&missing.reasons),
         })

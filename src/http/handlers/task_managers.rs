@@ -8,6 +8,7 @@ use crate::api::resources::Profile;
 use crate::api::task_managers::KeptCordon;
 use crate::api::task_managers::{
     Drain, Registration, TaskManager, TaskManagerChanged, TaskManagerRegistered, TaskManagerState,
+    TaskManagerView,
 };
 use crate::api::task_managers::{StuckSlot, TaskManagerHealth};
 use crate::domain::Health;
@@ -44,13 +45,21 @@ routes! {
 pub(crate) async fn register_task_manager(
     State(app): State<App>,
     Key(key): Key,
-    JsonBody(request): JsonBody<Registration>,
+    JsonBody(mut request): JsonBody<Registration>,
 ) -> Result<Answer<TaskManagerRegistered>, Refusal> {
     let task_manager_id = request.task_manager_id.clone();
     // A level that is too low would drop members of the registration.
     app.services.leader.caught_up().await?;
-    let command = convert::registration(request, app.state().feature_level())?;
-    let written = app.submit(key, Intent::Command(command)).await?;
+    let level = app.state().feature_level();
+    let problem = request.problem.take().filter(|_| level >= domain::FeatureLevel::FOUR);
+    let command = convert::registration(request, level)?;
+    let operation = match problem {
+        Some(problem) => {
+            domain::ExtendedCommand::RegisterUnhealthy { command, problem: problem.into() }.into()
+        }
+        None => domain::Operation::Released(command),
+    };
+    let written = app.submit_request(key, crate::leader::Request::Apply(operation)).await?;
     let Reply::TaskManagerRegistered { created, epoch, generation, allocations } = written.reply else {
         return Err(crate::http::app::unexpected(&written.reply));
     };
@@ -64,7 +73,7 @@ pub(crate) async fn register_task_manager(
         heartbeat_interval_ms,
         heartbeat_timeout_ms,
         generation: before(generation),
-        allocations: render::allocations(&allocations),
+        allocations: render::assignments(&app.state(), &allocations),
     };
     Ok(Answer::written(written.revision, written.replayed, body).created(created))
 }
@@ -81,11 +90,11 @@ fn before(generation: Generation) -> Generation {
         ("label" = Option<String>, Query, description = "A selector such as `zone=a`, `zone in (a,b)` or `gpu`; may come several times, all must hold"),
         ("limit" = Option<u32>, Query, description = "Items of a page, 1 to 1000, default 100"),
         ("cursor" = Option<String>, Query, description = "`next_cursor` of the page before")),
-    responses((status = 200, body = Page<TaskManager>)))]
+    responses((status = 200, body = Page<TaskManagerView>)))]
 pub(crate) async fn list_task_managers(
     State(app): State<App>,
     mut query: QueryParameters,
-) -> Result<Answer<Page<TaskManager>>, Refusal> {
+) -> Result<Answer<Page<TaskManagerView>>, Refusal> {
     let page = PageOf::<TaskManagerId>::take(&mut query)?;
     let wanted = query.take_with("state", state_named)?;
     let labels =
@@ -97,11 +106,11 @@ pub(crate) async fn list_task_managers(
             wanted.is_none_or(|wanted| render::task_manager_state(task_manager.condition) == wanted);
         let is_listed = in_state
             && labels.iter().flatten().all(|condition| condition.admits_labels(&task_manager.labels));
-        is_listed.then(|| (shown(&state, id, task_manager), task_manager.slots.len()))
+        is_listed.then(|| (view(&state, id, task_manager), task_manager.slots.len()))
     });
     let revision = state.revision();
     drop(state);
-    body.items.iter_mut().for_each(|item| tell_heartbeat(&app, item));
+    body.items.iter_mut().for_each(|item| tell_heartbeat(&app, &mut item.task_manager));
     Ok(Answer::read(revision, body))
 }
 
@@ -152,20 +161,20 @@ fn label_filter(text: &str) -> Result<Vec<domain::Constraint>, Refusal> {
 
 /// One TaskManager.
 #[utoipa::path(get, path = "/v1/task-managers/{id}", tag = "TaskManagers",
-    params(("id" = String, Path, description = "The TaskManager")), responses((status = 200, body = TaskManager)))]
+    params(("id" = String, Path, description = "The TaskManager")), responses((status = 200, body = TaskManagerView)))]
 pub(crate) async fn get_task_manager(
     State(app): State<App>,
     path: PathParameters,
     query: QueryParameters,
-) -> Result<Answer<TaskManager>, Refusal> {
+) -> Result<Answer<TaskManagerView>, Refusal> {
     query.finish()?;
     let id: TaskManagerId = path.get("id")?;
     let state = app.state();
     let known = state.task_managers().get(&id);
     let task_manager = known.ok_or_else(|| Refusal::from(&Rejection::UnknownTaskManager(id.clone())))?;
-    let (revision, mut body) = (state.revision(), shown(&state, &id, task_manager));
+    let (revision, mut body) = (state.revision(), view(&state, &id, task_manager));
     drop(state);
-    tell_heartbeat(&app, &mut body);
+    tell_heartbeat(&app, &mut body.task_manager);
     Ok(Answer::read(revision, body))
 }
 
@@ -181,6 +190,11 @@ fn tell_heartbeat(app: &App, shown: &mut TaskManager) {
     shown.slots_stopping = stopping.len() as u64;
 }
 
+fn view(state: &domain::State, id: &TaskManagerId, task_manager: &domain::TaskManager) -> TaskManagerView {
+    let problem = state.machine_health(id).and_then(|health| render::machine_problem(id, health));
+    TaskManagerView { task_manager: shown(state, id, task_manager), problem }
+}
+
 /// The API form of a TaskManager, without its last heartbeat.
 fn shown(state: &domain::State, id: &TaskManagerId, task_manager: &domain::TaskManager) -> TaskManager {
     let (drain_deadline, lost_since) = match task_manager.condition {
@@ -193,6 +207,7 @@ fn shown(state: &domain::State, id: &TaskManagerId, task_manager: &domain::TaskM
     let (health, held_back_until) = match status.health {
         Health::Healthy => (TaskManagerHealth::Healthy, None),
         Health::Suspect => (TaskManagerHealth::Suspect, None),
+        Health::UNHEALTHY => (TaskManagerHealth::Unhealthy, None),
         Health::Flapping { until } => (TaskManagerHealth::Flapping, Some(render::timestamp(until))),
     };
     let stuck = status.stuck.iter().map(|(index, slot)| StuckSlot {
@@ -278,7 +293,7 @@ pub(crate) async fn cordon_task_manager(
     change(&app, key, id.clone(), Command::Cordon { id }).await
 }
 
-/// Allows new grants on a TaskManager again. Also ends a drain, and drops the kept cordon of an absent
+/// Allows new grants on a TaskManager again. Also ends a drain or a quarantine, and drops the kept cordon of an absent
 /// TaskManager.
 #[utoipa::path(post, path = "/v1/task-managers/{id}/uncordon", tag = "TaskManagers",
     params(("id" = String, Path, description = "The TaskManager")),

@@ -218,7 +218,10 @@ pub(crate) fn allocation(job: JobId, request: SlotRequest) -> Result<leader::All
             devices: request.devices,
             on_disconnect: request.on_disconnect,
             migrate: None,
-            ranks: request.ranks || request.files_id.is_some(),
+            // Only a task gets notices.
+            ranks: request.ranks || request.files_id.is_some() || request.signal.is_some(),
+            stop_grace: request.stop_grace,
+            signal: request.signal,
             files_id: request.files_id,
         }
         .checked("")?,
@@ -285,6 +288,8 @@ pub(crate) fn batch(request: BatchRequest) -> Result<domain::BatchSpec, Refusal>
         devices,
         on_disconnect,
         files_id,
+        stop_grace: request.stop_grace,
+        signal: request.signal,
         ..Terms::default()
     };
     let work = terms.checked("")?;

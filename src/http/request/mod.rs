@@ -6,5 +6,5 @@ pub(crate) mod devices;
 pub(crate) mod extract;
 pub(crate) mod idempotency;
 pub(crate) mod pagination;
-mod terms;
+pub(super) mod terms;
 pub(crate) mod trace;

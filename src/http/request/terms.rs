@@ -7,9 +7,24 @@ use super::devices;
 use crate::api::devices::DeviceRequest;
 use crate::api::launch::{Launch, OnDisconnect};
 use crate::api::requirements::Migrate;
+use crate::api::stop::{GRACE_VARIABLE, SIGNAL_VARIABLE, StopSignal};
 use crate::api::units::DurationText;
-use crate::domain::{self, WorkSpec, limits};
+use crate::domain::{self, FeatureLevel, Rejection, WorkSpec, limits};
 use crate::http::response::error::Refusal;
+
+const STOP_GRACE_MAX_MS: u64 = 86_400_000;
+
+/// Refuses a grace or a signal at a level that would misjudge the end of such work.
+pub(crate) fn check_stop_terms(work: Option<&WorkSpec>, current: FeatureLevel) -> Result<(), Refusal> {
+    let launch = work.and_then(|work| work.launch.as_ref());
+    let has_terms = launch.is_some_and(|launch| {
+        [GRACE_VARIABLE, SIGNAL_VARIABLE].iter().any(|name| launch.env.contains_key(*name))
+    });
+    if has_terms && current < FeatureLevel::FOUR {
+        return Err(Refusal::from(&Rejection::UpgradeNotFinalized { needed: FeatureLevel::FOUR, current }));
+    }
+    Ok(())
+}
 
 /// The members that requests and requirements share.
 #[derive(Default)]
@@ -22,11 +37,39 @@ pub(super) struct Terms {
     pub(super) migrate: Option<Migrate>,
     pub(super) ranks: bool,
     pub(super) files_id: Option<String>,
+    pub(super) stop_grace: Option<DurationText>,
+    pub(super) signal: Option<StopSignal>,
 }
 
 impl Terms {
+    /// Writes the grace and the signal into the launch, which is how they reach the agent.
+    fn add_stop_variables(&mut self) -> Result<(), Refusal> {
+        if self.stop_grace.is_none() && self.signal.is_none() {
+            return Ok(());
+        }
+        let Some(launch) = &mut self.launch else {
+            return Err(Refusal::invalid("launch", "only a launched process has `stop_grace` and `signal`"));
+        };
+        if let Some(grace) = self.stop_grace {
+            if grace.ms > STOP_GRACE_MAX_MS {
+                return Err(Refusal::invalid("stop_grace", "at most 24h"));
+            }
+            launch.env.insert(GRACE_VARIABLE.to_owned(), grace.ms.to_string());
+        }
+        if let Some(signal) = &self.signal {
+            if self.max_duration.is_some_and(|limit| signal.lead.ms >= limit.ms) {
+                let problem =
+                    format!("it would come {} before the time limit, which is before the start", signal.lead);
+                return Err(Refusal::invalid("signal", problem));
+            }
+            launch.env.insert(SIGNAL_VARIABLE.to_owned(), signal.to_string());
+        }
+        Ok(())
+    }
+
     /// `within` is the path of their object.
-    pub(super) fn checked(self, within: &str) -> Result<Option<Arc<WorkSpec>>, Refusal> {
+    pub(super) fn checked(mut self, within: &str) -> Result<Option<Arc<WorkSpec>>, Refusal> {
+        self.add_stop_variables()?;
         let launch = self.launch.map(|launch| checked_launch(within, launch)).transpose()?;
         // A requirement is granted again when its allocation ends, so a shorter time would fill the log.
         if self.max_duration.is_some_and(|duration| duration.ms < 100) {

@@ -138,6 +138,7 @@ fn health_name(health: Health) -> &'static str {
     match health {
         Health::Healthy => "healthy",
         Health::Suspect => "suspect",
+        Health::UNHEALTHY => "unhealthy",
         Health::Flapping { .. } => "flapping",
     }
 }

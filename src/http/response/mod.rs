@@ -6,6 +6,7 @@
 //! `render` converts domain values, `events` events, `error` errors, and `slot_counts` counts slots for
 //! display.
 
+pub(crate) mod attempts;
 pub(crate) mod batches;
 pub(crate) mod error;
 pub(crate) mod events;

@@ -11,6 +11,7 @@ use crate::api::resources::{Ceiling, Profile, Used};
 use crate::api::settings::PreemptionMode;
 use crate::api::settings::ReclaimMode;
 use crate::api::settings::{SettingValues, Settings};
+use crate::api::stop::StopNotice;
 use crate::api::task_managers::TaskManagerState;
 use crate::api::units::{DurationText, Timestamp};
 use crate::domain;
@@ -97,6 +98,42 @@ pub(crate) fn on_disconnect(work: Option<&WorkSpec>) -> Option<OnDisconnect> {
 /// Living allocations.
 pub(crate) fn allocations(grants: &[Grant]) -> Vec<Allocation> {
     grants.iter().map(allocation).collect()
+}
+
+/// What a TaskManager should hold, with the notices of its tasks.
+pub(crate) fn assignments(state: &domain::State, grants: &[Grant]) -> Vec<Allocation> {
+    let mut shown = allocations(grants);
+    if state.feature_level() < domain::FeatureLevel::FOUR {
+        return shown;
+    }
+    for allocation in &mut shown {
+        let Some(task) = &mut allocation.task else { continue };
+        let notice =
+            state.allocations().get(&allocation.allocation_id).and_then(|held| state.stop_notice(held));
+        task.notice = notice.map(|notice| match notice {
+            domain::StopNotice::Drain => StopNotice::Drain,
+            domain::StopNotice::Preemption => StopNotice::Preemption,
+        });
+    }
+    shown
+}
+
+/// Why work keeps away from a TaskManager, and how that ends. Every role reads it, so it names no job or queue.
+pub(crate) fn machine_problem(id: &domain::TaskManagerId, health: &domain::MachineHealth) -> Option<String> {
+    if let Some(problem) = &health.problem {
+        return Some(format!("{problem}; it gets no new work until it passes its checks"));
+    }
+    let until = timestamp(health.quarantined_until?);
+    let kept_away = if health.is_quarantined_for_all {
+        "it gets no new work"
+    } else {
+        "the batches of their queue avoid it"
+    };
+    Some(format!(
+        "tasks of {} jobs failed on it and succeeded elsewhere; {kept_away} until {until}, a restart of its agent, or \
+         `slotkeeper task-managers uncordon {id}`",
+        health.blames.len()
+    ))
 }
 
 pub(crate) fn allocation_state(phase: AllocationPhase) -> AllocationState {

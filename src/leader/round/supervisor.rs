@@ -245,7 +245,7 @@ async fn try_open(
         leases,
         elections: ElectionLeases::begin(shared.deps.replica.clone(), &state, shared.deps.clock.now()),
         barriers: Barriers::start(shared.deps.log.clone(), shared.options.barrier_spacing, end.clone()),
-        start_failures: Mutex::default(),
+        start_failures: Mutex::new(crate::leader::scheduling::blocklist::StartFailures::of(&state)),
         usage: Mutex::default(),
         defrag_turn: Arc::default(),
         end,

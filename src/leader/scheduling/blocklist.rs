@@ -7,7 +7,7 @@
 //! - A new registration, or a period without failures, clears the record. The number of records is bounded.
 //!
 //! The blocklist is advisory and lives in the memory of one session. A new leader relearns each entry at the
-//! cost of at most one more failure.
+//! cost of at most one more failure. It also lists the machines that batches avoid, which the state decides.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -49,10 +49,35 @@ pub(crate) struct StartFailures {
     /// Where each job has failed first since its last successful start, and whether also elsewhere.
     first_failures: BTreeMap<JobId, (TaskManagerId, bool)>,
     avoidance: Blocklist,
+    /// The entries of `avoidance` that come from the state.
+    of_batches: BTreeMap<JobId, BTreeSet<TaskManagerId>>,
     has_allowed: bool,
 }
 
 impl StartFailures {
+    /// No failures, and the machines that the batches of `state` avoid.
+    pub(crate) fn of(state: &State) -> Self {
+        let mut failures = Self::default();
+        state.jobs().keys().for_each(|job| failures.follow_batch(job, state));
+        failures
+    }
+
+    fn follow_batch(&mut self, job: &JobId, state: &State) {
+        let batch = state.jobs().get(job).and_then(|job| job.batch.as_ref());
+        let avoided: BTreeSet<_> = batch.iter().flat_map(|batch| batch.avoided()).cloned().collect();
+        let earlier = self.of_batches.remove(job).unwrap_or_default();
+        avoided.difference(&earlier).for_each(|added| self.avoidance.avoid(added, Some(job)));
+        for removed in earlier.difference(&avoided) {
+            let subject = (removed.clone(), Some(job.clone()));
+            if !self.failures.get(&subject).is_some_and(|failures| failures.is_resting) {
+                self.allow(&subject);
+            }
+        }
+        if !avoided.is_empty() {
+            self.of_batches.insert(job.clone(), avoided);
+        }
+    }
+
     /// The current blocklist.
     pub(crate) fn avoidance(&self) -> &Blocklist {
         &self.avoidance
@@ -108,6 +133,7 @@ impl StartFailures {
                     self.forget_task_manager(id);
                 }
                 Event::JobFinished { id, .. } => self.forget_job(id),
+                Event::BatchChanged { job, .. } => self.follow_batch(job, state),
                 _ => {}
             }
         }
@@ -167,6 +193,10 @@ impl StartFailures {
     }
 
     fn allow(&mut self, (task_manager, job): &Subject) {
+        let of_batch = job.as_ref().and_then(|job| self.of_batches.get(job));
+        if of_batch.is_some_and(|avoided| avoided.contains(task_manager)) {
+            return;
+        }
         self.avoidance.allow(task_manager, job.as_ref());
         self.has_allowed = true;
     }

@@ -190,8 +190,11 @@ impl Provider for Kubernetes {
         input::labels(&[cluster])?;
         let marked = &ListParams::default().labels(&format!("{CLUSTER_LABEL}={cluster}"));
         let pods = self.call(|client| async move { pods(&client).list(marked).await }).await?;
-        // A deleted pod stays visible during its grace period, and Kubernetes ends it without a further call.
-        let kept = pods.into_iter().filter(|pod| pod.metadata.deletion_timestamp.is_none());
-        Ok(kept.map(|pod| (pod.name_any(), status::state(&pod.status.unwrap_or_default()))).collect())
+        // A deleted pod stays during its grace period, and for as long as its node cannot be reached.
+        let state = |pod: Pod| match pod.metadata.deletion_timestamp {
+            Some(_) => InstanceState::Blocked(crate::domain::pool::TERMINATING.to_owned()),
+            None => status::state(&pod.status.unwrap_or_default()),
+        };
+        Ok(pods.into_iter().map(|pod| (pod.name_any(), state(pod))).collect())
     }
 }

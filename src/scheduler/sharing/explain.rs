@@ -104,6 +104,25 @@ fn exceeded_limit(state: &State, job: &Job, parts: &[Part<'_>]) -> Option<String
     ))
 }
 
+/// The lost machine that a gang waits for longest.
+fn describe_lost(state: &State, job: &Job, now: LogicalTime) -> Option<String> {
+    let (machine, lost) = state.unreachable_work(job).into_iter().max_by_key(|(_, lost)| lost.until)?;
+    let seconds = lost.until.0.saturating_sub(now.0).div_ceil(1000);
+    Some(format!(
+        "; `{machine}` is lost and may run its members for {seconds} s more; if it is off, \
+         `slotkeeper task-managers remove {machine}` ends the wait"
+    ))
+}
+
+/// The machines that a batch keeps away from.
+fn describe_avoided(job: &Job, now: LogicalTime) -> Option<String> {
+    let avoided = &job.batch.as_ref()?.faults.avoided;
+    let (first, until) = avoided.iter().min_by_key(|(_, until)| **until)?;
+    let more = if avoided.len() > 1 { format!(" and {} more", avoided.len() - 1) } else { String::new() };
+    let seconds = until.0.saturating_sub(now.0).div_ceil(1000);
+    Some(format!("it avoids `{first}`{more} for {seconds} s, because tasks have failed there"))
+}
+
 impl Scheduler {
     /// Explains one job.
     ///
@@ -215,9 +234,10 @@ impl Scheduler {
         if state.quota_of(job)?.phase == QueuePhase::Stopped {
             Some((Cause::QueueStopped, format!("queue `{}` or a parent of it is stopped", job.queue)))
         } else if demand.kind == Kind::Gang && job.batch.as_ref().is_some_and(|batch| batch.is_stopping) {
+            let wait = describe_lost(state, job, now).unwrap_or_default();
             Some((
                 Cause::Backoff,
-                "the next attempt starts when all members of this one have stopped".to_owned(),
+                format!("the next attempt starts when all members of this one have stopped{wait}"),
             ))
         } else if let Some(at) = self.restarts.delayed_until(demand, job, now) {
             Some((
@@ -285,6 +305,7 @@ impl Scheduler {
         };
         let is_occupied = matches!(cause, Cause::NoCapacity | Cause::QueueLimit);
         let obstacle = is_occupied.then(|| self.preemption_obstacle(inputs, demand, job)).flatten();
+        let avoided = describe_avoided(job, now);
         let finding = |part: &Part<'_>| {
             let plan = placer.plan(*part, AllocationMode::AllOrNothing, Explains::Refusals);
             let shown = Part { slots: if demand.is_elastic() { demand.slots } else { part.slots }, ..*part };
@@ -321,8 +342,13 @@ impl Scheduler {
                 _ => (cause, detail),
             };
             let pools = pools.filter(|_| !matches!(cause, Cause::QueueLimit | Cause::Backoff));
-            let notes =
-                [Some(detail), verdict.is_none().then(|| OUT_OF_BUDGET.to_owned()), obstacle.clone(), pools];
+            let notes = [
+                Some(detail),
+                verdict.is_none().then(|| OUT_OF_BUDGET.to_owned()),
+                obstacle.clone(),
+                pools,
+                avoided.clone(),
+            ];
             (cause, notes.into_iter().flatten().collect::<Vec<_>>().join("; "), plan.reasons)
         };
         parts.iter().map(finding).collect()

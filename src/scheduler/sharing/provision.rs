@@ -238,8 +238,12 @@ fn leaving(state: &State) -> BTreeMap<(&JobId, &RequirementName), Vec<Allocation
 
 impl Outlook {
     /// `None` if no demand needs room. The jobs in `backed_off` get no new worker for failing on the present
-    /// ones.
-    pub(crate) fn provision(&self, backed_off: impl Fn(&JobId) -> bool) -> Option<Provision<'_>> {
+    /// ones, and those that are `postponed` get none at all.
+    pub(crate) fn provision(
+        &self,
+        backed_off: impl Fn(&JobId) -> bool,
+        postponed: impl Fn(&JobId) -> bool,
+    ) -> Option<Provision<'_>> {
         let (scheduler, state, now) = (&self.scheduler, self.present.as_deref()?, self.now);
         let (leaving, no_quota, no_blocks) = (leaving(state), Queue::default(), Blocklist::default());
 
@@ -261,7 +265,8 @@ impl Outlook {
             (BTreeSet::new(), 0, std::cell::LazyCell::new(|| victims::holders(state)));
         // Ranks are computed on demand, so the bindings need a copy.
         let mut ranks = (!scheduler.reservations.is_empty()).then(|| scheduler.clone());
-        for demand in self.tickets.iter().filter_map(|ticket| scheduler.backlog.get(*ticket)) {
+        let demands = self.tickets.iter().filter_map(|ticket| scheduler.backlog.get(*ticket));
+        for demand in demands.filter(|demand| !postponed(&demand.job)) {
             let job = state.jobs().get(&demand.job)?;
             let mut binding = ranks
                 .as_mut()

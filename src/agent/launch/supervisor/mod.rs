@@ -9,6 +9,8 @@
 
 mod output;
 mod process;
+mod warnings;
+mod watch;
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -26,9 +28,12 @@ use uuid::Uuid;
 
 use self::process::{Event, Job};
 use super::cgroup;
-use super::protocol::{self, End, Hello, Notice, Open, Plan, Reader, Request, Running, VERSION, boot_clock};
+use super::protocol::{
+    self, End, EndDetails, Hello, Notice, Open, Plan, Reader, Request, Running, VERSION, boot_clock,
+};
 use super::user::peer_may_switch;
 use super::work_dir::WorkDir;
+use crate::api::attempts::StoppedBy;
 
 /// The longest time between two checks of the deadlines, of the socket, and of whether the supervisor may
 /// end.
@@ -101,7 +106,7 @@ impl Supervisor {
                     Reader::new(&stream).and_then(|reader| self.connect(&stream, reader, &site, None)).ok();
             }
         }
-        self.end_all(Event::Kill);
+        self.end_all(Event::Kill(StoppedBy::Supervisor));
         while !self.state().processes.is_empty() {
             thread::sleep(CHECK_INTERVAL / 10);
         }
@@ -115,13 +120,13 @@ impl Supervisor {
         let Some(open) = reader.expect::<Open>()? else { return Ok(()) };
         let (site, no_limits) = Site::new(&open);
         let _panicked = self.connect(stream, reader, &site, no_limits)?.join();
-        self.end_all(Event::Kill);
+        self.end_all(Event::Kill(StoppedBy::Supervisor));
         Ok(())
     }
 
     /// Stops all processes with their grace. [`Self::run`] returns when they have ended.
     pub(crate) fn shut_down(&self) {
-        self.end_all(Event::Terminate);
+        self.end_all(Event::Terminate(StoppedBy::Supervisor));
     }
 
     fn end_all(&self, event: Event) {
@@ -175,17 +180,19 @@ impl Supervisor {
             |id, event| self.state().processes.get(&id).into_iter().for_each(|found| found.tell(event));
         match request {
             Request::Lease(ends_at) => self.state().lease_ends_at = Some(ends_at),
-            Request::Terminate(id) => tell(id, Event::Terminate),
-            Request::Kill(id) => tell(id, Event::Kill),
+            Request::Terminate(id) => tell(id, Event::Terminate(StoppedBy::Cluster)),
+            Request::Kill(id) => tell(id, Event::Kill(StoppedBy::Cluster)),
+            Request::Notice { id, notice } => tell(id, Event::Notice(notice)),
             Request::Start(plan)
                 if plan.user.as_ref().is_some_and(|user| !(may_switch && user.is_ordinary())) =>
             {
-                self.ended(plan.id, End::NotStarted("this agent may not run work as that user".to_owned()));
+                let end = End::NotStarted("this agent may not run work as that user".to_owned());
+                self.ended(plan.id, end, EndDetails::default());
             }
             Request::Start(plan) => {
                 let id = plan.id;
                 if let Err(end) = self.start(*plan, site) {
-                    self.ended(id, end);
+                    self.ended(id, end, EndDetails::default());
                 }
             }
         }
@@ -216,10 +223,10 @@ impl Supervisor {
         let _ = self.state().agent.as_ref().map(|agent| agent.send(notice));
     }
 
-    fn ended(&self, id: Uuid, end: End) {
+    fn ended(&self, id: Uuid, end: End, details: EndDetails) {
         let mut state = self.state();
         state.processes.remove(&id);
-        let _ = state.agent.as_ref().map(|agent| agent.send(Notice::Ended { id, end }));
+        let _ = state.agent.as_ref().map(|agent| agent.send(Notice::Ended { id, end, details }));
     }
 
     /// Touches no file, so that a hanging disk cannot delay it.

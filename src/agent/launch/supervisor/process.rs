@@ -7,31 +7,34 @@ use std::fs::File;
 use std::io;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
+use std::sync::mpsc::{Receiver, Sender};
 use std::thread;
-use std::time::{Duration, Instant};
 
 use rustix::fs::{Mode, OFlags};
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions};
 
 use super::Supervisor;
 use super::output::Output;
+use super::watch::Watch;
+use crate::agent::launch::account::is_usable_home;
 use crate::agent::launch::cgroup::Cgroup;
-use crate::agent::launch::protocol::{End, Notice, Plan};
-use crate::agent::launch::tree::{KILL_TIMEOUT, Pauses, Tree};
+use crate::agent::launch::protocol::{End, EndDetails, Notice, Plan};
+use crate::agent::launch::tree::{KILL_TIMEOUT, Tree};
 use crate::agent::launch::user::{self, User, remove_owned};
 use crate::agent::launch::work_dir::{AllocationDir, Processes, boot_id};
+use crate::api::attempts::{LEFT_PROCESSES, StoppedBy};
 use crate::api::launch::Exit;
+use crate::api::stop::StopNotice;
 
-/// In cgroups v1 the kernel kills only one process for lack of memory, and the supervisor kills the others.
-const MEMORY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const STDERR_WITHHELD: &str = "slotkeeper: this launcher has secrets; see `slotkeeper logs --stderr`\n";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Event {
-    Exited,
-    Terminate,
-    Kill,
+    Exited { is_success: bool },
+    OutOfMemory,
+    Notice(Option<StopNotice>),
+    Terminate(StoppedBy),
+    Kill(StoppedBy),
     Expire,
 }
 
@@ -47,16 +50,17 @@ pub(super) struct Job {
 
 impl Job {
     pub(super) fn run(self) {
-        let end = self.supervise().unwrap_or_else(End::NotStarted);
+        let (end, details) =
+            self.supervise().unwrap_or_else(|problem| (End::NotStarted(problem), EndDetails::default()));
         if let Some(Err(error)) = self.cgroup.as_ref().map(Cgroup::remove) {
             self.warn(format!("its cgroup cannot be removed: {error}"));
         }
         // On a full disk the scratch files may be what stands in the way. The agent removes them too.
-        let record = || self.dir.mark_exited(end.clone());
+        let record = || self.dir.mark_exited(end.clone(), details);
         if let Err(error) = record().or_else(|_| remove_owned(&self.dir.scratch()).and_then(|()| record())) {
             self.warn(format!("its end cannot be recorded: {error}"));
         }
-        self.supervisor.ended(self.plan.id, end);
+        self.supervisor.ended(self.plan.id, end, details);
     }
 
     fn warn(&self, text: String) {
@@ -64,7 +68,7 @@ impl Job {
     }
 
     /// Runs the process to its end.
-    fn supervise(&self) -> Result<End, String> {
+    fn supervise(&self) -> Result<(End, EndDetails), String> {
         let mut record = Processes { cgroup: self.cgroup.clone(), leader: None, boot_id: boot_id() };
         let mut child = self.spawn(&record)?;
         let pid = Pid::from_child(&child);
@@ -76,36 +80,39 @@ impl Job {
             let warn = move |text| supervisor.notify(Notice::Warning { id, text });
             Output::capture(&mut child, &self.dir, &self.plan, warn)
         });
-        let mut cause = Event::Kill;
+        let mut watch = Watch {
+            plan: &self.plan,
+            pid,
+            tree: &mut tree,
+            cgroup: self.cgroup.as_ref(),
+            inbox: &self.inbox,
+            details: EndDetails::default(),
+            has_expired: false,
+        };
         if watched.is_ok() {
             self.supervisor.notify(Notice::Started { id: self.plan.id, cgroup: self.cgroup.clone() });
-            cause = self.next_event();
         }
-        if cause == Event::Terminate {
-            terminate(&mut tree, self.plan.stop_grace, &self.inbox);
-        }
-        while let Err(left) = tree.kill() {
+        let may_have_processes = watched.is_err() || watch.run();
+        let Watch { mut details, has_expired, .. } = watch;
+        // A process that keeps forking can escape a search, but not a signal to its group.
+        let _ = rustix::process::kill_process_group(pid, Signal::KILL);
+        while may_have_processes && let Err(left) = tree.kill() {
             let problem = format!("{left} processes still run {KILL_TIMEOUT:?} after SIGKILL");
             self.supervisor.notify(Notice::Stuck { id: self.plan.id, problem });
         }
-        let status = child.wait().ok();
+        let (status, resident_peak_bytes) = reap(pid);
+        details.memory_peak_bytes = details.memory_peak_bytes.max(resident_peak_bytes);
         let output = watched.map_err(|error| format!("the process cannot be supervised: {error}"))?;
-        let exit = self.exit(status, output.finish());
-        Ok(match cause {
-            Event::Exited => End::Exited(exit),
-            Event::Terminate | Event::Kill => End::Stopped(exit),
-            Event::Expire => End::Expired,
-        })
-    }
-
-    fn next_event(&self) -> Event {
-        loop {
-            match self.inbox.recv_timeout(MEMORY_CHECK_INTERVAL) {
-                Err(RecvTimeoutError::Timeout) if self.was_out_of_memory() => return Event::Exited,
-                Err(RecvTimeoutError::Timeout) => {}
-                event => return event.unwrap_or(Event::Kill),
-            }
+        let mut exit = self.exit(status, output.finish());
+        if details.left_processes && exit.code == Some(0) {
+            exit.stderr_tail.push_str(LEFT_PROCESSES);
         }
+        let end = match details.stopped_by {
+            _ if has_expired => End::Expired,
+            Some(_) => End::Stopped(exit),
+            None => End::Exited(exit),
+        };
+        Ok((end, details))
     }
 
     fn was_out_of_memory(&self) -> bool {
@@ -148,6 +155,9 @@ impl Job {
         }
         let mut command = Command::new(&plan.program);
         command.args(&plan.args).env_clear().envs(&plan.env);
+        if let Some(home) = plan.home.as_ref().filter(|home| is_usable_home(home, plan.user.as_ref())) {
+            command.env("HOME", home);
+        }
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let work = CString::new(dir.work().into_os_string().into_encoded_bytes())
             .map_err(|error| error.to_string())?;
@@ -195,24 +205,24 @@ fn notify_on_exit(pid: Pid, exits: Sender<Event>) -> io::Result<()> {
     let wait = move || {
         let options = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
         // Any other error means that the supervisor has reaped the process already.
-        let _ = rustix::io::retry_on_intr(|| rustix::process::waitid(WaitId::Pid(pid), options));
-        let _ = exits.send(Event::Exited);
+        let status = rustix::io::retry_on_intr(|| rustix::process::waitid(WaitId::Pid(pid), options));
+        let is_success = status.ok().flatten().is_some_and(|status| status.exit_status() == Some(0));
+        let _ = exits.send(Event::Exited { is_success });
     };
     thread::Builder::new().name("launch-wait".to_owned()).spawn(wait).map(drop)
 }
 
-/// Sends SIGTERM and waits until the tree is gone, the grace is over, or a kill is due.
-fn terminate(tree: &mut Tree, grace: Duration, inbox: &Receiver<Event>) {
-    tree.signal(Signal::TERM);
-    let (began, mut pauses, mut has_exited) = (Instant::now(), Pauses::default(), false);
-    while let Some(left) = grace.checked_sub(began.elapsed()) {
-        match inbox.recv_timeout(pauses.advance().min(left)) {
-            Ok(Event::Kill | Event::Expire) => return,
-            Ok(Event::Exited) => has_exited = true,
-            Ok(Event::Terminate) | Err(_) => {}
-        }
-        if has_exited && tree.members().is_empty() {
-            return;
+/// Waits for the process. Also returns the most resident memory of it or of a child that it has waited for.
+fn reap(pid: Pid) -> (Option<ExitStatus>, u64) {
+    let mut status = 0;
+    // SAFETY: all zeros are a valid `rusage`.
+    let mut usage: libc::rusage = unsafe { std::mem::zeroed() };
+    // SAFETY: both pointers are valid during the call.
+    while unsafe { libc::wait4(pid.as_raw_pid(), &raw mut status, 0, &raw mut usage) } < 0 {
+        if io::Error::last_os_error().kind() != io::ErrorKind::Interrupted {
+            return (None, 0);
         }
     }
+    let unit_bytes = if cfg!(target_os = "macos") { 1 } else { 1024 };
+    (Some(ExitStatus::from_raw(status)), u64::try_from(usage.ru_maxrss).unwrap_or(0) * unit_bytes)
 }

@@ -1,0 +1,46 @@
+//! The name and the home directory of the user that work runs as.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use rustix::fs::{Access, StatVfsMountFlags};
+
+use super::user::User;
+
+#[derive(Debug, Clone)]
+pub(super) struct Account {
+    /// The number, if the system has no name for it.
+    pub(super) name: String,
+    pub(super) home: Option<PathBuf>,
+}
+
+impl Account {
+    /// `None` is the agent's own user. Blocks.
+    pub(super) fn of(user: Option<&User>) -> Self {
+        let uid = user.map_or_else(|| rustix::process::geteuid().as_raw(), |user| user.uid).to_string();
+        // Unlike a statically linked program, `getent` also knows the users of a directory service.
+        let found = Command::new("getent").args(["passwd", &uid]).output().ok();
+        let found = found.filter(|output| output.status.success()).map(|output| output.stdout);
+        let entries = found.or_else(|| std::fs::read("/etc/passwd").ok()).unwrap_or_default();
+        let entries = String::from_utf8_lossy(&entries);
+        let mut entries = entries.lines().map(|line| line.split(':').collect::<Vec<_>>());
+        let fields = entries.find(|fields| fields.get(2) == Some(&uid.as_str())).unwrap_or_default();
+        let own_home = std::env::var_os("HOME").filter(|_| user.is_none()).map(PathBuf::from);
+        Self {
+            name: fields.first().map_or(uid, |name| (*name).to_owned()),
+            home: own_home.or_else(|| fields.get(5).map(PathBuf::from)),
+        }
+    }
+}
+
+/// Whether work of `user` can write to `home`. The supervisor asks, because its sandbox is that of the work.
+pub(super) fn is_usable_home(home: &Path, user: Option<&User>) -> bool {
+    let Some(found) = home.metadata().ok().filter(|found| found.is_dir() && home.is_absolute()) else {
+        return false;
+    };
+    let Some(user) = user else { return rustix::fs::access(home, Access::WRITE_OK).is_ok() };
+    let is_mounted_writable =
+        rustix::fs::statvfs(home).is_ok_and(|disk| !disk.f_flag.contains(StatVfsMountFlags::RDONLY));
+    found.uid() == user.uid && found.mode() & 0o200 != 0 && is_mounted_writable
+}

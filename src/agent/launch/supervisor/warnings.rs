@@ -1,0 +1,138 @@
+//! The signals that tell a task to save its work before it is stopped.
+//!
+//! - With a signal of its own, it gets that before its time limit and at each notice.
+//! - Without one, a preempted task gets SIGTERM one `stop_grace` after the notice. It then has the whole
+//!   `preemption_grace` to save, and SIGKILL comes no later than it would otherwise.
+//!
+//! A task that was warned may exit with 0 without having finished, so its exit is no success.
+
+use std::time::{Duration, Instant};
+
+use rustix::process::Signal;
+
+use crate::agent::launch::protocol::Plan;
+use crate::api::attempts::StoppedBy;
+use crate::api::stop::StopNotice;
+
+/// What to send.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Warning {
+    /// To the first process.
+    Own(Signal),
+    /// SIGTERM, as at a stop.
+    Terminate,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Warnings {
+    signal: Option<Signal>,
+    stop_grace: Duration,
+    /// How long a task may take to react.
+    reaction: Duration,
+    before_limit_at: Option<Instant>,
+    after_notice_at: Option<Instant>,
+    is_limit_announced: bool,
+    is_notice_announced: bool,
+    /// Until when a withdrawn notice still explains an exit.
+    withdrawn_until: Option<Instant>,
+}
+
+fn signal_named(name: &str) -> Option<Signal> {
+    Some(match name {
+        "HUP" => Signal::HUP,
+        "INT" => Signal::INT,
+        "QUIT" => Signal::QUIT,
+        "USR1" => Signal::USR1,
+        "USR2" => Signal::USR2,
+        "ALRM" => Signal::ALARM,
+        "TERM" => Signal::TERM,
+        "URG" => Signal::URG,
+        "XCPU" => Signal::XCPU,
+        _ => return None,
+    })
+}
+
+impl Warnings {
+    pub(super) fn of(plan: &Plan, now: Instant) -> Self {
+        let lead = plan.signal.as_ref().map(|signal| Duration::from_millis(signal.lead.ms));
+        let until_warning = plan.time_left.zip(lead).map(|(left, lead)| left.saturating_sub(lead));
+        Self {
+            signal: plan.signal.as_ref().and_then(|signal| signal_named(&signal.name)),
+            stop_grace: plan.stop_grace,
+            reaction: plan.stop_grace.max(lead.unwrap_or_default()),
+            before_limit_at: until_warning.and_then(|wait| now.checked_add(wait)),
+            ..Self::default()
+        }
+    }
+
+    /// Takes a notice, or its withdrawal.
+    pub(super) fn note(&mut self, notice: Option<StopNotice>, now: Instant) {
+        match notice {
+            None => {
+                self.after_notice_at = None;
+                if std::mem::take(&mut self.is_notice_announced) {
+                    self.withdrawn_until = now.checked_add(self.reaction);
+                }
+            }
+            Some(_) if self.is_notice_announced || self.after_notice_at.is_some() => {}
+            Some(_) if self.signal.is_some() => self.after_notice_at = Some(now),
+            Some(StopNotice::Preemption) => self.after_notice_at = now.checked_add(self.stop_grace),
+            // A drain lets a task finish.
+            Some(StopNotice::Drain) => {}
+        }
+    }
+
+    pub(super) fn next_at(&self) -> Option<Instant> {
+        self.before_limit_at.into_iter().chain(self.after_notice_at).min()
+    }
+
+    /// A warning that is due, which the caller must send.
+    pub(super) fn take_due(&mut self, now: Instant) -> Option<Warning> {
+        let is_limit_due = self.before_limit_at.take_if(|at| *at <= now).is_some();
+        let is_notice_due = self.after_notice_at.take_if(|at| *at <= now).is_some();
+        self.is_limit_announced |= is_limit_due;
+        self.is_notice_announced |= is_notice_due;
+        (is_limit_due || is_notice_due).then(|| self.signal.map_or(Warning::Terminate, Warning::Own))
+    }
+
+    /// Whether the task is already acting on a SIGTERM.
+    pub(super) fn has_terminated(&self) -> bool {
+        self.is_notice_announced && self.signal.is_none()
+    }
+
+    /// What has told the task to stop, if it ends at `now`.
+    pub(super) fn cause(&self, now: Instant) -> Option<StoppedBy> {
+        if self.is_notice_announced || self.withdrawn_until.is_some_and(|until| now < until) {
+            return Some(StoppedBy::Notice);
+        }
+        self.is_limit_announced.then_some(StoppedBy::TimeLimit)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GRACE: Duration = Duration::from_secs(10);
+
+    #[test]
+    fn a_notice_that_is_withdrawn_in_time_leaves_the_task_alone() {
+        let now = Instant::now();
+        let mut warnings = Warnings { stop_grace: GRACE, reaction: GRACE, ..Warnings::default() };
+        warnings.note(Some(StopNotice::Preemption), now);
+        assert_eq!(warnings.take_due(now + GRACE / 2), None);
+        warnings.note(None, now + GRACE / 2);
+        assert_eq!((warnings.take_due(now + GRACE), warnings.cause(now + GRACE)), (None, None));
+    }
+
+    #[test]
+    fn a_withdrawn_notice_explains_an_exit_only_while_the_task_may_be_saving() {
+        let now = Instant::now();
+        let mut warnings = Warnings { signal: Some(Signal::USR1), reaction: GRACE, ..Warnings::default() };
+        warnings.note(Some(StopNotice::Drain), now);
+        assert_eq!(warnings.take_due(now), Some(Warning::Own(Signal::USR1)));
+        warnings.note(None, now);
+        assert_eq!(warnings.cause(now + GRACE / 2), Some(StoppedBy::Notice));
+        assert_eq!(warnings.cause(now + GRACE), None);
+    }
+}

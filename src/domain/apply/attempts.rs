@@ -1,0 +1,206 @@
+//! Judges and records the end of each attempt of a batch. Every end of an allocation comes through here.
+//!
+//! - An attempt has succeeded only if its process exited with status 0 before anything told it to stop.
+//! - An end that the cluster, an operator or the machine caused uses up no retry. `model/attempt.rs` bounds
+//!   such ends.
+
+use super::Transaction;
+use super::shape::{check_length, invalid};
+use crate::domain::extension::attempts::ATTEMPT_RECORDS_MAX;
+use crate::domain::model::batch::AttemptSummary;
+use crate::domain::{
+    Allocation, AllocationId, AttemptCause, AttemptOutcome, AttemptRecord, AttemptResult, Command, Condition,
+    EndReason, EndedAttempt, FeatureLevel, JobId, ProcessEnd, ProcessExit, Rejection, Reply, StopNotice,
+    StoppedBy, TaskManagerId, Verdict, limits,
+};
+
+/// How many of a job's newest records are searched for one that a late report completes.
+const SEARCHED_RECORDS_MAX: usize = 20_000;
+
+impl Transaction<'_> {
+    pub(super) fn note_task_end(&mut self, id: AllocationId, allocation: &Allocation, reason: &EndReason) {
+        let Some(task) = allocation.batch_task() else { return };
+        // A process that fails during its eviction is not at fault.
+        let evicted = allocation.stopping().filter(|stopping| {
+            AttemptResult::of(reason) == Some(AttemptResult::Failed)
+                && AttemptResult::of(&stopping.reason).is_some()
+        });
+        let reason = evicted.map_or(reason, |stopping| &stopping.reason);
+        let is_judged = self.state.feature_level() >= FeatureLevel::FOUR;
+        let ended = EndedAttempt {
+            index: task.index,
+            attempt: task.attempt,
+            allocation: id,
+            task_manager: allocation.task_manager.clone(),
+            reason: reason.clone(),
+            at: self.state.now,
+            verdict: is_judged.then(|| self.judge(allocation, reason)),
+        };
+        let job = &allocation.job;
+        self.record_attempt(allocation, &ended);
+        if is_judged && ended.result() == Some(AttemptResult::Succeeded) {
+            self.note_success_on(&allocation.task_manager, job);
+        }
+        let may_run_until = self.details.may_run_until;
+        let summary = self.change_batch(job, |batch| batch.end_task(ended, may_run_until));
+        if let Some(AttemptSummary { outcome, blamed }) = summary.filter(|_| is_judged) {
+            self.settle_outcomes(job, task.attempt, outcome);
+            blamed.iter().for_each(|machine| self.blame(machine, job));
+        }
+    }
+
+    fn judge(&self, allocation: &Allocation, reason: &EndReason) -> Verdict {
+        let (job, machine) = (&allocation.job, &allocation.task_manager);
+        let cause = match &self.details.cause {
+            Some((of_reason, cause)) if of_reason == reason => *cause,
+            // An operator has removed a lost TaskManager.
+            _ if *reason == EndReason::TaskManagerLeft && allocation.unreachable_until().is_some() => {
+                AttemptCause::TaskManagerLost
+            }
+            _ => AttemptCause::of(reason),
+        };
+        let is_suspect = match reason {
+            EndReason::Exited { exit, .. } => exit.code != Some(0) && !exit.out_of_memory,
+            EndReason::MaxDuration | EndReason::StartFailed(_) => true,
+            _ => false,
+        };
+        let streak_of = |machine: &TaskManagerId| self.batch_of(job)?.faults.suspects.get(machine);
+        let has_problem = self.state.machine_health(machine).is_some_and(|health| health.problem.is_some());
+        let is_machine_bad = || {
+            streak_of(machine).is_some_and(|streak| streak.excuses(self.state.now))
+                && self.has_better_machines(job, |other| other == machine)
+        };
+        let may_start_elsewhere = || {
+            self.batch_of(job).is_some_and(|batch| !batch.faults.is_widespread())
+                && self.could_run(job, |other, _| {
+                    other != machine && streak_of(other).is_none_or(|streak| !streak.cannot_start)
+                })
+        };
+        let is_excused = is_suspect
+            && match cause {
+                AttemptCause::StartFailed => has_problem || may_start_elsewhere(),
+                AttemptCause::Exited => has_problem || is_machine_bad(),
+                _ => is_machine_bad(),
+            };
+        let returns_as = self.state.task_managers.get(machine).and_then(|known| known.condition_on_return());
+        let ran_for_ms = self.state.now.0.saturating_sub(allocation.granted_at.0);
+        Verdict {
+            cause,
+            is_excused,
+            suspect: is_suspect.then(|| machine.clone()),
+            interruption_points: cause
+                .interruption_points(ran_for_ms, returns_as == Some(Condition::Drained)),
+        }
+    }
+
+    fn record_attempt(&mut self, allocation: &Allocation, ended: &EndedAttempt) {
+        let Some(verdict) = &ended.verdict else { return };
+        let is_cancelled = self.batch_of(&allocation.job).is_some_and(|batch| batch.ended_at.is_some());
+        let exit = if let EndReason::Exited { exit, .. } = &ended.reason { Some(exit) } else { None };
+        let record = AttemptRecord {
+            allocation: ended.allocation,
+            started_at: allocation.granted_at,
+            ended_at: ended.at,
+            task: ended.index,
+            attempt: ended.attempt,
+            machine: 0,
+            memory_peak_kib: 0,
+            exit: exit.map_or(ProcessExit::Unknown, |exit| ProcessExit::new(exit.code, exit.signal)),
+            cause: if is_cancelled { AttemptCause::Cancelled } else { verdict.cause },
+            outcome: match ended.result().filter(|_| !is_cancelled) {
+                Some(AttemptResult::Succeeded) => AttemptOutcome::Succeeded,
+                Some(AttemptResult::Failed | AttemptResult::NotStarted) => AttemptOutcome::Failed,
+                Some(AttemptResult::Interrupted) | None => AttemptOutcome::Interrupted,
+            },
+            out_of_memory: exit.is_some_and(|exit| exit.out_of_memory),
+            left_processes: false,
+        };
+        self.state.extension.attempts.add(&allocation.job, &ended.task_manager, record, ATTEMPT_RECORDS_MAX);
+    }
+
+    /// A member's own outcome stands only if the whole attempt has the same.
+    fn settle_outcomes(&mut self, job: &JobId, attempt: u32, outcome: AttemptOutcome) {
+        let members = self.batch_of(job).map_or(1, |batch| batch.unit_size() as usize);
+        let Some(own) = self.state.extension.attempts.of_job_mut(job) else { return };
+        let newest = own.records.iter().rev().take(members);
+        let differing = newest.filter(|(_, record)| record.attempt == attempt && record.outcome != outcome);
+        for number in differing.map(|(number, _)| *number).collect::<Vec<_>>() {
+            if let Some(record) = own.records.get_mut(&number) {
+                record.outcome = AttemptOutcome::Interrupted;
+            }
+        }
+    }
+
+    /// Applies a report together with what its agent knows of the ends of tasks.
+    pub(super) fn report_with_ends(
+        &mut self,
+        command: &Command,
+        ends: &[ProcessEnd],
+    ) -> Result<Reply, Rejection> {
+        let Command::Report { id, epoch, started, failed, exited } = command else {
+            return Err(invalid("command", "only a report has the ends of processes"));
+        };
+        let named = started.len() + failed.len() + exited.len();
+        check_length("allocation_ids", named, limits::ALLOCATIONS_PER_REQUEST_MAX)?;
+        check_length("ends", ends.len(), limits::ALLOCATIONS_PER_REQUEST_MAX)?;
+        self.living(id, *epoch)?;
+        // First, because the released members of the report have only the nearest reason.
+        for end in ends {
+            if let Some((reason, cause)) = self.reason_of_stop(id, end) {
+                self.details.cause = Some((reason.clone(), cause));
+                self.end_stopped(end.allocation, reason);
+            }
+        }
+        self.details.cause = None;
+        let reply = self.execute(command)?;
+        for end in ends {
+            if self.held_by(id, end.allocation).is_some_and(|held| held.stopping().is_some()) {
+                self.end_stopped(end.allocation, EndReason::NotHeld);
+            }
+            self.complete_record(id, end);
+        }
+        Ok(reply)
+    }
+
+    fn held_by(&self, machine: &TaskManagerId, id: AllocationId) -> Option<&Allocation> {
+        self.state.allocations.get(&id).map(|held| &**held).filter(|held| held.task_manager == *machine)
+    }
+
+    /// The reason for a living allocation whose process was stopped on its machine.
+    fn reason_of_stop(&self, machine: &TaskManagerId, end: &ProcessEnd) -> Option<(EndReason, AttemptCause)> {
+        let held = self.held_by(machine, end.allocation)?;
+        Some(match end.stopped_by? {
+            StoppedBy::Cluster => return None,
+            StoppedBy::TimeLimit => (EndReason::MaxDuration, AttemptCause::MaxDuration),
+            StoppedBy::Notice => {
+                let is_drain = self.state.stop_notice(held) == Some(StopNotice::Drain);
+                let reason = held.revocation.clone().map_or(EndReason::DrainDeadline, EndReason::Revoked);
+                (reason, if is_drain { AttemptCause::Drained } else { AttemptCause::Preempted })
+            }
+            StoppedBy::Agent => (EndReason::TaskManagerLeft, AttemptCause::TaskManagerLeft),
+            StoppedBy::Lease => (EndReason::TaskManagerFenced, AttemptCause::TaskManagerFenced),
+            StoppedBy::Supervisor => (EndReason::TaskManagerLeft, AttemptCause::SupervisorStopped),
+            StoppedBy::SupervisorLoss => (EndReason::TaskManagerLeft, AttemptCause::SupervisorLost),
+        })
+    }
+
+    fn complete_record(&mut self, machine: &TaskManagerId, end: &ProcessEnd) {
+        let ended =
+            self.state.ended_allocation(end.allocation).filter(|ended| ended.task_manager == *machine);
+        let Some(job) = ended.map(|ended| ended.job.clone()) else { return };
+        let Some(own) = self.state.extension.attempts.of_job_mut(&job) else { return };
+        let found = (own.records.iter().rev().take(SEARCHED_RECORDS_MAX))
+            .find_map(|(number, record)| (record.allocation == end.allocation).then_some(*number));
+        let Some(record) = found.and_then(|number| own.records.get_mut(&number)) else { return };
+        if record.exit == ProcessExit::Unknown {
+            record.exit = ProcessExit::new(end.code, end.signal);
+            record.out_of_memory = end.out_of_memory;
+        }
+        record.memory_peak_kib = u32::try_from(end.memory_peak_bytes.div_ceil(1024)).unwrap_or(u32::MAX);
+        // An agent may repeat its report.
+        if end.left_processes && !record.left_processes {
+            record.left_processes = true;
+            own.with_left_processes = own.with_left_processes.saturating_add(1);
+        }
+    }
+}

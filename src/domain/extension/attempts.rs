@@ -1,0 +1,197 @@
+//! The records of the ended attempts of all batches, within one budget for the cluster.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::collections::cow_map::CowMap;
+use crate::collections::cow_set::CowSet;
+use crate::domain::{AllocationId, AttemptCause, JobId, LogicalTime, TaskManagerId};
+
+/// The most records that the cluster keeps. Beyond it, the oldest are dropped.
+pub(crate) const ATTEMPT_RECORDS_MAX: u64 = 2_000_000;
+
+/// What an ended attempt means for its task.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum AttemptOutcome {
+    Succeeded,
+    Failed,
+    /// It has used up no retry.
+    Interrupted,
+}
+
+/// How the first process of an attempt has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum ProcessExit {
+    Unknown,
+    Code(u8),
+    Signal(u8),
+}
+
+impl ProcessExit {
+    pub(crate) fn new(code: Option<i32>, signal: Option<i32>) -> Self {
+        let byte = |number: Option<i32>| u8::try_from(number?).ok();
+        byte(signal).map(Self::Signal).or(byte(code).map(Self::Code)).unwrap_or(Self::Unknown)
+    }
+}
+
+/// One ended attempt of a task.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct AttemptRecord {
+    pub(crate) allocation: AllocationId,
+    pub(crate) started_at: LogicalTime,
+    pub(crate) ended_at: LogicalTime,
+    pub(crate) task: u32,
+    pub(crate) attempt: u32,
+    /// A key of [`JobAttempts::machines`].
+    pub(crate) machine: u32,
+    /// 0 if it is not known.
+    pub(crate) memory_peak_kib: u32,
+    pub(crate) exit: ProcessExit,
+    pub(crate) cause: AttemptCause,
+    pub(crate) outcome: AttemptOutcome,
+    pub(crate) out_of_memory: bool,
+    pub(crate) left_processes: bool,
+}
+
+const _: () = assert!(size_of::<(u64, AttemptRecord)>() <= 64, "a record takes at most 64 bytes");
+
+/// The records of one batch.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct JobAttempts {
+    /// By a number that grows with each end in the cluster. Records are only appended, so the map has no gaps.
+    pub(crate) records: CowMap<u64, AttemptRecord>,
+    machines: CowMap<u32, TaskManagerId>,
+    machine_numbers: CowMap<TaskManagerId, u32>,
+    /// Records that were dropped for the budget.
+    pub(crate) dropped: u64,
+    /// Attempts that left processes behind, which had to be killed.
+    pub(crate) with_left_processes: u32,
+}
+
+impl JobAttempts {
+    pub(crate) fn machine_of(&self, record: &AttemptRecord) -> Option<&TaskManagerId> {
+        self.machines.get(&record.machine)
+    }
+
+    fn number_of(&mut self, machine: &TaskManagerId) -> u32 {
+        if let Some(number) = self.machine_numbers.get(machine) {
+            return *number;
+        }
+        let number = u32::try_from(self.machines.len()).unwrap_or(u32::MAX);
+        self.machines.insert(number, machine.clone());
+        self.machine_numbers.insert(machine.clone(), number);
+        number
+    }
+
+    fn oldest(&self) -> Option<u64> {
+        self.records.first_key_value().map(|(number, _)| *number)
+    }
+}
+
+/// The records of all batches.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct AttemptHistory {
+    pub(in crate::domain) by_job: CowMap<JobId, Arc<JobAttempts>>,
+    /// The oldest record of each job that has one.
+    pub(in crate::domain) oldest: CowSet<(u64, JobId)>,
+    pub(in crate::domain) count: u64,
+    last_number: u64,
+}
+
+impl AttemptHistory {
+    /// Appends a record, and drops the cluster's oldest if it then has more than `budget`.
+    pub(in crate::domain) fn add(
+        &mut self,
+        job: &JobId,
+        machine: &TaskManagerId,
+        record: AttemptRecord,
+        budget: u64,
+    ) {
+        self.last_number += 1;
+        self.count += 1;
+        if !self.by_job.contains_key(job) {
+            self.by_job.insert(job.clone(), Arc::default());
+        }
+        let own = Arc::make_mut(self.by_job.get_mut(job).expect("it was just inserted"));
+        if own.records.is_empty() {
+            self.oldest.insert((self.last_number, job.clone()));
+        }
+        let machine = own.number_of(machine);
+        own.records.insert(self.last_number, AttemptRecord { machine, ..record });
+        if self.count > budget {
+            self.drop_oldest();
+        }
+    }
+
+    fn drop_oldest(&mut self) {
+        let Some((number, job)) = self.oldest.iter().next().cloned() else { return };
+        self.oldest.remove(&(number, job.clone()));
+        let own = Arc::make_mut(self.by_job.get_mut(&job).expect("a listed job has records"));
+        own.records.remove(&number);
+        own.dropped += 1;
+        self.count -= 1;
+        if let Some(next) = own.oldest() {
+            self.oldest.insert((next, job));
+        }
+    }
+
+    pub(in crate::domain) fn of_job_mut(&mut self, job: &JobId) -> Option<&mut JobAttempts> {
+        self.by_job.get_mut(job).map(Arc::make_mut)
+    }
+
+    pub(in crate::domain) fn remove_job(&mut self, job: &JobId) {
+        let Some(own) = self.by_job.remove(job) else { return };
+        self.count -= own.records.len() as u64;
+        if let Some(oldest) = own.oldest() {
+            self.oldest.remove(&(oldest, job.clone()));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn record(task: u32) -> AttemptRecord {
+        AttemptRecord {
+            allocation: AllocationId(uuid::Uuid::max()),
+            started_at: LogicalTime(u64::MAX),
+            ended_at: LogicalTime(u64::MAX),
+            task,
+            attempt: u16::MAX.into(),
+            machine: u32::MAX,
+            memory_peak_kib: u32::MAX,
+            exit: ProcessExit::Signal(u8::MAX),
+            cause: AttemptCause::SupervisorLost,
+            outcome: AttemptOutcome::Interrupted,
+            out_of_memory: true,
+            left_processes: true,
+        }
+    }
+
+    #[test]
+    fn the_oldest_records_of_the_cluster_are_dropped_and_counted() {
+        let [first, second] = ["first", "second"].map(|id| JobId::new(id).unwrap());
+        let machine = TaskManagerId::new("a").unwrap();
+        let mut history = AttemptHistory::default();
+        for (job, task) in [(&first, 0), (&second, 0), (&first, 1), (&second, 1), (&second, 2)] {
+            history.add(job, &machine, record(task), 3);
+        }
+        let kept = |history: &AttemptHistory, job| {
+            let own = history.by_job.get(job).unwrap();
+            (own.records.values().map(|record| record.task).collect::<Vec<_>>(), own.dropped)
+        };
+        assert_eq!(kept(&history, &first), (vec![1], 1));
+        assert_eq!(kept(&history, &second), (vec![1, 2], 1));
+        history.remove_job(&first);
+        history.add(&second, &machine, record(3), 3);
+        assert_eq!(kept(&history, &second), (vec![1, 2, 3], 1));
+    }
+
+    #[test]
+    fn the_largest_record_is_stored_in_at_most_64_bytes() {
+        let entry = (u64::MAX, record(crate::domain::limits::TASKS_MAX));
+        assert!(bincode::serde::encode_to_vec(entry, bincode::config::standard()).unwrap().len() <= 64);
+    }
+}

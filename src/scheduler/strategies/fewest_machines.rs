@@ -1,0 +1,34 @@
+//! The placement of a gang that names no strategy: on the fewest TaskManagers, so that its ranks need the
+//! least network.
+//!
+//! It takes the fullest TaskManager that has room for the rest of the gang, or else the one with the most room.
+//! Members with a share of a device count one for each device, until no unshared device is left.
+
+use std::cmp::Reverse;
+
+use super::super::strategy::{BatchHint, Candidate, Order, Strategy, View};
+
+#[derive(Debug, Clone, Copy)]
+pub(in crate::scheduler) struct FewestMachines {
+    pub(in crate::scheduler) has_shares: bool,
+}
+
+impl Strategy for FewestMachines {
+    fn name(&self) -> &'static str {
+        "fewest_machines"
+    }
+
+    fn choose<'v>(&self, view: &View<'v>) -> Option<Candidate<'v>> {
+        let room = |candidate: &Candidate<'_>| view.room_apart(*candidate).min(view.slots_left());
+        let last = view.last().filter(|last| room(last) > 0);
+        last.or_else(|| view.candidates(Order::MostLoaded).min_by_key(|candidate| Reverse(room(candidate))))
+    }
+
+    fn score(&self, view: &View<'_>, candidate: Candidate<'_>) -> Option<i64> {
+        Some(-i64::from(view.room_apart(candidate).min(view.slots_left())))
+    }
+
+    fn batch_hint(&self) -> BatchHint {
+        if self.has_shares { BatchHint::PerSlot } else { BatchHint::Fill }
+    }
+}
