@@ -23,7 +23,31 @@ fn with_details(command: Command, owner: Option<&str>, name: Option<Option<&str>
 
 /// One of each variant, for the golden file.
 pub fn examples() -> Vec<ExtendedCommand> {
-    vec![with_details(put("job"), Some("alice"), Some(Some("nightly run")))]
+    let offer = Offer::Static { slots: 1, slot_profile: ResourceProfile::default() };
+    let end = ProcessEnd {
+        allocation: AllocationId::minted(cluster(), 7),
+        stopped_by: Some(StoppedBy::Supervisor),
+        code: Some(0),
+        signal: None,
+        out_of_memory: false,
+        memory_peak_bytes: 1 << 20,
+        left_processes: true,
+    };
+    let report = Command::Report {
+        id: task_manager("tm"),
+        epoch: Epoch(1),
+        started: vec![],
+        failed: vec![],
+        exited: vec![],
+    };
+    vec![
+        with_details(put("job"), Some("alice"), Some(Some("nightly run"))),
+        ExtendedCommand::RegisterUnhealthy {
+            command: register("tm", "session", offer),
+            problem: "no disk".into(),
+        },
+        ExtendedCommand::Report { command: report, ends: vec![end] },
+    ]
 }
 
 /// A replica that takes sealed records, as a follower does.

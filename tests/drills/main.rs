@@ -4,6 +4,7 @@
 //! of `chaos/` verifies the whole history. They take minutes, so only `cargo test --test drills` and CI run
 //! them.
 
+mod attempts;
 mod audit;
 mod backup;
 mod certificates;

@@ -10,7 +10,7 @@ use super::secured::{ADMIN, Secured, eventually};
 use crate::launch_site::{Owned, until};
 
 /// Starts the agent `w`, and returns the tokens of two tenants.
-fn fleet(secured: &Secured) -> (Owned, [String; 2]) {
+pub fn fleet(secured: &Secured) -> (Owned, [String; 2]) {
     secured.run(ADMIN, "settings set heartbeat_timeout=10m tombstone_retention=100ms");
     let file =
         "id = 'w'\nslots = 2\nwork_dir = 'work'\nisolation = 'off'\nlaunchers.sh.command = ['sh', '-c']";

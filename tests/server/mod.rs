@@ -2,18 +2,21 @@
 //!
 //! Real processes on loopback with data in temporary folders; each test ends what it started.
 
+mod attempts;
 mod batches;
 mod conveniences;
 mod dev;
 mod dev_failover;
 mod endings;
 mod launchers;
+mod machines;
 mod ordinary_input;
 mod output;
 mod own_strategy;
 mod packing;
 mod pools;
 pub mod process;
+mod saving;
 mod sharing;
 mod stored_directories;
 mod survival;

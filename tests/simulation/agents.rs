@@ -11,7 +11,7 @@ use slotkeeper::domain::{
     Grant, IdempotencyKey, Labels, Offer, Reply, RequestKey, State, TaskManagerId, TaskManagerSession,
 };
 use slotkeeper::leader::{Heartbeat, HeartbeatError, Intent, Submission, SubmitError};
-use slotkeeper::testing::Resumption;
+use slotkeeper::testing::{ExtendedCommand, ProcessEnd, Resumption, StoppedBy};
 
 use crate::calls::{Answer, CallId, Calls, Request, place_of};
 use crate::draw::Draw;
@@ -75,6 +75,19 @@ struct Registering {
 
 fn session(process: u32) -> TaskManagerSession {
     TaskManagerSession::new(&format!("process-{process}")).unwrap()
+}
+
+/// Every seventh process has ended because its supervisor was stopped.
+fn process_end((allocation, exit): &(AllocationId, Exit)) -> ProcessEnd {
+    ProcessEnd {
+        allocation: *allocation,
+        stopped_by: allocation.0.as_u64_pair().1.is_multiple_of(7).then_some(StoppedBy::Supervisor),
+        code: exit.code,
+        signal: None,
+        out_of_memory: false,
+        memory_peak_bytes: 1 << 20,
+        left_processes: false,
+    }
 }
 
 fn keep_for_ms(grant: &Grant) -> u64 {
@@ -228,7 +241,7 @@ impl Agent {
     }
 
     fn beat(&mut self, now_ms: u64, epoch: Epoch, calls: &mut Calls, oracle: &Oracle) {
-        let held = self.start_work(now_ms, epoch, calls);
+        let held = self.start_work(now_ms, epoch, calls, oracle.state());
         let heartbeat =
             Heartbeat { id: self.id.clone(), epoch, generation: self.generation, held: Some(held) };
         let call = calls.send(now_ms, self.place, Request::Heartbeat(heartbeat));
@@ -237,7 +250,13 @@ impl Agent {
     }
 
     /// Starts new work and reports starts, failures and exits. Returns the running allocations.
-    fn start_work(&mut self, now_ms: u64, epoch: Epoch, calls: &mut Calls) -> BTreeSet<AllocationId> {
+    fn start_work(
+        &mut self,
+        now_ms: u64,
+        epoch: Epoch,
+        calls: &mut Calls,
+        state: &State,
+    ) -> BTreeSet<AllocationId> {
         for id in self.held.values().map(|grant| grant.id) {
             if !self.reported.contains(&id) && self.draw.percent(self.failed_starts_percent) {
                 self.failed.insert(id);
@@ -259,9 +278,14 @@ impl Agent {
             let cause = FailureCause::StartFailed;
             let work = |allocation| FailedWork { allocation, cause, detail: "no disk".into() };
             let failed = failed.into_iter().map(work).collect();
-            let report = Command::Report { id: self.id.clone(), epoch, started, failed, exited };
-            let submission = Submission::unkeyed(Intent::Command(report));
-            calls.send(now_ms, self.place, Request::Submit(Box::new(submission)));
+            let ends: Vec<_> = exited.iter().map(process_end).collect();
+            let command = Command::Report { id: self.id.clone(), epoch, started, failed, exited };
+            let request = if state.feature_level() >= FeatureLevel::FOUR {
+                Request::SubmitExtended(None, Box::new(ExtendedCommand::Report { command, ends }))
+            } else {
+                Request::Submit(Box::new(Submission::unkeyed(Intent::Command(command))))
+            };
+            calls.send(now_ms, self.place, request);
         }
         held
     }
@@ -291,10 +315,17 @@ impl Agent {
             resumes,
         };
         let key = Some(RequestKey { key: registering.key.clone(), fingerprint: [0; 16] });
-        let submission = Submission { key, intent: Intent::Command(command) };
+        let fails_a_check = state.feature_level() >= FeatureLevel::FOUR && self.keys.is_multiple_of(4);
+        let request = if fails_a_check {
+            Request::SubmitExtended(
+                key,
+                Box::new(ExtendedCommand::RegisterUnhealthy { command, problem: "no disk".into() }),
+            )
+        } else {
+            Request::Submit(Box::new(Submission { key, intent: Intent::Command(command) }))
+        };
         self.last_sent_ms = now_ms;
-        registering.call =
-            Some((calls.send(now_ms, self.place, Request::Submit(Box::new(submission))), now_ms));
+        registering.call = Some((calls.send(now_ms, self.place, request), now_ms));
     }
 
     fn take_answers(&mut self, now_ms: u64, calls: &mut Calls, oracle: &mut Oracle) {

@@ -95,6 +95,49 @@ impl Site {
         self.cli(&[&["run", "job", "--launcher", "sh", "--env", &out], options, &["--", script]].concat())
     }
 
+    /// Adds keys to the launcher `sh`.
+    pub fn with_launcher_keys(self, keys: &str) -> Self {
+        fs::write(self.path("agent.toml"), self.read("agent.toml") + keys).unwrap();
+        self
+    }
+
+    /// Starts a further agent with the same file, and waits until it is registered.
+    pub fn agent_named(&self, id: &str, options: &[&str]) -> Owned {
+        let work_dir = format!("work-{id}");
+        let mut agent =
+            command(PROGRAM, &["agent", "--config", "agent.toml", "--id", id, "--work-dir", &work_dir]);
+        let log = format!("{id}.log");
+        agent.args(options).current_dir(self.dir.path()).stderr(File::create(self.path(&log)).unwrap());
+        let agent = Owned(agent.spawn().unwrap());
+        until("the agent is registered", || self.read(&log).contains("registered"));
+        agent
+    }
+
+    /// Runs a command that must succeed, and returns its output.
+    pub fn must(&self, line: &str) -> String {
+        let output = self.cli(&line.split_whitespace().collect::<Vec<_>>()).output().unwrap();
+        assert!(output.status.success(), "{line}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    /// `slotkeeper submit` of a shell script, to which `$OUT` names the file `out` of this site.
+    pub fn submit(&self, job: &str, options: &str, script: &str) {
+        let out = format!("OUT={}", self.path("out").display());
+        let mut submit = self.cli(&["submit", job, "--launcher", "sh", "--env", &out]);
+        submit.args(options.split_whitespace()).args(["--", script]);
+        let (status, said) = outcome(submit);
+        assert_eq!(status, Some(0), "{said}");
+    }
+
+    /// The exit status and the messages of `wait job`.
+    pub fn wait(&self, job: &str) -> (Option<i32>, String) {
+        outcome(self.cli(&["--timeout", "120s", "wait", "job", job]))
+    }
+
+    pub fn attempts(&self, job: &str) -> Vec<Value> {
+        self.ask(&["jobs", "tasks", job, "--attempts"]).as_array().unwrap().clone()
+    }
+
     /// The lines of the file `out`, once there are `count`.
     pub fn lines(&self, count: usize) -> Vec<String> {
         until("the script has written", || self.read("out").matches('\n').count() == count);

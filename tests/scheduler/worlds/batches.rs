@@ -3,9 +3,12 @@
 use slotkeeper::domain::*;
 use slotkeeper::testing::BatchPhase;
 
+use super::oracle::check_purchases;
 use super::shorthand::{fleet, line};
 use super::world::World;
-use crate::level_2::launching;
+use crate::level_2::{launching, on_gpus};
+use crate::level_3::submit;
+use crate::pools::{config, put};
 use crate::support::*;
 
 /// The agent reports that the members have stopped, one after the other.
@@ -70,4 +73,76 @@ fn a_preempted_gang_gives_its_room_up_and_returns_as_the_next_attempt() {
     world.run(Command::DeleteJob { id: job("urgent") });
     world.pass(1);
     assert_eq!(world.state.grant(world.slots("gang")[2]).unwrap().task.unwrap().attempt, 2);
+}
+
+#[test]
+fn a_batch_keeps_its_place_when_its_tasks_end() {
+    let mut world = fleet(&[4]);
+    for (id, parallel) in [("first", 2), ("second", 50)] {
+        world.declare(id, "default", 0, Vec::new());
+        world.run(submit(id, line(0, parallel, launching("sh", "")), 50, 0));
+        world.pass(1);
+    }
+    for turn in 0..10 {
+        world.exit(world.slots("first")[0], 0);
+        if turn == 5 {
+            world.change_leader();
+        }
+        world.pass(1);
+        assert_eq!(world.held(["first", "second"]), [2, 2]);
+    }
+}
+
+#[test]
+fn a_gang_goes_on_the_fewest_machines_unless_it_names_a_strategy() {
+    let spreading = Some(StrategyName::new("least_utilization").unwrap());
+    for (ranks, strategy, machines) in [(4, None, 1), (10, None, 2), (4, spreading, 4)] {
+        let mut world = fleet(&[2, 2, 8, 2]);
+        let mut gang = line(ranks, ranks, launching("sh", ""));
+        gang.rules.strategy = strategy;
+        world.submit_batch("gang", "default", 0, gang);
+        world.pass(1);
+        assert_eq!(
+            world.hosts("gang").into_iter().collect::<std::collections::BTreeSet<_>>().len(),
+            machines
+        );
+    }
+}
+
+#[test]
+fn the_members_of_a_gang_share_a_card_only_when_no_other_is_left() {
+    for (ranks, cards) in [(2, 2), (4, 4), (6, 4)] {
+        let mut world = World::new();
+        let template = pool::Template {
+            devices: (0..2).map(crate::level_2::gpu).collect(),
+            ..(*config(8, 0).template).clone()
+        };
+        ["a", "b"].into_iter().for_each(|id| world.join(&task_manager(id), &template));
+        let work = WorkSpec { devices: on_gpus(250).devices, ..launching("sh", "") };
+        world.submit_batch("gang", "default", 0, line(ranks, ranks, work));
+        world.pass(1);
+        let card = |id| {
+            let held = world.state.allocations().get(&id).unwrap();
+            (held.task_manager.clone(), held.devices()[0].position)
+        };
+        assert_eq!(
+            world.slots("gang").into_iter().map(card).collect::<std::collections::BTreeSet<_>>().len(),
+            cards
+        );
+    }
+}
+
+#[test]
+fn a_gang_that_a_quota_cannot_complete_buys_ever_less_and_runs_once_the_quota_grows() {
+    for (ranks, idle_timeout_ms) in [(2, 1_000), (4, 3_000), (7, 20_000)] {
+        let mut world = World::new();
+        world.quota = ranks as usize - 1;
+        world.run(put("pool", pool::PoolConfig { idle_timeout_ms, ..config(1, 1) }));
+        world.submit_batch("gang", "default", 0, line(ranks, ranks, launching("sh", "")));
+        world.pass(900);
+        check_purchases(&world.history, world.quota);
+        world.quota = usize::MAX;
+        world.pass(1_000);
+        assert_eq!(world.held(["gang"]), [ranks as usize]);
+    }
 }

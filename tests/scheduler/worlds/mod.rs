@@ -3,6 +3,7 @@
 mod batches;
 mod claims;
 mod kept;
+mod machines;
 mod moves;
 mod oracle;
 mod random;

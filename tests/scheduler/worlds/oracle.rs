@@ -266,7 +266,36 @@ pub fn judge(state: &State, mut explain: impl FnMut(&JobId) -> Explanation) -> V
             check_no_right_to_preempt(if is_behind { &fleet } else { &full }, slots, &context);
         }
     }
+    check_ages(state, &mut explain);
     causes
+}
+
+/// Of two waiting batches with one priority in a queue, the earlier is ahead, however many of its tasks have ended.
+fn check_ages(state: &State, explain: &mut impl FnMut(&JobId) -> Explanation) {
+    let is_in_order = |job: &Job| state.queues()[&job.queue].policy.ordering == JobOrdering::Fifo;
+    let waiting =
+        state.jobs().iter().filter(|(_, job)| job.batch.is_some() && job.pending() > 0 && is_in_order(job));
+    let mut places: Vec<_> = waiting
+        .map(|(id, job)| ((&job.queue, job.priority), job.epoch, explain(id).missing[0].position, id))
+        .collect();
+    places.sort();
+    for pair in places.windows(2).filter(|pair| pair[0].0 == pair[1].0) {
+        assert!(pair[0].2 < pair[1].2, "{} has passed the earlier {}", pair[1].3, pair[0].3);
+    }
+}
+
+/// While nothing is granted, the pause between two purchases of the provider's `quota` doubles from a minute.
+pub fn check_purchases(history: &[(LogicalTime, Event)], quota: usize) {
+    let bought = history.iter().filter(|(_, event)| matches!(event, Event::TaskManagerRegistered { .. }));
+    let times: Vec<_> = bought.map(|(at, _)| at.0).collect();
+    let purchases: Vec<_> = times.chunks(quota).map(|purchase| purchase[0]).collect();
+    assert!(purchases.len() > 1, "the job never tries again");
+    for (doublings, pair) in purchases.windows(2).enumerate() {
+        assert!(
+            pair[1] - pair[0] >= 60_000 << doublings,
+            "the same machines are bought again: {purchases:?}"
+        );
+    }
 }
 
 fn check_no_right_to_preempt(fleet: &Fleet<'_>, slots: &[Slot<'_>], context: &str) {

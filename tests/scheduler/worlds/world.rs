@@ -22,6 +22,8 @@ pub struct World {
     pub history: Vec<(LogicalTime, Event)>,
     /// Pools whose workers never come.
     pub silent: Vec<PoolName>,
+    /// The most workers that the provider runs at a time.
+    pub quota: usize,
     boots_at: BTreeMap<TaskManagerId, LogicalTime>,
     is_traced: bool,
 }
@@ -40,6 +42,7 @@ impl World {
             scaler: Scaler::default(),
             history: Vec::new(),
             silent: Vec::new(),
+            quota: usize::MAX,
             boots_at: BTreeMap::new(),
             is_traced: std::env::var_os("SLOTKEEPER_SEED").is_some(),
         }
@@ -161,7 +164,14 @@ impl World {
                 && !self.silent.contains(&worker.pool)
                 && now >= *self.boots_at.entry(id.clone()).or_insert(next)
             {
-                self.join(id, &worker.template);
+                if self.state.task_managers().len() < self.quota {
+                    self.join(id, &worker.template);
+                } else {
+                    self.run(Command::Pool(PoolCommand::Report(
+                        id.clone(),
+                        WorkerReport::Failed("quota".into()),
+                    )));
+                }
             } else if worker.phase == WorkerPhase::Stopping
                 && is_vacated(self.state.task_managers().get(id).map(Arc::as_ref))
             {
