@@ -67,6 +67,7 @@ mod killed_at_start;
 mod limits;
 mod loop_device;
 mod lying_write;
+mod other_users;
 mod power_cut;
 mod private_network;
 mod proof;

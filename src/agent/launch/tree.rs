@@ -3,7 +3,7 @@
 //! With a cgroup the kernel has the list. Without one, a process belongs to the tree if it is in the session
 //! of the launched process, has inherited the [`MARKER`] variable, or is a child of a member.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
@@ -13,6 +13,8 @@ use rustix::process::{Pid, Signal};
 use serde::{Deserialize, Serialize};
 
 use super::cgroup::Cgroup;
+use super::user::as_other_owner;
+use super::work_dir::AllocationDir;
 
 /// The variable that holds the directory of the allocation.
 pub(super) const MARKER: &str = "SLOTKEEPER_ALLOCATION_DIR";
@@ -88,9 +90,17 @@ impl Tree {
     }
 
     fn search(&mut self) -> Vec<i32> {
-        let earliest = self.leader.map_or(0, |leader| leader.started_ticks);
-        let candidates = Stat::all().filter(|stat| stat.identity.started_ticks >= earliest);
-        let (mut members, mut others): (Vec<_>, Vec<_>) = candidates.partition(|stat| self.is_member(stat));
+        // Without CAP_SYS_PTRACE, only the work's user can read the environment of its processes. With
+        // `hidepid`, only that user sees them at all.
+        let of_user = as_other_owner(&AllocationDir(self.dir.clone()).work(), || self.candidates());
+        let mut candidates: BTreeMap<Identity, (Stat, bool)> = BTreeMap::new();
+        for (stat, is_member) in self.candidates().into_iter().chain(of_user.into_iter().flatten()) {
+            candidates.entry(stat.identity).or_insert((stat, false)).1 |= is_member;
+        }
+        let (mut members, mut others) = (Vec::new(), Vec::new());
+        for (stat, is_member) in candidates.into_values() {
+            if is_member { members.push(stat) } else { others.push(stat) }
+        }
         let mut next = 0;
         while let Some(parent) = members.get(next).map(|member| member.identity.pid) {
             members.extend(others.extract_if(.., |other| other.parent == parent));
@@ -98,6 +108,13 @@ impl Tree {
         }
         self.seen = members.iter().map(|member| member.identity).collect();
         members.iter().filter(|member| member.is_alive).map(|member| member.identity.pid).collect()
+    }
+
+    /// The visible processes that are young enough, each with whether it is a member by itself.
+    fn candidates(&self) -> Vec<(Stat, bool)> {
+        let earliest = self.leader.map_or(0, |leader| leader.started_ticks);
+        let young = Stat::all().filter(|stat| stat.identity.started_ticks >= earliest);
+        young.map(|stat| (stat, self.is_member(&stat))).collect()
     }
 
     fn is_member(&self, stat: &Stat) -> bool {
@@ -120,7 +137,7 @@ impl Tree {
 }
 
 /// The fields of `/proc/PID/stat` that place a process in a tree.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Stat {
     identity: Identity,
     parent: i32,

@@ -7,6 +7,7 @@
 //! supervisors/NAME        the socket of each supervisor
 //! ALLOCATION/open         the allocation; renamed to `ended` once the cluster has ended it
 //! ALLOCATION/running      how to find its processes, while there are any
+//! ALLOCATION/user         the ids of the work's user, if that is not the agent's
 //! ALLOCATION/exit         how they ended
 //! ALLOCATION/stdout.log   and stderr.log, rotated to .1, .2, ...
 //! ALLOCATION/work/        the working directory
@@ -245,6 +246,7 @@ impl AllocationDir {
 
     /// Gives `work`, `scratch` and `files` to `user` alone. No process of the work may have started.
     pub(super) fn hand_to<'a>(&self, user: &User, files: impl Iterator<Item = &'a Path>) -> io::Result<()> {
+        user.record_in(&self.0)?;
         let parts = files.flat_map(Path::ancestors).filter(|part| !part.as_os_str().is_empty());
         let paths: BTreeSet<_> =
             parts.map(|part| self.0.join(part)).chain([self.work(), self.scratch()]).collect();

@@ -8,8 +8,8 @@
 mod rights;
 
 use std::fs;
-use std::io;
-use std::os::unix::fs::MetadataExt as _;
+use std::io::{self, Write as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::Path;
 use std::process::Command;
 
@@ -18,6 +18,9 @@ use serde::{Deserialize, Serialize};
 pub(in crate::agent) use self::rights::withhold_capabilities;
 pub(super) use self::rights::{becoming, peer_may_switch};
 use crate::files::{remove_tree, tree_bytes};
+
+/// The file in an allocation's directory that holds the work's user.
+const RECORD: &str = "user";
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct User {
@@ -31,11 +34,11 @@ fn is_own(uid: u32) -> bool {
 }
 
 impl User {
-    /// Finds a name or `UID:GID`. `None` is the agent's own user. Blocks.
+    /// Finds a name, or `UID:GID` with any more groups after commas. `None` is the agent's own user.
+    /// Blocks.
     pub(super) fn find(text: &str) -> Result<Option<Self>, String> {
-        let numbers = text.split_once(':').and_then(|(uid, gid)| uid.parse().ok().zip(gid.parse().ok()));
-        let user = match numbers {
-            Some((uid, gid)) => Self { uid, gid, groups: Vec::new() },
+        let user = match Self::of_numbers(text) {
+            Some(user) => user,
             None => Self { uid: ids("-u", text)?[0], gid: ids("-g", text)?[0], groups: ids("-G", text)? },
         };
         if is_own(user.uid) {
@@ -49,6 +52,19 @@ impl User {
         } else {
             Ok(Some(user))
         }
+    }
+
+    fn of_numbers(text: &str) -> Option<Self> {
+        let (uid, groups) = text.split_once(':')?;
+        let groups: Vec<u32> = groups.split(',').map(|group| group.parse().ok()).collect::<Option<_>>()?;
+        let (gid, groups) = groups.split_first()?;
+        Some(Self { uid: uid.parse().ok()?, gid: *gid, groups: groups.to_vec() })
+    }
+
+    /// Stores the groups in the directory of an allocation, because the way to its files can need them.
+    pub(super) fn record_in(&self, dir: &Path) -> io::Result<()> {
+        let mut file = fs::File::options().write(true).create_new(true).mode(0o640).open(dir.join(RECORD))?;
+        file.write_all(&serde_json::to_vec(self)?)
     }
 
     /// To the kernel, the highest id means "unchanged".
@@ -67,20 +83,32 @@ fn ids(option: &str, name: &str) -> Result<Vec<u32>, String> {
     if ids.is_empty() || name.is_empty() { Err(format!("the user `{name}` does not exist")) } else { Ok(ids) }
 }
 
+/// The other user to whom `dir` was handed, if this process can act as that user.
+fn other_owner(dir: &Path) -> Option<User> {
+    let found = dir.symlink_metadata().ok().filter(|found| !is_own(found.uid()) && rights::may_switch())?;
+    let parent = dir.parent()?;
+    // Work of a root agent can also change the owner, as `tar` does, but that owner cannot reach the files.
+    if parent.metadata().is_ok_and(|parent| parent.mode() & 0o001 == 0) {
+        return None;
+    }
+    let record = fs::read(parent.join(RECORD)).unwrap_or_default();
+    let recorded = serde_json::from_slice::<User>(&record).ok();
+    let recorded = recorded.filter(|user| user.uid == found.uid() && user.is_ordinary());
+    // Supervisors of release 0.3.0 write no record.
+    recorded.or(Some(User { uid: found.uid(), gid: found.gid(), groups: Vec::new() }))
+}
+
 /// Runs `act` with the file permissions of the owner of `dir`.
 pub(super) fn as_owner<T: Send>(dir: &Path, act: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
-    // Work of a root agent can also change the owner, as `tar` does, but that owner cannot reach the files.
-    let is_handed_over = || {
-        dir.parent().and_then(|parent| parent.metadata().ok()).is_none_or(|parent| parent.mode() & 0o001 != 0)
-    };
-    match dir
-        .symlink_metadata()
-        .ok()
-        .filter(|found| !is_own(found.uid()) && rights::may_switch() && is_handed_over())
-    {
-        Some(found) => rights::acting_as(found.uid(), found.gid(), act),
+    match other_owner(dir) {
+        Some(user) => rights::acting_as(&user, act),
         None => act(),
     }
+}
+
+/// Runs `act` as the owner of `dir`, if that is another user.
+pub(super) fn as_other_owner<T: Send>(dir: &Path, act: impl FnOnce() -> T + Send) -> Option<T> {
+    rights::acting_as(&other_owner(dir)?, || Ok(act())).ok()
 }
 
 /// Removes a tree that may belong to the work's user.

@@ -26,7 +26,8 @@ pub(in crate::agent) fn peer_may_switch(stream: &UnixStream) -> bool {
 
 /// Keeps the capabilities that serve `user` from the next program. Only makes system calls.
 pub(in crate::agent) fn withhold_capabilities() -> io::Result<()> {
-    let (sets, ours) = (thread::capabilities(None)?, SWITCHING | CapabilitySet::CHOWN | CapabilitySet::KILL);
+    let sets = thread::capabilities(None)?;
+    let ours = SWITCHING | CapabilitySet::CHOWN | CapabilitySet::KILL;
     if sets.inheritable.intersects(ours) {
         // The kernel also removes them from the ambient set.
         thread::set_capabilities(None, CapabilitySets { inheritable: sets.inheritable - ours, ..sets })?;
@@ -56,19 +57,16 @@ pub(in crate::agent::launch) fn becoming(user: &User) -> impl Fn() -> io::Result
     }
 }
 
-/// Runs `act` on a thread with these effective ids. The real ids stay, so that user cannot signal the thread.
-pub(super) fn acting_as<T: Send>(
-    uid: u32,
-    gid: u32,
-    act: impl FnOnce() -> io::Result<T> + Send,
-) -> io::Result<T> {
+/// Runs `act` on a thread with the effective ids and the groups of `user`. The real ids stay, so that
+/// user cannot signal the thread.
+pub(super) fn acting_as<T: Send>(user: &User, act: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
     static WAS_DUMPABLE: OnceLock<bool> = OnceLock::new();
     let was_dumpable =
         *WAS_DUMPABLE.get_or_init(|| process::dumpable_behavior() == Ok(DumpableBehavior::Dumpable));
     let switched = move || {
-        thread::set_thread_groups(&[])?;
-        thread::set_thread_res_gid(None::<Gid>, Gid::from_raw(gid), None::<Gid>)?;
-        thread::set_thread_res_uid(None::<Uid>, Uid::from_raw(uid), None::<Uid>)?;
+        thread::set_thread_groups(&user.groups.iter().copied().map(Gid::from_raw).collect::<Vec<_>>())?;
+        thread::set_thread_res_gid(None::<Gid>, Gid::from_raw(user.gid), None::<Gid>)?;
+        thread::set_thread_res_uid(None::<Uid>, Uid::from_raw(user.uid), None::<Uid>)?;
         drop_capabilities()?;
         // The change has given the files in `/proc/self` to root, and a starting process writes one.
         if was_dumpable {

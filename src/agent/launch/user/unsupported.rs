@@ -21,6 +21,6 @@ pub(in crate::agent::launch) fn becoming(_: &User) -> impl Fn() -> io::Result<()
     || Err(io::ErrorKind::Unsupported.into())
 }
 
-pub(super) fn acting_as<T>(_: u32, _: u32, _: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+pub(super) fn acting_as<T>(_: &User, _: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     Err(io::ErrorKind::Unsupported.into())
 }
