@@ -2,7 +2,7 @@
 
 use std::io;
 use std::os::fd::AsFd as _;
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 
@@ -37,11 +37,8 @@ fn supervise(agent: UnixStream) -> io::Result<()> {
     // The process would otherwise be listed as `exe`, after the link that started it.
     #[cfg(target_os = "linux")]
     rustix::thread::set_name(c"slotkeeper-sup")?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(async {
+    runtime_without_hangup()?.block_on(async {
         let mut terminate = signal(SignalKind::terminate())?;
-        // A reload of all `slotkeeper` processes must not end the work.
-        let _ignored = signal(SignalKind::hangup())?;
         let supervisor = Supervisor::default();
         let running = supervisor.clone();
         let mut running = tokio::task::spawn_blocking(move || running.run(&agent));
@@ -54,10 +51,39 @@ fn supervise(agent: UnixStream) -> io::Result<()> {
     })
 }
 
-/// Runs until a signal ends it.
+/// A reload of all `slotkeeper` processes must not end the work. A handler that does nothing stays for the
+/// life of the process, and the work does not inherit it as it would an ignored signal.
+fn runtime_without_hangup() -> io::Result<tokio::runtime::Runtime> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(async { signal(SignalKind::hangup()).map(drop) })?;
+    Ok(runtime)
+}
+
+/// The paths of the program for new supervisors, best first. An upgrade can replace the file, or move a
+/// symbolic link and delete its earlier target.
+fn program_paths() -> io::Result<Vec<PathBuf>> {
+    let resolved = std::env::current_exe()?;
+    let name = PathBuf::from(std::env::args_os().next().unwrap_or_default());
+    let places: Vec<PathBuf> = match name.components().count() {
+        1 => std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).collect(),
+        _ => vec![PathBuf::new()],
+    };
+    let identity = |path: &Path| path.metadata().ok().map(|file| (file.dev(), file.ino()));
+    let mut called = places.iter().filter_map(|place| std::path::absolute(place.join(&name)).ok());
+    let called = called.find(|path| identity(path) == identity(&resolved));
+    // The last one is this very program, even if its file is gone.
+    Ok(called.into_iter().chain([resolved, "/proc/self/exe".into()]).collect())
+}
+
+fn spawn_first(programs: &[PathBuf], agent: UnixStream) -> io::Result<()> {
+    let program = programs.iter().find(|program| program.exists()).ok_or(io::ErrorKind::NotFound)?;
+    spawn_supervisor(program, agent)
+}
+
+/// Runs until a signal other than SIGHUP ends it.
 fn listen(path: &Path, printer: Printer) -> io::Result<()> {
-    // Read before an upgrade replaces the file, so that later supervisors run the new one.
-    let program = std::env::current_exe()?;
+    let _runtime = runtime_without_hangup()?;
+    let programs = program_paths()?;
     prepare_cgroups();
     if UnixStream::connect(path).is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused) {
         std::fs::remove_file(path)?;
@@ -68,7 +94,7 @@ fn listen(path: &Path, printer: Printer) -> io::Result<()> {
     sd_notify::notify(false, &[sd_notify::NotifyState::Ready])?;
     for agent in listener.incoming() {
         // A failure must not end the service, because its manager would then end all work.
-        if let Err(error) = agent.and_then(|agent| spawn_supervisor(&program, agent)) {
+        if let Err(error) = agent.and_then(|agent| spawn_first(&programs, agent)) {
             printer.talk(&format!("no supervisor can be started: {error}"));
         }
     }
