@@ -15,6 +15,7 @@ use tokio::process::{Child, ChildStdin, Command};
 use tracing::{info, warn};
 
 use super::hooks::{HookFailure, Hooks};
+use super::launch::inherited;
 use super::tail::Tail;
 use super::work::{StopReason, Work};
 
@@ -134,6 +135,8 @@ impl CommandHooks {
         let mut shell = Command::new("sh");
         // SAFETY: between fork and exec the function only makes system calls.
         unsafe { shell.pre_exec(super::launch::withhold_capabilities) };
+        inherited::drop_oom_protection(shell.as_std_mut());
+        inherited::restore_open_files(shell.as_std_mut());
         shell
             .arg("-c")
             .arg(command)

@@ -270,6 +270,10 @@ async fn serve(
         context.printer.done(&serde_json::json!({"valid": true}), "the agent's configuration is valid");
         return Ok(());
     }
+    if launch.is_some() || verb.on_start.is_some() {
+        // Any number of small slots can be cut from a total profile.
+        crate::agent::raise_open_files_for(registration.slots.unwrap_or(1024));
+    }
     let _refreshing =
         agent_ca::refresh(verb.refresh_ca, verb.flink_home.as_ref().and(launch.as_ref()), context)?;
     let reload = Reload::new(verb, context, launch.is_some());

@@ -11,7 +11,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::exit::Exit;
 use super::failure::Failure;
 use super::printer::Printer;
-use crate::agent::{Supervisor, prepare_cgroups, spawn_supervisor};
+use crate::agent::{Supervisor, prepare_cgroups, raise_open_files, spawn_supervisor};
 
 /// Hold the processes that an agent launches; an agent starts its own, except under systemd
 #[derive(Debug, clap::Args)]
@@ -37,6 +37,7 @@ fn supervise(agent: UnixStream) -> io::Result<()> {
     // The process would otherwise be listed as `exe`, after the link that started it.
     #[cfg(target_os = "linux")]
     rustix::thread::set_name(c"slotkeeper-sup")?;
+    raise_open_files();
     runtime_without_hangup()?.block_on(async {
         let mut terminate = signal(SignalKind::terminate())?;
         let supervisor = Supervisor::default();

@@ -3,8 +3,6 @@
 //! The soft limit is raised as far as allowed; a failure to do so never prevents startup. Client connections
 //! are capped so that descriptors remain for the log, snapshots and peers.
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-
 use crate::consensus::PEER_CONNECTIONS_MAX;
 
 /// Descriptors reserved for the log, snapshots, listeners, forwarded requests and peer connections.
@@ -49,15 +47,7 @@ fn fitting(wanted: u32, limit: Option<u64>) -> u32 {
 
 /// Raises the soft limit to the hard one, and gives it; `None` if there is none.
 pub fn raise() -> Option<u64> {
-    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    if current == maximum {
-        return current;
-    }
-    match setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
-        Ok(()) => maximum,
-        // Kernels have a ceiling of their own (fs.nr_open); what was allowed before stays.
-        Err(_) => current,
-    }
+    crate::agent::raise_open_files()
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ mod cgroup;
 mod config;
 #[cfg(fuzzing)]
 pub(crate) mod fuzzing;
+pub(super) mod inherited;
 mod inputs;
 mod link;
 mod log_files;

@@ -18,6 +18,7 @@ use super::output::Output;
 use super::watch::Watch;
 use crate::agent::launch::account::is_usable_home;
 use crate::agent::launch::cgroup::Cgroup;
+use crate::agent::launch::inherited;
 use crate::agent::launch::protocol::{End, EndDetails, Notice, Plan};
 use crate::agent::launch::tree::{KILL_TIMEOUT, Tree};
 use crate::agent::launch::user::{self, User, remove_owned};
@@ -161,7 +162,9 @@ impl Job {
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let work = CString::new(dir.work().into_os_string().into_encoded_bytes())
             .map_err(|error| error.to_string())?;
+        inherited::drop_oom_protection(&mut command);
         confine(&mut command, entries.unwrap_or_default(), plan.user.as_ref(), work);
+        inherited::restore_open_files(&mut command);
         command.spawn().map_err(|error| {
             let is_denied = plan.user.is_some() && error.kind() == io::ErrorKind::PermissionDenied;
             let hint = if is_denied { "; its user must reach the program and `work_dir`" } else { "" };
