@@ -15,7 +15,7 @@ use tokio::process::{Child, ChildStdin, Command};
 use tracing::{info, warn};
 
 use super::hooks::{HookFailure, Hooks};
-use super::launch::inherited;
+use super::launch::{AMD_VISIBLE_GPUS, VISIBLE_GPUS, inherited};
 use super::tail::Tail;
 use super::work::{StopReason, Work};
 
@@ -137,6 +137,13 @@ impl CommandHooks {
         unsafe { shell.pre_exec(super::launch::withhold_capabilities) };
         inherited::drop_oom_protection(shell.as_std_mut());
         inherited::restore_open_files(shell.as_std_mut());
+        let variables = work.variables(&self.task_manager_id, reason);
+        if variables.iter().any(|(name, _)| *name == VISIBLE_GPUS) {
+            // The agent offers only cards of its own lists, and the slot's list is the narrower one.
+            for name in AMD_VISIBLE_GPUS {
+                shell.env_remove(name);
+            }
+        }
         shell
             .arg("-c")
             .arg(command)
@@ -144,7 +151,7 @@ impl CommandHooks {
             .env_remove("SLOTKEEPER_TOKEN")
             .env_remove("SLOTKEEPER_TOKEN_FILE")
             .envs(work.device_order())
-            .envs(work.variables(&self.task_manager_id, reason))
+            .envs(variables)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())

@@ -157,7 +157,8 @@ impl AgentBuilder {
     pub async fn start(mut self) -> Result<AgentHandle, LaunchSetupError> {
         let (messages, inbox) = mpsc::channel(INBOX_LENGTH);
         let mut opened = None;
-        if let Some(launch) = self.launch.take() {
+        if let Some(mut launch) = self.launch.take() {
+            launch.devices.clone_from(&self.devices);
             let (path, registration) = (launch.work_dir.clone(), self.config.registration.clone());
             let (hooks, messages) = (Arc::clone(&self.hooks), messages.clone());
             let client = self.surroundings.client.clone();
@@ -242,6 +243,7 @@ fn offer_launchers(registration: &mut Registration, launches: &Launches) {
     registration.launchers = registration.stop_graces.keys().cloned().collect();
     registration.launcher_queues = launches.launcher_queues();
     registration.enforces_limits = (!registration.launchers.is_empty()).then_some(launches.enforces_limits);
+    launches.gpus.report(registration);
 }
 
 async fn bind(config: &AgentConfig) -> Result<Option<ViewSocket>, AgentStartError> {

@@ -176,6 +176,7 @@ impl Slots {
     fn take(&mut self, mut allocations: Vec<Work>) -> Vec<Effect> {
         if self.total.has_gpus() {
             allocations.iter_mut().for_each(Work::hide_gpus);
+            super::launch::note_gang_gpus(&mut allocations);
         }
         self.desired = allocations.into_iter().map(|work| (work.allocation_id, Arc::new(work))).collect();
         let desired = &self.desired;

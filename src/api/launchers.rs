@@ -4,8 +4,11 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::ids::Name;
+pub(crate) use crate::domain::limits::LABELS_MAX;
 
 pub(crate) const FLINK_VERSION_LABEL: &str = "flink.version";
+/// `true` on an agent whose launched work can open only the GPUs of its slot, and otherwise `false`.
+pub(crate) const GPUS_RESTRICTED_LABEL: &str = "gpu.restricted";
 
 /// What some queues may use.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]

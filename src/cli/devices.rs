@@ -1,8 +1,12 @@
 //! Devices on the command line: what a TaskManager offers, what a slot wants, and their text.
 
+use std::collections::BTreeMap;
+
 use super::failure::Failure;
+use crate::agent::{AMD_VISIBLE_GPUS, VISIBLE_GPUS};
 use crate::api::devices::{Device, DeviceAmount, DeviceRequest, DeviceShare};
 use crate::api::ids::Name;
+use crate::api::launchers::GPUS_RESTRICTED_LABEL;
 
 /// The devices of one `--device KIND=ID,...`.
 #[derive(Debug, Clone)]
@@ -44,22 +48,35 @@ pub(super) fn all(offered: &[Offered]) -> Result<Vec<Device>, Failure> {
     Ok(all)
 }
 
-/// Refuses a GPU's number that this process was not given. The work's own variable replaces the agent's, so
-/// the work would use a card of the machine that belongs to another program.
+/// Refuses a GPU that this process was not given. The work's own variable replaces the agent's, so the work
+/// would use a card of the machine that belongs to another program.
 pub(super) fn check_visible(devices: &[Device]) -> Result<(), Failure> {
-    let visible = std::env::var("CUDA_VISIBLE_DEVICES").unwrap_or_default();
-    let is_hidden =
-        |id: &str| id.parse::<u32>().is_ok() && !visible.split(',').any(|given| given.trim() == id);
-    match devices.iter().find(|device| device.kind.as_str() == "gpu" && is_hidden(device.id.as_str())) {
-        Some(device) if !visible.trim().is_empty() => {
-            let problem = format!(
-                "`--device gpu={}` is not in this agent's CUDA_VISIBLE_DEVICES, which is {visible:?}",
-                device.id
-            );
-            Err(Failure::usage(problem).with_hint("offer the ids of that variable, or unset it"))
+    for variable in [VISIBLE_GPUS].into_iter().chain(AMD_VISIBLE_GPUS) {
+        let Ok(visible) = std::env::var(variable) else { continue };
+        let mut gpus = devices.iter().filter(|device| device.kind.as_str() == "gpu");
+        if let Some(Device { id, .. }) = gpus.find(|device| is_hidden(device.id.as_str(), &visible)) {
+            let problem =
+                format!("`--device gpu={id}` is not in this agent's {variable}, which is {visible:?}");
+            return Err(Failure::usage(problem).with_hint("offer the ids of that variable, or unset it"));
         }
-        _ => Ok(()),
     }
+    Ok(())
+}
+
+/// An empty list hides all cards. A UUID may be shortened, and may be that of any number in the list.
+fn is_hidden(id: &str, visible: &str) -> bool {
+    let is_number = |text: &str| text.parse::<u32>().is_ok();
+    let mut given = visible.split(',').map(str::trim).filter(|given| !given.is_empty());
+    match is_number(id) {
+        true => !given.any(|given| given == id),
+        false => !given.any(|given| is_number(given) || given.starts_with(id) || id.starts_with(given)),
+    }
+}
+
+/// What an agent's labels say of the GPUs that its launched work can open.
+pub(super) fn gpu_restriction(labels: &BTreeMap<Name, String>) -> Option<&'static str> {
+    let (_, value) = labels.iter().find(|(name, _)| name.as_str() == GPUS_RESTRICTED_LABEL)?;
+    Some(if value == "true" { "restricted to their slots" } else { "not restricted" })
 }
 
 /// Reads `gpu=0.5`.

@@ -35,7 +35,7 @@ def follow_the_recipe(sandbox, flink):
     # The download may be in a home directory that the teams' users cannot enter.
     fleet.flink_home = shutil.copytree(flink.download, sandbox.folder / "flink", ignore=shutil.ignore_patterns("opt"))
     type_in(fleet, of_admin, fleet.secrets)
-    (sandbox.folder / "agent.toml").write_text(config)
+    (sandbox.folder / "agent.toml").write_text(config.split("# For the teams:")[1])
     fleet.start_agent("agent", ["--config", sandbox.folder / "agent.toml", "--slots", 8, "--total-profile", "cpu=8,heap=8GiB"])
     tenants = {team: Slotkeeper(fleet.servers) for team in USERS}
     for team, tenant in tenants.items():

@@ -83,6 +83,41 @@ fn without_cgroups_the_agent_says_so_once_and_runs_processes() {
     assert_eq!(site.read("agent.log").matches("cgroups are not available").count(), 1);
 }
 
+#[test]
+fn auto_offers_four_fifths_of_the_memory_limit_of_the_agent() {
+    let site = Site::new("total_profile = 'auto'\nisolation = 'off'");
+    let own = cgroup_of("self", "memory");
+    let (top, file) = match fs::exists(format!("{own}/memory.limit_in_bytes")).unwrap() {
+        true => (own.as_str(), "memory.limit_in_bytes"),
+        // In v2, a cgroup with processes has no limited children.
+        false => ("/sys/fs/cgroup", "memory.max"),
+    };
+    let dir = format!("{top}/slotkeeper-test-{}", std::process::id());
+    fs::create_dir(&dir).unwrap();
+    fs::write(format!("{dir}/{file}"), "500M").unwrap();
+    let agent = site.agent(&["sh", "-c", "echo 0 > $0/cgroup.procs && exec \"$@\"", &dir]);
+    let offered = site.ask(&["task-managers", "get", "w"])["total_profile"]["task_heap_memory"].take();
+    drop(agent);
+    until("the cgroup is removed", || fs::remove_dir(&dir).is_ok());
+    assert_eq!(offered, 400 << 20);
+}
+
+#[test]
+fn an_agent_that_may_not_create_cgroups_names_the_remedy() {
+    let site = Site::new("isolation = 'required'");
+    let mut agent = std::process::Command::new("setpriv");
+    // The capability lets it reach the program and its file, and write no cgroup.
+    agent.args(["--reuid=61001", "--inh-caps=+dac_read_search", "--ambient-caps=+dac_read_search"]);
+    agent
+        .args([env!("CARGO_BIN_EXE_slotkeeper"), "agent", "--config", "agent.toml"])
+        .current_dir(site.path(""));
+    std::os::unix::fs::chown(site.path(""), Some(61001), None).unwrap();
+    let is_v2 = fs::exists("/sys/fs/cgroup/cgroup.controllers").unwrap();
+    let remedy = if is_v2 { "Delegate=yes" } else { "systemd.unified_cgroup_hierarchy=1" };
+    let (status, said) = outcome(agent);
+    assert!(status == Some(2) && said.contains(remedy), "{said}");
+}
+
 fn children(pid: &str) -> Vec<String> {
     let threads = fs::read_dir(format!("/proc/{pid}/task")).unwrap();
     let listed = threads.map(|thread| fs::read_to_string(thread.unwrap().path().join("children")).unwrap());

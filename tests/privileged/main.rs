@@ -61,6 +61,7 @@ mod clocks;
 mod crash_points;
 mod disk_errors;
 mod full_disk;
+mod gpus;
 mod half_open;
 mod isolation;
 mod killed_at_start;

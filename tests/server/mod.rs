@@ -8,6 +8,7 @@ mod conveniences;
 mod dev;
 mod dev_failover;
 mod endings;
+mod hosts;
 mod launchers;
 mod machines;
 mod ordinary_input;

@@ -167,12 +167,14 @@ pub fn profile(cpu_cores: CpuCores, memory: MemorySize) -> Profile {
     Profile { cpu_cores, task_heap_memory: memory, ..Profile::default() }
 }
 
-/// What an agent offers to Flink by default: this machine's cores, and four fifths of its memory.
+/// What an agent offers to Flink by default: this machine's cores, and four fifths of its memory. The
+/// limits of this process's cgroup, such as those of a container, lower both.
 pub fn machine_profile() -> Option<Profile> {
     let cores = u64::try_from(std::thread::available_parallelism().ok()?.get()).ok()?;
     let memory = fs::read_to_string("/proc/meminfo").ok()?;
     let kibibytes: u64 = memory.strip_prefix("MemTotal:")?.split_whitespace().next()?.parse().ok()?;
-    Some(profile(CpuCores { millis: cores * 1000 }, MemorySize { bytes: (kibibytes / 1024 * 4 / 5) << 20 }))
+    let bytes = (kibibytes << 10).min(super::launch::memory_limit().unwrap_or(u64::MAX));
+    Some(profile(CpuCores { millis: cores * 1000 }, MemorySize { bytes: ((bytes >> 20) * 4 / 5) << 20 }))
 }
 
 /// The host of `HOST`, `HOST:PORT` or `[IPV6]:PORT`.

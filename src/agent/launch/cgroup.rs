@@ -1,7 +1,13 @@
-//! CPU and memory limits through Linux cgroups, v1 and v2.
+//! Limits of CPU, memory and devices through Linux cgroups, v1 and v2.
 //!
 //! Each allocation gets a cgroup below that of its supervisor, so the limits of the service or container
 //! still apply. No ancestor is changed.
+
+#[cfg(target_os = "linux")]
+mod device_program;
+mod devices;
+#[cfg(test)]
+mod tests;
 
 use std::fs::{self, File};
 use std::io;
@@ -13,6 +19,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+pub(super) use self::devices::DeviceNode;
 use crate::api::resources::Profile;
 
 const CPU_PERIOD_MICROS: u64 = 100_000;
@@ -20,6 +27,11 @@ const CPU_PERIOD_MICROS: u64 = 100_000;
 const CPU_QUOTA_MICROS_MIN: u64 = 1000;
 /// In v2 a cgroup with limited children may hold no process, so the agent moves into this child.
 const AGENT_LEAF: &str = "slotkeeper-agent";
+const V1_ADVICE: &str = "this machine has cgroups v1, which systemd delegates only to root; \
+                         boot it with `systemd.unified_cgroup_hierarchy=1`";
+const V2_ADVICE: &str = "the agent needs a delegated cgroup (systemd: `Delegate=yes`)";
+const NO_CPU: &str = "only memory is limited, because the cpu controller is not delegated \
+                      (before systemd 252, add `Delegate=cpu` to `user@.service`)";
 
 /// The cgroup below which those of the allocations are created.
 #[derive(Debug)]
@@ -37,25 +49,51 @@ impl Parent {
     }
 
     fn find() -> io::Result<Self> {
-        let mounts = fs::read_to_string("/proc/self/mountinfo")?;
-        let memberships = fs::read_to_string("/proc/self/cgroup")?;
-        let own = |controller| own_directory(&mounts, &memberships, controller);
+        let own = own_directories()?;
         let parent = Self(match (own("cpu"), own("memory"), own("")) {
             (Some(cpu), Some(memory), _) => {
                 // Most systems mount `cpuacct` together with `cpu`.
                 let accounting = own("cpuacct").filter(|dir| *dir != cpu && is_writable(dir));
-                Cgroup { cpu, memory, accounting, is_v2: false }
+                let devices = own("devices").filter(|dir| is_writable(dir));
+                Cgroup { cpu, memory, accounting, devices, is_v2: false }
             }
             (_, _, Some(unified)) => {
                 let dir = enable_controllers(&unified)?;
-                Cgroup { cpu: dir.clone(), memory: dir, accounting: None, is_v2: true }
+                Cgroup { cpu: dir.clone(), memory: dir, accounting: None, devices: None, is_v2: true }
             }
             _ => return Err(io::Error::other("no hierarchy with the cpu and memory controllers is mounted")),
         });
-        let probe = parent.child();
-        let created = probe.create(&Profile::default());
+        parent.try_child(&[]).map_err(|error| {
+            let advice = match (error.kind(), parent.0.is_v2) {
+                (io::ErrorKind::PermissionDenied, false) => V1_ADVICE,
+                (io::ErrorKind::PermissionDenied, true) => V2_ADVICE,
+                _ => return error,
+            };
+            io::Error::other(format!("`{}`: {error}; {advice}", parent.0.memory.display()))
+        })?;
+        Ok(parent)
+    }
+
+    fn try_child(&self, denied: &[DeviceNode]) -> io::Result<()> {
+        let probe = self.child();
+        let created = probe.create(&Profile::default(), denied).map(drop);
         let _never_used = probe.remove();
-        created.map(|_| parent)
+        created
+    }
+
+    /// Why its children get no CPU limit, although they get a memory limit.
+    pub(super) fn missing_limit(&self) -> Option<&'static str> {
+        (self.0.is_v2 && !lists(&self.0.cpu.join("cgroup.subtree_control"), "cpu")).then_some(NO_CPU)
+    }
+
+    /// Tries whether this process can close devices to a child.
+    pub(super) fn denies_devices(&self) -> Result<(), String> {
+        let rights = match self.0.is_v2 {
+            true => "cgroups v2 need root, or CAP_BPF, CAP_NET_ADMIN and the system call `bpf`",
+            false => "cgroups v1 need root and the controller `devices`",
+        };
+        let tried = self.try_child(&DeviceNode::SAMPLES);
+        tried.map_err(|error| format!("devices cannot be denied: {error}; {rights}"))
     }
 
     /// A cgroup with a new name. It does not exist yet.
@@ -65,9 +103,31 @@ impl Parent {
             cpu: self.0.cpu.join(&name),
             memory: self.0.memory.join(&name),
             accounting: self.0.accounting.as_ref().map(|dir| dir.join(&name)),
+            devices: self.0.devices.as_ref().map(|dir| dir.join(&name)),
             is_v2: self.0.is_v2,
         }
     }
+}
+
+/// The lowest memory limit in bytes of this process's cgroup and its ancestors, such as a container's.
+pub(in crate::agent) fn memory_limit() -> Option<u64> {
+    let own = own_directories().ok()?;
+    match own("memory") {
+        Some(v1) => counter(&v1.join("memory.stat"), "hierarchical_memory_limit "),
+        None => lowest_v2_limit(&own("")?),
+    }
+}
+
+fn lowest_v2_limit(own: &Path) -> Option<u64> {
+    let files = own.ancestors().flat_map(|dir| ["memory.max", "memory.high"].map(|name| dir.join(name)));
+    files.filter_map(|file| counter(&file, "")).min()
+}
+
+/// [`own_directory`] for this process.
+fn own_directories() -> io::Result<impl Fn(&str) -> Option<PathBuf>> {
+    let mounts = fs::read_to_string("/proc/self/mountinfo")?;
+    let memberships = fs::read_to_string("/proc/self/cgroup")?;
+    Ok(move |controller: &str| own_directory(&mounts, &memberships, controller))
 }
 
 /// This process's directory in the v1 hierarchy of `controller`, or for an empty name in the v2 hierarchy.
@@ -100,14 +160,18 @@ fn counter(file: &Path, key: &str) -> Option<u64> {
     fs::read_to_string(file).ok()?.lines().find_map(|line| line.strip_prefix(key)?.parse().ok())
 }
 
-/// Makes `cpu` and `memory` available to children of the v2 cgroup `own`, and returns their parent.
+/// Whether a file with the names of controllers has this one.
+fn lists(file: &Path, controller: &str) -> bool {
+    fs::read_to_string(file).is_ok_and(|text| text.split_whitespace().any(|name| name == controller))
+}
+
+/// Makes `memory`, and if possible `cpu` and `pids`, available to children of the v2 cgroup `own`. Returns
+/// their parent.
 fn enable_controllers(own: &Path) -> io::Result<PathBuf> {
     let dir = own.parent().filter(|_| own.ends_with(AGENT_LEAF)).unwrap_or(own);
-    let lists_both = |file: &str| {
-        let text = fs::read_to_string(dir.join(file)).unwrap_or_default();
-        ["cpu", "memory"].iter().all(|wanted| text.split_whitespace().any(|name| name == *wanted))
-    };
-    if lists_both("cgroup.subtree_control") {
+    let is_available = |name: &str| lists(&dir.join("cgroup.controllers"), name);
+    let is_enabled = |name: &str| lists(&dir.join("cgroup.subtree_control"), name);
+    if is_enabled("memory") && (is_enabled("cpu") || !is_available("cpu")) {
         return Ok(dir.to_owned());
     }
     // In a container, process 1 is the agent's own init process.
@@ -115,7 +179,7 @@ fn enable_controllers(own: &Path) -> io::Result<PathBuf> {
     let ours: Vec<String> =
         [std::process::id()].into_iter().chain(parent).map(|pid| pid.to_string()).collect();
     let processes = fs::read_to_string(dir.join("cgroup.procs"))?;
-    if !lists_both("cgroup.controllers") || !processes.lines().all(|pid| ours.iter().any(|our| our == pid)) {
+    if !is_available("memory") || !processes.lines().all(|pid| ours.iter().any(|our| our == pid)) {
         let problem = "needs the cpu and memory controllers and no other process (systemd: `Delegate=yes`)";
         return Err(io::Error::other(format!("the cgroup `{}` {problem}", dir.display())));
     }
@@ -124,9 +188,9 @@ fn enable_controllers(own: &Path) -> io::Result<PathBuf> {
     for pid in processes.lines() {
         fs::write(leaf.join("cgroup.procs"), pid)?;
     }
-    let has_pids = fs::read_to_string(dir.join("cgroup.controllers"))?.contains("pids");
-    let pids = if has_pids { " +pids" } else { "" };
-    fs::write(dir.join("cgroup.subtree_control"), format!("+cpu +memory{pids}"))?;
+    let available = ["cpu", "memory", "pids"].into_iter().filter(|name| is_available(name));
+    let changes: Vec<String> = available.map(|name| format!("+{name}")).collect();
+    fs::write(dir.join("cgroup.subtree_control"), changes.join(" "))?;
     Ok(dir.to_owned())
 }
 
@@ -150,6 +214,9 @@ pub(super) struct Cgroup {
     /// The `cpuacct` directory, if v1 mounts that apart from `cpu`.
     #[serde(default)]
     accounting: Option<PathBuf>,
+    /// The `devices` directory of v1. It exists only if a device is denied.
+    #[serde(default)]
+    devices: Option<PathBuf>,
     is_v2: bool,
 }
 
@@ -159,15 +226,17 @@ impl Cgroup {
         [&self.memory].into_iter().chain(cpu).chain(&self.accounting)
     }
 
-    /// Creates the cgroup with the limits of `profile`; an amount of zero sets no limit. A process enters it
-    /// by writing `0` to each of the returned files.
-    pub(super) fn create(&self, profile: &Profile) -> io::Result<Vec<File>> {
-        for dir in self.directories() {
+    /// Creates the cgroup with the limits of `profile`, and without access to `denied`. An amount of zero
+    /// sets no limit. A process enters it by writing `0` to each of the returned files.
+    pub(super) fn create(&self, profile: &Profile, denied: &[DeviceNode]) -> io::Result<Vec<File>> {
+        let directories = || self.directories().chain(self.devices.iter().filter(|_| !denied.is_empty()));
+        for dir in directories() {
             fs::create_dir_all(dir)?;
             // Whatever the umask: runtimes such as the JVM read their limits here, also as another user.
             fs::set_permissions(dir, fs::Permissions::from_mode(0o755))?;
         }
-        if profile.cpu_cores.millis > 0 {
+        // In v2 the file is missing without the cpu controller, which the supervisor has reported.
+        if profile.cpu_cores.millis > 0 && (!self.is_v2 || self.cpu.join("cpu.max").exists()) {
             self.limit_cpu(profile.cpu_cores.millis)?;
         }
         let sizes = [
@@ -177,7 +246,17 @@ impl Cgroup {
             profile.network_memory,
         ];
         self.limit_memory(sizes.iter().fold(0, |sum: u64, size| sum.saturating_add(size.bytes)))?;
-        self.directories().map(|dir| File::create(dir.join("cgroup.procs"))).collect()
+        self.deny(denied)?;
+        directories().map(|dir| File::create(dir.join("cgroup.procs"))).collect()
+    }
+
+    fn deny(&self, nodes: &[DeviceNode]) -> io::Result<()> {
+        match &self.devices {
+            _ if nodes.is_empty() => Ok(()),
+            _ if self.is_v2 => devices::deny_in_v2(&self.memory, nodes),
+            Some(dir) => devices::deny_in_v1(dir, nodes),
+            None => Err(io::Error::other("no `devices` cgroup can be written")),
+        }
     }
 
     /// If CPU is overcommitted, busy slots share it by their weights. One core has the kernel's default
@@ -263,79 +342,9 @@ impl Cgroup {
 
     /// Removes the cgroup and those below it. One that does not exist is no error.
     pub(super) fn remove(&self) -> io::Result<()> {
-        let children_first = self.directories().flat_map(|top| subtree(top).into_iter().rev());
+        let tops = self.directories().chain(&self.devices);
+        let children_first = tops.flat_map(|top| subtree(top).into_iter().rev());
         let failures: Vec<io::Error> = children_first.filter_map(|dir| fs::remove_dir(dir).err()).collect();
         failures.into_iter().find(|error| error.kind() != io::ErrorKind::NotFound).map_or(Ok(()), Err)
-    }
-}
-
-/// A plain directory stands in for the v2 hierarchy. `tests/privileged` uses the machine's real one.
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn hierarchy(files: &[(&str, &str)]) -> tempfile::TempDir {
-        let dir = tempfile::tempdir().unwrap();
-        files.iter().for_each(|(name, text)| fs::write(dir.path().join(name), text).unwrap());
-        dir
-    }
-
-    #[test]
-    fn the_own_directory_is_found_in_both_versions_and_below_the_root_of_a_mount() {
-        let mounts = "30 25 0:26 / /sys/fs/cgroup/unified rw shared:4 - cgroup2 cgroup2 rw\n\
-                      31 25 0:27 /docker/a /sys/fs/cgroup/cpu,cpuacct rw - cgroup cgroup rw,cpu,cpuacct\n\
-                      32 25 0:28 / /sys/fs/cgroup/cpuset rw - cgroup cgroup rw,cpuset";
-        let memberships = "3:cpuset:/\n2:cpu,cpuacct:/docker/a/b\n0::/system.slice/a:b.service";
-        let own = |controller| own_directory(mounts, memberships, controller);
-        assert_eq!(own("cpu"), Some("/sys/fs/cgroup/cpu,cpuacct/b".into()));
-        assert_eq!(own(""), Some("/sys/fs/cgroup/unified/system.slice/a:b.service".into()));
-        assert_eq!(own("memory"), None);
-    }
-
-    #[test]
-    fn v2_gets_the_quota_and_the_sum_of_the_memory() {
-        let dir = hierarchy(&[("cpu.max", "max 100000\n"), ("memory.events", "oom 1\noom_kill 0\n")]);
-        let cgroup =
-            Cgroup { cpu: dir.path().into(), memory: dir.path().into(), accounting: None, is_v2: true };
-        let profile = r#"{"cpu_cores":1.5,"task_heap_memory":4096,"network_memory":8192}"#;
-        cgroup.create(&serde_json::from_str(profile).unwrap()).unwrap();
-        let read = |name| fs::read_to_string(dir.path().join(name)).unwrap();
-        assert_eq!(
-            ["cpu.max", "cpu.weight", "memory.max", "memory.swap.max"].map(read),
-            ["150000 100000", "150", "12288", "0"]
-        );
-        assert!(!cgroup.was_out_of_memory());
-        fs::write(dir.path().join("memory.events"), "oom 1\noom_kill 1\n").unwrap();
-        assert!(cgroup.was_out_of_memory());
-    }
-
-    #[test]
-    fn v2_is_measured_without_the_inactive_file_cache() {
-        let dir = hierarchy(&[
-            ("cpu.stat", "usage_usec 2500000\nuser_usec 7\n"),
-            ("memory.current", "9000\n"),
-            ("memory.stat", "anon 5000\nactive_file 1000\ninactive_file 3000\n"),
-        ]);
-        let cgroup =
-            Cgroup { cpu: dir.path().into(), memory: dir.path().into(), accounting: None, is_v2: true };
-        assert_eq!(cgroup.measure(), Some((Duration::from_millis(2_500), 6_000)));
-        drop(dir);
-        assert_eq!(cgroup.measure(), None);
-    }
-
-    #[test]
-    fn v2_is_changed_only_if_the_agent_is_alone_in_its_cgroup() {
-        let (own, controllers) = (std::process::id().to_string(), ("cgroup.controllers", "cpu io memory\n"));
-        let shared = hierarchy(&[controllers, ("cgroup.procs", &format!("{own}\n0\n"))]);
-        assert!(enable_controllers(shared.path()).unwrap_err().to_string().contains("Delegate=yes"));
-        assert!(!shared.path().join(AGENT_LEAF).exists());
-
-        let alone = hierarchy(&[controllers, ("cgroup.procs", &own)]);
-        assert_eq!(enable_controllers(alone.path()).unwrap(), alone.path());
-        let read = |name| fs::read_to_string(alone.path().join(name)).unwrap();
-        assert_eq!(
-            ["slotkeeper-agent/cgroup.procs", "cgroup.subtree_control"].map(read),
-            [&own, "+cpu +memory"]
-        );
     }
 }

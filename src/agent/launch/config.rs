@@ -159,6 +159,8 @@ pub struct LaunchConfig {
     /// Whether the agent refuses to start without cgroups.
     pub(crate) requires_isolation: bool,
     pub(crate) supervision: Supervision,
+    /// The devices that the agent offers.
+    pub(crate) devices: Vec<crate::api::devices::Device>,
 }
 
 impl LaunchConfig {
@@ -174,6 +176,7 @@ impl LaunchConfig {
             ended_kept_bytes: 10 << 30,
             requires_isolation: false,
             supervision: Supervision::Embedded,
+            devices: Vec::new(),
         }
     }
 

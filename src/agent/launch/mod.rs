@@ -4,6 +4,7 @@
 //! processes. `tree` finds their descendants, `cgroup` limits them, and `meter` reads what they use.
 //! `work_dir` and `log_files` have the files, which `results` serves and removes. `adoption` takes over from
 //! an earlier agent. `user` runs work as another user, and `secrets` reads its `env_files`.
+//! `gpus` restricts work to its own cards, and `inherited` keeps the agent's own settings from it.
 
 mod account;
 mod adoption;
@@ -11,6 +12,7 @@ mod cgroup;
 mod config;
 #[cfg(fuzzing)]
 pub(crate) mod fuzzing;
+mod gpus;
 pub(super) mod inherited;
 mod inputs;
 mod link;
@@ -41,7 +43,11 @@ use uuid::Uuid;
 
 use self::account::Account;
 pub(super) use self::adoption::{Adopted, Exited};
+pub(super) use self::cgroup::memory_limit;
 pub use self::config::{LaunchConfig, LaunchSetupError, Launcher};
+use self::gpus::GpuAccess;
+pub(super) use self::gpus::note_gang_gpus;
+pub(crate) use self::gpus::{AMD_VISIBLE_GPUS, VISIBLE_GPUS};
 use self::link::Link;
 pub(crate) use self::link::{Supervision, prepare_cgroups, spawn_supervisor};
 pub(super) use self::meter::Meters;
@@ -107,6 +113,7 @@ pub(super) struct Launches {
     pub(super) enforces_limits: bool,
     /// Notified when work has failed, which may be the fault of this machine.
     pub(super) failures: Arc<Notify>,
+    pub(super) gpus: GpuAccess,
     _lock: File,
 }
 
@@ -142,6 +149,7 @@ impl Launches {
             starting_supervisor: tokio::sync::Mutex::default(),
             unsettled: Mutex::default(),
             enforces_limits: false,
+            gpus: GpuAccess::default(),
             _lock: lock,
             config: config.clone(),
         };
@@ -152,12 +160,13 @@ impl Launches {
         match own.hello.no_limits.clone() {
             Some(cause) if config.requires_isolation => return Err(LaunchSetupError::Isolation(cause)),
             _ if config.launchers.is_empty() || !config.isolate => {}
-            Some(cause) => warn!(
-                cause,
-                "cgroups are not available: launched processes run without CPU and memory limits"
-            ),
+            Some(cause) => {
+                warn!(cause, "cgroups are not available: launched processes run without some or all limits")
+            }
             None => info!("cgroups limit launched processes"),
         }
+        let gpus = GpuAccess::find(&config, &locked(&launches.launchers), &own.hello);
+        launches.gpus = gpus;
         launches.table.use_own(own).map_err(LaunchSetupError::Supervisor)?;
         Ok((launches, adopted))
     }
@@ -281,6 +290,7 @@ impl Launches {
         env.extend(launcher.env.clone().into_iter().chain(launch.env.clone()));
         env.extend(secrets::read(&launcher.env_files)?);
         env.extend(own.into_iter().map(|(name, value)| (name.to_owned(), value)));
+        let denied_devices = self.gpus.restrict(work, &mut env);
 
         let has_own_home = [&launcher.env, &launch.env].iter().any(|given| given.contains_key("HOME"));
         Ok(Plan {
@@ -293,6 +303,7 @@ impl Launches {
             user: user.clone(),
             has_secrets: !launcher.env_files.is_empty(),
             pids_max: launcher.pids_max,
+            denied_devices,
             profile: work.profile.clone(),
             stop_grace: launcher
                 .grace_for(launch.stop_grace())
@@ -339,6 +350,7 @@ impl Launches {
         if let Some(cause) = own.hello.no_limits.clone().filter(|_| self.enforces_limits) {
             return Err(io::Error::other(LaunchSetupError::Isolation(cause)));
         }
+        self.gpus.check(&own.hello)?;
         self.table.use_own(own)
     }
 }

@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::cgroup::Cgroup;
+use super::cgroup::{Cgroup, DeviceNode};
 use super::start_file::StartFile;
 use super::user::User;
 use crate::api::attempts::StoppedBy;
@@ -44,6 +44,9 @@ pub(super) struct Hello {
     /// Why it limits no process, although it was asked to.
     #[serde(default)]
     pub(super) no_limits: Option<String>,
+    /// Whether it obeys `Plan::denied_devices`, or why not. `None` without cgroups, and from release 0.3.0.
+    #[serde(default)]
+    pub(super) denies_devices: Option<Result<(), String>>,
     #[serde(default)]
     pub(super) running: Vec<Running>,
 }
@@ -92,6 +95,8 @@ pub(super) struct Plan {
     pub(super) has_secrets: bool,
     #[serde(default)]
     pub(super) pids_max: Option<std::num::NonZeroU32>,
+    #[serde(default)]
+    pub(super) denied_devices: Vec<DeviceNode>,
     pub(super) profile: Profile,
     pub(super) stop_grace: Duration,
     /// Whether SIGTERM goes to the first process alone.

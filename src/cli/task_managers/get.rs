@@ -84,6 +84,7 @@ fn details(item: &TaskManagerView) -> Details {
             "limits",
             item.enforces_limits.map(|enforces| if enforces { "enforced" } else { "not enforced" }),
         )
+        .with_some("gpus", crate::cli::devices::gpu_restriction(&item.labels))
         .with("epoch", item.epoch)
         .with("generation", item.generation)
         .with("session", &item.session_id)

@@ -87,7 +87,13 @@ impl Supervisor {
                 let failure = Some(error.to_string());
                 return protocol::write(
                     stream,
-                    &Hello { version: VERSION, failure, no_limits, running: Vec::new() },
+                    &Hello {
+                        version: VERSION,
+                        failure,
+                        no_limits,
+                        denies_devices: None,
+                        running: Vec::new(),
+                    },
                 );
             }
         };
@@ -154,14 +160,17 @@ impl Supervisor {
     ) -> io::Result<thread::JoinHandle<()>> {
         let (notices, queued) = mpsc::channel();
         let may_switch = peer_may_switch(stream);
+        let denies_devices = site.cgroups.map(cgroup::Parent::denies_devices);
         // In one step, so that the agent learns of each process here, or finds its exit on disk.
         let running = {
             let mut state = self.state();
             state.agent = Some(notices);
             state.processes.values().map(|process| process.shown.clone()).collect()
         };
-        let (hello, stream) =
-            (Hello { version: VERSION, failure: None, no_limits, running }, stream.try_clone()?);
+        let (hello, stream) = (
+            Hello { version: VERSION, failure: None, no_limits, denies_devices, running },
+            stream.try_clone()?,
+        );
         thread::Builder::new().name("notices".to_owned()).spawn(move || {
             protocol::write(&stream, &hello)?;
             queued.iter().try_for_each(|notice: Notice| protocol::write(&stream, &notice))
@@ -260,7 +269,8 @@ impl Site {
     /// Also returns why there are no cgroups, if the agent wants them.
     fn new(open: &Open) -> (Self, Option<String>) {
         let found = open.isolate.then(cgroup::Parent::of_this_process);
-        let no_limits = found.and_then(Result::err).map(str::to_owned);
+        let no_limits = found.and_then(|found| found.map_or_else(Some, cgroup::Parent::missing_limit));
+        let no_limits = no_limits.map(str::to_owned);
         (Self { work_dir: WorkDir(open.work_dir.clone()), cgroups: found.and_then(Result::ok) }, no_limits)
     }
 }

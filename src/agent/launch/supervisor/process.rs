@@ -147,7 +147,8 @@ impl Job {
             let handed = dir.hand_to(user, plan.files.iter().map(|file| file.path.as_path()));
             handed.map_err(|error| format!("the files cannot be given to user {}: {error}", user.uid))?;
         }
-        let entries = self.cgroup.as_ref().map(|cgroup| cgroup.create(&plan.profile)).transpose();
+        let entries =
+            self.cgroup.as_ref().map(|cgroup| cgroup.create(&plan.profile, &plan.denied_devices)).transpose();
         let entries = entries.map_err(|error| format!("the cgroup cannot be created: {error}"))?;
         if let Some(count) = plan.pids_max
             && !self.cgroup.as_ref().is_some_and(|cgroup| cgroup.limit_pids(count.get()))

@@ -13,6 +13,7 @@ use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::Path;
 use std::process::Command;
 
+use rustix::fs::{Access, AtFlags, CWD, accessat};
 use serde::{Deserialize, Serialize};
 
 pub(in crate::agent) use self::rights::withhold_capabilities;
@@ -109,6 +110,13 @@ pub(super) fn as_owner<T: Send>(dir: &Path, act: impl FnOnce() -> io::Result<T> 
 /// Runs `act` as the owner of `dir`, if that is another user.
 pub(super) fn as_other_owner<T: Send>(dir: &Path, act: impl FnOnce() -> T + Send) -> Option<T> {
     rights::acting_as(&other_owner(dir)?, || Ok(act())).ok()
+}
+
+/// Whether the permissions of a file keep `user` from reading or writing it. `None` is the agent's own user.
+pub(super) fn is_closed_to(user: Option<&User>, path: &Path) -> bool {
+    let try_access = || Ok(accessat(CWD, path, Access::READ_OK | Access::WRITE_OK, AtFlags::EACCESS));
+    let tried = user.map_or_else(try_access, |user| rights::acting_as(user, try_access));
+    matches!(tried, Ok(Err(rustix::io::Errno::ACCESS)))
 }
 
 /// Removes a tree that may belong to the work's user.

@@ -10,6 +10,7 @@ use rustix::thread::{self, CapabilitySet, CapabilitySets};
 use super::User;
 
 const SWITCHING: CapabilitySet = CapabilitySet::SETUID.union(CapabilitySet::SETGID);
+const DENYING_DEVICES: CapabilitySet = CapabilitySet::BPF.union(CapabilitySet::NET_ADMIN);
 
 fn can_switch(process: Option<Pid>) -> bool {
     thread::capabilities(process).is_ok_and(|sets| sets.effective.contains(SWITCHING))
@@ -24,10 +25,14 @@ pub(in crate::agent) fn peer_may_switch(stream: &UnixStream) -> bool {
     rustix::net::sockopt::socket_peercred(stream).is_ok_and(|peer| can_switch(Some(peer.pid)))
 }
 
-/// Keeps the capabilities that serve `user` from the next program. Only makes system calls.
+/// Keeps the capabilities that serve `user` and restrict GPUs from the next program. Only makes system calls.
 pub(in crate::agent) fn withhold_capabilities() -> io::Result<()> {
     let sets = thread::capabilities(None)?;
-    let ours = SWITCHING | CapabilitySet::CHOWN | CapabilitySet::KILL;
+    let mut ours = SWITCHING | CapabilitySet::CHOWN | CapabilitySet::KILL;
+    // One of the two alone is of no use to the agent, so its owner has meant it for the work.
+    if sets.inheritable.contains(DENYING_DEVICES) {
+        ours |= DENYING_DEVICES;
+    }
     if sets.inheritable.intersects(ours) {
         // The kernel also removes them from the ambient set.
         thread::set_capabilities(None, CapabilitySets { inheritable: sets.inheritable - ours, ..sets })?;
