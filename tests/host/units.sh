@@ -6,6 +6,8 @@
 
 # shellcheck source=tests/host/deploy.sh
 . ./deploy.sh
+# shellcheck source=tests/host/gpus.sh
+. ./gpus.sh
 
 CONFIG=/etc/slotkeeper/agent/agent.toml
 EAT='dd if=/dev/zero of=/dev/null bs=100M count=1'
@@ -120,13 +122,61 @@ private_files_of_work_are_copied_and_those_of_the_agent_are_not() {
 }
 
 private_files_of_work_count_for_the_budget_and_are_removed() {
-  sed -i '1i ended_kept_size = "3MiB"\non_start = "grep ^Cap /proc/self/status >/var/lib/slotkeeper-agent/hook"\non_stop = "true"' "$CONFIG"
+  sed -i '1i ended_kept_size = "3MiB"\non_start = "cat /proc/self/oom_score_adj /proc/self/status >/var/lib/slotkeeper-agent/hook"\non_stop = "true"' "$CONFIG"
   long_work_outlives systemctl restart slotkeeper-agent && [[ -d $private_dir ]] || return
   run 'head -c 2M /dev/zero >a' red && run 'head -c 2M /dev/zero >a' red && await 30 test ! -e "$private_dir"
 }
 
 hooks_have_no_capabilities() {
   slotkeeper alloc hooked --create-job --profile cpu=0.1,heap=16MiB && await 30 grep -E '^CapPrm:\s0+$' /var/lib/slotkeeper-agent/hook
+}
+
+hooks_are_not_protected_from_the_out_of_memory_killer() {
+  [[ $(head -n 1 /var/lib/slotkeeper-agent/hook) == 0 ]]
+}
+
+work_can_copy_and_change_folders_with_the_setgid_bit() {
+  run 'mkdir -m 2775 shared && mkdir shared/a && cp -a shared/a shared/b &&
+    chmod o+r shared/a && [[ -g shared/b ]]'
+}
+
+the_agent_waits_for_the_lookup_of_users() {
+  systemctl show --property After slotkeeper-agent | grep nss-user-lookup.target
+}
+
+main_processes() { systemctl show --value --property MainPID slotkeeper-{agent,supervisor}; }
+
+a_hangup_of_all_processes_keeps_the_work_and_the_server_returns() {
+  local before server
+  before=$(main_processes)
+  server=$(systemctl show --value --property MainPID slotkeeper-server)
+  # shellcheck disable=SC2086
+  kill -HUP $before "$server" && await 120 test ! -e "/proc/$server" && await 120 slotkeeper status || return
+  run true && [[ $(main_processes) == "$before" ]] && kill -0 "$long_pid"
+}
+
+# other_agent ID OPTION...: starts a second agent as root, in the cgroup /sys/fs/cgroup/ID/agent.
+other_agent() {
+  mkdir "/sys/fs/cgroup/$1/agent" &&
+    printf '[launchers.sh]\ncommand = ["/bin/bash", "-c"]\n' >other.toml || return
+  (echo 0 >"/sys/fs/cgroup/$1/agent/cgroup.procs" &&
+    exec slotkeeper agent --config other.toml --id "$1" --work-dir "$1" "${@:2}" 2>other.log) &
+  other_pid=$!
+  await 120 slotkeeper task-managers get "$1"
+}
+
+a_cgroup_with_only_a_memory_limit_bounds_the_offer_and_the_slots() {
+  local status
+  mkdir /sys/fs/cgroup/small && echo +memory >/sys/fs/cgroup/small/cgroup.subtree_control &&
+    echo 300M >/sys/fs/cgroup/small/memory.max || return
+  other_agent small --total-profile auto && grep "only memory is limited" other.log &&
+    slotkeeper task-managers get small --output json |
+    jq --exit-status '.total_profile.task_heap_memory == 240 * 1048576 and .enforces_limits == false' &&
+    slotkeeper run test --on small --launcher sh --profile cpu=0.5,heap=32MiB -- "exec $EAT" 2>&1 |
+    grep "out of memory"
+  status=$?
+  kill "$other_pid" && wait "$other_pid"
+  return "$status"
 }
 
 work_outlives_a_restart() { long_work_outlives systemctl restart slotkeeper-agent; }
@@ -165,6 +215,16 @@ required_isolation_stops_an_agent_that_shares_its_cgroup() {
 
 stopping_the_supervisors_stops_the_work() { systemctl stop slotkeeper-supervisor && ! kill -0 "$long_pid"; }
 
+# The numbers of ptrace and mincore on amd64. Without the filter, mincore refuses these arguments with EINVAL.
+the_drop_in_of_the_guide_admits_debuggers() {
+  local trace='perl -e "exit(syscall(101, 0, 0, 0, 0) != 0)"'
+  local pages='perl -e "syscall(27, 1, 1, 0); exit(\$! != 22)"'
+  local dir=/etc/systemd/system/slotkeeper-supervisor.service.d
+  run "$pages && ! $trace" && mkdir "$dir" || return
+  printf '[Service]\nSystemCallFilter=@debug\n' >"$dir/override.conf"
+  systemctl daemon-reload && systemctl restart slotkeeper-supervisor && run "$trace"
+}
+
 removing_the_package_stops_everything_and_keeps_the_configuration() {
   systemctl restart slotkeeper-agent && slotkeeper alloc last --create-job --launcher sleep --profile cpu=0.1,heap=16MiB --wait 60s -- 8888 &&
     await 60 pgrep -fx '/bin/sleep 8888' && dpkg --remove slotkeeper || return
@@ -193,6 +253,11 @@ check work_reaches_neither_the_agent_nor_the_work_of_another_user
 check private_files_of_work_are_copied_and_those_of_the_agent_are_not
 check private_files_of_work_count_for_the_budget_and_are_removed
 check hooks_have_no_capabilities
+check hooks_are_not_protected_from_the_out_of_memory_killer
+check work_can_copy_and_change_folders_with_the_setgid_bit
+check the_agent_waits_for_the_lookup_of_users
+check a_hangup_of_all_processes_keeps_the_work_and_the_server_returns
+check a_cgroup_with_only_a_memory_limit_bounds_the_offer_and_the_slots
 check work_outlives_a_restart
 check work_outlives_a_crash
 check a_package_upgrade_restarts_nothing_and_keeps_the_configuration
@@ -200,6 +265,11 @@ check work_outlives_an_upgrade_and_new_work_gets_the_new_program
 check a_mistyped_key_fails_the_reload_and_the_restart
 check required_isolation_stops_an_agent_that_shares_its_cgroup
 check stopping_the_supervisors_stops_the_work
+check the_unit_creates_the_nodes_and_the_agent_restricts_gpus
+check a_slot_opens_only_its_own_gpu_also_after_a_reload_of_systemd
+check work_without_a_gpu_opens_none
+check ranks_open_the_gpus_of_their_gang_and_no_other
+check the_drop_in_of_the_guide_admits_debuggers
 check removing_the_package_stops_everything_and_keeps_the_configuration
 check the_data_and_the_keys_outlive_a_purge
 exit "$wrong"
