@@ -225,6 +225,18 @@ the_drop_in_of_the_guide_admits_debuggers() {
   systemctl daemon-reload && systemctl restart slotkeeper-supervisor && run "$trace"
 }
 
+runs_anew() { pgrep -fx 'sleep 4444' | grep -vx "$1"; }
+
+a_task_that_exits_with_0_when_its_unit_restarts_runs_again() {
+  local first
+  slotkeeper submit saver --launcher sh --profile cpu=0.25,heap=32MiB -- \
+    'trap "exit 0" TERM; sleep 4444 & wait' && await 60 pgrep -fx 'sleep 4444' || return
+  first=$(pgrep -fx 'sleep 4444')
+  systemctl restart slotkeeper-supervisor && await 120 runs_anew "$first" || return
+  slotkeeper jobs get saver --output json | jq --exit-status '.batch | .succeeded == 0 and .failed == 0' &&
+    slotkeeper jobs delete saver --yes
+}
+
 removing_the_package_stops_everything_and_keeps_the_configuration() {
   systemctl restart slotkeeper-agent && slotkeeper alloc last --create-job --launcher sleep --profile cpu=0.1,heap=16MiB --wait 60s -- 8888 &&
     await 60 pgrep -fx '/bin/sleep 8888' && dpkg --remove slotkeeper || return
@@ -270,6 +282,7 @@ check a_slot_opens_only_its_own_gpu_also_after_a_reload_of_systemd
 check work_without_a_gpu_opens_none
 check ranks_open_the_gpus_of_their_gang_and_no_other
 check the_drop_in_of_the_guide_admits_debuggers
+check a_task_that_exits_with_0_when_its_unit_restarts_runs_again
 check removing_the_package_stops_everything_and_keeps_the_configuration
 check the_data_and_the_keys_outlive_a_purge
 exit "$wrong"
