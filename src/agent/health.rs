@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::command_hooks::KillOnDrop;
-use super::launch::{Launches, withhold_capabilities};
+use super::launch::{Launches, inherited, withhold_capabilities};
 use crate::api::task_managers::Registration;
 
 /// The longest time between two checks of the disk and the launchers.
@@ -38,6 +38,8 @@ impl HealthCheck {
         let mut shell = Command::new("sh");
         // SAFETY: between fork and exec the function only makes system calls.
         unsafe { shell.pre_exec(withhold_capabilities) };
+        inherited::drop_oom_protection(shell.as_std_mut());
+        inherited::restore_open_files(shell.as_std_mut());
         shell.arg("-c").arg(&self.command).env_remove("SLOTKEEPER_TOKEN").process_group(0).kill_on_drop(true);
         let child = match shell.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn() {
             Ok(child) => child,

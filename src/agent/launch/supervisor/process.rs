@@ -10,7 +10,6 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{Receiver, Sender};
 use std::thread;
 
-use rustix::fs::{Mode, OFlags};
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions};
 
 use super::Supervisor;
@@ -178,16 +177,10 @@ impl Job {
 /// them. It enters `work` as `user`, because that directory is closed to the supervisor.
 fn confine(command: &mut Command, cgroup_entries: Vec<File>, user: Option<&User>, work: CString) {
     let (become_user, supervisor) = (user.map(user::becoming), rustix::process::getpid());
-    let is_protected = std::fs::read("/proc/self/oom_score_adj").is_ok_and(|score| score.starts_with(b"-"));
     let enter = move || -> io::Result<()> {
         rustix::process::setsid()?;
         for entry in &cgroup_entries {
             rustix::io::write(entry, b"0")?;
-        }
-        // The work must not inherit the supervisor's protection from the out-of-memory killer.
-        if is_protected {
-            let flags = OFlags::WRONLY | OFlags::CLOEXEC;
-            rustix::io::write(rustix::fs::open(c"/proc/self/oom_score_adj", flags, Mode::empty())?, b"0")?;
         }
         become_user.as_ref().map_or_else(user::withhold_capabilities, |step| step())?;
         // A killed supervisor cannot stop the work at its deadline. The kernel sends this signal when the
