@@ -7,8 +7,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 use openraft::async_runtime::WatchReceiver;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::tls::warn_rarely;
 use super::transport::{BoxedStream, Transport};
@@ -20,6 +22,9 @@ use crate::tls::ServerTls;
 const PREFETCH_EVERY: Duration = Duration::from_secs(10);
 /// How long [`Dialer::resolve`] waits for the first answer.
 const RESOLVE_WITHIN: Duration = Duration::from_secs(10);
+/// How long an address may be silent before the next one is tried beside it (RFC 8305). It is well below the
+/// connect timeout of every timing profile.
+const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(100);
 
 /// A transport with its DNS cache. Clones share both.
 #[derive(Debug, Clone)]
@@ -58,13 +63,22 @@ impl Dialer {
             return self.transport.connect(address).await;
         };
         let mut last_error = io::Error::from(io::ErrorKind::AddrNotAvailable);
-        for resolved in names.cached(host).await? {
-            match self.transport.connect(&with_port(resolved, port)).await {
-                Ok(stream) => return Ok(stream),
-                Err(error) => last_error = error,
+        let mut untried = alternating(&names.cached(host).await?).into_iter();
+        let mut under_way = FuturesUnordered::new();
+        loop {
+            if let Some(resolved) = untried.next() {
+                under_way.push(async move { self.transport.connect(&with_port(resolved, port)).await });
+            }
+            tokio::select! {
+                biased;
+                outcome = under_way.next() => match outcome {
+                    Some(Ok(stream)) => return Ok(stream),
+                    Some(Err(error)) => last_error = error,
+                    None => return Err(last_error),
+                },
+                () = sleep(NEXT_ADDRESS_AFTER), if untried.len() > 0 => {}
             }
         }
-        Err(last_error)
     }
 
     /// Brings the cache up to date, before a single call starts its deadline.
@@ -120,6 +134,19 @@ impl Dialer {
     }
 }
 
+/// IPv6 and IPv4 addresses in turn, because a firewall often drops all of one family.
+fn alternating(addresses: &[SocketAddr]) -> Vec<SocketAddr> {
+    let mut counts = [0, 0];
+    let mut ranked = Vec::new();
+    for address in addresses {
+        let count = &mut counts[usize::from(address.is_ipv6())];
+        *count += 1;
+        ranked.push((*count, *address));
+    }
+    ranked.sort_by_key(|(rank, _)| *rank);
+    ranked.into_iter().map(|(_, address)| address).collect()
+}
+
 fn with_port(mut address: SocketAddr, port: u16) -> String {
     address.set_port(port);
     address.to_string()
@@ -128,7 +155,6 @@ fn with_port(mut address: SocketAddr, port: u16) -> String {
 #[cfg(test)]
 mod tests {
     use async_trait::async_trait;
-    use tokio::time::sleep;
 
     use super::super::transport::PeerListener;
     use super::*;
@@ -138,13 +164,16 @@ mod tests {
     const PEER: &str = "peer.test:7401";
     const LISTENING: &str = "127.0.0.2:7401";
 
-    /// An in-memory network in which only [`LISTENING`] accepts connections.
+    /// An in-memory network in which only [`LISTENING`] accepts connections, and `fd00::/16` is silent.
     #[derive(Debug)]
     struct OneListener(Arc<ScriptedResolver>);
 
     #[async_trait]
     impl Transport for OneListener {
         async fn connect(&self, address: &str) -> io::Result<BoxedStream> {
+            if address.starts_with("[fd00:") {
+                return std::future::pending().await;
+            }
             if address != LISTENING {
                 return Err(io::ErrorKind::ConnectionRefused.into());
             }
@@ -186,5 +215,12 @@ mod tests {
             sleep(Duration::from_millis(1)).await;
             assert_eq!(dialer.is_refused(PEER, Instant::now()).await, is_refused);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn silent_addresses_do_not_hide_one_that_accepts() {
+        let silent = (1..=8).map(|host| format!("[fd00::{host}]:0").parse().unwrap());
+        let (dialer, _) = dialer(silent.chain(loopback(2)).collect());
+        assert!(timeout(2 * NEXT_ADDRESS_AFTER, dialer.connect(PEER)).await.unwrap().is_ok());
     }
 }
