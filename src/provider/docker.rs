@@ -2,6 +2,7 @@
 //! mark.
 
 use std::collections::{BTreeMap, HashMap};
+use std::num::NonZeroU32;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +12,7 @@ use bollard::auth::DockerCredentials;
 use bollard::errors::Error;
 use bollard::models::{
     ContainerCreateBody, ContainerState, ContainerStateStatusEnum, ContainerSummaryStateEnum, DeviceRequest,
-    HostConfig,
+    HostConfig, ResourcesUlimits,
 };
 use bollard::query_parameters::{
     CreateContainerOptions, CreateImageOptions, ListContainersOptions, LogsOptions, RemoveContainerOptions,
@@ -27,6 +28,8 @@ const SYSTEM: &str = "Docker";
 const CLUSTER_LABEL: &str = "slotkeeper.cluster";
 const WORKER_LABEL: &str = "slotkeeper.worker";
 const STOP_GRACE_SECONDS: i32 = 5;
+/// What NCCL asks for. Docker's default is 64 MiB.
+const GPU_SHM_BYTES_MIN: u64 = 1 << 30;
 /// How often, and at what interval, a call looks whether a concurrent one has created or removed the
 /// container.
 const POLLS_MAX: u32 = 200;
@@ -45,6 +48,9 @@ struct Docker {
     env: BTreeMap<String, String>,
     #[serde(default)]
     mounts: Vec<String>,
+    shm_size_mib: Option<NonZeroU32>,
+    #[serde(default)]
+    unlimited_memlock: bool,
     registry_user: Option<String>,
     registry_password_file: Option<PathBuf>,
 }
@@ -141,6 +147,12 @@ impl Docker {
         }))
     }
 
+    /// NCCL and PyTorch's loaders pass their data through `/dev/shm`. Only its use counts as memory.
+    fn shm_bytes(&self, worker: &WorkerSpec) -> Option<u64> {
+        let for_gpus = (!worker.gpus().is_empty()).then(|| GPU_SHM_BYTES_MIN.max(worker.memory_bytes / 2));
+        self.shm_size_mib.map(|size| u64::from(size.get()) << 20).or(for_gpus)
+    }
+
     fn container(&self, cluster: &str, worker: &WorkerSpec) -> ContainerCreateBody {
         let limit = |amount: u64| (amount > 0).then(|| i64::try_from(amount).unwrap_or(i64::MAX));
         let inside = worker.in_container();
@@ -151,6 +163,7 @@ impl Docker {
             capabilities: Some(vec![vec!["gpu".to_owned()]]),
             ..DeviceRequest::default()
         };
+        let memlock = ResourcesUlimits { name: Some("memlock".to_owned()), soft: Some(-1), hard: Some(-1) };
         let labels =
             [(CLUSTER_LABEL, cluster), (WORKER_LABEL, &worker.worker_id), ("slotkeeper.pool", &worker.pool)];
         ContainerCreateBody {
@@ -162,6 +175,8 @@ impl Docker {
                 nano_cpus: limit(worker.cpu_millis.saturating_mul(1_000_000)),
                 memory: limit(worker.memory_bytes),
                 memory_swap: limit(worker.memory_bytes),
+                shm_size: self.shm_bytes(worker).and_then(limit),
+                ulimits: self.unlimited_memlock.then(|| vec![memlock]),
                 network_mode: self.network.clone(),
                 binds: Some(self.mounts.clone()),
                 device_requests: (!worker.gpus().is_empty()).then(|| vec![gpus]),

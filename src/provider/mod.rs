@@ -75,9 +75,19 @@ impl WorkerSpec {
 
     /// This worker as a container sees it: CUDA numbers the GPUs of a container from 0. UUIDs stay.
     fn in_container(&self) -> Self {
-        let (mut worker, mut devices) = (self.clone(), self.devices.clone());
-        let is_numbered = self.gpus().iter().any(|id| id.parse::<u32>().is_ok());
-        if is_numbered {
+        if self.gpus().iter().any(|id| id.parse::<u32>().is_ok()) {
+            return self.with_any_gpus();
+        }
+        let mut worker = self.clone();
+        worker.offer_devices(self.devices.clone());
+        worker
+    }
+
+    /// This worker on a system that chooses the cards itself, so that no id of the template is valid there.
+    fn with_any_gpus(&self) -> Self {
+        let mut worker = self.clone();
+        let mut devices = self.devices.clone();
+        if !self.gpus().is_empty() {
             devices.insert(GPU.to_owned(), (0..self.gpus().len()).map(|index| index.to_string()).collect());
         }
         worker.offer_devices(devices);
@@ -168,5 +178,18 @@ impl Kinds {
             ProviderError(format!("the kind `{kind}` is unknown; the kinds are {known}"))
         })?;
         factory(keys)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_uuid_stays_only_where_the_provider_attaches_that_card() {
+        let mut worker = WorkerSpec::new("worker", "pool");
+        worker.devices.insert(GPU.to_owned(), vec!["GPU-a".to_owned(), "GPU-b".to_owned()]);
+        assert_eq!(worker.in_container().env["SLOTKEEPER_OFFERED_DEVICES"], "gpu=GPU-a,GPU-b");
+        assert_eq!(worker.with_any_gpus().env["SLOTKEEPER_OFFERED_DEVICES"], "gpu=0,1");
     }
 }

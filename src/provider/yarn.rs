@@ -172,7 +172,7 @@ impl Yarn {
         let defaults = [("SLOTKEEPER_ADDRESS", "$NM_HOST"), ("SLOTKEEPER_WORK_DIR", "$PWD/work")];
         let mut env = BTreeMap::from(defaults.map(|(name, value)| (name.to_owned(), value.to_owned())));
         env.extend(self.keys.env.clone());
-        for (name, value) in &worker.in_container().env {
+        for (name, value) in &worker.with_any_gpus().env {
             env.insert(name.clone(), literal(name, value)?);
         }
         let memory_mib = match worker.memory_bytes {

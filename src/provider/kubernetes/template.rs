@@ -93,7 +93,7 @@ impl Template {
         pod.metadata.labels.insert(CLUSTER_LABEL.to_owned(), cluster.to_owned());
         pod.metadata.annotations.insert("slotkeeper/pool".to_owned(), worker.pool.clone());
         let container = &mut pod.spec.containers[0];
-        container.set_env(&worker.in_container().env);
+        container.set_env(&worker.with_any_gpus().env);
         let own = [("cpu", worker.cpu_millis, "m"), ("memory", worker.memory_bytes, "")];
         let extended = worker.extended_resources.iter().map(|(name, amount)| (name.as_str(), *amount, ""));
         for (name, amount, unit) in own.into_iter().chain(extended.filter(|(name, ..)| is_known(name))) {
