@@ -141,7 +141,8 @@ impl SharedLimit {
         }
         app.shares.note_refusal(what, tenant, app.services.clock.now());
         let detail = format!(
-            "queue `{tenant}` has used up its share of the {max} {what}; the rest is kept for others"
+            "queue `{tenant}` has used up its share of the {max} {what}; the rest is kept for others{}",
+            crate::http::response::error::way_out(what)
         );
         Err(Refusal::new(ProblemCode::LimitReached, detail))
     }

@@ -231,7 +231,8 @@ pub(crate) fn outcome_unknown() -> Refusal {
 
 impl From<&Rejection> for Refusal {
     fn from(rejection: &Rejection) -> Self {
-        let problem = Problem::new(code(rejection), rejection.to_string());
+        let advice = if let Rejection::LimitReached { what, .. } = rejection { way_out(what) } else { "" };
+        let problem = Problem::new(code(rejection), format!("{rejection}{advice}"));
         match rejection {
             Rejection::InsufficientResources { reasons: counts, .. } => {
                 problem.with_reasons(reasons(counts)).into()
@@ -246,6 +247,16 @@ impl From<&Rejection> for Refusal {
             }
             _ => problem.into(),
         }
+    }
+}
+
+/// What to add to the refusal at the limit of `what`.
+pub(crate) fn way_out(what: &str) -> &'static str {
+    match what {
+        "bytes of input files" => {
+            "; the files of a batch are freed within 10 minutes after its end, so try again then"
+        }
+        _ => "",
     }
 }
 
@@ -337,5 +348,11 @@ mod tests {
         let limit = Rejection::LimitReached { what: "queues".to_owned(), limit: 1_000 };
         assert_eq!(answered(&limit), (409, ProblemCode::LimitReached, false, false));
         assert_eq!(answered(&Rejection::StaleSession), (503, ProblemCode::LeadershipLost, true, false));
+    }
+
+    #[test]
+    fn a_full_store_of_input_files_says_when_it_has_room_again() {
+        let full = Rejection::LimitReached { what: "bytes of input files".to_owned(), limit: 1 };
+        assert!(Refusal::from(&full).detail().contains("within 10 minutes"));
     }
 }
