@@ -85,6 +85,13 @@ pub(super) fn restore(options: &RestoreOptions, printer: Printer) -> Result<(), 
             "note: the pools are paused; run `slotkeeper pools resume` once the old cluster is gone for good",
         );
     }
+    if !contents.open_batches.is_empty() {
+        printer.talk(&format!(
+            "warning: tasks of these batches that have run since the backup run again, \
+             unless you cancel them before the agents return: {}",
+            contents.open_batches.join(", ")
+        ));
+    }
     let (directory, api, peer) = (options.data_dir.display(), &options.api_addr, &options.peer_addr);
     printer
         .talk(&format!("next: run `slotkeeper server --data-dir {directory} --api-addr {api} --peer-addr {peer}` with your TLS and token options"));

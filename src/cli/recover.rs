@@ -167,7 +167,8 @@ fn may_be_missing(recovery: &Recovery) -> Vec<String> {
     if is_any_lost {
         lines.push(format!(
             "everything that was acknowledged after log index {} (revision {}, about {} on the cluster's own clock, which \
-             may be behind), if only the lost members had it: allocations, releases, jobs, requirements, settings",
+             may be behind), if only the lost members had it: allocations, releases, jobs, requirements, \
+             settings, and the ends of tasks, which then run again",
             recovery.last_log_index,
             recovery.last_revision,
             written_at(recovery.last_written_at_ms),

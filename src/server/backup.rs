@@ -69,6 +69,9 @@ pub(crate) struct Contents {
     pub(crate) counts: BTreeMap<&'static str, usize>,
     #[serde(flatten)]
     pub(crate) server: Option<ServerContents>,
+    /// The jobs whose batches have not ended.
+    #[serde(skip)]
+    pub(crate) open_batches: Vec<String>,
     /// Damage, and broken invariants.
     pub(crate) problems: Vec<String>,
 }
@@ -83,6 +86,7 @@ pub(crate) struct ServerContents {
 
 fn contents(replica: &Replica) -> Contents {
     let state = replica.read();
+    let open = state.jobs().iter().filter(|(_, job)| job.batch.iter().any(|batch| batch.ended_at.is_none()));
     Contents {
         cluster_id: state.cluster().map(|id| id.to_string()),
         revision: state.revision().0,
@@ -100,6 +104,7 @@ fn contents(replica: &Replica) -> Contents {
             ("tokens", state.tokens().all().len()),
         ]),
         server: None,
+        open_batches: open.map(|(id, _)| id.to_string()).collect(),
         problems: Vec::new(),
     }
 }

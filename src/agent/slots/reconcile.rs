@@ -97,8 +97,8 @@ impl Slots {
         }
         if let Some(highest) = slot.and_then(|slot| slot.highest_token).filter(|highest| token <= *highest) {
             return refuse(format!(
-                "fencing token {token} is not above {highest}, which slot {index} has seen: an old grant, or a cluster that was \
-                 founded anew, after which agents have to be restarted"
+                "fencing token {token} is not above {highest}, which slot {index} has seen: \
+                 the grant is older than work that has run here, as after a restore"
             ));
         }
         if let Some(resource) = self.total.lacking(work, &usage.running, &usage.stuck) {
