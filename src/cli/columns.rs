@@ -138,8 +138,13 @@ fn text(value: Option<&Value>) -> String {
     match value {
         None | Some(Value::Null) => String::new(),
         Some(Value::String(text)) => text.clone(),
-        Some(other) => other.to_string(),
+        Some(other) => other.to_string().chars().map(escaped).collect(),
     }
+}
+
+/// JSON escapes only the control characters below U+0020, and a terminal also executes U+009B.
+fn escaped(c: char) -> String {
+    if c.is_control() { format!("\\u{:04x}", u32::from(c)) } else { c.to_string() }
 }
 
 /// Text that neither a spreadsheet nor a terminal executes. Some spreadsheets also start a cell after a
@@ -171,5 +176,13 @@ mod tests {
         let expected = "job_id,labels.x,labels.y,priority\na,'=1+1,,-1\nb,,\" '@cmd;'+2,\"\"q\"\"\",2\n";
         assert_eq!(Columns::of(&items).csv(true), expected);
         assert!(Columns::of(&items).table().unwrap().starts_with("JOB_ID  LABELS.X"));
+    }
+
+    #[test]
+    fn a_cell_with_json_has_no_control_character_and_stays_json() {
+        let args = json!(["\u{9b}2J\u{7f}"]);
+        let cell = text(Some(&args));
+        assert!(!Columns::of(&json!({"args": args})).csv(false).trim_end().contains(char::is_control));
+        assert_eq!(serde_json::from_str::<Value>(&cell).unwrap(), args);
     }
 }
