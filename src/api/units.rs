@@ -3,6 +3,7 @@
 //! Values are whole millicores, bytes and milliseconds. Every amount stays below 2^53, so no JSON reader
 //! rounds it. `docs/input.md` describes the grammar, and `patterns.rs` states it for OpenAPI.
 
+mod clock_time;
 pub mod patterns;
 
 use std::borrow::Cow;
@@ -192,7 +193,8 @@ const DURATION_UNITS: [(&str, u64); 5] =
     [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
 
 impl DurationText {
-    /// Reads `"500ms"`, `"10 s"`, `"5min"`, `"1h30m"`, `"1.5h"` or ISO 8601 (`"PT30S"`). A day has 24 hours.
+    /// Reads `"500ms"`, `"10 s"`, `"5min"`, `"1h30m"`, `"1.5h"`, Slurm's `"1:30:00"` or ISO 8601
+    /// (`"PT30S"`). A day has 24 hours.
     ///
     /// # Errors
     /// What is wrong, in words.
@@ -208,6 +210,9 @@ fn milliseconds(text: &str) -> Result<u64, &'static str> {
     if matches!(text, "0" | "0s") {
         return Ok(0);
     }
+    if let Some(read) = clock_time::milliseconds(text) {
+        return read;
+    }
     // jiff also reads signs and clock times, and `1,000ms` as one millisecond.
     if !text.chars().all(|character| character.is_alphanumeric() || matches!(character, ' ' | '.')) {
         return Err(FORM);
@@ -222,10 +227,11 @@ fn milliseconds(text: &str) -> Result<u64, &'static str> {
     if duration.subsec_nanos() % 1_000_000 != 0 {
         return Err("the smallest step is 1ms");
     }
-    u64::try_from(duration.as_millis())
-        .ok()
-        .filter(|ms| *ms <= DURATION_MS_MAX)
-        .ok_or("the range is 0s to 3650d")
+    in_range(duration.as_millis())
+}
+
+fn in_range(ms: i128) -> Result<u64, &'static str> {
+    u64::try_from(ms).ok().filter(|ms| *ms <= DURATION_MS_MAX).ok_or("the range is 0s to 3650d")
 }
 
 impl fmt::Display for DurationText {
@@ -458,7 +464,7 @@ mod tests {
             "P1M",
             "1y",
             "1,000ms",
-            "1:30:00",
+            "1:30",
             "1s ago",
             "1us",
             "1h30",

@@ -165,6 +165,11 @@ fn patterns_allow_exactly_what_is_read() {
     );
     let iso: [&[&str]; 4] = [&["P", "p"], &["", "1D", "1Y", "1M"], &["", "T"], &["", "1H30M", "0.5S", "30"]];
     assert_pattern_is_the_grammar::<DurationText>(wait, &iso);
+    let field: &[&str] = &["", ":", ":5", ":30", ":100"];
+    assert_pattern_is_the_grammar::<DurationText>(
+        wait,
+        &[&["", "-", "2-"], &["", "1", "100"], field, field, field],
+    );
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //!
 //! `tests/http/openapi.rs` compares each with its parser. Ranges are beyond a pattern.
 
-use super::MEMORY_UNITS;
+use super::{MEMORY_UNITS, clock_time};
 
 /// The spellings of each unit of time, from the largest.
 const TIME_UNITS: [&str; 8] = [
@@ -54,7 +54,7 @@ pub fn memory() -> String {
 pub fn duration() -> String {
     let number = r"[0-9]+(\.[0-9]+)?";
     let iso = format!("p([0-9]+[wd])*([0-9]+[wd]|t({number}[hms])+)");
-    in_any_case(&format!("^ *(0|({number} *({}) *)+|{iso}) *$", TIME_UNITS.join("|")))
+    in_any_case(&format!("^ *(0|({number} *({}) *)+|{iso}|{}) *$", TIME_UNITS.join("|"), clock_time::PATTERN))
 }
 
 /// JSON Schema has no flag for case-insensitive patterns.
