@@ -86,7 +86,7 @@ impl Launcher {
         {
             return Err(format!("`{name}` in `env_files` is not a variable name, or is also in `env`"));
         }
-        super::secrets::read(&self.env_files)?;
+        super::secrets::check(&self.env_files)?;
         if self.pids_max.is_some_and(|count| count.get() > PIDS_MAX) {
             return Err(format!("`pids_max` is at most {PIDS_MAX}"));
         }

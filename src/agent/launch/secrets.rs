@@ -5,20 +5,39 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use tracing::warn;
+
 use super::log_files::read_at;
 
 const BYTES_MAX: u64 = 64 << 10;
 
 pub(super) fn read(files: &BTreeMap<String, PathBuf>) -> Result<BTreeMap<String, String>, String> {
-    let values = files.iter().map(|(name, path)| match value(path) {
+    let values = files.iter().map(|(name, path)| match value(name, path) {
         Ok(value) => Ok((name.clone(), value)),
         Err(error) => Err(format!("`{name}` in `env_files`: `{}`: {error}", path.display())),
     });
     values.collect()
 }
 
+/// As [`read`], and warns of values that are valid but seldom meant.
+pub(super) fn check(files: &BTreeMap<String, PathBuf>) -> Result<(), String> {
+    for (name, value) in read(files)? {
+        if let Some(doubt) = doubt(&value) {
+            warn!("`{name}` in `env_files`: {doubt}");
+        }
+    }
+    Ok(())
+}
+
+fn doubt(value: &str) -> Option<&'static str> {
+    if value.is_empty() {
+        return Some("the file is empty");
+    }
+    (value.trim() != value).then_some("the blanks at the start or the end of the file are part of the value")
+}
+
 /// The text without a byte order mark and without line ends at its end, which editors add.
-fn value(path: &Path) -> io::Result<String> {
+fn value(name: &str, path: &Path) -> io::Result<String> {
     if !fs::metadata(path)?.is_file() {
         return Err(io::Error::other("it is not a regular file"));
     }
@@ -28,5 +47,33 @@ fn value(path: &Path) -> io::Result<String> {
     }
     let text = String::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
     let text = text.ok_or_else(|| io::Error::other("it is not UTF-8 text without NUL"))?;
-    Ok(text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned())
+    let text = text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']);
+    let mut assigned = text.lines().filter_map(|line| line.split_once('='));
+    if assigned.any(|(left, _)| left.trim().trim_start_matches("export ") == name) {
+        return Err(io::Error::other(format!(
+            "it has a line `{name}=...`; the file must hold only the value"
+        )));
+    }
+    Ok(text.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_of_variables_is_not_taken_for_a_value() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("secret");
+        let of = |text: &str| {
+            fs::write(&path, text).unwrap();
+            value("PW", &path).map_err(|error| error.to_string())
+        };
+        for text in ["PW=abc\n", "USER=me\r\nexport PW = abc\r\n"] {
+            let problem = of(text).unwrap_err();
+            assert!(problem.contains("only the value") && !problem.contains("abc"), "{problem}");
+        }
+        assert_eq!(of("YQ==\n").unwrap(), "YQ==");
+        assert_eq!(["", "abc ", "a b"].map(|value| doubt(value).is_some()), [true, true, false]);
+    }
 }
