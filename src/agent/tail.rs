@@ -17,6 +17,10 @@ impl Tail {
     pub(super) fn push(&self, chunk: &[u8]) {
         let mut bytes = self.bytes.lock().unwrap_or_else(PoisonError::into_inner);
         bytes.extend_from_slice(chunk);
+        // The states of a progress bar would displace the lines that explain a failure.
+        if bytes.contains(&b'\r') {
+            *bytes = crate::api::output::last_states(&bytes);
+        }
         let excess = bytes.len().saturating_sub(self.bytes_max);
         bytes.drain(..excess);
     }

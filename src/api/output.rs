@@ -50,9 +50,15 @@ pub struct Process {
     /// Whether the agent still holds its allocation.
     #[serde(default)]
     pub running: bool,
-    /// Whether the agent has removed its files to stay within `ended_kept_size`.
+    /// Whether the agent has removed its files for `ended_kept_size` or `min_free_disk`.
     #[serde(default)]
     pub removed: bool,
+    /// Whether its working directory is gone, while its logs may remain.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) work_removed: bool,
+    /// Whether some of its output could not be written, as on a full disk.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) output_lost: bool,
 }
 
 /// The processes of a job, by fencing token.
@@ -71,6 +77,9 @@ pub struct Processes {
     pub unreachable: Vec<TaskManagerId>,
     /// Whether more processes of the job, or of the task, may start.
     pub may_start: bool,
+    /// Outside a batch: how many ended allocations of this page have no process on their agent.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) without_process: u64,
 }
 
 /// A piece of stdout or stderr. Offsets count from the start of the process, across rotation.
@@ -89,6 +98,27 @@ pub struct LogPiece {
     pub size: u64,
     /// Whether the process has ended, and this piece is the last.
     pub ended: bool,
+    /// The bytes just before `offset` that were asked for and are gone. It also counts with `tail`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) removed_bytes: u64,
+    /// The output so far that could not be written, as on a full disk. Offsets do not count it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) lost: Option<LostOutput>,
+    /// Whether the process has ended and its newest file is absent: not started, or deleted.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) file_missing: bool,
+    /// Whether the process has written to its other stream.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) other_stream_has_output: bool,
+}
+
+/// Output that could not be written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub(crate) struct LostOutput {
+    /// How much.
+    pub(crate) bytes: u64,
+    /// Where the first gap is.
+    pub(crate) first_offset: u64,
 }
 
 /// What a path leads to.
@@ -135,10 +165,41 @@ pub struct FileListing {
     pub next_cursor: Option<String>,
 }
 
+/// `output` with only the last state of each line. A progress bar starts each state with a carriage return.
+///
+/// Line ends stay, so the result can be passed in again with the bytes that follow it.
+pub(crate) fn last_states(output: &[u8]) -> Vec<u8> {
+    let mut kept = Vec::with_capacity(output.len());
+    for line in output.split_inclusive(|byte| *byte == b'\n') {
+        let last = line.iter().rposition(|byte| !matches!(byte, b'\r' | b'\n')).unwrap_or(0);
+        let start = line[..last].iter().rposition(|byte| *byte == b'\r').map_or(0, |at| at + 1);
+        kept.extend_from_slice(&line[start..]);
+    }
+    kept
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
 fn to_base64<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_str(&STANDARD.encode(bytes))
 }
 
 fn from_base64<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
     STANDARD.decode(String::deserialize(deserializer)?).map_err(serde::de::Error::custom)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_keeps_its_last_state_wherever_the_output_is_cut() {
+        let output = b"plain\n\r1/3\r2/3\r3/3\r\nwindows\r\n\n\rnext 1\rnext 2\r";
+        for cut in 0..=output.len() {
+            let joined = [last_states(&output[..cut]), output[cut..].to_vec()].concat();
+            assert_eq!(last_states(&joined), b"plain\n3/3\r\nwindows\r\n\nnext 2\r", "{cut}");
+        }
+    }
 }

@@ -83,7 +83,7 @@ pub(crate) enum Finding {
     },
     /// The agent knows no such process.
     Missing,
-    /// The agent has removed the files to stay within `ended_kept_size`.
+    /// The agent has removed the files for `ended_kept_size` or `min_free_disk`.
     OverBudget,
     Failed(String),
 }

@@ -139,6 +139,10 @@ pub(super) struct AgentVerb {
     /// How much disk space the directories of ended allocations may take together [default: 10GiB]
     #[arg(long, env = "SLOTKEEPER_ENDED_KEPT_SIZE", value_name = "SIZE", value_parser = MemorySize::parse)]
     ended_kept_size: Option<MemorySize>,
+    /// Free space on the disk of the work directory below which the oldest results are removed; 0 is never
+    /// [default: 5 % of the disk, at most 1GiB]
+    #[arg(long, env = "SLOTKEEPER_MIN_FREE_DISK", value_name = "SIZE", value_parser = MemorySize::parse)]
+    min_free_disk: Option<MemorySize>,
     /// Whether the CPU and memory of launched processes are limited
     #[arg(long, env = "SLOTKEEPER_ISOLATION", value_enum, value_name = "MODE", default_value_t = Isolation::Auto)]
     isolation: Isolation,
@@ -333,6 +337,7 @@ fn launch_config(
     config.output_files_kept = verb.output_files_kept.map_or(config.output_files_kept, usize::from);
     config.ended_kept = verb.ended_kept.map_or(config.ended_kept, usize::from);
     config.ended_kept_bytes = verb.ended_kept_size.map_or(config.ended_kept_bytes, |size| size.bytes);
+    config.min_free_disk_bytes = verb.min_free_disk.map(|size| size.bytes);
     config.isolate = verb.isolation != Isolation::Off;
     config.requires_isolation = verb.isolation == Isolation::Required;
     config.supervision = verb.supervisor_socket.clone().map_or(Supervision::Child, Supervision::Service);

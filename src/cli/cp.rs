@@ -15,7 +15,8 @@ use super::failure::Failure;
 use super::logs::choice::{self, Subject};
 use super::printer::spinner;
 use crate::api::ProblemCode;
-use crate::api::output::{FILE_PIECE_BYTES, FileEntry, FileKind};
+use crate::api::allocations::AllocationDetails;
+use crate::api::output::{FILE_PIECE_BYTES, FileEntry, FileKind, Process};
 use crate::client::{ClientError, ProcessReader};
 use crate::server::signals::StopSignals;
 
@@ -75,10 +76,28 @@ async fn find(verb: &Cp, context: &Context) -> Result<ProcessReader, Failure> {
     if let Some(first) = process.task.filter(|first| verb.task.is_none() && first.count > 1) {
         context.printer.talk(&format!("this is task 0 of {}; `--task` chooses another", first.count));
     }
+    if let Some(doubt) = unfinished(job, process, context).await {
+        context.printer.talk(&format!("warning: {doubt}, so its files may be incomplete"));
+    }
     if let Some(failure) = choice::unreachable(&listed.unreachable) {
         context.printer.talk(&format!("warning: {}; a later attempt may be there", failure.message));
     }
     Ok(context.client.process(job, process.allocation_id, &process.task_manager_id))
+}
+
+/// Why the files of `process` may not be the result of its task.
+async fn unfinished(job: &str, process: &Process, context: &Context) -> Option<&'static str> {
+    let id = process.allocation_id;
+    let has_failed = match context.client.allocation(&id.to_string()).await {
+        Ok(AllocationDetails::Living(_)) => return Some("the process still runs"),
+        Ok(AllocationDetails::Ended(end)) => end.exit.is_none_or(|exit| exit.code != Some(0)),
+        // The cluster forgets old allocations, but not the result of a task.
+        Err(_) => {
+            let task = process.task.filter(|task| task.batch)?;
+            !context.client.has_task_succeeded(job, task.index).await.ok()?
+        }
+    };
+    has_failed.then_some("the process has not succeeded")
 }
 
 struct Copier<'a> {

@@ -101,6 +101,7 @@ impl Client {
                 self.call(relayed(target.clone().query("after", &after.to_string()), Duration::ZERO)).await?;
             all.items.extend(page.items);
             all.unreachable.extend(page.unreachable);
+            all.without_process += page.without_process;
             all.may_start |= page.may_start;
             all.complete_up_to = all.complete_up_to.min(page.complete_up_to);
             all.next_after = page.next_after.filter(|next| *next > after);

@@ -62,6 +62,7 @@ mod crash_points;
 mod disk_errors;
 mod full_disk;
 mod gpus;
+mod full_work_dir;
 mod half_open;
 mod isolation;
 mod killed_at_start;

@@ -37,9 +37,13 @@ class Output(Transport):
         piece = self._read(process, "logs", tail=tail, **options)
         size = piece["size"]
         while True:
+            if removed := piece.get("removed_bytes"):
+                warnings.warn(f"{removed} bytes of output were removed", stacklevel=2)
             if piece["data"]:
                 yield base64.b64decode(piece["data"])
             if piece["ended"] or (not follow and piece["next_offset"] >= min(size, piece["size"])):
+                if lost := piece.get("lost"):
+                    warnings.warn(f"{lost['bytes']} bytes of output could not be written", stacklevel=2)
                 return
             piece = self._read(process, "logs", offset=piece["next_offset"], **options)
 

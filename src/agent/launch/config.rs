@@ -156,6 +156,8 @@ pub struct LaunchConfig {
     pub isolate: bool,
     /// How much disk space the directories of ended allocations may take together.
     pub ended_kept_bytes: u64,
+    /// The free space below which old results go. The default depends on the size of the disk.
+    pub(crate) min_free_disk_bytes: Option<u64>,
     /// Whether the agent refuses to start without cgroups.
     pub(crate) requires_isolation: bool,
     pub(crate) supervision: Supervision,
@@ -174,6 +176,7 @@ impl LaunchConfig {
             ended_kept: 20,
             isolate: true,
             ended_kept_bytes: 10 << 30,
+            min_free_disk_bytes: None,
             requires_isolation: false,
             supervision: Supervision::Embedded,
             devices: Vec::new(),

@@ -3,6 +3,9 @@
 //! The files are `NAME`, `NAME.1`, `NAME.2`, ..., newest first. From the first rotation on, `NAME.index` has
 //! the inode of each and the offset of its first byte. The writer replaces the index before it renames the
 //! files, so a reader finds each file at its place or one place earlier. Neither side waits for the other.
+//!
+//! `NAME.lost` says how much output could not be written. It is a symbolic link with two numbers as its
+//! target, because a full disk still takes a short link: it needs no block.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
@@ -12,7 +15,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
 
-use crate::api::output::{LOG_PIECE_BYTES, LogPiece};
+use crate::api::output::{LOG_PIECE_BYTES, LogPiece, LostOutput};
 
 /// How often a reader starts again because of a rotation.
 const OPEN_TRIES: usize = 1_000;
@@ -46,21 +49,23 @@ pub(super) struct LogWriter {
     length: u64,
     /// Newest first, and never empty.
     index: Vec<Indexed>,
+    lost: Option<LostOutput>,
+    is_loss_recorded: bool,
 }
 
 impl LogWriter {
     pub(super) fn create(path: PathBuf, file_bytes: u64, files_kept: usize) -> io::Result<Self> {
         let file = create(&path)?;
         let index = vec![Indexed { inode: file.metadata()?.ino(), start: 0 }];
-        Ok(Self { path, file_bytes: file_bytes.max(1), files_kept, file, length: 0, index })
+        let file_bytes = file_bytes.max(1);
+        Ok(Self { path, file_bytes, files_kept, file, length: 0, index, lost: None, is_loss_recorded: true })
     }
 
     fn rotate(&mut self) -> io::Result<()> {
         // First, because a full disk may need the space.
         let _ = fs::remove_file(place(&self.path, self.files_kept + 1));
         let file = create(&place(&self.path, 0))?;
-        let mut index =
-            vec![Indexed { inode: file.metadata()?.ino(), start: self.index[0].start + self.length }];
+        let mut index = vec![Indexed { inode: file.metadata()?.ino(), start: self.end() }];
         index.extend(self.index.iter().take(self.files_kept));
         // A deleted file can pass its inode on.
         let reused = index[0].inode;
@@ -78,7 +83,26 @@ impl LogWriter {
         Ok(())
     }
 
-    pub(super) fn append(&mut self, mut bytes: &[u8]) -> io::Result<()> {
+    fn end(&self) -> u64 {
+        self.index[0].start + self.length
+    }
+
+    /// Records what it cannot write. Without bytes it only brings the records up to date.
+    pub(super) fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let due_end = self.end() + bytes.len() as u64;
+        let written = self.write(bytes);
+        let end = self.end();
+        if end < due_end {
+            self.lost.get_or_insert(LostOutput { bytes: 0, first_offset: end }).bytes += due_end - end;
+            self.is_loss_recorded = false;
+        }
+        if let Some(lost) = self.lost.filter(|_| !self.is_loss_recorded) {
+            self.is_loss_recorded = record_loss(&self.path, lost).is_ok();
+        }
+        written
+    }
+
+    fn write(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         // Operators delete or empty logs to free space.
         let found = self.file.metadata()?;
         if found.nlink() == 0 || found.len() != self.length {
@@ -98,6 +122,27 @@ impl LogWriter {
         }
         Ok(())
     }
+}
+
+fn record_loss(path: &Path, lost: LostOutput) -> io::Result<()> {
+    let draft = path.with_added_extension("lost-new");
+    let _usually_absent = fs::remove_file(&draft);
+    std::os::unix::fs::symlink(format!("{}@{}", lost.bytes, lost.first_offset), &draft)?;
+    fs::rename(draft, path.with_added_extension("lost"))
+}
+
+/// The output of this stream that could not be written.
+pub(super) fn lost(path: &Path) -> Option<LostOutput> {
+    let target = fs::read_link(path.with_added_extension("lost")).ok()?;
+    let (bytes, first_offset) = target.to_str()?.split_once('@')?;
+    Some(LostOutput { bytes: bytes.parse().ok()?, first_offset: first_offset.parse().ok()? })
+}
+
+/// Whether the process has written to this stream.
+pub(super) fn has_output(path: &Path) -> bool {
+    path.symlink_metadata().is_ok_and(|file| file.len() > 0)
+        || path.with_added_extension("index").exists()
+        || lost(path).is_some()
 }
 
 struct Segment {
@@ -192,12 +237,64 @@ fn start_of_tail(segments: &[Segment], size: u64, mut lines: u64) -> io::Result<
 pub(super) fn read(path: &Path, offset: u64, tail: Option<u64>, has_ended: bool) -> io::Result<LogPiece> {
     let segments = segments(path)?;
     let size = segments.first().map_or(0, |newest| newest.end);
-    let mut offset = offset.max(tail.map_or(Ok(0), |lines| start_of_tail(&segments, size, lines))?);
-    let mut data = Vec::new();
-    if let Some(segment) = segments.iter().rev().find(|segment| segment.end > offset) {
-        offset = offset.max(segment.start);
-        data = segment.read(offset, LOG_PIECE_BYTES)?;
-    }
+    let wanted = offset.max(tail.map_or(Ok(0), |lines| start_of_tail(&segments, size, lines))?);
+    let segment = segments.iter().rev().find(|segment| segment.end > wanted.max(segment.start));
+    let offset = wanted.max(segment.map_or(size, |segment| segment.start));
+    let data = segment.map_or(Ok(Vec::new()), |segment| segment.read(offset, LOG_PIECE_BYTES))?;
     let next_offset = offset + data.len() as u64;
-    Ok(LogPiece { data, offset, next_offset, size, ended: has_ended && next_offset >= size })
+    Ok(LogPiece {
+        data,
+        offset,
+        next_offset,
+        size,
+        ended: has_ended && next_offset >= size,
+        removed_bytes: offset - wanted,
+        lost: lost(path),
+        file_missing: has_ended && !path.exists(),
+        other_stream_has_output: false,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn output_that_cannot_be_written_is_counted_and_later_output_is_kept() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("log");
+        let mut writer = LogWriter::create(path.clone(), 100, 1).unwrap();
+        writer.append(b"one\n").unwrap();
+        let writable = std::mem::replace(&mut writer.file, File::open(&path).unwrap());
+        writer.append(b"two\n").unwrap_err();
+        writer.append(b"three\n").unwrap_err();
+        writer.file = writable;
+        writer.append(b"four\n").unwrap();
+        let piece = read(&path, 0, None, true).unwrap();
+        assert_eq!(piece.data, b"one\nfour\n");
+        assert_eq!(piece.lost, Some(LostOutput { bytes: 10, first_offset: 4 }));
+    }
+
+    #[test]
+    fn a_tail_that_reaches_into_removed_output_says_so() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("log");
+        LogWriter::create(path.clone(), 4, 0).unwrap().append(b"1\n2\n3\n4\n").unwrap();
+        let removed = |lines| read(&path, 0, Some(lines), true).unwrap().removed_bytes;
+        assert_eq!([removed(1), removed(3)], [0, 4]);
+    }
+
+    #[test]
+    fn a_log_that_was_emptied_or_deleted_ends_and_shows_its_gap() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("log");
+        let mut writer = LogWriter::create(path.clone(), 100, 1).unwrap();
+        writer.append(b"one\n").unwrap();
+        fs::write(&path, "").unwrap();
+        writer.append(&[]).unwrap();
+        let piece = read(&path, 0, None, true).unwrap();
+        assert_eq!((piece.removed_bytes, piece.ended, piece.file_missing), (4, true, false));
+        fs::remove_file(&path).unwrap();
+        assert!(read(&path, 0, None, true).unwrap().file_missing);
+    }
 }

@@ -3,7 +3,8 @@
 //! ```text
 //! agent.lock
 //! agent.json              the sessions under which agents have used this directory
-//! removed.jsonl           the tasks of batches whose directories were removed for their size
+//! removed.jsonl           the tasks of batches whose directories were removed for lack of space
+//! probe                   exists for a moment, to see whether the directory can be written
 //! supervisors/NAME        the socket of each supervisor
 //! ALLOCATION/open         the allocation; renamed to `ended` once the cluster has ended it
 //! ALLOCATION/running      how to find its processes, while there are any

@@ -42,6 +42,9 @@ pub(in crate::cli) async fn run(id: &str, context: &Context) -> Result<(), Failu
     if let Some(text) = super::left_processes_text(&batch) {
         context.printer.talk(&format!("warning: {text}; see `slotkeeper jobs tasks {id}`"));
     }
+    for gap in crate::cli::logs::gaps::of_results(&batch, context).await {
+        context.printer.talk(&format!("warning: {gap}"));
+    }
     let has_succeeded = batch.progress.status == BatchStatus::Succeeded;
     if has_succeeded || !context.printer.is_for_people() {
         context.printer.done(&batch, &summary(&batch));

@@ -23,6 +23,9 @@ pub(in crate::cli) struct Logs {
     /// Print standard error instead of standard output
     #[arg(long)]
     stderr: bool,
+    /// Print standard output and standard error together
+    #[arg(long, conflicts_with = "stderr")]
+    all_streams: bool,
     /// Start with the last N lines of each process
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     tail: Option<u64>,
@@ -39,9 +42,18 @@ pub(super) async fn run(verb: &Logs, context: &Context) -> Result<(), Failure> {
         (_, true) => return cluster.applied().map(drop),
         _ => verb.name.jobmanagers_job(),
     };
-    let Logs { stderr, tail, follow, .. } = *verb;
+    let Logs { stderr, all_streams, tail, follow, .. } = *verb;
     logs::run(
-        &logs::Logs { subject, task: None, stderr, tail, follow, is_service: true, skips_ended: !verb.all },
+        &logs::Logs {
+            subject,
+            task: None,
+            stderr,
+            all_streams,
+            tail,
+            follow,
+            is_service: true,
+            skips_ended: !verb.all,
+        },
         context,
     )
     .await

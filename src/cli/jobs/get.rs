@@ -25,17 +25,25 @@ struct Shown {
     allocations: Vec<Allocation>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     usage: Vec<UsageGroup>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    missing_results: Vec<String>,
 }
 
 pub(super) async fn run(get: &Get, context: &Context) -> Result<(), Failure> {
     let job = context.client.job_view(&get.id).await?;
     let allocations = context.client.all_allocations_of_job(&get.id).await?;
     let usage = usage::fetch(context, &job).await;
+    let mut missing_results = Vec::new();
     let batch = match job.batch {
-        Some(_) => format!("\n{}", crate::cli::batch::details(&context.client.batch(&get.id).await?)),
+        Some(_) => {
+            let batch = context.client.batch(&get.id).await?;
+            missing_results = crate::cli::logs::gaps::of_results(&batch, context).await;
+            let gaps: String = missing_results.iter().map(|gap| format!("warning: {gap}\n")).collect();
+            format!("\n{}{gaps}", crate::cli::batch::details(&batch))
+        }
         None => String::new(),
     };
-    context.printer.data(&Shown { job, allocations, usage }, |shown| {
+    context.printer.data(&Shown { job, allocations, usage, missing_results }, |shown| {
         let details = details(&shown.job).render() + &batch;
         if shown.allocations.is_empty() {
             return details;

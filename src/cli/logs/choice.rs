@@ -12,6 +12,9 @@ use crate::cli::failure::Failure;
 use crate::cli::prefix;
 use crate::client::{ClientError, ProcessReader};
 
+/// A message names so many unreachable agents, and counts the others.
+const AGENTS_NAMED_MAX: usize = 20;
+
 pub(in crate::cli) enum Subject {
     Job(Processes),
     Allocation(ProcessReader),
@@ -80,11 +83,17 @@ pub(in crate::cli) async fn check_is_last(
 }
 
 pub(in crate::cli) fn unreachable(agents: &[TaskManagerId]) -> Option<Failure> {
-    let more = if agents.len() > 1 { format!(" and {} more", agents.len() - 1) } else { String::new() };
-    let message = format!(
-        "work of this job ran on TaskManager `{}`{more}, whose agent is unreachable",
-        agents.first()?
-    );
+    let names: Vec<_> = agents.iter().take(AGENTS_NAMED_MAX).map(|agent| format!("`{agent}`")).collect();
+    let left_out = agents.len() - names.len();
+    let more = if left_out > 0 { format!(" and {left_out} more") } else { String::new() };
+    let message = match names.as_slice() {
+        [] => return None,
+        [only] => format!("work of this job ran on TaskManager {only}, whose agent is unreachable"),
+        _ => format!(
+            "work of this job ran on TaskManagers {}{more}, whose agents are unreachable",
+            names.join(", ")
+        ),
+    };
     Some(
         Failure::new(Exit::Unavailable, message)
             .with_hint("logs and files stay on that machine; its agent must run, at 0.3.0 or later. A stopped worker of a pool has lost them"),
@@ -95,11 +104,14 @@ pub(in crate::cli) fn unreachable(agents: &[TaskManagerId]) -> Option<Failure> {
 pub(in crate::cli) fn nothing(job: &str, task: Option<u32>, listed: &Processes) -> Failure {
     let what = task.map_or_else(|| format!("job `{job}`"), |index| format!("task {index} of job `{job}`"));
     unreachable(&listed.unreachable).unwrap_or_else(|| {
-        Failure::new(Exit::Refused, format!("no agent has a process of {what}")).with_hint(if listed.may_start {
-            "it may not have started yet; `slotkeeper logs --follow` waits for it"
-        } else {
-            "there is no such task, none has started, or the agent has removed its files (`ended_kept`, `ended_kept_size`)"
-        })
+        Failure::new(Exit::Refused, format!("no agent has a process of {what}")).with_hint(
+            if listed.may_start {
+                "it may not have started yet; `slotkeeper logs --follow` waits for it"
+            } else {
+                "there is no such task, none has started, or the agent has lost or removed its files \
+             (`ended_kept`, `ended_kept_size`, `min_free_disk`)"
+            },
+        )
     })
 }
 

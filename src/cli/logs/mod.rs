@@ -1,11 +1,14 @@
 //! `slotkeeper logs`, and the output of `run --follow`.
 //!
-//! `choice` finds the processes, and `reading` prints the output of one.
+//! `choice` finds the processes, `reading` prints the output of one with the help of `lines`, and `gaps`
+//! names the tasks that are missing.
 
 pub(super) mod choice;
+pub(super) mod gaps;
+mod lines;
 mod reading;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::StreamExt as _;
@@ -20,7 +23,7 @@ use crate::api::ProblemCode;
 use crate::api::allocations::Allocation;
 use crate::api::jobs::JobState;
 use crate::api::output::{Process, Processes};
-use crate::client::{ClientError, LogQuery};
+use crate::client::{ClientError, LogQuery, ProcessReader};
 
 /// The pause between two searches for new processes grows between these.
 const SEARCH_PAUSE_MIN: Duration = Duration::from_millis(100);
@@ -38,6 +41,9 @@ pub(super) struct Logs {
     /// Print standard error instead of standard output
     #[arg(long)]
     pub(super) stderr: bool,
+    /// Print standard output and standard error together
+    #[arg(long, conflicts_with = "stderr")]
+    pub(super) all_streams: bool,
     /// Start with the last N lines of each process
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     pub(super) tail: Option<u64>,
@@ -61,11 +67,38 @@ impl Logs {
         chosen
     }
 
-    fn query(&self) -> LogQuery {
-        LogQuery { stderr: self.stderr, tail: self.tail, ..LogQuery::default() }
+    /// The chosen streams of one process.
+    fn streams(&self, reader: &ProcessReader, task: Option<u32>, label: Option<&str>) -> Vec<Log> {
+        let chosen = [false, true].into_iter().filter(|stderr| self.all_streams || *stderr == self.stderr);
+        let log = |stderr| Log {
+            reader: reader.clone(),
+            query: LogQuery { stderr, tail: self.tail, ..LogQuery::default() },
+            label: label.map(str::to_owned),
+            to_stderr: false,
+            task,
+            is_one_of_both: self.all_streams,
+        };
+        chosen.map(log).collect()
     }
 
-    fn of(&self, process: &Process, has_others: bool, context: &Context) -> Log {
+    /// What is missing when it has printed its choice of `listed`.
+    async fn gaps(&self, listed: &Processes, context: &Context) -> Vec<String> {
+        if self.task.is_some() {
+            return Vec::new();
+        }
+        let mut gaps = gaps::of_output(&self.subject, listed, context).await;
+        let has_tasks = listed.items.iter().any(|process| process.task.is_some());
+        if listed.without_process > 0 && !has_tasks && !self.skips_ended {
+            gaps.push(format!(
+                "no agent has the output of {} of this job's ended allocations: \
+                 no process started, or `ended_kept` was reached",
+                listed.without_process
+            ));
+        }
+        gaps
+    }
+
+    fn of(&self, process: &Process, has_others: bool, context: &Context) -> Vec<Log> {
         let id = process.allocation_id.to_string();
         let label = match process.task {
             _ if self.task.is_some() => None,
@@ -73,46 +106,59 @@ impl Logs {
             None => has_others.then(|| id[id.len() - 8..].to_owned()),
         };
         let reader = context.client.process(&self.subject, process.allocation_id, &process.task_manager_id);
-        Log { reader, query: self.query(), label, to_stderr: false }
+        self.streams(&reader, process.task.map(|task| task.index), label.as_deref())
     }
 }
 
 pub(super) async fn run(verb: &Logs, context: &Context) -> Result<(), Failure> {
-    let session = Session::new(context, verb.follow);
+    let session = Session::new(context, verb.follow, verb.all_streams);
     let printing = async {
         match choice::find(&verb.subject, verb.task, context).await? {
             Subject::Allocation(reader) => {
-                session.print(Log { reader, query: verb.query(), label: None, to_stderr: false }).await;
+                let prints = verb.streams(&reader, None, None).into_iter().map(|log| session.print(log));
+                let at_once = if verb.follow { 2 } else { 1 };
+                futures::stream::iter(prints).buffer_unordered(at_once).count().await;
                 Ok(())
             }
             Subject::Job(listed) if verb.follow => follow(verb, listed, &session).await,
-            Subject::Job(listed) => {
-                let chosen = verb.choose(&listed.items);
-                if chosen.is_empty() {
-                    return Err(choice::nothing(&verb.subject, verb.task, &listed));
-                }
-                if let [only] = chosen[..] {
-                    choice::check_is_last(&verb.subject, only, &listed, context).await?;
-                }
-                for process in &chosen {
-                    session.print(verb.of(process, chosen.len() > 1, context)).await;
-                }
-                session.note_unreachable(&listed, verb.task.is_none());
-                Ok(())
-            }
+            Subject::Job(listed) => print_once(verb, &listed, &session).await,
         }
     };
     session.run(printing).await
 }
 
+async fn print_once(verb: &Logs, listed: &Processes, session: &Session<'_>) -> Result<(), Failure> {
+    let context = session.context;
+    let chosen = verb.choose(&listed.items);
+    if chosen.is_empty() {
+        return Err(choice::nothing(&verb.subject, verb.task, listed));
+    }
+    if let [only] = chosen[..] {
+        choice::check_is_last(&verb.subject, only, listed, context).await?;
+    }
+    let gaps = verb.gaps(listed, context).await;
+    for process in chosen.iter().filter(|process| !process.removed) {
+        for log in verb.of(process, chosen.len() > 1, context) {
+            session.print(log).await;
+        }
+    }
+    if let Some(removed) = gaps::removed(&chosen) {
+        session.fail(Failure::new(Exit::Refused, format!("{removed} (output_removed)")));
+    }
+    session.note_gaps(&gaps, listed, verb.task.is_none());
+    Ok(())
+}
+
 async fn follow(verb: &Logs, mut listed: Processes, session: &Session<'_>) -> Result<(), Failure> {
     let (context, mut printing) = (session.context, FuturesUnordered::new());
-    let (mut seen, mut count, mut pause) = (BTreeSet::new(), 0, SEARCH_PAUSE_MIN);
+    let (mut seen, mut count, mut pause) = (BTreeMap::new(), 0, SEARCH_PAUSE_MIN);
+    let without_process = listed.without_process;
+    let mut unreachable = BTreeSet::new();
     let (mut is_first, mut has_waited) = (true, false);
     listed.may_start |= verb.is_service;
     loop {
         let is_new = |process: &&Process| {
-            !seen.contains(&process.fencing_token) && (verb.task.is_none() || process.task.is_some())
+            !seen.contains_key(&process.fencing_token) && (verb.task.is_none() || process.task.is_some())
         };
         let mut new: Vec<_> = listed.items.iter().filter(|process| !is_first && is_new(process)).collect();
         if count == 0 && new.is_empty() {
@@ -125,14 +171,16 @@ async fn follow(verb: &Logs, mut listed: Processes, session: &Session<'_>) -> Re
             if let Some(task) = process.task.filter(|task| task.attempt > 1) {
                 context.printer.talk(&format!("task {}: attempt {}", task.index, task.attempt));
             }
-            let mut log = verb.of(process, count > 1 || listed.may_start, context);
-            log.query.tail = verb.tail.filter(|_| is_first);
-            printing.push(session.print(log));
+            for mut log in verb.of(process, count > 1 || listed.may_start, context) {
+                log.query.tail = verb.tail.filter(|_| is_first);
+                printing.push(session.print(log));
+            }
             pause = SEARCH_PAUSE_MIN;
         }
         // Until one is chosen, `--task` may have to count the processes from the first.
         let after = if count == 0 { 0 } else { listed.complete_up_to };
-        seen.extend(listed.items.iter().map(|process| process.fencing_token));
+        seen.extend(listed.items.iter().map(|process| (process.fencing_token, process.clone())));
+        unreachable.extend(listed.unreachable.iter().cloned());
         // A silent agent may be restarting, so it is asked once more.
         if !listed.may_start && (listed.unreachable.is_empty() || std::mem::replace(&mut has_waited, true)) {
             break;
@@ -150,7 +198,10 @@ async fn follow(verb: &Logs, mut listed: Processes, session: &Session<'_>) -> Re
         return Err(choice::nothing(&verb.subject, verb.task, &listed));
     }
     printing.count().await;
-    session.note_unreachable(&listed, false);
+    let items = seen.into_values().collect();
+    let unreachable = unreachable.into_iter().collect();
+    let all = Processes { items, unreachable, without_process, ..Processes::default() };
+    session.note_gaps(&verb.gaps(&all, context).await, &listed, false);
     Ok(())
 }
 
@@ -194,7 +245,7 @@ pub(super) async fn beside<T>(
     context: &Context,
     work: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
-    let (session, printing) = (Session::new(context, true), FuturesUnordered::new());
+    let (session, printing) = (Session::new(context, true, true), FuturesUnordered::new());
     for (index, slot) in granted.iter().enumerate().filter(|_| follow) {
         for stderr in [false, true] {
             printing.push(session.print(Log {
@@ -207,6 +258,8 @@ pub(super) async fn beside<T>(
                 label: (granted.len() > 1).then(|| index.to_string()),
                 // Standard output then belongs to the document that `run` prints.
                 to_stderr: stderr || !context.printer.is_for_people(),
+                task: None,
+                is_one_of_both: false,
             }));
         }
     }

@@ -7,10 +7,11 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
+use super::lines::{self, BAR_INTERVAL, Held, Splitter};
 use super::{choice, not_written};
 use crate::api::ProblemCode;
 use crate::api::allocations::AllocationDetails;
-use crate::api::output::{LOG_WAIT_MS_MAX, LogPiece, Processes};
+use crate::api::output::{LOG_WAIT_MS_MAX, LogPiece, LostOutput, Processes};
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 use crate::client::{ClientError, LogQuery, ProcessReader};
@@ -19,8 +20,6 @@ use crate::client::{ClientError, LogQuery, ProcessReader};
 const READS_MAX: usize = 64;
 const SHORT_WAIT: Duration = Duration::from_millis(200);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// A line that is held back for its end is printed when it has this length.
-const LINE_BYTES_MAX: usize = 64 << 10;
 
 /// One stream of one process.
 pub(super) struct Log {
@@ -29,12 +28,32 @@ pub(super) struct Log {
     /// Stands before each line.
     pub(super) label: Option<String>,
     pub(super) to_stderr: bool,
+    pub(super) task: Option<u32>,
+    /// Whether the other stream of the process goes to the same place.
+    pub(super) is_one_of_both: bool,
+}
+
+impl Log {
+    fn process(&self) -> String {
+        let id = self.reader.allocation_id;
+        self.task.map_or_else(|| id.to_string(), |task| format!("task {task} ({id})"))
+    }
+
+    fn of_task(&self, message: &str) -> String {
+        self.task.map_or_else(|| message.to_owned(), |task| format!("task {task}: {message}"))
+    }
+}
+
+fn stream_name(stderr: bool) -> &'static str {
+    if stderr { "standard error" } else { "standard output" }
 }
 
 /// What the logs of one command share.
 pub(super) struct Session<'a> {
     pub(super) context: &'a Context,
     follows: bool,
+    /// Whether it has still to say that the stream which it does not print has output.
+    owes_hint: Cell<bool>,
     open_logs: Cell<usize>,
     reads: Semaphore,
     output_closed: CancellationToken,
@@ -42,9 +61,18 @@ pub(super) struct Session<'a> {
 }
 
 impl<'a> Session<'a> {
-    pub(super) fn new(context: &'a Context, follows: bool) -> Self {
+    pub(super) fn new(context: &'a Context, follows: bool, prints_both: bool) -> Self {
         let (open_logs, output_closed, last_failure) = Default::default();
-        Self { context, follows, open_logs, reads: Semaphore::new(READS_MAX), output_closed, last_failure }
+        let owes_hint = Cell::new(!prints_both);
+        Self {
+            context,
+            follows,
+            owes_hint,
+            open_logs,
+            reads: Semaphore::new(READS_MAX),
+            output_closed,
+            last_failure,
+        }
     }
 
     /// Runs `printing` until it ends or the output is closed. Fails if any log has failed.
@@ -56,18 +84,22 @@ impl<'a> Session<'a> {
         self.last_failure.take().map_or(Ok(()), Err)
     }
 
-    fn fail(&self, failure: Failure) {
+    pub(super) fn fail(&self, failure: Failure) {
         if let Some(earlier) = self.last_failure.replace(Some(failure)) {
             self.warn(&earlier.message);
         }
     }
 
-    fn warn(&self, text: &str) {
+    pub(super) fn warn(&self, text: &str) {
         self.context.printer.talk(&format!("warning: {text}"));
     }
 
-    pub(super) fn note_unreachable(&self, listed: &Processes, is_failure: bool) {
-        match choice::unreachable(&listed.unreachable) {
+    /// Names the `gaps`, and once the agents that did not answer.
+    pub(super) fn note_gaps(&self, gaps: &[String], listed: &Processes, is_failure: bool) {
+        let outage = choice::unreachable(&listed.unreachable);
+        let is_outage = |gap: &&String| outage.as_ref().is_some_and(|outage| outage.message == **gap);
+        gaps.iter().filter(|gap| !is_outage(gap)).for_each(|gap| self.warn(gap));
+        match outage {
             Some(failure) if is_failure => self.fail(failure),
             Some(failure) => self.warn(&failure.message),
             None => {}
@@ -77,22 +109,36 @@ impl<'a> Session<'a> {
     /// The failure of one log leaves the others going.
     pub(super) async fn print(&self, mut log: Log) {
         self.open_logs.update(|count| count + 1);
-        let (id, mut held_back, mut size) = (log.reader.allocation_id, Vec::new(), None);
+        let has_tail = log.query.tail.is_some();
+        let is_unchanged = self.is_text(&log) && log.label.is_none() && !log.is_one_of_both;
+        let mut held = Held::default();
+        let mut splitter = Splitter::default();
+        let mut first_size = None;
+        let mut told_loss = None;
         loop {
             // Held while printing, so that a slow reader bounds the pieces in memory.
             let _turn = self.reads.acquire().await;
-            let piece = self.next_piece(&log).await.unwrap_or_else(|error| {
-                self.fail(choice::failure(error));
+            let wait = self.wait(first_size.is_none(), held.has_bar());
+            let piece = self.next_piece(&log, wait).await.unwrap_or_else(|error| {
+                let failure = choice::failure(error);
+                self.fail(Failure { message: log.of_task(&failure.message), ..failure });
                 LogPiece { ended: true, ..LogPiece::default() }
             });
-            if piece.offset > log.query.offset && log.query.tail.is_none() {
-                self.warn(&format!("rotation has removed {} bytes of {id}", piece.offset - log.query.offset));
-            }
+            let backlog_end = piece.size.min(*first_size.get_or_insert(piece.size));
+            let has_backlog = piece.next_offset < backlog_end;
+            let is_last = piece.ended || (!self.follows && !has_backlog);
+            self.tell_gaps(&log, &piece, &mut told_loss, is_last);
             (log.query.offset, log.query.tail) = (log.query.offset.max(piece.next_offset), None);
-            let end = piece.size.min(*size.get_or_insert(piece.size));
-            let is_last = piece.ended || (!self.follows && piece.next_offset >= end);
-            held_back.extend(piece.data);
-            if let Err(error) = self.write(&log, &mut held_back, is_last).await {
+            held.push(&piece.data);
+            // For `--tail` a progress bar is one line, of which only the last state counts.
+            if has_tail && piece.offset < backlog_end {
+                held.keep_last_states();
+            }
+            let is_due =
+                if is_unchanged { !(has_tail && has_backlog) } else { !has_backlog && held.is_bar_due() };
+            let bytes = if is_last || is_due { held.take_all() } else { held.take_lines() };
+            let bytes = if is_unchanged { bytes } else { self.formatted(&log, splitter.split(&bytes)) };
+            if let Err(error) = self.context.printer.bytes(bytes, log.to_stderr).await {
                 if error.kind() != io::ErrorKind::BrokenPipe {
                     self.fail(not_written(&error));
                 }
@@ -104,13 +150,56 @@ impl<'a> Session<'a> {
         }
     }
 
+    /// A loss that grows is told twice: when it first shows, and in full at the end.
+    fn tell_gaps(&self, log: &Log, piece: &LogPiece, told_loss: &mut Option<LostOutput>, is_last: bool) {
+        let name = format!("the {} of {}", stream_name(log.query.stderr), log.process());
+        // Agents of release 0.3 do not count the removed bytes.
+        let skipped =
+            if log.query.tail.is_none() { piece.offset.saturating_sub(log.query.offset) } else { 0 };
+        let removed = piece.removed_bytes.max(skipped);
+        if removed > 0 {
+            self.warn(&format!(
+                "rotation has removed {removed} bytes of {name}, or a file of it was deleted"
+            ));
+        }
+        if let Some(lost) = piece.lost.filter(|lost| told_loss.is_none_or(|told| is_last && told != *lost)) {
+            let LostOutput { bytes, first_offset } = lost;
+            self.warn(&format!(
+                "{bytes} bytes of {name} are lost, the first at byte {first_offset}: \
+                 they could not be written, as on a full disk"
+            ));
+            *told_loss = Some(lost);
+        }
+        if piece.file_missing && piece.ended {
+            self.warn(&format!("{name} is missing: no process has started, or its file was deleted"));
+        }
+        if piece.other_stream_has_output && self.owes_hint.replace(false) {
+            let options = if log.query.stderr { "`--all-streams`" } else { "`--stderr` or `--all-streams`" };
+            let other = stream_name(!log.query.stderr);
+            self.context
+                .printer
+                .talk(&format!("note: {} has written to {other}; {options} prints it", log.process()));
+        }
+    }
+
+    /// How long the agent may wait for more output.
+    fn wait(&self, is_first: bool, has_bar: bool) -> Duration {
+        if is_first && self.owes_hint.get() {
+            Duration::ZERO
+        } else if self.open_logs.get() > READS_MAX {
+            SHORT_WAIT
+        } else if has_bar {
+            BAR_INTERVAL
+        } else {
+            Duration::from_millis(LOG_WAIT_MS_MAX)
+        }
+    }
+
     /// Following outlasts an outage of the servers, and one of the agent while the allocation lives.
-    async fn next_piece(&self, log: &Log) -> Result<LogPiece, ClientError> {
+    async fn next_piece(&self, log: &Log, wait: Duration) -> Result<LogPiece, ClientError> {
         if !self.follows {
             return log.reader.log(log.query).await;
         }
-        let is_crowded = self.open_logs.get() > READS_MAX;
-        let wait = if is_crowded { SHORT_WAIT } else { Duration::from_millis(LOG_WAIT_MS_MAX) };
         let mut has_failed = false;
         loop {
             let error = match log.reader.log(LogQuery { wait, ..log.query }).await {
@@ -132,26 +221,23 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Prints `bytes`, except for an unfinished line that would mix with those of other processes.
-    async fn write(&self, log: &Log, bytes: &mut Vec<u8>, is_last: bool) -> io::Result<()> {
-        let printer = self.context.printer;
-        let is_text = printer.is_for_people() || log.to_stderr;
-        if is_text && log.label.is_none() {
-            return printer.bytes(std::mem::take(bytes), log.to_stderr).await;
+    fn is_text(&self, log: &Log) -> bool {
+        self.context.printer.is_for_people() || log.to_stderr
+    }
+
+    fn formatted<'b>(&self, log: &Log, lines: impl Iterator<Item = &'b [u8]>) -> Vec<u8> {
+        if self.is_text(log) {
+            let prefix = log.label.as_ref().map(|label| format!("[{label}] ")).unwrap_or_default();
+            return lines.map(|line| lines::prefixed(&prefix, line)).collect::<Vec<_>>().concat();
         }
-        let finished = bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1);
-        let end = if is_last || bytes.len() - finished >= LINE_BYTES_MAX { bytes.len() } else { finished };
-        let (prefix, mut text) = (format!("[{}] ", log.label.as_deref().unwrap_or_default()), Vec::new());
-        for line in bytes[..end].split_inclusive(|byte| *byte == b'\n') {
-            let line = line.strip_suffix(b"\n").unwrap_or(line);
-            if is_text {
-                text.extend([prefix.as_bytes(), line, b"\n"].concat());
-            } else {
-                let item = serde_json::json!({"allocation_id": log.reader.allocation_id, "line": String::from_utf8_lossy(line)});
-                text.extend(printer.item(&item).into_bytes());
+        let item = |line| {
+            let line = String::from_utf8_lossy(line);
+            let mut item = serde_json::json!({"allocation_id": log.reader.allocation_id, "line": line});
+            if log.is_one_of_both {
+                item["stream"] = if log.query.stderr { "stderr" } else { "stdout" }.into();
             }
-        }
-        *bytes = bytes.split_off(end);
-        printer.bytes(text, log.to_stderr).await
+            self.context.printer.item(&item)
+        };
+        lines.map(item).collect::<String>().into_bytes()
     }
 }

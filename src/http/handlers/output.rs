@@ -48,18 +48,18 @@ pub(crate) async fn list_processes(
     query.finish()?;
     let permit = relay::permit(&app, &actor)?;
     let mut page = Processes::default();
-    let (holders, after) = {
+    let (holders, ended, after) = {
         let state = app.state();
         let work = JobWork::of(&state, &job_id)?;
         if work.is_deleted() {
             return Err(deleted(&job_id));
         }
         (page.may_start, page.complete_up_to) = (work.may_start(task), work.started_up_to());
-        (work.holders(after), after.max(work.earlier_tokens()))
+        (work.holders(after), work.ended_outside_batch(after), after.max(work.earlier_tokens()))
     };
     let question = Question { job_id, after, topic: Topic::Processes { task } };
     let mut answers = FuturesUnordered::new();
-    for agent in holders {
+    for agent in holders.iter().cloned() {
         let asked = ask(app.clone(), agent.clone(), question.clone(), Arc::clone(&permit));
         answers.push(async move { (agent, asked.await) });
     }
@@ -77,6 +77,14 @@ pub(crate) async fn list_processes(
     }
     page.unreachable.sort();
     page.next_after = page.items.get(PROCESSES_PER_PAGE - 1).map(|last| last.fencing_token);
+    let is_absent = |(token, agent): &&(u64, TaskManagerId)| {
+        task.is_none()
+            && page.next_after.is_none_or(|last| *token <= last)
+            && holders.contains(agent)
+            && page.unreachable.binary_search(agent).is_err()
+            && page.items.binary_search_by_key(token, |process| process.fencing_token).is_err()
+    };
+    page.without_process = ended.iter().filter(is_absent).count() as u64;
     let state = app.state();
     // A work directory can also hold what another cluster has launched.
     page.items.retain(|process| state.was_ever_allocated(process.allocation_id));
@@ -207,12 +215,13 @@ async fn read(
         Finding::Missing if is_held && is_log => Ok(json(&LogPiece::default(), permit)),
         Finding::Missing if is_held => Err(unavailable(format!("the process of {id} has not started yet"))),
         Finding::Missing if is_deleted => Err(deleted(&job_id)),
-        Finding::Missing => {
-            Err(removed("no process started, or they were removed beyond `ended_kept` or `ended_kept_size`"))
-        }
-        Finding::OverBudget => {
-            Err(removed("they were removed because the disk budget `ended_kept_size` was reached"))
-        }
+        Finding::Missing => Err(removed(
+            "no process started, or they were removed \
+             beyond `ended_kept`, `ended_kept_size` or `min_free_disk`",
+        )),
+        Finding::OverBudget => Err(removed(
+            "they were removed because the disk budget `ended_kept_size` or `min_free_disk` was reached",
+        )),
         Finding::Failed(problem) => Err(unavailable(problem)),
         Finding::Processes(_) => Err(unavailable("the agent has answered another question".to_owned())),
     }

@@ -34,6 +34,15 @@ impl<'a> JobWork<'a> {
         all.into_iter().filter(|id| may_launch(self.state, id)).cloned().collect()
     }
 
+    /// Outside a batch, the ended allocations with a fencing token above `after`, with their TaskManagers.
+    pub(crate) fn ended_outside_batch(&self, after: u64) -> Vec<(u64, TaskManagerId)> {
+        if self.job.batch.is_some() {
+            return Vec::new();
+        }
+        let later = self.ended().filter(|ended| ended.fencing_token.0 > after);
+        later.map(|ended| (ended.fencing_token.0, ended.task_manager.clone())).collect()
+    }
+
     /// Whether a process of the job, or of one task of it, may still start.
     pub(crate) fn may_start(&self, task: Option<u32>) -> bool {
         if let Some(batch) = &self.job.batch {

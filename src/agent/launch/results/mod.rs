@@ -1,8 +1,10 @@
 //! What launched work has written, while it runs and afterwards.
 //!
 //! `catalog` finds work by job and task, `files` reads its working directory, and `retention` removes it.
+//! `disk` says when the space is short.
 
 mod catalog;
+mod disk;
 mod files;
 mod retention;
 
@@ -12,9 +14,11 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::Instant;
+use tracing::warn;
 use uuid::Uuid;
 
 use self::catalog::{Catalog, Entry};
+use self::disk::Disk;
 use self::retention::{Chore, Retention};
 use super::config::LaunchConfig;
 use super::user::as_owner;
@@ -22,6 +26,7 @@ use super::work_dir::WorkDir;
 use super::{locked, log_files};
 use crate::agent::work::Work;
 use crate::api::ids::JobId;
+use crate::api::output::{LogPiece, Process};
 use crate::api::relay::{DeletedWork, Finding, Question, Topic};
 
 /// How often a question that waits for output looks at the log.
@@ -32,6 +37,7 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(40);
 pub(in crate::agent) struct Results {
     work_dir: WorkDir,
     catalog: Arc<Mutex<Catalog>>,
+    disk: Arc<Disk>,
     chores: mpsc::Sender<Chore>,
     is_loaded: watch::Receiver<bool>,
 }
@@ -41,13 +47,23 @@ impl Results {
     pub(super) fn open(config: &LaunchConfig, work_dir: &WorkDir) -> io::Result<Self> {
         let ((chores, inbox), (loaded, is_loaded)) = (mpsc::channel(), watch::channel(false));
         let catalog = Arc::new(Mutex::new(Catalog::default()));
-        let retention = Retention::new(config, work_dir.clone(), Arc::clone(&catalog));
+        let disk = Arc::new(Disk::new(work_dir.0.clone(), config.min_free_disk_bytes));
+        let retention = Retention::new(config, work_dir.clone(), Arc::clone(&catalog), Arc::clone(&disk));
         std::thread::Builder::new().name("launch-retention".to_owned()).spawn(move || {
             retention.load();
             loaded.send_replace(true);
             retention.run(&inbox);
         })?;
-        Ok(Self { work_dir: work_dir.clone(), catalog, chores, is_loaded })
+        let results = Self { work_dir: work_dir.clone(), catalog, disk, chores, is_loaded };
+        if let Some(cause) = results.unfit_cause() {
+            warn!("{cause}");
+        }
+        Ok(results)
+    }
+
+    /// Why the work directory cannot take new work now, as a sentence. Blocks.
+    pub(crate) fn unfit_cause(&self) -> Option<String> {
+        self.disk.unfit_cause()
     }
 
     pub(super) fn starting(&self, work: &Work) {
@@ -58,6 +74,7 @@ impl Results {
 
     /// The cluster has ended this allocation. The oldest must come first.
     pub(super) fn ended(&self, id: Uuid) {
+        self.disk.set_exhausted(false);
         let _ = self.chores.send(Chore::Keep(id));
     }
 
@@ -80,7 +97,7 @@ impl Results {
             match (&finding, &mut question.topic) {
                 _ if Instant::now() >= deadline => return finding,
                 (Finding::Log(piece), Topic::Log { offset, tail, .. })
-                    if piece.data.is_empty() && !piece.ended =>
+                    if piece.data.is_empty() && !piece.ended && piece.removed_bytes == 0 =>
                 {
                     (*offset, *tail) = (piece.next_offset, None);
                 }
@@ -92,10 +109,18 @@ impl Results {
         }
     }
 
+    fn mark_gaps(&self, process: &mut Process) {
+        let dir = self.work_dir.of(process.allocation_id.0);
+        process.work_removed = !process.running && (dir.too_large().exists() || !dir.work().exists());
+        process.output_lost = [false, true].iter().any(|stderr| log_files::lost(&dir.log(*stderr)).is_some());
+    }
+
     fn look(&self, Question { job_id, after, topic }: &Question) -> io::Result<Finding> {
         let id = match topic {
             Topic::Processes { task } => {
-                return Ok(Finding::Processes(locked(&self.catalog).list(job_id, *after, *task)));
+                let mut listed = locked(&self.catalog).list(job_id, *after, *task);
+                listed.iter_mut().filter(|process| !process.removed).for_each(|kept| self.mark_gaps(kept));
+                return Ok(Finding::Processes(listed));
             }
             Topic::Log { id, .. } | Topic::Files { id, .. } | Topic::Content { id, .. } => id.0,
             Topic::Unknown => return Err(io::Error::other("the agent is too old for this request")),
@@ -109,11 +134,17 @@ impl Results {
             _ if process.removed => Ok(Finding::OverBudget),
             Topic::Log { stderr, offset, tail, .. } => {
                 let has_ended = !process.running || dir.has_exited();
-                log_files::read(&dir.log(*stderr), *offset, *tail, has_ended).map(Finding::Log)
+                let piece = log_files::read(&dir.log(*stderr), *offset, *tail, has_ended)?;
+                let other_stream_has_output = log_files::has_output(&dir.log(!*stderr));
+                Ok(Finding::Log(LogPiece { other_stream_has_output, ..piece }))
             }
             _ if dir.too_large().exists() => Ok(Finding::OverBudget),
             Topic::Files { path, cursor, .. } if work.exists() => {
-                as_owner(&work, || files::list(&work, path, cursor.as_deref())).map(Finding::Files)
+                let listing = as_owner(&work, || files::list(&work, path, cursor.as_deref()))?;
+                // A directory that is being removed must not pass for a smaller one.
+                let is_kept = locked(&self.catalog).get(id).is_some_and(|entry| !entry.process.removed);
+                let is_whole = is_kept && !dir.too_large().exists();
+                Ok(if is_whole { Finding::Files(listing) } else { Finding::OverBudget })
             }
             Topic::Content { path, offset, version, .. } if work.exists() => {
                 let bytes = as_owner(&work, || files::read(&work, path, *offset, *version))?;

@@ -1,6 +1,7 @@
 //! Removes the directories of ended allocations, on a thread of its own.
 //!
 //! - All of them together stay within a size, and the oldest go first.
+//! - They also go, oldest first, while the disk has less free space than `min_free_disk`.
 //! - Those of a batch go when their job is deleted. The others stay within a number.
 //! - A task that was removed for the size stays in the catalog and in a journal, so that readers learn why.
 
@@ -13,10 +14,11 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use tracing::warn;
+use tracing::{info, warn};
 use uuid::Uuid;
 
 use super::catalog::{Catalog, Entry};
+use super::disk::Disk;
 use crate::agent::launch::config::LaunchConfig;
 use crate::agent::launch::locked;
 use crate::agent::launch::user::{owned_bytes, remove_owned};
@@ -25,6 +27,8 @@ use crate::api::relay::DeletedWork;
 
 /// The pause before failed removals are tried again.
 const RETRY_PAUSE: Duration = Duration::from_secs(60);
+/// Running work fills the disk too, so the free space is also read between two ends.
+const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) enum Chore {
     Keep(Uuid),
@@ -34,6 +38,7 @@ pub(super) enum Chore {
 pub(super) struct Retention {
     work_dir: WorkDir,
     catalog: Arc<Mutex<Catalog>>,
+    disk: Arc<Disk>,
     count_max: usize,
     bytes_max: u64,
     /// Allocations with their sizes, by the order of their ends.
@@ -45,10 +50,15 @@ pub(super) struct Retention {
 }
 
 impl Retention {
-    pub(super) fn new(config: &LaunchConfig, work_dir: WorkDir, catalog: Arc<Mutex<Catalog>>) -> Self {
+    pub(super) fn new(
+        config: &LaunchConfig,
+        work_dir: WorkDir,
+        catalog: Arc<Mutex<Catalog>>,
+        disk: Arc<Disk>,
+    ) -> Self {
         let (count_max, bytes_max) = (config.ended_kept, config.ended_kept_bytes);
         let (kept, counted, not_removed) = Default::default();
-        Self { work_dir, catalog, count_max, bytes_max, kept, counted, bytes: 0, not_removed }
+        Self { work_dir, catalog, disk, count_max, bytes_max, kept, counted, bytes: 0, not_removed }
     }
 
     /// Fills the catalog with what earlier agents have left.
@@ -67,10 +77,10 @@ impl Retention {
     pub(super) fn run(mut self, chores: &Receiver<Chore>) {
         let mut retried_at = Instant::now();
         loop {
-            match chores.recv_timeout(RETRY_PAUSE) {
+            match chores.recv_timeout(DISK_CHECK_INTERVAL) {
                 Ok(Chore::Keep(id)) => self.keep(id),
                 Ok(Chore::Remove(deleted)) => self.remove_deleted(&deleted),
-                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Timeout) => self.free_disk(),
                 Err(RecvTimeoutError::Disconnected) => return,
             }
             if retried_at.elapsed() >= RETRY_PAUSE {
@@ -85,14 +95,12 @@ impl Retention {
         if dir.ended_at().is_none() {
             dir.mark_ended();
         }
-        let entry = locked(&self.catalog).change(id, |process| process.running = false);
+        let entry = locked(&self.catalog).get(id);
         self.remove(&dir.scratch());
         let mut bytes = dir.bytes();
         if bytes > self.bytes_max {
             // It would displace all others, and then go itself with the logs that explain its size.
-            let _only_for_the_message = File::create_new(dir.too_large());
-            self.remove(&dir.work());
-            bytes = dir.bytes().saturating_sub(owned_bytes(&dir.work()));
+            bytes = self.remove_work(&dir);
         }
         let key = self.kept.last_key_value().map_or(0, |(last, _)| last + 1);
         self.bytes += bytes;
@@ -110,6 +118,35 @@ impl Retention {
         {
             self.evict(*oldest);
         }
+        self.free_disk();
+        // Last, so that a reader who sees the end also sees what it has displaced.
+        locked(&self.catalog).change(id, |process| process.running = false);
+    }
+
+    /// Leaves the logs, and returns their size.
+    fn remove_work(&mut self, dir: &AllocationDir) -> u64 {
+        let _only_for_the_message = File::create_new(dir.too_large());
+        self.remove(&dir.work());
+        dir.bytes().saturating_sub(owned_bytes(&dir.work()))
+    }
+
+    fn free_disk(&mut self) {
+        // It counts the bytes itself, because some file systems show freed space only later.
+        let bytes_max = self.bytes.saturating_sub(self.disk.room().lacking_bytes());
+        while (self.bytes > bytes_max || self.disk.room().lacks_inodes())
+            && let Some((&oldest, &(id, bytes))) = self.kept.first_key_value()
+        {
+            info!(allocation = %id, "removing results, because the disk is below `min_free_disk`");
+            let dir = self.work_dir.of(id);
+            // The logs stay if that is enough, because they may explain what has filled the disk.
+            let left = if dir.work().exists() { self.remove_work(&dir).min(bytes) } else { bytes };
+            self.kept.insert(oldest, (id, left));
+            self.bytes -= bytes - left;
+            if self.bytes > bytes_max || self.disk.room().lacks_inodes() {
+                self.evict(oldest);
+            }
+        }
+        self.disk.set_exhausted(self.bytes == 0);
     }
 
     fn evict(&mut self, key: u64) {

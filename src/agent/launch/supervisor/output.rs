@@ -64,7 +64,8 @@ fn copy(
         loop {
             let chunk = match pipe.read(&mut buffer) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                Ok(0) | Err(_) => return,
+                // The log may have been deleted since the last write, or a loss not be recorded yet.
+                Ok(0) | Err(_) => return drop(file.append(&[])),
                 Ok(length) => &buffer[..length],
             };
             tail.iter().for_each(|tail| tail.push(chunk));

@@ -1,0 +1,34 @@
+//! An agent whose work directory is on a small disk of its own.
+
+use crate::launch_site::{Owned, Site, outcome, until};
+
+fn agent_with_8_mib(site: &Site) -> Owned {
+    site.ask(&["settings", "set", "heartbeat_timeout=2m"]);
+    let mount = "mkdir work && mount -t tmpfs -o size=8m tmpfs work && exec \"$@\"";
+    site.agent(&["unshare", "--mount", "sh", "-c", mount, "sh"])
+}
+
+#[test]
+fn output_that_a_full_disk_has_refused_is_named() {
+    let site = Site::new("isolation = 'off'");
+    let _agent = agent_with_8_mib(&site);
+    // The disk is still full when the process ends.
+    let script =
+        "echo first; until [ -s ../stdout.log ]; do sleep 0.05; done; cat /dev/zero >filler; seq 100000";
+    site.run(&[], script).output().unwrap();
+    let said = || outcome(site.cli(&["logs", "job"])).1;
+    assert!(said().contains("could not be written"), "{}", said());
+}
+
+#[test]
+fn the_oldest_results_make_room_for_new_ones() {
+    let site = Site::new("isolation = 'off'\nmin_free_disk = '3MiB'");
+    let _agent = agent_with_8_mib(&site);
+    let script = "head -c 1M /dev/zero >result";
+    site.ask(&["submit", "job", "--launcher", "sh", "--tasks", "12", "--", script]);
+    assert_eq!(site.ask(&["wait", "job", "job", "--for", "completed"])["succeeded"], 12);
+    let copy =
+        |task| outcome(site.cli(&["cp", "job:result", site.path("copy").to_str().unwrap(), "--task", task]));
+    until("the eighth result is removed", || copy("7").1.contains("min_free_disk"));
+    assert_eq!([copy("0").0, copy("8").0, copy("11").0], [Some(1), Some(0), Some(0)]);
+}
