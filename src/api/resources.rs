@@ -56,7 +56,9 @@ pub struct Profile {
     /// CPU cores, a decimal with at most three places.
     #[schema(schema_with = cpu_schema)]
     pub cpu_cores: CpuCores,
-    /// Heap for tasks: bytes, or in requests also a text such as `1GiB` or `512m`.
+    /// Heap for tasks: bytes, or in requests also a text such as `1GiB` or `512m`. Requests may call it
+    /// `memory` or `mem`.
+    #[serde(alias = "memory", alias = "mem")]
     #[schema(schema_with = memory_schema)]
     pub task_heap_memory: MemorySize,
     /// Off-heap memory for tasks, written like the heap.
@@ -124,7 +126,7 @@ pub struct Ceiling {
     #[schema(schema_with = optional_cpu_schema)]
     pub cpu_cores: Option<CpuCores>,
     /// Heap for tasks.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(alias = "memory", alias = "mem", skip_serializing_if = "Option::is_none")]
     #[schema(schema_with = optional_memory_schema)]
     pub task_heap_memory: Option<MemorySize>,
     /// Off-heap memory for tasks.

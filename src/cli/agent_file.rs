@@ -16,7 +16,8 @@ use toml::{Spanned, Table, Value};
 
 use super::failure::Failure;
 use super::line::Line;
-use super::values::is_one_edit_apart;
+use super::printer::{Output, Printer};
+use super::values::{document, is_one_edit_apart};
 use crate::agent::Launcher;
 use crate::api::ids::Name;
 use crate::api::units::DurationText;
@@ -47,7 +48,7 @@ struct LauncherKeys {
     #[serde(default)]
     env_allowed: Vec<String>,
     #[serde(default)]
-    env: BTreeMap<String, String>,
+    env: BTreeMap<String, Value>,
     stop_grace: Option<DurationText>,
     stop_grace_max: Option<DurationText>,
     #[serde(default)]
@@ -69,9 +70,25 @@ struct File {
 /// This process's command line, completed by the file at `path`, and the launchers of that file.
 pub(super) fn read(path: &Path) -> Result<(Line, BTreeMap<Name, Launcher>), Failure> {
     let invalid = |problem: String| Failure::usage(format!("the file `{}`: {problem}", path.display()));
-    let file = text_file::read(path).and_then(|text| parse(&text)).map_err(invalid)?;
+    let text = text_file::read(path).map_err(invalid)?;
+    let file = parse(&text).map_err(|problem| invalid(document::with_odd_space(problem, &text)))?;
+    for (name, launcher) in &file.launchers {
+        for variable in launcher.env.iter().filter_map(|(variable, value)| unexpanded(variable, value)) {
+            Printer::new(Output::Table).talk(&format!(
+                "warning: launcher `{name}`: `${variable}` in `env` is not expanded; \
+                 write out its whole value"
+            ));
+        }
+    }
     let line = complete(std::env::args_os().collect(), file.flags).map_err(|error| invalid(cause(&error)))?;
     Ok((line, file.launchers))
+}
+
+/// The variable that `value` names as a shell would: `name` itself, or `HOME`.
+fn unexpanded<'a>(name: &'a str, value: &str) -> Option<&'a str> {
+    [name, "HOME"]
+        .into_iter()
+        .find(|name| value.contains(&format!("${name}")) || value.contains(&format!("${{{name}}}")))
 }
 
 fn complete(mut given: Vec<OsString>, flags: BTreeMap<String, Vec<String>>) -> Result<Line, clap::Error> {
@@ -227,7 +244,13 @@ fn launcher(mut keys: LauncherKeys) -> Result<Launcher, String> {
     (launcher.queues, launcher.token, launcher.is_flink) =
         (keys.queues.unwrap_or_default(), keys.token, keys.flink);
     launcher.env_allowed = keys.env_allowed;
-    launcher.env = keys.env;
+    for (name, value) in keys.env {
+        // As a number, 1.10 would become 1.1.
+        let text = text_of(&value).ok().filter(|_| !value.is_float());
+        let quoted = || text_file::printable(&format!("put the value of `{name}` in `env` in quotes"));
+        let text = text.ok_or_else(quoted)?;
+        launcher.env.insert(name, text);
+    }
     (launcher.user, launcher.pids_max) = (keys.user, keys.pids_max);
     for (name, path) in keys.env_files {
         launcher.env_files.insert(name, values::path(path)?);
@@ -281,6 +304,16 @@ mod tests {
             [&launcher.command[0], &launcher.env_allowed[0], &launcher.env["TZ"]],
             ["sleep", "A*", "UTC"]
         );
+    }
+
+    #[test]
+    fn a_variable_may_be_a_whole_number_and_is_not_expanded() {
+        let of = |env: &str| parse(&format!("[launchers.a]\ncommand = ['x']\nenv = {{ {env} }}"));
+        let (_, launcher) = of("THREADS = 4, DEBUG = true").unwrap().launchers.pop_first().unwrap();
+        assert_eq!([&launcher.env["THREADS"], &launcher.env["DEBUG"]], ["4", "true"]);
+        assert!(of("VERSION = 1.10").unwrap_err().contains("in quotes"));
+        let found = ["/opt/bin:$PATH", "${HOME}/bin", "/opt/$1"].map(|value| unexpanded("PATH", value));
+        assert_eq!(found, [Some("PATH"), Some("HOME"), None]);
     }
 
     #[test]

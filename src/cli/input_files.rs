@@ -1,9 +1,12 @@
 //! Reads the files and directories that `--file` names.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
+
+use indicatif::HumanBytes;
 
 use super::failure::Failure;
 use crate::api::batches::{INPUT_BYTES_MAX, INPUT_FILES_MAX, InputFile};
@@ -41,10 +44,52 @@ fn add(source: &Path, target: &Path, files: &mut Vec<InputFile>) -> Result<(), F
         .and_then(|file| file.take(room as u64 + 1).read_to_end(&mut content))
         .map_err(unreadable)?;
     if content.len() > room || files.len() == INPUT_FILES_MAX {
-        return Err(refused(&format!("a job takes at most {INPUT_FILES_MAX} files, with 1 MiB together"))
-            .with_hint("put larger input on shared storage, and pass its path as an argument"));
+        return Err(too_much(files, target, metadata.len().max(content.len() as u64)));
     }
     let path = target.to_str().ok_or_else(|| refused("its name is not UTF-8"))?.to_owned();
     files.push(InputFile { path, content, executable: metadata.permissions().mode() & 0o100 != 0 });
     Ok(())
+}
+
+/// Names the part that takes most, because the `last` file, which passes the limit, can be a small one.
+fn too_much(files: &[InputFile], last: &Path, last_bytes: u64) -> Failure {
+    let read = files.iter().map(|file| (Path::new(&file.path), file.content.len() as u64));
+    let sizes: Vec<(&Path, u64)> = read.chain([(last, last_bytes)]).collect();
+    let is_count = files.len() == INPUT_FILES_MAX;
+    let mut parts: BTreeMap<&Path, u64> = BTreeMap::new();
+    for (path, bytes) in &sizes {
+        for part in path.ancestors() {
+            *parts.entry(part).or_default() += if is_count { 1 } else { *bytes };
+        }
+    }
+    // The deepest part with more than half of all, or else the largest.
+    let total = parts.remove(Path::new("")).unwrap_or(0);
+    let rank =
+        |(part, amount): &(&Path, u64)| (if *amount > total / 2 { part.iter().count() } else { 0 }, *amount);
+    let (part, amount) = parts.into_iter().max_by_key(rank).unwrap_or((last, last_bytes));
+    let amount = if is_count { format!("{amount} files") } else { HumanBytes(amount).to_string() };
+    let limit = format!("a job takes at most {INPUT_FILES_MAX} files, with 1 MiB together");
+    Failure::usage(format!(
+        "the input files are too large: {limit}, and `{}` has at least {amount}",
+        part.display()
+    ))
+    .with_hint(
+        "name only the files that the job needs, or put larger input on shared storage and pass its path",
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn too_much_input_is_blamed_on_the_largest_part() {
+        let project = tempfile::tempdir().unwrap();
+        fs::create_dir(project.path().join(".git")).unwrap();
+        for (name, kibibytes) in [(".git/a", 500), (".git/b", 500), ("train.py", 40)] {
+            fs::write(project.path().join(name), vec![0; kibibytes << 10]).unwrap();
+        }
+        let message = read(&[project.path().join(".")]).unwrap_err().message;
+        assert!(message.contains("`.git` has at least 1000.00 KiB"), "{message}");
+    }
 }

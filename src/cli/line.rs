@@ -2,6 +2,7 @@
 
 pub(super) mod arguments;
 pub(super) mod help;
+pub(super) mod slurm;
 
 use super::agent::AgentVerb;
 use super::alloc::Alloc;

@@ -25,6 +25,7 @@ mod context;
 mod cp;
 mod defrag;
 mod devices;
+mod doubts;
 mod elections;
 mod events;
 mod exit;
@@ -87,7 +88,7 @@ pub fn main() -> ExitCode {
 
 /// Like [`main`], with the caller's strategies (a `Registry`), or strategies and providers.
 pub fn main_with(extensions: impl Into<Extensions>) -> ExitCode {
-    let line = match Line::try_parse().map_err(line::help::with_groups) {
+    let line = match Line::try_parse().map_err(line::help::with_groups).map_err(line::slurm::with_tip) {
         Ok(line) => line,
         Err(error) => {
             Printer::new(Output::Table).parsed(&error);

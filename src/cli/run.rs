@@ -87,6 +87,7 @@ pub(super) async fn run(run: &Run, context: &Context) -> Result<ExitCode, Failur
         signal: run.stop.signal.clone(),
         ..SlotRequest::default()
     };
+    request.launch.iter().for_each(|launch| super::doubts::warn(launch, &files, context.printer));
     run.new_job.create(&run.job, None, context).await?;
     if !files.is_empty() {
         request.files_id = Some(context.client.upload_inputs(run.job.as_str(), files.clone()).await?);

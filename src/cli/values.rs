@@ -3,10 +3,16 @@
 //! Each also accepts the API's JSON form. A parse error includes a valid example. Only syntax is checked
 //! here; the server validates the values.
 
+mod bare_memory;
 pub(super) mod document;
 pub(super) mod source;
 
-use serde::de::DeserializeOwned;
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::de::value::MapAccessDeserializer;
+use serde::de::{self, DeserializeOwned, MapAccess, Visitor};
+use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value};
 
 use crate::api::constraints::{Constraint, selector};
@@ -23,8 +29,9 @@ const MEMBERS: [&[&str]; 6] = [
     &["managed_memory", "managed"],
     &["network_memory", "network"],
 ];
-/// Names that could be any of the four kinds of memory.
-const ANY_MEMORY: [&str; 3] = ["memory", "mem", "ram"];
+/// The memory of a process counts as heap. Names near these stay free for extended resources.
+const HEAP_AS_MEMORY: [&str; 3] = ["memory", "mem", "ram"];
+const EXTENDED: &str = "extended_resources";
 
 /// Reads `cpu=1.5,heap=1GiB,gpu=1`, or the JSON of the API.
 pub(super) fn profile(text: &str) -> Result<Profile, String> {
@@ -40,21 +47,68 @@ fn amounts<T: DeserializeOwned + Default>(text: &str) -> Result<T, String> {
     match text.trim() {
         // Tables print `-` for no amounts.
         "-" | "none" => return Ok(T::default()),
-        text if text.starts_with('{') => return document::parse(text),
+        text if text.starts_with('{') => {
+            bare_memory::warn(&document::parse(text).unwrap_or_default(), true);
+            return document::parse(text);
+        }
         _ => {}
     }
+    named_amounts(
+        pairs(text)?.into_iter().map(|(name, amount)| (name.to_owned(), number_or_text(amount))).collect(),
+    )
+}
+
+/// Reads amounts whose names have any of their spellings.
+fn named_amounts<T: DeserializeOwned>(given: Vec<(String, Value)>) -> Result<T, String> {
     let (mut members, mut extended) = (Map::new(), Map::new());
-    for (name, amount) in pairs(text)? {
-        let (place, key) = match member(name)? {
-            Some(key) => (&mut members, key),
-            None => (&mut extended, name),
+    for (name, amount) in given {
+        let is_bare =
+            amount.is_number() || amount.as_str().is_some_and(|text| text.trim().parse::<u64>().is_ok());
+        if is_bare && HEAP_AS_MEMORY.contains(&name.to_ascii_lowercase().as_str()) {
+            return Err(format!("`{name}` could be bytes or megabytes; add a unit, as in `8GiB`"));
+        }
+        let is_repeated = match (member(&name)?, amount) {
+            (None, Value::Object(inner)) if name == EXTENDED => {
+                inner.into_iter().any(|(name, amount)| extended.insert(name, amount).is_some())
+            }
+            (None, amount) => extended.insert(name.clone(), amount).is_some(),
+            (Some(key), amount) => members.insert(key.to_owned(), amount).is_some(),
         };
-        if place.insert(key.to_owned(), number_or_text(amount)).is_some() {
+        if is_repeated {
             return Err(format!("`{name}` comes twice"));
         }
     }
-    members.insert("extended_resources".to_owned(), Value::Object(extended));
+    members.insert(EXTENDED.to_owned(), Value::Object(extended));
+    bare_memory::warn(&Value::Object(members.clone()), true);
     from_members(members)
+}
+
+/// A profile in a file that people write: the text of `--profile`, or an object with its spellings.
+pub(super) struct TypedProfile(pub(super) Profile);
+
+impl<'de> Deserialize<'de> for TypedProfile {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(TypedProfileVisitor).map(Self)
+    }
+}
+
+struct TypedProfileVisitor;
+
+impl<'de> Visitor<'de> for TypedProfileVisitor {
+    type Value = Profile;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a profile such as `{cpu: 4, memory: 8GiB}`")
+    }
+
+    fn visit_str<E: de::Error>(self, text: &str) -> Result<Profile, E> {
+        profile(text).map_err(E::custom)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, access: A) -> Result<Profile, A::Error> {
+        let given: BTreeMap<String, Value> = crate::api::unique_map(MapAccessDeserializer::new(access))?;
+        named_amounts(given.into_iter().collect()).map_err(de::Error::custom)
+    }
 }
 
 /// Reads `members` as a `T`; an error names the member.
@@ -90,8 +144,8 @@ fn member(name: &str) -> Result<Option<&'static str>, String> {
     let as_extended = format!(
         "an extended resource of that name is written as `{{\"extended_resources\":{{\"{name}\":1}}}}`"
     );
-    if ANY_MEMORY.contains(&given.as_str()) {
-        return Err(format!("`{name}` could be `heap`, `off_heap`, `managed` or `network`; {as_extended}"));
+    if HEAP_AS_MEMORY.contains(&given.as_str()) {
+        return Ok(Some("task_heap_memory"));
     }
     // The first letter tells `gpu`, `tpu` and `vgpu` from `cpu`.
     let is_near = |spelling: &str| {
@@ -235,6 +289,8 @@ mod tests {
         for text in [
             "cpus=500m,Slots=1,HEAP=1G",
             "slots=1 cpu=0.5 heap=1 gb",
+            "slots=1,cpu=0.5,memory=1Gi",
+            "slots=1,cpu=0.5,MEM=1024m",
             "slot = 1, cores = .5, task.heap = 1Gi",
         ] {
             assert_eq!(as_json(ceiling(text)), expected, "{text}");

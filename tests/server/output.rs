@@ -227,3 +227,114 @@ fn a_restored_or_new_cluster_removes_no_results_of_a_batch_that_it_never_knew() 
         assert!(unknown.exists(), "restored: {is_restored}");
     }
 }
+
+fn submit(site: &Site, options: &str, words: &[&str]) -> String {
+    let mut command = cli(site, &format!("submit job --launcher sh {options} --"));
+    command.args(words);
+    let (status, said) = outcome(command);
+    assert_eq!(status, Some(0), "{said}");
+    said
+}
+
+#[test]
+fn logs_point_to_the_other_stream_and_print_both_on_request() {
+    let site = site("");
+    let _agent = site.agent(&[]);
+    finished(&site, "printf out; echo err >&2");
+    assert_fails(&site, "logs job", 0, "has written to standard error");
+    assert_fails(&site, "logs job --follow", 0, "has written to standard error");
+    assert_fails(&site, "logs job --stderr", 0, "has written to standard output");
+    assert_eq!(printed(cli(&site, "logs job --all-streams")), "out\nerr\n");
+    assert_eq!(outcome(cli(&site, "logs job --all-streams --follow")), (Some(0), String::new()));
+    assert!(
+        printed(cli(&site, "logs job --all-streams -o json")).contains(r#""line":"err","stream":"stderr""#)
+    );
+}
+
+#[test]
+fn a_progress_bar_shows_while_it_runs_and_counts_as_one_line() {
+    let site = site("output_files_kept = 100");
+    let _agent = site.agent(&[]);
+    let script = format!(
+        "exec >&2; echo start; for i in $(seq 500); do printf '\\rstep %s' $i; done; \
+         until [ -e {:?} ]; do sleep 0.05; done; exit 1",
+        site.path("out")
+    );
+    submit(&site, "--tasks 2", &[&script]);
+    let seen = File::create(site.path("seen")).unwrap();
+    let mut follow = Owned(cli(&site, "logs job --stderr --follow").stdout(seen).spawn().unwrap());
+    until("both bars show", || {
+        ["[0] step 500\n", "[1] step 500\n"].iter().all(|bar| site.read("seen").contains(bar))
+    });
+    assert_eq!(printed(cli(&site, "logs job --stderr --task 1 --tail 2")), "start\nstep 500");
+    assert_fails(&site, "cp job:. copy", 0, "still runs");
+    fs::write(site.path("out"), "").unwrap();
+    assert_eq!(follow.status(), Some(0));
+    assert_fails(&site, "wait job job --for completed", 1, "status 1: step 500\n");
+    assert_fails(&site, "cp job:. copy", 0, "has not succeeded");
+}
+
+#[test]
+fn tasks_whose_files_no_agent_has_are_named() {
+    let site = site("");
+    let agent = site.agent(&[]);
+    let script = format!("echo log; echo $SLOTKEEPER_ALLOCATION_DIR >>{:?}", site.path("out"));
+    submit(&site, "--tasks 4 --parallel 1", &[&script]);
+    let (status, said) = outcome(cli(&site, "wait job job --for completed"));
+    assert!(status == Some(0) && !said.contains("warning"), "{said}");
+    let dirs = site.lines(4);
+    drop(agent);
+    dirs[1..3].iter().for_each(|dir| fs::remove_dir_all(dir).unwrap());
+    fs::remove_file(format!("{}/stdout.log", dirs[3])).unwrap();
+    let _agent = site.agent(&[]);
+    let gap = "no agent has the output or the results of tasks 1-2";
+    for line in ["logs job", "logs job --follow", "wait job job --for completed"] {
+        assert_fails(&site, line, 0, gap);
+    }
+    assert!(printed(cli(&site, "jobs get job")).contains(gap));
+    assert_fails(&site, "logs job --task 3", 0, "its file was deleted");
+}
+
+#[test]
+fn processes_beyond_the_kept_number_are_named() {
+    let site = site("ended_kept = 1");
+    let _agent = site.agent(&[]);
+    printed(site.run(&["--slots", "2"], "echo log"));
+    until("one of them is missed", || outcome(cli(&site, "logs job")).1.contains("of the last `run`"));
+    site.ask(&["jobs", "put", "plain"]);
+    for _ in 0..2 {
+        printed(cli(&site, "alloc plain --wait 60s --launcher sh -- true"));
+    }
+    until("one of them is missed", || outcome(cli(&site, "logs plain")).1.contains("1 of this job's ended"));
+}
+
+#[test]
+fn results_go_when_the_disk_is_short_and_the_job_says_so() {
+    let site = site("");
+    let agent = site.agent(&[]);
+    let result = batch_result(&site, "job");
+    assert!(result.exists() && site.ask(&["jobs", "get", "job"]).get("missing_results").is_none());
+    drop(agent);
+    let _agent = site.agent(&["env", "SLOTKEEPER_MIN_FREE_DISK=7PiB"]);
+    until("the result is removed", || !site.read("work/removed.jsonl").is_empty());
+    assert!(!result.exists());
+    let gap = "results of task 0 were removed";
+    assert!(site.ask(&["jobs", "get", "job"])["missing_results"][0].as_str().unwrap().contains(gap));
+    assert_fails(&site, "wait job job --for completed", 0, gap);
+    assert_fails(&site, "logs job", 1, "min_free_disk");
+}
+
+#[test]
+fn a_command_without_quotes_runs_and_doubtful_input_gets_a_warning() {
+    let site = site("");
+    fs::write(site.path("job.sh"), "echo \"$1\" #\r\n").unwrap();
+    let said = submit(&site, "--file job.sh", &["sh", "job.sh", "a  b"]);
+    assert!(said.contains("`job.sh` has Windows line ends"), "{said}");
+    assert_fails(&site, "logs job", 1, "may not have started yet");
+    assert_fails(&site, "submit small --launcher other --profile heap=8000", 0, "is 8000 bytes");
+    printed(cli(&site, "backup backup"));
+    let restore = "restore backup --data-dir new --api-addr 127.0.0.1:1 --peer-addr 127.0.0.1:2";
+    assert_fails(&site, restore, 0, "before the agents return: job, small");
+    let _agent = site.agent(&[]);
+    assert_eq!(printed(cli(&site, "logs job --follow")), "a  b\n");
+}

@@ -8,6 +8,7 @@
 
 mod account;
 mod adoption;
+mod arguments;
 mod cgroup;
 mod config;
 #[cfg(fuzzing)]
@@ -297,7 +298,7 @@ impl Launches {
             id: work.allocation_id,
             allocation: serde_json::Value::clone(&work.document),
             program: program.clone(),
-            args: launcher.command.iter().skip(1).chain(&launch.args).cloned().collect(),
+            args: arguments::of(&launcher.command, launch),
             env,
             files: Vec::new(),
             user: user.clone(),

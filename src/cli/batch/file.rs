@@ -1,5 +1,6 @@
 //! The file that `submit --spec` reads: the members of a batch, its job and its input files.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
@@ -9,24 +10,24 @@ use crate::api::allocations::Preference;
 use crate::api::batches::BatchRequest;
 use crate::api::constraints::Constraint;
 use crate::api::devices::DeviceRequest;
-use crate::api::ids::{JobId, QueueName, StrategyName};
+use crate::api::ids::{JobId, Name, QueueName, StrategyName};
 use crate::api::launch::{Launch, OnDisconnect};
-use crate::api::resources::Profile;
 use crate::api::units::DurationText;
 use crate::cli::failure::Failure;
 use crate::cli::new_job::NewJob;
-use crate::cli::values::document;
+use crate::cli::values::{TypedProfile, document};
+use crate::server::values;
 
 /// It repeats the members of `BatchRequest`, because errors in a flattened struct have no line.
+/// Lists and objects are options, because YAML reads a key without items as null.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct File {
     name: Option<JobId>,
     queue: Option<QueueName>,
     priority: Option<i32>,
-    #[serde(default)]
-    files: Vec<PathBuf>,
-    launch: Launch,
+    files: Option<Vec<PathBuf>>,
+    launch: crate::api::Object<LaunchKeys>,
     #[serde(default = "crate::api::batches::one")]
     tasks: u32,
     parallel: Option<u32>,
@@ -34,39 +35,65 @@ struct File {
     retries: u32,
     #[serde(default)]
     gang: bool,
-    profile: Option<Profile>,
-    #[serde(default, deserialize_with = "crate::api::constraints::list")]
-    constraints: Vec<Constraint>,
-    #[serde(default)]
-    prefer: Preference,
+    profile: Option<TypedProfile>,
+    constraints: Option<Constraints>,
+    prefer: Option<Preference>,
     strategy: Option<StrategyName>,
     #[serde(default)]
     exclusive: bool,
     max_duration: Option<DurationText>,
-    #[serde(default, deserialize_with = "crate::api::unique_map")]
-    devices: DeviceRequest,
+    devices: Option<Devices>,
     on_disconnect: Option<OnDisconnect>,
     stop_grace: Option<DurationText>,
     signal: Option<crate::api::stop::StopSignal>,
 }
 
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct LaunchKeys {
+    launcher: Name,
+    args: Option<Vec<String>>,
+    env: Option<Variables>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(transparent)]
+struct Constraints(#[serde(deserialize_with = "crate::api::constraints::list")] Vec<Constraint>);
+
+#[derive(Default, Deserialize)]
+#[serde(transparent)]
+struct Devices(#[serde(deserialize_with = "crate::api::unique_map")] DeviceRequest);
+
+#[derive(Default, Deserialize)]
+#[serde(transparent)]
+struct Variables(#[serde(deserialize_with = "crate::api::unique_map")] BTreeMap<String, String>);
+
+/// A relative path starts at the file's folder.
+fn input_path(folder: &Path, given: PathBuf) -> Result<PathBuf, String> {
+    let beside = folder.join(&given);
+    if beside.exists() { Ok(beside) } else { values::path(given).map(|path| folder.join(path)) }
+}
+
 pub(super) fn read(path: &Path) -> Result<Submission, Failure> {
     let (file, source) = document::read_with_source::<File>(path)?;
     let folder = path.parent().unwrap_or(Path::new(""));
+    let files = file.files.into_iter().flatten().map(|given| input_path(folder, given));
+    let files = files.collect::<Result<_, _>>().map_err(|problem| source.invalid("files", &problem))?;
+    let LaunchKeys { launcher, args, env } = file.launch.0;
     let request = BatchRequest {
         files_id: None,
-        launch: file.launch,
+        launch: Launch { launcher, args: args.unwrap_or_default(), env: env.unwrap_or_default().0 },
         tasks: file.tasks,
         parallel: file.parallel,
         retries: file.retries,
         gang: file.gang,
-        profile: file.profile,
-        constraints: file.constraints,
-        prefer: file.prefer,
+        profile: file.profile.map(|typed| typed.0),
+        constraints: file.constraints.unwrap_or_default().0,
+        prefer: file.prefer.unwrap_or_default(),
         strategy: file.strategy,
         exclusive: file.exclusive,
         max_duration: file.max_duration,
-        devices: file.devices,
+        devices: file.devices.unwrap_or_default().0,
         on_disconnect: file.on_disconnect,
         stop_grace: file.stop_grace,
         signal: file.signal,
@@ -74,8 +101,56 @@ pub(super) fn read(path: &Path) -> Result<Submission, Failure> {
     Ok(Submission {
         id: file.name,
         job: NewJob { queue: file.queue, priority: file.priority, name: None },
-        files: file.files.iter().map(|file| folder.join(file)).collect(),
+        files,
         request,
         source,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read_text(text: &str) -> Result<Submission, String> {
+        let folder = tempfile::tempdir().unwrap();
+        std::fs::write(folder.path().join("job.yaml"), text).unwrap();
+        read(&folder.path().join("job.yaml")).map_err(|failure| failure.message)
+    }
+
+    #[test]
+    fn a_profile_has_the_spellings_of_the_flag() {
+        let meant = crate::cli::values::profile("cpu=4,heap=8GiB,gpu=1").ok();
+        for profile in [
+            "{cpu: 4, heap: 8G, gpu: 1}",
+            "cpu=4,mem=8G,gpu=1",
+            "{cpus: 4, memory: 8Gi, extended_resources: {gpu: 1}}",
+            "{cpu_cores: 4000m, task_heap_memory: 8589934592, extended_resources: {gpu: 1}}",
+        ] {
+            let read = read_text(&format!("launch: {{launcher: sh}}\nprofile: {profile}")).unwrap();
+            assert_eq!(read.request.profile, meant, "{profile}");
+        }
+    }
+
+    #[test]
+    fn a_key_without_items_is_empty_and_a_path_may_start_at_home() {
+        let empty =
+            "files:\nconstraints:\ndevices:\nprefer:\nprofile:\nlaunch:\n  launcher: sh\n  args:\n  env:\n";
+        assert_eq!(read_text(empty).unwrap().request, read_text("launch: {launcher: sh}").unwrap().request);
+        let at_home = read_text("launch: {launcher: sh}\nfiles: [~/x]").unwrap();
+        assert_eq!(at_home.files, [std::env::home_dir().unwrap().join("x")]);
+    }
+
+    #[test]
+    fn a_mistake_is_refused_with_its_cause() {
+        for (line, cause) in [
+            ("profile: {mem: 8000}", "add a unit"),
+            ("profile: {heap: 1G, memory: 2G}", "comes twice"),
+            ("profile: {heep: 1G}", "misspelling"),
+            ("tasks:\u{a0}2", "line 2 has a no-break"),
+            ("files: [$HOME/x]", "only a shell expands"),
+        ] {
+            let problem = read_text(&format!("launch: {{launcher: sh}}\n{line}\n")).err().unwrap();
+            assert!(problem.contains("line 2") && problem.contains(cause), "{line}: {problem}");
+        }
+    }
 }

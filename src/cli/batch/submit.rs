@@ -114,6 +114,7 @@ pub(in crate::cli) async fn run(submit: &Submit, context: &Context) -> Result<()
     let Submission { id, job, files, mut request, source } = submit.submission()?;
     let id = id.ok_or_else(|| Failure::usage("the job needs an id: an argument, or `name` in the file"))?;
     let (files, client) = (input_files::read(&files)?, &context.client);
+    crate::cli::doubts::warn(&request.launch, &files, context.printer);
     let is_new = job.create(&id, None, context).await?;
     let id = id.as_str();
     // With a key, this repeats a submission whose outcome was not known.

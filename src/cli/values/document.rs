@@ -8,6 +8,7 @@ use serde::de::value::{MapAccessDeserializer, StrDeserializer};
 use serde::de::{DeserializeOwned, DeserializeSeed, IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
+use super::bare_memory;
 use super::source::Source;
 use crate::cli::failure::Failure;
 use crate::server::text_file;
@@ -30,9 +31,26 @@ pub(in crate::cli) fn read_with_source<T: DeserializeOwned>(file: &Path) -> Resu
             Failure::usage(format!("`{}` is a table, which is only for reading", file.display()))
                 .with_hint("`get --output yaml` and `get --output json` print what can be put back")
         }
-        _ => refused(problem),
+        _ => refused(with_odd_space(problem, &text)),
     })?;
+    if text.contains("mem") {
+        let whole = if is_toml { text_file::from_toml(&text) } else { parse(&text) };
+        bare_memory::warn(&whole.unwrap_or_default(), false);
+    }
     Ok((value, Source::new(file, text)))
+}
+
+/// Adds the first character that looks like a space and is none, as text from a web page has.
+pub(in crate::cli) fn with_odd_space(problem: String, text: &str) -> String {
+    let is_odd = |c: &char| !c.is_ascii() && (c.is_whitespace() || matches!(c, '\u{200b}' | '\u{feff}'));
+    let odd_in = |line: &str| line.chars().take_while(|c| *c != '#').find(is_odd);
+    match text.lines().zip(1..).find_map(|(line, number): (_, u32)| Some((number, odd_in(line)?))) {
+        Some((line, odd)) => format!(
+            "{problem}; line {line} has a no-break or other special space (U+{:04X}), so type a plain one",
+            u32::from(odd)
+        ),
+        None => problem,
+    }
 }
 
 /// Reads JSON or YAML.
