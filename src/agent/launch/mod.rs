@@ -210,7 +210,7 @@ impl Launches {
         let broken = |(name, launcher): &(Name, Launcher)| {
             Some(format!("launcher `{name}`: {}", launcher.check().err()?))
         };
-        launchers.iter().find_map(broken)
+        self.results.unfit_cause().or_else(|| launchers.iter().find_map(broken))
     }
 
     /// Passes the notices of the work that the cluster lists to the supervisors.

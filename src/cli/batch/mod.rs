@@ -81,7 +81,7 @@ fn left_processes_text(batch: &Batch) -> Option<String> {
     (count > 0).then(|| format!("{count} of the attempts {LEFT_BEHIND}"))
 }
 
-fn dropped_text(batch: &Batch) -> Option<String> {
+pub(super) fn dropped_text(batch: &Batch) -> Option<String> {
     let count = batch.attempts_dropped;
     (count > 0).then(|| format!("the cluster has dropped the records of the {count} oldest attempts"))
 }

@@ -3,6 +3,7 @@
 //! `choice` finds the processes, `reading` prints the output of one with the help of `lines`, and `gaps`
 //! names the tasks that are missing.
 
+mod attempt;
 pub(super) mod choice;
 pub(super) mod gaps;
 mod lines;
@@ -38,6 +39,9 @@ pub(super) struct Logs {
     /// Only this task, counted from 0 [default: all, with a prefix on each line if there are several]
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     pub(super) task: Option<u32>,
+    /// Only this attempt of a batch's tasks, counted from 1 [default: the newest]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(super) attempt: Option<u32>,
     /// Print standard error instead of standard output
     #[arg(long)]
     pub(super) stderr: bool,
@@ -113,6 +117,9 @@ impl Logs {
 pub(super) async fn run(verb: &Logs, context: &Context) -> Result<(), Failure> {
     let session = Session::new(context, verb.follow, verb.all_streams);
     let printing = async {
+        if let Some(number) = verb.attempt {
+            return attempt::print(verb, number, &session).await;
+        }
         match choice::find(&verb.subject, verb.task, context).await? {
             Subject::Allocation(reader) => {
                 let prints = verb.streams(&reader, None, None).into_iter().map(|log| session.print(log));
