@@ -95,12 +95,16 @@ impl<'de, T: Members<'de>> Visitor<'de> for MembersVisitor<T> {
 }
 
 /// Makes types with `#[serde(remote = "Self")]` read from objects only, wherever they stand in a request.
+/// With `=> wrap`, the members pass through that function first.
 macro_rules! object_only {
-    ($($shape:ty)*) => {$(
+    ($($shape:ty)*) => {
+        $crate::api::objects::object_only! { $($shape)* => std::convert::identity }
+    };
+    ($($shape:ty)* => $wrap:path) => {$(
         impl<'de> super::objects::Members<'de> for $shape {
             fn from_members<A: serde::de::MapAccess<'de>>(access: A) -> Result<Self, A::Error> {
                 // Calls the derived inherent function, not the trait method.
-                <$shape>::deserialize(serde::de::value::MapAccessDeserializer::new(access))
+                <$shape>::deserialize(serde::de::value::MapAccessDeserializer::new($wrap(access)))
             }
         }
 

@@ -3,12 +3,16 @@
 //! An omitted amount is zero in a profile and unlimited in a limit. A profile converts to the domain's
 //! without loss.
 
+mod memory;
+
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa::openapi::schema::{ObjectBuilder, OneOfBuilder, Type};
 
+use self::memory::WithMemory;
+pub(crate) use self::memory::{HEAP_AS_MEMORY, NEEDS_UNIT};
 use super::objects::{object_only, unique_map};
 use super::units::{CPU_CORES_MAX, CpuCores, INTEGER_MAX, MemorySize, patterns};
 use crate::domain::ids::Name;
@@ -57,8 +61,7 @@ pub struct Profile {
     #[schema(schema_with = cpu_schema)]
     pub cpu_cores: CpuCores,
     /// Heap for tasks: bytes, or in requests also a text such as `1GiB` or `512m`. Requests may call it
-    /// `memory` or `mem`.
-    #[serde(alias = "memory", alias = "mem")]
+    /// `memory` or `mem`, and then must give a unit.
     #[schema(schema_with = memory_schema)]
     pub task_heap_memory: MemorySize,
     /// Off-heap memory for tasks, written like the heap.
@@ -76,7 +79,7 @@ pub struct Profile {
     pub extended_resources: BTreeMap<Name, u64>,
 }
 
-object_only! { Profile }
+object_only! { Profile => WithMemory::new }
 
 impl Profile {
     /// The default slot of a TaskManager that cuts `total` into `slots`.
@@ -126,7 +129,7 @@ pub struct Ceiling {
     #[schema(schema_with = optional_cpu_schema)]
     pub cpu_cores: Option<CpuCores>,
     /// Heap for tasks.
-    #[serde(alias = "memory", alias = "mem", skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(schema_with = optional_memory_schema)]
     pub task_heap_memory: Option<MemorySize>,
     /// Off-heap memory for tasks.
@@ -147,7 +150,7 @@ pub struct Ceiling {
     pub extended_resources: BTreeMap<Name, u64>,
 }
 
-object_only! { Ceiling }
+object_only! { Ceiling => WithMemory::new }
 
 impl From<&ResourceLimit> for Ceiling {
     fn from(limit: &ResourceLimit) -> Self {

@@ -16,7 +16,7 @@ use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value};
 
 use crate::api::constraints::{Constraint, selector};
-use crate::api::resources::{Ceiling, Profile};
+use crate::api::resources::{Ceiling, HEAP_AS_MEMORY, NEEDS_UNIT, Profile};
 use crate::api::units::in_words_of_json;
 
 /// The spellings of each member of a profile or ceiling, in any case and with `-` for `_`. The first is the
@@ -29,8 +29,6 @@ const MEMBERS: [&[&str]; 6] = [
     &["managed_memory", "managed"],
     &["network_memory", "network"],
 ];
-/// The memory of a process counts as heap. Names near these stay free for extended resources.
-const HEAP_AS_MEMORY: [&str; 3] = ["memory", "mem", "ram"];
 const EXTENDED: &str = "extended_resources";
 
 /// Reads `cpu=1.5,heap=1GiB,gpu=1`, or the JSON of the API.
@@ -48,7 +46,7 @@ fn amounts<T: DeserializeOwned + Default>(text: &str) -> Result<T, String> {
         // Tables print `-` for no amounts.
         "-" | "none" => return Ok(T::default()),
         text if text.starts_with('{') => {
-            bare_memory::warn(&document::parse(text).unwrap_or_default(), true);
+            bare_memory::warn(&document::parse(text).unwrap_or_default());
             return document::parse(text);
         }
         _ => {}
@@ -65,7 +63,7 @@ fn named_amounts<T: DeserializeOwned>(given: Vec<(String, Value)>) -> Result<T, 
         let is_bare =
             amount.is_number() || amount.as_str().is_some_and(|text| text.trim().parse::<u64>().is_ok());
         if is_bare && HEAP_AS_MEMORY.contains(&name.to_ascii_lowercase().as_str()) {
-            return Err(format!("`{name}` could be bytes or megabytes; add a unit, as in `8GiB`"));
+            return Err(format!("`{name}`: {NEEDS_UNIT}"));
         }
         let is_repeated = match (member(&name)?, amount) {
             (None, Value::Object(inner)) if name == EXTENDED => {
@@ -79,7 +77,7 @@ fn named_amounts<T: DeserializeOwned>(given: Vec<(String, Value)>) -> Result<T, 
         }
     }
     members.insert(EXTENDED.to_owned(), Value::Object(extended));
-    bare_memory::warn(&Value::Object(members.clone()), true);
+    bare_memory::warn(&Value::Object(members.clone()));
     from_members(members)
 }
 
@@ -144,6 +142,7 @@ fn member(name: &str) -> Result<Option<&'static str>, String> {
     let as_extended = format!(
         "an extended resource of that name is written as `{{\"extended_resources\":{{\"{name}\":1}}}}`"
     );
+    // These are not in `MEMBERS`, so that names near them stay free for extended resources.
     if HEAP_AS_MEMORY.contains(&given.as_str()) {
         return Ok(Some("task_heap_memory"));
     }

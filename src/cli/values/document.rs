@@ -35,7 +35,7 @@ pub(in crate::cli) fn read_with_source<T: DeserializeOwned>(file: &Path) -> Resu
     })?;
     if text.contains("mem") {
         let whole = if is_toml { text_file::from_toml(&text) } else { parse(&text) };
-        bare_memory::warn(&whole.unwrap_or_default(), false);
+        bare_memory::warn(&whole.unwrap_or_default());
     }
     Ok((value, Source::new(file, text)))
 }
