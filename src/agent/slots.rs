@@ -135,7 +135,7 @@ impl Slots {
             self.desired.insert(work.allocation_id, Arc::clone(&work));
             self.slots.insert(index, Slot { phase: Phase::Running(work), highest_token });
         }
-        adopted.exited.into_iter().for_each(|exited| self.note_end(exited, None));
+        adopted.exited.into_iter().chain(adopted.crashed).for_each(|exited| self.note_end(exited, None));
         self.given_up.extend(adopted.expired.into_iter().map(|id| (id, lease_expired())));
     }
 

@@ -94,6 +94,8 @@ pub enum StoppedBy {
     Supervisor,
     /// Its supervisor has died.
     SupervisorLoss,
+    /// Its agent and its supervisor have died, as in a power failure.
+    Crash,
 }
 
 /// How the process of a task has ended. None of its processes is left.

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::io;
 
+use serde::Deserialize as _;
 use tracing::{info, warn};
 use uuid::Uuid;
 
@@ -14,6 +15,8 @@ use super::protocol::{End, EndDetails};
 use super::table::Table;
 use super::work_dir::{Sessions, WorkDir};
 use crate::agent::work::Work;
+use crate::api::attempts::StoppedBy;
+use crate::api::batches::Task;
 use crate::api::ids::{AllocationId, TaskManagerSession};
 use crate::api::launch::Exit;
 use crate::api::task_managers::Resumes;
@@ -25,7 +28,7 @@ const SESSIONS_MAX: usize = 16;
 #[derive(Debug)]
 pub(in crate::agent) struct Exited {
     pub(in crate::agent) id: Uuid,
-    pub(in crate::agent) is_task: bool,
+    pub(in crate::agent) task: Option<Task>,
     pub(in crate::agent) exit: Exit,
     pub(in crate::agent) details: EndDetails,
 }
@@ -35,6 +38,9 @@ pub(in crate::agent) struct Exited {
 pub(in crate::agent) struct Adopted {
     pub(in crate::agent) running: Vec<Work>,
     pub(in crate::agent) exited: Vec<Exited>,
+    /// Tasks that have died with their supervisor. The cluster ends them at the registration, unless it had no
+    /// confirmation yet. It would then start them again as the same attempt.
+    pub(in crate::agent) crashed: Vec<Exited>,
     /// Killed because the lease was over.
     pub(in crate::agent) expired: Vec<Uuid>,
     pub(super) sessions: Vec<TaskManagerSession>,
@@ -62,16 +68,21 @@ impl Adopted {
             if processes > 0 {
                 warn!(processes, dir = %dir.0.display(), "killed processes that an earlier agent left running");
             }
-            let is_task = dir.allocation().is_some_and(|allocation| allocation.get("task").is_some());
+            let task =
+                dir.allocation().and_then(|allocation| Task::deserialize(allocation.get("task")?).ok());
+            let is_of_batch = task.as_ref().is_some_and(|task| task.batch);
             match dir.end()? {
-                Some((End::Exited(exit), details)) => {
-                    adopted.exited.push(Exited { id, is_task, exit, details })
-                }
+                Some((End::Exited(exit), details)) => adopted.exited.push(Exited { id, task, exit, details }),
                 // Without a report, the cluster would count it as a crash of this machine.
-                Some((End::Stopped(exit), details)) if is_task => {
-                    adopted.exited.push(Exited { id, is_task, exit, details: details.stopped() });
+                Some((End::Stopped(exit), details)) if is_of_batch => {
+                    adopted.exited.push(Exited { id, task, exit, details: details.stopped() });
                 }
                 Some((End::Expired, _)) => adopted.expired.push(id),
+                None if is_of_batch => {
+                    let details = EndDetails { stopped_by: Some(StoppedBy::Crash), ..EndDetails::default() };
+                    adopted.crashed.push(Exited { id, task, exit: Exit::default(), details });
+                    ended.push(id);
+                }
                 Some((End::NotStarted(_) | End::Stopped(_), _)) | None => ended.push(id),
             }
         }

@@ -22,16 +22,16 @@ impl Slots {
         else {
             return Vec::new();
         };
-        let is_task = phase.work().is_some_and(|work| work.task().is_some());
+        let task = phase.work().and_then(|work| work.task());
         let reason = if let Phase::Stopping { reason, .. } = phase { Some(*reason) } else { None };
-        self.note_end(Exited { id, is_task, exit, details }, reason);
+        self.note_end(Exited { id, task, exit, details }, reason);
         self.stop_ended(id, StopReason::Withdrawn).into_iter().collect()
     }
 
     /// `reason` is that of a stop which this agent had begun. The work then ends for that reason.
     pub(super) fn note_end(
         &mut self,
-        Exited { id, is_task, exit, details }: Exited,
+        Exited { id, task, exit, details }: Exited,
         reason: Option<StopReason>,
     ) {
         let stopped_by = match (details.stopped_by, reason) {
@@ -41,7 +41,10 @@ impl Slots {
             (Some(StoppedBy::Cluster), None) => Some(StoppedBy::Supervisor),
             (stopped_by, _) => stopped_by,
         };
-        if is_task {
+        // The servers read an exit as the work's own. Other work than a batch keeps a status that shows a failure.
+        let is_of_batch = task.as_ref().is_some_and(|task| task.batch);
+        let would_mislead = stopped_by.is_some() && (is_of_batch || exit.code == Some(0));
+        if is_of_batch || (task.is_some() && would_mislead) {
             let end = ProcessEnd {
                 allocation_id: AllocationId(id),
                 stopped_by,
@@ -53,8 +56,6 @@ impl Slots {
             };
             self.ends.insert(id, end);
         }
-        // Every release of the servers reads an exit as the work's own. A service is simply started again.
-        let would_mislead = stopped_by.is_some() && (is_task || exit.code == Some(0));
         match reason {
             Some(_) => {}
             None if would_mislead => {

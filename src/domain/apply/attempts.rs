@@ -181,6 +181,7 @@ impl Transaction<'_> {
             StoppedBy::Lease => (EndReason::TaskManagerFenced, AttemptCause::TaskManagerFenced),
             StoppedBy::Supervisor => (EndReason::TaskManagerLeft, AttemptCause::SupervisorStopped),
             StoppedBy::SupervisorLoss => (EndReason::TaskManagerLeft, AttemptCause::SupervisorLost),
+            StoppedBy::Crash => (EndReason::TaskManagerRestarted, AttemptCause::TaskManagerRestarted),
         })
     }
 

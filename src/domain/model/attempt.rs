@@ -146,6 +146,8 @@ pub enum StoppedBy {
     Supervisor,
     /// Its supervisor has died.
     SupervisorLoss,
+    /// Its agent and its supervisor have died, as in a power failure.
+    Crash,
 }
 
 /// What an agent knows of the end of a task's process.

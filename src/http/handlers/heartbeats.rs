@@ -173,6 +173,7 @@ fn process_end(end: ProcessEnd) -> domain::ProcessEnd {
         StoppedBy::Lease => domain::StoppedBy::Lease,
         StoppedBy::Supervisor => domain::StoppedBy::Supervisor,
         StoppedBy::SupervisorLoss => domain::StoppedBy::SupervisorLoss,
+        StoppedBy::Crash => domain::StoppedBy::Crash,
     });
     domain::ProcessEnd {
         allocation: end.allocation_id,
