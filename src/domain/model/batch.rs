@@ -302,6 +302,15 @@ impl BatchJob {
         if self.delayed.len() < DELAYED_MAX { self.spec.tasks - self.next } else { 0 }
     }
 
+    /// Until when it only prefers other machines for its retries, if it does.
+    pub(crate) fn prefers_others_until(&self) -> Option<LogicalTime> {
+        let preferences = self.avoided_by_retries().into_iter();
+        preferences
+            .filter(|(machine, until)| self.faults.avoided.get(*machine) == Some(until))
+            .map(|(_, until)| until)
+            .max()
+    }
+
     /// The machines on which all waiting tasks have failed, each with the end of the wait for another.
     pub(in crate::domain) fn avoided_by_retries(&self) -> Vec<(&TaskManagerId, LogicalTime)> {
         let waiting = self.ready.iter().chain(self.delayed.iter().map(|(_, unit)| unit));
