@@ -16,12 +16,14 @@ fn machine(site: &Site, id: &str) -> Value {
 
 #[test]
 fn a_bad_machine_fails_no_task_for_good_and_stays_avoided_by_the_next_leader() {
-    let site = Site::new(KEYS);
+    let site = Site::new(KEYS).with_all_servers();
     let _agents = ["a", "bad"].map(|id| site.agent_named(id, &[]));
     let script =
-        format!("{FAILS_ON_BAD} && until [ $SLOTKEEPER_TASK_INDEX -lt 8 -o -e $OUT ]; do sleep 0.1; done");
+        format!("{FAILS_ON_BAD} && until [ $SLOTKEEPER_TASK_INDEX -lt 18 -o -e $OUT ]; do sleep 0.1; done");
     site.submit("sweep", "--tasks 24 --retries 1", &script);
-    until("the proof is there", || site.ask(&["jobs", "get", "sweep"])["batch"]["succeeded"] == 8);
+    until("the proof is there", || {
+        site.ask(&["jobs", "get", "sweep"])["batch"]["succeeded"].as_u64() >= Some(16)
+    });
     assert!(site.must("jobs get sweep").contains("`bad` until"));
     site.must("dev kill leader");
     fs::write(site.path("out"), "").unwrap();

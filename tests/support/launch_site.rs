@@ -34,6 +34,7 @@ impl Drop for Owned {
 pub struct Site {
     pub cluster: Owned,
     pub server: String,
+    all_servers: Vec<String>,
     dir: tempfile::TempDir,
 }
 
@@ -56,7 +57,8 @@ impl Site {
              [launchers.sh]\r\ncommand = ['sh', '-c']\r\nenv_allowed = ['OUT']\r\n"
         );
         fs::write(dir.path().join("agent.toml"), file).unwrap();
-        Self { cluster, server, dir }
+        let all_servers = serde_json::from_value(read().unwrap()["servers"].clone()).unwrap();
+        Self { cluster, server, all_servers, dir }
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
@@ -93,6 +95,14 @@ impl Site {
     pub fn run(&self, options: &[&str], script: &str) -> Command {
         let out = format!("OUT={}", self.path("out").display());
         self.cli(&[&["run", "job", "--launcher", "sh", "--env", &out], options, &["--", script]].concat())
+    }
+
+    /// Lets the agent and the commands use every server, so that the first may be killed.
+    pub fn with_all_servers(mut self) -> Self {
+        let file = self.read("agent.toml").replace(&self.server, &self.all_servers.join("', '"));
+        fs::write(self.path("agent.toml"), file).unwrap();
+        self.server = self.all_servers.join(",");
+        self
     }
 
     /// Adds keys to the launcher `sh`.

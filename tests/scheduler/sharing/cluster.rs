@@ -205,6 +205,20 @@ impl Cluster {
             let at = timers.fold(until.min(now.after(limits::TIME_STEP_MAX_MS)), LogicalTime::min);
             self.round(at.max(now.after(1)), vec![Command::ExpireDue]).unwrap();
             self.settle();
+            self.stop_evicted_tasks();
+        }
+    }
+
+    /// As agents do.
+    fn stop_evicted_tasks(&mut self) {
+        let is_evicted = |slot: &AllocationId| {
+            self.state.grant(*slot).is_some_and(|grant| grant.is_stopping && grant.task.is_some())
+        };
+        for slot in self.state.allocations().keys().copied().filter(is_evicted).collect::<Vec<_>>() {
+            let id = self.state.grant(slot).unwrap().task_manager;
+            let epoch = self.state.task_managers().get(&id).unwrap().epoch;
+            self.apply(Command::EndNotHeld { id, epoch, allocations: vec![slot] }).unwrap();
+            self.settle();
         }
     }
 

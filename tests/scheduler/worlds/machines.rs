@@ -147,6 +147,17 @@ fn a_retry_waits_for_another_machine_but_not_for_ever() {
 }
 
 #[test]
+fn a_retry_preempts_nothing_to_get_another_machine() {
+    let mut world = fleet(&[1, 1]);
+    world.preempt(0);
+    world.submit_tasks("typo", "default", 1, 2);
+    world.pass(1);
+    world.start("low", "default", -1, line(1, 1, WorkSpec::default()));
+    world.play("typo", 100, |_, _| Fate::Fails);
+    assert_eq!((world.batch("typo").phase(), world.starts_on("typo", "tm-1")), (BatchPhase::Failed, 0));
+}
+
+#[test]
 fn jobs_that_fail_everywhere_end_at_once_and_take_no_machine() {
     let mut world = fleet(&[2; 4]);
     for id in ["a", "b", "c", "d"] {

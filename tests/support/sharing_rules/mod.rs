@@ -256,6 +256,7 @@ impl Rules {
             let is_explained = self.claims.may_claim(state, &fulfil.job)
                 || self.claims.may_be_delayed(state, &pending.job)
                 || state.now() < self.blocklist_until
+                || avoids_machines(state, &pending.job)
                 || (!is_bound_alike && self.may_be_reserved_against(state, rival));
             if is_explained {
                 self.saw(Case::SkippedGrant);
@@ -408,6 +409,7 @@ impl Rules {
         };
         let is_explained = self.claims.has_request(id)
             || state.now() < self.blocklist_until
+            || avoids_machines(state, id)
             || others().any(|(other, _)| takes_room(other));
         if is_explained {
             return self.saw(Case::SkippedVictims);
@@ -567,11 +569,23 @@ fn room(state: &State, job: &Job, profile: Option<&ResourceProfile>) -> u64 {
     quota.fold(state.indexes().capacity().slots_possible(profile, u32::MAX).into(), u64::min)
 }
 
+/// The rules count the room of all machines.
+fn avoids_machines(state: &State, id: &JobId) -> bool {
+    job_of(state, id).batch.as_ref().is_some_and(|batch| batch.avoided().next().is_some())
+}
+
 /// `state` after these allocations have ended.
 fn without<'a>(state: &State, ending: impl Iterator<Item = &'a AllocationId>) -> State {
-    let release =
-        |id: &AllocationId| Command::Release { job: slot_of(state, *id).job.clone(), allocations: vec![*id] };
-    let commands = ending.map(release).map(|command| KeyedCommand { key: None, command }).collect();
+    // A released task keeps its slot until its agent has stopped it.
+    let end = |slot: &AllocationId| {
+        let Allocation { job, task_manager: id, .. } = slot_of(state, *slot).clone();
+        let epoch = state.task_managers().get(&id).unwrap().epoch;
+        [
+            Command::Release { job, allocations: vec![*slot] },
+            Command::EndNotHeld { id, epoch, allocations: vec![*slot] },
+        ]
+    };
+    let commands = ending.flat_map(end).map(|command| KeyedCommand { key: None, command }).collect();
     let mut after = state.clone();
     after.apply(&Record::Round(Batch { session: state.session(), at: state.now(), commands }));
     after
