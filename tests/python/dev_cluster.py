@@ -6,7 +6,9 @@ import secrets
 import socket
 import subprocess
 import time
+from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 
 from slotkeeper import Client
 
@@ -88,9 +90,10 @@ class SecureCluster(Client):
 
 
 @contextmanager
-def shell_agent(cluster, folder):
-    """Runs the agent `worker`, with four slots and the launcher `sh`."""
-    (folder / "agent.toml").write_text("id = 'worker'\nslots = 4\nwork_dir = 'work'\nlaunchers.sh.command = ['sh', '-c']")
+def shell_agent(cluster: Client, folder: Path, options: str = "") -> Iterator[subprocess.Popen]:
+    """Runs the agent `worker`, with four slots and the launcher `sh`. `options` are more lines of its file."""
+    common = "id = 'worker'\nslots = 4\nwork_dir = 'work'\nlaunchers.sh.command = ['sh', '-c']"
+    (folder / "agent.toml").write_text(f"{common}\n{options}")
     with subprocess.Popen(
         [os.environ["SLOTKEEPER_BIN"], *cluster.options, "agent", "--config", "agent.toml"], cwd=folder
     ) as process:
@@ -98,6 +101,21 @@ def shell_agent(cluster, folder):
             yield process
         finally:
             process.terminate()
+
+
+@contextmanager
+def batch_with_gaps(cluster: Client, folder: Path) -> Iterator[None]:
+    """Runs the batch `job`. Rotation cuts the log of task 0, task 1 has the record of a full disk, and task 2 no log file."""
+    script = """case $SLOTKEEPER_TASK_INDEX in
+        0) for line in $(seq 100); do printf '%099d\\n' $line; done;;
+        1) echo one; ln -s 10@4 ../stdout.log.lost;;
+    esac"""
+    with shell_agent(cluster, folder, "output_file_size = '1KiB'\noutput_files_kept = 1"):
+        cluster.submit("job", "sh", [script], tasks=3)
+        assert cluster.wait("job", timeout=PATIENCE_SECONDS)["status"] == "succeeded"
+        [last] = cluster.attempts("job", task=2)
+        (folder / "work" / last["allocation_id"] / "stdout.log").unlink()
+        yield
 
 
 @contextmanager

@@ -1,6 +1,7 @@
 """Batch jobs through the Python client."""
 
 import os
+from pathlib import Path
 
 import pytest
 from dev_cluster import PATIENCE_SECONDS, dev_cluster, secure_cluster, shell_agent, wait_for
@@ -93,3 +94,20 @@ def test_bad_input_is_refused_before_the_job_is_created(tmp_path):
             cluster.submit("job", "sh", "echo hello")
         assert list(cluster.items("/v1/jobs")) == []
         assert cluster.submit("job", "sh", files=[tmp_path / "full"])["status"] == "waiting"
+
+
+def test_a_task_gets_its_signal_before_the_time_limit_and_is_refused_too_long_a_grace(tmp_path: Path) -> None:
+    with dev_cluster() as cluster, shell_agent(cluster, tmp_path, "launchers.sh.stop_grace_max = '1m'"):
+        script = "trap 'kill $!; exit 7' USR1; sleep 600 & wait"
+        cluster.submit("saves", "sh", [script], max_duration="10m", signal="USR1@595s", stop_grace="1m")
+        cluster.submit("slow", "sh", ["true"], stop_grace="2m")
+        assert cluster.wait("saves", timeout=PATIENCE_SECONDS)["status"] == "failed"
+        assert [ended["exit_code"] for ended in cluster.attempts("saves")] == [7]
+        assert "stop_grace_max" in cluster.wait("slow", timeout=PATIENCE_SECONDS)["failures"][0]["detail"]
+
+
+def test_dropped_records_give_a_warning(monkeypatch: pytest.MonkeyPatch) -> None:
+    client, answers = Client("127.0.0.1:1"), [{"attempts_dropped": 5}, {"items": [{"task": 9}]}]
+    monkeypatch.setattr(client, "request", lambda *_: answers.pop(0))
+    with pytest.warns(UserWarning, match="the 5 oldest attempts"):
+        assert list(client.attempts("job")) == [{"task": 9, "job_id": "job"}]

@@ -2,10 +2,14 @@
 
 import os
 import subprocess
+from pathlib import Path
 
 import pytest
-from dev_cluster import dev_cluster
+from dev_cluster import batch_with_gaps, dev_cluster, shell_agent, wait_for
 from slotkeeper import Refused
+
+# A warning that no test expects is a fault.
+pytestmark = pytest.mark.filterwarnings("error::UserWarning")
 
 
 def test_logs_and_files_arrive_whole(tmp_path):
@@ -26,3 +30,36 @@ def test_logs_and_files_arrive_whole(tmp_path):
                     list(cluster.read_file(process, "../stdout.log"))
             finally:
                 agent.terminate()
+
+
+def test_each_attempt_has_a_record_and_a_log(tmp_path: Path) -> None:
+    script = "echo $SLOTKEEPER_TASK_INDEX.$SLOTKEEPER_ATTEMPT; [ $SLOTKEEPER_ATTEMPT = 2 ] || exit 3"
+    script += "; [ $SLOTKEEPER_TASK_INDEX = 0 ] || exec sleep 600"
+    with dev_cluster() as cluster, shell_agent(cluster, tmp_path):
+        cluster.submit("job", "sh", [script], tasks=2, retries=1)
+        wait_for("three records", lambda: len(list(cluster.attempts("job"))) == 3)
+        first, second = cluster.attempts("job", task=0)
+        assert [(ended["outcome"], ended["exit_code"]) for ended in (first, second)] == [("failed", 3), ("succeeded", 0)]
+        assert b"".join(cluster.logs(first)) == b"0.1\n"
+        assert b"".join(cluster.logs("job", task=0)) == b"0.2\n"
+        wait_for("the running attempt", lambda: b"".join(cluster.logs("job", task=1)) == b"1.2\n")
+        assert [b"".join(cluster.logs("job", task=1, attempt=attempt)) for attempt in (1, 2)] == [b"1.1\n", b"1.2\n"]
+        with pytest.raises(LookupError, match="attempt 3 of task 1"):
+            cluster.logs("job", task=1, attempt=3)
+        for process, choice in [("job", {"attempt": 1}), (second, {"attempt": 1}), (second, {"task": 1})]:
+            with pytest.raises(TypeError, match="either a process"):
+                cluster.logs(process, **choice)
+        cluster.cancel("job")
+
+
+def test_each_gap_in_a_log_gives_a_warning(tmp_path: Path) -> None:
+    with dev_cluster() as cluster, batch_with_gaps(cluster, tmp_path):
+        with pytest.warns(UserWarning) as caught:
+            kept = b"".join(cluster.logs("job", task=0))
+        assert [str(warning.message) for warning in caught] == [f"{10_000 - len(kept)} bytes of output were removed"]
+        assert caught[0].filename == __file__
+        assert b"".join(cluster.logs("job", task=0, tail=1)) == b"%099d\n" % 100
+        with pytest.warns(UserWarning, match="10 bytes of output could not be written"):
+            assert b"".join(cluster.logs("job", task=1)) == b"one\n"
+        with pytest.warns(UserWarning, match="the log is missing"):
+            assert b"".join(cluster.logs("job", task=2)) == b""

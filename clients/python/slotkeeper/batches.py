@@ -23,7 +23,36 @@ class FailedAttempt(TypedDict):
     interrupted: bool
 
 
-class Batch(TypedDict):
+class Attempt(TypedDict):
+    task: int
+    attempt: int
+    allocation_id: str
+    task_manager_id: str
+    outcome: str
+    started_at: str
+    ended_at: str | None
+    cause: str | None
+    exit_code: int | None
+    signal: int | None
+    out_of_memory: bool
+    memory_peak_bytes: int | None
+    left_processes: bool
+
+
+class JobAttempt(Attempt):
+    """With its job, an attempt names a process for `logs`, `files` and `read_file`."""
+
+    job_id: str
+
+
+class OptionalBatchMembers(TypedDict, total=False):
+    avoided: list[dict[str, Any]]
+    unreachable: list[dict[str, Any]]
+    attempts_with_left_processes: int
+    attempts_dropped: int
+
+
+class Batch(OptionalBatchMembers):
     job_id: str
     status: str
     tasks: int
@@ -35,7 +64,11 @@ class Batch(TypedDict):
     failures: list[FailedAttempt]
 
 
-class Task(TypedDict):
+class OptionalTaskMembers(TypedDict, total=False):
+    last_attempt: Attempt
+
+
+class Task(OptionalTaskMembers):
     index: int
     status: str
     attempt: int | None

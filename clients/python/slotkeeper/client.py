@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import time
+import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypedDict, cast
 from urllib.parse import quote, urlencode
 
-from .batches import Batch, Task, is_final, read_inputs
+from .batches import Batch, JobAttempt, Task, is_final, read_inputs
 from .output import Output
 from .transport import Refused, Unavailable
 
@@ -142,10 +143,14 @@ class Client(Output):
         queue: str | None = None,
         priority: int | None = None,
         name: str | None = None,
+        stop_grace: str | None = None,
+        signal: str | None = None,
         **members: object,
     ) -> Batch:
         """Stores a batch, and returns at once. Creates the job unless it is running.
 
+        `stop_grace` is the time between SIGTERM and SIGKILL, such as "2m". `signal`, such as "USR1@90s", goes to the
+        first process so long before `max_duration`, and at the notice of a preemption or drain.
         `members` are those of the request, such as `tasks`, `parallel`, `retries`, `gang` and `profile`.
         An equal batch changes nothing, also after its end, so the call can be repeated after `Unavailable`.
         """
@@ -153,7 +158,9 @@ class Client(Output):
             raise TypeError("`args` and `files` are lists")
         inputs = read_inputs(files)
         launch = {"launcher": launcher, "args": list(args), "env": dict(env or {})}
-        body = {"launch": launch, "on_disconnect": {"keep_for": "10m"}, **members}
+        # Servers of release 0.3 refuse these members, also as null.
+        stop = {member: value for member, value in (("stop_grace", stop_grace), ("signal", signal)) if value is not None}
+        body = {"launch": launch, "on_disconnect": {"keep_for": "10m"}, **stop, **members}
         self._create_unless_running(job_id, queue=queue, priority=priority, name=name)
         if inputs:
             body["files_id"] = self.request("POST", f"{job_path(job_id)}/inputs", {"files": inputs})["files_id"]
@@ -182,6 +189,47 @@ class Client(Output):
     def tasks(self, job_id: str, status: str | None = None) -> Iterator[Task]:
         """The tasks of a batch by their index: all, or those with one status."""
         return self.items(f"{job_path(job_id)}/batch/tasks", **({} if status is None else {"status": status}))
+
+    def attempts(self, job_id: str, task: int | None = None) -> Iterator[JobAttempt]:
+        """The ended attempts of a batch or of one task, in the order of their ends. Warns of dropped records."""
+        if dropped := self.batch(job_id).get("attempts_dropped"):
+            warnings.warn(f"the cluster has dropped the records of the {dropped} oldest attempts", stacklevel=2)
+        return self._records(job_id, task)
+
+    def _records(self, job_id: str, task: int | None) -> Iterator[JobAttempt]:
+        items = self.items(f"{job_path(job_id)}/batch/attempts", **({} if task is None else {"task": str(task)}))
+        return (cast(JobAttempt, {**item, "job_id": job_id}) for item in items)
+
+    def logs(
+        self,
+        process: Mapping[str, Any] | str,
+        *,
+        task: int | None = None,
+        attempt: int | None = None,
+        stderr: bool = False,
+        tail: int | None = None,
+        follow: bool = False,
+    ) -> Iterator[bytes]:
+        """The output in pieces: up to now, or with `follow` up to the end of the process. Warns of each gap.
+
+        In place of a process it takes the id of a batch's job and a `task`, and reads `attempt` or else the newest.
+        Raises `LookupError` if there is no such attempt.
+        """
+        if isinstance(process, str) and task is not None:
+            process = self._attempt(process, task, attempt)
+        elif isinstance(process, str) or task is not None or attempt is not None:
+            raise TypeError("`logs` takes either a process, or a job's id with `task` and perhaps `attempt`")
+        return self._log(process, stderr=stderr, tail=tail, follow=follow)
+
+    def _attempt(self, job_id: str, task: int, attempt: int | None) -> Mapping[str, Any]:
+        # Only the agents list a running attempt, and only the records have one whose machine is gone.
+        known: dict[int, Mapping[str, Any]] = {record["attempt"]: record for record in self._records(job_id, task)}
+        if attempt not in known:
+            known.update((process["task"]["attempt"], process) for process in self.processes(job_id, task=task))
+        wanted = max(known, default=1) if attempt is None else attempt
+        if wanted not in known:
+            raise LookupError(f"no record and no agent has attempt {wanted} of task {task} of job `{job_id}`")
+        return known[wanted]
 
     def wait(self, job_id: str, *, timeout: float | None = None, on_progress: Callable[[Batch], object] | None = None) -> Batch:
         """Returns the batch once it has succeeded, failed or been cancelled. `on_progress` gets each reading.

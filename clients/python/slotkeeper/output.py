@@ -15,7 +15,7 @@ ANSWER_TIMEOUT, LOG_WAIT = 5, 5
 
 
 class Output(Transport):
-    """In these calls, a process is an item of `processes`, or an allocation."""
+    """In these calls, a process is an item of `processes` or `attempts`, or an allocation."""
 
     def processes(self, job_id: str, *, task: int | None = None) -> list[dict[str, Any]]:
         """The launched processes of a job, oldest first. Warns of agents that may have more and do not answer."""
@@ -29,10 +29,7 @@ class Output(Transport):
             after = page.get("next_after")
         return found
 
-    def logs(
-        self, process: Mapping[str, Any], *, stderr: bool = False, tail: int | None = None, follow: bool = False
-    ) -> Iterator[bytes]:
-        """The output in pieces: up to now, or with `follow` up to the end of the process."""
+    def _log(self, process: Mapping[str, Any], *, stderr: bool, tail: int | None, follow: bool) -> Iterator[bytes]:
         options = {"stderr": str(stderr).lower(), "wait": f"{LOG_WAIT if follow else 0}s"}
         piece = self._read(process, "logs", tail=tail, **options)
         size = piece["size"]
@@ -44,6 +41,8 @@ class Output(Transport):
             if piece["ended"] or (not follow and piece["next_offset"] >= min(size, piece["size"])):
                 if lost := piece.get("lost"):
                     warnings.warn(f"{lost['bytes']} bytes of output could not be written", stacklevel=2)
+                if piece.get("file_missing"):
+                    warnings.warn("the log is missing: no process has started, or its file was deleted", stacklevel=2)
                 return
             piece = self._read(process, "logs", offset=piece["next_offset"], **options)
 
