@@ -10,11 +10,19 @@ import { badge, card, choice, empty, filter, heading, percent, rowLimit, table }
 
 /** @type {View<Api.Queue[]>} */
 export const queues = {
-  load: () => list("/v1/queues"),
+  load: async (_, onPartial) => {
+    /** @type {Api.Queue[]} */
+    const all = await list("/v1/queues");
+    // A queue's own count includes batches that have ended.
+    const jobs = new Map();
+    const counted = () => all.map((queue) => ({ ...queue, jobs: jobs.get(queue.name) ?? 0 }));
+    for (const { queue } of await list("/v1/jobs", { ended: "false" }, () => onPartial(counted()))) jobs.set(queue, (jobs.get(queue) ?? 0) + 1);
+    return counted();
+  },
   render: (all, route) => {
-    const [resource, matches] = [route.query.get("resource") ?? "slots", matcher(route)];
+    const [resource, matches] = [route.query.get("resource") ?? mostLimited(all), matcher(route)];
     const named = all.flatMap(({ used, guaranteed, maximum }) => [used, guaranteed, maximum].flatMap((profile) => [...amounts(profile)]));
-    const resources = new Set(["slots", ...named.filter(([, value]) => value > 0).map(([name]) => name)]);
+    const resources = new Set(["slots", resource, ...named.filter(([, value]) => value > 0).map(([name]) => name)]);
     const rows = tree(all, resource).filter((row) => matches(row.path.join(" ")));
     const scale = rows.reduce((most, row) => Math.max(most, row.used, row.guaranteed ?? 0, row.maximum ?? 0), 0);
     const legend = [["c0", "used"], ["c1", "used above the guarantee"], ["guarantee", "guarantee"], ["maximum", "maximum"]];
@@ -35,6 +43,19 @@ export const queues = {
     ];
   },
 };
+
+/**
+ * The resource that most guarantees name, or else most maximums. Slots win a tie.
+ * @param {Api.Queue[]} all
+ */
+function mostLimited(all) {
+  /** @param {Api.Amounts[]} limits */
+  const named = (limits) => limits.flatMap((limit) => [...amounts(limit)].filter(([, value]) => value > 0).map(([resource]) => resource));
+  const guaranteed = named(all.map((queue) => queue.guaranteed));
+  const times = new Map([["slots", 0]]);
+  for (const resource of guaranteed.length > 0 ? guaranteed : named(all.map((queue) => queue.maximum))) times.set(resource, (times.get(resource) ?? 0) + 1);
+  return [...times].sort((a, b) => b[1] - a[1])[0][0];
+}
 
 /**
  * Each queue, followed by its children.
