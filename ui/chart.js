@@ -12,16 +12,17 @@ const GAP_MS = 30000;
  * @param {string} unit
  * @param {Sample[]} samples
  * @param {[keyof Sample, string][]} series keys and labels; the first is filled
- * @param {number} [topMin] the least upper end of the axis
+ * @param {number} [topFixed] the upper end of the axis; higher values are drawn there, and the legend has their size
  */
-export function chart(title, unit, samples, series, topMin = 2) {
+export function chart(title, unit, samples, series, topFixed) {
   const end = samples[samples.length - 1]?.time ?? Date.now();
   const span = Math.max(SPAN_MIN_MS, end - (samples[0]?.time ?? end));
   const measured = series.map(([key, label], index) => ({ key, label, index, values: samples.map((sample) => sample[key]).filter(Number.isFinite) }));
   const shown = measured.filter(({ values }) => values.length > 0);
-  const top = roundUp(Math.max(topMin, ...shown.flatMap(({ values }) => values)));
+  const top = topFixed ?? roundUp(Math.max(2, ...shown.flatMap(({ values }) => values)));
   const lines = shown.map(({ key, index }) => {
-    const runs = unbrokenRuns(samples, key).map((run) => run.map((sample) => [100 - (100 * (end - sample.time)) / span, 100 - (100 * sample[key]) / top]));
+    const runs = unbrokenRuns(samples, key).map((run) =>
+      run.map((sample) => [100 - (100 * (end - sample.time)) / span, Math.max(0, 100 - (100 * sample[key]) / top)]));
     // The repeated first point makes a lone sample a dot.
     const line = runs.map((run) => `M${run[0]}L${run.join("L")}`).join("");
     const area = runs.map((run) => `M${run[0][0]},100L${run.join("L")}V100Z`).join("");
