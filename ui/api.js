@@ -4,6 +4,7 @@ export const TIMEOUT_MS = 15000;
 const WRITE_TRIES = 8;
 /** How long reads wait for the revision of this page's last write. */
 const READ_OWN_WRITE_MS = 10000;
+const RARELY_MS = 10000;
 const TOKEN_KEY = "token";
 
 let lastWrite = { revision: 0, at: -Infinity };
@@ -144,6 +145,29 @@ export async function list(target, query = {}, goOn = () => true) {
     items = items.concat(page.items);
   }
   return items;
+}
+
+/**
+ * For questions that cost the leader or the agents much, or can take long. No view waits for them.
+ * The returned function gives the last answer for `key`, asks again if that is old, and then redraws the page.
+ * @template T
+ * @returns {(key: string, ask: () => Promise<T>) => T | undefined} `ask` must not fail
+ */
+export function rarely() {
+  /** @type {{key: string, dueAt: number, answer?: T}} */
+  let last = { key: "", dueAt: 0 };
+  return (key, ask) => {
+    if (key !== last.key) last = { key, dueAt: 0 };
+    const [asked, began] = [last, performance.now()];
+    if (began >= asked.dueAt && !document.hidden) {
+      asked.dueAt = Infinity;
+      ask().then((answer) => {
+        Object.assign(asked, { answer, dueAt: Math.max(began + RARELY_MS, 2 * performance.now() - began) });
+        dispatchEvent(new Event("redraw"));
+      });
+    }
+    return asked.answer;
+  };
 }
 
 /**

@@ -4,7 +4,7 @@ import { hasStatus, messageOf, send, session, signIn, signOut, sleep } from "./a
 import { byId, h, render } from "./dom.js";
 import { otherReplicas, watchReplica } from "./failover.js";
 import { number, words } from "./format.js";
-import { sample, status } from "./history.js";
+import { currentJobs, sample, status } from "./history.js";
 import { follow, visible } from "./live.js";
 import { currentRoute, href } from "./route.js";
 import { openSearch } from "./search.js";
@@ -176,12 +176,12 @@ function showFrame() {
 
 function sidebar() {
   const { overview, contact, node } = status;
-  const counts = new Map([["fleet", overview?.task_managers.total], ["queues", overview?.queues], ["jobs", overview?.jobs]]);
+  const counts = new Map([["fleet", overview?.task_managers.total], ["queues", overview?.queues], ["jobs", overview && currentJobs(overview)]]);
   const links = SECTIONS.map(({ name, title, icon }, index) =>
     h("a", { href: href(name), "aria-current": name === currentRoute().section && "page", "aria-keyshortcuts": index + 1, title: `Key ${index + 1}` },
       h("svg", { viewBox: "0 0 16 16", "aria-hidden": "true" }, h("path", { d: icon })),
       title,
-      counts.get(name) !== undefined && h("small", {}, number(counts.get(name)))));
+      typeof counts.get(name) === "number" && h("small", {}, number(counts.get(name)))));
   const tone = { connecting: "", live: "good", no_leader: "warn", unreachable: "bad" }[contact];
   return [
     h("button.find", { onclick: openSearch }, "Search", h("kbd", {}, "/")),

@@ -13,6 +13,19 @@ const RESOURCES = new Map([
   ["network_memory", "Network memory"],
 ]);
 
+/* eslint-disable no-control-regex */
+/** Colours and cursor moves; titles and links; short escapes; other control characters but tabs and line ends. */
+const TERMINAL_CODES = /\x1b\[[0-?]*[ -/]*[@-~]|\x1b\][^\x07\x1b\n]*(?:\x07|\x1b\\)|\x1b[ -/]*[0-~]|[\0-\x08\v\f\x0e-\x1f\x7f-\x9f]/g;
+/** The start of such a code at the end of a text. */
+export const UNFINISHED_CODE = /\x1b(?:\[[0-?]{0,64}|\][^\x07\x1b\n]{0,2048}\x1b?|[ -/]?)$/;
+/* eslint-enable no-control-regex */
+
+/**
+ * What a program wrote for a terminal, without the codes that a browser draws as boxes.
+ * @param {string} text
+ */
+export const plain = (text) => text.replace(TERMINAL_CODES, "").replace(/\r\n?/g, "\n");
+
 /** @param {number | null | undefined} value */
 export const number = (value) => (value === null || value === undefined ? "–" : NUMBER.format(value));
 

@@ -15,6 +15,12 @@ export const status = {
   samples: [],
 };
 
+/**
+ * The job of an ended batch stays `running` in the API, for its output.
+ * @param {Api.Overview} overview
+ */
+export const currentJobs = ({ jobs, batches_ended: ended = 0 }) => jobs - ended;
+
 /** @type {{time: number, totals: Map<string, number>} | null} */
 let previous = null;
 let mayReadMetrics = true;

@@ -40,7 +40,8 @@ function results() {
   const wanted = text.toLowerCase();
   const found = state.known.filter(({ name }) => name.toLowerCase().includes(wanted));
   const best = wanted ? found.sort((a, b) => a.name.length - b.name.length) : found;
-  const filters = ["fleet", "jobs"].map((section) => ({ kind: `Filter ${section}`, name: text, target: href(section, "", { q: text }) }));
+  const filters = ["fleet", "jobs"].map((section) =>
+    ({ kind: `Filter ${section}`, name: text, target: href(section, "", { q: text, show: section === "jobs" ? "all" : "" }) }));
   return [...best.slice(0, RESULTS_MAX), ...(text ? filters : [])];
 }
 

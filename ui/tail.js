@@ -1,7 +1,7 @@
 // Follows one log of one process, and keeps its end.
 
 import { ApiError, TIMEOUT_MS, messageOf, path, send, sleep } from "./api.js";
-import { bytes } from "./format.js";
+import { UNFINISHED_CODE, bytes, plain } from "./format.js";
 import { visible } from "./live.js";
 
 const FIRST_LINES = 500;
@@ -9,8 +9,6 @@ const CHARACTERS_MAX = 256 * 1024;
 const PIECES_MAX = 2000;
 const PAUSE_MS = 200;
 const RETRY_MS = 2000;
-// eslint-disable-next-line no-control-regex
-const TERMINAL_CODES = /\x1b\[[0-?]*[ -/]*[@-~]/g;
 
 export class Tail {
   /**
@@ -26,6 +24,10 @@ export class Tail {
     this.pieces = [];
     /** Whether there was output before the first piece. */
     this.isCut = false;
+    /** The output that was asked for, and that the agent no longer had. */
+    this.removedBytes = 0;
+    /** The start of a terminal code that the next piece completes. */
+    this.unfinished = "";
     /** @type {"connecting" | "live" | "retrying" | "ended" | "unavailable"} */
     this.state = "connecting";
     this.error = "";
@@ -76,9 +78,15 @@ export class Tail {
   /** @param {Api.LogPiece} piece */
   take(piece) {
     if (!this.last) this.isCut = piece.offset > 0;
-    else if (piece.offset > this.last.next_offset) this.append(`${this.decoder.decode()}\n[${bytes(piece.offset - this.last.next_offset)} left out]\n`);
+    else if (piece.offset > this.last.next_offset) {
+      this.append(`${this.decoder.decode()}\n[${bytes(piece.offset - this.last.next_offset)} left out]\n`);
+      this.unfinished = "";
+    }
+    this.removedBytes += piece.removed_bytes ?? 0;
     const data = Uint8Array.from(atob(piece.data), (character) => character.charCodeAt(0));
-    this.append(this.decoder.decode(data, { stream: !piece.ended }).replace(TERMINAL_CODES, "").replace(/\r\n?/g, "\n"));
+    const text = this.unfinished + this.decoder.decode(data, { stream: !piece.ended });
+    this.unfinished = piece.ended ? "" : UNFINISHED_CODE.exec(text)?.[0] ?? "";
+    this.append(plain(text.slice(0, text.length - this.unfinished.length)));
     Object.assign(this, { last: piece, state: piece.ended ? "ended" : "live", error: "" });
   }
 

@@ -64,6 +64,9 @@ declare namespace Api {
     slots_allocated: number;
     jobs: number;
     jobs_finished: number;
+    /** A leader of release 0.3 has neither count. */
+    batches_ended?: number;
+    batches_failed?: number;
     pending_requirements: number;
     pending_slots: number;
     queues: number;
@@ -114,6 +117,7 @@ declare namespace Api {
     address: string;
     state: string;
     health: string;
+    problem?: string;
     slots_total: number;
     total_profile: Amounts;
     free_profile: Amounts;
@@ -152,6 +156,25 @@ declare namespace Api {
     ended_at: string | null;
     expires_at: string | null;
     failures: FailedAttempt[];
+    avoided?: { task_manager_id: string; until: string }[];
+    unreachable?: { task_manager_id: string; tasks: number; until: string }[];
+    attempts_with_left_processes: number;
+    attempts_dropped: number;
+  }
+  interface Attempt {
+    task: number;
+    attempt: number;
+    allocation_id: string;
+    task_manager_id: string;
+    outcome: string;
+    started_at: string;
+    ended_at: string | null;
+    cause: string | null;
+    exit_code: number | null;
+    signal: number | null;
+    out_of_memory: boolean;
+    memory_peak_bytes: number | null;
+    left_processes: boolean;
   }
   interface FailedAttempt {
     task: number;
@@ -164,11 +187,29 @@ declare namespace Api {
     interrupted: boolean;
     ended_at: string;
   }
-  interface Task { index: number; status: string; attempt: number | null; task_manager_id: string | null; cause: string | null }
+  interface Task { index: number; status: string; attempt: number | null; cause: string | null; last_attempt?: Attempt }
   interface TaskOfProcess { index: number; attempt: number; batch: boolean }
-  interface Process { allocation_id: string; task_manager_id: string; task?: TaskOfProcess; running?: boolean }
+  interface Process {
+    allocation_id: string;
+    task_manager_id: string;
+    task?: TaskOfProcess;
+    running?: boolean;
+    removed?: boolean;
+    work_removed?: boolean;
+    output_lost?: boolean;
+  }
   interface Processes { items: Process[]; next_after?: number; unreachable: string[]; may_start: boolean }
-  interface LogPiece { data: string; offset: number; next_offset: number; size: number; ended: boolean }
+  interface LogPiece {
+    data: string;
+    offset: number;
+    next_offset: number;
+    size: number;
+    ended: boolean;
+    removed_bytes?: number;
+    lost?: { bytes: number; first_offset: number };
+    file_missing?: boolean;
+    other_stream_has_output?: boolean;
+  }
   interface SlotSize { cpu_cores: number; memory_bytes: number }
   interface UsageGroup { requirement: string | null; slots: number; granted: SlotSize; mean: SlotSize; highest: SlotSize; hint: SlotSize | null }
   interface Requirement {

@@ -1,7 +1,7 @@
 // The parts that several views share.
 
 import { h } from "./dom.js";
-import { number, words } from "./format.js";
+import { number, plain, words } from "./format.js";
 import { href, setQuery } from "./route.js";
 
 const ROWS = 100;
@@ -11,8 +11,9 @@ const ROWS_MAX = 5000;
 const TONES = [
   ["good", ["active", "running", "leader", "healthy", "succeeded", "live", "stable"]],
   ["warn", ["cordoned", "draining", "pending", "suspect", "flapping", "candidate", "stopped", "requested", "starting", "stopping", "waiting", "retrying",
-    "preparing", "saving", "switching", "deploying"]],
-  ["bad", ["lost", "unreachable", "start_failed", "task_manager_lost", "slot_stuck", "failed", "unavailable", "restarting", "rolled_back"]],
+    "preparing", "saving", "switching", "deploying", "interrupted", "quarantined"]],
+  ["bad", ["lost", "unreachable", "start_failed", "task_manager_lost", "slot_stuck", "failed", "unavailable", "restarting", "rolled_back", "unhealthy",
+    "never_fits"]],
 ];
 
 /**
@@ -28,7 +29,17 @@ export function badge(state, tone = TONES.find(([, states]) => states.includes(s
  * A text of the server, which puts names in backticks.
  * @param {string} text
  */
-export const sentence = (text) => text.split("`").map((part, index) => (index % 2 === 1 ? h("code", {}, part) : part));
+export const sentence = (text) => plain(text).split("`").map((part, index) => (index % 2 === 1 ? h("code", {}, part) : part));
+
+/**
+ * Why a process ended, and the end of its stderr.
+ * @param {string | null | undefined} detail
+ * @param {{stderr_tail?: string} | null | undefined} exit
+ */
+export const endDetail = (detail, exit) => [detail && plain(detail), exit?.stderr_tail && h("pre", {}, plain(exit.stderr_tail))];
+
+/** @param {Child[]} text */
+export const warning = (...text) => h("p.notice.warn", {}, text);
 
 /**
  * A link to an object.

@@ -1,11 +1,16 @@
 """Batches and logs in the dashboard."""
 
 import re
+import shutil
 import signal
+from pathlib import Path
 
-from dev_cluster import PATIENCE_SECONDS, secure_cluster, shell_agent, wait_for
-from playwright.sync_api import expect
+from dev_cluster import PATIENCE_SECONDS, DevCluster, batch_with_gaps, dev_cluster, secure_cluster, shell_agent, wait_for
+from playwright.sync_api import Page, Route, expect
 from test_dashboard import MARKUP, row, visit
+
+DATE, DURATION, SIZE = (re.compile(text) for text in (r"\d{4}, \d\d:\d\d:\d\d$", r"^\d+ (s|min)$", r"^[\d.]+ [KM]iB$"))
+NONE = "\N{EN DASH}"
 
 
 def card(page, title):
@@ -29,10 +34,10 @@ def echo(cluster, folder):
 
 def test_a_batch_shows_its_progress_tasks_and_failures(page, cluster, tmp_path):
     cluster.submit("sweep", "sh", ['[ $SLOTKEEPER_TASK_INDEX != 7 ] || { echo "$0" >&2; exit 3; }', MARKUP], tasks=23, retries=1)
-    main = visit(page, cluster.servers[0], "jobs")
-    expect(row(page, "sweep").locator(".badge")).to_have_text("waiting")
+    main = visit(page, cluster.servers[0], "jobs?show=all")
+    expect(row(page, "sweep").locator(".badge")).to_have_text("never fits")
     with shell_agent(cluster, tmp_path):
-        expect(row(page, "sweep")).to_contain_text("failed22 of 23 succeeded")
+        expect(row(page, "sweep")).to_contain_text("failed22 of 23 succeeded, 1 failed")
     page.get_by_role("link", name="sweep").click()
     expect(page.get_by_role("progressbar")).to_have_attribute("aria-valuenow", "23")
     expect(card(page, "Batch").get_by_role("listitem")).to_have_text(["22 succeeded", "1 failed"])
@@ -58,7 +63,8 @@ def test_the_largest_batch_shows_its_real_use_and_filters_all_tasks(page, cluste
     cluster.report_usage(slot, epoch, cpu_cores=0.5, memory_bytes=3 << 20)
     visit(page, cluster.members("follower")[0]["api_addr"], "jobs/sweep?status=running")
     expect(card(page, "Real use")).to_contain_text("0.5 cores · 3 MiB")
-    expect(card(page, "Tasks").get_by_role("cell")).to_have_text(["0", "running", "1", "tm-1", "\N{EN DASH}", "Logs"])
+    cells = ["0", "running", "1", "tm-1", DATE, DURATION, NONE, NONE, NONE, "Logs"]
+    expect(card(page, "Tasks").get_by_role("cell")).to_have_text(cells)
     expect(page.get_by_role("link", name="Next page")).to_have_count(0)
     cluster.cancel("sweep")
     expect(card(page, "Batch").get_by_role("listitem")).to_have_text(["100,000 cancelled"])
@@ -113,8 +119,11 @@ def test_a_live_log_continues_after_a_leader_kill_and_a_silent_agent(page, clust
             expect(page.get_by_role("alert")).to_contain_text("worker")
         finally:
             agent.send_signal(signal.SIGCONT)
-        write(b"three\n")
+        # This piece ends within a colour code.
+        write(b"\x1b]0;title\x07\x1b(Bthree\x08\x1b[3")
         expect(log).to_have_text("one € two three")
+        write(b"1m four\n")
+        expect(log).to_have_text("one € two three four")
         expect(page.get_by_role("alert")).to_have_count(0)
 
 
@@ -132,3 +141,121 @@ def test_a_long_log_keeps_its_end_and_the_readers_place(page, cluster, tmp_path)
         write(b"later\n")
         expect(log).to_contain_text("later")
         assert log.evaluate("log => log.scrollTop") == 0
+
+
+def test_a_batch_is_current_until_it_ends_and_failed_ones_are_counted(page: Page, cluster: DevCluster, tmp_path: Path) -> None:
+    with shell_agent(cluster, tmp_path):
+        for job, script in [("good", "true"), ("bad", "false"), ("long", "exec sleep 600")]:
+            cluster.submit(job, "sh", [script])
+        main = visit(page, cluster.servers[0], "cluster")
+        expect(main.locator(".tile").filter(has_text="Current jobs")).to_have_text("Current jobs12 ended")
+        expect(page.locator("nav a").filter(has_text="Jobs")).to_have_text("Jobs1")
+        failed, names = main.locator(".tile").filter(has_text="Failed batches"), main.locator("td:first-child")
+        expect(failed.locator("strong")).to_have_text("1")
+        failed.click()
+        expect(names).to_have_text(["bad"])
+        for label, jobs in [("Current", ["long"]), ("Ended", ["bad", "good"]), ("All", ["long", "bad", "good"])]:
+            page.get_by_role("button", name=label).click()
+            expect(names).to_have_text(jobs)
+        page.keyboard.press("3")
+        expect(row(page, "default").get_by_role("link")).to_have_text("1")
+        cluster.cancel("long")
+        visit(page, cluster.servers[0], "jobs?q=good")
+        page.get_by_role("link", name="Show ended jobs too").click()
+        expect(names).to_have_text(["good"])
+
+
+def test_a_job_that_never_fits_is_told_from_one_that_waits(page: Page, cluster: DevCluster) -> None:
+    cluster.register("tm-1", 2)
+    cluster.put_job("holder")
+    cluster.allocate("holder", 2)
+    for job, slots in [("small", 2), ("large", 30)]:
+        cluster.put_job(job)
+        cluster.declare(job, 1, [{"name": "work", "min": slots, "desired": slots}])
+    main = visit(page, cluster.servers[0], "jobs")
+    expect(main.locator("td .badge")).to_have_text(["never fits", "waiting", "running"])
+    page.get_by_role("link", name="large").click()
+    expect(main.locator("h1 .badge")).to_have_text("never fits")
+    page.keyboard.press("1")
+    plot = main.locator(".chart").filter(has_text="Utilisation")
+    expect(plot.get_by_role("listitem")).to_have_text(["Held100", "Missing1.6K"])
+    expect(plot.locator(".y span")).to_have_text(["100", "50", "0"])
+    expect(plot.locator(".line.c1")).to_have_attribute("d", re.compile(r",0$"))
+
+
+def test_a_task_shows_each_attempt_with_its_log(page: Page, cluster: DevCluster, tmp_path: Path) -> None:
+    script = f"""echo out $SLOTKEEPER_ATTEMPT
+    case $SLOTKEEPER_ATTEMPT in
+        1) printf '\\033[31mred\\033[0m' >&2; sleep 600 & exit 3;;
+        2) until [ -e {tmp_path}/go ]; do sleep 0.1; done;;
+    esac"""
+    with shell_agent(cluster, tmp_path):
+        cluster.submit("job", "sh", [script], retries=1)
+        visit(page, cluster.servers[0], "jobs/job")
+        card(page, "Tasks").get_by_role("link", name="0", exact=True).click()
+        attempts, left = card(page, "Attempts of task 0"), "left processes behind, which were killed"
+        first = ["1", "failed", "worker", DATE, DURATION, "3", SIZE, f"exited; {left}", "Logs"]
+        second = ["2", "running", "worker", DATE, DURATION, NONE, NONE, NONE, "Logs"]
+        expect(attempts.get_by_role("cell")).to_have_text(second + first)
+        expect(card(page, "Batch").locator(".notice")).to_have_text(f"1 attempt {left}. Their output may be cut off.")
+        for title in ["Latest attempts", "Recently ended"]:
+            expect(card(page, title).locator("pre")).to_have_text("red")
+        (tmp_path / "go").touch()
+        ended = ["0", "succeeded", "2", "worker", DATE, DURATION, "0", SIZE, NONE, "Logs"]
+        expect(card(page, "Tasks").get_by_role("cell")).to_have_text(ended)
+        attempts.get_by_role("link", name="Logs").last.click()
+        expect(page.get_by_role("log")).to_have_text("out 1")
+
+
+def test_a_batch_names_the_machine_that_it_avoids(page: Page, cluster: DevCluster) -> None:
+    cluster.register("sound", 1, launchers=["sh"])
+    epoch = cluster.register("faulty", 3, launchers=["sh"])
+    cluster.submit("job", "sh", tasks=10, retries=2)
+    wait_for("four slots", lambda: len(cluster.allocations("job")) == 4)
+    slots = [slot for slot in cluster.allocations("job") if slot["task_manager_id"] == "faulty"]
+    notices = visit(page, cluster.servers[0], "jobs/job").locator(".notice")
+    exited = [{"allocation_id": slot["allocation_id"], "exit": {"code": 1}} for slot in slots]
+    cluster.request("POST", "/v1/task-managers/faulty/confirm", {"epoch": epoch, "exited": exited})
+    expect(notices.filter(has_text="Avoids")).to_have_text(re.compile(r"Avoids faulty until .*\d, because tasks have failed"))
+
+
+def test_a_batch_names_the_lost_machine_that_it_waits_for_and_its_dropped_records(page: Page) -> None:
+    def drop_records(route: Route) -> None:
+        # A cluster drops records only after two million attempts.
+        route.fulfill(json={**route.fetch().json(), "attempts_dropped": 1200})
+
+    with dev_cluster(heartbeat_timeout="5s") as cluster:
+        cluster.submit("job", "sh", tasks=2, gang=True)
+        cluster.register("tm-1", launchers=["sh"])
+        page.route("**/batch?*", drop_records)
+        notices = visit(page, cluster.servers[0], "jobs/job").locator(".notice")
+        expect(notices.filter(has_text="dropped")).to_contain_text("1,200 attempts")
+        page.unroute_all(behavior="wait")
+        wait = notices.filter(has_text="Waits for")
+        expect(wait).to_have_text(re.compile(r"tm-1 until .*\d: .* 2 tasks.* slotkeeper task-managers remove tm-1 ends the wait"))
+        cluster.request("DELETE", "/v1/task-managers/tm-1")
+        expect(wait).to_have_count(0)
+
+
+def test_a_batch_and_its_logs_name_each_gap(page: Page, cluster: DevCluster, tmp_path: Path) -> None:
+    with batch_with_gaps(cluster, tmp_path):
+        for task, gap in enumerate(["Rotation has removed", "10 B of stdout could not be written", "file of stdout is missing"]):
+            main = visit(page, cluster.servers[0], f"logs/job?task={task}")
+            expect(main.locator(".notice")).to_contain_text(gap)
+            expect(main).not_to_contain_text("wrote nothing")
+        visit(page, cluster.servers[0], "jobs/job")
+        expect(main.locator(".notice")).to_have_text("Some output could not be written: task 1.")
+    expect(main.locator(".notice").first).to_contain_text("No agent has the output of at least 3 tasks")
+
+
+def test_an_earlier_attempt_does_not_pass_for_one_whose_files_are_gone(page: Page, cluster: DevCluster, tmp_path: Path) -> None:
+    with shell_agent(cluster, tmp_path):
+        cluster.submit("job", "sh", ["echo out; [ $SLOTKEEPER_ATTEMPT = 2 ]"], retries=1)
+        cluster.wait("job", timeout=PATIENCE_SECONDS)
+    _, newest = cluster.attempts("job")
+    shutil.rmtree(tmp_path / "work" / newest["allocation_id"])
+    with shell_agent(cluster, tmp_path):
+        wait_for("the earlier attempt", lambda: cluster.request("GET", "/v1/jobs/job/processes")["items"])
+        main = visit(page, cluster.servers[0], "logs/job")
+        expect(main.locator("h1 .badge")).to_have_text("unavailable")
+        expect(page.get_by_label("Process")).to_have_value(newest["allocation_id"])

@@ -89,6 +89,28 @@ def test_the_kept_work_of_a_lost_task_manager_is_unreachable(page: Page) -> None
         expect(row(page, "tm-1").locator(".badge")).to_have_text("unreachable")
 
 
+def test_an_unhealthy_task_manager_shows_why(page: Page, cluster: DevCluster) -> None:
+    cluster.register("tm-1", problem=f"no disk {MARKUP}", labels={"gpu.restricted": "false"})
+    cluster.register("tm-2")
+    main = visit(page, cluster.servers[0], "fleet?q=unhealthy")
+    expect(page.locator("#notices")).to_contain_text("task manager unhealthy")
+    expect(main.locator(".machine")).to_contain_text(f"tm-1unhealthyno disk {MARKUP}")
+    main.locator(".machine").click()
+    expect(main.locator("h1 .badge.bad")).to_have_text("unhealthy")
+    expect(main.locator(".notice")).to_contain_text(f"no disk {MARKUP}; it gets no new work")
+    expect(main).to_contain_text("GPU accessnot restricted")
+    expect(page.locator("#page").locator("img, script")).to_have_count(0)
+
+
+def test_queues_open_on_the_resource_of_their_guarantees(page: Page, cluster: DevCluster) -> None:
+    cluster.request("PUT", "/v1/queues/red", {"guaranteed": {"cpu_cores": 4}, "maximum": {"slots": 9}})
+    main = visit(page, cluster.servers[0], "queues")
+    expect(main.get_by_role("button", pressed=True)).to_have_text("CPU cores")
+    expect(row(page, "red").get_by_role("cell").nth(3)).to_have_text("4")
+    page.get_by_role("button", name="Slots").click()
+    expect(row(page, "red").get_by_role("cell").nth(4)).to_have_text("9")
+
+
 def test_writes_need_a_confirmation(page, cluster):
     cluster.register("host:1")
     cluster.put_job("job")

@@ -1,15 +1,29 @@
-// The parts of a job's view that show its batch: progress, failed attempts and tasks.
+// The parts of a job's view that show its batch: progress, gaps, attempts and tasks.
 
-import { read } from "../api.js";
+import { list, messageOf, path, rarely, read, send } from "../api.js";
 import { h } from "../dom.js";
-import { count, date, duration, number } from "../format.js";
+import { bytes, count, date, duration, number, plain, words } from "../format.js";
 import { href } from "../route.js";
-import { badge, card, choice, empty, facts, link, logLink, percent, rowLimit, table } from "../widgets.js";
+import { badge, card, choice, empty, endDetail, facts, link, logLink, percent, rowLimit, table, warning } from "../widgets.js";
 
 const TASKS_PER_PAGE = 20;
+/** The agents are asked for the gaps of so many processes. */
+const PROCESSES_MAX = 5000;
+const TASKS_NAMED_MAX = 20;
+const LEFT_BEHIND = "left processes behind, which were killed";
 const STATUSES = /** @type {const} */ (["succeeded", "failed", "cancelled", "running", "waiting"]);
 
-/** @typedef {{batch: Api.Batch, tasks: Api.Task[], next?: string}} BatchData */
+/** @type {["removed" | "work_removed" | "output_lost", string][]} */
+const GAPS = [
+  ["removed", "The output and the results were removed for lack of space"],
+  ["work_removed", "The results are gone, usually for lack of space"],
+  ["output_lost", "Some output could not be written"],
+];
+
+/** @typedef {{batch: Api.Batch, tasks: Api.Task[], next?: string, opened: {task: string, attempts: Api.Attempt[]} | null}} BatchData */
+
+/** @type {ReturnType<typeof rarely<string[]>>} */
+const lookedAt = rarely();
 
 /**
  * @param {string} job the job's path
@@ -27,7 +41,75 @@ export async function loadBatch(job, query) {
     tasks.push(...page.items);
     next = page.next_cursor;
   } while (next && tasks.length < TASKS_PER_PAGE);
-  return { batch, tasks, next };
+  const task = query.get("task");
+  return { batch, tasks, next, opened: task ? { task, attempts: await loadAttempts(job, task) } : null };
+}
+
+/**
+ * The records have only attempts that ended. They are read last, so that one that ends meanwhile is in either list.
+ * @param {string} job the job's path
+ * @param {string} task
+ */
+async function loadAttempts(job, task) {
+  const index = Number(task);
+  /** @type {Api.Task[]} */
+  const running = await list(`${job}/batch/tasks`, { status: "running" }, (items) => items.every((item) => item.index < index));
+  const newest = running.find((item) => item.index === index)?.last_attempt;
+  /** @type {Api.Attempt[]} */
+  const ended = await list(`${job}/batch/attempts`, { task });
+  return newest && !ended.some((attempt) => attempt.allocation_id === newest.allocation_id) ? [...ended, newest] : ended;
+}
+
+/**
+ * Asks the agents what is gone of the newest attempt of each task.
+ * @param {string} id
+ * @param {Api.Batch} batch
+ * @returns {Promise<string[]>}
+ */
+async function findGaps(id, batch) {
+  /** @type {Api.Process[]} */
+  const processes = [];
+  const unreachable = new Set();
+  /** @type {number | undefined} */
+  let after = 0;
+  while (after !== undefined && processes.length < PROCESSES_MAX) {
+    /** @type {Api.Processes} */
+    const page = await (await send(path`/v1/jobs/${id}/processes?after=${String(after)}`)).json();
+    processes.push(...page.items);
+    for (const agent of page.unreachable) unreachable.add(agent);
+    after = page.next_after;
+  }
+  const newest = [...new Map(processes.map((process) => [process.task?.index ?? 0, process]))].sort((a, b) => a[0] - b[0]);
+  const gaps = GAPS.flatMap(([member, text]) => {
+    const tasks = newest.filter(([, process]) => process[member]).map(([index]) => index);
+    const rest = tasks.length > TASKS_NAMED_MAX ? ` and ${number(tasks.length - TASKS_NAMED_MAX)} more` : "";
+    return tasks.length > 0 ? [`${text}: ${tasks.length > 1 ? "tasks" : "task"} ${tasks.slice(0, TASKS_NAMED_MAX).join(", ")}${rest}.`] : [];
+  });
+  const absent = batch.succeeded + batch.failed - newest.length;
+  if (after !== undefined) gaps.push(`Only the first ${number(processes.length)} processes were checked for missing output.`);
+  else if (absent > 0) gaps.push(`No agent has the output of at least ${count(absent, "task")}: no process started, or the machine or its files are gone.`);
+  if (unreachable.size > 0) gaps.push(`These agents may have output, and do not answer: ${[...unreachable].join(", ")}.`);
+  return gaps;
+}
+
+/**
+ * @param {Api.Batch} batch
+ * @param {Api.Job} job
+ */
+function warnings(batch, { job_id: id, state, created_at: created }) {
+  const { unreachable = [], avoided = [], attempts_with_left_processes: left, attempts_dropped: dropped } = batch;
+  const hasOutput = state === "running" && batch.waiting < batch.tasks;
+  const gaps = hasOutput && lookedAt(`${id} ${created} ${batch.ended_at}`, () =>
+    findGaps(id, batch).catch((error) => [`It is not known whether output is missing: ${messageOf(error)}`]));
+  return [
+    unreachable.map(({ task_manager_id: machine, tasks, until }) =>
+      warning("Waits for ", link("fleet", machine), ` until ${date(until)}: it is lost, and may still run ${count(tasks, "task")}. If it is off, `,
+        h("code", {}, `slotkeeper task-managers remove ${machine}`), " ends the wait.")),
+    avoided.map(({ task_manager_id: machine, until }) => warning("Avoids ", link("fleet", machine), ` until ${date(until)}, because tasks have failed there.`)),
+    left > 0 && warning(`${count(left, "attempt")} ${LEFT_BEHIND}. Their output may be cut off.`),
+    dropped > 0 && warning(`The cluster has dropped the oldest records: ${count(dropped, "attempt")}.`),
+    gaps && gaps.map((gap) => warning(gap)),
+  ];
 }
 
 /** @param {Api.Progress} progress */
@@ -37,8 +119,11 @@ export function progressBar(progress) {
     STATUSES.map((status) => h("i", { class: status, style: { width: percent(progress[status], progress.tasks) } })));
 }
 
-/** @param {Api.Batch} batch */
-export function progressCard(batch) {
+/**
+ * @param {Api.Batch} batch
+ * @param {Api.Job} job
+ */
+export function progressCard(batch, job) {
   const { launch, submitted_at: submitted, ended_at: ended, expires_at: expires } = batch;
   return card(`${batch.gang ? "Gang" : "Batch"} of ${count(batch.tasks, "task")}`,
     progressBar(batch),
@@ -51,7 +136,8 @@ export function progressCard(batch) {
       ["Submitted", date(submitted)],
       ["Ended", ended && `${date(ended)}, after ${duration(Date.parse(ended) - Date.parse(submitted))}`],
       ["Kept until", expires && date(expires)],
-    ]));
+    ]),
+    warnings(batch, job));
 }
 
 /**
@@ -60,21 +146,74 @@ export function progressCard(batch) {
  */
 export function failuresCard({ failures }, route) {
   return failures.length > 0 && card("Latest attempts that did not succeed", table([
-    ["Task", (failure) => failure.task],
+    ["Task", (failure) => taskLink(failure.task, route)],
     ["Attempt", (failure) => failure.attempt],
     ["Ended", (failure) => date(failure.ended_at), "nowrap"],
     ["TaskManager", (failure) => link("fleet", failure.task_manager_id)],
     ["Cause", ({ cause, interrupted }) => [badge(cause, interrupted ? "warn" : "bad"), interrupted && h("small", {}, " uses no retry")]],
-    ["Detail", ({ detail, exit }) => [detail, exit?.stderr_tail && h("pre", {}, exit.stderr_tail)]],
+    ["Detail", ({ detail, exit }) => endDetail(detail, exit)],
     ["Output", (failure) => logLink(route.id, failure, failure.task), "action"],
   ], [...failures].reverse(), rowLimit(route, 5)));
+}
+
+/**
+ * @param {number} task
+ * @param {Route} route
+ */
+function taskLink(task, { id, query }) {
+  return h("a", { href: href("jobs", id, { ...Object.fromEntries(query), task: String(task) }), title: `Attempts of task ${task}` }, task);
+}
+
+/** @param {Api.Attempt} attempt */
+function causeOf({ outcome, cause, out_of_memory: isOutOfMemory, left_processes: hasLeft }) {
+  const end = isOutOfMemory ? "out of memory" : outcome !== "succeeded" && cause && words(cause);
+  return [end, hasLeft && LEFT_BEHIND].filter(Boolean).join("; ");
+}
+
+/** @type {Column<Api.Attempt>[]} */
+const attemptColumns = [
+  ["TaskManager", (attempt) => link("fleet", attempt.task_manager_id)],
+  ["Started", (attempt) => date(attempt.started_at), "nowrap"],
+  ["Duration", ({ started_at: start, ended_at: end }) => duration((end ? Date.parse(end) : Date.now()) - Date.parse(start)), "number"],
+  ["Exit", ({ exit_code: code, signal }) => code ?? (signal === null ? "–" : `signal ${signal}`), "number"],
+  ["Peak memory", ({ memory_peak_bytes: peak }) => (peak === null ? "–" : bytes(peak)), "number"],
+];
+
+/** @type {Column<Api.Task>[]} */
+const newestAttemptColumns = attemptColumns.map(([title, cell, style]) => [title, ({ last_attempt: last }) => (last ? cell(last) : "–"), style]);
+
+/** The attempts that the page has last scrolled to. */
+let scrolledTo = "";
+
+/**
+ * @param {BatchData} data
+ * @param {Route} route
+ */
+export function attemptsCard({ batch, opened }, { id, query }) {
+  const shown = opened ? `${id} ${opened.task}` : "";
+  const isNew = shown !== scrolledTo;
+  scrolledTo = shown;
+  if (!opened) return null;
+  /** @param {HTMLElement} element the link that opens the card can be far below it */
+  const ref = (element) => isNew && element.scrollIntoView({ block: "center" });
+  const close = h("a", { href: href("jobs", id, { ...Object.fromEntries(query), task: "" }), ref }, "Close");
+  return card([`Attempts of task ${opened.task}`, close],
+    opened.attempts.length === 0 ? empty("No attempts", batch.attempts_dropped > 0 ? "None has started, or the records were dropped." : "None is on record.")
+      : table([
+        ["Attempt", (attempt) => attempt.attempt],
+        ["Outcome", (attempt) => badge(attempt.outcome)],
+        ...attemptColumns,
+        ["Cause", (attempt) => causeOf(attempt) || "–"],
+        ["Output", (attempt) => logLink(id, attempt, attempt.task), "action"],
+      ], [...opened.attempts].reverse()));
 }
 
 /**
  * @param {BatchData} data
  * @param {Route} route
  */
-export function tasksCard({ tasks, next }, { id, query }) {
+export function tasksCard({ tasks, next }, route) {
+  const { id, query } = route;
   /** @type {(label: string, cursor: string) => Tree} */
   const pageLink = (label, cursor) => h("a.button", { href: href("jobs", id, { ...Object.fromEntries(query), cursor }) }, label);
   /** @type {[string, string][]} */
@@ -82,11 +221,11 @@ export function tasksCard({ tasks, next }, { id, query }) {
   return card("Tasks",
     h("div.controls", {}, choice("status", query.get("status") ?? "", [["", "All"], ...options], { cursor: "" })),
     tasks.length === 0 ? empty(query.has("cursor") ? "No more tasks" : "No tasks", "None matches the filter.") : table([
-      ["Task", (task) => task.index],
+      ["Task", (task) => taskLink(task.index, route)],
       ["Status", (task) => badge(task.status)],
-      ["Attempt", (task) => number(task.attempt)],
-      ["TaskManager", (task) => (task.task_manager_id ? link("fleet", task.task_manager_id) : "–")],
-      ["Cause", (task) => task.cause ?? "–"],
+      ["Attempt", (task) => number(task.last_attempt?.attempt ?? task.attempt)],
+      ...newestAttemptColumns,
+      ["Cause", ({ cause, last_attempt: last }) => (cause ? plain(cause) : last && causeOf(last)) || "–"],
       ["Output", (task) => h("a", { href: href("logs", id, { task: String(task.index) }) }, "Logs"), "action"],
     ], tasks),
     (query.has("cursor") || next) && h("p.more", {}, query.has("cursor") && pageLink("First page", ""), next && pageLink("Next page", next)));

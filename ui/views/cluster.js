@@ -4,7 +4,7 @@ import { read } from "../api.js";
 import { chart } from "../chart.js";
 import { h } from "../dom.js";
 import { count, number } from "../format.js";
-import { status } from "../history.js";
+import { currentJobs, status } from "../history.js";
 import { stream } from "../live.js";
 import { href } from "../route.js";
 import { badge, card, heading, meter, table, tile } from "../widgets.js";
@@ -30,13 +30,15 @@ export const cluster = {
 };
 
 /** @param {Api.Overview} overview */
-function tiles({ task_managers: taskManagers, slots_total: total, slots_allocated: held, ...overview }) {
+function tiles(overview) {
+  const { task_managers: taskManagers, slots_total: total, slots_allocated: held, batches_ended: ended = 0 } = overview;
   const states = Object.entries(taskManagers).filter(([state, amount]) => state !== "total" && amount > 0);
   const byState = states.map(([state, amount]) => `${number(amount)} ${state}`).join(" · ");
   return [
     tile("Slots held", [number(held), h("span", {}, ` of ${number(total)}`)], meter(held, total), href("fleet")),
     tile("TaskManagers", number(taskManagers.total), byState || "none registered", href("fleet")),
-    tile("Running jobs", number(overview.jobs), `${number(overview.jobs_finished)} finished`, href("jobs")),
+    tile("Current jobs", number(currentJobs(overview)), `${number(overview.jobs_finished + ended)} ended`, href("jobs")),
+    tile("Failed batches", number(overview.batches_failed), `of ${number(ended)} ended and kept`, href("jobs", "", { show: "failed" })),
     tile("Missing slots", number(overview.pending_slots), `in ${count(overview.pending_requirements, "requirement")}`, href("jobs", "", { show: "waiting" })),
   ];
 }

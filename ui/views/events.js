@@ -1,7 +1,7 @@
 // The newest events.
 
 import { h } from "../dom.js";
-import { clock, date, words } from "../format.js";
+import { clock, date, plain, words } from "../format.js";
 import { stream } from "../live.js";
 import { matcher } from "../route.js";
 import { card, chips, choice, empty, filter, heading, link, rowLimit, table } from "../widgets.js";
@@ -51,5 +51,5 @@ function searchText(event) {
 /** @param {Api.Event} event */
 function details(event) {
   const members = Object.entries(event).filter(([name]) => !OWN_COLUMNS.includes(name));
-  return Object.fromEntries(members.map(([name, value]) => [name, typeof value === "string" ? value : JSON.stringify(value)]));
+  return Object.fromEntries(members.map(([name, value]) => [name, typeof value === "string" ? plain(value) : JSON.stringify(value)]));
 }

@@ -2,11 +2,12 @@
 
 import { list } from "../api.js";
 import { h } from "../dom.js";
-import { count, number } from "../format.js";
+import { count, number, plain } from "../format.js";
 import { CARD_SLOTS_MAX, assignColours, colourOf, fleetMap, slotGrid } from "../grid.js";
 import { status } from "../history.js";
 import { href, matcher, setQuery } from "../route.js";
 import { badge, card, choice, empty, filter, heading, more, rowLimit } from "../widgets.js";
+import { healthOf } from "./task-manager.js";
 
 /** Cards in the first view. A larger fleet also gets the map. */
 const CARDS = 60;
@@ -54,8 +55,9 @@ async function queuesByJob() {
  * @param {Api.TaskManager} taskManager
  * @param {(allocation: Api.Allocation) => string} holderOf
  */
-function searchText({ task_manager_id: id, state, health, address, labels, allocations }, holderOf) {
-  return [id, state, health, address, ...Object.entries(labels).map((label) => label.join("=")), ...allocations.map(holderOf)].join(" ");
+function searchText(taskManager, holderOf) {
+  const { task_manager_id: id, state, address, labels, allocations } = taskManager;
+  return [id, state, healthOf(taskManager), address, ...Object.entries(labels).map((label) => label.join("=")), ...allocations.map(holderOf)].join(" ");
 }
 
 /**
@@ -79,10 +81,11 @@ function legend(largest, held, hasMap) {
  * @param {(allocation: Api.Allocation) => string} holderOf
  */
 function taskManagerCard(taskManager, holderOf) {
-  const { task_manager_id: id, state, health, labels, allocations, slots_total: total } = taskManager;
-  const condition = state === "active" ? health : state;
+  const { task_manager_id: id, state, problem, labels, allocations, slots_total: total } = taskManager;
+  const condition = state === "active" ? healthOf(taskManager) : state;
   return h("a.machine", { href: href("fleet", id), class: state },
     h("span.name", {}, h("b", { title: id }, id), condition === "healthy" ? h("small", {}, `${allocations.length}/${total}`) : badge(condition)),
     slotGrid(taskManager, holderOf, CARD_SLOTS_MAX),
+    problem && h("span.problem", { title: plain(problem) }, plain(problem)),
     h("small", {}, Object.entries(labels).map((label) => label.join("=")).join(" · ")));
 }

@@ -5,9 +5,9 @@ import { h } from "../dom.js";
 import { flinkCluster, webUiButton } from "../flink.js";
 import { bytes, count, date, number, profileText, words } from "../format.js";
 import { href, matcher } from "../route.js";
-import { badge, card, empty, filter, heading, link, logLink, meter, rowLimit, sentence, table, tile } from "../widgets.js";
-import { failuresCard, loadBatch, progressCard, tasksCard } from "./batch.js";
-import { jobBadge, jobDetails } from "./jobs.js";
+import { badge, card, empty, endDetail, filter, heading, link, logLink, meter, rowLimit, sentence, table, tile } from "../widgets.js";
+import { attemptsCard, failuresCard, loadBatch, progressCard, tasksCard } from "./batch.js";
+import { jobBadge, jobDetails, neverFits } from "./jobs.js";
 import { allocationColumns } from "./task-manager.js";
 
 const ENDED_MAX = 20;
@@ -29,7 +29,7 @@ const HELD_MAX = 5000;
 export const job = {
   // A waiting request causes no event.
   pollMs: 10000,
-  reloadsOn: ["status", "cursor"],
+  reloadsOn: ["status", "cursor", "task"],
   load: async ({ id, query }) => {
     const [target, flink] = [path`/v1/jobs/${id}`, flinkCluster(id)];
     /** @type {Api.Job} */
@@ -54,13 +54,13 @@ export const job = {
     const [heldFound, endedFound] = [held.filter(isFound), ended.filter(isFound)];
     const isCut = held.length >= HELD_MAX && held.length < shown.slots_allocated;
     return [
-      heading([shown.job_id, jobBadge(shown)],
+      heading([shown.job_id, jobBadge(shown, neverFits(explanation))],
         [h("a", { href: href("jobs") }, "Jobs"), jobDetails(shown) && ` · ${jobDetails(shown)}`, ` · created ${date(shown.created_at)}`],
         filter(route, "Filter by TaskManager or allocation id"),
         h("a.button", { href: href("logs", shown.job_id) }, "Logs"),
         cluster && [h("a.button", { href: href("flink", cluster.name) }, "Flink cluster"), webUiButton(cluster)]),
       tiles(shown, explanation?.missing ?? shown.slots_pending),
-      batch && progressCard(batch.batch),
+      batch && [progressCard(batch.batch, shown), attemptsCard(batch, route)],
       explanation !== null && explanation.causes.length > 0 && card("Why slots are missing", explanation.causes.map(cause)),
       usage.length > 0 && card(["Real use", h("small", {}, "for each slot")], table(usageColumns, usage)),
       batch && [failuresCard(batch.batch, route), tasksCard(batch, route)],
@@ -123,6 +123,6 @@ const endedColumns = [
   ["Ended", (allocation) => date(allocation.ended_at), "nowrap"],
   ["TaskManager", (allocation) => link("fleet", allocation.task_manager_id)],
   ["Reason", (allocation) => badge(allocation.cause ?? allocation.reason)],
-  ["Detail", ({ reason_detail: detail, exit }) => [detail, exit?.stderr_tail && h("pre", {}, exit.stderr_tail)]],
+  ["Detail", ({ reason_detail: detail, exit }) => endDetail(detail, exit)],
   ["Output", (allocation) => allocation.exit && logLink(allocation.job_id, allocation), "action"],
 ];

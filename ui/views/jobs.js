@@ -1,6 +1,6 @@
 // The list of jobs.
 
-import { list } from "../api.js";
+import { list, path, rarely, send } from "../api.js";
 import { h } from "../dom.js";
 import { flinkCluster } from "../flink.js";
 import { count, duration, number, profileText } from "../format.js";
@@ -8,22 +8,61 @@ import { href, matcher } from "../route.js";
 import { badge, card, choice, empty, filter, heading, link, meter, rowLimit, table } from "../widgets.js";
 import { progressBar } from "./batch.js";
 
+/** Each explanation costs the leader a plan. */
+const EXPLAINED_MAX = 10;
+
+/** @type {Map<string, Record<string, string>>} the API's filter for each value of `show`; the others show current jobs */
+const FILTERS = new Map().set("failed", { ended: "true", state: "running" }).set("finished", { ended: "true" }).set("all", {});
+
+/** @type {ReturnType<typeof rarely<Set<string>>>} */
+const explained = rarely();
+
 /** @type {View<Api.Job[]>} */
 export const jobs = {
+  pollMs: 10000,
   reloadsOn: ["show"],
-  load: (route, onPartial) => list("/v1/jobs", { state: route.query.get("show") === "finished" ? "finished" : "running" }, onPartial),
+  load: (route, onPartial) => list("/v1/jobs", FILTERS.get(route.query.get("show") ?? "") ?? { ended: "false" }, onPartial),
   render: (all, route) => {
     const [show, matches] = [route.query.get("show") ?? "", matcher(route)];
-    const found = all.filter((job) => matches(searchText(job)) && (show !== "waiting" || job.slots_pending > 0));
-    found.sort((a, b) => b.slots_pending - a.slots_pending || b.slots_allocated - a.slots_allocated);
+    const found = all.filter((job) => matches(searchText(job)) && (show !== "waiting" || isWaiting(job))
+      && (show !== "failed" || job.batch?.status === "failed"));
+    found.sort((a, b) => b.slots_pending - a.slots_pending || b.slots_allocated - a.slots_allocated || created(b) - created(a));
+    const unfit = explained(`${show} ${all.some(isWaiting)}`, () => neverFitting(all));
     const advice = all.length > 0 || show ? "None matches the filter." : ["Create one with ", h("code", {}, "slotkeeper jobs put NAME"), "."];
+    const widen = show !== "all" && [" ", h("a", { href: href("jobs", "", { q: route.query.get("q") ?? "", show: "all" }) }, "Show ended jobs too")];
     return [
       heading("Jobs", count(found.length, "job"), filter(route, "Filter by id, name, owner, queue or batch status"),
-        choice("show", show, [["", "Current"], ["waiting", "Waiting"], ["finished", "Finished"]])),
-      card(null, found.length === 0 ? empty("No jobs", advice) : table(columns, found, rowLimit(route))),
+        choice("show", show, [["", "Current"], ["waiting", "Waiting"], ["failed", "Failed"], ["finished", "Ended"], ["all", "All"]])),
+      card(null, found.length === 0 ? empty("No jobs", advice, widen) : table(columns(unfit), found, rowLimit(route))),
     ];
   },
 };
+
+/** @param {Api.Job} job */
+const created = (job) => Date.parse(job.created_at);
+
+/**
+ * A batch that waits for a retry lacks no slot.
+ * @param {Api.Job} job
+ */
+const isWaiting = (job) => job.slots_pending > 0 || job.batch?.status === "waiting";
+
+/** @param {Api.Explanation | null} explanation */
+export const neverFits = (explanation) => explanation?.causes.some(({ cause }) => cause === "never_fits") ?? false;
+
+/**
+ * Asks about the oldest jobs that have got nothing, because those that can never fit remain while the others start.
+ * @param {Api.Job[]} all
+ */
+async function neverFitting(all) {
+  const oldest = all.filter((job) => job.slots_pending > 0 && job.slots_allocated === 0).sort((a, b) => created(a) - created(b));
+  /** @type {Set<string>} */
+  const found = new Set();
+  for (const { job_id: id } of oldest.slice(0, EXPLAINED_MAX)) {
+    if (neverFits(await send(path`/v1/jobs/${id}/explain`).then((answer) => answer.json()).catch(() => null))) found.add(id);
+  }
+  return found;
+}
 
 /** @param {Api.Job} job */
 const searchText = ({ job_id: id, name, owner, queue, batch }) =>
@@ -32,20 +71,27 @@ const searchText = ({ job_id: id, name, owner, queue, batch }) =>
 /** @param {Api.Job} job */
 export const jobDetails = ({ name, owner }) => [name, owner && `by ${owner}`].filter(Boolean).join(" · ");
 
-/** @param {Api.Job} job */
-export const jobBadge = (job) => badge(job.end_reason ?? job.batch?.status ?? (job.slots_pending > 0 ? "waiting" : job.state));
+/**
+ * @param {Api.Job} job
+ * @param {boolean} [isUnfit] whether something that it lacks can never fit
+ */
+export function jobBadge(job, isUnfit) {
+  if (isUnfit && job.slots_pending > 0 && job.slots_allocated === 0) return badge("never_fits");
+  return badge(job.end_reason ?? job.batch?.status ?? (job.slots_pending > 0 ? "waiting" : job.state));
+}
 
-/** @type {Column<Api.Job>[]} */
-const columns = [
+/** @type {(unfit?: Set<string>) => Column<Api.Job>[]} */
+const columns = (unfit) => [
   ["Job", (job) => [link("jobs", job.job_id), flinkCluster(job.job_id) && h("span.chip", {}, "Flink"),
     jobDetails(job) && h("div", {}, h("small", {}, jobDetails(job)))]],
-  ["State", jobBadge],
-  ["Tasks", ({ batch }) => batch && [h("small", {}, `${number(batch.succeeded)} of ${number(batch.tasks)} succeeded`), progressBar(batch)], "nowrap"],
+  ["State", (job) => jobBadge(job, unfit?.has(job.job_id))],
+  ["Tasks", ({ batch }) => batch && [h("small", {}, `${number(batch.succeeded)} of ${number(batch.tasks)} succeeded`,
+    batch.failed > 0 && `, ${number(batch.failed)} failed`), progressBar(batch)], "nowrap"],
   ["Queue", (job) => h("a", { href: href("queues", "", { q: job.queue }) }, job.queue)],
   ["Priority", (job) => job.priority, "number"],
   ["Slots", ({ slots_allocated: held, slots_pending: missing }) => meter(held, held + missing, missing), "bar"],
   ["Held", (job) => number(job.slots_allocated), "number"],
   ["Missing", (job) => number(job.slots_pending || null), "number"],
   ["Resources", (job) => h("small", {}, profileText(job.used))],
-  ["Age", (job) => duration(Date.now() - Date.parse(job.created_at)), "number"],
+  ["Age", (job) => duration(Date.now() - created(job)), "number"],
 ];

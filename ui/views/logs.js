@@ -1,10 +1,11 @@
 // The live output of one launched process of a job.
 
-import { path, read, send } from "../api.js";
+import { list, path, read, send } from "../api.js";
 import { h } from "../dom.js";
+import { bytes } from "../format.js";
 import { href, setQuery } from "../route.js";
 import { Tail } from "../tail.js";
-import { badge, card, choice, empty, heading, link, sentence } from "../widgets.js";
+import { badge, card, choice, empty, heading, link, sentence, warning } from "../widgets.js";
 
 /** @typedef {Api.Processes & {task: string, tasks?: number}} Listing */
 
@@ -22,8 +23,11 @@ export const logs = {
     /** @type {Api.Job} */
     const { batch } = await read(target);
     const task = query.get("task") ?? (batch ? "0" : "");
+    /** @type {Api.Attempt[]} */
+    const ended = batch && task ? await list(`${target}/batch/attempts`, { task }) : [];
+    /** @type {Api.Processes} */
     const listing = await (await send(`${target}/processes${task && path`?task=${task}`}`)).json();
-    return { ...listing, task, tasks: batch?.tasks };
+    return { ...listing, items: withUnlisted(listing.items, ended), task, tasks: batch?.tasks };
   },
   render: (listing, { id, query }) => {
     const [process, isStderr] = [chosen(listing, query), query.get("stream") === "stderr"];
@@ -34,12 +38,25 @@ export const logs = {
         process && processSelect(process, listing),
         choice("stream", isStderr ? "stderr" : "", [["", "stdout"], ["stderr", "stderr"]])),
       card(null,
-        listing.unreachable.length > 0 && h("p.notice.warn", {}, `These agents may have more output, and do not answer: ${listing.unreachable.join(", ")}`),
+        listing.unreachable.length > 0 && warning(`These agents may have more output, and do not answer: ${listing.unreachable.join(", ")}`),
         tail ? output(tail) : empty("No output", listing.may_start ? "No process has started yet." : "No agent has a process to show.")),
     ];
   },
   leave: () => open(null),
 };
+
+/**
+ * Adds the attempts that no agent lists. Otherwise an earlier attempt would pass for the newest.
+ * @param {Api.Process[]} listed
+ * @param {Api.Attempt[]} ended
+ * @returns {Api.Process[]}
+ */
+function withUnlisted(listed, ended) {
+  const known = new Set(listed.map((process) => process.allocation_id));
+  const unlisted = ended.filter((attempt) => !known.has(attempt.allocation_id))
+    .map(({ task: index, attempt, allocation_id, task_manager_id }) => ({ allocation_id, task_manager_id, task: { index, attempt, batch: true } }));
+  return unlisted.length === 0 ? listed : [...listed, ...unlisted].sort((a, b) => (a.task?.attempt ?? 0) - (b.task?.attempt ?? 0));
+}
 
 /** @param {Tail | null} next */
 function open(next) {
@@ -92,12 +109,20 @@ function processSelect(shown, { items, next_after: more }) {
 }
 
 /** @param {Tail} shown */
-function output({ error, isCut, pieces, state, process, isStderr }) {
+function output({ error, isCut, pieces, state, process, isStderr, removedBytes, last }) {
+  const [stream, other] = isStderr ? ["stderr", "stdout"] : ["stdout", "stderr"];
+  const gaps = [
+    removedBytes > 0 && `Rotation has removed ${bytes(removedBytes)} of ${stream}, or a file of it was deleted.`,
+    last?.lost && `${bytes(last.lost.bytes)} of ${stream} could not be written, as on a full disk. The first gap is at byte ${last.lost.first_offset}.`,
+    last?.file_missing && `The file of ${stream} is missing: no process has started, or it was deleted.`,
+  ].filter(Boolean);
   const command = `slotkeeper logs ${process.allocation_id}${isStderr ? " --stderr" : ""}`;
   return [
     error !== "" && h("p.notice", { class: state === "retrying" ? "warn" : "bad", role: "alert" }, sentence(error)),
+    gaps.map((gap) => warning(gap)),
     isCut && h("small", {}, "Earlier output is left out here. ", h("code", {}, command), " shows all that the agent has."),
-    state === "ended" && pieces.length === 0 && h("small", {}, `The process wrote nothing to ${isStderr ? "stderr" : "stdout"}.`),
+    state === "ended" && last?.size === 0 && gaps.length === 0 && h("small", {}, `The process wrote nothing to ${stream}.`),
+    pieces.length === 0 && last?.other_stream_has_output && h("small", {}, `There is output in ${other}.`),
     h("pre", { id: "log", role: "log", "aria-label": "Output", tabindex: 0 }, pieces),
   ];
 }

@@ -6,19 +6,21 @@ import { h } from "../dom.js";
 import { amount, amounts, count, date, duration, number, profileText, resourceName } from "../format.js";
 import { assignColours, colourOf, slotGrid } from "../grid.js";
 import { href } from "../route.js";
-import { badge, card, chips, empty, facts, heading, link, logLink, meter, rowLimit, table } from "../widgets.js";
+import { badge, card, chips, empty, facts, heading, link, logLink, meter, rowLimit, sentence, table } from "../widgets.js";
 
 /** @type {View<Api.TaskManager>} */
 export const taskManager = {
   pollMs: 5000,
   load: (route) => readFromLeader(path`/v1/task-managers/${route.id}`),
   render: (machine, route) => {
-    const { task_manager_id: id, state, health, allocations, stuck_slots: stuck = [] } = machine;
+    const { task_manager_id: id, state, problem, allocations, stuck_slots: stuck = [] } = machine;
+    const health = healthOf(machine);
     assignColours(allocations.map((allocation) => allocation.job_id));
     return [
       heading([id, badge(state), health !== "healthy" && badge(health)],
         [h("a", { href: href("fleet") }, "Fleet"), ` · ${number(allocations.length)} of ${count(machine.slots_total, "slot")} held`],
         taskManagerActions(machine)),
+      problem && h("p.notice.bad", {}, h("strong", {}, "Problem"), sentence(problem)),
       h("div.columns", {},
         card("Use", slotGrid(machine, (allocation) => allocation.job_id), resources(machine), deviceUse(machine)),
         card("Details", details(machine))),
@@ -31,6 +33,12 @@ export const taskManager = {
     ];
   },
 };
+
+/**
+ * A machine that only some queues avoid is `healthy` in the API, and has a problem.
+ * @param {Api.TaskManager} machine
+ */
+export const healthOf = ({ health, problem }) => (health === "healthy" && problem ? "quarantined" : health);
 
 /** @param {number} share */
 const percent = (share) => `${Math.round(share * 1000) / 10}\u00a0%`;
@@ -72,11 +80,13 @@ function deviceUse({ devices = [] }) {
 /** @param {Api.TaskManager} machine */
 function details(machine) {
   const { last_heartbeat_ago_ms: heard, enforces_limits: limits } = machine;
+  const restricted = machine.labels["gpu.restricted"];
   return facts([
     ["Address", h("code", {}, machine.address)],
     ["Labels", Object.keys(machine.labels).length > 0 && chips(machine.labels)],
     ["Launchers", machine.launchers?.join(", ")],
     ["CPU and memory limits", limits !== undefined && (limits ? "enforced" : badge("not enforced", "warn"))],
+    ["GPU access", restricted && (restricted === "true" ? "only the cards of each slot" : badge("not restricted", "warn"))],
     ["Registered", `${date(machine.registered_at)}, epoch ${machine.epoch}`],
     ["Last heartbeat", typeof heard === "number" && `${duration(heard)} ago`],
     ["Drain deadline", machine.drain_deadline && date(machine.drain_deadline)],
