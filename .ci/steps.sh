@@ -115,7 +115,7 @@ step_scripts() {
   local scripts
   mapfile -t scripts < <(grep -rlE --exclude-dir=target '^(#!/usr/bin/env bash|# shellcheck shell=bash)' benches chaos deploy docker tests)
   shellcheck --external-sources "${scripts[@]}"
-  shellcheck deploy/debian/{postinst,prerm,postrm} chaos/everything/task.sh
+  shellcheck deploy/debian/{postinst,prerm,postrm} chaos/everything/task.sh examples/training/*.sh
   shellcheck --external-sources --check-sourced .ci/run .ci/full
 }
 
@@ -211,7 +211,7 @@ step_flink-upgrade() { chaos/flink-upgrade; }
 # All features together under random faults.
 step_everything() { chaos/everything/run --seed "$CI_SEED"; }
 
-# Real PyTorch through the death of a rank and of the leader.
+# Real PyTorch, Lightning and Accelerate as gangs, through preemptions and the death of a rank and of the leader.
 step_training() {
   if [ "$(id -u)" != 0 ] || ! command -v micromamba >/dev/null || ! chaos/doctor --need netns; then
     not_done TRAINING "the training needs root, network namespaces and micromamba"

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import torch
 import torch.distributed as dist
+from common import make_network, make_samples, report
 from torch import nn
 
 CHECKPOINT_EVERY = 100
@@ -13,9 +14,7 @@ CHECKPOINT_EVERY = 100
 
 def samples(step: int) -> tuple[torch.Tensor, torch.Tensor]:
     """The data depends only on the step and the rank, so a resumed run sees the same data."""
-    generator = torch.Generator().manual_seed(step * dist.get_world_size() + dist.get_rank())
-    inputs = torch.randn(256, 8, generator=generator)
-    return inputs, inputs.sin().sum(dim=1, keepdim=True)
+    return make_samples(256, seed=step * dist.get_world_size() + dist.get_rank())
 
 
 def save(state: dict[str, object], path: Path) -> None:
@@ -30,7 +29,7 @@ def save(state: dict[str, object], path: Path) -> None:
 
 def train(checkpoint: Path, steps: int) -> None:
     torch.manual_seed(0)
-    network = nn.Sequential(nn.Linear(8, 128), nn.Tanh(), nn.Linear(128, 1))
+    network = make_network()
     optimizer = torch.optim.SGD(network.parameters(), lr=0.01, momentum=0.9)
     done = 0
     if checkpoint.exists():
@@ -52,6 +51,7 @@ def train(checkpoint: Path, steps: int) -> None:
             print(f"step {step}: loss {loss.item():.4f}")
     if dist.get_rank() == 0:
         torch.save(network.state_dict(), "model.pt")
+    report(network, dist.get_rank(), dist.get_world_size())
     dist.barrier()
 
 
