@@ -22,7 +22,7 @@ async fn a_tenant_finds_its_attempts_after_a_leader_change_and_a_restore() {
     until("the task runs", || secured.files.join("up").exists());
     let leader = secured.cluster.leader().await;
     secured.cluster.kill(leader);
-    secured.run(ADMIN, "task-managers drain w --yes");
+    secured.run(ADMIN, "task-managers drain w --deadline 1h --yes");
     secured.run(ADMIN, "wait task-manager w --for drained");
     secured.run(ADMIN, "task-managers uncordon w");
     secured.run(&red, "wait job job");

@@ -73,6 +73,28 @@ fn a_task_that_exits_after_the_signal_before_its_time_limit_has_not_succeeded() 
 }
 
 #[test]
+fn a_script_under_a_shell_that_dies_of_the_signal_gets_it_too_and_has_time_to_save() {
+    let site = Site::new(KEYS).with_launcher_keys("stop_grace = '100ms'");
+    let _agent = site.agent(&[]);
+    let script = format!("({}); true", saves_after("USR1", 2));
+    site.submit("train", "--max-duration 1h --signal USR1@3597s --retries 1", &script);
+    assert_eq!(site.wait("train").0, Some(0));
+    assert_eq!(site.lines(2), ["up", "saved"]);
+}
+
+#[test]
+fn a_drain_without_a_deadline_sends_no_signal() {
+    let site = Site::new(KEYS);
+    let _agent = site.agent(&[]);
+    site.submit("train", "--signal USR1", "echo up >>$OUT; until [ $(wc -l <$OUT) = 2 ]; do sleep 1; done");
+    site.lines(1);
+    site.must("task-managers drain w --yes");
+    std::fs::write(site.path("out"), "up\ngo\n").unwrap();
+    assert_eq!(site.wait("train").0, Some(0));
+    assert_eq!(ends(&site, "train"), [json!(["succeeded", "exited", 0])]);
+}
+
+#[test]
 fn a_job_has_its_own_grace_up_to_the_launchers_and_only_the_first_process_gets_sigterm() {
     let site = Site::new(KEYS)
         .with_launcher_keys("stop_grace = '100ms'\nstop_grace_max = '1min'\nstop_first = true");
@@ -92,7 +114,7 @@ fn a_job_has_its_own_grace_up_to_the_launchers_and_only_the_first_process_gets_s
 fn work_gets_a_home_a_user_its_threads_and_the_ranks_that_frameworks_read() {
     let site = Site::new("total_profile = 'cpu=8'\nisolation = 'off'\ndevices = { gpu = [0, 1, 2, 3] }");
     let _agent = site.agent(&["env", "HOME=/missing"]);
-    let script = r#"touch ~/new && [ $USER = $(id -un) ] && echo $OMP_NUM_THREADS $NODE_RANK ${LOCAL_RANK-none} $CUDA_VISIBLE_DEVICES"#;
+    let script = r#"touch ~/new && [ $USER = $(id -un) ] && [ $PL_TRAINER_NUM_NODES = 2 ] && echo $OMP_NUM_THREADS $NODE_RANK ${LOCAL_RANK-none} $CUDA_VISIBLE_DEVICES"#;
     for (job, options, expected) in [
         ("one", "--profile cpu=2.5 --device gpu=1", "2 1 0 1\n"),
         ("several", "--profile cpu=0.5 --device gpu=2", "1 1 none 2,3\n"),

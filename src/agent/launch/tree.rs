@@ -76,6 +76,18 @@ impl Tree {
         members.len()
     }
 
+    /// Sends `signal` to the members whose parent is no member.
+    pub(super) fn signal_orphans(&mut self, signal: Signal) {
+        let members = self.members();
+        let is_member = |id: i32| members.iter().any(|member| member.as_raw_pid() == id);
+        for pid in &members {
+            if Stat::of(pid.as_raw_pid()).is_some_and(|stat| !is_member(stat.parent)) {
+                // An error means that it has just ended.
+                let _ = rustix::process::kill_process(*pid, signal);
+            }
+        }
+    }
+
     /// Kills until no member is left. Fails with their number after [`KILL_TIMEOUT`].
     pub(super) fn kill(&mut self) -> Result<(), usize> {
         let (began, mut pauses) = (Instant::now(), Pauses::default());

@@ -17,7 +17,8 @@ impl State {
 
     fn own_notice(&self, allocation: &Allocation) -> Option<StopNotice> {
         let machine = self.task_managers.get(&allocation.task_manager)?;
-        let is_draining = matches!(machine.condition, Condition::Draining { .. });
+        // A drain without a deadline stops nothing.
+        let is_draining = matches!(machine.condition, Condition::Draining { deadline: Some(_) });
         let preemption = allocation.revocation.as_ref().map(|_| StopNotice::Preemption);
         preemption.or(is_draining.then_some(StopNotice::Drain))
     }

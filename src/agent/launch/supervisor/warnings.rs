@@ -95,6 +95,11 @@ impl Warnings {
         (is_limit_due || is_notice_due).then(|| self.signal.map_or(Warning::Terminate, Warning::Own))
     }
 
+    /// The task's own signal, and how long the task may take to react to it.
+    pub(super) fn own_signal(&self) -> Option<(Signal, Duration)> {
+        self.signal.map(|signal| (signal, self.reaction))
+    }
+
     /// Whether the task is already acting on a SIGTERM.
     pub(super) fn has_terminated(&self) -> bool {
         self.is_notice_announced && self.signal.is_none()

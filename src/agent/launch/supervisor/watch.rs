@@ -18,8 +18,8 @@ const MEMORY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// failure of a task.
 const LINGER_AFTER_SUCCESS: Duration = Duration::from_secs(5);
 const LINGER_AFTER_FAILURE: Duration = Duration::from_secs(1);
-/// A shutdown signals all processes at once, and a task may exit before its supervisor sees the signal. So the
-/// supervisor waits for one twentieth of the task's time, up to this.
+/// A shutdown signals all processes at once, and a task may exit before its supervisor sees the signal. So
+/// the supervisor waits for one twentieth of the task's time, up to this.
 const SHUTDOWN_RACE_MAX: Duration = Duration::from_millis(200);
 
 pub(super) struct Watch<'a> {
@@ -40,8 +40,11 @@ impl Watch<'_> {
         let event = self.next_end(&mut warnings);
         self.details.stopped_by = warnings.cause(Instant::now());
         match event {
-            Event::Exited { .. } if self.details.stopped_by.is_some() => {
-                self.wait_for_stop(true, self.plan.stop_first || !warnings.has_terminated())
+            Event::Exited { is_success } if self.details.stopped_by.is_some() => {
+                match warnings.own_signal().filter(|_| !is_success) {
+                    Some((signal, reaction)) => self.pass_on(signal, reaction),
+                    None => self.wait_for_stop(true, self.plan.stop_first || !warnings.has_terminated()),
+                }
             }
             Event::Exited { is_success } => self.linger(is_success, started_at.elapsed()),
             Event::Terminate(cause) => {
@@ -103,6 +106,22 @@ impl Watch<'_> {
         } else {
             self.tree.signal(Signal::TERM);
         }
+    }
+
+    /// A shell without a trap dies of the signal. Its children then get the signal, and the time to save.
+    fn pass_on(&mut self, signal: Signal, reaction: Duration) -> bool {
+        self.tree.signal_orphans(signal);
+        let began = Instant::now();
+        let mut pauses = Pauses::default();
+        while began.elapsed() < reaction && !self.tree.members().is_empty() {
+            match self.inbox.recv_timeout(pauses.advance()) {
+                Ok(Event::Notice(_)) | Err(RecvTimeoutError::Timeout) => {}
+                Ok(Event::Terminate(_)) | Err(RecvTimeoutError::Disconnected) => break,
+                Ok(event) => return self.note_kill(event),
+            }
+        }
+        self.details.left_processes = self.wait_for_stop(true, true);
+        self.details.left_processes
     }
 
     /// Waits until the tree is gone, the grace is over, or a kill is due. With `terminates_rest`, the other
