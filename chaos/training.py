@@ -233,8 +233,8 @@ DDP = "train.py --checkpoint unused.pt --steps 99"
 CASES = {
     "ddp-1-gpu": gang("python", 1, f"-- {DDP}"),
     "ddp-2-gpus": gang("script", 2, f"-- torchrun.sh {DDP}"),
-    "lightning-1-gpu": gang("python", 1, "--env PL_TRAINER_NUM_NODES=2 -- train_lightning.py"),
-    "lightning-2-gpus": gang("python", 2, "--env PL_TRAINER_NUM_NODES=2 --env PL_TRAINER_DEVICES=2 -- train_lightning.py"),
+    "lightning-1-gpu": gang("python", 1, "-- train_lightning.py"),
+    "lightning-2-gpus": gang("python", 2, "--env PL_TRAINER_DEVICES=2 -- train_lightning.py"),
     "lightning-run": Scenario.lightning_under_run,
     "accelerate-1-gpu": gang("python", 1, "--env ACCELERATE_USE_CPU=true -- train_accelerate.py"),
     "accelerate-2-gpus": gang("script", 2, "--env ACCELERATE_USE_CPU=true -- accelerate.sh train_accelerate.py"),

@@ -60,6 +60,8 @@ impl Work {
             ("RANK", index.to_string()),
             // Each task is a node of its own, because it sees only the devices of its slot.
             ("NODE_RANK", index.to_string()),
+            // Without it, each task of Lightning trains alone and succeeds.
+            ("PL_TRAINER_NUM_NODES", count.to_string()),
             ("WORLD_SIZE", count.to_string()),
             ("MASTER_ADDR", host),
             ("MASTER_PORT", port.to_string()),
@@ -84,7 +86,8 @@ impl Work {
         }
     }
 
-    /// Libraries would otherwise start a thread for each core of the machine. A job or a launcher may set its own.
+    /// Libraries would otherwise start a thread for each core of the machine. A job or a launcher may set its
+    /// own.
     pub(super) fn thread_count(&self) -> Option<(String, String)> {
         let millis = self.profile.cpu_cores.millis;
         (millis > 0).then(|| ("OMP_NUM_THREADS".to_owned(), (millis / 1000).max(1).to_string()))
