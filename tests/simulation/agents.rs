@@ -65,6 +65,10 @@ pub struct Agent {
     resumed: Vec<AllocationId>,
     /// Work that processes with another work directory have left, and until when it runs.
     abandoned: BTreeMap<AllocationId, u64>,
+    /// Work that it has reported as stopped.
+    stopped: BTreeSet<AllocationId>,
+    /// Whether its last registration has named a failed check.
+    fails_a_check: bool,
 }
 
 struct Registering {
@@ -123,6 +127,8 @@ impl Agent {
             first_process: 1,
             resumed: Vec::new(),
             abandoned: BTreeMap::new(),
+            stopped: BTreeSet::new(),
+            fails_a_check: false,
             draw,
         }
     }
@@ -175,6 +181,9 @@ impl Agent {
     /// C5: the cluster has ended `id` by its own decision, and may grant a replacement. The work must have
     /// stopped.
     pub fn check_stopped(&self, now_ms: u64, id: AllocationId, fast_percent: u64) {
+        if self.stopped.contains(&id) {
+            return;
+        }
         let held = self.held.values().find(|grant| grant.id == id && !self.failed.contains(&id));
         let own = held.map(|grant| self.deadline_ms + keep_for_ms(grant));
         let until_ms = own.max(self.abandoned.get(&id).copied()).unwrap_or(0);
@@ -232,6 +241,10 @@ impl Agent {
         self.take_answers(now_ms, calls, oracle);
         if now_ms >= self.next_at_ms {
             self.next_at_ms = now_ms + INTERVAL_MS;
+            if self.fails_a_check && self.beating.is_none() && self.draw.percent(30) {
+                // It passes the check again, and says so with another registration.
+                self.epoch = None;
+            }
             match self.epoch {
                 Some(epoch) if self.beating.is_none() => self.beat(now_ms, epoch, calls, oracle),
                 Some(_) => {}
@@ -279,6 +292,7 @@ impl Agent {
             let work = |allocation| FailedWork { allocation, cause, detail: "no disk".into() };
             let failed = failed.into_iter().map(work).collect();
             let ends: Vec<_> = exited.iter().map(process_end).collect();
+            self.stopped.extend(ends.iter().filter(|end| end.stopped_by.is_some()).map(|end| end.allocation));
             let command = Command::Report { id: self.id.clone(), epoch, started, failed, exited };
             let request = if state.feature_level() >= FeatureLevel::FOUR {
                 Request::SubmitExtended(None, Box::new(ExtendedCommand::Report { command, ends }))
@@ -315,8 +329,8 @@ impl Agent {
             resumes,
         };
         let key = Some(RequestKey { key: registering.key.clone(), fingerprint: [0; 16] });
-        let fails_a_check = state.feature_level() >= FeatureLevel::FOUR && self.keys.is_multiple_of(4);
-        let request = if fails_a_check {
+        self.fails_a_check = state.feature_level() >= FeatureLevel::FOUR && self.keys.is_multiple_of(4);
+        let request = if self.fails_a_check {
             Request::SubmitExtended(
                 key,
                 Box::new(ExtendedCommand::RegisterUnhealthy { command, problem: "no disk".into() }),
