@@ -76,7 +76,7 @@ pub(super) fn describe(placer: &Placer<'_>, job: &Job, part: &Part<'_>, reasons:
             RefusalReason::NotAccepting => format!("{count} cordoned or draining"),
             RefusalReason::KeptForQueues => format!("{count} kept for other queues than `{}`", job.queue),
             RefusalReason::Lost => format!("{count} lost"),
-            RefusalReason::Unhealthy => format!("{count} suspect or flapping"),
+            RefusalReason::Unhealthy => format!("{count} suspect, flapping or unhealthy"),
             RefusalReason::Exclusive => format!("{count} in use, where one job is to be alone"),
             RefusalReason::Reserved => format!("{count} reserved for demand that is ahead"),
             RefusalReason::StartFailures => format!("work failed to start on {count} a moment ago"),

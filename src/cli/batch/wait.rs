@@ -1,5 +1,6 @@
 //! `slotkeeper wait job` for a batch.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::{counts, failure_text, summary};
@@ -18,11 +19,22 @@ pub(in crate::cli) async fn run(id: &str, context: &Context) -> Result<(), Failu
     }
     let (bar, mut last) = (progress_bar(), None);
     let mut told = Vec::new();
+    let mut avoided = BTreeSet::new();
     let ended = context.client.wait_for_batch(id, |batch| {
         for lost in batch.unreachable.iter().filter(|lost| !told.contains(*lost)).cloned().collect::<Vec<_>>()
         {
             bar.suspend(|| context.printer.talk(&format!("note: {}", super::unreachable_text(&lost))));
             told.push(lost);
+        }
+        // The batch may now wait beside an idle machine.
+        let is_held_up = batch.progress.status == BatchStatus::Waiting && batch.progress.succeeded == 0;
+        for machine in batch.avoided.iter().filter(|_| is_held_up).map(|machine| &machine.task_manager_id) {
+            let failure = batch.failures.iter().find(|failure| failure.task_manager_id == *machine);
+            if let Some(failure) = failure.filter(|_| avoided.insert(machine.clone())) {
+                let note =
+                    format!("note: the batch waits for another machine after {}", failure_text(failure));
+                bar.suspend(|| context.printer.talk(&note));
+            }
         }
         bar.set_length(batch.progress.tasks.into());
         bar.set_position((batch.progress.succeeded + batch.progress.failed).into());

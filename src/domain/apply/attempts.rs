@@ -7,7 +7,7 @@
 use super::Transaction;
 use super::shape::{check_length, invalid};
 use crate::domain::extension::attempts::ATTEMPT_RECORDS_MAX;
-use crate::domain::model::batch::AttemptSummary;
+use crate::domain::model::batch::results::AttemptSummary;
 use crate::domain::{
     Allocation, AllocationId, AttemptCause, AttemptOutcome, AttemptRecord, AttemptResult, Command, Condition,
     EndReason, EndedAttempt, FeatureLevel, JobId, ProcessEnd, ProcessExit, Rejection, Reply, StopNotice,

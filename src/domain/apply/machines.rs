@@ -26,7 +26,8 @@ const FAILING_MACHINES_MAX: usize = 3;
 type Avoided = BTreeMap<TaskManagerId, LogicalTime>;
 
 impl Transaction<'_> {
-    /// Whether the active TaskManagers that `may_use` admits could run a task, or the gang, if they were empty.
+    /// Whether the active TaskManagers that `may_use` admits could run a task, or the gang, if they were
+    /// empty.
     pub(super) fn could_run(
         &self,
         id: &JobId,
@@ -62,11 +63,20 @@ impl Transaction<'_> {
         let Some(batch) = self.batch_of(id).filter(|batch| !self.fails_everywhere(batch)) else {
             return false;
         };
-        self.could_run(id, |machine, known| {
-            let is_failing =
-                batch.faults.suspects.get(machine).is_some_and(|streak| streak.paused_until.is_some());
-            known.is_accepting() && !is_failing && !excluded(machine)
-        })
+        self.may_get_new_worker(batch)
+            || self.could_run(id, |machine, known| {
+                let is_failing =
+                    batch.faults.suspects.get(machine).is_some_and(|streak| streak.paused_until.is_some());
+                known.is_accepting() && !is_failing && !excluded(machine)
+            })
+    }
+
+    /// Whether the pool of a worker that keeps failing the batch can start another.
+    fn may_get_new_worker(&self, batch: &BatchJob) -> bool {
+        let pools = self.state.pools();
+        let failing = batch.faults.suspects.iter().filter(|(_, streak)| streak.awaits_replacement());
+        let mut workers = failing.filter_map(|(machine, _)| pools.workers().get(machine));
+        workers.any(|worker| pools.room(&worker.pool) > 0)
     }
 
     fn fails_everywhere(&self, batch: &BatchJob) -> bool {
@@ -164,7 +174,8 @@ impl Transaction<'_> {
         self.set_machine_health(machine, health);
     }
 
-    /// Takes what an agent says of itself. A new process also ends a quarantine, because it may follow a repair.
+    /// Takes what an agent says of itself. A new process also ends a quarantine, because it may follow a
+    /// repair.
     pub(super) fn note_registered_health(&mut self, machine: &TaskManagerId, is_new_session: bool) {
         let known = self.state.machine_health(machine).filter(|_| !is_new_session);
         let health =

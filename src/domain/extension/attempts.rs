@@ -59,7 +59,8 @@ const _: () = assert!(size_of::<(u64, AttemptRecord)>() <= 64, "a record takes a
 /// The records of one batch.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct JobAttempts {
-    /// By a number that grows with each end in the cluster. Records are only appended, so the map has no gaps.
+    /// By a number that grows with each end in the cluster. Records are only appended, so the map has no
+    /// gaps.
     pub(crate) records: CowMap<u64, AttemptRecord>,
     machines: CowMap<u32, TaskManagerId>,
     machine_numbers: CowMap<TaskManagerId, u32>,

@@ -4,27 +4,24 @@
 //! succeeded. So waiting and succeeded tasks take no memory. A gang starts, fails and succeeds as one unit,
 //! under the index 0.
 
+pub(in crate::domain) mod results;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use super::allocation::EndReason;
-use super::attempt::{AttemptCause, INTERRUPTION_POINTS_MAX, StopNotice, TaskHistory, Verdict};
-use super::batch_faults::{BatchFaults, RETRY_WAIT_MS};
+use super::attempt::{AttemptCause, StopNotice, TaskHistory, Verdict};
+use super::batch_faults::BatchFaults;
 use super::ids::{AllocationId, FencingToken, JobId, LogicalTime, TaskManagerId};
 use super::job::Requirement;
 use super::task::InputFile;
 use crate::codec::level_4;
 use crate::collections::cow_map::CowMap;
 use crate::collections::cow_set::CowSet;
-use crate::domain::{AttemptOutcome, limits};
+use crate::domain::limits;
 
-/// The wait before a retry. It doubles with each further failure of the task, up to the maximum.
-const BACKOFF_MS: u64 = 1_000;
-const BACKOFF_MAX_MS: u64 = 60_000;
-/// Failed starts of a task that use up no retry, because the machine may be at fault.
-const FREE_FAILED_STARTS: u32 = 2;
 /// While so many tasks wait for a retry, no new task starts.
 const DELAYED_MAX: usize = 1_000;
 /// The retries that are looked at for one slot.
@@ -144,13 +141,6 @@ impl EndedAttempt {
         let cause = self.verdict.as_ref()?.cause;
         (cause != AttemptCause::of(&self.reason)).then(|| cause.code())
     }
-}
-
-/// The end of the attempt of a task, or of a whole gang.
-pub(in crate::domain) struct AttemptSummary {
-    pub(in crate::domain) outcome: AttemptOutcome,
-    /// The machines that have failed what others have completed.
-    pub(in crate::domain) blamed: Vec<TaskManagerId>,
 }
 
 /// The batch of a job.
@@ -324,8 +314,8 @@ impl BatchJob {
         newest.failed_on.iter().filter(has_failed_all).map(|machine| (machine, newest.avoids_until)).collect()
     }
 
-    /// Begins an attempt of the next unit. Retries go first, unless they have failed on `machine`. Returns the
-    /// unit's index and the attempt's number.
+    /// Begins an attempt of the next unit. Retries go first, unless they have failed on `machine`. Returns
+    /// the unit's index and the attempt's number.
     pub(in crate::domain) fn begin_attempt(&mut self, machine: Option<&TaskManagerId>) -> (u32, u32) {
         let is_untried = |unit: &&u32| {
             self.open
@@ -345,159 +335,6 @@ impl BatchJob {
         (index, task.attempts)
     }
 
-    /// Takes in the end of a task's allocation. Returns a summary if that ends the attempt of its unit.
-    pub(in crate::domain) fn end_task(
-        &mut self,
-        ended: EndedAttempt,
-        may_run_until: Option<LogicalTime>,
-    ) -> Option<AttemptSummary> {
-        let (unit, now, is_gang) = (self.unit_of(ended.index), ended.at, self.is_gang());
-        self.running.remove(&ended.index);
-        if self.ended_at.is_some() {
-            return None;
-        }
-        let task = self.open.get_mut(&unit).expect("a running task is open");
-        if ended.verdict.is_some() {
-            task.history.may_run_until = task.history.may_run_until.max(may_run_until);
-        }
-        if let Some(result) = ended.result() {
-            if task.result.as_ref().is_none_or(|(known, _)| *known < result) {
-                let rank = if is_gang { format!("rank {}: ", ended.index) } else { String::new() };
-                let cause = ended.exact_cause().map_or_else(|| short_cause(&ended.reason), str::to_owned);
-                task.result = Some((result, (rank + &cause).into()));
-                task.history.verdict.clone_from(&ended.verdict);
-            }
-            self.has_run |= !matches!(ended.reason, EndReason::StartFailed(_));
-            if result == AttemptResult::Succeeded {
-                self.faults.clear(&ended.task_manager);
-            } else {
-                self.is_stopping = is_gang;
-                if self.failed_attempts.len() == limits::FAILED_ATTEMPTS_MAX {
-                    self.failed_attempts.pop_front();
-                }
-                self.failed_attempts.push_back(Arc::new(ended));
-            }
-        } else {
-            task.has_stopped_member = true;
-        }
-        if is_gang && !self.running.is_empty() {
-            return None;
-        }
-        self.is_stopping = false;
-        self.gang_notice = None;
-        Some(self.end_attempt(unit, now))
-    }
-
-    fn end_attempt(&mut self, unit: u32, now: LogicalTime) -> AttemptSummary {
-        let mut task = self.open.remove(&unit).expect("a running task is open");
-        // The evicted member of a gang may have finished just in time, and the others not.
-        let is_partial = std::mem::take(&mut task.has_stopped_member);
-        let result =
-            task.result.take().filter(|(result, _)| !is_partial || *result != AttemptResult::Succeeded);
-        let verdict = task.history.verdict.take();
-        if let Some(Verdict { cause, suspect: Some(machine), .. }) = &verdict {
-            let is_failed_start = *cause == AttemptCause::StartFailed;
-            self.faults.note_failure(machine, &mut task.history, is_failed_start, self.succeeded, now);
-            task.history.avoids_until = now.after(RETRY_WAIT_MS);
-        }
-        let mut blamed = Vec::new();
-        let outcome = match result {
-            Some((AttemptResult::Succeeded, _)) => {
-                self.succeeded += self.unit_size();
-                blamed = self.faults.note_success(task.history, now);
-                AttemptOutcome::Succeeded
-            }
-            None => {
-                self.run_again(unit, task, None);
-                AttemptOutcome::Interrupted
-            }
-            Some((AttemptResult::Interrupted, cause)) => {
-                self.note_interruption(unit, task, verdict.as_ref(), &cause);
-                AttemptOutcome::Interrupted
-            }
-            Some((result, cause)) => {
-                self.note_failure(unit, task, result, cause, now);
-                AttemptOutcome::Failed
-            }
-        };
-        if self.unfinished() == 0 {
-            // Without retries, no task shows by itself that another machine completes it.
-            let failing = self.faults.failing().filter(|_| self.succeeded > 0);
-            blamed.extend(failing.map(|(machine, _)| machine.clone()));
-            self.end(now);
-        }
-        AttemptSummary { outcome, blamed }
-    }
-
-    fn note_interruption(&mut self, unit: u32, mut task: OpenTask, verdict: Option<&Verdict>, cause: &str) {
-        let Some(verdict) = verdict else { return self.run_again(unit, task, None) };
-        if self.is_gang() {
-            // The other members have failed because this one was taken away.
-            let members = self.failed_attempts.iter_mut().filter(|ended| ended.attempt == task.attempts);
-            for verdict in members.filter_map(|ended| Arc::make_mut(ended).verdict.as_mut()) {
-                verdict.is_excused = true;
-            }
-        }
-        task.history.interruption_points += verdict.interruption_points;
-        if task.history.interruption_points < INTERRUPTION_POINTS_MAX {
-            let restart_at = task.history.may_run_until.take();
-            return self.run_again(unit, task, restart_at);
-        }
-        let problem =
-            if verdict.cause.is_crash() { "its machines keep crashing" } else { "interrupted too often" };
-        self.fail(unit, self.unit_size(), format!("{problem}; last: {cause}").into());
-    }
-
-    fn note_failure(
-        &mut self,
-        unit: u32,
-        mut task: OpenTask,
-        result: AttemptResult,
-        cause: Arc<str>,
-        now: LogicalTime,
-    ) {
-        if result == AttemptResult::NotStarted && task.failed_starts < FREE_FAILED_STARTS {
-            task.failed_starts += 1;
-            return self.run_again(unit, task, None);
-        }
-        if task.failures < self.spec.retries {
-            let backoff_ms = (BACKOFF_MS << task.failures.min(8)).min(BACKOFF_MAX_MS);
-            task.failures += 1;
-            if !task.history.failed_on.is_empty() {
-                task.history.avoids_until = now.after(backoff_ms + RETRY_WAIT_MS);
-            }
-            return self.run_again(unit, task, Some(now.after(backoff_ms)));
-        }
-        self.fail(unit, self.unit_size(), cause.clone());
-        // The other tasks would fail in the same way, with ever longer pauses. While a machine is untried, a
-        // failed start is excused and does not come here.
-        let starts_nowhere = result == AttemptResult::NotStarted && self.running.is_empty() && !self.has_run;
-        if starts_nowhere && self.next < self.spec.tasks {
-            let first = std::mem::replace(&mut self.next, self.spec.tasks);
-            self.fail(first, self.spec.tasks - first, cause);
-        }
-    }
-
-    fn run_again(&mut self, unit: u32, task: OpenTask, at: Option<LogicalTime>) {
-        self.open.insert(unit, task);
-        match at {
-            Some(at) => self.delayed.insert((at, unit)),
-            None => self.ready.insert(unit),
-        };
-    }
-
-    fn fail(&mut self, mut first: u32, tasks: u32, cause: Arc<str>) {
-        let mut last = first + tasks - 1;
-        self.failed += tasks;
-        if let Some(before) = first.checked_sub(1).filter(|before| self.cause_of(*before) == Some(&*cause)) {
-            first = self.failed_ranges.remove(&before).expect("the range ends there").first;
-        }
-        if self.cause_of(last + 1) == Some(&*cause) {
-            last = *self.failed_ranges.range(last..).next().expect("it was just found").0;
-        }
-        self.failed_ranges.insert(last, FailedRange { first, cause });
-    }
-
     /// Makes the tasks ready whose backoff is over.
     pub(in crate::domain) fn end_backoffs(&mut self, now: LogicalTime) {
         for entry in self.delayed.range(..=(now, u32::MAX)).copied().collect::<Vec<_>>() {
@@ -512,19 +349,5 @@ impl BatchJob {
         self.expires_at = Some(now.after(limits::BATCH_RETENTION_MS));
         (self.delayed, self.ready, self.is_stopping) = Default::default();
         self.faults = BatchFaults::default();
-    }
-}
-
-/// The text is part of the state, so it never changes within a feature level.
-fn short_cause(reason: &EndReason) -> String {
-    match reason {
-        EndReason::Exited { exit, .. } => match (exit.signal, exit.code) {
-            _ if exit.out_of_memory => "out of memory".to_owned(),
-            (Some(signal), _) => format!("signal {signal}"),
-            (_, Some(code)) => format!("exit status {code}"),
-            _ => "an unknown exit status".to_owned(),
-        },
-        EndReason::StartFailed(detail) => format!("not started: {detail}"),
-        _ => reason.cause().unwrap_or(reason.code()).to_owned(),
     }
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::attempt::TaskHistory;
+use super::attempt::{AttemptCause, TaskHistory};
 use super::ids::{LogicalTime, TaskManagerId};
 use crate::collections::cow_map::CowMap;
 
@@ -17,6 +17,7 @@ const STREAK_MAX: u32 = 50;
 /// The first pause of a machine. It doubles with each further one.
 const PAUSE_MS: u64 = 30_000;
 const PAUSE_MAX_MS: u64 = 600_000;
+const PAUSES_FOR_REPLACEMENT_MAX: u32 = 4;
 /// With so many of its failed tasks completed elsewhere, a machine is known to be at fault.
 const PROOFS_MIN: u32 = 2;
 /// How long a retry waits for another machine after its backoff.
@@ -37,9 +38,16 @@ pub(crate) struct Streak {
     pub(crate) paused_until: Option<LogicalTime>,
     /// Whether the last failure was a failed start.
     pub(crate) cannot_start: bool,
+    /// Whether the last failure was the time limit.
+    has_timed_out: bool,
 }
 
 impl Streak {
+    /// Whether the batch still waits for a pool to replace the machine. Its provider may never deliver.
+    pub(crate) fn awaits_replacement(&self) -> bool {
+        self.paused_until.is_some() && self.relapses < PAUSES_FOR_REPLACEMENT_MAX
+    }
+
     /// Whether a further failure at `now` is the machine's, given that others could run the batch.
     pub(crate) fn excuses(&self, now: LogicalTime) -> bool {
         self.paused_until.is_some_and(|until| until <= now || self.relapses > 0 || self.proofs >= PROOFS_MIN)
@@ -83,7 +91,7 @@ impl BatchFaults {
         &mut self,
         machine: &TaskManagerId,
         task: &mut TaskHistory,
-        is_failed_start: bool,
+        cause: AttemptCause,
         succeeded: u32,
         now: LogicalTime,
     ) {
@@ -99,7 +107,8 @@ impl BatchFaults {
         }
         let mut streak = known.unwrap_or_default();
         streak.failures += u32::from(is_new_task);
-        streak.cannot_start = is_failed_start;
+        streak.cannot_start = cause == AttemptCause::StartFailed;
+        streak.has_timed_out = cause == AttemptCause::MaxDuration;
         let is_paused = streak.paused_until.is_some_and(|until| now < until);
         if !is_paused && streak.failures >= self.unlikely_streak(succeeded) {
             streak.relapses = streak.relapses.saturating_add(streak.paused_until.is_some().into());
@@ -115,7 +124,8 @@ impl BatchFaults {
         }
     }
 
-    /// Notes that `task` has succeeded. Returns the machines that failed it, and have completed nothing since.
+    /// Notes that `task` has succeeded. Returns the machines that failed it, and have completed nothing
+    /// since.
     pub(super) fn note_success(&mut self, task: TaskHistory, now: LogicalTime) -> Vec<TaskManagerId> {
         let mut blamed = task.failed_on;
         blamed.retain(|machine| {
@@ -124,7 +134,8 @@ impl BatchFaults {
             if streak.proofs >= PROOFS_MIN && streak.paused_until.is_some() {
                 streak.paused_until = Some(now.after(PAUSE_MAX_MS));
             }
-            true
+            // A task that resumes from a checkpoint reaches its time limit on a sound machine too.
+            !streak.has_timed_out || streak.paused_until.is_some()
         });
         blamed
     }

@@ -21,8 +21,6 @@ use crate::domain::{
 
 /// Pools of a cluster.
 pub const POOLS_MAX: usize = 256;
-/// What a provider lists of a worker that it is ending, and whose work may still run.
-pub(crate) const TERMINATING: &str = "it is terminating";
 /// Workers of all pools together.
 pub const WORKERS_MAX: u32 = 20_000;
 /// Steps of one pool's thresholds.

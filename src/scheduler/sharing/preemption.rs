@@ -162,7 +162,9 @@ impl Scheduler {
         }
         // A retry's wish for another machine is no reason to end the work of others.
         let batch = job.batch.as_ref().filter(|_| inputs.blocklist.by(&demand.job).is_some());
-        let preference_ends = batch.and_then(|batch| batch.prefers_others_until()).filter(|at| *at > now);
+        // The wish lasts until the state has dropped it.
+        let preference_ends =
+            batch.and_then(|batch| batch.prefers_others_until()).map(|at| at.max(now.after(SECOND_MS)));
         if let Some(at) = self.restarts.preempts_again_at(demand, job, now).or(preference_ends) {
             self.timers.set(ticket, at);
             return None;

@@ -1,8 +1,8 @@
 //! The placement of a gang that names no strategy: on the fewest TaskManagers, so that its ranks need the
 //! least network.
 //!
-//! It takes the fullest TaskManager that has room for the rest of the gang, or else the one with the most room.
-//! Members with a share of a device count one for each device, until no unshared device is left.
+//! It takes the fullest TaskManager that has room for the rest of the gang, or else the one with the most
+//! room. Members with a share of a device count one for each device, until no unshared device is left.
 
 use std::cmp::Reverse;
 

@@ -2,7 +2,6 @@
 
 use slotkeeper::autoscaler::{Action, Call, Observed, Reconciler};
 use slotkeeper::domain::*;
-use slotkeeper::scheduler::Blocklist;
 use slotkeeper::testing::{BatchJob, BatchPhase};
 
 use super::shorthand::{fleet, line};
@@ -20,6 +19,7 @@ enum Fate {
     Succeeds,
     Fails,
     DoesNotStart,
+    Hangs,
 }
 
 fn fails_on_first(host: &str, _: u32) -> Fate {
@@ -33,20 +33,8 @@ impl World {
 
     fn submit_tasks(&mut self, id: &str, queue: &str, tasks: u32, retries: u32) {
         self.declare(id, queue, 0, Vec::new());
+        self.follows_avoided = true;
         self.run(submit(id, line(0, tasks, launching("sh", "")), tasks, retries));
-    }
-
-    /// As the leader does it.
-    fn follow_avoided(&mut self) {
-        self.blocklist = Blocklist::default();
-        for (id, known) in self.state.jobs() {
-            known
-                .batch
-                .iter()
-                .flat_map(|batch| batch.avoided())
-                .for_each(|host| self.blocklist.avoid(host, Some(id)));
-        }
-        self.scheduler.note_blocklist_change();
     }
 
     /// Runs a batch to its end, or for `seconds_max`. Failures take no time. Returns the seconds.
@@ -55,7 +43,6 @@ impl World {
             |world: &Self| matches!(world.batch(id).phase(), BatchPhase::Waiting | BatchPhase::Running);
         let mut seconds = 0;
         while is_open(self) && seconds < seconds_max {
-            self.follow_avoided();
             self.schedule();
             let mut has_ended = false;
             for slot in self.slots(id) {
@@ -65,6 +52,7 @@ impl World {
                     Fate::Succeeds if self.state.now() < held.granted_at.after(TASK_SECONDS * 1000) => {
                         continue;
                     }
+                    Fate::Hangs => continue,
                     Fate::Succeeds => self.exit(slot, 0),
                     Fate::Fails => self.exit(slot, 1),
                     Fate::DoesNotStart => {
@@ -256,4 +244,33 @@ fn the_task_of_a_lost_worker_runs_again_only_when_its_provider_no_longer_lists_i
         }
         assert_eq!(world.held(["job"]), [held]);
     }
+}
+
+#[test]
+fn a_pool_starts_another_worker_for_a_batch_that_keeps_failing_on_its_first() {
+    let mut world = World::new();
+    world.run(put("pool", config(2, 1)));
+    world.follows_avoided = true;
+    world.declare("job", "default", 0, Vec::new());
+    world.run(submit("job", line(0, 2, launching("sh", "")), 10, 2));
+    world.pass(5);
+    let first = world.hosts("job")[0].to_owned();
+    world.play("job", 600, |host, _| if host == first { Fate::Fails } else { Fate::Succeeds });
+    assert_eq!(world.batch("job").phase(), BatchPhase::Succeeded);
+}
+
+#[test]
+fn tasks_that_resume_after_their_time_limit_quarantine_no_machine() {
+    let mut world = fleet(&[1; 4]);
+    world.follows_avoided = true;
+    let work = WorkSpec { max_duration_ms: Some(5_000), ..launching("sh", "") };
+    for id in ["a", "b", "c"] {
+        world.declare(id, "default", 0, Vec::new());
+        world.run(submit(id, line(0, 1, work.clone()), 1, 1));
+        world.schedule();
+        assert_eq!(world.hosts(id), ["tm-0"]);
+        world.play(id, 60, |host, _| if host == "tm-0" { Fate::Hangs } else { Fate::Succeeds });
+        assert_eq!((world.batch(id).phase(), world.starts_on(id, "tm-1")), (BatchPhase::Succeeded, 1));
+    }
+    assert!(world.accepts("tm-0"));
 }

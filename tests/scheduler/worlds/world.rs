@@ -24,6 +24,8 @@ pub struct World {
     pub silent: Vec<PoolName>,
     /// The most workers that the provider runs at a time.
     pub quota: usize,
+    /// Whether the blocklist has the machines that batches avoid, as on a leader.
+    pub follows_avoided: bool,
     boots_at: BTreeMap<TaskManagerId, LogicalTime>,
     is_traced: bool,
 }
@@ -43,6 +45,7 @@ impl World {
             history: Vec::new(),
             silent: Vec::new(),
             quota: usize::MAX,
+            follows_avoided: false,
             boots_at: BTreeMap::new(),
             is_traced: std::env::var_os("SLOTKEEPER_SEED").is_some(),
         }
@@ -137,8 +140,21 @@ impl World {
         (self.scheduler, self.scaler) = (Scheduler::new(Registry::default(), &self.state), Scaler::default());
     }
 
+    fn follow_avoided(&mut self) {
+        self.blocklist = Blocklist::default();
+        for (id, known) in self.state.jobs() {
+            for host in known.batch.iter().flat_map(|batch| batch.avoided()) {
+                self.blocklist.avoid(host, Some(id));
+            }
+        }
+        self.scheduler.note_blocklist_change();
+    }
+
     /// Applies decisions until the scheduler has none, and returns the number of tries.
     pub fn schedule(&mut self) -> u32 {
+        if self.follows_avoided {
+            self.follow_avoided();
+        }
         let mut looks = 100_000;
         while let Some(decision) =
             self.scheduler.next(&self.state, &self.blocklist, self.state.now(), &mut looks)
