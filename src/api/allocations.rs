@@ -124,11 +124,13 @@ pub struct SlotRequest {
     /// An upload of the job, which appears in each working directory. It implies `ranks`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub files_id: Option<String>,
-    /// The time between SIGTERM and SIGKILL, up to the launcher's `stop_grace_max`; missing is its `stop_grace`.
+    /// The time between SIGTERM and SIGKILL, up to the launcher's `stop_grace_max`; missing is its
+    /// `stop_grace`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub stop_grace: Option<DurationText>,
-    /// A signal for the first process, so long before `max_duration` and at the notice of a preemption or drain.
+    /// A signal for the first process, so long before `max_duration` and at the notice of a preemption or
+    /// drain.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, example = "USR1@90s")]
     pub signal: Option<super::stop::StopSignal>,

@@ -37,6 +37,7 @@ pub mod requirements;
 pub mod resources;
 pub mod settings;
 pub mod stop;
+mod stuck_slots;
 pub mod task_managers;
 pub mod tokens;
 mod tolerant;

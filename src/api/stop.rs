@@ -12,6 +12,7 @@ use super::units::DurationText;
 pub(crate) const GRACE_VARIABLE: &str = crate::domain::Launch::STOP_GRACE_MS;
 pub(crate) const SIGNAL_VARIABLE: &str = "SLOTKEEPER_STOP_SIGNAL";
 
+pub(crate) const SIGNAL_BYTES_MAX: usize = 64;
 const SIGNALS: [&str; 9] = ["HUP", "INT", "QUIT", "USR1", "USR2", "ALRM", "TERM", "URG", "XCPU"];
 const LEAD_DEFAULT: DurationText = DurationText { ms: 60_000 };
 
@@ -25,7 +26,8 @@ pub struct StopSignal {
 }
 
 impl StopSignal {
-    /// Reads `USR1@90s`. Like Slurm, it also takes `SIGUSR1`, `B:USR1@90` for seconds, and `USR1` for a minute.
+    /// Reads `USR1@90s`. Like Slurm, it also takes `SIGUSR1`, `B:USR1@90` for seconds, and `USR1` for a
+    /// minute.
     ///
     /// # Errors
     /// What is wrong with the text.
@@ -35,7 +37,7 @@ impl StopSignal {
         let name = name.trim().to_ascii_uppercase();
         let name = name.strip_prefix("B:").unwrap_or(&name);
         let name = name.strip_prefix("SIG").unwrap_or(name);
-        if !SIGNALS.contains(&name) {
+        if !SIGNALS.contains(&name) || text.len() > SIGNAL_BYTES_MAX {
             return Err(format!("the signal is one of {}, as in `USR1@90s`", SIGNALS.join(", ")));
         }
         let lead = match lead.map(|lead| (lead, lead.parse::<u32>())) {

@@ -2,7 +2,8 @@
 //!
 //! - A call is made only for an intent that is committed, and any leader repeats it until its result is
 //!   committed too.
-//! - A worker is ended only when it is vacated. Its unreachable work counts as stopped only when the provider no
+//! - A worker is ended only when it is vacated. Its unreachable work counts as stopped only when the provider
+//! no
 //!   longer lists it, because a provider can accept a stop that it cannot carry out.
 //! - A listed worker that the state does not have is an orphan, and is ended.
 //! - No call is made while the pools are paused.
@@ -10,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::domain::pool::{TERMINATING, WorkerPhase, is_vacated};
+use crate::domain::pool::{WorkerPhase, is_vacated};
 use crate::domain::{LogicalTime, Name, PoolCommand, State, TaskManagerId, WorkerReport};
 
 /// Starts and stops in flight at one provider.
@@ -52,8 +53,13 @@ pub enum Observed {
 }
 
 impl Observed {
+    /// A worker that the provider is ending, and whose work may still run.
+    pub(crate) fn terminating() -> Self {
+        Self::Alive(Some("it is terminating".into()))
+    }
+
     fn is_terminating(&self) -> bool {
-        matches!(self, Self::Alive(Some(cause)) if &**cause == TERMINATING)
+        *self == Self::terminating()
     }
 }
 

@@ -95,6 +95,9 @@ impl WorkerSpec {
     }
 }
 
+/// The cause of a `Blocked` worker that the outside system is ending, and whose work may still run.
+pub(crate) const TERMINATING: &str = "it is terminating";
+
 /// What the outside system says of a worker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]

@@ -238,6 +238,7 @@ impl Autoscaling {
 fn observed(state: InstanceState) -> Observed {
     match state {
         InstanceState::Alive => Observed::Alive(None),
+        InstanceState::Blocked(cause) if cause == crate::provider::TERMINATING => Observed::terminating(),
         InstanceState::Blocked(cause) => Observed::Alive(Some(cause.into())),
         InstanceState::Failed(cause) => Observed::Failed(cause.into()),
     }

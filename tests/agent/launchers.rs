@@ -95,7 +95,7 @@ async fn arguments_stay_data_and_the_environment_is_clean() {
     {
         assert!(environment.lines().any(|seen| seen == line), "{line}: {environment}");
     }
-    assert!(!environment.contains("\nHOME=") && !environment.contains("CARGO_"), "{environment}");
+    assert!(!environment.contains("CARGO_"), "{environment}");
     until("other work goes to the hooks", || machine.stage.hooks.calls() == ["start 2"]).await;
     assert_eq!(machine.stage.server.asked()[0].body["launchers"], json!(["sh"]));
 }

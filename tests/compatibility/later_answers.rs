@@ -133,6 +133,7 @@ async fn call_about_jobs(client: &Client) {
     client.release_one("j", UUID).await.unwrap();
     client.requirements("j").await.unwrap();
     assert!(!client.batch("j").await.unwrap().progress.status.is_final());
+    client.all_batch_attempts("j", None).await.unwrap();
     let slot = &granted.allocations[0];
     client.process("j", slot.allocation_id, &slot.task_manager_id).files(".", None).await.unwrap();
     let plan = client.plan(&request(json!({"job_id": "j", "slots": 1}))).await.unwrap();

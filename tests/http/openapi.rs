@@ -193,7 +193,8 @@ fn every_text_and_list_of_a_request_is_bounded() {
         }
     }
     // These texts are cut, not refused.
-    open.retain(|place| ![" reason", " detail", " stderr_tail"].iter().any(|end| place.ends_with(end)));
+    let cut = [" reason", " detail", " stderr_tail", " problem"];
+    open.retain(|place| !cut.iter().any(|end| place.ends_with(end)));
     assert_eq!(open, BTreeSet::new(), "give these a bound, in their schema or in src/http/openapi/bounds.rs");
 }
 

@@ -38,8 +38,8 @@ pub(in crate::agent) struct Exited {
 pub(in crate::agent) struct Adopted {
     pub(in crate::agent) running: Vec<Work>,
     pub(in crate::agent) exited: Vec<Exited>,
-    /// Tasks that have died with their supervisor. The cluster ends them at the registration, unless it had no
-    /// confirmation yet. It would then start them again as the same attempt.
+    /// Tasks that have died with their supervisor. The cluster ends them at the registration, unless it had
+    /// no confirmation yet. It would then start them again as the same attempt.
     pub(in crate::agent) crashed: Vec<Exited>,
     /// Killed because the lease was over.
     pub(in crate::agent) expired: Vec<Uuid>,

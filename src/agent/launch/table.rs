@@ -143,8 +143,8 @@ impl Table {
         Some(process.progress.subscribe())
     }
 
-    /// Tells the supervisors how `wanted` differs from the notices that they have. A process that is no longer
-    /// listed is being stopped, and keeps its notice.
+    /// Tells the supervisors how `wanted` differs from the notices that they have. A process that is no
+    /// longer listed is being stopped, and keeps its notice.
     pub(super) fn pass_notices(&self, wanted: &BTreeMap<Uuid, StopNotice>, is_listed: impl Fn(Uuid) -> bool) {
         let State { links, processes, notices, unsure, .. } = &mut *self.state();
         let named = notices.keys().chain(wanted.keys()).copied();

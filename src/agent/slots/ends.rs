@@ -41,7 +41,8 @@ impl Slots {
             (Some(StoppedBy::Cluster), None) => Some(StoppedBy::Supervisor),
             (stopped_by, _) => stopped_by,
         };
-        // The servers read an exit as the work's own. Other work than a batch keeps a status that shows a failure.
+        // The servers read an exit as the work's own. Other work than a batch keeps a status that shows a
+        // failure.
         let is_of_batch = task.as_ref().is_some_and(|task| task.batch);
         let would_mislead = stopped_by.is_some() && (is_of_batch || exit.code == Some(0));
         if is_of_batch || (task.is_some() && would_mislead) {

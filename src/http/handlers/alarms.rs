@@ -1,4 +1,5 @@
-//! The alarms of the other members, and those for tokens that end soon, unhealthy TaskManagers and paused pools.
+//! The alarms of the other members, and those for tokens that end soon, unhealthy TaskManagers and paused
+//! pools.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

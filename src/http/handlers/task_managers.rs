@@ -293,8 +293,8 @@ pub(crate) async fn cordon_task_manager(
     change(&app, key, id.clone(), Command::Cordon { id }).await
 }
 
-/// Allows new grants on a TaskManager again. Also ends a drain or a quarantine, and drops the kept cordon of an absent
-/// TaskManager.
+/// Allows new grants on a TaskManager again. Also ends a drain or a quarantine, and drops the kept cordon of
+/// an absent TaskManager.
 #[utoipa::path(post, path = "/v1/task-managers/{id}/uncordon", tag = "TaskManagers",
     params(("id" = String, Path, description = "The TaskManager")),
     responses((status = 200, body = TaskManagerChanged)))]

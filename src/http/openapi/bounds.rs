@@ -67,6 +67,7 @@ fn rule(owner: &str, member: &str) -> Option<Rule> {
         "queues" | "launcher_queues" if matches!(owner, "RegisterTaskManager" | "PoolSpec") => Rule::Name(""),
         "name" if owner == "CreateToken" => Rule::Key,
         "token" => Rule::Bounded("^[!-~]{32,}$".to_owned(), 256),
+        "signal" if owner.ends_with("Request") => Rule::Text(crate::api::stop::SIGNAL_BYTES_MAX),
         "strategy_parameters" => Rule::Text(256),
         "weight" if owner.contains("Queue") => Rule::Between(1, limits::QUEUE_WEIGHT_MAX.into()),
         "name" if in_path("/v1/queues") || owner.contains("Queue") || owner.contains("Requirement") => {
@@ -133,7 +134,7 @@ fn items_max(owner: &str, member: &str) -> Option<usize> {
         }
         "stop_graces" => limits::LAUNCHERS_MAX,
         "requirements" => limits::REQUIREMENTS_PER_JOB_MAX,
-        "allocation_ids" | "held" | "failed" | "exited" => limits::ALLOCATIONS_PER_REQUEST_MAX,
+        "allocation_ids" | "held" | "failed" | "exited" | "ends" => limits::ALLOCATIONS_PER_REQUEST_MAX,
         "queues" if owner == "CreateToken" => token::TOKEN_QUEUES_MAX,
         "devices"
             if matches!(owner, "AllocationRequest" | "PlanRequest" | "Requirement" | "BatchRequest") =>

@@ -118,7 +118,8 @@ pub(crate) fn assignments(state: &domain::State, grants: &[Grant]) -> Vec<Alloca
     shown
 }
 
-/// Why work keeps away from a TaskManager, and how that ends. Every role reads it, so it names no job or queue.
+/// Why work keeps away from a TaskManager, and how that ends. Every role reads it, so it names no job or
+/// queue.
 pub(crate) fn machine_problem(id: &domain::TaskManagerId, health: &domain::MachineHealth) -> Option<String> {
     if let Some(problem) = &health.problem {
         return Some(format!("{problem}; it gets no new work until it passes its checks"));

@@ -192,7 +192,7 @@ impl Provider for Kubernetes {
         let pods = self.call(|client| async move { pods(&client).list(marked).await }).await?;
         // A deleted pod stays during its grace period, and for as long as its node cannot be reached.
         let state = |pod: Pod| match pod.metadata.deletion_timestamp {
-            Some(_) => InstanceState::Blocked(crate::domain::pool::TERMINATING.to_owned()),
+            Some(_) => InstanceState::Blocked(super::TERMINATING.to_owned()),
             None => status::state(&pod.status.unwrap_or_default()),
         };
         Ok(pods.into_iter().map(|pod| (pod.name_any(), state(pod))).collect())
