@@ -2,9 +2,8 @@
 //!
 //! - A call is made only for an intent that is committed, and any leader repeats it until its result is
 //!   committed too.
-//! - A worker is ended only when it is vacated. Its unreachable work counts as stopped only when the provider
-//! no
-//!   longer lists it, because a provider can accept a stop that it cannot carry out.
+//! - A worker is ended only when it is vacated. Its unreachable work counts as stopped only when the
+//!   provider no longer lists it, because a provider can accept a stop that it cannot carry out.
 //! - A listed worker that the state does not have is an orphan, and is ended.
 //! - No call is made while the pools are paused.
 

@@ -24,7 +24,7 @@ const MATRIX: &str = "
     o    POST /v1/cluster/transfer-leadership; POST /v1/defrag/plan; POST /v1/defrag/moves
     vwo  GET /v1/task-managers/{id}; GET /v1/task-managers/{id}/allocations
     vwo  GET /v1/task-managers/{id}/allocations/{allocation_id}/inputs
-    vto  GET /v1/jobs/{job_id}/batch; GET /v1/jobs/{job_id}/batch/tasks
+    vto  GET /v1/jobs/{job_id}/batch; GET /v1/jobs/{job_id}/batch/tasks; GET /v1/jobs/{job_id}/batch/attempts
     to   PUT /v1/jobs/{job_id}/batch; DELETE /v1/jobs/{job_id}/batch; POST /v1/jobs/{job_id}/inputs
     wo   POST /v1/task-managers; DELETE /v1/task-managers/{id}; POST /v1/task-managers/{id}/heartbeat
     wo   POST /v1/task-managers/{id}/confirm; PUT /v1/task-managers/{id}/stuck-slots; POST /v1/task-managers/{id}/notice

@@ -120,7 +120,8 @@ impl Transaction<'_> {
 
     /// A member's own outcome stands only if the whole attempt has the same.
     fn settle_outcomes(&mut self, job: &JobId, attempt: u32, outcome: AttemptOutcome) {
-        let members = self.batch_of(job).map_or(1, |batch| batch.unit_size() as usize);
+        let members =
+            self.batch_of(job).map_or(1, |batch| usize::try_from(batch.unit_size()).unwrap_or(usize::MAX));
         let Some(own) = self.state.extension.attempts.of_job_mut(job) else { return };
         let newest = own.records.iter().rev().take(members);
         let differing = newest.filter(|(_, record)| record.attempt == attempt && record.outcome != outcome);

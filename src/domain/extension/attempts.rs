@@ -143,7 +143,7 @@ impl AttemptHistory {
 
     pub(in crate::domain) fn remove_job(&mut self, job: &JobId) {
         let Some(own) = self.by_job.remove(job) else { return };
-        self.count -= own.records.len() as u64;
+        self.count -= u64::try_from(own.records.len()).unwrap_or(u64::MAX);
         if let Some(oldest) = own.oldest() {
             self.oldest.remove(&(oldest, job.clone()));
         }

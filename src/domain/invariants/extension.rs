@@ -34,7 +34,7 @@ pub(super) fn records_agree_with_their_batches(state: &Checked<'_>) -> Finding {
     for (id, own) in state.each(&history.by_job) {
         let batch = state.jobs.get(id).and_then(|job| job.batch.as_ref());
         let batch = batch.ok_or_else(|| format!("job {id} has left its attempts"))?;
-        count += own.records.len() as u64;
+        count += u64::try_from(own.records.len()).unwrap_or(u64::MAX);
         let oldest = own.records.keys().next();
         require(oldest.is_none_or(|number| history.oldest.contains(&(*number, id.clone()))), || {
             format!("the oldest attempt of job {id} is not listed")

@@ -305,7 +305,6 @@ impl Scheduler {
         };
         let is_occupied = matches!(cause, Cause::NoCapacity | Cause::QueueLimit);
         let obstacle = is_occupied.then(|| self.preemption_obstacle(inputs, demand, job)).flatten();
-        let avoided = describe_avoided(job, now);
         let finding = |part: &Part<'_>| {
             let plan = placer.plan(*part, AllocationMode::AllOrNothing, Explains::Refusals);
             let shown = Part { slots: if demand.is_elastic() { demand.slots } else { part.slots }, ..*part };
@@ -342,13 +341,8 @@ impl Scheduler {
                 _ => (cause, detail),
             };
             let pools = pools.filter(|_| !matches!(cause, Cause::QueueLimit | Cause::Backoff));
-            let notes = [
-                Some(detail),
-                verdict.is_none().then(|| OUT_OF_BUDGET.to_owned()),
-                obstacle.clone(),
-                pools,
-                avoided.clone(),
-            ];
+            let budget = verdict.is_none().then(|| OUT_OF_BUDGET.to_owned());
+            let notes = [Some(detail), budget, obstacle.clone(), pools, describe_avoided(job, now)];
             (cause, notes.into_iter().flatten().collect::<Vec<_>>().join("; "), plan.reasons)
         };
         parts.iter().map(finding).collect()

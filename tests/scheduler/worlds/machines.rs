@@ -52,9 +52,9 @@ impl World {
                     Fate::Succeeds if self.state.now() < held.granted_at.after(TASK_SECONDS * 1000) => {
                         continue;
                     }
-                    Fate::Hangs => continue,
+                    Fate::Hangs if !self.state.grant(slot).unwrap().is_stopping => continue,
                     Fate::Succeeds => self.exit(slot, 0),
-                    Fate::Fails => self.exit(slot, 1),
+                    Fate::Fails | Fate::Hangs => self.exit(slot, 1),
                     Fate::DoesNotStart => {
                         let epoch = self.state.task_managers().get(&held.task_manager).unwrap().epoch;
                         self.run(fail(host, epoch, &[slot], "no disk"));
