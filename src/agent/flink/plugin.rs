@@ -30,11 +30,13 @@ const SOURCES: &[(&str, &str)] = sources! {
         "StatusReporter" "Stopwatch" "Storage" "Threads" "WorkerDriver" "WorkerDriverFactory" "WorkerJob";
     "main": "Placement"
         "Preload" "Program" "PythonRunner" "ShellWords" "Variables";
-    "sql": "SqlRunner" "SqlStatement";
-    "2.x": "Dispatcher" "HaServices" "JobManagerMemory";
+    "main": "Cleanup" "Healing" "InitialSize" "Refusal" "Saving" "Snapshot" "SqlChange" "SqlStatement"
+        "StateChoice" "Submission" "Trial";
+    "sql": "SqlRunner" "SqlVariables";
+    "2.x": "Dispatcher" "HaServices" "JobManagerMemory" "Plan";
     "2.3": "ApplicationFailure" "HaServicesBase";
     "2.0-2.2": "ApplicationFailure" "HaServicesBase";
-    "1.20": "Dispatcher" "HaServices" "JobManagerMemory";
+    "1.20": "Dispatcher" "HaServices" "JobManagerMemory" "Plan";
 };
 
 /// Returns the jar in `cache` for these sources and this Flink version, and builds it if it is missing.

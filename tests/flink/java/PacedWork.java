@@ -5,6 +5,8 @@ import java.nio.file.Path;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
 import org.apache.flink.api.common.eventtime.WatermarkStrategy;
+import org.apache.flink.api.common.functions.OpenContext;
+import org.apache.flink.api.common.functions.RichFilterFunction;
 import org.apache.flink.api.common.typeinfo.Types;
 import org.apache.flink.api.connector.source.ReaderOutput;
 import org.apache.flink.api.connector.source.SourceReader;
@@ -23,7 +25,7 @@ import org.apache.flink.util.NumberSequenceIterator;
  * vertex that sleeps 40 ms a record.
  *
  * <p>Argument: a file with {@code TIME_MS COUNT RATE}. COUNT records had arrived by then, and RATE more arrive
- * each second.
+ * each second. While a file of that name with {@code .too-few} exists, a single subtask of the keyed vertex fails.
  */
 public final class PacedWork {
     /** Large records keep the backlog out of Flink's network buffers. */
@@ -42,7 +44,7 @@ public final class PacedWork {
                 .returns(Types.TUPLE(Types.LONG, Types.PRIMITIVE_ARRAY(Types.BYTE)))
                 .setParallelism(1)
                 .keyBy(record -> record.f0, Types.LONG)
-                .filter(record -> work(20) && record.f0 % 4 == 0)
+                .filter(new Select(arguments[0] + ".too-few"))
                 .name("select")
                 .rebalance()
                 .filter(record -> work(40))
@@ -54,6 +56,28 @@ public final class PacedWork {
     private static boolean work(long millis) throws InterruptedException {
         Thread.sleep(millis);
         return true;
+    }
+
+    private static final class Select extends RichFilterFunction<Tuple2<Long, byte[]>> {
+        private static final long serialVersionUID = 1L;
+
+        private final String tooFew;
+
+        Select(String tooFew) {
+            this.tooFew = tooFew;
+        }
+
+        @Override
+        public void open(OpenContext context) {
+            if (getRuntimeContext().getTaskInfo().getNumberOfParallelSubtasks() == 1 && Files.exists(Path.of(tooFew))) {
+                throw new IllegalStateException("the state does not fit one subtask");
+            }
+        }
+
+        @Override
+        public boolean filter(Tuple2<Long, byte[]> record) throws InterruptedException {
+            return work(20) && record.f0 % 4 == 0;
+        }
     }
 
     private static final class Arrivals extends NumberSequenceSource {

@@ -1,11 +1,16 @@
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.nio.file.StandardOpenOption;
+import java.util.Map;
+import org.apache.flink.api.common.eventtime.WatermarkStrategy;
 import org.apache.flink.api.common.functions.MapFunction;
 import org.apache.flink.api.common.serialization.SimpleStringEncoder;
 import org.apache.flink.api.common.typeinfo.Types;
+import org.apache.flink.api.connector.source.lib.NumberSequenceSource;
 import org.apache.flink.api.java.tuple.Tuple2;
+import org.apache.flink.configuration.Configuration;
 import org.apache.flink.connector.file.sink.FileSink;
+import org.apache.flink.streaming.api.datastream.DataStream;
 import org.apache.flink.streaming.api.environment.StreamExecutionEnvironment;
 import org.apache.flink.streaming.api.functions.sink.filesystem.rollingpolicies.OnCheckpointRollingPolicy;
 
@@ -16,7 +21,9 @@ import org.apache.flink.streaming.api.functions.sink.filesystem.rollingpolicies.
  * <p>Arguments: FOLDER COUNT [NAME]. The output goes to {@code FOLDER/output}. The job handles 100 numbers
  * a second until the file {@code FOLDER/hurry} exists, so a test decides when it ends. The files
  * {@code break-main} and {@code break-task} cause exceptions, {@code stall} blocks the job, and {@code times} gets the
- * time of each number. The names {@code throws}, {@code crashes} and {@code other-uid} give bad versions.
+ * time of each number. The names {@code throws}, {@code crashes}, {@code other-uid}, {@code commit-fails},
+ * {@code gives-up}, {@code forgets}, {@code claims} and {@code own-path} give bad versions. The version {@code hangs}
+ * blocks for good once the file {@code hang} exists.
  */
 public final class RunningSums {
     private static final int KEYS = 16;
@@ -36,6 +43,10 @@ public final class RunningSums {
             if (name.equals("crashes") && number % 200 == 199) {
                 throw new IllegalStateException("this version crashes");
             }
+            if (name.equals("hangs") && Files.exists(Path.of(folder, "hang"))) {
+                Files.writeString(Path.of(folder, "hanging"), "");
+                Thread.sleep(Long.MAX_VALUE);
+            }
             while (Files.exists(Path.of(folder, "stall"))) {
                 Thread.sleep(10);
             }
@@ -53,18 +64,33 @@ public final class RunningSums {
                 .withRollingPolicy(OnCheckpointRollingPolicy.build())
                 .build();
 
-        StreamExecutionEnvironment env = StreamExecutionEnvironment.getExecutionEnvironment();
+        StreamExecutionEnvironment env = StreamExecutionEnvironment.getExecutionEnvironment(optionsOf(name));
         env.enableCheckpointing(1000);
-        env.fromSequence(0, Long.parseLong(arguments[1]) - 1)
-                .setParallelism(1)
+        numbers(env, name, Long.parseLong(arguments[1]) - 1)
                 .map(keyAndNumber, Types.TUPLE(Types.LONG, Types.LONG))
                 .setParallelism(1)
                 .keyBy(pair -> pair.f0, Types.LONG)
                 .sum(1)
                 .uid(name.equals("other-uid") ? "other" : "sums")
                 .map(pair -> pair.f0 + " " + pair.f1)
-                .sinkTo(output);
+                .sinkTo(output)
+                .uid("output");
         env.execute(name);
+    }
+
+    private static Configuration optionsOf(String name) {
+        return Configuration.fromMap(Map.of(
+                "claims", Map.of("execution.state-recovery.claim-mode", "CLAIM"),
+                "own-path", Map.of("execution.state-recovery.path", "/elsewhere")).getOrDefault(name, Map.of()));
+    }
+
+    private static DataStream<Long> numbers(StreamExecutionEnvironment env, String name, long last) {
+        NumberSequenceSource source = name.matches("gives-up|forgets")
+                ? new Faulty.EndingSource(last, name.equals("gives-up"))
+                : new NumberSequenceSource(0, last);
+        DataStream<Long> numbers =
+                env.fromSource(source, WatermarkStrategy.noWatermarks(), "numbers").uid("numbers").setParallelism(1);
+        return name.equals("commit-fails") ? numbers.map(new Faulty.Committer()).uid("extra").setParallelism(1) : numbers;
     }
 
     private static void failIfExists(String folder, String name) {

@@ -55,7 +55,9 @@ final class HaServices extends HaServicesBase {
             }
         };
         return new DefaultExecutionPlanStore<>(
-                store.current().plans(ExecutionPlan::getJobID), NoOpExecutionPlanStoreWatcher.INSTANCE, names);
+                store.current().plans(ExecutionPlan::getJobID, Plan::new),
+                NoOpExecutionPlanStoreWatcher.INSTANCE,
+                names);
     }
 
     @Override

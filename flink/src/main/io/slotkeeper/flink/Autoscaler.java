@@ -8,8 +8,10 @@ import java.time.Duration;
 import java.util.Comparator;
 import java.util.List;
 import java.util.Map;
+import java.util.stream.Collectors;
 import org.apache.flink.configuration.TaskManagerOptions;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
+import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.node.MissingNode;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.node.ObjectNode;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
@@ -24,6 +26,11 @@ final class Autoscaler {
     private static final String MEASURING = "Measuring the job's load.";
     /** Flink fetches metrics in the background, and only after a request. */
     private static final Duration FETCH_AHEAD = Duration.ofSeconds(5);
+    /** A step is undone if the job restarts so often within this time after it. One can be a machine's fault. */
+    private static final int RESTARTS_MAX = 2;
+    private static final Duration STEP_WATCH = Duration.ofMinutes(10);
+    /** The failure may have had another cause, so an undone step is not barred for ever. */
+    private static final Duration STEP_BAR = Duration.ofHours(6);
     private static final int PLANNED_MAX = 10_000;
     private static final int STATUS_CHARS_MAX = 500;
 
@@ -33,7 +40,8 @@ final class Autoscaler {
     private final String workerJob;
     private final Stopwatch sinceReading = new Stopwatch();
     private String written;
-    private RunView restoredRun;
+    /** The run that has been asked for the size from before an undone step. */
+    private RunView undoneRun;
     private RunView measuredRun;
     private long runningSince;
     private JobMetrics reading;
@@ -50,7 +58,7 @@ final class Autoscaler {
     void step(RunView run) throws IOException {
         Settings settings = run.specification.autoscale;
         if (settings == null || !settings.applies()) {
-            record.parallelism.clear();
+            record.clear();
         }
         try {
             if (settings != null) {
@@ -67,25 +75,38 @@ final class Autoscaler {
         }
     }
 
-    /** Gives a new run the chosen parallelism. Flink 2 ignores the option for that in an application cluster. */
-    void restore(RunView run) throws IOException {
-        Settings settings = run.specification.autoscale;
-        if (run == restoredRun || settings == null || !settings.applies() || record.parallelism.isEmpty()) {
+    /** Undoes the newest step if the job fails after it. A job that has ended gets the size at its next start. */
+    void undoIfFailing(RunView run) throws ApiException {
+        long now = System.currentTimeMillis();
+        if (record.limits != null
+                && (record.limits.version != run.stored.version || now - record.limits.at > STEP_BAR.toMillis())) {
+            record.limits = null;
+        }
+        if (record.step == null || !run.stored.id.equals(record.step.run) || now - record.step.at > STEP_WATCH.toMillis()) {
+            record.step = null;
             return;
         }
-        JsonNode job = run.job();
-        if (job.has("id") && !job.has("batch") && !deployment.savepoints.isBusy()) {
-            FlinkRest rest = run.rest();
-            String path = "/jobs/" + job.get("id").asText();
-            List<Vertex> vertices = JobMetrics.verticesOf(rest.get(path));
-            request(rest, path, vertices, settings);
-            restoredRun = vertices.isEmpty() ? null : run;
+        JsonNode job = deployment.cluster.read("status", JsonNode.class)
+                .map(status -> status.path("jobs").path(0))
+                .orElse(MissingNode.getInstance());
+        boolean hasFailed = job.path("state").asText().equals("failed");
+        if (hasFailed || job.path("restarts").asInt() >= record.step.restarts + RESTARTS_MAX) {
+            record.undo(run.stored.version, JobReport.causeOf(job).orElse("it has ended"), now);
+            undoneRun = null;
+            report("The last step is undone.");
         }
     }
 
     private void watch(RunView run, Settings settings) throws IOException {
-        restore(run);
         JsonNode job = run.job();
+        // A job that keeps failing is never measured, and must still get the size from before an undone step.
+        if (record.limits != null && run != undoneRun && job.has("id")) {
+            FlinkRest rest = run.rest();
+            String path = "/jobs/" + job.get("id").asText();
+            List<Vertex> vertices = JobMetrics.verticesOf(rest.get(path));
+            request(rest, path, vertices, settings);
+            undoneRun = vertices.isEmpty() ? null : run;
+        }
         if (job.has("batch") || !job.has("running_since")) {
             runningSince = 0;
             report(job.has("batch") ? "A batch job is not scaled." : "Waiting for all tasks to run.");
@@ -121,16 +142,21 @@ final class Autoscaler {
             return;
         }
         current.measureSince(earlier);
+        record.limit(current.vertices);
         Map<String, Choice> previous = choices;
         choices = Sizing.decide(settings, current.vertices, Sizing.NO_LIMIT, previous);
         if (choices.values().stream().anyMatch(choice -> choice.to > choice.vertex.bound)) {
             choices = Sizing.decide(settings, current.vertices, slotLimit(run), previous);
         }
         if (choices.values().stream().noneMatch(Choice::changes)) {
-            report(describe());
+            report(describe() + unmatched(settings, current.vertices));
             return;
         }
         record.add(choices.values(), settings.applies(), System.currentTimeMillis());
+        if (settings.applies()) {
+            record.step.run = run.stored.id;
+            record.step.restarts = run.job().path("restarts").asInt();
+        }
         report(settings.applies() ? "Waiting for Flink to rescale the job." : "The newest advice holds.");
         if (settings.applies()) {
             LOG.info("Rescaling: {}", record.decisions.get(record.decisions.size() - 1));
@@ -148,7 +174,8 @@ final class Autoscaler {
             vertex.bound = bounds.path("upperBound").asInt();
             // A new version may have lowered either maximum.
             int most = Math.min(vertex.maxParallelism, Math.max(vertex.bound, settings.max));
-            int chosen = Math.min(record.parallelism.getOrDefault(vertex.id, vertex.bound), most);
+            boolean isFixed = vertex.isLegacySource || settings.excludes(vertex.id, vertex.name);
+            int chosen = isFixed ? vertex.bound : Math.min(record.parallelism.getOrDefault(vertex.id, vertex.bound), most);
             differs |= chosen != vertex.bound;
             // The lower bound never rises, so the job keeps running on a full fleet.
             bounds.put("upperBound", chosen).put("lowerBound", Math.min(chosen, bounds.path("lowerBound").asInt()));
@@ -202,9 +229,19 @@ final class Autoscaler {
                 .orElseGet(this::describeLoad);
     }
 
+    private static String unmatched(Settings settings, List<Vertex> vertices) {
+        return settings.exclude.stream()
+                .filter(entry -> vertices.stream().noneMatch(vertex -> Settings.matches(entry, vertex.id, vertex.name)))
+                .map(entry -> " No vertex matches `" + entry + "` of `exclude`.")
+                .collect(Collectors.joining());
+    }
+
     private String describeLoad() {
         if (choices.values().stream().anyMatch(Choice::isOverloaded)) {
             return "The load is high; the job scales out if that lasts.";
+        }
+        if (choices.values().stream().anyMatch(choice -> choice.vertex.hasGrowingBacklog())) {
+            return "The backlog grows, so the job does not scale in.";
         }
         return choices.values().stream().anyMatch(choice -> choice.mayShrink(measuredRun.specification.autoscale))
                 ? "The load is low; the job scales in if that lasts for `scale_down_after`."

@@ -102,13 +102,16 @@ final class ClusterStore implements AutoCloseable {
         }
 
         /** Flink asks for this store before it recovers any job. */
-        <P extends Serializable> HandleStore<P> plans(Function<P, JobID> jobOf) throws Exception {
+        <P extends Serializable> HandleStore<P> plans(Function<P, JobID> jobOf, Function<P, Plan> planOf)
+                throws Exception {
             new Repair(this, folder).runIfRestored(jobOf);
             // The plug-in of 0.2.0 wrote no restore point.
             if (isApplication && !restorePoint.exists()) {
                 pointAtNewestCheckpoint();
             }
-            return handles(PLAN);
+            HandleStore<P> plans = handles(PLAN);
+            plans.beforeAdd(plan -> gate.admit(planOf.apply(plan), election, term));
+            return plans;
         }
 
         /** The jobs that have a plan or a checkpoint counter. */
@@ -131,9 +134,10 @@ final class ClusterStore implements AutoCloseable {
             }
         }
 
-        /** Flink also stores the savepoint that a job starts from, which a rollback must not resume. */
+        /** Flink also stores the savepoint that a job starts from, which a rollback must not resume. It has no time. */
         private void pointAt(CompletedCheckpoint checkpoint) throws ApiException {
-            if (!configuration.get(Options.MANAGED) || checkpoint.shouldBeDiscardedOnSubsume()) {
+            if (!configuration.get(Options.MANAGED)
+                    || checkpoint.shouldBeDiscardedOnSubsume() && checkpoint.getTimestamp() != 0) {
                 restorePoint.set(checkpoint);
             }
         }

@@ -5,11 +5,7 @@ import io.slotkeeper.flink.ApplicationState.Run;
 import java.io.IOException;
 import java.time.Duration;
 import java.util.List;
-import java.util.Objects;
 import java.util.Optional;
-import java.util.Set;
-import java.util.stream.Collectors;
-import java.util.stream.Stream;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
 import org.apache.flink.util.function.ThrowingRunnable;
 import org.slf4j.Logger;
@@ -38,6 +34,12 @@ final class Controller {
         String from;
         boolean fresh;
         boolean stateless;
+        /** Replaces the processes although nothing has changed. */
+        boolean restart;
+        /** The version only starts with a later request. */
+        boolean suspended;
+        /** The version that a rollback returns to, or 0. */
+        int returnsTo;
         /** The application that {@code flink up} has started. */
         Specification adopted;
         String adoptedId;
@@ -50,6 +52,9 @@ final class Controller {
     private Deployment deployment;
     private ApplicationState state;
     private Rollout rollout;
+    private StateChoice choice;
+    private Healing healing;
+    private Cleanup cleanup;
     private Autoscaler autoscaler;
     private String lastProblem;
 
@@ -64,7 +69,10 @@ final class Controller {
             try {
                 deployment = new Deployment(launch, leadership);
                 state = deployment.state;
-                rollout = new Rollout(deployment, storage);
+                choice = new StateChoice(deployment, storage);
+                healing = new Healing(deployment);
+                rollout = new Rollout(deployment, storage, choice, healing);
+                cleanup = new Cleanup(deployment, storage);
                 autoscaler = new Autoscaler(deployment);
                 while (leadership.lasts()) {
                     Threads.pause(step());
@@ -80,28 +88,30 @@ final class Controller {
     private Duration step() throws Exception {
         Phase before = state.phase;
         if (before == Phase.SAVING || before == Phase.SWITCHING) {
-            rollout.step();
+            rollout.step(before == Phase.SAVING && newRequest().filter(later -> later.specification != null).isPresent());
             return state.phase == before ? SWITCHING_INTERVAL : Duration.ZERO;
         }
         Optional<Request> request = newRequest();
-        // A savepoint that is under way finishes first.
-        if (request.isPresent() && !(before == Phase.RUNNING && deployment.savepoints.isBusy())) {
+        if (request.isPresent()
+                && !(before == Phase.RUNNING && deployment.savepoints.holdsUpRequests(deployment.view(state.run)))) {
             accept(request.get());
             return Duration.ZERO;
         }
         if (before == Phase.PREPARING || before == Phase.STARTING) {
-            rollout.step();
-            if (state.phase == Phase.STARTING) {
-                attempt("restore the parallelism", () -> autoscaler.restore(deployment.view(state.run)));
-            }
+            rollout.step(false);
             return state.phase == before ? INTERVAL : Duration.ZERO;
         }
         if (before == Phase.RUNNING) {
             supervise(deployment.view(state.run));
-        } else {
+        } else if (state.restartAt == null) {
             retire();
+        } else if (healing.isDue()) {
+            state.restartAt = null;
+            Run next = deployment.newRun(state.version);
+            next.isAutomatic = true;
+            rollout.begin(next);
         }
-        return INTERVAL;
+        return state.phase == before ? INTERVAL : Duration.ZERO;
     }
 
     private Optional<Request> newRequest() throws ApiException {
@@ -112,6 +122,8 @@ final class Controller {
         state.request = request.id;
         state.error = null;
         state.warning = null;
+        state.firstFailure = null;
+        state.failures = 0;
         if (state.next != null) {
             state.conclude(state.next.version, "superseded", null);
             state.next = null;
@@ -120,18 +132,25 @@ final class Controller {
             adopt(request);
         }
         if (request.specification == null) {
-            state.endsAs = Phase.SUSPENDED;
-            rollout.stop();
+            rollout.suspend();
             return;
         }
         int version = request.change == null ? state.version : deployment.addVersion(request.specification, request.change);
-        if (request.from == null && !request.fresh && rollout.changeInPlace(version)) {
-            return;
-        }
         Run next = deployment.newRun(version);
-        next.from = request.from;
-        next.startsEmpty = request.fresh || request.stateless;
-        rollout.begin(next);
+        next.startsEmpty = request.fresh || request.stateless && !needsFirstSavepoint(request.specification);
+        next.from = request.from != null || next.startsEmpty ? request.from : choice.forRollback(request.returnsTo);
+        boolean keepsRun = next.from == null && !request.fresh && !request.restart;
+        if (request.suspended) {
+            rollout.postpone(next);
+        } else if (!keepsRun || !rollout.changeInPlace(version)) {
+            rollout.begin(next);
+        }
+    }
+
+    /** {@code from_savepoint} counts in every mode while the application has no state. */
+    private boolean needsFirstSavepoint(Specification wanted) throws ApiException {
+        return wanted.fromSavepoint != null && !state.hasState && deployment.newestState().isEmpty()
+                && (state.run == null || !state.run.isAdopted);
     }
 
     private void adopt(Request request) throws ApiException {
@@ -144,10 +163,11 @@ final class Controller {
     }
 
     private void supervise(RunView run) throws IOException {
-        if (rollout.stopIfEnded()) {
+        autoscaler.undoIfFailing(run);
+        if (rollout.stopIfEnded() || rollout.stopIfStalled(run)) {
             return;
         }
-        deployment.savepoints.step(run, state.entry(state.version).at);
+        deployment.savepoints.step(run, state.entry(state.version).at, storage);
         attempt("scale the job", () -> autoscaler.step(run));
         if (!sinceUpkeep.exceeds(UPKEEP_INTERVAL)) {
             return;
@@ -155,7 +175,9 @@ final class Controller {
         sinceUpkeep.reset();
         if (deployment.jobManagers.exists()) {
             deployment.keepOnly(state.run);
-            attempt("delete old files", () -> cleanUp(run));
+            healing.noteHealth(run);
+            String requested = newRequest().map(request -> request.from).orElse(null);
+            attempt("delete old files", () -> cleanup.step(run, requested));
         } else {
             state.warning = "the job of its JobManagers was deleted";
             state.endsAs = Phase.SUSPENDED;
@@ -173,30 +195,6 @@ final class Controller {
             if (!error.toString().equals(lastProblem)) {
                 lastProblem = error.toString();
                 LOG.warn("Could not {}: {}", what, lastProblem);
-            }
-        }
-    }
-
-    /** A run never claims what it starts from, so its checkpoints need no file outside its own folder. */
-    private void cleanUp(RunView run) throws IOException {
-        Optional<RestorePoint.Value> newest = RestorePoint.read(deployment.cluster);
-        if (newest.filter(point -> point.isOf(state.run)).isEmpty()) {
-            return;
-        }
-        Set<String> kept = Stream.of(
-                        newest.get().path,
-                        state.run.from,
-                        state.entry(state.version).from,
-                        run.specification.fromSavepoint,
-                        newRequest().map(request -> request.from).orElse(null))
-                .filter(Objects::nonNull)
-                .collect(Collectors.toSet());
-        deployment.checkLease();
-        deployment.savepoints.cleanUp(run.specification.savepointsKept, storage.as(run.configuration), kept);
-        for (String folder : List.copyOf(state.oldFolders)) {
-            if (storage.deleteUnlessKept(folder, kept)) {
-                state.oldFolders.remove(folder);
-                deployment.save();
             }
         }
     }

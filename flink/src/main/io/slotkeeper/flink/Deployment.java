@@ -21,8 +21,9 @@ import org.slf4j.LoggerFactory;
  * <p>Jobs know no term. So each change reads first, then checks the lease, and acts only on what it has read.
  */
 final class Deployment {
+    static final String VERSION = "version.";
+
     private static final Logger LOG = LoggerFactory.getLogger(Deployment.class);
-    private static final String VERSION = "version.";
     private static final Duration LOCK_LEASE = Duration.ofSeconds(15);
     private static final Duration LOCK_WAIT = Duration.ofSeconds(3);
 
@@ -53,6 +54,12 @@ final class Deployment {
         savepoints = new Savepoints(election, term, inbox);
         jobManagers = new DeclaredJob(configuration, DeclaredJob.JOBMANAGERS);
         workers = new WorkerJob(launch, WorkerJob.NO_TERM);
+        if (state.revision != ApplicationState.REVISION) {
+            state.revision = ApplicationState.REVISION;
+            if (!state.history.isEmpty()) {
+                save();
+            }
+        }
     }
 
     void save() throws ApiException {
@@ -83,12 +90,21 @@ final class Deployment {
         return number;
     }
 
-    ApplicationState.Run newRun(int version) throws ApiException {
+    ApplicationState.Run newRun(int version) {
         ApplicationState.Run run = new ApplicationState.Run();
         run.version = version;
         run.id = configuration.get(Options.CLUSTER) + "-" + FlinkRest.newTriggerId().substring(0, 12);
-        run.options.putAll(ScalingRecord.read(election).optionsFor(specification(version).autoscale));
         return run;
+    }
+
+    /** The path in the record {@code restore}. */
+    Optional<String> newestState() throws ApiException {
+        return RestorePoint.read(cluster).map(point -> point.path);
+    }
+
+    /** Whether the current run has written the newest state. */
+    boolean hasOwnState() throws ApiException {
+        return state.run != null && RestorePoint.read(cluster).filter(point -> point.isOf(state.run)).isPresent();
     }
 
     RunView view(ApplicationState.Run run) throws ApiException {

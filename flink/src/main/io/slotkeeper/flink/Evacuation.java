@@ -141,10 +141,22 @@ final class Evacuation {
             } catch (FileNotFoundException isBatch) {
                 return Optional.empty();
             }
+            if (!restarts(rest.get("/jobs/" + id + "/config"))) {
+                return Optional.empty();
+            }
             jobs.add(id);
         }
+        return Optional.of(jobs);
+    }
+
+    /** A job's own restart strategy goes before the cluster's. Flink gives it only as a description. */
+    private boolean restarts(JsonNode job) {
+        String own = job.path("execution-config").path("restart-strategy").asText();
+        if (!own.isEmpty() && !own.startsWith("Cluster level default")) {
+            return !own.startsWith("Restart deactivated");
+        }
         String strategy = configuration.getOptional(RestartStrategyOptions.RESTART_STRATEGY).orElse("");
-        return Optional.of(jobs).filter(all -> all.isEmpty() || !strategy.matches("(?i)none|off|disable"));
+        return !strategy.matches("(?i)none|off|disable");
     }
 
     /** A job whose checkpoint fails moves all the same, and resumes from its last one. */

@@ -31,6 +31,7 @@ final class HandleStore<T extends Serializable> implements StateHandleStore<T, S
     private final long term;
     private final String prefix;
     private final RetrievableStateStorageHelper<T> files;
+    private ThrowingConsumer<T, Exception> beforeAdd = state -> {};
     private ThrowingConsumer<T, ApiException> afterAdd = state -> {};
 
     HandleStore(Election election, long term, String prefix, RetrievableStateStorageHelper<T> files) {
@@ -38,6 +39,10 @@ final class HandleStore<T extends Serializable> implements StateHandleStore<T, S
         this.term = term;
         this.prefix = prefix;
         this.files = files;
+    }
+
+    void beforeAdd(ThrowingConsumer<T, Exception> step) {
+        beforeAdd = step;
     }
 
     void afterAdd(ThrowingConsumer<T, ApiException> step) {
@@ -56,6 +61,7 @@ final class HandleStore<T extends Serializable> implements StateHandleStore<T, S
 
     @Override
     public RetrievableStateHandle<T> addAndLock(String name, T state) throws Exception {
+        beforeAdd.accept(state);
         RetrievableStateHandle<T> handle;
         try {
             handle = write(name, Election.ABSENT, state);

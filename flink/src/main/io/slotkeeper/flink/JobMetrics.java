@@ -39,6 +39,8 @@ final class JobMetrics {
     final List<Vertex> vertices;
 
     private final Map<String, JsonNode> counters = new HashMap<>();
+    /** The subtasks of each vertex that has several. */
+    private final Map<String, JsonNode> subtaskLists = new HashMap<>();
     private final long readAtMs;
 
     JobMetrics(Reader job) throws IOException {
@@ -56,7 +58,14 @@ final class JobMetrics {
         for (Vertex vertex : vertices) {
             connect(vertex, inputs.get(vertex.id));
             String status = details.path("vertices").path(counters.size()).path("status").asText();
-            counters.put(vertex.id, status.equals("FINISHED") ? null : read(job, vertex));
+            JsonNode metrics = status.equals("FINISHED") ? null : read(job, vertex);
+            counters.put(vertex.id, metrics);
+            // Only the missing busy time tells a legacy source from others.
+            vertex.isLegacySource =
+                    vertex.inputs.isEmpty() && (metrics == null || Double.isNaN(value(metrics, BUSY, "avg")));
+            if (metrics != null && vertex.parallelism > 1) {
+                subtaskLists.put(vertex.id, job.get("/vertices/" + vertex.id).path("subtasks"));
+            }
         }
     }
 
@@ -123,8 +132,28 @@ final class JobMetrics {
                 vertex.busy = 0;
             } else if (then != null && subtasks(now) == subtasks(then)) {
                 measure(vertex, then, now, readAtMs - earlier.readAtMs);
+                double busiest = busiest(earlier.subtaskLists.get(vertex.id), subtaskLists.get(vertex.id));
+                vertex.busy = Math.max(vertex.busy, busiest);
             }
         }
+    }
+
+    /** The greatest total may belong to a subtask that was the busiest earlier, so this compares each with itself. */
+    private static double busiest(JsonNode then, JsonNode now) {
+        double most = 0;
+        for (int index = 0; then != null && now != null && index < now.size(); index++) {
+            JsonNode before = then.path(index).path("metrics");
+            JsonNode after = now.path(index).path("metrics");
+            double busy = riseOf(before, after, "busy");
+            double aged = busy + riseOf(before, after, "idle") + riseOf(before, after, "backpressured");
+            most = aged > 0 ? Math.max(most, share(busy / aged)) : most;
+        }
+        return most;
+    }
+
+    private static double riseOf(JsonNode before, JsonNode after, String kind) {
+        String name = "accumulated-" + kind + "-time";
+        return after.path(name).asDouble(Double.NaN) - before.path(name).asDouble(Double.NaN);
     }
 
     /** How many subtasks have reported. */

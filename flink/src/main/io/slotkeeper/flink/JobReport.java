@@ -1,10 +1,12 @@
 package io.slotkeeper.flink;
 
 import java.time.Duration;
+import java.util.Comparator;
 import java.util.List;
 import java.util.Locale;
 import java.util.Optional;
 import java.util.stream.Stream;
+import java.util.stream.StreamSupport;
 import org.apache.flink.api.common.JobStatus;
 import org.apache.flink.runtime.checkpoint.CompletedCheckpointStats;
 import org.apache.flink.runtime.execution.ExecutionState;
@@ -24,8 +26,11 @@ final class JobReport {
     private static final Duration STEADY_AFTER = Duration.ofSeconds(5);
     /** The loss of a TaskManager gives an exception for each of its regions, within this time. */
     private static final Duration ONE_FAULT = Duration.ofMillis(200);
+    /** After this time without a restart, the next exception is a new fault, and no symptom of an earlier one. */
+    private static final Duration RECOVERED_AFTER = Duration.ofSeconds(30);
     private static final int NAME_CHARS_MAX = 100;
     private static final int ERROR_CHARS_MAX = 500;
+    private static final int LATER_CHARS_MAX = 200;
 
     private JobReport() {}
 
@@ -59,7 +64,7 @@ final class JobReport {
                 .put("started_at", previous.path("started_at").asLong(graph.getStatusTimestamp(JobStatus.INITIALIZING)))
                 .put("parallelism", graph.getAllVertices().values().stream()
                         .mapToInt(AccessExecutionJobVertex::getParallelism).max().orElse(0));
-        Stream.of("last_error", "last_error_at", "checkpoint_at", "checkpoint_interval_ms")
+        Stream.of("last_error", "last_error_at", "checkpoint_at", "checkpoint_interval_ms", "checkpoint_duration_ms")
                 .filter(previous::has)
                 .forEach(key -> report.set(key, previous.get(key)));
         if (failure != null) {
@@ -69,10 +74,32 @@ final class JobReport {
             report.put("running_since", since);
         }
         addCheckpoints(report, graph);
+        if (since == 0 || System.currentTimeMillis() - since < RECOVERED_AFTER.toMillis()) {
+            firstError(job, previous).ifPresent(first -> report.put("first_error", first));
+        }
         if (failure != null && List.of("restarting", "failed").contains(state)) {
-            report.put("error", rootCause(failure.getExceptionAsString()));
+            report.put("error", report.path("first_error").asText(report.path("last_error").asText()));
         }
         return report;
+    }
+
+    /** The first exception since the job last ran well. */
+    private static Optional<String> firstError(ExecutionGraphInfo job, JsonNode previous) {
+        if (previous.has("first_error")) {
+            return Optional.of(previous.get("first_error").asText());
+        }
+        return StreamSupport.stream(job.getExceptionHistory().spliterator(), false)
+                .filter(entry -> entry.getTimestamp() > previous.path("last_error_at").asLong())
+                .min(Comparator.comparingLong(ErrorInfo::getTimestamp))
+                .map(entry -> rootCause(entry.getExceptionAsString()));
+    }
+
+    /** The first exception in a report, and the newest if that is another. */
+    static Optional<String> causeOf(JsonNode report) {
+        return Optional.ofNullable(report.path("last_error").textValue()).map(last -> {
+            String first = report.path("first_error").asText(last);
+            return first.equals(last) ? first : first + " (later: " + shorten(last, LATER_CHARS_MAX) + ")";
+        });
     }
 
     private static void addCheckpoints(ObjectNode report, ArchivedExecutionGraph graph) {
@@ -80,10 +107,15 @@ final class JobReport {
         if (settings != null && settings.isCheckpointingEnabled()) {
             report.put("checkpoint_interval_ms", settings.getCheckpointInterval());
         }
+        if (settings != null && settings.isUnalignedCheckpointsEnabled()) {
+            report.put("unaligned", true);
+        }
         if (graph.getJobType() == JobType.BATCH) {
             report.put("batch", true);
         }
-        latestCheckpoint(graph).ifPresent(latest -> report.put("checkpoint_at", latest.getLatestAckTimestamp()));
+        latestCheckpoint(graph).ifPresent(latest -> report
+                .put("checkpoint_at", latest.getLatestAckTimestamp())
+                .put("checkpoint_duration_ms", latest.getEndToEndDuration()));
     }
 
     private static Optional<CompletedCheckpointStats> latestCheckpoint(ArchivedExecutionGraph graph) {

@@ -128,12 +128,12 @@ final class Launch {
         }
     }
 
-    /** Each run has its own folder and claims no other file, so that the controller can delete earlier runs whole. */
+    /** Each run has its own folder, so that the controller can delete earlier runs whole. */
     private void setManaged() {
         configuration.set(CheckpointingOptions.CHECKPOINTS_DIRECTORY,
                 configuration.get(CheckpointingOptions.CHECKPOINTS_DIRECTORY) + "/"
                         + configuration.get(HighAvailabilityOptions.HA_CLUSTER_ID));
-        configuration.setString("execution.state-recovery.claim-mode", "NO_CLAIM");
+        configuration.setString(Submission.CLAIM_MODE, configuration.get(Options.CLAIM_MODE).toUpperCase(Locale.ROOT));
         configuration.setString("execution.shutdown-on-application-finish", "true");
         setDefault("execution.checkpointing.interval", "1 min");
         // Flink delays its end by this time if a killed controller has left a result unread.

@@ -46,6 +46,8 @@ final class Options {
             ConfigOptions.key("slotkeeper.application.sql").stringType().noDefaultValue();
     static final ConfigOption<String> APPLICATION_CLASS =
             ConfigOptions.key("slotkeeper.application.class").stringType().noDefaultValue();
+    static final ConfigOption<String> CLAIM_MODE =
+            ConfigOptions.key("slotkeeper.application.claim-mode").stringType().defaultValue("no_claim");
     /** Whether Slotkeeper started this process, in contrast to a standalone Flink that only uses the HA services. */
     static final ConfigOption<Boolean> LAUNCHED =
             ConfigOptions.key("slotkeeper.launched").booleanType().defaultValue(false);

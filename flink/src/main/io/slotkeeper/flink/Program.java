@@ -25,6 +25,8 @@ import org.apache.flink.configuration.PipelineOptions;
 final class Program {
     /** A name, because the plug-in has this class only where Flink has the Table API. */
     private static final String SQL_RUNNER = "io.slotkeeper.flink.SqlRunner";
+    /** A JobManager has one program, and Flink gives the HA services no way to it. */
+    private static volatile ClassLoader userCode;
 
     final PackagedProgram packaged;
 
@@ -68,6 +70,11 @@ final class Program {
                 .setUserClassPaths(classPath)
                 .setConfiguration(configuration)
                 .build();
+        userCode = packaged.getUserCodeClassLoader();
+    }
+
+    static ClassLoader userCode() {
+        return userCode;
     }
 
     /** Makes Flink send the further jars to the TaskManagers, which cannot read this machine's paths. */

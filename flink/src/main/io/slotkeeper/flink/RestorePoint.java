@@ -55,6 +55,15 @@ final class RestorePoint {
         election.putJson(term, KEY, Map.of("path", path, "claim", claim, "cluster_id", Objects.toString(clusterId, "")));
     }
 
+    /** Null leaves no record. */
+    void replace(String path) throws ApiException {
+        if (path == null) {
+            clear();
+        } else {
+            set(path, false);
+        }
+    }
+
     void clear() throws ApiException {
         election.delete(term, KEY, Api.TIME_LIMIT);
     }

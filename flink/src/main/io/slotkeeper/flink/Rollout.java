@@ -5,7 +5,6 @@ import io.slotkeeper.flink.ApplicationState.Run;
 import java.io.FileNotFoundException;
 import java.io.IOException;
 import java.time.Duration;
-import java.util.Objects;
 import java.util.Optional;
 import java.util.Set;
 import org.apache.flink.configuration.CoreOptions;
@@ -14,41 +13,66 @@ import org.apache.flink.runtime.clusterframework.TaskExecutorProcessUtils;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.node.MissingNode;
 import org.apache.flink.util.ExceptionUtils;
-import org.slf4j.Logger;
-import org.slf4j.LoggerFactory;
 
-/**
- * The phases that replace one run by the next. Every step can be repeated.
- *
- * <p>The record {@code restore} moves before any sink commits, and is read only under the cluster's lease. So an
- * upgrade and a rollback both resume exactly where the committed output ends.
- */
+/** The phases that replace one run by the next. Every step can be repeated. */
 final class Rollout {
-    private static final Logger LOG = LoggerFactory.getLogger(Rollout.class);
     /** After this time without room for both runs, the old one stops first. */
     private static final Duration ROOM_WAIT = Duration.ofSeconds(10);
-    /** The new version may be the cure for slow checkpoints, so the upgrade then uses the last completed one. */
-    private static final Duration CHECKPOINT_WAIT = Duration.ofMinutes(1);
-    /** After this time without room, a new version whose job does not run is rolled back. */
-    private static final Duration OUTAGE_WAIT = Duration.ofMinutes(1);
-    private static final String ROOM_IS_COMING = "ready|backoff|waiting_for_workers|preempting";
     private static final int OLD_FOLDERS_MAX = 100;
 
     private final Deployment deployment;
     private final ApplicationState state;
     private final Storage storage;
+    private final Saving saving;
+    private final StateChoice choice;
+    private final Healing healing;
     private final Stopwatch sinceProgress = new Stopwatch();
-    private String firstCheckpoint;
+    private Trial trial;
     private boolean hasAskedForRoom;
 
-    Rollout(Deployment deployment, Storage storage) {
+    Rollout(Deployment deployment, Storage storage, StateChoice choice, Healing healing) {
         this.deployment = deployment;
         this.storage = storage;
+        this.choice = choice;
+        this.healing = healing;
         state = deployment.state;
+        saving = new Saving(deployment, storage);
+        trial = new Trial(deployment);
     }
 
     void begin(Run next) throws ApiException {
         state.next = next;
+        try {
+            RunView view = check(next);
+            next.isStrict = !hasBeenStable(view.specification);
+            next.spareTaskManagers = state.run == null ? 0 : taskManagersFor(view, deployment.view(state.run));
+        } catch (Refusal refusal) {
+            abandon(refusal.getMessage());
+            return;
+        }
+        enter(state.run == null ? Phase.SWITCHING : Phase.PREPARING);
+    }
+
+    /** Suspends the application, so that its next start is of this run's version and from this run's state. */
+    void postpone(Run next) throws ApiException {
+        state.pendingVersion = next.version;
+        try {
+            check(next);
+        } catch (Refusal refusal) {
+            abandon(refusal.getMessage());
+            return;
+        }
+        suspend();
+    }
+
+    void suspend() throws ApiException {
+        state.endsAs = Phase.SUSPENDED;
+        state.restartAt = null;
+        stop();
+    }
+
+    /** Finds what is wrong with a run before anything stops. */
+    private RunView check(Run next) throws ApiException, Refusal {
         if (next.from != null || next.startsEmpty) {
             state.givenVersion = next.version;
             state.givenPath = next.from;
@@ -60,14 +84,45 @@ final class Rollout {
             if (next.from != null && !storage.as(view.configuration).isRestorePoint(next.from)) {
                 throw new FileNotFoundException(next.from + " is no savepoint or checkpoint");
             }
-            next.spareTaskManagers = state.run == null ? 0 : taskManagersFor(view, deployment.view(state.run));
+            if (next.version != state.givenVersion) {
+                compareSql(view);
+            }
+            return view;
         } catch (ApiException error) {
             throw error;
         } catch (IOException | RuntimeException error) {
-            abandon(JobReport.rootCause(ExceptionUtils.stringifyException(error)));
+            throw new Refusal(JobReport.rootCause(ExceptionUtils.stringifyException(error)));
+        }
+    }
+
+    private void compareSql(RunView next) throws ApiException, Refusal {
+        int writer = state.stableVersion == 0 ? state.version : state.stableVersion;
+        String file = next.configuration.get(Options.APPLICATION_SQL);
+        if (file == null || writer == 0 || deployment.newestState().isEmpty()) {
             return;
         }
-        enter(state.run == null ? Phase.SWITCHING : Phase.PREPARING);
+        String oldFile = deployment.specification(writer).launch(next.stored).configuration.get(Options.APPLICATION_SQL);
+        if (oldFile == null || oldFile.equals(file)) {
+            return;
+        }
+        try {
+            storage.as(next.configuration);
+            String old = storage.textOf(oldFile, SqlStatement.FILE_BYTES_MAX);
+            SqlChange.compare(old, storage.textOf(file, SqlStatement.FILE_BYTES_MAX)).ifPresent(state::warn);
+        } catch (IOException error) {
+            state.warn("the SQL files cannot be compared, so a query that has moved may get the state of another: "
+                    + JobReport.rootCause(error.toString()));
+        }
+    }
+
+    private boolean hasBeenStable(Specification wanted) throws ApiException {
+        for (ApplicationState.Version entry : state.history) {
+            if (entry.outcome.equals("stable")
+                    && deployment.specification(entry.number).jobmanagers.equals(wanted.jobmanagers)) {
+                return true;
+            }
+        }
+        return false;
     }
 
     /** Only {@code main()} knows the real parallelism. Flink corrects a wrong estimate. */
@@ -79,13 +134,14 @@ final class Rollout {
         return -Math.floorDiv(-slots, next.configuration.get(TaskManagerOptions.NUM_TASK_SLOTS));
     }
 
-    void step() throws Exception {
+    /** {@code isReplaced} says that a later version waits. */
+    void step(boolean isReplaced) throws Exception {
         switch (state.phase) {
             case PREPARING:
                 prepare(deployment.view(state.next));
                 break;
             case SAVING:
-                save(deployment.view(state.run));
+                save(isReplaced);
                 break;
             case SWITCHING:
                 switchRuns();
@@ -97,7 +153,7 @@ final class Rollout {
 
     private void enter(Phase phase) throws ApiException {
         hasAskedForRoom = false;
-        firstCheckpoint = null;
+        trial = new Trial(deployment);
         sinceProgress.reset();
         deployment.enter(phase);
     }
@@ -131,7 +187,7 @@ final class Rollout {
         boolean isComplete = !managers.isEmpty() && workers.size() >= state.next.spareTaskManagers;
         JsonNode shortage = isComplete ? MissingNode.getInstance() : next.shortage();
         String cause = shortage.path("cause").asText();
-        if (!haveStarted || cause.matches(ROOM_IS_COMING)) {
+        if (!haveStarted || cause.matches(RunView.ROOM_IS_COMING)) {
             sinceProgress.reset();
         }
         Optional<String> exit = next.repeatedExit();
@@ -141,103 +197,27 @@ final class Rollout {
             abandon("its processes cannot be placed: " + shortage.path("detail").asText());
         } else if (haveStarted && isComplete || sinceProgress.exceeds(ROOM_WAIT)) {
             stop();
-        } else if (isOverdue(next)) {
+        } else if (next.isOverdue(deployment.inPhase)) {
             abandon("its processes did not start within `start_timeout`. " + shortage.path("detail").asText(""));
         }
     }
 
     /** Ends the current run, with a savepoint or checkpoint if its job can take one. */
-    void stop() throws ApiException {
-        state.trigger = FlinkRest.newTriggerId();
-        if (state.run == null || state.run.holdsCheckpoints) {
-            enter(Phase.SWITCHING);
-            return;
-        }
-        RunView run = deployment.view(state.run);
-        JsonNode job = run.job();
-        if (state.next == null || deployment.view(state.next).specification.upgrade.equals("savepoint")) {
-            // The standby of `flink up` would not wait for the savepoint's outcome.
-            if (job.has("running_since") && !job.has("batch") && !state.run.isAdopted) {
-                try {
-                    // After the stop, the job could not go on without this access.
-                    storage.as(run.configuration).isRestorePoint(run.savepointDirectory());
-                } catch (IOException | IllegalArgumentException error) {
-                    abandon("the controller cannot read " + run.savepointDirectory() + ": " + error.getMessage());
-                    return;
-                }
-                deployment.savepoints.begin(state.trigger, state.next == null ? "suspend" : "upgrade", run, null);
-            } else {
-                state.warning = "the job could take no savepoint, so its last checkpoint counts";
-            }
-        }
-        state.savingTerm = deployment.cluster.term();
-        enter(job.has("batch") ? Phase.SWITCHING : Phase.SAVING);
-    }
-
-    private void save(RunView run) throws IOException {
-        Optional<Savepoints.Entry> savepoint = deployment.savepoints.get(state.trigger);
-        if (deployment.cluster.term() != state.savingTerm || deployment.cluster.get("result").isPresent()) {
-            enter(Phase.SWITCHING);
-        } else if (savepoint.isPresent()) {
-            stopWithSavepoint(run, savepoint.get());
-        } else {
-            takeLastCheckpoint(run);
-        }
-    }
-
-    private void stopWithSavepoint(RunView run, Savepoints.Entry entry) throws IOException {
-        Optional<String> path;
+    private void stop() throws ApiException {
         try {
-            path = run.pollSavepoint(entry, true);
-            sinceProgress.reset();
-        } catch (ApiException error) {
-            throw error;
-        } catch (FlinkRest.OperationFailed error) {
-            // The savepoint can be complete, and its output committed, although the stop has failed.
-            path = storage.as(run.configuration).savepointIn(entry.folder);
-            if (path.isEmpty()) {
-                deployment.savepoints.end(entry, null, error.getMessage());
-                abandon("the savepoint failed: " + error.getMessage());
-            }
-        } catch (IOException unanswered) {
-            LOG.debug("Could not ask for the savepoint.", unanswered);
-            if (sinceProgress.exceeds(CHECKPOINT_WAIT)) {
+            enter(saving.begin());
+        } catch (Refusal refusal) {
+            abandon(refusal.getMessage());
+        }
+    }
+
+    private void save(boolean isReplaced) throws IOException {
+        try {
+            if (saving.step(isReplaced)) {
                 enter(Phase.SWITCHING);
             }
-            return;
-        }
-        if (path.isPresent()) {
-            deployment.savepoints.end(entry, path.get(), null);
-            enter(Phase.SWITCHING);
-        }
-    }
-
-    private void takeLastCheckpoint(RunView run) throws ApiException {
-        String problem = null;
-        try {
-            if (!run.pollCheckpoint(state.trigger)) {
-                if (!deployment.inPhase.exceeds(CHECKPOINT_WAIT)) {
-                    return;
-                }
-                problem = "it takes more than a minute";
-            }
-        } catch (ApiException error) {
-            throw error;
-        } catch (IOException error) {
-            problem = String.valueOf(error.getMessage());
-        }
-        Optional<String> last = RestorePoint.read(deployment.cluster).map(point -> point.path);
-        boolean needsState = state.next == null || !state.next.startsEmpty && state.next.from == null;
-        // Flink's pointer to a checkpoint in the JobManager's memory is a text in angle brackets.
-        if (needsState && last.filter(path -> path.startsWith("<")).isPresent()) {
-            abandon("the job keeps its checkpoints in memory; use `upgrade: savepoint`");
-        } else if (needsState && problem != null && last.isEmpty() && (state.hasState || state.run.isAdopted)) {
-            abandon("the job took no checkpoint (" + problem + "), and " + Controller.STATE_LOST);
-        } else {
-            if (needsState && problem != null && last.isPresent()) {
-                state.warning = "the job took no new checkpoint, so its last one counts: " + problem;
-            }
-            enter(Phase.SWITCHING);
+        } catch (Refusal refusal) {
+            abandon(refusal.getMessage());
         }
     }
 
@@ -262,121 +242,116 @@ final class Rollout {
         if (lock.isEmpty()) {
             return;
         }
-        Optional<String> kept = settleRestorePoint(lock.get(), state.run == null ? next : deployment.view(state.run));
+        Optional<String> newest = choice.settle(lock.get(), state.run == null ? next : deployment.view(state.run));
         deployment.clearCluster(lock.get());
         deployment.cluster.resign(lock.get(), Api.TIME_LIMIT);
         if (state.run != null) {
-            if (state.run.version == state.givenVersion && hasOwnState()) {
-                state.givenVersion = 0;
-            }
-            state.oldFolders.addAll(deployment.view(state.run).folders());
-            state.oldFolders.subList(0, Math.max(0, state.oldFolders.size() - OLD_FOLDERS_MAX)).clear();
-            if (state.entry(state.run.version).outcome.equals("deploying")) {
-                state.conclude(state.run.version, "superseded", null);
-            }
+            leaveRun();
+        }
+        state.trigger = null;
+        state.hasState |= newest.isPresent();
+        if (next != null) {
+            start(next, newest);
+            return;
+        }
+        if (state.pendingVersion != 0) {
+            makeCurrent(state.pendingVersion, "pending");
+            state.pendingVersion = 0;
+        }
+        answer(state.endsAs);
+    }
+
+    private void leaveRun() throws ApiException {
+        if (state.run.version == state.givenVersion && deployment.hasOwnState()) {
+            state.givenVersion = 0;
+        }
+        state.keep(state.entry(state.run.version).from);
+        state.keep(state.run.from);
+        state.oldFolders.addAll(deployment.view(state.run).folders());
+        state.oldFolders.subList(0, Math.max(0, state.oldFolders.size() - OLD_FOLDERS_MAX)).clear();
+        if (state.entry(state.run.version).outcome.equals("deploying")) {
+            state.conclude(state.run.version, "superseded", null);
         }
         state.run = null;
-        state.trigger = null;
-        state.hasState |= kept.isPresent();
-        if (next == null) {
-            answer(state.endsAs);
-        } else {
-            start(next, kept);
-        }
     }
 
-    private boolean hasOwnState() throws ApiException {
-        return RestorePoint.read(deployment.cluster).filter(point -> point.isOf(state.run)).isPresent();
+    private void makeCurrent(int version, String outcome) {
+        if (state.version != 0 && state.entry(state.version).outcome.equals("pending")) {
+            state.conclude(state.version, "superseded", null);
+        }
+        state.version = version;
+        state.conclude(version, outcome, null);
     }
 
-    /** Returns the path of the newest state. */
-    private Optional<String> settleRestorePoint(long lock, RunView run) throws Exception {
-        RestorePoint point = new RestorePoint(deployment.cluster, lock, state.run == null ? null : state.run.id);
-        if (deployment.savepoints.isBusy() && run != null) {
-            deployment.savepoints.settle(storage.as(run.configuration));
-        }
-        Optional<Savepoints.Entry> savepoint = deployment.savepoints.get(state.trigger);
-        if (savepoint.isPresent() && savepoint.get().path != null) {
-            point.set(savepoint.get().path, false);
-        } else if (savepoint.isPresent()) {
-            state.warning = "the savepoint did not complete, so the last checkpoint counts";
-        } else if (state.next == null && state.endsAs == Phase.FINISHED) {
-            point.clear();
-        } else if (run != null && (state.run == null || state.run.isAdopted) && !point.isUpToDate()) {
-            storage.as(run.configuration);
-            try (ClusterStore store = new ClusterStore(run.configuration)) {
-                store.during(new Leadership(lock, System.nanoTime(), Api.TIME_LIMIT)).pointAtNewestCheckpoint();
-            }
-        }
-        return RestorePoint.read(deployment.cluster).map(value -> value.path);
-    }
-
-    private void start(RunView next, Optional<String> kept) throws ApiException {
+    private void start(RunView next, Optional<String> newest) throws ApiException {
         Run run = next.stored;
-        if (run.version == state.givenVersion) {
-            run.from = state.givenPath;
-        } else {
-            if (kept.isPresent() && state.givenVersion != 0 && state.error == null) {
-                state.warning = "version " + state.givenVersion + " did not start with the state that it was given, "
-                        + "so the application's newest state counts";
-            }
-            if (kept.isEmpty() && state.hasState) {
-                abandon(Controller.STATE_LOST);
-                return;
-            }
-            run.from = kept.or(() -> Optional.ofNullable(state.givenPath)).orElse(next.specification.fromSavepoint);
+        try {
+            choice.assign(next, newest);
+        } catch (Refusal refusal) {
+            abandon(refusal.getMessage());
+            return;
         }
         run.holdsCheckpoints = state.stableVersion != 0 && state.stableVersion != run.version;
         if (run.version != state.stableVersion) {
             state.entry(run.version).from = run.from;
         }
         state.run = run;
+        state.restartAt = null;
         state.next = null;
-        state.version = run.version;
+        makeCurrent(run.version, "deploying");
         enter(Phase.STARTING);
     }
 
     private void watchStart(RunView run) throws ApiException {
         deployment.keepOnly(state.run);
-        JsonNode job = run.job();
         Optional<JsonNode> result = deployment.cluster.read("result", JsonNode.class);
-        Optional<String> failure = run.repeatedExit().or(() -> RunView.crashLoop(job));
-        JsonNode shortage = state.run.holdsCheckpoints && !job.has("running_since") ? run.shortage() : null;
-        if (shortage == null || shortage.path("cause").asText("ready").matches(ROOM_IS_COMING)) {
-            sinceProgress.reset();
-        } else if (sinceProgress.exceeds(OUTAGE_WAIT)) {
-            failure = Optional.of("there is no room for it: " + shortage.path("detail").asText());
-        }
-        if (result.filter(ended -> ended.path("status").asText().equals("SUCCEEDED")).isPresent()) {
-            state.conclude(state.version, "stable", null);
-            stopIfEnded();
-        } else if (result.isPresent() || failure.isPresent()) {
-            rollBack(result.isPresent() ? causeOf(result.get()) : failure.get());
-        } else if (run.isSteady(job) && (job.has("batch") || hasFirstCheckpoint(run))) {
-            declareStable();
-        } else if (isOverdue(run)) {
-            String seen = job.path("last_error").asText(
-                    run.shortage().path("detail").asText("the job is " + job.path("state").asText("not submitted")));
-            rollBack("it was not stable within `start_timeout`: " + seen);
+        Submission submission = run.submission();
+        try {
+            if (submission.isRefused) {
+                throw new Refusal(submission.difference);
+            } else if (result.isPresent()) {
+                endTrial(run, result.get());
+            } else if (trial.step(run)) {
+                warnOf(run, submission);
+                declareStable();
+            } else if (state.version == state.stableVersion) {
+                stopIfStalled(run);
+            }
+        } catch (Refusal refusal) {
+            rollBack(refusal.getMessage());
         }
     }
 
-    private boolean hasFirstCheckpoint(RunView run) throws ApiException {
-        if (state.run.holdsCheckpoints) {
-            state.run.holdsCheckpoints = false;
-            enter(Phase.STARTING);
+    private void endTrial(RunView run, JsonNode result) throws ApiException, Refusal {
+        if (!result.path("status").asText().equals("SUCCEEDED")) {
+            throw new Refusal(causeOf(result));
         }
-        try {
-            firstCheckpoint = Objects.requireNonNullElseGet(firstCheckpoint, FlinkRest::newTriggerId);
-            if (!run.pollCheckpoint(firstCheckpoint)) {
-                return false;
-            }
-        } catch (IOException error) {
-            LOG.info("No first checkpoint yet: {}", error.getMessage());
-            firstCheckpoint = null;
+        // A source also returns after it has swallowed an error. From this state, a rollback repeats nothing.
+        if (state.replacesRunningState() && !hasStoppedWithSavepoint() && choice.resumableState(run).isPresent()) {
+            throw new Refusal("its sources ended right after the start, while those of version "
+                    + state.stableVersion + " had not");
         }
-        state.run.hasCheckpoint = hasOwnState();
-        return state.run.hasCheckpoint;
+        state.conclude(state.version, "stable", null);
+        state.recover();
+        stopIfEnded();
+    }
+
+    /** Names the keys of the file that have no effect on this job. */
+    private void warnOf(RunView run, Submission submission) throws ApiException {
+        submission.overridesOf(run.options).ifPresent(state::warn);
+        if (submission.difference != null) {
+            state.warn("the job has restored as the file says, although " + submission.difference);
+        }
+        if (submission.sizeProblem != null) {
+            state.warn("the job has started without the autoscaler's parallelism: " + submission.sizeProblem);
+        }
+        JsonNode job = run.job();
+        long stalledAfterMs = run.specification.stalledAfterMs;
+        if (stalledAfterMs > 0 && job.has("id") && !job.has("checkpoint_interval_ms")) {
+            state.warn("`restart.stalled_after` has no effect, because the job takes no periodic checkpoints");
+        } else if (stalledAfterMs > 0 && Healing.stallLimitMs(run, job) > stalledAfterMs) {
+            state.warn("`restart.stalled_after` is shorter than two checkpoint intervals, so those count instead");
+        }
     }
 
     private void declareStable() throws ApiException {
@@ -386,6 +361,8 @@ final class Rollout {
         state.run.holdsCheckpoints = false;
         state.hasState |= state.run.hasCheckpoint;
         state.conclude(state.version, "stable", null);
+        state.recover();
+        choice.confirm();
         answer(Phase.RUNNING);
     }
 
@@ -398,6 +375,8 @@ final class Rollout {
         }
         if (state.run != null && !state.run.isAdopted) {
             state.run.version = version;
+            state.keep(state.entry(state.version).from);
+            warnOf(deployment.view(state.run), deployment.view(state.run).submission());
             declareStable();
             return true;
         }
@@ -412,14 +391,15 @@ final class Rollout {
     }
 
     private void rollBack(String cause) throws ApiException {
-        String failed = "version " + state.version + " failed: " + cause;
+        state.fail("version " + state.version + " failed: ", cause);
         if (state.version == state.stableVersion) {
+            if (state.run.dropsUnknownState) {
+                state.warn("if it cannot read the failed version's state, apply it with `--from " + state.stablePath + "`");
+            }
             // This version has worked before, so the cause may be outside it. Flink keeps trying.
-            state.error = state.error == null ? failed : state.error + "\n" + failed;
             answer(Phase.RUNNING);
             return;
         }
-        state.error = failed;
         state.conclude(state.version, state.stableVersion == 0 ? "failed" : "rolled_back", cause);
         state.endsAs = Phase.FAILED;
         if (state.stableVersion != 0) {
@@ -433,11 +413,12 @@ final class Rollout {
 
     /** Gives up the request, and leaves the current run as it is. */
     private void abandon(String cause) throws ApiException {
-        state.error = cause;
-        if (state.next != null) {
-            state.error = "version " + state.next.version + " failed: " + cause;
-            state.conclude(state.next.version, "failed", cause);
+        int version = state.next == null ? state.pendingVersion : state.next.version;
+        state.fail(version == 0 ? "" : "version " + version + " failed: ", cause);
+        if (version != 0) {
+            state.conclude(version, "failed", cause);
         }
+        state.pendingVersion = 0;
         state.next = null;
         state.trigger = null;
         if (state.version != 0 && (state.phase == Phase.SUSPENDED || state.phase == Phase.FINISHED)) {
@@ -446,6 +427,8 @@ final class Rollout {
             state.endsAs = Phase.FAILED;
             enter(Phase.SWITCHING);
         } else {
+            // A later failure of the running job has another cause.
+            state.firstFailure = null;
             answer(state.run.version == state.stableVersion ? Phase.RUNNING : Phase.STARTING);
             deployment.keepOnly(state.run);
         }
@@ -458,39 +441,50 @@ final class Rollout {
             return false;
         }
         String status = result.get().path("status").asText();
-        boolean hasSavepoint =
-                RestorePoint.read(deployment.cluster).filter(point -> point.isOf(state.run) && !point.claim).isPresent();
-        if (status.equals("CANCELED") || status.equals("SUCCEEDED") && hasSavepoint) {
+        RunView run = deployment.view(state.run);
+        if (status.equals("CANCELED") || status.equals("SUCCEEDED") && hasStoppedWithSavepoint()) {
             state.endsAs = Phase.SUSPENDED;
             state.warning = "the job was stopped through Flink";
         } else if (status.equals("SUCCEEDED")) {
             state.endsAs = Phase.FINISHED;
-            state.hasState = false;
-            state.givenPath = null;
-            // A rollback would run the finished work again.
-            state.stableVersion = 0;
+            choice.finish(run);
         } else {
             state.endsAs = Phase.FAILED;
-            state.error = causeOf(result.get());
+            state.fail("", causeOf(result.get()));
+            if (run.specification.heals) {
+                healing.schedule();
+            }
         }
         enter(Phase.SWITCHING);
         return true;
     }
 
+    /** Ends the run if its checkpoints have stalled, and returns whether it has. */
+    boolean stopIfStalled(RunView run) throws ApiException {
+        Optional<String> stall = healing.stall(run);
+        if (stall.isPresent()) {
+            state.endsAs = Phase.FAILED;
+            state.fail("", stall.get());
+            healing.schedule();
+            enter(Phase.SWITCHING);
+        }
+        return stall.isPresent();
+    }
+
+    private boolean hasStoppedWithSavepoint() throws ApiException {
+        return RestorePoint.read(deployment.cluster).filter(point -> point.isOf(state.run) && !point.claim).isPresent();
+    }
+
     private String causeOf(JsonNode result) throws ApiException {
         JsonNode status = deployment.cluster.read("status", JsonNode.class).orElse(MissingNode.getInstance());
+        JsonNode job = status.path("jobs").path(0);
         String diagnostics = result.path("diagnostics").asText();
-        return status.path("jobs").path(0).path("error").asText(
+        return JobReport.causeOf(job).filter(cause -> job.has("error")).orElse(
                 diagnostics.isEmpty() ? "it ended as " + result.path("status").asText() : JobReport.rootCause(diagnostics));
     }
 
     private void answer(Phase phase) throws ApiException {
         state.answered = state.request;
         enter(phase);
-    }
-
-    private boolean isOverdue(RunView run) {
-        Specification terms = run.specification;
-        return deployment.inPhase.exceeds(Duration.ofMillis(terms.startTimeoutMs + terms.stableAfterMs));
     }
 }

@@ -3,12 +3,16 @@ package io.slotkeeper.flink;
 import java.io.IOException;
 import java.time.Duration;
 import java.util.List;
+import java.util.Locale;
+import java.util.Map;
+import java.util.Objects;
 import java.util.Optional;
 import java.util.Set;
 import java.util.stream.Collectors;
 import org.apache.flink.configuration.CheckpointingOptions;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.configuration.HighAvailabilityOptions;
+import org.apache.flink.configuration.StateBackendOptions;
 import org.apache.flink.runtime.highavailability.HighAvailabilityServicesUtils;
 import org.apache.flink.runtime.leaderelection.LeaderInformation;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
@@ -16,6 +20,10 @@ import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.node.Miss
 
 /** What the controller sees of one run: its configuration, its processes, and the reports of its leader. */
 final class RunView {
+    /** The causes of a wait that end by themselves. */
+    static final String ROOM_IS_COMING = "ready|backoff|waiting_for_workers|preempting";
+
+    private static final Duration PATIENCE_MIN = Duration.ofMinutes(1);
     /** One exit or restart can be a machine's fault. */
     private static final int EXITS_MAX = 2;
     private static final int RESTARTS_MAX = 3;
@@ -25,6 +33,8 @@ final class RunView {
     final ApplicationState.Run stored;
     final Specification specification;
     final Configuration configuration;
+    /** The options that the file gives. */
+    final Map<String, String> options;
     final Spares spares;
 
     private final WorkerJob workers;
@@ -35,7 +45,7 @@ final class RunView {
     private JsonNode lastShortage = MissingNode.getInstance();
     private Set<String> seen = Set.of();
     private int exits;
-    private String lastExit;
+    private String firstExit;
     private long runningSince;
 
     RunView(ApplicationState.Run stored, Specification specification) {
@@ -43,6 +53,7 @@ final class RunView {
         this.specification = specification;
         Launch launch = specification.launch(stored);
         configuration = launch.configuration;
+        options = launch.options;
         workers = new WorkerJob(launch, WorkerJob.NO_TERM);
         spares = new Spares(workers, granted -> {});
         managers = new DeclaredJob(configuration, DeclaredJob.JOBMANAGERS);
@@ -118,7 +129,39 @@ final class RunView {
     }
 
     Optional<String> pollSavepoint(Savepoints.Entry entry, boolean stopsJob) throws IOException {
-        return rest().pollSavepoint(jobId(), entry.id, entry.folder, specification.savepointFormat, stopsJob);
+        String format = Objects.requireNonNullElse(entry.format, specification.savepointFormat);
+        return rest().pollSavepoint(jobId(), entry.id, entry.folder, format, stopsJob);
+    }
+
+    /** Flink's account of the last restore. It has no members if the job has restored nothing. */
+    JsonNode restored() throws IOException {
+        return rest().get("/jobs/" + jobId() + "/checkpoints").path("latest").path("restored");
+    }
+
+    /** Without members before the submission, and with a JobManager of 0.3.0. */
+    Submission submission() throws ApiException {
+        return cluster.read(Submission.KEY, Submission.class).orElseGet(Submission::new);
+    }
+
+    /** The state backend that the file or the installation names. */
+    String backend() {
+        return configuration.get(StateBackendOptions.STATE_BACKEND).toLowerCase(Locale.ROOT);
+    }
+
+    /** The format that a version asks for, if the running job can write it. ForSt has only its own. */
+    String savepointFormat(Specification wanted) throws ApiException {
+        String backend = submission().options.getOrDefault(StateBackendOptions.STATE_BACKEND.key(), backend());
+        return backend.toLowerCase(Locale.ROOT).contains("forst") ? "native" : wanted.savepointFormat;
+    }
+
+    /** How long a request waits for a checkpoint or a savepoint. */
+    Duration patience() throws ApiException {
+        Duration usual = Duration.ofMillis(3 * job().path("checkpoint_duration_ms").asLong());
+        return usual.compareTo(PATIENCE_MIN) > 0 ? usual : PATIENCE_MIN;
+    }
+
+    boolean isOverdue(Stopwatch inPhase) {
+        return inPhase.exceeds(Duration.ofMillis(specification.startTimeoutMs + specification.stableAfterMs));
     }
 
     private String jobId() throws IOException {
@@ -160,7 +203,7 @@ final class RunView {
     }
 
     static Optional<String> crashLoop(JsonNode job) {
-        return Optional.of("the job keeps restarting: " + job.path("last_error").asText())
+        return Optional.of("the job keeps restarting: " + JobReport.causeOf(job).orElse(""))
                 .filter(text -> job.path("restarts").asInt() >= RESTARTS_MAX);
     }
 
@@ -172,10 +215,10 @@ final class RunView {
             Optional<String> failure = alive.contains(id) ? Optional.empty() : workers.failureOf(id);
             if (failure.isPresent()) {
                 exits++;
-                lastExit = failure.get();
+                firstExit = Objects.requireNonNullElse(firstExit, failure.get());
             }
         }
         seen = alive;
-        return exits >= EXITS_MAX ? Optional.of(lastExit) : Optional.empty();
+        return exits >= EXITS_MAX ? Optional.of(firstExit) : Optional.empty();
     }
 }

@@ -1,12 +1,15 @@
 package io.slotkeeper.flink;
 
 import java.io.IOException;
+import java.net.SocketException;
+import java.net.SocketTimeoutException;
+import java.time.Duration;
 import java.util.Comparator;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Objects;
 import java.util.Optional;
-import java.util.Set;
 import java.util.function.Predicate;
 import java.util.stream.Collectors;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
@@ -18,6 +21,8 @@ import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
  */
 final class Savepoints {
     static final String PREFIX = "savepoint.";
+    /** Flink goes on with a savepoint while its JobManager gives no answer. */
+    static final Duration ANSWER_WAIT = Duration.ofMinutes(1);
 
     private static final String MANUAL = "manual";
     private static final int MANUAL_LISTED_MAX = 100;
@@ -31,6 +36,8 @@ final class Savepoints {
         int version;
         long at = System.currentTimeMillis();
         String folder;
+        /** Null in an entry of 0.3.0. */
+        String format;
         String path;
         String error;
 
@@ -43,6 +50,7 @@ final class Savepoints {
     private final long term;
     private final Inbox inbox;
     private final Map<String, Entry> entries = new HashMap<>();
+    private final Stopwatch sinceAnswer = new Stopwatch();
 
     Savepoints(Election election, long term, Inbox inbox) throws ApiException {
         this.election = election;
@@ -59,13 +67,15 @@ final class Savepoints {
     }
 
     /** Without a {@code directory}, the savepoint goes into the one that Flink's configuration names. */
-    void begin(String id, String kind, RunView run, String directory) throws ApiException {
+    void begin(String id, String kind, RunView run, String directory, String format) throws ApiException {
         Entry entry = new Entry();
         entry.id = id;
         entry.kind = kind;
+        entry.format = format;
         entry.version = run.stored.version;
         entry.folder = Optional.ofNullable(directory).orElseGet(run::savepointDirectory) + "/" + kind + "-" + id;
         end(entry, null, null);
+        sinceAnswer.reset();
     }
 
     void end(Entry entry, String path, String error) throws ApiException {
@@ -76,11 +86,12 @@ final class Savepoints {
     }
 
     /** Takes the requested and the periodic savepoints of a run that has been stable since a time. */
-    void step(RunView run, long since) throws IOException {
+    void step(RunView run, long since, Storage storage) throws ApiException {
         for (JsonNode request : inbox.election.list(PREFIX)) {
             String id = request.path("key").asText().substring(PREFIX.length());
             if (id.matches("\\p{XDigit}{32}") && !entries.containsKey(id)) {
-                begin(id, MANUAL, run, Election.parse(request, JsonNode.class).path("directory").textValue());
+                String directory = Election.parse(request, JsonNode.class).path("directory").textValue();
+                begin(id, MANUAL, run, directory, run.savepointFormat(run.specification));
             }
             inbox.delete(PREFIX + id);
         }
@@ -88,20 +99,50 @@ final class Savepoints {
         long last = newestFirst(entry -> entry.kind.equals("periodic")).stream()
                 .findFirst().map(entry -> entry.at).orElse(since);
         if (every > 0 && !isBusy() && System.currentTimeMillis() - last >= every && run.job().has("running_since")) {
-            begin(FlinkRest.newTriggerId(), "periodic", run, null);
+            begin(FlinkRest.newTriggerId(), "periodic", run, null, run.savepointFormat(run.specification));
         }
+        poll(run, storage);
+    }
+
+    /** Asks Flink for the savepoints that are under way. */
+    void poll(RunView run, Storage storage) throws ApiException {
         for (Entry entry : newestFirst(Entry::isUnderWay)) {
             try {
                 Optional<String> path = run.pollSavepoint(entry, false);
+                sinceAnswer.reset();
                 if (path.isPresent()) {
                     end(entry, path.get(), null);
                 }
             } catch (ApiException error) {
                 throw error;
             } catch (IOException error) {
-                end(entry, null, error.getMessage() == null ? error.toString() : error.getMessage());
+                boolean isUnanswered = error instanceof SocketTimeoutException || error instanceof SocketException;
+                if (!isUnanswered || sinceAnswer.exceeds(ANSWER_WAIT)) {
+                    conclude(entry, storage.as(run.configuration), Objects.toString(error.getMessage(), error.toString()));
+                }
             }
         }
+    }
+
+    /** The savepoint's own folder has the last word. */
+    private void conclude(Entry entry, Storage storage, String problem) throws ApiException {
+        Optional<String> path;
+        try {
+            path = storage.savepointIn(entry.folder);
+        } catch (IOException | IllegalArgumentException unreadable) {
+            path = Optional.empty();
+        }
+        end(entry, path.orElse(null), path.isPresent() ? null : problem);
+    }
+
+    /** Whether a request should wait for a savepoint. One that takes too long may need the request's fix. */
+    boolean holdsUpRequests(RunView run) throws ApiException {
+        for (Entry entry : newestFirst(Entry::isUnderWay)) {
+            if (System.currentTimeMillis() - entry.at < run.patience().toMillis()) {
+                return true;
+            }
+        }
+        return false;
     }
 
     boolean isBusy() {
@@ -116,17 +157,23 @@ final class Savepoints {
         }
     }
 
-    /** Deletes the automatic savepoints beyond the newest {@code count}. The files of a manual one always stay. */
-    void cleanUp(int count, Storage storage, Set<String> kept) throws IOException {
+    /** The entries whose folders may go. The files of a manual savepoint always stay, and only its entry goes. */
+    List<Entry> surplus(int count) throws ApiException {
         List<Entry> old = beyond(count, entry -> entry.path != null && !entry.kind.equals(MANUAL));
         old.addAll(beyond(MANUAL_LISTED_MAX, entry -> entry.path != null && entry.kind.equals(MANUAL)));
         old.addAll(beyond(FAILURES_LISTED_MAX, entry -> entry.error != null));
         for (Entry entry : old) {
-            if (entry.kind.equals(MANUAL) || storage.deleteUnlessKept(entry.folder, kept)) {
-                election.delete(term, PREFIX + entry.id, Api.TIME_LIMIT);
-                entries.remove(entry.id);
+            if (entry.kind.equals(MANUAL)) {
+                forget(entry);
             }
         }
+        old.removeIf(entry -> entry.kind.equals(MANUAL));
+        return old;
+    }
+
+    void forget(Entry entry) throws ApiException {
+        election.delete(term, PREFIX + entry.id, Api.TIME_LIMIT);
+        entries.remove(entry.id);
     }
 
     private List<Entry> beyond(int count, Predicate<Entry> filter) {

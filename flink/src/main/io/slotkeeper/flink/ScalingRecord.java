@@ -5,12 +5,14 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 import io.slotkeeper.flink.Sizing.Choice;
 import java.util.ArrayList;
 import java.util.Collection;
+import java.util.Collections;
 import java.util.Comparator;
+import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Set;
 import java.util.TreeMap;
 import java.util.stream.Collectors;
-import org.apache.flink.configuration.PipelineOptions;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.node.ArrayNode;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.node.ObjectNode;
@@ -24,13 +26,31 @@ final class ScalingRecord {
     private static final int NAME_CHARS_MAX = 60;
     /** Leaves room for the status within a record's 64 KiB. */
     private static final int BYTES_MAX = 58_000;
-    /** Keeps a launch within its size limit. The autoscaler sets the other vertices later. */
-    private static final int OVERRIDES_MAX = 500;
+
+    /** The newest rescaling, while a failure of the job counts against it. */
+    static final class Step {
+        String run;
+        long at;
+        /** The job's restarts until then. */
+        int restarts;
+        /** In the order of {@code parallelism}, whose ids would not fit the record twice. */
+        List<Integer> before = new ArrayList<>();
+    }
+
+    /** The ranges that undone steps have left, in the order of {@code parallelism}. 0 is no limit. */
+    static final class Limits {
+        int version;
+        long at;
+        int[] least;
+        int[] most;
+    }
 
     String status;
     List<JsonNode> decisions = new ArrayList<>();
     /** The chosen parallelism by vertex id. It is stored before Flink is asked. */
-    Map<String, Integer> parallelism = new TreeMap<>();
+    TreeMap<String, Integer> parallelism = new TreeMap<>();
+    Step step;
+    Limits limits;
 
     static ScalingRecord read(Election election) throws ApiException {
         return election.read(KEY, ScalingRecord.class).orElseGet(ScalingRecord::new);
@@ -40,16 +60,54 @@ final class ScalingRecord {
         return JobReport.shorten(choice.vertex.name.replaceAll("[\\s\\p{Cntrl}]+", " "), NAME_CHARS_MAX);
     }
 
-    /** The Flink options that start a version with the chosen parallelism. */
-    Map<String, String> optionsFor(Sizing.Settings settings) {
-        if (settings == null || !settings.applies() || parallelism.isEmpty()) {
-            return Map.of();
+    /** Forgets all that is chosen. */
+    void clear() {
+        parallelism.clear();
+        step = null;
+        limits = null;
+    }
+
+    /** Gives the vertices the ranges that undone steps have left. */
+    void limit(List<Sizing.Vertex> vertices) {
+        List<String> ids = new ArrayList<>(parallelism.keySet());
+        for (Sizing.Vertex vertex : limits == null ? List.<Sizing.Vertex>of() : vertices) {
+            int index = Collections.binarySearch(ids, vertex.id);
+            if (index >= 0) {
+                vertex.least = Math.max(1, limits.least[index]);
+                vertex.most = limits.most[index] == 0 ? Sizing.NO_LIMIT : limits.most[index];
+            }
         }
-        return Map.of(PipelineOptions.PARALLELISM_OVERRIDES.key(), parallelism.entrySet().stream()
-                .sorted(Map.Entry.comparingByValue(Comparator.reverseOrder()))
-                .limit(OVERRIDES_MAX)
-                .map(chosen -> chosen.getKey() + ":" + Math.min(chosen.getValue(), settings.max))
-                .collect(Collectors.joining(",")));
+    }
+
+    /** Returns to the parallelism before the newest step, and bars that step. */
+    void undo(int version, String cause, long at) {
+        if (limits == null) {
+            limits = new Limits();
+            limits.least = new int[parallelism.size()];
+            limits.most = new int[parallelism.size()];
+        }
+        limits.version = version;
+        limits.at = at;
+        Map<String, String> names = new HashMap<>();
+        decisions.get(decisions.size() - 1).path("vertices")
+                .forEach(vertex -> names.put(vertex.path("id").asText(), vertex.path("name").asText()));
+        ObjectNode decision = Api.JSON.createObjectNode().put("at", at).put("applied", true);
+        decision.put("reason", "The last step is undone, because the job failed after it: " + cause);
+        ArrayNode vertices = decision.putArray("vertices");
+        int index = 0;
+        for (Map.Entry<String, Integer> chosen : parallelism.entrySet()) {
+            int before = step.before.get(index);
+            int failed = chosen.setValue(before);
+            limits.least[index] = failed < before ? before : limits.least[index];
+            limits.most[index] = failed > before ? before : limits.most[index];
+            if (names.containsKey(chosen.getKey())) {
+                vertices.addObject().put("id", chosen.getKey()).put("name", names.get(chosen.getKey()))
+                        .put("from", failed).put("to", before).put("reason", "the job failed with " + failed);
+            }
+            index++;
+        }
+        step = null;
+        append(decision);
     }
 
     /** Adds a decision that changes a vertex, unless it repeats the last advice. */
@@ -70,12 +128,27 @@ final class ScalingRecord {
                 .put("to", choice.to)
                 .put("reason", choice.reason + (choice.obstacle == null ? "" : "; " + choice.obstacle)));
         if (applied) {
-            parallelism.clear();
-            choices.forEach(choice -> parallelism.put(choice.vertex.id, choice.to));
+            choose(choices, at);
         } else if (!decisions.isEmpty() && List.of("applied", "id", "from", "to").stream()
                 .allMatch(key -> decision.findValues(key).equals(decisions.get(decisions.size() - 1).findValues(key)))) {
             return;
         }
+        append(decision);
+    }
+
+    private void choose(Collection<Choice> choices, long at) {
+        Set<String> known = Set.copyOf(parallelism.keySet());
+        parallelism.clear();
+        step = new Step();
+        step.at = at;
+        choices.stream().sorted(Comparator.comparing(choice -> choice.vertex.id)).forEach(choice -> {
+            parallelism.put(choice.vertex.id, choice.to);
+            step.before.add(choice.vertex.bound);
+        });
+        limits = known.equals(parallelism.keySet()) ? limits : null;
+    }
+
+    private void append(JsonNode decision) {
         decisions.add(decision);
         while (decisions.size() > DECISIONS_MAX || decisions.size() > 1 && text().getBytes(UTF_8).length > BYTES_MAX) {
             decisions.remove(0);

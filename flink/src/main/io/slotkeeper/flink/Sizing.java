@@ -22,6 +22,13 @@ final class Sizing {
 
     /** A stalled external system makes the true rate look tiny. */
     private static final int STEP_FACTOR_MAX = 8;
+    /** Fewer subtasks each get more state, which may not fit their memory. */
+    private static final int SHRINK_FACTOR_MAX = 2;
+    /** A backlog of less than so many seconds of reading is only the records in transit. */
+    private static final double BACKLOG_SECONDS_MIN = 1;
+    /** A source is behind if its backlog grows by this share of its rate, or has so many seconds of reading. */
+    private static final double BEHIND_GROWTH = 0.02;
+    private static final double BEHIND_SECONDS = 60;
     /** The most input that is assumed behind a source without a backlog metric, as a multiple of its rate. */
     private static final double HIDDEN_INPUT_MAX = 2;
     private static final double SATURATED = 0.95;
@@ -39,6 +46,16 @@ final class Sizing {
         long windowMs;
         long scaleDownAfterMs;
         long catchUpMs;
+        /** Ids of vertices, and parts of their names. */
+        List<String> exclude = new ArrayList<>();
+
+        boolean excludes(String id, String name) {
+            return exclude.stream().anyMatch(entry -> matches(entry, id, name));
+        }
+
+        static boolean matches(String entry, String id, String name) {
+            return id.equals(entry) || name.contains(entry);
+        }
 
         boolean applies() {
             return mode.equals("on");
@@ -67,6 +84,11 @@ final class Sizing {
         int maxParallelism;
         /** The key groups or source partitions that the subtasks divide, or 0. */
         int parts;
+        /** A source that may be a {@code SourceFunction}, of which a second subtask could repeat all input. */
+        boolean isLegacySource;
+        /** The range that an undone step has left. */
+        int least = 1;
+        int most = NO_LIMIT;
         double rate = Double.NaN;
         double outputRate = Double.NaN;
         /** Of the busiest subtask. */
@@ -74,6 +96,19 @@ final class Sizing {
         double backPressured = Double.NaN;
         double backlog = Double.NaN;
         double backlogRate = Double.NaN;
+
+        boolean hasGrowingBacklog() {
+            return backlogRate > 0 && backlog > rate * BACKLOG_SECONDS_MIN;
+        }
+
+        boolean isBehind() {
+            return hasGrowingBacklog() && (backlogRate > rate * BEHIND_GROWTH || backlog > rate * BEHIND_SECONDS);
+        }
+
+        /** The share of its time that it works. A source that is behind also works while it waits for its server. */
+        double working() {
+            return isBehind() && backPressured >= 0 ? Math.max(busy, 1 - backPressured) : busy;
+        }
 
         /** The throughput of so many subtasks as a multiple of one's. The one with the most parts limits it. */
         double speedup(int subtasks) {
@@ -99,6 +134,8 @@ final class Sizing {
         private int lowPeriods;
         /** For each parallelism, the number of the last low period that needed it. */
         private final Map<Integer, Integer> lastNeeded = new HashMap<>();
+        /** The rate of one subtask of a source when it was last behind, or NaN. */
+        private double observedRate = Double.NaN;
         /** The measurement before a scale-out that has yet to show its gain. */
         private Vertex beforeGrowth;
         /** The vertices that forward edges join to this one, and this one. */
@@ -117,7 +154,14 @@ final class Sizing {
         }
 
         boolean mayShrink(Settings settings) {
-            return joined.stream().allMatch(each -> each.lowPeriods > 0 && Math.max(each.needed, settings.min) < to);
+            return !isFixed(settings) && joined.stream().allMatch(each ->
+                    each.lowPeriods > 0 && Math.max(each.needed, Math.max(each.vertex.least, settings.min)) < to);
+        }
+
+        /** Whether it keeps its parallelism whatever its load, alone or through forward edges. */
+        boolean isFixed(Settings settings) {
+            return joined.stream().map(each -> each.vertex)
+                    .anyMatch(each -> each.isLegacySource || settings.excludes(each.id, each.name));
         }
 
         /** The most that was needed in the last {@code lowMs}, or the bound unless the load was low throughout. */
@@ -141,13 +185,13 @@ final class Sizing {
         Map<String, Choice> result = new Sizing(settings).choose(job, slotLimit, previous, true);
         // Behind a bottleneck that cannot grow, more subtasks elsewhere would not reduce the backlog.
         boolean isStuck = result.values().stream()
-                .anyMatch(choice -> choice.obstacle != null && !choice.changes() && choice.vertex.busy > SATURATED);
+                .anyMatch(choice -> choice.obstacle != null && !choice.changes() && choice.vertex.working() > SATURATED);
         if (!isStuck) {
             return result;
         }
         Map<String, Choice> modest = new Sizing(settings).choose(job, slotLimit, previous, false);
         modest.forEach((id, choice) -> {
-            if (choice.vertex.busy > SATURATED && choice.obstacle == null) {
+            if (choice.vertex.working() > SATURATED && choice.obstacle == null) {
                 choice.obstacle = result.get(id).obstacle;
                 choice.highPeriods = result.get(id).highPeriods;
             }
@@ -170,6 +214,10 @@ final class Sizing {
         job.forEach(vertex -> add(vertex, catchesUp));
         Collection<Choice> all = choices.values();
         all.forEach(choice -> assess(choice, previous.getOrDefault(choice.vertex.id, new Choice(choice.vertex))));
+        if (job.stream().anyMatch(Vertex::hasGrowingBacklog)) {
+            // Every rescaling adds to the backlog, and whatever holds the job back may hide a vertex's real load.
+            all.forEach(choice -> choice.lowPeriods = 0);
+        }
         // The input may have risen in the middle of the first high period, so the second gives the size.
         propose(slotLimit, 2, settings.scaleDownAfterMs);
         if (all.stream().anyMatch(Choice::changes)) {
@@ -230,10 +278,11 @@ final class Sizing {
 
     private void assess(Choice choice, Choice last) {
         Vertex vertex = choice.vertex;
-        double work = vertex.busy * vertex.speedup(vertex.parallelism);
+        double work = vertex.working() * vertex.speedup(vertex.parallelism);
         choice.load = work * choice.input;
         choice.needed = vertex.bound;
         choice.beforeGrowth = last.beforeGrowth;
+        choice.observedRate = vertex.isBehind() && vertex.rate > 0 ? vertex.rate / work : last.observedRate;
         double withBacklog = choice.load + work * choice.catchUp;
         if (!Double.isFinite(withBacklog) || vertex.rate == 0 && vertex.busy > settings.utilization) {
             choice.obstacle = "its load is unknown, because a metric is missing or no record moves";
@@ -247,6 +296,11 @@ final class Sizing {
         while (vertex.speedup(choice.needed) < Math.min(wanted, vertex.speedup(most))) {
             choice.needed++;
         }
+        // A source that has caught up looks idle again, but would fall behind with fewer subtasks.
+        while (choice.needed < vertex.bound
+                && vertex.speedup(choice.needed) * choice.observedRate * settings.high() < vertex.rate * choice.input) {
+            choice.needed++;
+        }
         boolean continues = last.vertex.bound == vertex.bound;
         if (choice.load > capacity * settings.high() || withBacklog > capacity) {
             choice.highPeriods = 1 + (continues ? last.highPeriods : 0);
@@ -255,7 +309,7 @@ final class Sizing {
             choice.lastNeeded.putAll(continues ? last.lastNeeded : Map.of());
             choice.lastNeeded.put(choice.needed, choice.lowPeriods);
         }
-        if (choice.highPeriods == 0 && vertex.busy <= SATURATED || !isIneffective(vertex, last.beforeGrowth)) {
+        if (choice.highPeriods == 0 && vertex.working() <= SATURATED || !isIneffective(vertex, last.beforeGrowth)) {
             choice.beforeGrowth = vertex.parallelism < vertex.bound ? last.beforeGrowth : null;
         }
         if (vertex.parallelism < vertex.bound || choice.beforeGrowth != null) {
@@ -273,11 +327,16 @@ final class Sizing {
             return false;
         }
         double expected = now.speedup(now.parallelism) / now.speedup(before.parallelism) - 1;
-        return expected > 0 && (now.rate / now.busy) / (before.rate / before.busy) - 1 < GAIN_MIN * expected;
+        double gain = (now.rate / now.working()) / (before.rate / before.working()) - 1;
+        return expected > 0 && gain < GAIN_MIN * expected;
     }
 
     private String limitOf(Choice choice, int most) {
-        if (choice.vertex.inputs.isEmpty() && choice.needed == choice.vertex.parts) {
+        if (choice.isFixed(settings)) {
+            return "it is excluded or a legacy source, or a forward edge joins it to such a vertex";
+        } else if (choice.joined.stream().anyMatch(each -> each.vertex.most == most)) {
+            return "the job failed with more";
+        } else if (choice.vertex.inputs.isEmpty() && choice.needed == choice.vertex.parts) {
             return "it has only " + choice.needed + " partitions";
         } else if (most < ceiling(choice)) {
             return "one step grows it at most " + STEP_FACTOR_MAX + " times";
@@ -286,7 +345,14 @@ final class Sizing {
     }
 
     private int ceiling(Choice choice) {
-        return choice.joined.stream().mapToInt(each -> each.vertex.maxParallelism).reduce(settings.max, Math::min);
+        return choice.isFixed(settings) ? choice.vertex.bound : choice.joined.stream()
+                .mapToInt(each -> Math.min(each.vertex.maxParallelism, each.vertex.most))
+                .reduce(settings.max, Math::min);
+    }
+
+    private int floor(Choice choice) {
+        int least = choice.isFixed(settings) ? choice.vertex.bound : Math.max(settings.min, choice.vertex.least);
+        return Math.min(least, ceiling(choice));
     }
 
     private void propose(int slotLimit, int highPeriods, long lowMs) {
@@ -295,17 +361,18 @@ final class Sizing {
             if (choice.lowPeriods > 0) {
                 int due = choice.peak(settings, settings.scaleDownAfterMs);
                 wanted = due < wanted ? due : Math.min(wanted, choice.peak(settings, lowMs));
+                wanted = Math.max(wanted, -Math.floorDiv(-choice.vertex.bound, SHRINK_FACTOR_MAX));
             } else if (choice.highPeriods >= highPeriods) {
                 wanted = Math.max(wanted, choice.needed);
             }
-            choice.to = Math.min(Math.max(wanted, settings.min), ceiling(choice));
+            choice.to = Math.min(Math.max(wanted, floor(choice)), ceiling(choice));
             choice.reason = choice.to == wanted
                     ? describe(choice)
-                    : "the allowed range is " + Math.min(settings.min, ceiling(choice)) + " to " + ceiling(choice);
+                    : "the allowed range is " + floor(choice) + " to " + ceiling(choice);
         }
         for (Choice choice : choices.values()) {
             for (Choice other : choice.joined) {
-                if (other.to > choice.to) {
+                if (other.to > choice.to && !choice.isFixed(settings)) {
                     choice.to = other.to;
                     choice.reason = "a forward edge joins it to a vertex that needs " + other.to;
                 }

@@ -1,5 +1,6 @@
 package io.slotkeeper.flink;
 
+import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.node.ObjectNode;
@@ -20,6 +21,15 @@ final class Specification {
     long savepointEveryMs;
     int savepointsKept;
     String savepointFormat;
+    /** Whether a failed application starts again. False in a version of 0.3.0. */
+    boolean heals;
+    /** The file's own word on that, or null. Only the command line reads it. */
+    Boolean restartFailed;
+    /** 0 if a stalled job is left alone. */
+    long stalledAfterMs;
+    /** 0 if an upgrade may start from a checkpoint of any age. */
+    long checkpointMaxAgeMs;
+    long keepStateForMs = Duration.ofDays(1).toMillis();
     /** Null without an autoscaler. */
     Sizing.Settings autoscale;
 

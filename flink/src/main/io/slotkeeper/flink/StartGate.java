@@ -1,12 +1,16 @@
 package io.slotkeeper.flink;
 
 import java.time.Duration;
+import java.util.Map;
 import java.util.Optional;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.configuration.HighAvailabilityOptions;
+import org.apache.flink.configuration.StateChangelogOptions;
 import org.apache.flink.runtime.checkpoint.CheckpointException;
 import org.apache.flink.runtime.checkpoint.CheckpointFailureReason;
+import org.apache.flink.runtime.jobgraph.SavepointRestoreSettings;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
+import org.apache.flink.util.ExceptionUtils;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
@@ -22,6 +26,9 @@ final class StartGate implements Campaign.Gate {
     private final Thread watcher = Threads.create("run-watch", this::exitWhenRunEnds);
     private boolean needsMark;
     private volatile boolean holdsCheckpoints;
+    /** The run of the current term, and how its job must restore. */
+    private volatile ApplicationState.Run entered;
+    private volatile SavepointRestoreSettings order;
 
     StartGate(Configuration configuration) {
         this.configuration = configuration;
@@ -72,12 +79,53 @@ final class StartGate implements Campaign.Gate {
         }
         // Flink passes this same object to `main()`.
         own.or(() -> Optional.ofNullable(run.get().from))
-                .ifPresent(path -> configuration.setString("execution.state-recovery.path", path));
+                .ifPresent(path -> configuration.setString(Submission.PATH, path));
+        if (run.get().dropsUnknownState) {
+            configuration.setString(Submission.DROPS_STATE, "true");
+        }
+        entered = run.get();
+        order = SavepointRestoreSettings.fromConfiguration(configuration);
         holdsCheckpoints = run.get().holdsCheckpoints;
         if (!watcher.isAlive()) {
             watcher.start();
         }
         return true;
+    }
+
+    /** Examines the job that the program submits, before Flink stores and starts it. */
+    void admit(Plan plan, Election records, long term) throws ApiException, Refusal {
+        if (!isManaged) {
+            return;
+        }
+        boolean usesChangelog = configuration.get(StateChangelogOptions.ENABLE_STATE_CHANGE_LOG);
+        // A failover must not fail a version that has become stable meanwhile.
+        boolean isStrict = entered.isStrict && !entered.hasCheckpoint;
+        Submission submission = Submission.enforce(plan, order, usesChangelog, isStrict);
+        submission.sizeProblem = resize(plan).orElse(null);
+        records.putJson(term, Submission.KEY, submission);
+        if (submission.isRefused) {
+            throw new Refusal(submission.difference);
+        }
+    }
+
+    /** Returns the problem if the job cannot be given its size. The autoscaler then rescales it later. */
+    private Optional<String> resize(Plan plan) throws ApiException {
+        Map<String, Integer> chosen = ScalingRecord.read(controller).parallelism;
+        if (chosen.isEmpty() || plan.isBatch()) {
+            return Optional.empty();
+        }
+        Optional<Sizing.Settings> settings = controller.read(Deployment.VERSION + entered.version, Specification.class)
+                .map(specification -> specification.autoscale)
+                .filter(Sizing.Settings::applies);
+        try {
+            if (settings.isPresent()) {
+                InitialSize.apply(plan, chosen, settings.get());
+            }
+            return Optional.empty();
+        } catch (Exception error) {
+            LOG.warn("Could not give the job its chosen parallelism.", error);
+            return Optional.of(JobReport.rootCause(ExceptionUtils.stringifyException(error)));
+        }
     }
 
     private void exitWhenRunEnds() {

@@ -1,6 +1,9 @@
 package io.slotkeeper.flink;
 
 import java.io.IOException;
+import java.io.InputStream;
+import java.nio.charset.StandardCharsets;
+import java.time.Duration;
 import java.util.Optional;
 import java.util.Set;
 import org.apache.flink.configuration.Configuration;
@@ -12,6 +15,11 @@ import org.apache.flink.core.plugin.PluginUtils;
 
 /** The controller's access to checkpoints and savepoints, through Flink's file systems. */
 final class Storage {
+    private static final String METADATA = "_metadata";
+    private static final int CHUNK_BYTES = 1 << 16;
+    /** More than the name of a folder has. */
+    private static final int OVERLAP_CHARS = 256;
+
     private final PluginManager plugins;
     private Configuration used;
 
@@ -28,10 +36,40 @@ final class Storage {
         return this;
     }
 
-    /** Whether a job can start from the path, which names a folder or its file of metadata. */
-    boolean isRestorePoint(String location) throws IOException {
+    /** A restore point is named by its folder or by this file. */
+    static Path metadataOf(String location) {
         Path path = new Path(location);
-        return path.getFileSystem().exists(path.getName().equals("_metadata") ? path : new Path(path, "_metadata"));
+        return path.getName().equals(METADATA) ? path : new Path(path, METADATA);
+    }
+
+    /** Flink's pointer to a checkpoint in the JobManager's memory is a text in angle brackets. */
+    static boolean isFile(String location) {
+        return !location.startsWith("<");
+    }
+
+    /** Flink adds the scheme and the authority to a path. */
+    static boolean isSamePoint(String first, String second) {
+        return metadataOf(first).getPath().equals(metadataOf(second).getPath());
+    }
+
+    /** Whether a job can start from the path. */
+    boolean isRestorePoint(String location) throws IOException {
+        Path file = metadataOf(location);
+        return file.getFileSystem().exists(file);
+    }
+
+    Duration ageOf(String location) throws IOException {
+        Path file = metadataOf(location);
+        long writtenAt = file.getFileSystem().getFileStatus(file).getModificationTime();
+        return Duration.ofMillis(System.currentTimeMillis() - writtenAt);
+    }
+
+    /** The start of a file, as UTF-8. */
+    String textOf(String location, int bytesMax) throws IOException {
+        Path file = new Path(location);
+        try (InputStream in = file.getFileSystem().open(file)) {
+            return new String(in.readNBytes(bytesMax), StandardCharsets.UTF_8);
+        }
     }
 
     /** The completed savepoint in a folder. */
@@ -45,15 +83,34 @@ final class Storage {
     }
 
     /**
-     * Deletes a folder that the controller has named, unless a path in {@code kept} is inside. Returns whether it did.
+     * Takes the folders that a restore point is in or refers to out of the set. Returns false if it is missing.
      *
-     * <p>The folder's name is unique. Comparing only that also protects a path that is spelled in another way.
+     * <p>The name of each folder is unique, and the metadata holds the paths of other folders' files as text. A search
+     * for the names needs little memory, and works for every backend, Flink version and spelling of a path.
      */
-    boolean deleteUnlessKept(String folder, Set<String> kept) throws IOException {
-        Path path = new Path(folder);
-        if (kept.stream().anyMatch(needed -> needed.contains(path.getName()))) {
+    boolean removeNeeded(Set<String> folders, String location) throws IOException {
+        folders.removeIf(folder -> location.contains(new Path(folder).getName()));
+        if (folders.isEmpty() || !isFile(location)) {
+            return true;
+        }
+        if (!isRestorePoint(location)) {
             return false;
         }
+        Path file = metadataOf(location);
+        try (InputStream in = file.getFileSystem().open(file)) {
+            String tail = "";
+            for (byte[] chunk = in.readNBytes(CHUNK_BYTES); chunk.length > 0; chunk = in.readNBytes(CHUNK_BYTES)) {
+                String text = tail + new String(chunk, StandardCharsets.ISO_8859_1);
+                folders.removeIf(folder -> text.contains(new Path(folder).getName()));
+                tail = text.substring(Math.max(0, text.length() - OVERLAP_CHARS));
+            }
+        }
+        return true;
+    }
+
+    /** Returns whether the folder is gone. */
+    boolean delete(String folder) throws IOException {
+        Path path = new Path(folder);
         return path.getFileSystem().delete(path, true) || !path.getFileSystem().exists(path);
     }
 }

@@ -26,7 +26,6 @@ import org.slf4j.LoggerFactory;
 /** The main class of an SQL application. It runs a file's statements in order, and its INSERTs as one job. */
 public final class SqlRunner {
     private static final Logger LOG = LoggerFactory.getLogger(SqlRunner.class);
-    private static final int FILE_BYTES_MAX = 1 << 20;
     /** These two are read here, because some options must be known before Flink's parser exists. */
     private static final Pattern SET = Pattern.compile("(?is)SET\\s*'([^']+)'\\s*=\\s*'((?:[^']++|'')*+)'");
     private static final Pattern RESET = Pattern.compile("(?is)RESET\\s*'([^']+)'");
@@ -34,6 +33,7 @@ public final class SqlRunner {
 
     private final List<ModifyOperation> inserts = new ArrayList<>();
     private final List<String> insertLines = new ArrayList<>();
+    private final SqlVariables variables = new SqlVariables(System.getenv());
     private Configuration options = new Configuration();
     private TableEnvironmentInternal tables;
     private boolean hasJob;
@@ -47,17 +47,17 @@ public final class SqlRunner {
         }
         SqlRunner runner = new SqlRunner();
         for (SqlStatement statement : SqlStatement.split(read(Path.of(arguments[0])))) {
-            at(String.valueOf(statement.line), () -> runner.run(statement));
+            runner.at(String.valueOf(statement.line), () -> runner.run(statement));
         }
         if (!runner.inserts.isEmpty()) {
-            at(String.join(" or ", runner.insertLines), () -> runner.tables.executeInternal(runner.inserts));
+            runner.at(String.join(" or ", runner.insertLines), () -> runner.tables.executeInternal(runner.inserts));
         } else if (!runner.hasJob) {
             throw new IllegalArgumentException("The SQL file starts no job: it has no INSERT.");
         }
     }
 
     private static String read(Path file) throws IOException {
-        if (Files.size(file) > FILE_BYTES_MAX) {
+        if (Files.size(file) > SqlStatement.FILE_BYTES_MAX) {
             throw new IllegalArgumentException("An SQL file has at most 1 MiB.");
         }
         try {
@@ -68,8 +68,9 @@ public final class SqlRunner {
     }
 
     private void run(SqlStatement statement) {
-        Matcher set = SET.matcher(statement.text);
-        Matcher reset = RESET.matcher(statement.text);
+        String text = variables.expand(statement.text);
+        Matcher set = SET.matcher(text);
+        Matcher reset = RESET.matcher(text);
         if (set.matches()) {
             if (RECOVERY_PATH.contains(set.group(1))) {
                 throw new IllegalArgumentException("every upgrade would go back to this path; use `from_savepoint`.");
@@ -77,15 +78,15 @@ public final class SqlRunner {
             options.setString(set.group(1), set.group(2).replace("''", "'"));
         } else if (reset.matches()) {
             options.removeKey(reset.group(1));
-        } else if (statement.text.matches("(?is)(RE)?SET\\b.*")) {
+        } else if (text.matches("(?is)(RE)?SET\\b.*")) {
             throw new IllegalArgumentException("write SET 'key' = 'value' or RESET 'key'.");
-        } else if (!statement.text.matches("(?i)BEGIN\\s+STATEMENT\\s+SET|END")) {
+        } else if (!text.matches("(?i)BEGIN\\s+STATEMENT\\s+SET|END")) {
             if (tables == null) {
                 tables = (TableEnvironmentInternal) TableEnvironment.create(options);
                 options = tables.getConfig().getConfiguration();
             }
             // With these line breaks, Flink's own messages name the lines of the file.
-            for (Operation operation : tables.getParser().parse("\n".repeat(statement.line - 1) + statement.text)) {
+            for (Operation operation : tables.getParser().parse("\n".repeat(statement.line - 1) + text)) {
                 run(operation, statement.line);
             }
         }
@@ -111,7 +112,7 @@ public final class SqlRunner {
     }
 
     /** The status shows only the first line of the innermost exception, so the new one has no cause. */
-    private static void at(String line, Runnable step) {
+    private void at(String line, Runnable step) {
         try {
             step.run();
         } catch (RuntimeException error) {
@@ -119,14 +120,15 @@ public final class SqlRunner {
             if (ExceptionUtils.findThrowable(error, FlinkException.class).isPresent()) {
                 throw error;
             }
-            LOG.error("The SQL at line {} failed.", line, error);
+            LOG.error("The SQL at line {} failed. {}", line, variables.hide(ExceptionUtils.stringifyException(error)));
             Throwable root = error;
             while (root.getCause() != null) {
                 root = root.getCause();
             }
             boolean isPlain = root == error || root.getClass().getName().startsWith("org.apache.");
             String problem = isPlain && root.getMessage() != null ? root.getMessage() : root.toString();
-            throw new IllegalArgumentException("SQL at line " + line + ": " + problem.replaceAll("\\s+", " "));
+            throw new IllegalArgumentException(
+                    "SQL at line " + line + ": " + variables.hide(problem).replaceAll("\\s+", " "));
         }
     }
 }

@@ -12,8 +12,7 @@ import java.util.Random;
 import java.util.TreeMap;
 import java.util.function.DoubleUnaryOperator;
 import java.util.stream.Collectors;
-import org.apache.flink.configuration.Configuration;
-import org.apache.flink.configuration.PipelineOptions;
+import java.util.stream.Stream;
 
 /** Examples and properties of the job autoscaler, without a cluster. Argument: the first seed. */
 public final class SizingCheck {
@@ -29,6 +28,11 @@ public final class SizingCheck {
         sourceWithoutBacklogMetricGrowsUnderBackPressure();
         bottleneckThatCannotGrowEndsTheGrowth();
         unknownLoadChangesNothing();
+        legacySourceAndExcludedVertexKeepTheirSize();
+        sourceThatWaitsForItsServerGrowsAndStays();
+        growingBacklogKeepsEveryVertex();
+        undoneStepIsNotRepeated();
+        busiestSubtaskMayChange();
         recordStaysSmall();
         countersGiveRates();
         int late = 0;
@@ -75,9 +79,12 @@ public final class SizingCheck {
         job.stages.get(1).parallelism = 10;
         expect(0, job.run(430, 50) + job.run(840, 50) + job.run(990, 1) + job.run(0, 11) + job.run(700, 1));
         expect(1, job.run(270, 1) + job.run(0, 11));
-        expect(List.of(1, 4), job.parallelism());
+        // The load needs 4, but one step only halves a vertex.
+        expect(List.of(1, 5), job.parallelism());
+        expect(1, job.run(0, 12));
+        expect(List.of(1, 3), job.parallelism());
         job.settings.min = 2;
-        job.run(0, 12);
+        job.run(0, 24);
         expect(List.of(2, 2), job.parallelism());
         // The first low period still needs both subtasks, and must not count forever.
         job.settings.min = 1;
@@ -143,6 +150,79 @@ public final class SizingCheck {
         expect(0, job.run(1000, 50));
     }
 
+    private static void legacySourceAndExcludedVertexKeepTheirSize() {
+        ModelJob job = pair();
+        job.stages.get(1).isForward = true;
+        job.add(0.01, 1);
+        job.settings.min = 2;
+        job.distortion = vertex -> vertex.isLegacySource = vertex.inputs.isEmpty();
+        job.run(400, 50);
+        expect(List.of(1, 1, 6), job.parallelism());
+        expect(true, job.choice(1).obstacle.contains("legacy source"));
+
+        ModelJob excluded = pair();
+        excluded.stages.get(1).parallelism = 3;
+        excluded.settings.exclude = List.of("stag");
+        expect(0, excluded.run(0, 50) + excluded.run(1000, 50));
+    }
+
+    private static void sourceThatWaitsForItsServerGrowsAndStays() {
+        ModelJob job = new ModelJob();
+        job.add(0.05).parallelism = 2;
+        job.distortion = vertex -> {
+            vertex.busy = 0.01;
+            vertex.backPressured = 0;
+        };
+        expect(1, job.run(60, 8));
+        expect(0.0, job.backlog);
+        job.run(60, 200);
+        expect(List.of(0.0, true), List.of(job.backlog, job.parallelism().get(0) >= 4));
+    }
+
+    private static void growingBacklogKeepsEveryVertex() {
+        ModelJob job = pair();
+        job.stages.get(1).maxParallelism = 1;
+        job.add(0.0001, 1).parallelism = 8;
+        job.run(150, 100);
+        expect(8, job.parallelism().get(2));
+    }
+
+    private static void undoneStepIsNotRepeated() {
+        ModelJob job = pair();
+        job.stages.get(1).parallelism = 8;
+        expect(1, job.run(10, 12));
+        ScalingRecord record = new ScalingRecord();
+        record.add(job.choices.values(), true, 0);
+        record.undo(1, "out of memory", 1);
+        expect(List.of(1, 8), List.copyOf(record.parallelism.values()));
+        job.stages.get(1).parallelism = 8;
+        job.distortion = vertex -> record.limit(List.of(vertex));
+        expect(0, job.run(10, 100));
+    }
+
+    /** The first subtask has the greatest total, and only the second works between the readings. */
+    private static void busiestSubtaskMayChange() throws IOException {
+        JobMetrics later = twoSubtasks(110_000, 90_000, 10_000);
+        later.measureSince(twoSubtasks(100_000, 90_000, 0));
+        expect(1.0, later.vertices.get(0).busy);
+    }
+
+    private static JobMetrics twoSubtasks(int ageMs, int firstBusyMs, int secondBusyMs) throws IOException {
+        int busy = (firstBusyMs + secondBusyMs) / 2;
+        Object metrics = Map.of("accumulateBusyTimeMs", busy, "accumulateIdleTimeMs", ageMs - busy, "numRecordsOut", ageMs,
+                "Source__a.numRecordsIn", ageMs).entrySet().stream()
+                .map(each -> Map.of("id", each.getKey(), "sum", 2 * each.getValue(), "avg", each.getValue(), "max", 0))
+                .collect(Collectors.toList());
+        Object subtasks = Map.of("subtasks", Stream.of(firstBusyMs, secondBusyMs)
+                .map(own -> Map.of("metrics", Map.of("accumulated-busy-time", own, "accumulated-idle-time", ageMs - own,
+                        "accumulated-backpressured-time", 0)))
+                .collect(Collectors.toList()));
+        Object listed = List.of(Map.of("id", "a", "parallelism", 2));
+        Object details = Map.of("state", "RUNNING", "vertices", listed, "plan", Map.of("nodes", listed));
+        return new JobMetrics(path ->
+                Api.JSON.valueToTree(path.isEmpty() ? details : path.contains("metrics") ? metrics : subtasks));
+    }
+
     private static void recordStaysSmall() {
         ModelJob job = pair();
         while (job.stages.size() < JobMetrics.VERTICES_MAX) {
@@ -153,15 +233,15 @@ public final class SizingCheck {
         ScalingRecord record = new ScalingRecord();
         record.add(job.choices.values(), false, 0);
         record.add(job.choices.values(), false, 1);
-        expect(List.of(1, Map.of()), List.of(record.decisions.size(), record.optionsFor(job.settings)));
+        expect(List.of(1, Map.of()), List.of(record.decisions.size(), record.parallelism));
         for (int at = 0; at < 30; at++) {
             record.add(job.choices.values(), true, at);
         }
         expect(true, record.text().getBytes(UTF_8).length < 60_000);
         expect(29, record.decisions.get(record.decisions.size() - 1).path("at").asInt());
-        job.settings.max = 3;
-        Configuration next = Configuration.fromMap(record.optionsFor(job.settings));
-        expect("3", next.get(PipelineOptions.PARALLELISM_OVERRIDES).get(job.choice(1).vertex.id));
+        record.undo(1, "x".repeat(700), 30);
+        record.add(job.choices.values(), true, 31);
+        expect(true, record.text().getBytes(UTF_8).length < 60_000);
     }
 
     private static void countersGiveRates() throws IOException {

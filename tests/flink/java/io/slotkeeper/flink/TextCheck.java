@@ -26,6 +26,11 @@ public final class TextCheck {
         statements("execute statement set begin a end; b; end;c", "1 execute statement set begin a end; b; end", "1 c");
         statements("a 'STATEMENT SET BEGIN'; b", "1 a 'STATEMENT SET BEGIN'", "1 b");
 
+        SqlVariables variables = new SqlVariables(Map.of("KEY", "it's $1"));
+        same(List.of(variables.expand("'${env:KEY}' '${KEY}'"), variables.hide("a it's $1 b it''s $1")),
+                "'it''s $1' '${KEY}'", "a ****** b ******");
+
+        refused("-- ${env:ABSENT_A}\nSET 'a' = '${env:ABSENT_B}'", "line 2: the variable ABSENT_B is not set");
         refused("-- nothing", "it has no INSERT");
         refused(" ".repeat((1 << 20) + 1), "at most 1 MiB");
         refused("a;\nb 'c;", "line 2: the closing ' is missing");

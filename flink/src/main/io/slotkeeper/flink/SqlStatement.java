@@ -7,6 +7,8 @@ import java.util.regex.Pattern;
 
 /** One statement of an SQL file, without its comments and its semicolon. */
 final class SqlStatement {
+    static final int FILE_BYTES_MAX = 1 << 20;
+
     /** The start of a statement that contains semicolons, up to its {@code END}. */
     private static final Pattern SET_START = Pattern.compile("(?i)\\bSTATEMENT\\s+SET\\s+BEGIN\\b");
     private static final Pattern SET_END = Pattern.compile("(?i);\\s*END\\s*$");

@@ -1,0 +1,91 @@
+import java.util.List;
+import org.apache.flink.api.common.functions.MapFunction;
+import org.apache.flink.api.common.state.CheckpointListener;
+import org.apache.flink.api.common.state.ListState;
+import org.apache.flink.api.common.state.ListStateDescriptor;
+import org.apache.flink.api.common.typeinfo.Types;
+import org.apache.flink.api.connector.source.ReaderOutput;
+import org.apache.flink.api.connector.source.SourceReader;
+import org.apache.flink.api.connector.source.SourceReaderContext;
+import org.apache.flink.api.connector.source.lib.NumberSequenceSource;
+import org.apache.flink.api.connector.source.lib.util.IteratorSourceReader;
+import org.apache.flink.core.io.InputStatus;
+import org.apache.flink.runtime.state.FunctionInitializationContext;
+import org.apache.flink.runtime.state.FunctionSnapshotContext;
+import org.apache.flink.streaming.api.checkpoint.CheckpointedFunction;
+import org.apache.flink.util.NumberSequenceIterator;
+
+/** The operators of the bad versions of {@link RunningSums}. */
+final class Faulty {
+    private Faulty() {}
+
+    /** Has state of its own, and throws at each commit. */
+    static final class Committer implements MapFunction<Long, Long>, CheckpointedFunction, CheckpointListener {
+        private static final long serialVersionUID = 1L;
+
+        private transient ListState<Long> transactions;
+
+        @Override
+        public Long map(Long number) {
+            return number;
+        }
+
+        @Override
+        public void initializeState(FunctionInitializationContext context) throws Exception {
+            transactions = context.getOperatorStateStore().getListState(new ListStateDescriptor<>("open", Types.LONG));
+        }
+
+        @Override
+        public void snapshotState(FunctionSnapshotContext context) throws Exception {
+            transactions.add(context.getCheckpointId());
+        }
+
+        @Override
+        public void notifyCheckpointComplete(long checkpoint) throws InterruptedException {
+            // Meanwhile the real sink commits, which a rollback must not repeat.
+            Thread.sleep(300);
+            throw new IllegalStateException("this version cannot commit");
+        }
+    }
+
+    /** Reports the end of its input after a few numbers, and may forget its position. */
+    static final class EndingSource extends NumberSequenceSource {
+        private static final long serialVersionUID = 1L;
+
+        private final boolean keepsPosition;
+
+        EndingSource(long last, boolean keepsPosition) {
+            super(0, last);
+            this.keepsPosition = keepsPosition;
+        }
+
+        @Override
+        public SourceReader<Long, NumberSequenceSplit> createReader(SourceReaderContext context) {
+            return new EndingReader(context, keepsPosition);
+        }
+    }
+
+    // The `try` warning is about `close`, which Flink's base class declares with `throws Exception`.
+    @SuppressWarnings("try")
+    private static final class EndingReader
+            extends IteratorSourceReader<Long, NumberSequenceIterator, NumberSequenceSource.NumberSequenceSplit> {
+        private final boolean keepsPosition;
+        private int left;
+
+        EndingReader(SourceReaderContext context, boolean keepsPosition) {
+            super(context);
+            this.keepsPosition = keepsPosition;
+            left = keepsPosition ? 50 : 0;
+        }
+
+        @Override
+        public InputStatus pollNext(ReaderOutput<Long> output) {
+            return left-- > 0 ? super.pollNext(output) : InputStatus.END_OF_INPUT;
+        }
+
+        @Override
+        public List<NumberSequenceSource.NumberSequenceSplit> snapshotState(long checkpoint) {
+            return keepsPosition ? super.snapshotState(checkpoint) : List.of();
+        }
+    }
+}
