@@ -274,6 +274,7 @@ declare namespace Api {
     name: string;
     state: string;
     error: string | null;
+    first_error: string | null;
     restarts: number;
     parallelism: number | null;
     last_error: string | null;
@@ -286,11 +287,12 @@ declare namespace Api {
     stable_version: number;
     error: string | null;
     warning: string | null;
+    restart_at: number | null;
     history: FlinkVersion[];
     savepoints: FlinkSavepoint[];
     scaling: { status: string; decisions: FlinkDecision[] } | null;
   }
-  interface FlinkVersion { number: number; at: number; change: string; outcome: string; from: string | null; error: string | null }
+  interface FlinkVersion { number: number; at: number; change: string; outcome: string; from: string | null; rollback_from: string | null; error: string | null }
   interface FlinkSavepoint { kind: string; version: number; at: number; path: string | null; error: string | null }
   interface FlinkDecision { at: number; applied: boolean; reason: string; vertices: { name: string; from: number; to: number; reason: string }[] }
   interface Worker { worker_id: string; pool: string; state: string; task_manager_id: string | null; cause: string | null; requested_at: string }

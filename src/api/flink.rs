@@ -69,8 +69,10 @@ pub(crate) struct FlinkJob {
     pub(crate) name: String,
     /// `starting`, `waiting`, `running`, `restarting`, `finished`, `canceled` or `failed`.
     pub(crate) state: String,
-    /// The innermost exception of a job that is restarting or has failed.
+    /// Why the job is restarting or has failed: the first exception since it last ran well.
     pub(crate) error: Option<String>,
+    /// That exception, also while the job runs for a short time between two failures.
+    pub(crate) first_error: Option<String>,
     /// The restarts after an exception or the loss of a TaskManager.
     #[serde(default)]
     pub(crate) restarts: u64,
@@ -114,10 +116,15 @@ pub(crate) struct FlinkApplication {
     pub(crate) request: u64,
     /// The number of the newest request that it has completed.
     pub(crate) answered: u64,
-    /// Why the newest request, or the application, has failed.
+    /// Why the newest request, or the application, has failed. The first line has the first cause.
     pub(crate) error: Option<String>,
-    /// What went otherwise than requested.
+    /// What went otherwise than requested, one line for each.
     pub(crate) warning: Option<String>,
+    /// When the controller starts the failed application again, in Unix milliseconds.
+    pub(crate) restart_at: Option<u64>,
+    /// Says which keys of the file the controller knows. 0 for that of 0.3.0.
+    #[serde(skip_serializing)]
+    pub(crate) revision: u32,
     /// The last 20 versions, oldest first.
     pub(crate) history: Vec<FlinkVersion>,
     /// The kept savepoints and the last failed ones, oldest first.
@@ -135,10 +142,12 @@ pub(crate) struct FlinkVersion {
     pub(crate) at: u64,
     /// What differs from the version before.
     pub(crate) change: String,
-    /// `deploying`, `stable`, `rolled_back`, `failed` or `superseded`.
+    /// `pending`, `deploying`, `stable`, `rolled_back`, `failed` or `superseded`.
     pub(crate) outcome: String,
     /// The savepoint or checkpoint that it started from.
     pub(crate) from: Option<String>,
+    /// The state that a rollback to it starts from. Null for the application's newest state.
+    pub(crate) rollback_from: Option<String>,
     /// Why it failed.
     pub(crate) error: Option<String>,
 }
@@ -297,7 +306,7 @@ impl FlinkApplication {
         Some(Self { savepoints, scaling, ..state? })
     }
 
-    /// Whether it has no process, and none is due.
+    /// Whether it has no Flink process.
     pub(crate) fn is_idle(&self) -> bool {
         matches!(self.phase.as_str(), "suspended" | "finished" | "failed")
     }

@@ -115,7 +115,17 @@ async fn apply_refuses_a_bad_file_with_its_line_and_field_before_it_asks_a_serve
         ("config:\n  a: 1\n  jobmanager.memory.process.size: 2g", "use `jobmanager_memory`"),
         ("config:\n  execution.savepoint.path: /a", "use `from_savepoint`"),
         ("slots: 2\nconfig: {taskmanager.numberOfTaskSlots: 3}", "`slots` sets this option too"),
-        ("config:\n  state:\n    backend: a", "an option has its full key"),
+        ("config:\n  execution:\n    savepoint.path: /a", "line 5: `config.execution.savepoint.path`: "),
+        ("config:\n  a.b: 1\n  a:\n    b: 2", "`config.a.b`: it is given twice"),
+        ("config:\n  a:", "line 4: `config.a`: it has no value"),
+        ("config: a=b", "line 3: `config`: write each option as"),
+        ("config: {execution.state-recovery.claim-mode: CLAIM}", "use `claim_mode`"),
+        ("claim_mode: own", "line 3: `claim_mode`: unknown variant"),
+        ("restart:\n  stalled_after: 0s", "line 4: `restart.stalled_after`: must be between"),
+        ("restart: {fail: true}", "`restart.fail`: unknown field"),
+        ("checkpoint_max_age: 0s", "line 3: `checkpoint_max_age`: must be between"),
+        ("autoscale: {mode: on, exclude: ['']}", "`autoscale.exclude`: give a vertex's id"),
+        ("python_files: [lib]", "line 3: `python_files`: only a `python` program"),
         ("config:\nenv:\nargs:\nslots: 0", "line 6: `slots`"),
         ("env:\n  A-B: c", "line 4: `env.A-B`: "),
     ] {
@@ -124,4 +134,88 @@ async fn apply_refuses_a_bad_file_with_its_line_and_field_before_it_asks_a_serve
         assert!(run.assert_status(2).err.contains(cause), "{rest}: {}", run.err);
     }
     assert!(!folder.path().join("s").exists());
+}
+
+const DEPLOYMENT: &str = "
+kind: ConfigMap
+metadata: {name: settings}
+---
+apiVersion: flink.apache.org/v1beta1
+kind: FlinkDeployment
+metadata: {name: orders, namespace: shop}
+spec:
+  image: orders:7
+  flinkConfiguration:
+    taskmanager.numberOfTaskSlots: 2
+    high-availability: {type: kubernetes, storageDir: 's3://b/ha'}
+    pipeline.name: 1.10
+    job.autoscaler: {enabled: true, metrics.window: 3 min, stabilization.interval: 1m}
+    kubernetes.operator.job.restart.failed: 'false'
+    kubernetes.operator.periodic.savepoint.interval: 0 0 * * *
+  taskManager:
+    replicas: 3
+    resource: {memory: 2Gi, cpu: 1}
+  podTemplate:
+    spec:
+      containers:
+      - name: flink-main-container
+        env:
+        - {name: REGION, value: north}
+        - {name: PASSWORD, valueFrom: {secretKeyRef: {name: db, key: password}}}
+      - {name: shipper, image: logs}
+  job:
+    jarURI: s3://b/orders.jar
+    args: [--day, 007]
+    state: suspended
+";
+
+async fn convert(manifest: &str, options: &[&str]) -> Run {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("deployment.yaml");
+    fs::write(&file, manifest).unwrap();
+    run_alone(&[&["flink", "convert", file.to_str().unwrap()], options].concat()).await
+}
+
+#[tokio::test]
+async fn convert_maps_a_flink_deployment_and_names_each_field_that_it_leaves_out() {
+    let run = convert(DEPLOYMENT, &["--output", "json"]).await;
+    let expected = json!({
+        "name": "orders", "jar": "s3://b/orders.jar", "args": ["--day", "007"], "storage_dir": "s3://b/ha",
+        "upgrade": "stateless", "suspended": true, "slots": 2, "parallelism": 6,
+        "taskmanager_memory": "2048MiB",
+        "restart": {"failed": false}, "autoscale": {"mode": "on", "window": "3m"},
+        "config": {"pipeline.name": "1.10"}, "env": {"REGION": "north"},
+    });
+    assert_eq!(serde_json::from_str::<serde_json::Value>(&run.assert_status(0).out).unwrap(), expected);
+    let named: Vec<_> = run.err.lines().filter_map(|line| line.split('`').nth(1)).collect();
+    assert_eq!(
+        named,
+        [
+            "spec.flinkConfiguration.high-availability.type",
+            "spec.flinkConfiguration.job.autoscaler.stabilization.interval",
+            "spec.flinkConfiguration.kubernetes.operator.periodic.savepoint.interval",
+            "metadata.namespace",
+            "spec.image",
+            "spec.podTemplate.spec.containers[flink-main-container].env[PASSWORD].valueFrom",
+            "spec.podTemplate.spec.containers[shipper]",
+            "spec.taskManager.resource.cpu",
+            "settings",
+        ]
+    );
+    let yaml = convert(DEPLOYMENT, &[]).await;
+    assert_eq!(serde_saphyr::from_str::<serde_json::Value>(&yaml.out).unwrap(), expected);
+}
+
+#[tokio::test]
+async fn convert_refuses_what_is_no_application_with_the_cause() {
+    for (from, to, cause) in [
+        ("  job:", "  other:", "no FlinkDeployment with a `job`, only the ConfigMap `settings`"),
+        ("name: orders", "name: or.ders", "`metadata.name`: a cluster name has"),
+        ("state: suspended", "state: asleep", "`spec.job.state`: `asleep` is no valid value"),
+        ("jarURI", "jarUri", "`spec.job.jarURI`: missing"),
+        ("  image: orders:7", "  image: a\n  image: b", "line 10: "),
+    ] {
+        let run = convert(&DEPLOYMENT.replace(from, to), &[]).await;
+        assert!(run.assert_status(2).err.contains(cause), "{to}: {}", run.err);
+    }
 }

@@ -190,7 +190,7 @@ def test_savepoints_suspension_and_rollback_after_a_takeover(sandbox: Sandbox, f
 
     step("periodic savepoints need no restart, and their clean-up spares the restore points")
     before = app.processes()
-    app.apply(savepoints={"every": "2s", "keep": 1})
+    app.apply(savepoints={"every": "2s", "keep": 1}, keep_state_for="1s")
     first = wait_for("a savepoint", lambda: list(app.storage.glob("savepoints/app/periodic-*/*/_metadata")))[0]
     wait_for("its removal", lambda: not first.parents[1].exists())
     assert app.processes() == before and exists(manual) and exists(suspended)

@@ -6,7 +6,7 @@ import subprocess
 import time
 
 from applications import Applied, secured
-from clusters import ADAPTIVE, Flink, start_dev, step
+from clusters import ADAPTIVE, Flink, patient_fleet, start_dev, step
 from fleet import PATIENCE_SECONDS, Sandbox, Slotkeeper, wait_for
 
 # One subtask of the vertex `select` handles almost 50 records a second.
@@ -134,3 +134,21 @@ def test_a_tenants_autoscaler_advises_and_then_scales_within_a_parent_queue(sand
     app.wait_for_status("stays at 2: the queue's limits")
     assert app.parallelism() == [1, 2, 2] and processes < app.processes()
     assert "the queue's limits allow 2 slots" in tenant.run("flink", "get", app.name).stdout
+
+
+def test_a_step_that_fails_the_job_is_undone_and_an_upgrade_starts_with_the_chosen_size(sandbox: Sandbox, flink: Flink) -> None:
+    fleet = patient_fleet(sandbox, flink, agents=1, servers=1)
+    app = Paced(fleet, sandbox, flink, slots=2, parallelism=2, autoscale=AUTOSCALE | {"exclude": ["store", "absent"]})
+    app.input.with_suffix(".too-few").touch()
+    app.set_rate(2)
+    app.apply()
+    wait_for("the step and its undoing", lambda: len(app.scaling()["decisions"]) == 2, interval=1)
+    shrunk, undone = app.scaling()["decisions"]
+    assert [(vertex["name"], vertex["to"]) for vertex in shrunk["vertices"]] == [("select", 1)]
+    assert "does not fit one subtask" in undone["reason"] and undone["vertices"][0]["to"] == 2
+    app.wait_for_parallelism(1, 2, 2)
+    app.wait_for_status("No vertex matches `absent`")
+
+    step("the new version never runs with the file's parallelism, except where it is excluded")
+    applied = app.apply(parallelism=1, autoscale=AUTOSCALE | {"window": "1h", "exclude": ["store"]})
+    assert app.parallelism() == [1, 2, 1] and applied["jobs"][0]["restarts"] == 0

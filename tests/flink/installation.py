@@ -18,6 +18,18 @@ EXAMPLES = TOP / "examples/flink"
 PROFILE = "cpu=16,heap=16GiB"
 CHECKPOINTS = {"execution.checkpointing.interval": "1s"}
 AWKWARD = 'it\'s $(echo a) `echo b` "$HOME" \\ é\nsecond line'
+PROJECT_MAIN = """
+from labels.text import labelled
+from pyflink.common import Types
+from pyflink.datastream import StreamExecutionEnvironment
+from pyflink.table import StreamTableEnvironment
+
+env = StreamExecutionEnvironment.get_execution_environment()
+tables = StreamTableEnvironment.create(env)
+tables.execute_sql("CREATE TABLE numbers (n INT) WITH ('connector' = 'datagen', 'rows-per-second' = '5')")
+tables.to_data_stream(tables.from_path("numbers")).map(labelled, Types.STRING()).print()
+env.execute()
+"""
 
 
 def test_jvm_options_and_sql_are_split_and_bad_sql_names_its_line(sandbox: Sandbox, flink: Flink) -> None:
@@ -133,6 +145,17 @@ def test_the_sql_example_is_one_job_and_an_upgrade_keeps_its_state(sandbox: Sand
     app.apply(sql=file)
     assert printed(fleet, app, count)[0] > before[-1] and printed(fleet, app, r"large> \+I\[\d, (\d+)")[0] < 5000
 
+    step("queries that change places are refused before anything stops")
+    processes, (start, first, second) = app.processes(), text.split("INSERT INTO")
+    file.write_text("INSERT INTO".join([start, second, first]))
+    app.fail("would get the state of another query")
+    assert app.processes() == processes
+
+    step("a variable reaches a connector")
+    file.write_text(text.replace("'large'", "'${env:LABEL}'"))
+    app.apply(env={"LABEL": "it's"})
+    assert printed(fleet, app, r"it's> \+I\[\d, (\d+)")[0] > 9000
+
     step("a wrong column rolls back")
     file.write_text(text.replace("WHERE cents", "WHERE euros"))
     assert "rolled back" in app.fail(f"SQL at line {len(text.splitlines())}: Column 'euros' not found")
@@ -159,6 +182,19 @@ def test_the_python_example_runs_and_an_upgrade_keeps_its_state(sandbox: Sandbox
     step("an upgrade")
     app.apply(args=["--label", "second"])
     assert printed(fleet, app, r"second> page 1: (\d+)")[0] > before[-1]
+
+    step("a project of several files, in which a changed module is a new version")
+    project = sandbox.folder / "project"
+    (project / "labels").mkdir(parents=True)
+    (project / "labels/__init__.py").write_text("")
+    (project / "main.py").write_text(PROJECT_MAIN)
+    for label in ("third", "fourth"):
+        (project / "labels/text.py").write_text(f"def labelled(row):\n    return f'{label} {{row}}'\n")
+        app.apply(python=project / "main.py", python_files=[project], args=[], upgrade="stateless")
+        assert printed(fleet, app, label + r" <?Row\D*(\d+)")
+    (project / "labels/__pycache__").mkdir()
+    (project / "labels/__pycache__/text.pyc").write_text("compiled")
+    assert app.apply()["changes"] == []
 
     step("an exception rolls back")
     file = sandbox.folder / "bad.py"

@@ -148,6 +148,8 @@ async fn an_application_is_down_only_while_it_should_run() {
     run_application(&api).await;
     resign(&api).await;
     assert_eq!(gauges(&api, ["down", "job_restarts"]).await, [Some(1.0), None]);
+    put(&api, "demo.controller", "state", json!({"phase": "failed", "restart_at": 1})).await;
+    assert_eq!(gauges(&api, ["down", "failed"]).await, [Some(1.0), Some(1.0)]);
 }
 
 #[tokio::test]

@@ -41,7 +41,7 @@ def run_application(client: Client, error: str) -> None:
     job = {"id": "1", "name": "Fraud alerts", "state": "running", "restarts": 7, "parallelism": 4}
     record(client, "demo", "status", jobs=[{**job, "checkpoint_at": at, "last_error": error, "last_error_at": at}])
     history = [
-        {"number": 1, "at": at, "change": "created", "outcome": "stable"},
+        {"number": 1, "at": at, "change": "created", "outcome": "stable", "rollback_from": "file:/mnt/flink/chk-7"},
         {"number": 2, "at": at, "change": "jar", "outcome": "rolled_back", "from": "file:/mnt/flink/chk-9", "error": error},
     ]
     controller = partial(record, client, "demo.controller")
@@ -62,6 +62,7 @@ def test_an_application_shows_its_state_and_its_past_as_text(page: Page, cluster
     page.get_by_role("link", name="demo").click()
     expect(main.locator(".tile strong")).to_have_text(["1", "running", "3 h ago", "7"])
     expect(card(page, "History").locator(".badge")).to_have_text(["rolled back", "stable"])
+    expect(card(page, "History")).to_contain_text("chk-7")
     expect(card(page, "Savepoints").locator(".badge")).to_have_text(["failed", "succeeded"])
     expect(card(page, "Scaling")).to_contain_text(re.compile("keeps up.*applied.*backlog grows.*Score: 2 → 4"))
     for title in ["Problems", "Jobs", "History", "Savepoints"]:

@@ -90,10 +90,11 @@ function tiles(cluster) {
 
 /** @param {Api.FlinkStatus} cluster */
 function problemsCard({ application, error, jobs }) {
-  const errors = [...new Set([application?.error, error, ...jobs.map((job) => job.error)])].filter(Boolean);
+  const errors = [...new Set([application?.error, error, ...jobs.map((job) => job.error ?? job.first_error)])].filter(Boolean);
   return (errors.length > 0 || application?.warning) && card("Problems",
     errors.map((text) => h("pre.notice.bad.wrap", {}, text)),
-    application?.warning && h("p.notice.warn", {}, sentence(application.warning)));
+    application?.restart_at ? h("p.notice.warn", {}, `The application starts again at ${date(application.restart_at)}.`) : null,
+    application?.warning?.split("\n").map((line) => h("p.notice.warn", {}, sentence(line))));
 }
 
 /**
@@ -139,6 +140,7 @@ const versionColumns = [
   ["Outcome", (version) => badge(version.outcome)],
   ["Change", ({ change, error }) => [change, error && h("pre", {}, error)], "wrap"],
   ["Started from", ({ from }) => (from ? h("code", {}, from) : "–"), "wrap"],
+  ["Rollback from", ({ outcome, rollback_from: from }) => (from ? h("code", {}, from) : outcome === "stable" ? "the newest state" : "–"), "wrap"],
 ];
 
 /** @type {Column<Api.FlinkDecision>[]} */

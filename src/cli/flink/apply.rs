@@ -11,7 +11,8 @@ use super::progress::Wait;
 use super::resume::Start;
 use super::site::Site;
 use super::specification::{Change, Policy, Specification, Upgrade};
-use super::{get, options, up};
+use super::{get, lifecycle, options, up};
+use crate::api::flink::FlinkApplication;
 use crate::api::ids::QueueName;
 use crate::api::requirements::RequirementSpec;
 use crate::cli::context::Context;
@@ -59,13 +60,17 @@ pub(super) async fn run(apply: &Apply, context: &Context) -> Result<(), Failure>
     let current = controller.specification(application.map_or(0, |known| known.version)).await?;
     let new = specify(&mut wanted, &controller).await?;
     let adopted = adopt(&controller, &new).await?;
-    let changes = new.changes_since(current.as_ref().or(adopted.as_ref()));
-    let difference: String = changes.iter().map(Change::lines).collect();
-    warn(apply, &wanted, &controller, &changes);
-
+    let mut changes = new.changes_since(current.as_ref().or(adopted.as_ref()));
     let is_same = changes.is_empty() && adopted.is_none() && apply.from.is_none() && !apply.fresh;
-    let is_done =
-        is_same && controller.pending().is_none() && application.is_some_and(|known| known.phase != "failed");
+    let change = (!is_same).then(|| summary(apply, &changes, current.is_none() && adopted.is_none()));
+    warn(apply, &wanted, &controller, &changes);
+    let switch = wanted.suspended.filter(|is_suspended| is_switch(*is_suspended, application));
+    changes.extend(switch.map(Change::of_suspension));
+    let difference: String = changes.iter().map(Change::lines).collect();
+
+    let is_settled =
+        controller.pending().is_none() && application.is_some_and(|known| known.phase != "failed");
+    let is_done = is_same && is_settled && switch.is_none();
     if let Some(known) = application.filter(|_| is_done) {
         let hint = if known.is_idle() {
             format!("; `slotkeeper flink resume {name}` starts it")
@@ -75,6 +80,8 @@ pub(super) async fn run(apply: &Apply, context: &Context) -> Result<(), Failure>
         context
             .printer
             .talk(&format!("nothing has changed: version {} is {}{hint}", known.version, known.phase));
+    } else if !is_same {
+        warn_of_retry(&controller, &new).await?;
     }
     if !apply.dry_run {
         wanted.artifacts.iter().try_for_each(|artifact| artifact.store())?;
@@ -89,7 +96,9 @@ pub(super) async fn run(apply: &Apply, context: &Context) -> Result<(), Failure>
         context.confirm(&format!("Start `{name}` without its state?"))?;
     }
     let request = Request {
-        change: (!is_same).then(|| summary(apply, &changes, current.is_none() && adopted.is_none())),
+        change,
+        suspended: wanted.suspended == Some(true),
+        restart: switch == Some(false),
         from: apply.from.clone(),
         fresh: apply.fresh,
         stateless: !is_same && new.policy.upgrade == Upgrade::Stateless,
@@ -99,7 +108,7 @@ pub(super) async fn run(apply: &Apply, context: &Context) -> Result<(), Failure>
             .map(str::to_owned),
         adopted,
         specification: Some(new.clone()),
-        id: 0,
+        ..Request::default()
     };
     let id = submit_once(&controller, request, &new).await?;
     let cluster = apply.wait.for_request(&controller, id).await?;
@@ -109,6 +118,15 @@ pub(super) async fn run(apply: &Apply, context: &Context) -> Result<(), Failure>
     Ok(())
 }
 
+/// Whether the key `suspended` asks for another phase.
+fn is_switch(is_suspended: bool, application: Option<&FlinkApplication>) -> bool {
+    match application.map(|known| known.phase.as_str()) {
+        Some("suspended") => !is_suspended,
+        Some("finished") => false,
+        _ => is_suspended,
+    }
+}
+
 /// A command that is run again follows its earlier request.
 async fn submit_once(
     controller: &Controller<'_>,
@@ -116,7 +134,7 @@ async fn submit_once(
     new: &Specification,
 ) -> Result<u64, Failure> {
     let earlier = controller.pending().filter(|earlier| {
-        (&earlier.from, earlier.fresh) == (&request.from, request.fresh)
+        (&earlier.from, earlier.fresh, earlier.suspended) == (&request.from, request.fresh, request.suspended)
             && new.changes_since(earlier.specification.as_ref()).is_empty()
     });
     let Some(earlier) = earlier else { return controller.submit(request, new).await };
@@ -150,11 +168,32 @@ async fn specify(wanted: &mut Wanted, controller: &Controller<'_>) -> Result<Spe
         jobmanagers: up::jobmanagers(&wanted.up, &site, start),
         policy: wanted.policy.clone(),
     };
-    if serde_json::json!(new).to_string().len() > SPECIFICATION_BYTES_MAX {
-        let problem = format!("with `env` and `args` it exceeds {} KiB", SPECIFICATION_BYTES_MAX >> 10);
-        return Err(wanted.source.invalid("config", &problem));
-    }
+    check_size(wanted, &new)?;
     Ok(new)
+}
+
+/// Blames the largest part.
+fn check_size(wanted: &Wanted, new: &Specification) -> Result<(), Failure> {
+    let bytes = serde_json::json!(new).to_string().len();
+    if bytes <= SPECIFICATION_BYTES_MAX {
+        return Ok(());
+    }
+    let fields = new.fields();
+    let bytes_of = |key: &str| -> usize {
+        let parts = fields.iter().filter(|(field, _)| field.split('.').next() == Some(key));
+        parts.map(|(field, value)| field.len() + value.len()).sum::<usize>()
+            * if key == "env" { 2 } else { 1 }
+    };
+    let largest =
+        ["config", "env", "args", "jars"].into_iter().max_by_key(|key| bytes_of(key)).unwrap_or("config");
+    let twice =
+        if largest == "env" { "; `env` counts twice, for the JobManagers and the TaskManagers" } else { "" };
+    let problem = format!(
+        "`config`, `env` and `args` take {} KiB, and the most is {} KiB{twice}",
+        bytes.div_ceil(1 << 10),
+        SPECIFICATION_BYTES_MAX >> 10
+    );
+    Err(wanted.source.invalid(largest, &problem))
 }
 
 /// The running application of `flink up`, which becomes the first version.
@@ -188,6 +227,13 @@ async fn adopt(controller: &Controller<'_>, new: &Specification) -> Result<Optio
 fn warn(apply: &Apply, wanted: &Wanted, controller: &Controller<'_>, changes: &[Change]) {
     let printer = &controller.context.printer;
     up::warn_of_options(&wanted.up, controller.context);
+    if apply.fresh && wanted.policy.from_savepoint.is_some() {
+        printer.talk("warning: with `--fresh`, `from_savepoint` has no effect");
+    }
+    let keeps_state = !apply.fresh && apply.from.is_none() && wanted.policy.upgrade != Upgrade::Stateless;
+    if keeps_state && !changes.is_empty() {
+        lifecycle::warn_if_finished(controller);
+    }
     let has_state = controller.cluster.as_ref().is_some_and(|known| known.status.restore.is_some());
     if !has_state || changes.is_empty() || apply.from.is_some() {
         return;
@@ -201,6 +247,19 @@ fn warn(apply: &Apply, wanted: &Wanted, controller: &Controller<'_>, changes: &[
             "warning: the application has state, which goes before `from_savepoint`; `--from` replaces it",
         );
     }
+}
+
+/// The cause may have been outside the version, so it is tried again.
+async fn warn_of_retry(controller: &Controller<'_>, new: &Specification) -> Result<(), Failure> {
+    let newest = controller.cluster.as_ref().and_then(|cluster| cluster.application()?.history.last());
+    let Some(failed) = newest.filter(|version| version.outcome == "rolled_back") else { return Ok(()) };
+    if new.changes_since(controller.specification(failed.number).await?.as_ref()).is_empty() {
+        controller.context.printer.talk(&format!(
+            "warning: the same file was rolled back as version {}; the running job stops for it again",
+            failed.number
+        ));
+    }
+    Ok(())
 }
 
 fn summary(apply: &Apply, changes: &[Change], is_new: bool) -> String {

@@ -1,4 +1,4 @@
-//! Copies a local jar or script into the storage directory, under the hash of its content.
+//! Copies a local jar, script or folder into the storage directory, under the hash of its content.
 //!
 //! A copy never changes, so a rebuild cannot alter a running version or the one that a rollback returns to.
 
@@ -7,6 +7,7 @@ use std::io::{self, Read as _, Seek as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use super::archive;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
 
@@ -16,13 +17,23 @@ const ZIP_TAIL_BYTES: u64 = 22 + 65_535;
 
 pub(super) struct Artifact {
     original: PathBuf,
+    /// The content of the copy of a folder.
+    packed: Option<Vec<u8>>,
     hash: blake3::Hash,
     pub(super) copy: PathBuf,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    Jar,
+    Script,
+    /// A file or a folder that Python imports from.
+    Modules,
+}
+
 impl Artifact {
     /// Reads the file and names its copy. The error is a sentence for the user.
-    pub(super) fn plan(original: &Path, storage: &str, is_jar: bool) -> Result<Self, String> {
+    pub(super) fn plan(original: &Path, storage: &str, kind: Kind) -> Result<Self, String> {
         let folder = storage.strip_prefix("file://").or(storage.strip_prefix("file:")).unwrap_or(storage);
         if !folder.starts_with('/') {
             return Err(format!(
@@ -30,18 +41,25 @@ impl Artifact {
             ));
         }
         let unreadable = |error: io::Error| format!("`{}`: {error}", original.display());
-        if !fs::metadata(original).map_err(unreadable)?.is_file() {
+        let metadata = fs::metadata(original).map_err(unreadable)?;
+        if kind == Kind::Modules && metadata.is_dir() {
+            let packed = archive::pack(original, Path::new(folder)).map_err(unreadable)?;
+            let hash = blake3::hash(&packed);
+            // Flink takes two files of one name for the same.
+            let copy = copy_path(folder, hash, &format!("modules-{:.8}.zip", hash.to_hex()));
+            return Ok(Self { original: original.to_owned(), packed: Some(packed), hash, copy });
+        }
+        if !metadata.is_file() {
             return Err(format!("`{}` is not a file", original.display()));
         }
-        if is_jar && !is_zip(original).map_err(unreadable)? {
+        if kind == Kind::Jar && !is_zip(original).map_err(unreadable)? {
             return Err(format!("`{}` is not a jar, or only part of one", original.display()));
         }
         let hash = hash_of(original).map_err(unreadable)?;
         // Flink reads the path as a URI.
         let is_unsafe = |c: char| !c.is_ascii_alphanumeric() && !".-".contains(c);
         let name = original.file_name().unwrap_or_default().to_string_lossy().replace(is_unsafe, "_");
-        let copy = Path::new(folder).join("artifacts").join(&hash.to_hex()[..32]).join(name);
-        Ok(Self { original: original.to_owned(), hash, copy })
+        Ok(Self { original: original.to_owned(), packed: None, hash, copy: copy_path(folder, hash, &name) })
     }
 
     /// Writes the copy, unless it is there and whole.
@@ -61,7 +79,10 @@ impl Artifact {
     fn write(&self, partial: &Path) -> io::Result<()> {
         let folder = partial.parent().unwrap_or(partial);
         fs::create_dir_all(folder)?;
-        fs::copy(&self.original, partial)?;
+        match &self.packed {
+            Some(packed) => fs::write(partial, packed)?,
+            None => drop(fs::copy(&self.original, partial)?),
+        }
         // Flink may run as another user.
         fs::set_permissions(partial, Permissions::from_mode(0o644))?;
         if hash_of(partial)? != self.hash {
@@ -71,6 +92,10 @@ impl Artifact {
         fs::rename(partial, &self.copy)?;
         File::open(folder)?.sync_all()
     }
+}
+
+fn copy_path(storage: &str, hash: blake3::Hash, name: &str) -> PathBuf {
+    Path::new(storage).join("artifacts").join(&hash.to_hex()[..32]).join(name)
 }
 
 fn hash_of(path: &Path) -> io::Result<blake3::Hash> {

@@ -23,10 +23,16 @@ use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
 use crate::client::ClientError;
 
+/// `ApplicationState.REVISION` of the plug-in that knows all keys of the file.
+pub(super) const REVISION: u32 = 1;
+
 const REQUEST: &str = "request";
 const INBOX_LEASE: Duration = Duration::from_secs(60);
 const MEMORY: MemorySize = MemorySize { bytes: 320 << 20 };
 const DECLARATIONS_MAX: usize = 5;
+/// Together longer than the controller's lease.
+const HANDOVER_POLLS_MAX: usize = 150;
+const HANDOVER_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The controller gets only these options, so that a bad version cannot keep it from starting.
 const OWN_OPTIONS: [&str; 6] = [
     "slotkeeper.cluster",
@@ -50,6 +56,12 @@ pub(super) struct Request {
     pub(super) fresh: bool,
     /// Drops the state if the job restarts.
     pub(super) stateless: bool,
+    /// Replaces the processes although nothing has changed.
+    pub(super) restart: bool,
+    /// The version only starts with a later request.
+    pub(super) suspended: bool,
+    /// The version that a rollback returns to, or 0.
+    pub(super) returns_to: u32,
     /// What `flink up` has started, and its Flink cluster id.
     pub(super) adopted: Option<Specification>,
     pub(super) adopted_id: Option<String>,
@@ -106,6 +118,9 @@ impl<'a> Controller<'a> {
         request.id = newest.max(taken) + 1;
         // The servers refuse a wrong queue or priority here, before there is a request.
         self.put_job(request.specification.as_ref().unwrap_or(site)).await?;
+        if request.specification.is_some() {
+            self.replace_if_outdated().await.map_err(Failure::of_what_stands)?;
+        }
         match self.write(REQUEST, &request, version, site).await {
             Err(error) if error.code() == Some(ProblemCode::VersionMismatch) => {
                 let message = format!("another command has changed `{}` meanwhile", self.name);
@@ -115,6 +130,26 @@ impl<'a> Controller<'a> {
         }
         self.declare(site).await?;
         Ok(request.id)
+    }
+
+    /// A controller outlives an upgrade of its agent, and would drop the keys that it does not know.
+    async fn replace_if_outdated(&self) -> Result<(), ClientError> {
+        if self.cluster.as_ref().and_then(Cluster::application).is_none_or(|known| known.revision >= REVISION)
+        {
+            return Ok(());
+        }
+        let client = &self.context.client;
+        let name = self.name.controller();
+        let old = client.election(&name).await?;
+        let Some(allocation) = old.allocation_id else { return Ok(()) };
+        unless(ProblemCode::UnknownAllocation, client.release_one(&name, &allocation.to_string()).await)?;
+        for _ in 0..HANDOVER_POLLS_MAX {
+            if client.election(&name).await?.term != old.term {
+                break;
+            }
+            tokio::time::sleep(HANDOVER_POLL_INTERVAL).await;
+        }
+        Ok(())
     }
 
     /// Writes to the inbox, if the record has this version.

@@ -3,7 +3,10 @@
 use serde_json::json;
 
 use super::cluster::{self, Cluster, ClusterName};
+use super::lifecycle;
+use super::progress::Wait;
 use crate::api::ProblemCode;
+use crate::api::units::DurationText;
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
@@ -18,11 +21,17 @@ pub(in crate::cli) struct Down {
     /// Keep the recovery data, so that the next `flink up` resumes the jobs from their last checkpoints
     #[arg(long)]
     keep_jobs: bool,
+    /// Stop an application of `flink apply` with a savepoint first; without one it is not removed
+    #[arg(long, conflicts_with = "keep_jobs")]
+    savepoint: bool,
+    /// How long to wait for that savepoint
+    #[arg(long, value_name = "DURATION", value_parser = DurationText::parse, default_value = "30m")]
+    wait: DurationText,
 }
 
 pub(super) async fn run(down: &Down, context: &Context) -> Result<(), Failure> {
     let (client, name) = (&context.client, &down.name);
-    let cluster = Cluster::existing(context, name).await?;
+    let mut cluster = Cluster::existing(context, name).await?;
     if cluster.has_controller && down.keep_jobs {
         let failure = Failure::new(Exit::Refused, format!("`{name}` is an application of `flink apply`"));
         return Err(
@@ -34,15 +43,25 @@ pub(super) async fn run(down: &Down, context: &Context) -> Result<(), Failure> {
             format!("the Flink cluster `{name}` runs standalone; Slotkeeper did not start its processes");
         return Err(Failure::new(Exit::Refused, message).with_hint("stop its JobManagers first"));
     }
+    if down.savepoint {
+        cluster.applied()?;
+    }
     let fate = if down.keep_jobs { "keep its jobs for the next start" } else { "forget its jobs" };
     context.confirm(&format!("Stop the Flink cluster `{name}` and {fate}?"))?;
+    if down.savepoint {
+        cluster = lifecycle::stop_with_savepoint(name, Wait { wait: down.wait }, context).await?;
+    }
     end(down, &cluster, client).await.map_err(Failure::of_what_stands)?;
     if let Some(point) = cluster.status.restore.as_ref().filter(|_| cluster.has_controller) {
         context
             .printer
             .talk(&format!("its last known state is {}", crate::cli::table::printable(&point.path)));
     }
-    let done = json!({"name": name, "cluster_id": cluster.status.cluster_id, "jobs_kept": down.keep_jobs});
+    let mut done =
+        json!({"name": name, "cluster_id": cluster.status.cluster_id, "jobs_kept": down.keep_jobs});
+    if down.savepoint {
+        done["savepoint"] = json!(cluster.status.restore.as_ref().map(|point| &point.path));
+    }
     context.printer.done(&done, &format!("the Flink cluster `{name}` is down"));
     Ok(())
 }

@@ -6,10 +6,11 @@ use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 
-use super::artifact::Artifact;
+use super::artifact::{Artifact, Kind};
 use super::cluster::ClusterName;
 use super::options::{self, Up};
 use super::specification::{Autoscale, Format, Mode, Policy, Upgrade, option_of};
+use super::tree::{BadOption, Tree};
 use crate::api::ids::{Name, QueueName};
 use crate::api::units::{CpuCores, DurationText, MemorySize};
 use crate::cli::failure::Failure;
@@ -23,13 +24,14 @@ const PARALLELISM: RangeInclusive<u32> = 1..=32_768;
 const SCHEDULER: &str = "jobmanager.scheduler";
 
 /// Flink options that would break an upgrade, each with what to use instead.
-const RESERVED: [(&str, &str); 8] = [
+const RESERVED: [(&str, &str); 9] = [
     ("execution.state-recovery.path", "`from_savepoint`, or `--from`"),
     ("execution.savepoint.path", "`from_savepoint`, or `--from`"),
-    ("execution.state-recovery.claim-mode", "nothing: a rollback needs NO_CLAIM"),
-    ("execution.savepoint-restore-mode", "nothing: a rollback needs NO_CLAIM"),
+    ("execution.state-recovery.claim-mode", "`claim_mode`"),
+    ("execution.savepoint-restore-mode", "`claim_mode`"),
     ("execution.shutdown-on-application-finish", "nothing: `flink get` shows how it ended"),
     ("high-availability.storageDir", "`storage_dir`"),
+    ("slotkeeper.application.claim-mode", "`claim_mode`"),
     ("slotkeeper.managed", "nothing"),
     ("slotkeeper.spare", "nothing"),
 ];
@@ -40,6 +42,7 @@ struct File {
     name: String,
     jar: Option<String>,
     python: Option<String>,
+    python_files: Option<Vec<String>>,
     sql: Option<String>,
     class: Option<String>,
     args: Option<Vec<String>>,
@@ -48,12 +51,17 @@ struct File {
     parallelism: Option<u32>,
     upgrade: Option<Upgrade>,
     from_savepoint: Option<String>,
+    claim_mode: Option<ClaimMode>,
+    checkpoint_max_age: Option<DurationText>,
+    keep_state_for: Option<DurationText>,
+    suspended: Option<bool>,
+    restart: Option<Restart>,
     stable_after: Option<DurationText>,
     start_timeout: Option<DurationText>,
     savepoints: Option<Savepoints>,
     autoscale: Option<Scaling>,
-    #[serde(default, deserialize_with = "texts")]
-    config: BTreeMap<String, String>,
+    #[serde(default)]
+    config: Tree,
     #[serde(default, deserialize_with = "texts")]
     env: BTreeMap<String, String>,
     jobmanagers: Option<u32>,
@@ -76,6 +84,35 @@ struct Savepoints {
     format: Option<Format>,
 }
 
+#[derive(Clone, Copy, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum ClaimMode {
+    #[serde(alias = "NO_CLAIM", alias = "no-claim")]
+    NoClaim,
+    #[serde(alias = "CLAIM")]
+    Claim,
+    #[serde(alias = "LEGACY")]
+    Legacy,
+}
+
+impl ClaimMode {
+    /// The default gives no option, so that naming it restarts nothing.
+    fn option(self) -> Option<&'static str> {
+        match self {
+            Self::NoClaim => None,
+            Self::Claim => Some("claim"),
+            Self::Legacy => Some("legacy"),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Restart {
+    failed: Option<bool>,
+    stalled_after: Option<DurationText>,
+}
+
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Scaling {
@@ -86,6 +123,7 @@ struct Scaling {
     window: Option<DurationText>,
     scale_down_after: Option<DurationText>,
     catch_up: Option<DurationText>,
+    exclude: Option<Vec<String>>,
 }
 
 /// A key whose last entry was commented out has the value null.
@@ -98,18 +136,23 @@ fn texts<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<BTreeMap<S
 
 fn with_hint(failure: Failure) -> Failure {
     if failure.message.contains("`apiVersion`") {
-        failure.with_hint("docs/flink.md maps the fields of a FlinkDeployment to the keys of this file")
-    } else if failure.message.contains(": `config.") {
-        failure.with_hint("an option has its full key and one text, as in `state.backend.type: rocksdb`")
+        failure.with_hint("`slotkeeper flink convert FILE` prints this file for a FlinkDeployment")
     } else {
         failure
     }
+}
+
+/// Whether `config` may not have this option.
+pub(super) fn is_reserved(key: &str) -> bool {
+    RESERVED.iter().chain(&options::RESERVED).any(|(own, _)| *own == key)
 }
 
 /// What a file asks for.
 pub(super) struct Wanted {
     pub(super) up: Up,
     pub(super) policy: Policy,
+    /// `None` leaves that to the verbs.
+    pub(super) suspended: Option<bool>,
     /// The local files, which the options name by their copies.
     pub(super) artifacts: Vec<Artifact>,
     pub(super) source: Source,
@@ -148,10 +191,14 @@ fn millis(field: &str, value: Option<DurationText>, least_ms: u64) -> Result<Opt
 pub(super) fn read(path: &Path, storage_dir: Option<&str>) -> Result<Wanted, Failure> {
     let (mut file, source) = document::read_with_source::<File>(path).map_err(with_hint)?;
     file.storage_dir = storage_dir.map(str::to_owned).or(file.storage_dir);
+    let top = Tree::Map(BTreeMap::from([("config".to_owned(), file.config)]));
+    file.config = top.as_written(source.text()).take("config");
     let folder = path.parent().unwrap_or(Path::new("")).to_owned();
     let mut reader = Reader { file: &file, folder, artifacts: Vec::new() };
     match reader.up().and_then(|up| Ok((up, reader.policy()?))) {
-        Ok((up, policy)) => Ok(Wanted { up, policy, artifacts: reader.artifacts, source }),
+        Ok((up, policy)) => {
+            Ok(Wanted { up, policy, suspended: file.suspended, artifacts: reader.artifacts, source })
+        }
         Err(Invalid(field, problem)) => Err(source.invalid(&field, &problem)),
     }
 }
@@ -192,8 +239,13 @@ impl Reader<'_> {
         let mut fields = self.program()?;
         let parallelism = within("parallelism", file.parallelism, PARALLELISM)?;
         fields.extend(parallelism.map(|count| ("parallelism", count.to_string())));
+        fields
+            .extend(file.claim_mode.and_then(ClaimMode::option).map(|mode| ("claim_mode", mode.to_owned())));
+        let mut all = file.config.options().map_err(|BadOption(key, problem)| {
+            invalid(format!("config.{key}").trim_end_matches('.'), problem)
+        })?;
         let sizes = [file.slots.map(|_| "slots"), file.taskmanager_memory.map(|_| "taskmanager_memory")];
-        for (key, value) in &file.config {
+        for (key, value) in &all {
             let refused = |problem: String| invalid(&format!("config.{key}"), problem);
             let mut given = fields.keys().chain(sizes.iter().flatten());
             if let Some(field) = given.find(|field| option_of(field) == key) {
@@ -210,7 +262,6 @@ impl Reader<'_> {
                 return Err(refused("write an option as `key: value`".to_owned()));
             }
         }
-        let mut all = file.config.clone();
         all.extend(fields.into_iter().map(|(field, value)| (option_of(field).to_owned(), value)));
         for (name, value) in &file.env {
             super::unsupported::check_variable(name)
@@ -239,7 +290,10 @@ impl Reader<'_> {
                 Some(_) if !fields.is_empty() => {
                     return Err(invalid(field, "give only one of `jar`, `python` and `sql`"));
                 }
-                Some(given) => drop(fields.insert(field, self.artifact(field, given)?)),
+                Some(given) => {
+                    let kind = if field == "jar" { Kind::Jar } else { Kind::Script };
+                    fields.insert(field, self.artifact(field, given, kind)?);
+                }
                 None => {}
             }
         }
@@ -250,25 +304,43 @@ impl Reader<'_> {
             return Err(invalid("class", "only a `jar` has a main class"));
         }
         fields.extend(file.class.clone().map(|class| ("class", class)));
-        let jars = file
-            .jars
-            .iter()
-            .flatten()
-            .enumerate()
-            .map(|(index, jar)| self.artifact(&format!("jars[{index}]"), jar));
-        let jars = jars.collect::<Result<Vec<_>, _>>()?;
+        if file.sql.is_some() && file.args.as_ref().is_some_and(|args| !args.is_empty()) {
+            return Err(invalid(
+                "args",
+                "an SQL file takes no arguments; use `env`, and `${env:NAME}` in it",
+            ));
+        }
+        if file.python_files.is_some() && file.python.is_none() {
+            return Err(invalid("python_files", "only a `python` program has further Python files"));
+        }
+        let modules = self.artifacts("python_files", file.python_files.as_deref(), Kind::Modules)?;
+        if modules.iter().any(|path| path.contains(',')) {
+            return Err(invalid("python_files", "Flink cannot read a path with a comma"));
+        }
+        fields.extend((!modules.is_empty()).then(|| ("python_files", modules.join(","))));
+        let jars = self.artifacts("jars", file.jars.as_deref(), Kind::Jar)?;
         fields.extend((!jars.is_empty()).then(|| ("jars", serde_json::json!(jars).to_string())));
         Ok(fields)
     }
 
-    fn artifact(&mut self, field: &str, given: &str) -> Result<String, Invalid> {
+    fn artifacts(
+        &mut self,
+        field: &str,
+        given: Option<&[String]>,
+        kind: Kind,
+    ) -> Result<Vec<String>, Invalid> {
+        let given = given.unwrap_or_default().iter().enumerate();
+        given.map(|(index, one)| self.artifact(&format!("{field}[{index}]"), one, kind)).collect()
+    }
+
+    fn artifact(&mut self, field: &str, given: &str, kind: Kind) -> Result<String, Invalid> {
         if options::is_uri(given) {
             return Ok(given.to_owned());
         }
         let no_storage =
             "a local file is copied to the storage directory; give `storage_dir` or `--storage-dir`";
         let storage = self.storage_dir()?.ok_or_else(|| invalid(field, no_storage))?;
-        let artifact = Artifact::plan(&self.folder.join(given), &storage, field.starts_with("jar"));
+        let artifact = Artifact::plan(&self.folder.join(given), &storage, kind);
         let artifact = artifact.map_err(|problem| invalid(field, problem))?;
         let copy = artifact.copy.display().to_string();
         self.artifacts.push(artifact);
@@ -296,6 +368,7 @@ impl Reader<'_> {
     fn policy(&self) -> Result<Policy, Invalid> {
         let (file, default) = (self.file, Policy::default());
         let savepoints = file.savepoints.unwrap_or_default();
+        let restart = file.restart.unwrap_or_default();
         Ok(Policy {
             upgrade: file.upgrade.unwrap_or(default.upgrade),
             from_savepoint: self.location("from_savepoint", file.from_savepoint.as_deref())?,
@@ -306,6 +379,12 @@ impl Reader<'_> {
             savepoints_kept: within("savepoints.keep", savepoints.keep, 1..=1000)?
                 .unwrap_or(default.savepoints_kept),
             savepoint_format: savepoints.format.unwrap_or(default.savepoint_format),
+            heals: restart.failed.unwrap_or(true),
+            restart_failed: restart.failed,
+            stalled_after_ms: millis("restart.stalled_after", restart.stalled_after, 1000)?.unwrap_or(0),
+            checkpoint_max_age_ms: millis("checkpoint_max_age", file.checkpoint_max_age, 1000)?.unwrap_or(0),
+            keep_state_for_ms: millis("keep_state_for", file.keep_state_for, 1000)?
+                .unwrap_or(default.keep_state_for_ms),
             autoscale: file.autoscale.as_ref().map(Scaling::checked).transpose()?,
         })
     }
@@ -315,7 +394,12 @@ impl Scaling {
     fn checked(&self) -> Result<Autoscale, Invalid> {
         let min = within("autoscale.min", self.min, PARALLELISM)?.unwrap_or(1);
         let scale_down_after = millis("autoscale.scale_down_after", self.scale_down_after, 0)?;
+        let exclude = self.exclude.clone().unwrap_or_default();
+        if exclude.iter().any(|entry| entry.trim().is_empty()) {
+            return Err(invalid("autoscale.exclude", "give a vertex's id, or a part of its name"));
+        }
         Ok(Autoscale {
+            exclude,
             mode: self.mode,
             min,
             max: within("autoscale.max", self.max, min..=*PARALLELISM.end())?.unwrap_or(min.max(200)),

@@ -37,7 +37,9 @@ pub(super) async fn history(get: &Get, context: &Context) -> Result<(), Failure>
     watch::show(context, get.watch, |context| async move {
         let cluster = Cluster::existing(&context, &get.name).await?;
         let application = cluster.applied()?;
-        context.printer.list(&application.history, |history| versions(history, application.version));
+        context.printer.list(&application.history, |history| {
+            versions(history, application.version, cluster.status.restore.is_some())
+        });
         Ok(())
     })
     .await
@@ -55,18 +57,21 @@ pub(super) fn summary(cluster: &Cluster, context: &Context) -> String {
         .with("TaskManagers", cluster.taskmanagers)
         .with_some("web UI", status.web_ui.as_ref().and(stable_address(&status.name, context)))
         .with_some("newest state", status.restore.as_ref().map(|point| &point.path))
-        .with_some(
-            "last change",
-            application.and_then(|known| known.error.as_ref().or(known.warning.as_ref())),
-        )
-        .with_some("error", status.error.as_ref());
+        .with_some("next start", application.and_then(|known| known.restart_at).map(time));
+    let notes = application.into_iter().flat_map(|known| known.error.iter().chain(&known.warning));
+    for line in notes.flat_map(|text| text.lines()) {
+        details = details.with("last change", line);
+    }
+    details = details.with_some("error", status.error.as_ref());
     for job in &status.jobs {
         let exception = job.last_error.as_ref().zip(job.last_error_at);
+        let first = job.first_error.as_ref().filter(|_| job.first_error != job.last_error);
         details = details
             .with("job", format!("{} ({})", job.name, job.state))
             .with_some("  parallelism", job.parallelism)
             .with_some("  last checkpoint", job.checkpoint_at.map(time))
             .with("  restarts", job.restarts)
+            .with_some("  first exception", first)
             .with_some("  last exception", exception.map(|(text, at)| format!("{} {text}", time(at))));
     }
     details.render()
@@ -80,14 +85,27 @@ fn time(unix_ms: u64) -> String {
     Timestamp { unix_ms }.to_string()
 }
 
-fn versions(history: &[FlinkVersion], current: u32) -> String {
-    let mut table = Table::new(&["VERSION", "TIME", "OUTCOME", "CHANGE", "STARTED FROM"]);
+fn versions(history: &[FlinkVersion], current: u32, has_state: bool) -> String {
+    let mut table = Table::new(&["VERSION", "TIME", "OUTCOME", "CHANGE", "STARTED FROM", "ROLLBACK FROM"]);
     let mut errors = String::new();
     for version in history {
         let number =
             format!("{}{}", version.number, if version.number == current { " (current)" } else { "" });
         let from = version.from.clone().unwrap_or_default();
-        table.row([number, time(version.at), version.outcome.clone(), version.change.clone(), from]);
+        let usual = match version.outcome.as_str() {
+            "stable" if version.number != current && has_state => "the newest state",
+            "stable" if version.number != current => "no state",
+            _ => "",
+        };
+        let rollback = version.rollback_from.as_deref().unwrap_or(usual).to_owned();
+        table.row([
+            number,
+            time(version.at),
+            version.outcome.clone(),
+            version.change.clone(),
+            from,
+            rollback,
+        ]);
         errors.extend(
             version.error.iter().map(|error| format!("\nversion {}: {}\n", version.number, printable(error))),
         );

@@ -1,4 +1,4 @@
-//! `slotkeeper flink suspend`, `resume`, `rollback` and `savepoint`.
+//! `slotkeeper flink suspend`, `resume`, `restart`, `rollback` and `savepoint`.
 
 use super::cluster::{Cluster, ClusterName};
 use super::controller::{Controller, Request};
@@ -20,7 +20,7 @@ pub(in crate::cli) struct Named {
     wait: Wait,
 }
 
-/// Return to an earlier version of an application, with its newest state
+/// Return to an earlier version of an application, with the state that `flink history` names
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct Rollback {
     #[command(flatten)]
@@ -92,8 +92,66 @@ pub(super) async fn resume(named: &Named, context: &Context) -> Result<(), Failu
             .done(&controller.cluster, &format!("`{}` is {} already", named.name, application.phase));
         return Ok(());
     }
+    warn_if_finished(&controller);
     let request = Request { specification: Some(specification.clone()), ..Request::default() };
     carry_out(named, &controller, request, &specification).await
+}
+
+pub(super) async fn restart(named: &Named, context: &Context) -> Result<(), Failure> {
+    let name = &named.name;
+    let controller = Controller::read(context, name).await?;
+    let (application, specification) = current(&controller).await?;
+    if matches!(application.phase.as_str(), "suspended" | "finished") {
+        let failure =
+            Failure::new(Exit::Refused, format!("`{name}` does not run: it is {}", application.phase));
+        return Err(failure.with_hint(format!("`slotkeeper flink resume {name}` starts it")));
+    }
+    if controller.pending().is_some_and(|request| request.change.is_some()) {
+        let failure = Failure::new(Exit::Refused, format!("a new version of `{name}` is on its way"));
+        return Err(failure.with_hint(format!("`slotkeeper flink get {name}` shows how far it is")));
+    }
+    let request = Request { specification: Some(specification.clone()), restart: true, ..Request::default() };
+    carry_out(named, &controller, request, &specification).await
+}
+
+/// Suspends the application, and succeeds only if its newest state is then a savepoint.
+pub(super) async fn stop_with_savepoint(
+    name: &ClusterName,
+    wait: Wait,
+    context: &Context,
+) -> Result<Cluster, Failure> {
+    let controller = Controller::read(context, name).await?;
+    let (application, specification) = current(&controller).await?;
+    if !application.is_idle() || controller.pending().is_some() {
+        let id = controller.submit(Request::default(), &specification).await?;
+        wait.for_request(&controller, id).await?;
+    }
+    let cluster = Cluster::existing(context, name).await?;
+    let application = cluster.applied()?;
+    let newest = cluster.status.restore.as_ref().map(|point| &point.path);
+    let is_saved =
+        newest.is_some() && application.savepoints.iter().any(|taken| taken.path.as_ref() == newest);
+    if is_saved && application.is_idle() {
+        return Ok(cluster);
+    }
+    let message = format!("`{name}` is {} without a savepoint, so it is not removed", application.phase);
+    Err(Failure::new(Exit::Refused, message)
+        .with_hint("without `--savepoint` the command removes it, and names its last checkpoint"))
+}
+
+/// Says what a finished application starts from, because a job may also finish by mistake.
+pub(super) fn warn_if_finished(controller: &Controller<'_>) {
+    let Some(cluster) = &controller.cluster else { return };
+    if cluster.application().is_none_or(|known| known.phase != "finished") {
+        return;
+    }
+    controller.context.printer.talk(&match &cluster.status.restore {
+        Some(point) => format!(
+            "warning: the application has finished, and goes on from {}; `apply --fresh` starts without",
+            printable(&point.path)
+        ),
+        None => "warning: the application has read all its input, so it runs again from its start".to_owned(),
+    });
 }
 
 pub(super) async fn rollback(verb: &Rollback, context: &Context) -> Result<(), Failure> {
@@ -115,10 +173,20 @@ pub(super) async fn rollback(verb: &Rollback, context: &Context) -> Result<(), F
     for change in target.changes_since(Some(&running)) {
         context.printer.talk(change.lines().trim_end());
     }
+    let stateless = [&running, &target].iter().all(|version| version.policy.upgrade == Upgrade::Stateless);
+    match earlier.and_then(|version| version.rollback_from.as_ref()) {
+        _ if stateless || verb.from.is_some() => {}
+        Some(path) => context.printer.talk(&format!(
+            "warning: version {number} returns to {}, and repeats any output since then",
+            printable(path)
+        )),
+        None => warn_if_finished(&controller),
+    }
     let request = Request {
+        returns_to: number,
         change: Some(format!("rollback to version {number}")),
         from: verb.from.clone(),
-        stateless: [&running, &target].iter().all(|version| version.policy.upgrade == Upgrade::Stateless),
+        stateless,
         specification: Some(target.clone()),
         ..Request::default()
     };

@@ -5,9 +5,11 @@
 //! An application of `apply` also has a controller, which declares the first job in place of `up`.
 
 mod apply;
+mod archive;
 mod artifact;
 mod cluster;
 mod controller;
+mod convert;
 mod down;
 mod file;
 mod get;
@@ -21,6 +23,7 @@ mod progress;
 mod resume;
 mod site;
 mod specification;
+mod tree;
 mod unsupported;
 mod up;
 
@@ -43,6 +46,9 @@ pub(super) enum Flink {
     Suspend(lifecycle::Named),
     /// Start a suspended or failed application from its newest state
     Resume(lifecycle::Named),
+    /// Replace an application's processes; it keeps its version and its state
+    Restart(lifecycle::Named),
+    Convert(convert::Convert),
     Up(Box<options::Up>),
     List(list::List),
     Down(down::Down),
@@ -59,6 +65,8 @@ pub(super) async fn run(verb: &Flink, context: &Context) -> Result<(), Failure> 
         Flink::Savepoint(verb) => lifecycle::savepoint(verb, context).await,
         Flink::Suspend(verb) => lifecycle::suspend(verb, context).await,
         Flink::Resume(verb) => lifecycle::resume(verb, context).await,
+        Flink::Restart(verb) => lifecycle::restart(verb, context).await,
+        Flink::Convert(verb) => convert::run(verb, context),
         Flink::Up(up) => up::run(up, context).await,
         Flink::List(list) => list::run(list, context).await,
         Flink::Down(down) => down::run(down, context).await,

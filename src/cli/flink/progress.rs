@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::cluster::{self, Cluster};
-use super::controller::Controller;
+use super::controller::{Controller, REVISION};
 use super::up;
+use crate::api::flink::FlinkApplication;
 use crate::api::ids::AllocationId;
 use crate::api::units::DurationText;
 use crate::cli::exit::Exit;
@@ -13,12 +14,21 @@ use crate::cli::failure::Failure;
 use crate::cli::table::printable;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const OUTDATED: &str = "the controller's agent has the plug-in of 0.3.0, which ignores `flink restart` and \
+                        the newer keys of the file; upgrade the agents, and repeat `flink install`";
 
 #[derive(Debug, Clone, Copy, clap::Args)]
 pub(super) struct Wait {
     /// How long to wait for the outcome; 0s returns once the request is accepted
     #[arg(long, value_name = "DURATION", value_parser = DurationText::parse, default_value = "30m")]
     pub(super) wait: DurationText,
+}
+
+/// What the command has reported already.
+#[derive(Default)]
+struct Seen {
+    failed: BTreeSet<AllocationId>,
+    warnings: BTreeSet<String>,
 }
 
 pub(super) enum Step<T> {
@@ -62,15 +72,13 @@ impl Wait {
         if self.wait.ms == 0 {
             return Cluster::existing(context, name).await;
         }
-        let mut seen = BTreeSet::new();
+        let mut seen = Seen::default();
         let cluster = self.until(controller, async || step(controller, id, &mut seen).await).await?;
         let Some(application) = cluster.application() else { return Ok(cluster) };
-        if let Some(warning) = &application.warning {
-            context.printer.talk(&format!("warning: {}", printable(warning)));
-        }
         let Some(error) = &application.error else { return Ok(cluster) };
         let is_running = cluster.status.jobs.iter().any(|job| job.state == "running");
         let now = match application.version {
+            version if application.restart_at.is_some() => format!("version {version} starts again soon"),
             _ if application.is_idle() => "nothing runs".to_owned(),
             version if is_running => format!("version {version} runs"),
             version => format!("version {version} keeps trying"),
@@ -85,15 +93,11 @@ impl Wait {
     }
 }
 
-async fn step(
-    controller: &Controller<'_>,
-    id: u64,
-    seen: &mut BTreeSet<AllocationId>,
-) -> Result<Step<Cluster>, Failure> {
+async fn step(controller: &Controller<'_>, id: u64, seen: &mut Seen) -> Result<Step<Cluster>, Failure> {
     let (client, name) = (&controller.context.client, controller.name);
     let cluster = Cluster::existing(controller.context, name).await?;
     let Some(application) = cluster.application().filter(|known| known.request >= id) else {
-        if let Some(ended) = up::failed_process(client, &name.controller(), seen).await? {
+        if let Some(ended) = up::failed_process(client, &name.controller(), &mut seen.failed).await? {
             let failure = up::start_failure("the controller", &ended);
             controller.context.printer.talk(&format!(
                 "warning: {}: {}",
@@ -101,11 +105,20 @@ async fn step(
                 failure.causes.join(" ")
             ));
         }
+        if cluster.application().is_some_and(takes_savepoint) {
+            return Ok(Step::Pending("waiting for a savepoint that is under way".to_owned()));
+        }
         let room = cluster::lack_of_room(client, &name.controller()).await?;
         return Ok(Step::Pending(format!("waiting for the application's controller{room}")));
     };
     if application.request > id {
         return Err(Failure::new(Exit::Refused, format!("a later change of `{name}` has replaced this one")));
+    }
+    let warnings = application.warning.iter().flat_map(|all| all.lines());
+    for warning in warnings.chain((application.revision < REVISION).then_some(OUTDATED)) {
+        if seen.warnings.insert(warning.to_owned()) {
+            controller.context.printer.talk(&format!("warning: {}", printable(warning)));
+        }
     }
     if application.answered == id {
         return Ok(Step::Done(cluster));
@@ -113,6 +126,10 @@ async fn step(
     let verb = if application.error.is_some() { "rolling back to" } else { "starting" };
     let text = match (application.phase.as_str(), cluster.status.jobs.first().map(|job| job.state.as_str())) {
         ("preparing", _) => "starting the new processes beside the running job".to_owned(),
+        ("saving", _) if takes_savepoint(application) => {
+            "saving the job's state in a savepoint; if the job hangs, apply with `upgrade: last_state`"
+                .to_owned()
+        }
         ("saving", _) => "saving the job's state".to_owned(),
         ("switching", _) => "stopping any earlier processes".to_owned(),
         (_, Some("waiting")) => "waiting for room for a TaskManager".to_owned(),
@@ -120,4 +137,12 @@ async fn step(
         _ => format!("{verb} version {}", application.version),
     };
     Ok(Step::Pending(text + &cluster::lack_of_room(client, &name.jobmanagers_job()).await?))
+}
+
+fn takes_savepoint(application: &FlinkApplication) -> bool {
+    !application.is_idle()
+        && application
+            .savepoints
+            .iter()
+            .any(|savepoint| savepoint.path.is_none() && savepoint.error.is_none())
 }

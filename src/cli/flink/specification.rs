@@ -10,13 +10,15 @@ use crate::api::units::DurationText;
 use crate::cli::table::printable;
 
 /// The file's keys that are Flink options.
-const OPTIONS: [(&str, &str); 16] = [
+const OPTIONS: [(&str, &str); 18] = [
     ("name", "slotkeeper.cluster"),
     ("jar", "slotkeeper.application.jar"),
     ("python", "slotkeeper.application.python"),
+    ("python_files", "python.files"),
     ("sql", "slotkeeper.application.sql"),
     ("class", "slotkeeper.application.class"),
     ("jars", "user.artifacts.artifact-list"),
+    ("claim_mode", "slotkeeper.application.claim-mode"),
     ("parallelism", "parallelism.default"),
     ("storage_dir", "high-availability.storageDir"),
     ("jobmanager_memory", "jobmanager.memory.process.size"),
@@ -59,7 +61,25 @@ pub(super) struct Policy {
     pub(super) savepoint_every_ms: u64,
     pub(super) savepoints_kept: u32,
     pub(super) savepoint_format: Format,
+    /// Whether a failed application starts again. No difference shows it, so that an unchanged file leaves a
+    /// version of 0.3.0 as it is.
+    #[serde(default)]
+    pub(super) heals: bool,
+    /// The file's own word on that.
+    pub(super) restart_failed: Option<bool>,
+    /// 0 if a stalled job is left alone.
+    #[serde(default)]
+    pub(super) stalled_after_ms: u64,
+    /// 0 for no limit.
+    #[serde(default)]
+    pub(super) checkpoint_max_age_ms: u64,
+    #[serde(default = "keep_state_for_ms")]
+    pub(super) keep_state_for_ms: u64,
     pub(super) autoscale: Option<Autoscale>,
+}
+
+fn keep_state_for_ms() -> u64 {
+    24 * 3_600_000
 }
 
 impl Default for Policy {
@@ -72,6 +92,11 @@ impl Default for Policy {
             savepoint_every_ms: 0,
             savepoints_kept: 10,
             savepoint_format: Format::Canonical,
+            heals: false,
+            restart_failed: None,
+            stalled_after_ms: 0,
+            checkpoint_max_age_ms: 0,
+            keep_state_for_ms: keep_state_for_ms(),
             autoscale: None,
         }
     }
@@ -109,6 +134,8 @@ pub(super) struct Autoscale {
     pub(super) window_ms: u64,
     pub(super) scale_down_after_ms: u64,
     pub(super) catch_up_ms: u64,
+    #[serde(default)]
+    pub(super) exclude: Vec<String>,
 }
 
 /// A key of the file whose value differs.
@@ -120,6 +147,11 @@ pub(super) struct Change {
 }
 
 impl Change {
+    /// No version holds the key `suspended`, because a rollback must not stop the application.
+    pub(super) fn of_suspension(is_suspended: bool) -> Self {
+        Self { field: "suspended".to_owned(), from: None, to: Some(is_suspended.to_string()) }
+    }
+
     pub(super) fn lines(&self) -> String {
         let line = |(sign, value): (char, &Option<String>)| {
             Some(printable(&format!("{sign} {}: {}", self.field, value.as_ref()?)) + "\n")
@@ -146,6 +178,7 @@ impl Specification {
     pub(super) fn fields(&self) -> BTreeMap<String, String> {
         let (policy, options) = (&self.policy, self.options());
         let time = |ms| DurationText { ms };
+        let unless_zero = |ms| (ms > 0).then(|| time(ms));
         let arguments: Vec<_> = self.arguments().skip_while(|word| *word != "--").skip(1).collect();
         let scaling = policy.autoscale.as_ref();
         let own = json!({
@@ -156,9 +189,14 @@ impl Specification {
             "from_savepoint": policy.from_savepoint,
             "stable_after": time(policy.stable_after_ms),
             "start_timeout": time(policy.start_timeout_ms),
-            "savepoints.every": Some(time(policy.savepoint_every_ms)).filter(|every| every.ms > 0),
+            "savepoints.every": unless_zero(policy.savepoint_every_ms),
             "savepoints.keep": policy.savepoints_kept,
             "savepoints.format": policy.savepoint_format,
+            "restart.failed": policy.restart_failed,
+            "restart.stalled_after": unless_zero(policy.stalled_after_ms),
+            "checkpoint_max_age": unless_zero(policy.checkpoint_max_age_ms),
+            "keep_state_for": time(policy.keep_state_for_ms),
+            "autoscale.exclude": scaling.map(|terms| &terms.exclude).filter(|all| !all.is_empty()),
             "autoscale.mode": scaling.map(|terms| terms.mode),
             "autoscale.min": scaling.map(|terms| terms.min),
             "autoscale.max": scaling.map(|terms| terms.max),

@@ -57,6 +57,12 @@ pub(super) fn warnings<'a>(keys: impl IntoIterator<Item = &'a str>) -> Vec<Strin
     sentences
 }
 
+/// Why an option has no effect, if it has none.
+pub(super) fn reason(key: &str) -> Option<&'static str> {
+    let found = IGNORED.iter().find(|(patterns, _)| patterns.iter().any(|pattern| matches(pattern, key)));
+    found.map(|(_, reason)| *reason)
+}
+
 pub(super) fn check_variable(name: &str) -> Result<(), &'static str> {
     let is_word = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
     if is_word && name.bytes().next().is_some_and(|first| !first.is_ascii_digit()) {

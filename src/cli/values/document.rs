@@ -82,7 +82,7 @@ fn from_json<T: DeserializeOwned>(text: &str) -> Result<T, String> {
 }
 
 /// Any number of aliases may share an anchor. The other budgets bound what they expand to.
-pub(super) fn yaml_options() -> serde_saphyr::Options {
+pub(in crate::cli) fn yaml_options() -> serde_saphyr::Options {
     serde_saphyr::options! {
         with_snippet: false,
         strict_booleans: true,

@@ -44,6 +44,10 @@ impl Source {
         parse(&self.text).unwrap_or_default()
     }
 
+    pub(in crate::cli) fn text(&self) -> &str {
+        &self.text
+    }
+
     fn line_of(&self, field: &str) -> Option<u64> {
         serde_saphyr::with_deserializer_from_str_with_options(&self.text, yaml_options(), |document| {
             Finder(field).deserialize(document)

@@ -80,6 +80,7 @@ fn jobs_in(status: &FlinkStatus, state: &str) -> usize {
 fn is_down(status: &FlinkStatus) -> bool {
     let lacks_job = jobs_in(status, "running") == 0;
     match (&status.application, status.state) {
+        (Some(application), _) if application.restart_at.is_some() => true,
         (Some(application), state) => !application.is_idle() && (lacks_job || state != FlinkState::Running),
         (None, FlinkState::Starting) => true,
         (None, FlinkState::Running) => {
