@@ -235,15 +235,41 @@ def test_a_given_path_outlives_a_failed_or_interrupted_start(sandbox: Sandbox, f
     app.job.check_result()
 
 
-def take_over_from_the_released_plug_in(sandbox: Sandbox, flink: Flink, follows_newer_leader: bool) -> None:
-    """The plug-in of 0.2.0 writes no status and no restore point. The test needs the git history."""
-    own = Flink(flink.version, sandbox.folder)
-    sources, plugin = sandbox.folder / "released", own.home / "lib/slotkeeper-flink.jar"
+def released_plug_in(commit: str, sandbox: Sandbox, flink: Flink) -> Path:
+    """Builds the plug-in of a release, which needs the git history."""
+    sources, jar = sandbox.folder / "released", sandbox.folder / "released.jar"
     sources.mkdir()
-    archive = subprocess.check_output(["git", "-C", TOP, "archive", "ca9ff27:flink"])
+    archive = subprocess.check_output(["git", "-C", TOP, "archive", f"{commit}:flink"])
     subprocess.run(["tar", "-xC", sources], input=archive, check=True)
-    current, released = plugin.rename(sandbox.folder / "current.jar"), sandbox.folder / "released.jar"
-    subprocess.run([sources / "build", own.home, released], check=True)
+    subprocess.run([sources / "build", flink.download, jar], check=True)
+    return jar
+
+
+def test_an_application_of_the_last_release_keeps_running_and_gets_a_new_controller(sandbox: Sandbox, flink: Flink) -> None:
+    own = Flink(flink.version, sandbox.folder)
+    plugin = own.home / "lib/slotkeeper-flink.jar"
+    current = plugin.rename(sandbox.folder / "current.jar")
+    released_plug_in("2c724ad", sandbox, own).rename(plugin)
+    app = Sums(patient_fleet(sandbox, own, agents=1, servers=1), sandbox, own)
+    done = app.slotkeeper.run("flink", "apply", app.file)
+    assert done.returncode == 0 and "the plug-in of 0.3.0" in done.stderr, done.stderr
+    current.rename(plugin)
+    processes, controllers = app.processes(), app.controllers().keys()
+    assert app.apply()["changes"] == []
+
+    step("a new key replaces only the controller")
+    app.apply(restart={"failed": True})
+    assert app.processes() == processes and not app.controllers().keys() & controllers
+    assert '"heals":true' in app.slotkeeper.api("/v1/elections/flink.app.controller/records/version.2")["value"]
+    app.apply(args=app.named("second"))
+    app.finish()
+
+
+def take_over_from_the_released_plug_in(sandbox: Sandbox, flink: Flink, follows_newer_leader: bool) -> None:
+    """The plug-in of 0.2.0 writes no status and no restore point."""
+    own = Flink(flink.version, sandbox.folder)
+    plugin = own.home / "lib/slotkeeper-flink.jar"
+    current, released = plugin.rename(sandbox.folder / "current.jar"), released_plug_in("ca9ff27", sandbox, own)
     shutil.copy(current if follows_newer_leader else released, plugin)
     app = Sums(patient_fleet(sandbox, own, agents=1, servers=1), sandbox, own)
     app.up("--storage-dir", app.storage, "--jar", own.jobs, "--class", "RunningSums", "--", *app.named("up"), options=LEASE)

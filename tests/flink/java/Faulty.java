@@ -8,6 +8,7 @@ import org.apache.flink.api.connector.source.ReaderOutput;
 import org.apache.flink.api.connector.source.SourceReader;
 import org.apache.flink.api.connector.source.SourceReaderContext;
 import org.apache.flink.api.connector.source.lib.NumberSequenceSource;
+import org.apache.flink.api.connector.source.lib.NumberSequenceSource.NumberSequenceSplit;
 import org.apache.flink.api.connector.source.lib.util.IteratorSourceReader;
 import org.apache.flink.core.io.InputStatus;
 import org.apache.flink.runtime.state.FunctionInitializationContext;
@@ -20,7 +21,8 @@ final class Faulty {
     private Faulty() {}
 
     /** Has state of its own, and throws at each commit. */
-    static final class Committer implements MapFunction<Long, Long>, CheckpointedFunction, CheckpointListener {
+    static final class Committer
+            implements MapFunction<Long, Long>, CheckpointedFunction, CheckpointListener {
         private static final long serialVersionUID = 1L;
 
         private transient ListState<Long> transactions;
@@ -32,7 +34,8 @@ final class Faulty {
 
         @Override
         public void initializeState(FunctionInitializationContext context) throws Exception {
-            transactions = context.getOperatorStateStore().getListState(new ListStateDescriptor<>("open", Types.LONG));
+            transactions = context.getOperatorStateStore()
+                    .getListState(new ListStateDescriptor<>("open", Types.LONG));
         }
 
         @Override
@@ -68,7 +71,7 @@ final class Faulty {
     // The `try` warning is about `close`, which Flink's base class declares with `throws Exception`.
     @SuppressWarnings("try")
     private static final class EndingReader
-            extends IteratorSourceReader<Long, NumberSequenceIterator, NumberSequenceSource.NumberSequenceSplit> {
+            extends IteratorSourceReader<Long, NumberSequenceIterator, NumberSequenceSplit> {
         private final boolean keepsPosition;
         private int left;
 
@@ -84,7 +87,7 @@ final class Faulty {
         }
 
         @Override
-        public List<NumberSequenceSource.NumberSequenceSplit> snapshotState(long checkpoint) {
+        public List<NumberSequenceSplit> snapshotState(long checkpoint) {
             return keepsPosition ? super.snapshotState(checkpoint) : List.of();
         }
     }

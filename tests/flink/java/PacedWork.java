@@ -25,7 +25,8 @@ import org.apache.flink.util.NumberSequenceIterator;
  * vertex that sleeps 40 ms a record.
  *
  * <p>Argument: a file with {@code TIME_MS COUNT RATE}. COUNT records had arrived by then, and RATE more arrive
- * each second. While a file of that name with {@code .too-few} exists, a single subtask of the keyed vertex fails.
+ * each second. While a file of that name with {@code .too-few} exists, a single subtask of the keyed vertex
+ * fails.
  */
 public final class PacedWork {
     /** Large records keep the backlog out of Flink's network buffers. */
@@ -69,7 +70,8 @@ public final class PacedWork {
 
         @Override
         public void open(OpenContext context) {
-            if (getRuntimeContext().getTaskInfo().getNumberOfParallelSubtasks() == 1 && Files.exists(Path.of(tooFew))) {
+            if (getRuntimeContext().getTaskInfo().getNumberOfParallelSubtasks() == 1
+                    && Files.exists(Path.of(tooFew))) {
                 throw new IllegalStateException("the state does not fit one subtask");
             }
         }

@@ -22,8 +22,8 @@ import org.apache.flink.streaming.api.functions.sink.filesystem.rollingpolicies.
  * a second until the file {@code FOLDER/hurry} exists, so a test decides when it ends. The files
  * {@code break-main} and {@code break-task} cause exceptions, {@code stall} blocks the job, and {@code times} gets the
  * time of each number. The names {@code throws}, {@code crashes}, {@code other-uid}, {@code commit-fails},
- * {@code gives-up}, {@code forgets}, {@code claims} and {@code own-path} give bad versions. The version {@code hangs}
- * blocks for good once the file {@code hang} exists.
+ * {@code gives-up}, {@code forgets}, {@code claims} and {@code own-path} give bad versions. The version
+ * {@code hangs} blocks for good once the file {@code hang} exists.
  */
 public final class RunningSums {
     private static final int KEYS = 16;
@@ -81,7 +81,8 @@ public final class RunningSums {
     private static Configuration optionsOf(String name) {
         return Configuration.fromMap(Map.of(
                 "claims", Map.of("execution.state-recovery.claim-mode", "CLAIM"),
-                "own-path", Map.of("execution.state-recovery.path", "/elsewhere")).getOrDefault(name, Map.of()));
+                "own-path", Map.of("execution.state-recovery.path", "/elsewhere"))
+                        .getOrDefault(name, Map.of()));
     }
 
     private static DataStream<Long> numbers(StreamExecutionEnvironment env, String name, long last) {
@@ -89,8 +90,10 @@ public final class RunningSums {
                 ? new Faulty.EndingSource(last, name.equals("gives-up"))
                 : new NumberSequenceSource(0, last);
         DataStream<Long> numbers =
-                env.fromSource(source, WatermarkStrategy.noWatermarks(), "numbers").uid("numbers").setParallelism(1);
-        return name.equals("commit-fails") ? numbers.map(new Faulty.Committer()).uid("extra").setParallelism(1) : numbers;
+                env.fromSource(source, WatermarkStrategy.noWatermarks(), "numbers").uid("numbers")
+                        .setParallelism(1);
+        return name.equals("commit-fails")
+                ? numbers.map(new Faulty.Committer()).uid("extra").setParallelism(1) : numbers;
     }
 
     private static void failIfExists(String folder, String name) {

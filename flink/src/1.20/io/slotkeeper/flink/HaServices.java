@@ -66,7 +66,9 @@ final class HaServices extends AbstractHaServices {
             }
         };
         return new DefaultJobGraphStore<>(
-                store.current().plans(JobGraph::getJobID, Plan::new), NoOpJobGraphStoreWatcher.INSTANCE, names);
+                store.current().plans(JobGraph::getJobID, Plan::new),
+                NoOpJobGraphStoreWatcher.INSTANCE,
+                names);
     }
 
     @Override

@@ -11,7 +11,10 @@ import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.annotation.JsonVal
 /** The record {@code state} of the election {@code flink.NAME.controller}. One write completes each step. */
 final class ApplicationState {
     static final String KEY = "state";
-    /** Rises when a controller learns keys of the file. {@code src/cli/flink/controller.rs} has the same number. */
+    /**
+     * Rises when a controller learns keys of the file. {@code src/cli/flink/controller.rs} has the same
+     * number.
+     */
     static final int REVISION = 1;
 
     private static final int HISTORY_MAX = 20;
@@ -52,7 +55,10 @@ final class ApplicationState {
         /** Without checkpoints no sink commits, so a rollback repeats no output. */
         boolean holdsCheckpoints;
         boolean hasCheckpoint;
-        /** Whether it fails if its program overrides how it restores. A program that has been stable is corrected. */
+        /**
+         * Whether it fails if its program overrides how it restores. A program that has been stable is
+         * corrected.
+         */
         boolean isStrict;
         /** Whether it leaves out the state of operators that only a failed version had. */
         boolean dropsUnknownState;

@@ -26,7 +26,9 @@ final class Autoscaler {
     private static final String MEASURING = "Measuring the job's load.";
     /** Flink fetches metrics in the background, and only after a request. */
     private static final Duration FETCH_AHEAD = Duration.ofSeconds(5);
-    /** A step is undone if the job restarts so often within this time after it. One can be a machine's fault. */
+    /**
+     * A step is undone if the job restarts so often within this time after it. One can be a machine's fault.
+     */
     private static final int RESTARTS_MAX = 2;
     private static final Duration STEP_WATCH = Duration.ofMinutes(10);
     /** The failure may have had another cause, so an undone step is not barred for ever. */
@@ -75,14 +77,18 @@ final class Autoscaler {
         }
     }
 
-    /** Undoes the newest step if the job fails after it. A job that has ended gets the size at its next start. */
+    /**
+     * Undoes the newest step if the job fails after it. A job that has ended gets the size at its next start.
+     */
     void undoIfFailing(RunView run) throws ApiException {
         long now = System.currentTimeMillis();
         if (record.limits != null
-                && (record.limits.version != run.stored.version || now - record.limits.at > STEP_BAR.toMillis())) {
+                && (record.limits.version != run.stored.version
+                        || now - record.limits.at > STEP_BAR.toMillis())) {
             record.limits = null;
         }
-        if (record.step == null || !run.stored.id.equals(record.step.run) || now - record.step.at > STEP_WATCH.toMillis()) {
+        if (record.step == null || !run.stored.id.equals(record.step.run)
+                || now - record.step.at > STEP_WATCH.toMillis()) {
             record.step = null;
             return;
         }
@@ -175,7 +181,9 @@ final class Autoscaler {
             // A new version may have lowered either maximum.
             int most = Math.min(vertex.maxParallelism, Math.max(vertex.bound, settings.max));
             boolean isFixed = vertex.isLegacySource || settings.excludes(vertex.id, vertex.name);
-            int chosen = isFixed ? vertex.bound : Math.min(record.parallelism.getOrDefault(vertex.id, vertex.bound), most);
+            int chosen = isFixed
+                    ? vertex.bound
+                    : Math.min(record.parallelism.getOrDefault(vertex.id, vertex.bound), most);
             differs |= chosen != vertex.bound;
             // The lower bound never rises, so the job keeps running on a full fleet.
             bounds.put("upperBound", chosen).put("lowerBound", Math.min(chosen, bounds.path("lowerBound").asInt()));
@@ -231,7 +239,8 @@ final class Autoscaler {
 
     private static String unmatched(Settings settings, List<Vertex> vertices) {
         return settings.exclude.stream()
-                .filter(entry -> vertices.stream().noneMatch(vertex -> Settings.matches(entry, vertex.id, vertex.name)))
+                .filter(entry -> vertices.stream()
+                        .noneMatch(vertex -> Settings.matches(entry, vertex.id, vertex.name)))
                 .map(entry -> " No vertex matches `" + entry + "` of `exclude`.")
                 .collect(Collectors.joining());
     }

@@ -134,7 +134,10 @@ final class ClusterStore implements AutoCloseable {
             }
         }
 
-        /** Flink also stores the savepoint that a job starts from, which a rollback must not resume. It has no time. */
+        /**
+         * Flink also stores the savepoint that a job starts from, which a rollback must not resume. It has no
+         * time.
+         */
         private void pointAt(CompletedCheckpoint checkpoint) throws ApiException {
             if (!configuration.get(Options.MANAGED)
                     || checkpoint.shouldBeDiscardedOnSubsume() && checkpoint.getTimestamp() != 0) {

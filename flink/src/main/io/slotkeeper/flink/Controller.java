@@ -88,12 +88,14 @@ final class Controller {
     private Duration step() throws Exception {
         Phase before = state.phase;
         if (before == Phase.SAVING || before == Phase.SWITCHING) {
-            rollout.step(before == Phase.SAVING && newRequest().filter(later -> later.specification != null).isPresent());
+            rollout.step(before == Phase.SAVING
+                    && newRequest().filter(later -> later.specification != null).isPresent());
             return state.phase == before ? SWITCHING_INTERVAL : Duration.ZERO;
         }
         Optional<Request> request = newRequest();
-        if (request.isPresent()
-                && !(before == Phase.RUNNING && deployment.savepoints.holdsUpRequests(deployment.view(state.run)))) {
+        boolean mustWait =
+                before == Phase.RUNNING && deployment.savepoints.holdsUpRequests(deployment.view(state.run));
+        if (request.isPresent() && !mustWait) {
             accept(request.get());
             return Duration.ZERO;
         }
@@ -138,7 +140,9 @@ final class Controller {
         int version = request.change == null ? state.version : deployment.addVersion(request.specification, request.change);
         Run next = deployment.newRun(version);
         next.startsEmpty = request.fresh || request.stateless && !needsFirstSavepoint(request.specification);
-        next.from = request.from != null || next.startsEmpty ? request.from : choice.forRollback(request.returnsTo);
+        next.from = request.from != null || next.startsEmpty
+                ? request.from
+                : choice.forRollback(request.returnsTo);
         boolean keepsRun = next.from == null && !request.fresh && !request.restart;
         if (request.suspended) {
             rollout.postpone(next);

@@ -104,7 +104,8 @@ final class Deployment {
 
     /** Whether the current run has written the newest state. */
     boolean hasOwnState() throws ApiException {
-        return state.run != null && RestorePoint.read(cluster).filter(point -> point.isOf(state.run)).isPresent();
+        return state.run != null
+                && RestorePoint.read(cluster).filter(point -> point.isOf(state.run)).isPresent();
     }
 
     RunView view(ApplicationState.Run run) throws ApiException {

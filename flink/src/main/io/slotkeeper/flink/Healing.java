@@ -55,7 +55,9 @@ final class Healing {
         return Math.max(run.specification.stalledAfterMs, 2 * job.path("checkpoint_interval_ms").asLong());
     }
 
-    /** Says so if the job's checkpoints have stalled. A new start would not help a job that waits for room. */
+    /**
+     * Says so if the job's checkpoints have stalled. A new start would not help a job that waits for room.
+     */
     Optional<String> stall(RunView run) throws ApiException {
         if (run.specification.stalledAfterMs == 0) {
             return Optional.empty();

@@ -6,7 +6,8 @@ import org.apache.flink.runtime.jobgraph.JobVertex;
 import org.apache.flink.runtime.state.KeyGroupRangeAssignment;
 
 /**
- * Starts a job with the parallelism that the autoscaler has chosen, because its state may not fit fewer subtasks.
+ * Starts a job with the parallelism that the autoscaler has chosen, because its state may not fit fewer
+ * subtasks.
  *
  * <p>Flink 2 ignores its own option for that in an application cluster.
  */
@@ -23,7 +24,8 @@ final class InitialSize {
                     : KeyGroupRangeAssignment.computeDefaultMaxParallelism(own);
             // A new version may have a source that must stay single under the id of one that could grow.
             boolean isLegacySource = vertex.getInvokableClassName().endsWith(".SourceStreamTask");
-            boolean keepsOwn = isLegacySource || !chosen.containsKey(id) || settings.excludes(id, vertex.getName());
+            boolean keepsOwn =
+                    isLegacySource || !chosen.containsKey(id) || settings.excludes(id, vertex.getName());
             int size = keepsOwn ? own : Math.min(chosen.get(id), Math.min(most, settings.max));
             requirements.setParallelismForJobVertex(vertex.getID(), 1, size);
         }

@@ -138,7 +138,10 @@ final class JobMetrics {
         }
     }
 
-    /** The greatest total may belong to a subtask that was the busiest earlier, so this compares each with itself. */
+    /**
+     * The greatest total may belong to a subtask that was the busiest earlier, so this compares each with
+     * itself.
+     */
     private static double busiest(JsonNode then, JsonNode now) {
         double most = 0;
         for (int index = 0; then != null && now != null && index < now.size(); index++) {

@@ -26,7 +26,9 @@ final class JobReport {
     private static final Duration STEADY_AFTER = Duration.ofSeconds(5);
     /** The loss of a TaskManager gives an exception for each of its regions, within this time. */
     private static final Duration ONE_FAULT = Duration.ofMillis(200);
-    /** After this time without a restart, the next exception is a new fault, and no symptom of an earlier one. */
+    /**
+     * After this time without a restart, the next exception is a new fault, and no symptom of an earlier one.
+     */
     private static final Duration RECOVERED_AFTER = Duration.ofSeconds(30);
     private static final int NAME_CHARS_MAX = 100;
     private static final int ERROR_CHARS_MAX = 500;
@@ -64,7 +66,8 @@ final class JobReport {
                 .put("started_at", previous.path("started_at").asLong(graph.getStatusTimestamp(JobStatus.INITIALIZING)))
                 .put("parallelism", graph.getAllVertices().values().stream()
                         .mapToInt(AccessExecutionJobVertex::getParallelism).max().orElse(0));
-        Stream.of("last_error", "last_error_at", "checkpoint_at", "checkpoint_interval_ms", "checkpoint_duration_ms")
+        Stream.of("last_error", "last_error_at", "checkpoint_at", "checkpoint_interval_ms",
+                "checkpoint_duration_ms")
                 .filter(previous::has)
                 .forEach(key -> report.set(key, previous.get(key)));
         if (failure != null) {

@@ -133,7 +133,8 @@ final class Launch {
         configuration.set(CheckpointingOptions.CHECKPOINTS_DIRECTORY,
                 configuration.get(CheckpointingOptions.CHECKPOINTS_DIRECTORY) + "/"
                         + configuration.get(HighAvailabilityOptions.HA_CLUSTER_ID));
-        configuration.setString(Submission.CLAIM_MODE, configuration.get(Options.CLAIM_MODE).toUpperCase(Locale.ROOT));
+        configuration.setString(
+                Submission.CLAIM_MODE, configuration.get(Options.CLAIM_MODE).toUpperCase(Locale.ROOT));
         configuration.setString("execution.shutdown-on-application-finish", "true");
         setDefault("execution.checkpointing.interval", "1 min");
         // Flink delays its end by this time if a killed controller has left a result unread.

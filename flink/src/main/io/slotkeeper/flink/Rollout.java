@@ -2,17 +2,14 @@ package io.slotkeeper.flink;
 
 import io.slotkeeper.flink.ApplicationState.Phase;
 import io.slotkeeper.flink.ApplicationState.Run;
-import java.io.FileNotFoundException;
 import java.io.IOException;
 import java.time.Duration;
 import java.util.Optional;
 import java.util.Set;
 import org.apache.flink.configuration.CoreOptions;
 import org.apache.flink.configuration.TaskManagerOptions;
-import org.apache.flink.runtime.clusterframework.TaskExecutorProcessUtils;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.node.MissingNode;
-import org.apache.flink.util.ExceptionUtils;
 
 /** The phases that replace one run by the next. Every step can be repeated. */
 final class Rollout {
@@ -22,7 +19,7 @@ final class Rollout {
 
     private final Deployment deployment;
     private final ApplicationState state;
-    private final Storage storage;
+    private final RunCheck runCheck;
     private final Saving saving;
     private final StateChoice choice;
     private final Healing healing;
@@ -32,10 +29,10 @@ final class Rollout {
 
     Rollout(Deployment deployment, Storage storage, StateChoice choice, Healing healing) {
         this.deployment = deployment;
-        this.storage = storage;
         this.choice = choice;
         this.healing = healing;
         state = deployment.state;
+        runCheck = new RunCheck(deployment, storage);
         saving = new Saving(deployment, storage);
         trial = new Trial(deployment);
     }
@@ -43,8 +40,8 @@ final class Rollout {
     void begin(Run next) throws ApiException {
         state.next = next;
         try {
-            RunView view = check(next);
-            next.isStrict = !hasBeenStable(view.specification);
+            RunView view = runCheck.check(next);
+            next.isStrict = !runCheck.hasBeenStable(view.specification);
             next.spareTaskManagers = state.run == null ? 0 : taskManagersFor(view, deployment.view(state.run));
         } catch (Refusal refusal) {
             abandon(refusal.getMessage());
@@ -53,11 +50,13 @@ final class Rollout {
         enter(state.run == null ? Phase.SWITCHING : Phase.PREPARING);
     }
 
-    /** Suspends the application, so that its next start is of this run's version and from this run's state. */
+    /**
+     * Suspends the application, so that its next start is of this run's version and from this run's state.
+     */
     void postpone(Run next) throws ApiException {
         state.pendingVersion = next.version;
         try {
-            check(next);
+            runCheck.check(next);
         } catch (Refusal refusal) {
             abandon(refusal.getMessage());
             return;
@@ -69,60 +68,6 @@ final class Rollout {
         state.endsAs = Phase.SUSPENDED;
         state.restartAt = null;
         stop();
-    }
-
-    /** Finds what is wrong with a run before anything stops. */
-    private RunView check(Run next) throws ApiException, Refusal {
-        if (next.from != null || next.startsEmpty) {
-            state.givenVersion = next.version;
-            state.givenPath = next.from;
-        }
-        try {
-            RunView view = deployment.view(next);
-            // Throws if the memory options do not add up.
-            TaskExecutorProcessUtils.processSpecFromConfig(view.configuration);
-            if (next.from != null && !storage.as(view.configuration).isRestorePoint(next.from)) {
-                throw new FileNotFoundException(next.from + " is no savepoint or checkpoint");
-            }
-            if (next.version != state.givenVersion) {
-                compareSql(view);
-            }
-            return view;
-        } catch (ApiException error) {
-            throw error;
-        } catch (IOException | RuntimeException error) {
-            throw new Refusal(JobReport.rootCause(ExceptionUtils.stringifyException(error)));
-        }
-    }
-
-    private void compareSql(RunView next) throws ApiException, Refusal {
-        int writer = state.stableVersion == 0 ? state.version : state.stableVersion;
-        String file = next.configuration.get(Options.APPLICATION_SQL);
-        if (file == null || writer == 0 || deployment.newestState().isEmpty()) {
-            return;
-        }
-        String oldFile = deployment.specification(writer).launch(next.stored).configuration.get(Options.APPLICATION_SQL);
-        if (oldFile == null || oldFile.equals(file)) {
-            return;
-        }
-        try {
-            storage.as(next.configuration);
-            String old = storage.textOf(oldFile, SqlStatement.FILE_BYTES_MAX);
-            SqlChange.compare(old, storage.textOf(file, SqlStatement.FILE_BYTES_MAX)).ifPresent(state::warn);
-        } catch (IOException error) {
-            state.warn("the SQL files cannot be compared, so a query that has moved may get the state of another: "
-                    + JobReport.rootCause(error.toString()));
-        }
-    }
-
-    private boolean hasBeenStable(Specification wanted) throws ApiException {
-        for (ApplicationState.Version entry : state.history) {
-            if (entry.outcome.equals("stable")
-                    && deployment.specification(entry.number).jobmanagers.equals(wanted.jobmanagers)) {
-                return true;
-            }
-        }
-        return false;
     }
 
     /** Only {@code main()} knows the real parallelism. Flink corrects a wrong estimate. */
@@ -242,7 +187,8 @@ final class Rollout {
         if (lock.isEmpty()) {
             return;
         }
-        Optional<String> newest = choice.settle(lock.get(), state.run == null ? next : deployment.view(state.run));
+        Optional<String> newest =
+                choice.settle(lock.get(), state.run == null ? next : deployment.view(state.run));
         deployment.clearCluster(lock.get());
         deployment.cluster.resign(lock.get(), Api.TIME_LIMIT);
         if (state.run != null) {
@@ -312,7 +258,7 @@ final class Rollout {
             } else if (result.isPresent()) {
                 endTrial(run, result.get());
             } else if (trial.step(run)) {
-                warnOf(run, submission);
+                trial.warnOfKeysWithoutEffect(run);
                 declareStable();
             } else if (state.version == state.stableVersion) {
                 stopIfStalled(run);
@@ -327,31 +273,14 @@ final class Rollout {
             throw new Refusal(causeOf(result));
         }
         // A source also returns after it has swallowed an error. From this state, a rollback repeats nothing.
-        if (state.replacesRunningState() && !hasStoppedWithSavepoint() && choice.resumableState(run).isPresent()) {
+        if (state.replacesRunningState() && !hasStoppedWithSavepoint()
+                && choice.resumableState(run).isPresent()) {
             throw new Refusal("its sources ended right after the start, while those of version "
                     + state.stableVersion + " had not");
         }
         state.conclude(state.version, "stable", null);
         state.recover();
         stopIfEnded();
-    }
-
-    /** Names the keys of the file that have no effect on this job. */
-    private void warnOf(RunView run, Submission submission) throws ApiException {
-        submission.overridesOf(run.options).ifPresent(state::warn);
-        if (submission.difference != null) {
-            state.warn("the job has restored as the file says, although " + submission.difference);
-        }
-        if (submission.sizeProblem != null) {
-            state.warn("the job has started without the autoscaler's parallelism: " + submission.sizeProblem);
-        }
-        JsonNode job = run.job();
-        long stalledAfterMs = run.specification.stalledAfterMs;
-        if (stalledAfterMs > 0 && job.has("id") && !job.has("checkpoint_interval_ms")) {
-            state.warn("`restart.stalled_after` has no effect, because the job takes no periodic checkpoints");
-        } else if (stalledAfterMs > 0 && Healing.stallLimitMs(run, job) > stalledAfterMs) {
-            state.warn("`restart.stalled_after` is shorter than two checkpoint intervals, so those count instead");
-        }
     }
 
     private void declareStable() throws ApiException {
@@ -376,7 +305,7 @@ final class Rollout {
         if (state.run != null && !state.run.isAdopted) {
             state.run.version = version;
             state.keep(state.entry(state.version).from);
-            warnOf(deployment.view(state.run), deployment.view(state.run).submission());
+            trial.warnOfKeysWithoutEffect(deployment.view(state.run));
             declareStable();
             return true;
         }
@@ -394,7 +323,8 @@ final class Rollout {
         state.fail("version " + state.version + " failed: ", cause);
         if (state.version == state.stableVersion) {
             if (state.run.dropsUnknownState) {
-                state.warn("if it cannot read the failed version's state, apply it with `--from " + state.stablePath + "`");
+                state.warn("if it cannot read the failed version's state, apply it with `--from "
+                        + state.stablePath + "`");
             }
             // This version has worked before, so the cause may be outside it. Flink keeps trying.
             answer(Phase.RUNNING);
@@ -472,7 +402,8 @@ final class Rollout {
     }
 
     private boolean hasStoppedWithSavepoint() throws ApiException {
-        return RestorePoint.read(deployment.cluster).filter(point -> point.isOf(state.run) && !point.claim).isPresent();
+        return RestorePoint.read(deployment.cluster).filter(point -> point.isOf(state.run) && !point.claim)
+                .isPresent();
     }
 
     private String causeOf(JsonNode result) throws ApiException {

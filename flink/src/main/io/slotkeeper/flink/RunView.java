@@ -150,7 +150,8 @@ final class RunView {
 
     /** The format that a version asks for, if the running job can write it. ForSt has only its own. */
     String savepointFormat(Specification wanted) throws ApiException {
-        String backend = submission().options.getOrDefault(StateBackendOptions.STATE_BACKEND.key(), backend());
+        String backend =
+                submission().options.getOrDefault(StateBackendOptions.STATE_BACKEND.key(), backend());
         return backend.toLowerCase(Locale.ROOT).contains("forst") ? "native" : wanted.savepointFormat;
     }
 

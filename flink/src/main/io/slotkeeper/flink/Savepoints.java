@@ -116,9 +116,11 @@ final class Savepoints {
             } catch (ApiException error) {
                 throw error;
             } catch (IOException error) {
-                boolean isUnanswered = error instanceof SocketTimeoutException || error instanceof SocketException;
+                boolean isUnanswered =
+                        error instanceof SocketTimeoutException || error instanceof SocketException;
                 if (!isUnanswered || sinceAnswer.exceeds(ANSWER_WAIT)) {
-                    conclude(entry, storage.as(run.configuration), Objects.toString(error.getMessage(), error.toString()));
+                    conclude(entry, storage.as(run.configuration),
+                            Objects.toString(error.getMessage(), error.toString()));
                 }
             }
         }
@@ -157,7 +159,9 @@ final class Savepoints {
         }
     }
 
-    /** The entries whose folders may go. The files of a manual savepoint always stay, and only its entry goes. */
+    /**
+     * The entries whose folders may go. The files of a manual savepoint always stay, and only its entry goes.
+     */
     List<Entry> surplus(int count) throws ApiException {
         List<Entry> old = beyond(count, entry -> entry.path != null && !entry.kind.equals(MANUAL));
         old.addAll(beyond(MANUAL_LISTED_MAX, entry -> entry.path != null && entry.kind.equals(MANUAL)));

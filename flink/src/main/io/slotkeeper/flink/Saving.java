@@ -44,8 +44,8 @@ final class Saving {
                 state.warn("the job could take no savepoint, so its last checkpoint counts");
             }
         } else if (needsState() && state.next.version != state.version && job.has("unaligned")) {
-            state.warn("the job takes unaligned checkpoints, from which Flink supports no changed job graph and no "
-                    + "other Flink version; use `upgrade: savepoint` for those");
+            state.warn("the job takes unaligned checkpoints, from which Flink supports no changed job graph "
+                    + "and no other Flink version; use `upgrade: savepoint` for those");
         }
         state.savingTerm = deployment.cluster.term();
         sinceAnswer.reset();
@@ -57,9 +57,11 @@ final class Saving {
             // After the stop, the job could not go on without this access.
             storage.as(run.configuration).isRestorePoint(run.savepointDirectory());
         } catch (IOException | IllegalArgumentException error) {
-            throw new Refusal("the controller cannot read " + run.savepointDirectory() + ": " + error.getMessage());
+            throw new Refusal(
+                    "the controller cannot read " + run.savepointDirectory() + ": " + error.getMessage());
         }
-        deployment.savepoints.begin(state.trigger, state.next == null ? "suspend" : "upgrade", run, null, format);
+        String kind = state.next == null ? "suspend" : "upgrade";
+        deployment.savepoints.begin(state.trigger, kind, run, null, format);
     }
 
     /** Returns whether the run can end. {@code isReplaced} says that a later version waits. */
@@ -74,7 +76,8 @@ final class Saving {
             return takeCheckpoint(run, isReplaced);
         }
         // The later version may be the cure for a savepoint that does not end.
-        return stopWithSavepoint(run, savepoint.get()) || isReplaced && deployment.inPhase.exceeds(run.patience());
+        return stopWithSavepoint(run, savepoint.get())
+                || isReplaced && deployment.inPhase.exceeds(run.patience());
     }
 
     private boolean stopWithSavepoint(RunView run, Savepoints.Entry entry) throws IOException, Refusal {
@@ -110,7 +113,9 @@ final class Saving {
                 if (!isStuck && !deployment.inPhase.exceeds(run.patience()) || !isReplaced && isTooOld(run)) {
                     return false;
                 }
-                problem = isStuck ? "a savepoint does not end" : "it takes more than " + run.patience().toSeconds() + " s";
+                problem = isStuck
+                        ? "a savepoint does not end"
+                        : "it takes more than " + run.patience().toSeconds() + " s";
             }
         } catch (ApiException error) {
             throw error;
@@ -143,7 +148,8 @@ final class Saving {
         Optional<String> last = limitMs == 0 || !needsState() ? Optional.empty() : deployment.newestState();
         try {
             return last.isPresent()
-                    && storage.as(run.configuration).ageOf(last.get()).compareTo(Duration.ofMillis(limitMs)) > 0;
+                    && storage.as(run.configuration).ageOf(last.get())
+                            .compareTo(Duration.ofMillis(limitMs)) > 0;
         } catch (IOException error) {
             LOG.info("The age of the last checkpoint is unknown: {}", error.toString());
             return true;

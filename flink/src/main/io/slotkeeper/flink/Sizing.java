@@ -26,7 +26,9 @@ final class Sizing {
     private static final int SHRINK_FACTOR_MAX = 2;
     /** A backlog of less than so many seconds of reading is only the records in transit. */
     private static final double BACKLOG_SECONDS_MIN = 1;
-    /** A source is behind if its backlog grows by this share of its rate, or has so many seconds of reading. */
+    /**
+     * A source is behind if its backlog grows by this share of its rate, or has so many seconds of reading.
+     */
     private static final double BEHIND_GROWTH = 0.02;
     private static final double BEHIND_SECONDS = 60;
     /** The most input that is assumed behind a source without a backlog metric, as a multiple of its rate. */
@@ -84,7 +86,9 @@ final class Sizing {
         int maxParallelism;
         /** The key groups or source partitions that the subtasks divide, or 0. */
         int parts;
-        /** A source that may be a {@code SourceFunction}, of which a second subtask could repeat all input. */
+        /**
+         * A source that may be a {@code SourceFunction}, of which a second subtask could repeat all input.
+         */
         boolean isLegacySource;
         /** The range that an undone step has left. */
         int least = 1;
@@ -102,10 +106,14 @@ final class Sizing {
         }
 
         boolean isBehind() {
-            return hasGrowingBacklog() && (backlogRate > rate * BEHIND_GROWTH || backlog > rate * BEHIND_SECONDS);
+            return hasGrowingBacklog()
+                    && (backlogRate > rate * BEHIND_GROWTH || backlog > rate * BEHIND_SECONDS);
         }
 
-        /** The share of its time that it works. A source that is behind also works while it waits for its server. */
+        /**
+         * The share of its time that it works. A source that is behind also works while it waits for its
+         * server.
+         */
         double working() {
             return isBehind() && backPressured >= 0 ? Math.max(busy, 1 - backPressured) : busy;
         }
@@ -155,7 +163,8 @@ final class Sizing {
 
         boolean mayShrink(Settings settings) {
             return !isFixed(settings) && joined.stream().allMatch(each ->
-                    each.lowPeriods > 0 && Math.max(each.needed, Math.max(each.vertex.least, settings.min)) < to);
+                    each.lowPeriods > 0
+                            && Math.max(each.needed, Math.max(each.vertex.least, settings.min)) < to);
         }
 
         /** Whether it keeps its parallelism whatever its load, alone or through forward edges. */
@@ -185,7 +194,8 @@ final class Sizing {
         Map<String, Choice> result = new Sizing(settings).choose(job, slotLimit, previous, true);
         // Behind a bottleneck that cannot grow, more subtasks elsewhere would not reduce the backlog.
         boolean isStuck = result.values().stream()
-                .anyMatch(choice -> choice.obstacle != null && !choice.changes() && choice.vertex.working() > SATURATED);
+                .anyMatch(choice ->
+                        choice.obstacle != null && !choice.changes() && choice.vertex.working() > SATURATED);
         if (!isStuck) {
             return result;
         }
@@ -215,7 +225,8 @@ final class Sizing {
         Collection<Choice> all = choices.values();
         all.forEach(choice -> assess(choice, previous.getOrDefault(choice.vertex.id, new Choice(choice.vertex))));
         if (job.stream().anyMatch(Vertex::hasGrowingBacklog)) {
-            // Every rescaling adds to the backlog, and whatever holds the job back may hide a vertex's real load.
+            // Every rescaling adds to the backlog, and whatever holds the job back may hide a vertex's real
+            // load.
             all.forEach(choice -> choice.lowPeriods = 0);
         }
         // The input may have risen in the middle of the first high period, so the second gives the size.
@@ -298,7 +309,8 @@ final class Sizing {
         }
         // A source that has caught up looks idle again, but would fall behind with fewer subtasks.
         while (choice.needed < vertex.bound
-                && vertex.speedup(choice.needed) * choice.observedRate * settings.high() < vertex.rate * choice.input) {
+                && vertex.speedup(choice.needed) * choice.observedRate * settings.high()
+                        < vertex.rate * choice.input) {
             choice.needed++;
         }
         boolean continues = last.vertex.bound == vertex.bound;
@@ -309,7 +321,8 @@ final class Sizing {
             choice.lastNeeded.putAll(continues ? last.lastNeeded : Map.of());
             choice.lastNeeded.put(choice.needed, choice.lowPeriods);
         }
-        if (choice.highPeriods == 0 && vertex.working() <= SATURATED || !isIneffective(vertex, last.beforeGrowth)) {
+        if (choice.highPeriods == 0 && vertex.working() <= SATURATED
+                || !isIneffective(vertex, last.beforeGrowth)) {
             choice.beforeGrowth = vertex.parallelism < vertex.bound ? last.beforeGrowth : null;
         }
         if (vertex.parallelism < vertex.bound || choice.beforeGrowth != null) {
@@ -351,7 +364,8 @@ final class Sizing {
     }
 
     private int floor(Choice choice) {
-        int least = choice.isFixed(settings) ? choice.vertex.bound : Math.max(settings.min, choice.vertex.least);
+        int least =
+                choice.isFixed(settings) ? choice.vertex.bound : Math.max(settings.min, choice.vertex.least);
         return Math.min(least, ceiling(choice));
     }
 

@@ -33,8 +33,10 @@ final class Snapshot {
         if (file.getFileSystem().getFileStatus(file).getLen() > BYTES_MAX) {
             throw new IOException(file + " is too large to be examined");
         }
-        try (DataInputStream in = new DataInputStream(new BufferedInputStream(file.getFileSystem().open(file)))) {
-            return new Snapshot(Checkpoints.loadCheckpointMetadata(in, Snapshot.class.getClassLoader(), location));
+        try (DataInputStream in =
+                new DataInputStream(new BufferedInputStream(file.getFileSystem().open(file)))) {
+            return new Snapshot(
+                    Checkpoints.loadCheckpointMetadata(in, Snapshot.class.getClassLoader(), location));
         } catch (RuntimeException error) {
             throw new IOException(file + " cannot be read: " + error, error);
         }

@@ -13,8 +13,8 @@ import java.util.stream.Collectors;
 /**
  * Compares two SQL files for the sake of their state.
  *
- * <p>Flink names an SQL operator by its position in the job. So a query gets the state of the one that was in its
- * place before, and Flink notices that only if their shapes differ.
+ * <p>Flink names an SQL operator by its position in the job. So a query gets the state of the one that was in
+ * its place before, and Flink notices that only if their shapes differ.
  */
 final class SqlChange {
     private static final Pattern TOKEN = Pattern.compile("'(?:[^']++|'')*+'|`[^`]*+`|[\\p{L}\\p{N}_$]++|\\S");
@@ -34,28 +34,36 @@ final class SqlChange {
     static Optional<String> compare(String oldFile, String newFile) throws Refusal {
         List<Query> before = queriesOf(oldFile);
         List<Query> after = queriesOf(newFile);
+        // A query that is unchanged in its place has not moved, even if another one is like it.
+        for (int place = Math.min(before.size(), after.size()) - 1; place >= 0; place--) {
+            Query old = before.get(place);
+            if (old.target.equals(after.get(place).target) && old.words.equals(after.get(place).words)) {
+                before.remove(place);
+                after.remove(place);
+            }
+        }
         List<String> changed = new ArrayList<>();
         for (int place = 0; place < Math.min(before.size(), after.size()); place++) {
             Query old = before.get(place);
             Query query = after.get(place);
-            if (old.target.equals(query.target) && old.words.equals(query.words)) {
-                continue;
-            }
             if (hasMoved(query, old, before) || hasMoved(old, query, after)) {
-                throw new Refusal("the INSERT INTO " + query.target + " at line " + query.line + " would get the state "
-                        + "of another query, which wrote to " + old.target + " from this place. Keep the queries in their "
-                        + "order and add new ones last, or start without state with `--fresh`");
+                throw new Refusal("the INSERT INTO " + query.target + " at line " + query.line
+                        + " would get the state of another query, which wrote to " + old.target
+                        + " from this place. Keep the queries in their order and add new ones last, "
+                        + "or start without state with `--fresh`");
             }
             if (!old.target.equals(query.target) || !shapeOf(old).equals(shapeOf(query))) {
                 changed.add(String.valueOf(query.line));
             }
         }
-        if (!changed.isEmpty()) {
-            return Optional.of("the query at line " + String.join(", ", changed) + " has changed, and takes over the "
-                    + "state of the earlier one if Flink can read it; `--fresh` starts without state");
+        if (changed.isEmpty() && before.size() == after.size()) {
+            return Optional.empty();
         }
-        return Optional.of("the number of queries has changed, so Flink may match their state wrongly or not at all; "
-                + "`--fresh` starts without state").filter(text -> before.size() != after.size());
+        String risk = changed.isEmpty()
+                ? "the number of queries has changed, so Flink may match their state wrongly or not at all"
+                : "the query at line " + String.join(", ", changed)
+                        + " has changed, and takes over the state of the earlier one if Flink can read it";
+        return Optional.of(risk + "; `--fresh` starts without state");
     }
 
     /** Whether the other file has this query, but in another place than that of its {@code counterpart}. */
@@ -87,7 +95,8 @@ final class SqlChange {
             // A statement set holds several statements.
             for (Matcher token = TOKEN.matcher(statement.text + ";"); token.find(); ) {
                 if (token.group().equalsIgnoreCase("insert") && !words.contains("insert")) {
-                    line = statement.line + (int) statement.text.substring(0, token.end()).lines().count() - 1;
+                    line = statement.line
+                            + (int) statement.text.substring(0, token.end()).lines().count() - 1;
                 }
                 if (token.group().equals(";")) {
                     read(words, line, views).ifPresent(queries::add);

@@ -114,9 +114,10 @@ final class StartGate implements Campaign.Gate {
         if (chosen.isEmpty() || plan.isBatch()) {
             return Optional.empty();
         }
-        Optional<Sizing.Settings> settings = controller.read(Deployment.VERSION + entered.version, Specification.class)
-                .map(specification -> specification.autoscale)
-                .filter(Sizing.Settings::applies);
+        Optional<Sizing.Settings> settings =
+                controller.read(Deployment.VERSION + entered.version, Specification.class)
+                        .map(specification -> specification.autoscale)
+                        .filter(Sizing.Settings::applies);
         try {
             if (settings.isPresent()) {
                 InitialSize.apply(plan, chosen, settings.get());

@@ -12,8 +12,8 @@ import org.slf4j.LoggerFactory;
 /**
  * Decides from which state the next run starts, and keeps the state that the application leaves behind.
  *
- * <p>The record {@code restore} moves before any sink commits, and is read only under the cluster's lease. So a
- * run that starts from it resumes exactly where the committed output ends.
+ * <p>The record {@code restore} moves before any sink commits, and is read only under the cluster's lease. So
+ * a run that starts from it resumes exactly where the committed output ends.
  */
 final class StateChoice {
     private static final Logger LOG = LoggerFactory.getLogger(StateChoice.class);
@@ -30,7 +30,8 @@ final class StateChoice {
 
     /** Brings the record {@code restore} up to date between two runs, and returns its path. */
     Optional<String> settle(long lock, RunView run) throws Exception {
-        RestorePoint point = new RestorePoint(deployment.cluster, lock, state.run == null ? null : state.run.id);
+        RestorePoint point =
+                new RestorePoint(deployment.cluster, lock, state.run == null ? null : state.run.id);
         if (deployment.savepoints.isBusy() && run != null) {
             deployment.savepoints.settle(storage.as(run.configuration));
         }
@@ -44,7 +45,8 @@ final class StateChoice {
         } else if (run != null && (state.run == null || state.run.isAdopted) && !point.isUpToDate()) {
             storage.as(run.configuration);
             try (ClusterStore store = new ClusterStore(run.configuration)) {
-                store.during(new Leadership(lock, System.nanoTime(), Api.TIME_LIMIT)).pointAtNewestCheckpoint();
+                store.during(new Leadership(lock, System.nanoTime(), Api.TIME_LIMIT))
+                        .pointAtNewestCheckpoint();
             }
         }
         Optional<String> newest = deployment.newestState();
@@ -54,7 +56,8 @@ final class StateChoice {
             state.stablePath = newest.orElse(null);
         }
         boolean returns = state.next != null && state.next.version == state.stableVersion;
-        if (returns && state.stablePath != null && newest.filter(path -> !path.equals(state.stablePath)).isPresent()
+        if (returns && state.stablePath != null
+                && newest.filter(path -> !path.equals(state.stablePath)).isPresent()
                 && !canContinue(newest.get())) {
             state.warn("version " + state.stableVersion + " cannot use the state of the failed version, "
                     + "so it repeats any output that the failed version has committed");
@@ -64,7 +67,9 @@ final class StateChoice {
         return newest;
     }
 
-    /** Whether the stable version can go on from a checkpoint of a failed one, whose sinks may have committed. */
+    /**
+     * Whether the stable version can go on from a checkpoint of a failed one, whose sinks may have committed.
+     */
     private boolean canContinue(String newest) throws ApiException {
         boolean hasOtherBackend = state.run != null
                 && !deployment.view(state.run).backend().equals(deployment.view(state.next).backend());
@@ -91,13 +96,14 @@ final class StateChoice {
             run.from = state.givenPath;
         } else {
             if (newest.isPresent() && state.givenVersion != 0 && state.error == null) {
-                state.warn("version " + state.givenVersion + " did not start with the state that it was given, "
-                        + "so the application's newest state counts");
+                state.warn("version " + state.givenVersion + " did not start with the state that it was "
+                        + "given, so the application's newest state counts");
             }
             if (newest.isEmpty() && state.hasState) {
                 throw new Refusal(Controller.STATE_LOST);
             }
-            run.from = newest.or(() -> Optional.ofNullable(state.givenPath)).orElse(next.specification.fromSavepoint);
+            run.from = newest.or(() -> Optional.ofNullable(state.givenPath))
+                    .orElse(next.specification.fromSavepoint);
         }
         if (run.version == state.stableVersion || Objects.equals(run.from, state.leftPath)) {
             state.leftPath = null;
@@ -107,7 +113,9 @@ final class StateChoice {
         }
     }
 
-    /** The current version has proved itself. If it was given other state, the earlier versions keep theirs. */
+    /**
+     * The current version has proved itself. If it was given other state, the earlier versions keep theirs.
+     */
     void confirm() {
         state.stablePath = null;
         divideHistory(state.leftPath, state.entry(state.version).from);
@@ -154,8 +162,9 @@ final class StateChoice {
         state.finalPath = resumableState(run).orElse(null);
         if (state.finalPath == null && state.replacesRunningState()) {
             state.finalPath = state.stablePath;
-            state.warn("the input of version " + state.version + " ended right after its start. The next start, "
-                    + "also by `flink rollback`, uses the state from before, and repeats any output since");
+            state.warn("the input of version " + state.version + " ended right after its start. The next "
+                    + "start, also by `flink rollback`, uses the state from before, "
+                    + "and repeats any output since");
         }
         deployment.newestState().ifPresent(state::keep);
         confirm();

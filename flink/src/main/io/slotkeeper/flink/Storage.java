@@ -83,10 +83,12 @@ final class Storage {
     }
 
     /**
-     * Takes the folders that a restore point is in or refers to out of the set. Returns false if it is missing.
+     * Takes the folders that a restore point is in or refers to out of the set. Returns false if it is
+     * missing.
      *
-     * <p>The name of each folder is unique, and the metadata holds the paths of other folders' files as text. A search
-     * for the names needs little memory, and works for every backend, Flink version and spelling of a path.
+     * <p>The name of each folder is unique, and the metadata holds the paths of other folders' files as text.
+     * A search for the names needs little memory, and works for every backend, Flink version and spelling of
+     * a path.
      */
     boolean removeNeeded(Set<String> folders, String location) throws IOException {
         folders.removeIf(folder -> location.contains(new Path(folder).getName()));
@@ -99,10 +101,12 @@ final class Storage {
         Path file = metadataOf(location);
         try (InputStream in = file.getFileSystem().open(file)) {
             String tail = "";
-            for (byte[] chunk = in.readNBytes(CHUNK_BYTES); chunk.length > 0; chunk = in.readNBytes(CHUNK_BYTES)) {
+            byte[] chunk = in.readNBytes(CHUNK_BYTES);
+            while (chunk.length > 0) {
                 String text = tail + new String(chunk, StandardCharsets.ISO_8859_1);
                 folders.removeIf(folder -> text.contains(new Path(folder).getName()));
                 tail = text.substring(Math.max(0, text.length() - OVERLAP_CHARS));
+                chunk = in.readNBytes(CHUNK_BYTES);
             }
         }
         return true;

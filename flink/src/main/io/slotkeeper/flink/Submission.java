@@ -14,7 +14,8 @@ import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
 /**
- * The record {@code start.submission}: what the program has really submitted. A program can override any option.
+ * The record {@code start.submission}: what the program has really submitted. A program can override any
+ * option.
  *
  * <p>The leading JobManager writes it before Flink touches any state.
  */
@@ -26,21 +27,25 @@ final class Submission {
 
     private static final Logger LOG = LoggerFactory.getLogger(Submission.class);
     /** Options with one plain value that is no secret. */
-    private static final String REPORTED = "parallelism\\.default|pipeline\\.max-parallelism|state\\.backend\\.type"
-            + "|state\\.changelog\\.enabled|execution\\.runtime-mode|restart-strategy\\.[a-z.-]+"
-            + "|execution\\.checkpointing\\.(dir|storage|interval|timeout|mode|incremental|unaligned\\.enabled)";
+    private static final String REPORTED = "parallelism\\.default|pipeline\\.max-parallelism"
+            + "|state\\.backend\\.type|state\\.changelog\\.enabled|execution\\.runtime-mode"
+            + "|restart-strategy\\.[a-z.-]+|execution\\.checkpointing\\."
+            + "(dir|storage|interval|timeout|mode|incremental|unaligned\\.enabled)";
     private static final int VALUE_CHARS_MAX = 500;
 
     /** How the job would have restored otherwise than ordered, or null. */
     String difference;
-    /** Whether that has kept the job from starting. Otherwise the order has replaced the program's settings. */
+    /**
+     * Whether that has kept the job from starting. Otherwise the order has replaced the program's settings.
+     */
     boolean isRefused;
     /** Why the job starts without the autoscaler's parallelism, or null. */
     String sizeProblem;
     Map<String, String> options = new TreeMap<>();
 
     /** Compares a plan with the order, and makes it restore as ordered. */
-    static Submission enforce(Plan plan, SavepointRestoreSettings order, boolean usesChangelog, boolean isStrict) {
+    static Submission enforce(
+            Plan plan, SavepointRestoreSettings order, boolean usesChangelog, boolean isStrict) {
         Submission submission = new Submission();
         plan.configuration().toMap().forEach((key, value) -> {
             if (key.matches(REPORTED) && value.length() <= VALUE_CHARS_MAX) {
@@ -53,8 +58,10 @@ final class Submission {
         boolean isChangelogOn = plan.configuration()
                 .getOptional(StateChangelogOptions.ENABLE_STATE_CHANGE_LOG)
                 .orElse(usesChangelog);
-        if (order.restoreSavepoint() && modeOf(order).equals("NO_CLAIM") && (isChangelogOn || hasChangelog(order))) {
-            // The changelog cannot take the full checkpoint that NO_CLAIM needs. LEGACY deletes nothing either.
+        if (order.restoreSavepoint() && modeOf(order).equals("NO_CLAIM")
+                && (isChangelogOn || hasChangelog(order))) {
+            // The changelog cannot take the full checkpoint that NO_CLAIM needs. LEGACY deletes nothing
+            // either.
             restore.setString(CLAIM_MODE, "LEGACY");
         }
         plan.restore(SavepointRestoreSettings.fromConfiguration(restore));
@@ -66,18 +73,20 @@ final class Submission {
     private static String differenceOf(Plan plan, SavepointRestoreSettings order) {
         SavepointRestoreSettings own = plan.restore();
         if (!Objects.equals(own.getRestorePath(), order.getRestorePath())) {
-            return "the program restores " + Objects.toString(own.getRestorePath(), "no state") + " in place of "
-                    + Objects.toString(order.getRestorePath(), "an empty start") + "; remove `" + PATH
-                    + "` from it, and use `from_savepoint` or `--from`";
+            return "the program restores " + Objects.toString(own.getRestorePath(), "no state")
+                    + " in place of " + Objects.toString(order.getRestorePath(), "an empty start")
+                    + "; remove `" + PATH + "` from it, and use `from_savepoint` or `--from`";
         } else if (!order.restoreSavepoint()) {
             return null;
         } else if (plan.isBatch()) {
-            return "a batch job cannot restore " + order.getRestorePath() + "; `--fresh` starts without state";
+            return "a batch job cannot restore " + order.getRestorePath()
+                    + "; `--fresh` starts without state";
         } else if (!modeOf(own).equals(modeOf(order))) {
             return "the program sets the claim mode " + modeOf(own) + " in place of " + modeOf(order)
                     + "; only `claim_mode` in the file may choose it";
         } else if (own.allowNonRestoredState() && !order.allowNonRestoredState()) {
-            return "the program sets `" + DROPS_STATE + "`; only `config` in the file may allow the loss of state";
+            return "the program sets `" + DROPS_STATE
+                    + "`; only `config` in the file may allow the loss of state";
         }
         return null;
     }
@@ -116,7 +125,8 @@ final class Submission {
         String text = value.strip().toLowerCase(Locale.ROOT);
         try {
             boolean isNumber = text.matches("[\\d.]+");
-            return Double.toString(isNumber ? Double.parseDouble(text) : TimeUtils.parseDuration(text).toMillis());
+            return Double.toString(
+                    isNumber ? Double.parseDouble(text) : TimeUtils.parseDuration(text).toMillis());
         } catch (IllegalArgumentException isNoDuration) {
             return text.replace('-', '_');
         }

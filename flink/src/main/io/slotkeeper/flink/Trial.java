@@ -11,8 +11,8 @@ import org.slf4j.LoggerFactory;
 /**
  * The phase {@code STARTING}: a run shows that it has restored what was ordered, runs, and commits.
  *
- * <p>Sinks commit after a checkpoint has completed, and a failed commit restarts tasks. So the proof of a commit is
- * a second checkpoint without a restore since before the first.
+ * <p>Sinks commit after a checkpoint has completed, and a failed commit restarts tasks. So the proof of a
+ * commit is a second checkpoint without a restore since before the first.
  */
 final class Trial {
     private static final Logger LOG = LoggerFactory.getLogger(Trial.class);
@@ -52,10 +52,31 @@ final class Trial {
         }
         if (run.isOverdue(deployment.inPhase)) {
             String seen = JobReport.causeOf(job).orElse(
-                    run.shortage().path("detail").asText("the job is " + job.path("state").asText("not submitted")));
+                    run.shortage().path("detail")
+                            .asText("the job is " + job.path("state").asText("not submitted")));
             throw new Refusal("it was not stable within `start_timeout`: " + seen);
         }
         return false;
+    }
+
+    void warnOfKeysWithoutEffect(RunView run) throws ApiException {
+        Submission submission = run.submission();
+        submission.overridesOf(run.options).ifPresent(state::warn);
+        if (submission.difference != null) {
+            state.warn("the job has restored as the file says, although " + submission.difference);
+        }
+        if (submission.sizeProblem != null) {
+            state.warn("the job has started without the autoscaler's parallelism: " + submission.sizeProblem);
+        }
+        JsonNode job = run.job();
+        long stalledAfterMs = run.specification.stalledAfterMs;
+        if (stalledAfterMs > 0 && job.has("id") && !job.has("checkpoint_interval_ms")) {
+            state.warn(
+                    "`restart.stalled_after` has no effect, because the job takes no periodic checkpoints");
+        } else if (stalledAfterMs > 0 && Healing.stallLimitMs(run, job) > stalledAfterMs) {
+            state.warn("`restart.stalled_after` is shorter than two checkpoint intervals, so those count "
+                    + "instead");
+        }
     }
 
     private boolean hasCommitted(RunView run) throws ApiException, Refusal {

@@ -50,7 +50,8 @@ public final class SqlRunner {
             runner.at(String.valueOf(statement.line), () -> runner.run(statement));
         }
         if (!runner.inserts.isEmpty()) {
-            runner.at(String.join(" or ", runner.insertLines), () -> runner.tables.executeInternal(runner.inserts));
+            runner.at(String.join(" or ", runner.insertLines), () ->
+                    runner.tables.executeInternal(runner.inserts));
         } else if (!runner.hasJob) {
             throw new IllegalArgumentException("The SQL file starts no job: it has no INSERT.");
         }
@@ -120,7 +121,8 @@ public final class SqlRunner {
             if (ExceptionUtils.findThrowable(error, FlinkException.class).isPresent()) {
                 throw error;
             }
-            LOG.error("The SQL at line {} failed. {}", line, variables.hide(ExceptionUtils.stringifyException(error)));
+            LOG.error("The SQL at line {} failed. {}", line,
+                    variables.hide(ExceptionUtils.stringifyException(error)));
             Throwable root = error;
             while (root.getCause() != null) {
                 root = root.getCause();

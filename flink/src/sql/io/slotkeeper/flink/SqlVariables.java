@@ -14,7 +14,8 @@ final class SqlVariables {
     private final Map<String, String> environment;
     /** The longest first, because one value may contain another. */
     private final Set<String> used =
-            new TreeSet<>(Comparator.comparingInt(String::length).reversed().thenComparing(Comparator.naturalOrder()));
+            new TreeSet<>(Comparator.comparingInt(String::length).reversed()
+                    .thenComparing(Comparator.naturalOrder()));
 
     SqlVariables(Map<String, String> environment) {
         this.environment = environment;
@@ -26,7 +27,8 @@ final class SqlVariables {
             String value = environment.get(reference.group(1));
             if (value == null) {
                 throw new IllegalArgumentException("the variable " + reference.group(1)
-                        + " is not set; give it to the launcher with `env_files`, or with `env` in the file.");
+                        + " is not set; give it to the launcher with `env_files`, or with `env` in the "
+                        + "file.");
             }
             String quoted = value.replace("'", "''");
             if (!value.isEmpty()) {

@@ -209,18 +209,21 @@ public final class SizingCheck {
 
     private static JobMetrics twoSubtasks(int ageMs, int firstBusyMs, int secondBusyMs) throws IOException {
         int busy = (firstBusyMs + secondBusyMs) / 2;
-        Object metrics = Map.of("accumulateBusyTimeMs", busy, "accumulateIdleTimeMs", ageMs - busy, "numRecordsOut", ageMs,
+        Object metrics = Map.of(
+                "accumulateBusyTimeMs", busy, "accumulateIdleTimeMs", ageMs - busy, "numRecordsOut", ageMs,
                 "Source__a.numRecordsIn", ageMs).entrySet().stream()
-                .map(each -> Map.of("id", each.getKey(), "sum", 2 * each.getValue(), "avg", each.getValue(), "max", 0))
+                .map(each -> Map.of(
+                        "id", each.getKey(), "sum", 2 * each.getValue(), "avg", each.getValue(), "max", 0))
                 .collect(Collectors.toList());
         Object subtasks = Map.of("subtasks", Stream.of(firstBusyMs, secondBusyMs)
-                .map(own -> Map.of("metrics", Map.of("accumulated-busy-time", own, "accumulated-idle-time", ageMs - own,
+                .map(own -> Map.of(
+                        "metrics", Map.of("accumulated-busy-time", own, "accumulated-idle-time", ageMs - own,
                         "accumulated-backpressured-time", 0)))
                 .collect(Collectors.toList()));
         Object listed = List.of(Map.of("id", "a", "parallelism", 2));
         Object details = Map.of("state", "RUNNING", "vertices", listed, "plan", Map.of("nodes", listed));
         return new JobMetrics(path ->
-                Api.JSON.valueToTree(path.isEmpty() ? details : path.contains("metrics") ? metrics : subtasks));
+                Api.JSON.valueToTree(path.isEmpty() ? details : path.endsWith("/a") ? subtasks : metrics));
     }
 
     private static void recordStaysSmall() {

@@ -30,7 +30,8 @@ public final class TextCheck {
         same(List.of(variables.expand("'${env:KEY}' '${KEY}'"), variables.hide("a it's $1 b it''s $1")),
                 "'it''s $1' '${KEY}'", "a ****** b ******");
 
-        refused("-- ${env:ABSENT_A}\nSET 'a' = '${env:ABSENT_B}'", "line 2: the variable ABSENT_B is not set");
+        refused("-- ${env:ABSENT_A}\nSET 'a' = '${env:ABSENT_B}'",
+                "line 2: the variable ABSENT_B is not set");
         refused("-- nothing", "it has no INSERT");
         refused(" ".repeat((1 << 20) + 1), "at most 1 MiB");
         refused("a;\nb 'c;", "line 2: the closing ' is missing");
