@@ -51,6 +51,20 @@ def run_folders(app: Sums) -> set[Path]:
     return set(app.storage.glob("checkpoints/app-*"))
 
 
+def wait_for_clean_up(app: Sums) -> None:
+    """Until no grace period is left, and each folder holds a restore point or is named in the metadata of one."""
+
+    def is_done() -> bool:
+        state = app.state()
+        started_from = next(version.get("from") for version in state["history"] if version["number"] == state["version"])
+        paths = [path for path in (app.listed()["restore"]["path"], state["run"]["from"], started_from) if path]
+        files = [Path(path.removeprefix("file:"), "_metadata") for path in paths]
+        needed = b"".join(bytes(file) + (file.read_bytes() if file.exists() else b"") for file in files)
+        return not state["kept"] and all(folder.name.encode() in needed for folder in run_folders(app))
+
+    wait_for("the clean-up", is_done, interval=1)
+
+
 def test_the_rules_on_state_hold_without_a_cluster(sandbox: Sandbox, flink: Flink) -> None:
     subprocess.run([*flink.java("io.slotkeeper.flink.StateCheck"), sandbox.folder], check=True, timeout=PATIENCE_SECONDS)
 
@@ -103,13 +117,46 @@ def test_every_backend_upgrades_and_the_clean_up_spares_shared_files(sandbox: Sa
     step("the changelog is switched on, upgraded and switched off")
     app.apply(config=INCREMENTAL | changelog(sandbox))
     app.apply(args=app.named("second"))
+    wait_for_clean_up(app)
+    restore_after_a_kill(app)
+    # The changelog still builds on the files of the last version without it.
+    assert len(run_folders(app)) == 3
     app.apply(config=INCREMENTAL | {"state.changelog.enabled": "false"})
 
     step("claimed files outlast the clean-up")
     app.apply(claim_mode="claim")
     app.apply(args=app.named("claims"))
-    wait_for("the clean-up", lambda: len(list(app.storage.glob("job-result-store/app-*"))) == 1)
+    wait_for_clean_up(app)
     restore_after_a_kill(app)
+    app.finish()
+
+
+def test_the_changelog_builds_on_a_savepoint_or_checkpoint_and_deletes_neither(sandbox: Sandbox, flink: Flink) -> None:
+    def files_of(path: str) -> set[Path]:
+        return set(Path(path.removeprefix("file:")).iterdir())
+
+    def newest_metadata() -> bytes:
+        return Path(app.listed()["restore"]["path"].removeprefix("file:"), "_metadata").read_bytes()
+
+    def upgrade_and_materialize(path: str, **changes: object) -> None:
+        """`path` holds the state that the changelog builds on, or is empty for the upgrade's checkpoint."""
+        often = {"state.changelog.periodic-materialize.interval": "15s"}
+        applied = app.apply(config=changelog(sandbox) | often, **changes)
+        path = path or applied["application"]["history"][-1]["from"]
+        restore_after_a_kill(app)
+        wait_for("a materialization", lambda: path.encode() not in newest_metadata())
+        restore_after_a_kill(app)
+        # Beside the metadata, three operators and the keyed state have a file each.
+        assert len(files_of(path)) == 5, files_of(path)
+
+    app = started(sandbox, flink, config={"execution.checkpointing.data-inline-threshold": "0"})
+    step("from a checkpoint of the heap")
+    upgrade_and_materialize("")
+
+    step("an upgrade from a checkpoint that builds on a savepoint")
+    savepoint = app.verb("suspend")["restore"]["path"]
+    app.apply(config={"state.changelog.periodic-materialize.interval": "1h"})
+    upgrade_and_materialize(savepoint, args=app.named("second"))
     app.finish()
 
 
@@ -253,7 +300,7 @@ class Walk:
             chosen = steps[index % len(steps)]
             step(chosen.__name__)
             chosen()
-            wait_for("the clean-up", lambda: len(list(self.app.storage.glob("job-result-store/app-*"))) == 1)
+            wait_for_clean_up(self.app)
             restore_after_a_kill(self.app)
         self.app.finish()
 

@@ -30,8 +30,8 @@ const SOURCES: &[(&str, &str)] = sources! {
         "StatusReporter" "Stopwatch" "Storage" "Threads" "WorkerDriver" "WorkerDriverFactory" "WorkerJob";
     "main": "Placement"
         "Preload" "Program" "PythonRunner" "ShellWords" "Variables";
-    "main": "Cleanup" "Healing" "InitialSize" "Refusal" "RunCheck" "Saving" "Snapshot" "SqlChange"
-        "SqlStatement" "StateChoice" "Submission" "Trial";
+    "main": "BorrowedState" "Cleanup" "Healing" "InitialSize" "Refusal" "RunCheck" "Saving" "Snapshot"
+        "SqlChange" "SqlStatement" "StateChoice" "Submission" "Trial";
     "sql": "SqlRunner" "SqlVariables";
     "2.x": "Dispatcher" "HaServices" "JobManagerMemory" "Plan";
     "2.3": "ApplicationFailure" "HaServicesBase";

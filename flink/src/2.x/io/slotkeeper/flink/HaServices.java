@@ -31,7 +31,9 @@ final class HaServices extends HaServicesBase {
             public CompletedCheckpointStore createRecoveredCompletedCheckpointStore(
                     JobID job, int retained, SharedStateRegistryFactory registries, Executor io, RecoveryClaimMode mode)
                     throws Exception {
-                return store.current().checkpoints(job, retained, io, recovered -> registries.create(io, recovered, mode));
+                return store.current().checkpoints(job, retained, io,
+                        recovered -> registries.create(io, recovered, mode),
+                        (registry, checkpoint) -> registry.registerAllAfterRestored(checkpoint, mode));
             }
 
             @Override

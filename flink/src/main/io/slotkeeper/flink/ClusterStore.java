@@ -8,6 +8,9 @@ import java.util.Comparator;
 import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.Executor;
+import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.function.BiConsumer;
+import java.util.function.Consumer;
 import java.util.function.Function;
 import java.util.stream.Collectors;
 import org.apache.flink.api.common.JobID;
@@ -60,6 +63,11 @@ final class ClusterStore implements AutoCloseable {
 
     static String checkpointsOf(JobID job) {
         return jobComponent(job) + ".checkpoint";
+    }
+
+    /** Flink also stores the savepoint or checkpoint that a job starts from, without a time. */
+    private static boolean isRestored(CompletedCheckpoint checkpoint) {
+        return checkpoint.getTimestamp() == 0;
     }
 
     LeaderElectionDriver campaign(LeaderElectionDriver.Listener listener) {
@@ -134,19 +142,20 @@ final class ClusterStore implements AutoCloseable {
             }
         }
 
-        /**
-         * Flink also stores the savepoint that a job starts from, which a rollback must not resume. It has no
-         * time.
-         */
+        /** A rollback must not resume the state that a failed version was given. */
         private void pointAt(CompletedCheckpoint checkpoint) throws ApiException {
             if (!configuration.get(Options.MANAGED)
-                    || checkpoint.shouldBeDiscardedOnSubsume() && checkpoint.getTimestamp() != 0) {
+                    || checkpoint.shouldBeDiscardedOnSubsume() && !isRestored(checkpoint)) {
                 restorePoint.set(checkpoint);
             }
         }
 
         CompletedCheckpointStore checkpoints(
-                JobID job, int retained, Executor io, Function<Collection<CompletedCheckpoint>, SharedStateRegistry> shared)
+                JobID job,
+                int retained,
+                Executor io,
+                Function<Collection<CompletedCheckpoint>, SharedStateRegistry> shared,
+                BiConsumer<SharedStateRegistry, CompletedCheckpoint> registerAsRestored)
                 throws Exception {
             HandleStore<CompletedCheckpoint> handles = handles(checkpointsOf(job));
             Set<JobStatus> keptAfter = configuration.get(Options.LAUNCHED) ? Set.of(JobStatus.FAILED) : Set.of();
@@ -162,7 +171,26 @@ final class ClusterStore implements AutoCloseable {
             }
             Collection<CompletedCheckpoint> recovered =
                     DefaultCompletedCheckpointStoreUtils.retrieveCompletedCheckpoints(handles, CheckpointStore.NAMES);
-            return new CheckpointStore(retained, handles, recovered, shared.apply(recovered), io, leadership, keptAfter);
+            SharedStateRegistry registry = shared.apply(recovered);
+            if (configuration.get(Options.MANAGED)) {
+                protectBorrowedState(handles, mark -> registerAsRestored.accept(registry, mark));
+            }
+            return new CheckpointStore(retained, handles, recovered, registry, io, leadership, keptAfter);
+        }
+
+        private void protectBorrowedState(
+                HandleStore<CompletedCheckpoint> handles, Consumer<CompletedCheckpoint> spareUpTo) {
+            AtomicBoolean isFirst = new AtomicBoolean(true);
+            handles.beforeAdd(checkpoint -> {
+                if (isRestored(checkpoint)) {
+                    if (!checkpoint.getProperties().isUnclaimed()) {
+                        BorrowedState.protectSavepoint(checkpoint);
+                    }
+                } else if (isFirst.getAndSet(false)
+                        && new Snapshot(checkpoint.getOperatorStates().values()).hasChangelog()) {
+                    spareUpTo.accept(BorrowedState.markOf(checkpoint));
+                }
+            });
         }
 
         CheckpointCounter checkpointCounter(JobID job) {

@@ -4,13 +4,13 @@ import java.io.BufferedInputStream;
 import java.io.DataInputStream;
 import java.io.IOException;
 import java.util.Arrays;
+import java.util.Collection;
 import java.util.Map;
 import java.util.Objects;
 import java.util.stream.Collectors;
 import org.apache.flink.core.fs.Path;
 import org.apache.flink.runtime.checkpoint.Checkpoints;
 import org.apache.flink.runtime.checkpoint.OperatorState;
-import org.apache.flink.runtime.checkpoint.metadata.CheckpointMetadata;
 import org.apache.flink.runtime.jobgraph.OperatorID;
 import org.apache.flink.runtime.state.changelog.ChangelogStateBackendHandle;
 
@@ -23,9 +23,8 @@ final class Snapshot {
 
     private final Map<OperatorID, OperatorState> operators;
 
-    Snapshot(CheckpointMetadata metadata) {
-        operators = metadata.getOperatorStates().stream()
-                .collect(Collectors.toMap(OperatorState::getOperatorID, operator -> operator));
+    Snapshot(Collection<OperatorState> states) {
+        operators = states.stream().collect(Collectors.toMap(OperatorState::getOperatorID, state -> state));
     }
 
     static Snapshot read(String location) throws IOException {
@@ -35,8 +34,8 @@ final class Snapshot {
         }
         try (DataInputStream in =
                 new DataInputStream(new BufferedInputStream(file.getFileSystem().open(file)))) {
-            return new Snapshot(
-                    Checkpoints.loadCheckpointMetadata(in, Snapshot.class.getClassLoader(), location));
+            ClassLoader loader = Snapshot.class.getClassLoader();
+            return new Snapshot(Checkpoints.loadCheckpointMetadata(in, loader, location).getOperatorStates());
         } catch (RuntimeException error) {
             throw new IOException(file + " cannot be read: " + error, error);
         }
