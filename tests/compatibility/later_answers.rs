@@ -93,6 +93,10 @@ async fn later_server() -> ScriptedServer {
         if asked.path == "/v1/allocations" {
             answer["items"] = json!([later_named("Allocation")]);
         }
+        // The client reads all pages of this list.
+        if asked.path.ends_with("/attempts") {
+            answer["next_cursor"] = Value::Null;
+        }
         Reply::ok(answer)
     })
     .await
