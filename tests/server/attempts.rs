@@ -31,6 +31,11 @@ struct Scene {
 
 impl Scene {
     fn start(options: &str) -> Self {
+        (0..3).find_map(|_| Self::try_start(options)).unwrap()
+    }
+
+    /// `None` if another test had the port of a gang, which is then past its first attempt.
+    fn try_start(options: &str) -> Option<Self> {
         let site = Site::new(&format!("slots = {PROCESSES}\nisolation = 'off'"))
             .with_launcher_keys("stop_grace = '1s'");
         site.must("settings set heartbeat_timeout=6s preemption=on preemption_grace=2s");
@@ -50,8 +55,15 @@ impl Scene {
             }
         }
         let agent = site.agent(&[]);
-        site.lines(PROCESSES);
-        Self { site, agent, batches }
+        let restarted =
+            || batches.iter().find(|batch| !site.read(&format!("out.{}.end", batch.job)).is_empty());
+        until("all tasks run", || site.read("out").lines().count() == PROCESSES || restarted().is_some());
+        if let Some(batch) = restarted() {
+            let shown = site.must(&format!("jobs get {}", batch.job));
+            assert!(shown.contains("MASTER_PORT"), "{shown}");
+            return None;
+        }
+        Some(Self { site, agent, batches })
     }
 
     fn pids(&self, column: usize) -> Vec<Pid> {

@@ -192,7 +192,7 @@ pub(super) fn read(path: &Path, storage_dir: Option<&str>) -> Result<Wanted, Fai
     let (mut file, source) = document::read_with_source::<File>(path).map_err(with_hint)?;
     file.storage_dir = storage_dir.map(str::to_owned).or(file.storage_dir);
     let top = Tree::Map(BTreeMap::from([("config".to_owned(), file.config)]));
-    file.config = top.as_written(source.text()).take("config");
+    file.config = top.with_written_text(source.text()).take("config");
     let folder = path.parent().unwrap_or(Path::new("")).to_owned();
     let mut reader = Reader { file: &file, folder, artifacts: Vec::new() };
     match reader.up().and_then(|up| Ok((up, reader.policy()?))) {

@@ -25,7 +25,7 @@ pub(super) struct BadOption(pub(super) String, pub(super) &'static str);
 
 impl Tree {
     /// Reads the document again, because YAML takes `1.10` for 1.1 unless the reader expects a text.
-    pub(super) fn as_written(self, document: &str) -> Self {
+    pub(super) fn with_written_text(self, document: &str) -> Self {
         let read = serde_saphyr::with_deserializer_from_str_with_options(document, yaml_options(), |top| {
             Shaped(&self).deserialize(top)
         });

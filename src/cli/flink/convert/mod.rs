@@ -87,7 +87,7 @@ fn resources(text: &str) -> Result<Vec<Tree>, String> {
         }
         // With these line breaks, an error names the line of the file.
         let document = "\n".repeat(lines_before) + &document;
-        let mut resource = document::parse::<Tree>(&document)?.as_written(&document);
+        let mut resource = document::parse::<Tree>(&document)?.with_written_text(&document);
         match resource.take("items") {
             Tree::List(items) => resources.extend(items),
             _ => resources.push(resource),
