@@ -100,7 +100,7 @@ impl Transaction<'_> {
         let record = AttemptRecord {
             allocation: ended.allocation,
             started_at: allocation.granted_at,
-            ended_at: ended.at,
+            duration_ms: ended.at.0.saturating_sub(allocation.granted_at.0),
             task: ended.index,
             attempt: ended.attempt,
             machine: 0,

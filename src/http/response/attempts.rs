@@ -22,7 +22,7 @@ pub(crate) fn ended(own: &JobAttempts, record: &AttemptRecord) -> Option<Attempt
             domain::AttemptOutcome::Interrupted => AttemptOutcome::Interrupted,
         },
         started_at: timestamp(record.started_at),
-        ended_at: Some(timestamp(record.ended_at)),
+        ended_at: Some(timestamp(record.started_at.after(record.duration_ms))),
         cause: Some(record.cause.code().to_owned()),
         exit_code,
         signal,
