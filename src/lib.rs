@@ -49,6 +49,7 @@ pub mod sim;
 pub mod solver;
 #[doc(hidden)]
 pub mod storage;
+mod store;
 #[doc(hidden)]
 pub mod telemetry;
 #[doc(hidden)]

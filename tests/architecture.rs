@@ -7,9 +7,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// A module, and the modules that it may use besides itself.
-const MODULES: [(&str, &[&str]); 24] = [
+const MODULES: [(&str, &[&str]); 25] = [
     ("dns", &[]),
     ("files", &[]),
+    ("store", &[]),
     ("tls", &[]),
     ("collections", &["codec"]),
     ("domain", &["codec", "collections"]),
@@ -31,7 +32,7 @@ const MODULES: [(&str, &[&str]); 24] = [
         "leader",
         &["domain", "scheduler", "solver", "clock", "background", "replica", "consensus", "telemetry"],
     ),
-    ("http", &["domain", "api", "leader", "replica", "consensus", "clock", "telemetry", "tls"]),
+    ("http", &["domain", "api", "leader", "replica", "consensus", "clock", "telemetry", "tls", "store"]),
     ("client", &["api", "dns", "tls"]),
     ("provider", &["files"]),
     ("agent", &["api", "client", "clock", "files"]),
@@ -51,6 +52,7 @@ const MODULES: [(&str, &[&str]); 24] = [
             "telemetry",
             "api",
             "storage",
+            "store",
             "replica",
             "consensus",
             "leader",
@@ -63,7 +65,7 @@ const MODULES: [(&str, &[&str]); 24] = [
 ];
 
 /// A crate, and the only modules that may name it.
-const CRATE_HOMES: [(&str, &[&str]); 20] = [
+const CRATE_HOMES: [(&str, &[&str]); 21] = [
     ("bincode", &["codec"]),
     ("file_rotate", &["http"]),
     ("lz4_flex", &["codec"]),
@@ -76,7 +78,8 @@ const CRATE_HOMES: [(&str, &[&str]); 20] = [
     ("hyper_util", &["http"]),
     ("httparse", &["http", "client"]),
     ("httpdate", &["http"]),
-    ("reqwest", &["client", "provider"]),
+    ("reqwest", &["client", "provider", "store"]),
+    ("object_store", &["store"]),
     ("bollard", &["provider"]),
     ("kube", &["provider"]),
     ("k8s_openapi", &["provider"]),

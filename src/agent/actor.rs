@@ -320,6 +320,13 @@ impl Actor {
         if self.state.slots.unfinished() > 0 && !is_over {
             return;
         }
+        // This machine may be about to go, with its disk.
+        let may_upload = !is_over && !leaving.detaches && self.state.held;
+        if may_upload
+            && self.runner.launches.as_ref().is_some_and(|launches| launches.results.is_storing_last())
+        {
+            return;
+        }
         self.talking.abort_all();
         match registration.filter(|_| !leaving.detaches) {
             None => leaving.step = LeavingStep::Gone,

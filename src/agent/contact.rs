@@ -307,15 +307,15 @@ impl Contact {
 fn is_refused_as_new(problem: &Problem) -> bool {
     let text = problem.to_string();
     text.contains("unknown")
-        && ["host", "enforces_limits", "resumes", "stop_graces", "problem", "ends"]
+        && ["host", "enforces_limits", "resumes", "stop_graces", "problem", "ends", "launcher_rules"]
             .iter()
             .any(|member| text.contains(member))
 }
 
 /// Whether the registration had any.
 fn drop_new_members(registration: &mut task_managers::Registration) -> bool {
-    // A server of release 0.3 knows all but this one.
-    if registration.problem.take().is_some() {
+    // A server of release 0.3 knows all but these.
+    if registration.problem.take().is_some() | !std::mem::take(&mut registration.launcher_rules).is_empty() {
         return true;
     }
     registration.enforces_limits.take().is_some()

@@ -207,7 +207,12 @@ impl AgentBuilder {
         talking.spawn(contact.clone().follow_assignments().boxed());
         if let Some(launches) = &launches {
             talking.spawn(contact.clone().send_usage(launches.meters()).boxed());
-            talking.spawn(contact.clone().answer_questions(launches.results.clone()).boxed());
+            talking.spawn(
+                contact.clone().answer_questions(launches.results.clone(), Arc::downgrade(launches)).boxed(),
+            );
+            talking.spawn(
+                launches.results.clone().upload(surroundings.client.clone(), contact.id.clone()).boxed(),
+            );
             talking.spawn(contact.clone().remove_deleted_results(launches.results.clone()).boxed());
         }
         talking.spawn(contact.send_reports().boxed());
@@ -242,6 +247,7 @@ fn offer_launchers(registration: &mut Registration, launches: &Launches) {
     registration.stop_graces = launches.stop_graces();
     registration.launchers = registration.stop_graces.keys().cloned().collect();
     registration.launcher_queues = launches.launcher_queues();
+    registration.launcher_rules = launches.launcher_rules();
     registration.enforces_limits = (!registration.launchers.is_empty()).then_some(launches.enforces_limits);
     launches.gpus.report(registration);
 }

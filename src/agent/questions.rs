@@ -1,5 +1,6 @@
-//! The agent's tasks that serve logs and files, and that learn which jobs are deleted.
+//! The agent's tasks that serve logs and files, pass signals on, and that learn which jobs are deleted.
 
+use std::sync::Weak;
 use std::time::Duration;
 
 use futures::FutureExt as _;
@@ -7,9 +8,9 @@ use tokio::task::JoinSet;
 use tracing::debug;
 
 use super::contact::Contact;
-use super::launch::Results;
+use super::launch::{Launches, Results};
 use crate::api::ProblemCode;
-use crate::api::relay::{ANSWER_TIMEOUT, KEPT_JOBS_MAX, KeptJobs};
+use crate::api::relay::{ANSWER_TIMEOUT, KEPT_JOBS_MAX, KeptJobs, Topic};
 
 const PAUSE: Duration = Duration::from_millis(250);
 /// The pause after a server of an earlier release has refused the route.
@@ -18,7 +19,7 @@ const DELETION_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Contact {
     /// Runs for as long as the agent does. The leader limits the number of open questions.
-    pub(super) async fn answer_questions(mut self, results: Results) {
+    pub(super) async fn answer_questions(mut self, results: Results, launches: Weak<Launches>) {
         let (mut after, mut answering) = (0, JoinSet::new());
         // An agent that has lost its id must not answer for the agent that has it.
         while self.registered(|_| true).await.is_ok() {
@@ -38,9 +39,18 @@ impl Contact {
                 after = number;
                 let client = self.surroundings.client.with_limits(ANSWER_TIMEOUT, ANSWER_TIMEOUT);
                 let (id, results) = (self.id.clone(), results.clone());
+                let signalled = match &question.topic {
+                    Topic::Signal { ids, name } => {
+                        launches.upgrade().map(|launches| launches.signal(ids, name))
+                    }
+                    _ => None,
+                };
                 answering.spawn(
                     async move {
-                        let finding = results.answer(question).await;
+                        let finding = match signalled {
+                            Some(finding) => finding,
+                            None => results.answer(question).await,
+                        };
                         if let Err(error) = client.answer_question(id.as_str(), number, finding).await {
                             debug!(%error, "an answer is not taken");
                         }

@@ -134,6 +134,12 @@ pub struct SlotRequest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, example = "USR1@90s")]
     pub signal: Option<super::stop::StopSignal>,
+    /// A folder that the job's queue has in the store. Each working directory begins as a copy of it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dir_id: Option<String>,
+    /// The directory in which the processes start.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub chdir: Option<String>,
 }
 
 /// Whether the TaskManager has confirmed an allocation.
@@ -342,6 +348,8 @@ impl SlotRequest {
             files_id: None,
             stop_grace: None,
             signal: None,
+            dir_id: None,
+            chdir: None,
         }
     }
 }

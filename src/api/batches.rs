@@ -1,18 +1,22 @@
 //! JSON types for batch jobs, their tasks, and input files.
 
-use base64::prelude::{BASE64_STANDARD, Engine as _};
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+mod inputs;
+
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+pub use self::inputs::InputFile;
+pub(crate) use self::inputs::{FilesUploaded, InputFiles, StoredFile, StoredFiles};
 use super::allocations::Preference;
 use super::attempts::Attempt;
+use super::batch_controls::BatchDependency;
 use super::constraints::Constraint;
 use super::ids::{AllocationId, JobId, StrategyName, TaskManagerId};
+use super::job_options::{Memory, TaskIndexes, TimeLimit};
 use super::launch::{Exit, Launch, OnDisconnect};
-use super::objects::object_only;
 use super::resources::Profile;
 use super::tolerant::{self, Fallback};
-use super::units::{DurationText, Timestamp};
+use super::units::{CpuCores, DurationText, Timestamp};
 pub(crate) use crate::domain::limits::{INPUT_BYTES_MAX, INPUT_FILES_MAX};
 
 /// Tasks that each run until they have succeeded once.
@@ -85,6 +89,60 @@ pub struct BatchRequest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, example = "USR1@90s")]
     pub signal: Option<super::stop::StopSignal>,
+    /// The cores of each task. With `mem` alone it is 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(schema_with = super::resources::optional_cpu_schema)]
+    pub cpus: Option<CpuCores>,
+    /// The memory of each task, with a unit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, example = "8G")]
+    pub mem: Option<Memory>,
+    /// The GPUs of each task, or below 1 a share of one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<f64>)]
+    pub gpus: Option<super::devices::DeviceAmount>,
+    /// As `max_duration`. It also takes the forms of Slurm: `90` is minutes, and `1:30` minutes and seconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, example = "1:30:00")]
+    pub time: Option<TimeLimit>,
+    /// The indexes of the tasks, in place of `tasks`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, example = "0-99,200")]
+    pub array: Option<TaskIndexes>,
+    /// No task starts before these jobs have succeeded.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub after: Vec<JobId>,
+    /// No task starts before these jobs have ended in any way.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub after_any: Vec<JobId>,
+    /// No task starts before these jobs have failed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub after_failure: Vec<JobId>,
+    /// Whether it begins on hold.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub hold: bool,
+    /// The batch stops when so many tasks have failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(minimum = 1)]
+    pub max_failures: Option<u32>,
+    /// A folder that the job's queue has in the store. Each working directory begins as a copy of it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dir_id: Option<String>,
+    /// Patterns of the files that the store keeps of each attempt.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub results: Vec<String>,
+    /// The directory in which the processes start.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub chdir: Option<String>,
+    /// The file to which standard output is appended. `%j` is the job and `%a` the task.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stdout: Option<String>,
+    /// The same for standard error.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stderr: Option<String>,
 }
 
 pub(crate) fn one() -> u32 {
@@ -111,6 +169,21 @@ impl BatchRequest {
             on_disconnect: None,
             stop_grace: None,
             signal: None,
+            cpus: None,
+            mem: None,
+            gpus: None,
+            time: None,
+            array: None,
+            after: Vec::new(),
+            after_any: Vec::new(),
+            after_failure: Vec::new(),
+            hold: false,
+            max_failures: None,
+            dir_id: None,
+            results: Vec::new(),
+            chdir: None,
+            stdout: None,
+            stderr: None,
         }
     }
 }
@@ -137,7 +210,7 @@ impl Fallback for BatchStatus {
 }
 
 impl BatchStatus {
-    /// Whether it never changes again.
+    /// Whether only a retry can change it.
     pub fn is_final(self) -> bool {
         !matches!(self, Self::Waiting | Self::Running)
     }
@@ -176,8 +249,11 @@ pub struct BatchProgress {
     pub succeeded: u32,
     /// Tasks that have used up their retries.
     pub failed: u32,
-    /// Tasks that had no result when the batch was cancelled.
+    /// Tasks that were cancelled, alone or with the batch.
     pub cancelled: u32,
+    /// Why no task starts: `hold` or `dependency`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub waits_for: Option<String>,
 }
 
 /// The batch of a job.
@@ -222,6 +298,22 @@ pub struct Batch {
     /// The oldest records of attempts that the cluster has dropped for its budget.
     #[serde(default)]
     pub attempts_dropped: u64,
+    /// The indexes of the tasks, unless they count from 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub array: Option<String>,
+    /// The jobs that it waits for, or has waited for.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub dependencies: Vec<BatchDependency>,
+    /// The job, also further up the chain, whose end keeps it from starting. The answer to a write has only
+    /// a direct one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub blocked_by: Option<BatchDependency>,
+    /// It stops when so many tasks have failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_failures: Option<u32>,
+    /// The patterns of its results.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub results: Vec<String>,
 }
 
 /// A machine that a batch keeps away from.
@@ -281,7 +373,7 @@ pub struct FailedAttempt {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]
 pub struct BatchTask {
-    /// From 0.
+    /// From 0, or from the batch's `array`.
     pub index: u32,
     /// How far it has come.
     #[serde(deserialize_with = "tolerant::value")]
@@ -340,76 +432,4 @@ impl Task {
         ]
         .map(|(name, value)| (name, value.to_string()))
     }
-}
-
-/// A file for the working directory.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
-#[serde(remote = "Self", deny_unknown_fields)]
-pub struct InputFile {
-    /// Relative, without `.` and `..`.
-    #[schema(min_length = 1, max_length = 255)]
-    pub path: String,
-    /// Its bytes; Base64 in JSON.
-    #[serde(serialize_with = "to_base64", deserialize_with = "from_base64")]
-    #[schema(value_type = String, format = Byte)]
-    pub content: Vec<u8>,
-    /// Whether it gets the permission to execute.
-    #[serde(default)]
-    pub executable: bool,
-}
-
-object_only! { InputFile }
-
-impl InputFile {
-    /// A file that is not executable.
-    pub fn new(path: impl Into<String>, content: impl Into<Vec<u8>>) -> Self {
-        Self { path: path.into(), content: content.into(), executable: false }
-    }
-}
-
-fn to_base64<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.serialize_str(&BASE64_STANDARD.encode(bytes))
-}
-
-fn from_base64<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
-    let decoded = BASE64_STANDARD.decode(String::deserialize(deserializer)?);
-    decoded.map_err(|error| serde::de::Error::custom(format!("it is not Base64: {error}")))
-}
-
-/// Input files, with at most 1 MiB of content together.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-#[schema(example = json!({"files": [{"path": "hello.txt", "content": "aGVsbG8K"}]}))]
-pub(crate) struct InputFiles {
-    /// The files.
-    #[schema(min_items = 1, max_items = 1_000)]
-    pub(crate) files: Vec<InputFile>,
-}
-
-/// The answer to an upload.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub(crate) struct FilesUploaded {
-    /// Names the files in a batch or a request of this job. Equal files have the same id.
-    pub(crate) files_id: String,
-}
-
-/// The input files of an allocation. Unlike an upload, it may gain members.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub(crate) struct StoredFiles {
-    /// The files.
-    pub(crate) files: Vec<StoredFile>,
-}
-
-/// An uploaded file.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub(crate) struct StoredFile {
-    /// Relative to the working directory.
-    pub(crate) path: String,
-    /// Its bytes, in Base64.
-    #[serde(serialize_with = "to_base64", deserialize_with = "from_base64")]
-    #[schema(value_type = String, format = Byte)]
-    pub(crate) content: Vec<u8>,
-    /// Whether it gets the permission to execute.
-    pub(crate) executable: bool,
 }

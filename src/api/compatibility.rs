@@ -71,6 +71,8 @@ impl From<AllocationRequest> for SlotRequest {
             files_id: None,
             stop_grace: None,
             signal: None,
+            dir_id: None,
+            chdir: None,
         }
     }
 }
@@ -230,6 +232,7 @@ impl From<RegisterTaskManager> for Registration {
             stop_graces: BTreeMap::new(),
             host: None,
             resumes: None,
+            launcher_rules: Default::default(),
             problem: None,
         }
     }

@@ -45,11 +45,11 @@ pub struct MissingSlots {
     /// The number of slots.
     pub slots: u32,
     /// `never_fits`, `no_capacity`, `queue_limit`, `queue_stopped`, `reserved`, `gang`, `preempting`,
-    /// `backoff`, `waiting_for_workers` or `ready`.
+    /// `backoff`, `waiting_for_workers`, `hold`, `dependency` or `ready`.
     pub cause: String,
     /// The cause in words, with amounts.
     pub detail: String,
-    /// The place among the waiting demand of the job's queue; 1 is the head.
+    /// The place among the waiting demand of the job's queue; 1 is the head, and 0 is not in the queue yet.
     pub position: u32,
     /// The TaskManagers by the reason for which they refuse.
     pub reasons: Vec<RefusalReasonCount>,

@@ -4,11 +4,81 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::ids::Name;
+use super::launch::Launch;
+use super::stop::{GRACE_VARIABLE, SIGNAL_VARIABLE};
+use super::units::DurationText;
+use super::work_files::{FILES_VARIABLE, RESERVED_PREFIX, WorkFiles};
 pub(crate) use crate::domain::limits::LABELS_MAX;
+pub(crate) use crate::domain::{LauncherRule, LauncherRules};
 
 pub(crate) const FLINK_VERSION_LABEL: &str = "flink.version";
 /// `true` on an agent whose launched work can open only the GPUs of its slot, and otherwise `false`.
 pub(crate) const GPUS_RESTRICTED_LABEL: &str = "gpu.restricted";
+
+/// The launcher that `--allow-commands` adds.
+pub(crate) const COMMAND_LAUNCHER: &str = "command";
+
+/// What every agent sets for a task.
+pub(crate) const AGENT_VARIABLES: [&str; 12] = [
+    "SLOTKEEPER_ALLOCATION_ID",
+    "SLOTKEEPER_JOB_ID",
+    "SLOTKEEPER_SLOT_INDEX",
+    "SLOTKEEPER_FENCING_TOKEN",
+    "SLOTKEEPER_PROFILE",
+    "SLOTKEEPER_TASK_MANAGER_ID",
+    "SLOTKEEPER_REASON",
+    "SLOTKEEPER_DEVICES",
+    "SLOTKEEPER_SCRATCH_DIR",
+    "SLOTKEEPER_TASK_INDEX",
+    "SLOTKEEPER_TASK_COUNT",
+    "SLOTKEEPER_ATTEMPT",
+];
+
+pub(crate) fn is_variable_name(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte))
+}
+
+impl LauncherRule {
+    pub(crate) fn allows(&self, name: &str) -> bool {
+        let matches = |pattern: &String| match pattern.strip_suffix('*') {
+            Some(prefix) => name.starts_with(prefix),
+            None => name == pattern,
+        };
+        if self.any_command {
+            return !name.starts_with(RESERVED_PREFIX);
+        }
+        is_variable_name(name) && self.env_allowed.iter().any(matches)
+    }
+
+    /// Why the launcher refuses `launch`. The leader tells a fault of the job by the first words.
+    pub(crate) fn refusal(&self, launch: &Launch) -> Option<String> {
+        let name = &launch.launcher;
+        let is_term = |variable: &&String| {
+            [GRACE_VARIABLE, SIGNAL_VARIABLE, FILES_VARIABLE].contains(&variable.as_str())
+        };
+        for variable in launch.env.keys().filter(|variable| !is_term(variable)) {
+            if self.env_reserved.contains(variable) {
+                return Some(format!("the variable `{variable}` is set by the agent"));
+            }
+            if !self.allows(variable) {
+                return Some(format!(
+                    "the variable `{variable}` is not in `env_allowed` of launcher `{name}`"
+                ));
+            }
+        }
+        let longest = DurationText { ms: self.stop_grace_max_ms };
+        let problem = if let Some(wanted) = launch.stop_grace().filter(|wanted| wanted.ms > longest.ms) {
+            format!("a `stop_grace` of {wanted} is above its `stop_grace_max` of {longest}")
+        } else if self.any_command && launch.args.first().is_none_or(String::is_empty) {
+            "the job names no command".to_owned()
+        } else if !self.takes_paths && WorkFiles::of(&launch.env).has_paths() {
+            "only one with `any_command` or `sh -c` takes `chdir`, `stdout` and `stderr`".to_owned()
+        } else {
+            return None;
+        };
+        Some(format!("launcher `{name}`: {problem}"))
+    }
+}
 
 /// What some queues may use.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
@@ -19,6 +89,28 @@ pub(crate) struct LauncherOffers {
     pub(crate) pools: u32,
     /// The Flink versions of those TaskManagers and pools.
     pub(crate) flink_versions: Vec<String>,
+    /// The launchers for a job that names none. It needs exactly one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub(crate) any_command: Vec<Name>,
+    /// Whether the fleet has its GPUs as an amount in profiles, and not as devices.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) counts_gpus: bool,
+}
+
+impl LauncherOffers {
+    /// The launcher of a job that names none.
+    pub(crate) fn command_launcher(&self) -> Result<Name, String> {
+        match self.any_command.as_slice() {
+            [only] => Ok(only.clone()),
+            [] => Err("no agent runs any command for this queue; start one with `--allow-commands`, or name a launcher"
+                .to_owned()),
+            several => {
+                let names: Vec<_> = several.iter().map(Name::as_str).collect();
+                Err(format!("several launchers run any command; name one of {}", names.join(", ")))
+            }
+        }
+    }
 }
 
 /// One launcher.

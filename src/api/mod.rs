@@ -9,6 +9,7 @@
 
 pub mod allocations;
 pub mod attempts;
+pub mod batch_controls;
 pub mod batches;
 pub mod cluster;
 mod compatibility;
@@ -20,6 +21,7 @@ pub mod events;
 pub mod explain;
 pub(crate) mod flink;
 pub mod headers;
+pub mod job_options;
 pub mod jobs;
 pub mod launch;
 pub(crate) mod launchers;
@@ -37,6 +39,7 @@ pub mod requirements;
 pub mod resources;
 pub mod settings;
 pub mod stop;
+pub mod store;
 mod stuck_slots;
 pub mod task_managers;
 pub mod tokens;
@@ -44,6 +47,7 @@ mod tolerant;
 pub mod units;
 pub mod usage;
 mod view;
+pub(crate) mod work_files;
 
 /// The id types that the API types use.
 pub use crate::domain::ids;

@@ -101,7 +101,7 @@ macro_rules! object_only {
         $crate::api::objects::object_only! { $($shape)* => std::convert::identity }
     };
     ($($shape:ty)* => $wrap:path) => {$(
-        impl<'de> super::objects::Members<'de> for $shape {
+        impl<'de> $crate::api::objects::Members<'de> for $shape {
             fn from_members<A: serde::de::MapAccess<'de>>(access: A) -> Result<Self, A::Error> {
                 // Calls the derived inherent function, not the trait method.
                 <$shape>::deserialize(serde::de::value::MapAccessDeserializer::new($wrap(access)))
@@ -110,7 +110,7 @@ macro_rules! object_only {
 
         impl<'de> serde::Deserialize<'de> for $shape {
             fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-                deserializer.deserialize_map(super::objects::MembersVisitor(std::marker::PhantomData))
+                deserializer.deserialize_map($crate::api::objects::MembersVisitor(std::marker::PhantomData))
             }
         }
 

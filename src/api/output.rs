@@ -11,6 +11,8 @@ use super::ids::{AllocationId, TaskManagerId};
 pub(crate) const LOG_PIECE_BYTES: u64 = 256 << 10;
 /// The most bytes of a file in one answer.
 pub(crate) const FILE_PIECE_BYTES: u64 = 512 << 10;
+/// The largest file that comes with its listing.
+pub(crate) const LISTED_CONTENT_BYTES: u64 = 64 << 10;
 pub(crate) const PROCESSES_PER_PAGE: usize = 1_000;
 /// So many of the longest names fit into the body of a request, also when JSON escapes each byte.
 pub(crate) const FILES_PER_PAGE: usize = 500;
@@ -59,6 +61,15 @@ pub struct Process {
     /// Whether some of its output could not be written, as on a full disk.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) output_lost: bool,
+    /// Whether the store has its output and its results.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) stored: bool,
+    /// Whether they wait on its machine for the store.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) store_pending: bool,
+    /// Why the store lacks a result, such as a pattern that matches no file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) result_problem: Option<String>,
 }
 
 /// The processes of a job, by fencing token.
@@ -80,6 +91,9 @@ pub struct Processes {
     /// Outside a batch: how many ended allocations of this page have no process on their agent.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) without_process: u64,
+    /// Whether the store may have further processes, and did not answer.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) store_unreachable: bool,
 }
 
 /// A piece of stdout or stderr. Offsets count from the start of the process, across rotation.
@@ -163,6 +177,14 @@ pub struct FileListing {
     /// The `cursor` of the next page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_cursor: Option<String>,
+    /// Whether it comes from the store, which has only the results and not the whole working directory.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) only_results: bool,
+    /// The bytes of a file of 1 byte to 64 KiB, as base64. They save a second request.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(serialize_with = "to_base64", deserialize_with = "from_base64")]
+    #[schema(value_type = String, format = Byte)]
+    pub(crate) content: Vec<u8>,
 }
 
 /// `output` with only the last state of each line. A progress bar starts each state with a carriage return.

@@ -95,6 +95,8 @@ impl DryRun {
             files_id: None,
             stop_grace: None,
             signal: None,
+            dir_id: None,
+            chdir: None,
         };
         (self.job_id, request)
     }

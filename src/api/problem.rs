@@ -158,6 +158,10 @@ problem_codes! {
     AgentUnreachable = "agent_unreachable", 409, true, "The agent that has the files does not answer";
     /// Logs or files went with their job, or for a limit of the agent.
     OutputRemoved = "output_removed", 410, false, "The output is no longer kept";
+    /// The request needs a store, and the leader has none.
+    NoStore = "no_store", 409, false, "The cluster has no store";
+    /// The store is slow, full or away.
+    StoreUnavailable = "store_unavailable", 409, true, "The store cannot be used now";
     /// More bytes than the limit.
     BodyTooLarge = "body_too_large", 413, false, "The request is too large";
     /// The idempotency key was used for a different request.

@@ -49,6 +49,13 @@ pub(crate) enum Topic {
         offset: u64,
         version: Option<u64>,
     },
+    /// Sends a signal to the first process of each of these.
+    Signal {
+        ids: Vec<AllocationId>,
+        name: String,
+    },
+    /// Counts the tasks of all jobs that the store does not have yet.
+    Unstored,
     /// A topic of a later release.
     #[serde(other)]
     Unknown,
@@ -86,6 +93,8 @@ pub(crate) enum Finding {
     /// The agent has removed the files for `ended_kept_size` or `min_free_disk`.
     OverBudget,
     Failed(String),
+    /// The processes that have got a signal, or that the store does not have.
+    Count(u32),
 }
 
 impl Finding {

@@ -40,7 +40,7 @@ fn cpu_schema() -> OneOfBuilder {
         .item(text.examples(["500m"]))
 }
 
-fn optional_cpu_schema() -> OneOfBuilder {
+pub(super) fn optional_cpu_schema() -> OneOfBuilder {
     cpu_schema().item(ObjectBuilder::new().schema_type(Type::Null))
 }
 

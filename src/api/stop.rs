@@ -34,19 +34,27 @@ impl StopSignal {
     pub fn parse(text: &str) -> Result<Self, String> {
         let (name, lead) =
             text.split_once('@').map_or((text, None), |(name, lead)| (name, Some(lead.trim())));
-        let name = name.trim().to_ascii_uppercase();
-        let name = name.strip_prefix("B:").unwrap_or(&name);
-        let name = name.strip_prefix("SIG").unwrap_or(name);
-        if !SIGNALS.contains(&name) || text.len() > SIGNAL_BYTES_MAX {
-            return Err(format!("the signal is one of {}, as in `USR1@90s`", SIGNALS.join(", ")));
-        }
+        let name = signal_name(name).ok().filter(|_| text.len() <= SIGNAL_BYTES_MAX);
+        let name =
+            name.ok_or_else(|| format!("the signal is one of {}, as in `USR1@90s`", SIGNALS.join(", ")))?;
         let lead = match lead.map(|lead| (lead, lead.parse::<u32>())) {
             None => LEAD_DEFAULT,
             Some((_, Ok(seconds))) => DurationText { ms: u64::from(seconds) * 1000 },
             Some((lead, Err(_))) => DurationText::parse(lead)?,
         };
-        Ok(Self { name: name.to_owned(), lead })
+        Ok(Self { name, lead })
     }
+}
+
+/// Reads `USR1`, `sigusr1` or `B:USR1`.
+pub(crate) fn signal_name(text: &str) -> Result<String, String> {
+    let name = text.trim().to_ascii_uppercase();
+    let name = name.strip_prefix("B:").unwrap_or(&name);
+    let name = name.strip_prefix("SIG").unwrap_or(name);
+    SIGNALS
+        .contains(&name)
+        .then(|| name.to_owned())
+        .ok_or_else(|| format!("it is one of {}", SIGNALS.join(", ")))
 }
 
 impl fmt::Display for StopSignal {

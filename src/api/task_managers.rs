@@ -83,6 +83,10 @@ pub struct Registration {
     /// The check that it fails; cut after 256 bytes. It gets no new slots until it registers without one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
+    /// What each launcher allows. The servers then refuse a batch that no agent could start.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schema(value_type = Object)]
+    pub(crate) launcher_rules: super::launchers::LauncherRules,
 }
 
 /// A new process takes over from earlier ones on the same machine. It keeps the named allocations, and

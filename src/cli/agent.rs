@@ -69,6 +69,9 @@ pub(super) struct AgentVerb {
     /// The ids of its devices of one kind, for example `gpu=0,1`; may be repeated
     #[arg(long = "device", env = "SLOTKEEPER_OFFERED_DEVICES", value_name = "KIND=ID,...", value_delimiter = ';', value_parser = devices::offered)]
     devices: Vec<devices::Offered>,
+    /// Add the launcher `command`, with which jobs run any command; without a profile, offer the whole machine
+    #[arg(long, env = "SLOTKEEPER_ALLOW_COMMANDS", value_parser = clap::builder::BoolishValueParser::new())]
+    allow_commands: bool,
     /// Command that starts the work of a slot; its exit status tells whether it did
     #[arg(long, env = "SLOTKEEPER_ON_START", value_name = "COMMAND")]
     on_start: Option<String>,
@@ -222,10 +225,19 @@ pub(super) fn read_file(path: &Path) -> Result<(AgentVerb, BTreeMap<Name, Launch
 /// What the agent registers, and how it launches processes. Blocks while the Flink plug-in is built.
 pub(super) fn offer(
     verb: &AgentVerb,
-    launchers: BTreeMap<Name, Launcher>,
+    mut launchers: BTreeMap<Name, Launcher>,
     context: &Context,
 ) -> Result<(RegisterTaskManager, Option<LaunchConfig>), Failure> {
     let mut registration = registration(verb)?;
+    if verb.allow_commands {
+        let (name, launcher) = super::launchers::for_any_command();
+        if launchers.contains_key(&name) {
+            return Err(Failure::usage(format!(
+                "`--allow-commands` defines the launcher `{name}`, and so does the file"
+            )));
+        }
+        launchers.insert(name, launcher);
+    }
     let mut launch = launch_config(verb, launchers, &registration.task_manager_id)?;
     if let Some((home, launch)) = verb.flink_home.as_deref().zip(launch.as_mut()) {
         // The id need not be a name that other machines can resolve.
@@ -378,12 +390,22 @@ fn registration(verb: &AgentVerb) -> Result<RegisterTaskManager, Failure> {
             return Err(Failure::usage(format!("`--label {key}` comes twice")));
         }
     }
+    let mut total = verb.total_profile.clone();
+    let mut slots = verb.slots.or(total.is_none().then_some(1));
+    // Slots without resources could not take a job with `--cpus` or `--mem`.
+    if verb.allow_commands && total.is_none() && verb.slot_profile.is_none() {
+        let machine = total_profile("auto").map_err(Failure::usage)?;
+        slots = verb
+            .slots
+            .or(u32::try_from(machine.cpu_cores.millis / 1000).ok().map(|cores| cores.clamp(1, 1024)));
+        total = Some(machine);
+    }
     Ok(RegisterTaskManager {
         address: verb.address.clone().unwrap_or_else(|| id.to_string()),
         task_manager_id: id,
         session_id: session.expect("hexadecimal digits are a valid name"),
-        slots: verb.slots.or(verb.total_profile.is_none().then_some(1)),
-        total_profile: verb.total_profile.clone(),
+        slots,
+        total_profile: total,
         slot_profile: verb.slot_profile.clone(),
         labels,
     })

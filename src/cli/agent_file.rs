@@ -41,6 +41,8 @@ struct LauncherKeys {
     #[serde(default)]
     command: Vec<String>,
     #[serde(default)]
+    any_command: bool,
+    #[serde(default)]
     flink: bool,
     queues: Option<Vec<crate::api::ids::QueueName>>,
     #[serde(default)]
@@ -165,6 +167,10 @@ fn flags_of(option: &Arg, value: &Value) -> Result<Vec<String>, String> {
         Value::Table(table) if is_profile => vec![pairs(table)?.join(",")],
         value => vec![text_of(value)?],
     };
+    if !option.get_action().takes_values() {
+        let is_set = value.as_bool().ok_or("it is `true` or `false`")?;
+        return Ok(Vec::from_iter(is_set.then(|| format!("--{}", option.get_long().unwrap_or_default()))));
+    }
     let alone = Arg::new("value").long("value").value_parser(option.get_value_parser().clone());
     let alone = alone.value_delimiter(option.get_value_delimiter()).ignore_case(true);
     let mut check = Command::new("agent").no_binary_name(true).arg(alone);
@@ -231,8 +237,12 @@ fn cause(error: &clap::Error) -> String {
 }
 
 fn launcher(mut keys: LauncherKeys) -> Result<Launcher, String> {
-    if keys.flink != keys.command.is_empty() {
-        return Err("it needs either a `command` or `flink = true`".to_owned());
+    if [!keys.command.is_empty(), keys.flink, keys.any_command].iter().filter(|is_set| **is_set).count() != 1
+    {
+        return Err("it needs either a `command` or `flink = true` or `any_command = true`".to_owned());
+    }
+    if keys.any_command && !keys.env_allowed.is_empty() {
+        return Err("`any_command` allows every variable, so it takes no `env_allowed`".to_owned());
     }
     if keys.queues.as_ref().is_some_and(Vec::is_empty) {
         return Err(NO_QUEUES.to_owned());
@@ -243,6 +253,7 @@ fn launcher(mut keys: LauncherKeys) -> Result<Launcher, String> {
     let mut launcher = Launcher::new(keys.command);
     (launcher.queues, launcher.token, launcher.is_flink) =
         (keys.queues.unwrap_or_default(), keys.token, keys.flink);
+    launcher.any_command = keys.any_command;
     launcher.env_allowed = keys.env_allowed;
     for (name, value) in keys.env {
         // As a number, 1.10 would become 1.1.

@@ -145,6 +145,8 @@ pub(super) async fn run(alloc: &Alloc, context: &Context) -> Result<(), Failure>
         files_id: None,
         stop_grace: None,
         signal: None,
+        dir_id: None,
+        chdir: None,
         on_disconnect: alloc.process.on_disconnect(),
         devices: alloc.process.devices()?,
     };

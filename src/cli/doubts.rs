@@ -11,8 +11,14 @@ const SCRIPT_EXTENSIONS: [&str; 4] = ["sh", "bash", "sbatch", "slurm"];
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 pub(super) fn warn(launch: &Launch, files: &[InputFile], printer: Printer) {
-    let of_files = files.iter().filter_map(|file| of_file(file, launch));
-    for doubt in of_command(launch).into_iter().chain(of_files) {
+    if let Some(doubt) = of_command(launch) {
+        printer.talk(&format!("warning: {}", printable(&doubt)));
+    }
+    warn_of_files(launch, files, printer);
+}
+
+pub(super) fn warn_of_files(launch: &Launch, files: &[InputFile], printer: Printer) {
+    for doubt in files.iter().filter_map(|file| of_file(file, launch)) {
         printer.talk(&format!("warning: {}", printable(&doubt)));
     }
 }

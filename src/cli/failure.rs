@@ -94,7 +94,8 @@ fn unavailable_hint(last: &TryFailure) -> &'static str {
 
 fn refused(problem: &Problem) -> Failure {
     // A server error is not a refusal: the outcome is unknown.
-    let exit = if problem.status >= 500 { Exit::Unavailable } else { Exit::Refused };
+    let is_outage = problem.status >= 500 || problem.code == ProblemCode::StoreUnavailable;
+    let exit = if is_outage { Exit::Unavailable } else { Exit::Refused };
     let mut causes = Vec::new();
     if let Some(field) = &problem.field {
         causes.push(format!("in `{field}` of the request"));

@@ -1,6 +1,5 @@
 //! Reads the files and directories that `--file` names.
 
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::os::unix::fs::PermissionsExt as _;
@@ -10,6 +9,7 @@ use indicatif::HumanBytes;
 
 use super::failure::Failure;
 use crate::api::batches::{INPUT_BYTES_MAX, INPUT_FILES_MAX, InputFile};
+use crate::client::dir::largest_part;
 
 /// Each appears under its last name. A directory that is named `.` gives its content.
 pub(super) fn read(paths: &[PathBuf]) -> Result<Vec<InputFile>, Failure> {
@@ -21,7 +21,7 @@ pub(super) fn read(paths: &[PathBuf]) -> Result<Vec<InputFile>, Failure> {
     Ok(files)
 }
 
-fn add(source: &Path, target: &Path, files: &mut Vec<InputFile>) -> Result<(), Failure> {
+pub(super) fn add(source: &Path, target: &Path, files: &mut Vec<InputFile>) -> Result<(), Failure> {
     let refused = |problem: &str| Failure::usage(format!("the input file `{}`: {problem}", source.display()));
     let unreadable = |error: io::Error| refused(&error.to_string());
     let metadata = fs::metadata(source).map_err(unreadable)?;
@@ -54,28 +54,17 @@ fn add(source: &Path, target: &Path, files: &mut Vec<InputFile>) -> Result<(), F
 /// Names the part that takes most, because the `last` file, which passes the limit, can be a small one.
 fn too_much(files: &[InputFile], last: &Path, last_bytes: u64) -> Failure {
     let read = files.iter().map(|file| (Path::new(&file.path), file.content.len() as u64));
-    let sizes: Vec<(&Path, u64)> = read.chain([(last, last_bytes)]).collect();
     let is_count = files.len() == INPUT_FILES_MAX;
-    let mut parts: BTreeMap<&Path, u64> = BTreeMap::new();
-    for (path, bytes) in &sizes {
-        for part in path.ancestors() {
-            *parts.entry(part).or_default() += if is_count { 1 } else { *bytes };
-        }
-    }
-    // The deepest part with more than half of all, or else the largest.
-    let total = parts.remove(Path::new("")).unwrap_or(0);
-    let rank =
-        |(part, amount): &(&Path, u64)| (if *amount > total / 2 { part.iter().count() } else { 0 }, *amount);
-    let (part, amount) = parts.into_iter().max_by_key(rank).unwrap_or((last, last_bytes));
+    let amounts =
+        read.chain([(last, last_bytes)]).map(|(path, bytes)| (path, if is_count { 1 } else { bytes }));
+    let (part, amount) = largest_part(amounts);
     let amount = if is_count { format!("{amount} files") } else { HumanBytes(amount).to_string() };
     let limit = format!("a job takes at most {INPUT_FILES_MAX} files, with 1 MiB together");
     Failure::usage(format!(
         "the input files are too large: {limit}, and `{}` has at least {amount}",
         part.display()
     ))
-    .with_hint(
-        "name only the files that the job needs, or put larger input on shared storage and pass its path",
-    )
+    .with_hint("`--dir` takes a larger folder, and leaves out `.git`; or put the input on shared storage")
 }
 
 #[cfg(test)]

@@ -16,9 +16,9 @@ use crate::api::units::DurationText;
 pub(super) struct LaunchOptions {
     /// Start a process in each slot with this launcher of the agent
     #[arg(long, value_name = "NAME", value_parser = Name::new)]
-    launcher: Option<Name>,
+    pub(super) launcher: Option<Name>,
     /// Set a variable that the launcher allows; may be repeated
-    #[arg(long, value_name = "NAME=VALUE", requires = "launcher", value_parser = variable)]
+    #[arg(long, value_name = "NAME=VALUE", value_parser = variable)]
     env: Vec<(String, String)>,
     /// Devices of each slot: whole ones as in `gpu=2`, or a share of one as in `gpu=0.5`; may be repeated
     #[arg(long = "device", alias = "devices", value_name = "KIND=AMOUNT", value_delimiter = ',', value_parser = devices::wanted)]
@@ -36,9 +36,9 @@ pub(super) struct LaunchOptions {
     /// End the allocation of a lost agent at once, although its work may run for `--keep-for`
     #[arg(long, requires = "keep_for")]
     replace: bool,
-    /// Arguments that are appended to the launcher's command
-    #[arg(last = true, value_name = "ARGS", requires = "launcher")]
-    args: Vec<String>,
+    /// Arguments that are appended to the launcher's command; with `any_command`, the command itself
+    #[arg(last = true, value_name = "ARGS")]
+    pub(super) args: Vec<String>,
 }
 
 /// How the processes of `submit` and `run` are told to stop.
@@ -64,13 +64,21 @@ impl LaunchOptions {
     }
 
     pub(super) fn launch(&self) -> Result<Option<Launch>, Failure> {
+        let env = self.env()?;
+        if self.launcher.is_none() && !(env.is_empty() && self.args.is_empty()) {
+            return Err(Failure::usage("`--env` and the arguments after `--` need `--launcher NAME`"));
+        }
+        Ok(self.launcher.clone().map(|launcher| Launch { launcher, args: self.args.clone(), env }))
+    }
+
+    pub(super) fn env(&self) -> Result<BTreeMap<String, String>, Failure> {
         let mut env = BTreeMap::new();
         for (name, value) in &self.env {
             if env.insert(name.clone(), value.clone()).is_some() {
                 return Err(Failure::usage(format!("`--env {name}` is given twice")));
             }
         }
-        Ok(self.launcher.clone().map(|launcher| Launch { launcher, args: self.args.clone(), env }))
+        Ok(env)
     }
 }
 

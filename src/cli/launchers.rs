@@ -8,7 +8,8 @@ use super::context::Context;
 use super::failure::Failure;
 use super::table::Table;
 use crate::agent::Launcher;
-use crate::api::ids::QueueName;
+use crate::api::ids::{Name, QueueName};
+use crate::api::launchers::COMMAND_LAUNCHER;
 
 /// List the launchers that your queues may use
 #[derive(Debug, clap::Args)]
@@ -27,6 +28,11 @@ pub(super) async fn run(verb: &ListLaunchers, context: &Context) -> Result<(), F
         table.render()
     });
     Ok(())
+}
+
+/// The launcher of `--allow-commands`.
+pub(super) fn for_any_command() -> (Name, Launcher) {
+    (Name::new(COMMAND_LAUNCHER).expect("the name is valid"), Launcher::for_any_command())
 }
 
 /// The queues that something is kept for, if there are any.

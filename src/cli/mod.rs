@@ -35,7 +35,9 @@ mod flink;
 #[cfg(fuzzing)]
 pub(crate) mod fuzzing;
 mod init_process;
+mod input_dir;
 mod input_files;
+mod job_options;
 mod jobs;
 mod launch_options;
 mod launchers;

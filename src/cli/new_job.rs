@@ -6,9 +6,10 @@ use super::failure::Failure;
 use crate::api::ProblemCode;
 use crate::api::ids::{JobId, JobMasterId, QueueName};
 use crate::api::jobs::{JobSpec, JobState};
+use crate::client::Client;
 
 /// What a job is created with.
-#[derive(Debug, Clone, clap::Args)]
+#[derive(Debug, Clone, Default, clap::Args)]
 pub(super) struct NewJob {
     /// Queue of the job [default: the only queue of a tenant, or else `default`]
     #[arg(long, value_name = "QUEUE")]
@@ -22,6 +23,39 @@ pub(super) struct NewJob {
 }
 
 impl NewJob {
+    /// The queue that the job has or is going to have, unless that is the caller's default.
+    pub(super) async fn queue_of(&self, id: Option<&JobId>, context: &Context) -> Option<QueueName> {
+        if self.queue.is_some() {
+            return self.queue.clone();
+        }
+        let job = match id {
+            Some(id) => {
+                context.client.job(id.as_str()).await.ok().filter(|job| job.state == JobState::Running)
+            }
+            None => None,
+        };
+        job.map(|job| job.queue)
+    }
+
+    /// Creates the job under the cluster's next number.
+    pub(super) async fn create_numbered(&self, context: &Context) -> Result<JobId, Failure> {
+        let id =
+            keyed_client("number", context).next_job_number().await.map_err(|error| match error.code() {
+                Some(ProblemCode::NotFound | ProblemCode::UpgradeNotFinalized) => {
+                    Failure::usage("the job needs an id, because only a cluster of release 0.4 gives numbers")
+                }
+                _ => error.into(),
+            })?;
+        // With a key, the job may be that of the first try.
+        if !self.create(&id, None, context).await? && context.idempotency_key.is_none() {
+            return Err(Failure::new(
+                Exit::Refused,
+                format!("another job has just taken the id {id}; try again"),
+            ));
+        }
+        Ok(id)
+    }
+
     /// Returns false if the job is running already. It then stays as it is.
     pub(super) async fn create(
         &self,
@@ -51,13 +85,6 @@ impl NewJob {
             Err(error) if error.code() != Some(ProblemCode::UnknownJob) => return Err(error.into()),
             _ => {}
         }
-        // The next request uses `--idempotency-key`, so derive a second key for creating the job.
-        let client = match &context.idempotency_key {
-            Some(key) => {
-                context.client.with_idempotency_key(&format!("{}-job", key.get(..120).unwrap_or(key)))
-            }
-            None => context.client.clone(),
-        };
         let job = JobSpec {
             queue: self.queue.clone(),
             priority: self.priority.unwrap_or(0),
@@ -65,7 +92,20 @@ impl NewJob {
             lease: None,
             name: self.name.clone().map(Some),
         };
-        client.put_job_view(id.as_str(), &job).await.map_err(Failure::of_what_stands)?;
+        keyed_client("job", context)
+            .put_job_view(id.as_str(), &job)
+            .await
+            .map_err(Failure::of_what_stands)?;
         Ok(true)
+    }
+}
+
+/// The last request uses `--idempotency-key`, so each earlier `step` gets a key that is derived from it.
+fn keyed_client(step: &str, context: &Context) -> Client {
+    match &context.idempotency_key {
+        Some(key) => {
+            context.client.with_idempotency_key(&format!("{}-{step}", key.get(..120).unwrap_or(key)))
+        }
+        None => context.client.clone(),
     }
 }

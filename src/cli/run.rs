@@ -1,7 +1,6 @@
 //! `slotkeeper run`: starts a process in each of some slots, waits, and exits with their status.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -10,6 +9,7 @@ use super::allocations::{end_reason, exit_text, reasons_text, stderr_text};
 use super::context::Context;
 use super::exit::{Exit, status_of_process};
 use super::failure::Failure;
+use super::job_options::{Command, JobOptions, LAUNCHER_HELP};
 use super::launch_options::{LaunchOptions, StopOptions};
 use super::new_job::NewJob;
 use super::values;
@@ -17,6 +17,7 @@ use crate::api::allocations::{Allocation, AllocationDetails, EndedAllocation, Re
 use crate::api::attempts::LEFT_PROCESSES;
 use crate::api::batches::InputFile;
 use crate::api::ids::{AllocationId, JobId};
+use crate::api::job_options::SlotTerms;
 use crate::api::reasons::RefusalReasonCount;
 use crate::api::resources::Profile;
 use crate::api::units::DurationText;
@@ -33,11 +34,12 @@ const POLL_PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// Run a process on the cluster, wait for it, and exit with its status
 #[derive(Debug, clap::Args)]
-#[command(mut_arg("launcher", |launcher| launcher.required(true)))]
+#[command(mut_arg("launcher", |launcher| launcher.help(LAUNCHER_HELP)))]
 pub(super) struct Run {
-    /// Job id; the job is created unless it is running
+    /// Job id; the job is created unless it is running [default: a job that ends with this command, and
+    /// `--follow`]
     #[arg(value_name = "JOB")]
-    job: JobId,
+    job: Option<JobId>,
     /// Number of slots, each with one process
     #[arg(long, default_value_t = 1, value_name = "COUNT", allow_negative_numbers = true, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     slots: u32,
@@ -50,14 +52,13 @@ pub(super) struct Run {
     /// Stop the other processes when one fails
     #[arg(long)]
     fail_fast: bool,
-    /// Put this file or directory into each working directory; may be repeated, up to 1 MiB together
-    #[arg(long = "file", value_name = "PATH")]
-    files: Vec<PathBuf>,
     #[command(flatten)]
     new_job: NewJob,
     /// Print the output of the processes while they run
     #[arg(long)]
     follow: bool,
+    #[command(flatten)]
+    options: JobOptions,
     #[command(flatten)]
     process: LaunchOptions,
     #[command(flatten)]
@@ -66,11 +67,14 @@ pub(super) struct Run {
     rules: Rules,
 }
 
-pub(super) async fn run(run: &Run, context: &Context) -> Result<ExitCode, Failure> {
-    if context.idempotency_key.is_some() {
-        return Err(Failure::usage("`run` sends several requests, so it takes no `--idempotency-key`"));
-    }
-    let files = super::input_files::read(&run.files)?;
+/// The request for slots, and the input files that it still lacks.
+async fn request(run: &Run, context: &Context) -> Result<(SlotRequest, Vec<InputFile>), Failure> {
+    let mut files = super::input_files::read(&run.options.files)?;
+    let command = Command {
+        launcher: run.process.launcher.clone(),
+        words: run.process.args.clone(),
+        env: run.process.env()?,
+    };
     let mut request = SlotRequest {
         ranks: true,
         slots: run.slots,
@@ -78,36 +82,78 @@ pub(super) async fn run(run: &Run, context: &Context) -> Result<ExitCode, Failur
         constraints: run.rules.constraints(),
         prefer: run.rules.preference()?,
         strategy: run.rules.strategy(),
-        launch: run.process.launch()?,
         exclusive: run.process.exclusive,
         max_duration: run.process.max_duration,
         on_disconnect: run.process.on_disconnect(),
         devices: run.process.devices()?,
         stop_grace: run.stop.stop_grace,
         signal: run.stop.signal.clone(),
+        chdir: run.options.chdir.clone(),
         ..SlotRequest::default()
     };
-    request.launch.iter().for_each(|launch| super::doubts::warn(launch, &files, context.printer));
-    run.new_job.create(&run.job, None, context).await?;
+    let needs_queue = command.launcher.is_none() || run.options.dir.is_some();
+    let queue = run.new_job.queue_of(run.job.as_ref().filter(|_| needs_queue), context).await;
+    let launch = command.launch(queue.as_ref(), context).await?;
+    let counts_gpus =
+        run.options.gpus.is_some() && context.client.launchers(queue.as_ref()).await?.counts_gpus;
+    let SlotRequest { profile, devices, max_duration, .. } = &mut request;
+    let added = run.options.slot().add_to(SlotTerms { profile, devices, max_duration }, counts_gpus);
+    added.map_err(|(option, problem)| Failure::usage(format!("`--{option}`: {problem}")))?;
+    super::doubts::warn(&launch, &files, context.printer);
+    if let Some(folder) = &run.options.dir {
+        request.dir_id =
+            super::input_dir::send(folder, (&launch, &mut files), queue.as_ref(), context).await?;
+    }
+    request.launch = Some(launch);
+    Ok((request, files))
+}
+
+pub(super) async fn run(run: &Run, context: &Context) -> Result<ExitCode, Failure> {
+    if context.idempotency_key.is_some() {
+        return Err(Failure::usage("`run` sends several requests, so it takes no `--idempotency-key`"));
+    }
+    let (request, files) = request(run, context).await?;
+    let Some(job) = &run.job else {
+        let job = run.new_job.create_numbered(context).await?;
+        let status = run_in(&job, run, (request, files), context).await;
+        // Nobody knows the number, so nobody would delete the job.
+        let _ = context.client.delete_job(job.as_str()).await;
+        return status;
+    };
+    run.new_job.create(job, None, context).await?;
+    run_in(job, run, (request, files), context).await
+}
+
+async fn run_in(
+    job: &JobId,
+    run: &Run,
+    (mut request, files): (SlotRequest, Vec<InputFile>),
+    context: &Context,
+) -> Result<ExitCode, Failure> {
     if !files.is_empty() {
-        request.files_id = Some(context.client.upload_inputs(run.job.as_str(), files.clone()).await?);
+        request.files_id = Some(context.client.upload_inputs(job.as_str(), files.clone()).await?);
     }
     let mut signals = StopSignals::listen()
         .map_err(|error| Failure::new(Exit::Unavailable, format!("signals cannot be received: {error}")))?;
     let mut signal = std::pin::pin!(futures::future::maybe_done(signals.next()));
     let is_stopped = || futures::FutureExt::now_or_never(signal.as_mut()).is_some();
     let granted = tokio::select! {
-        granted = allocate(run, request, context, is_stopped) => granted?,
-        never = keep_uploaded(&run.job, &files, &context.client), if !files.is_empty() => match never {},
+        granted = allocate(job, run, request, context, is_stopped) => granted?,
+        never = keep_uploaded(job, &files, &context.client), if !files.is_empty() => match never {},
     };
     let ids: Vec<AllocationId> = granted.iter().map(|allocation| allocation.allocation_id).collect();
     if !ids.is_empty() {
-        let ends = super::logs::beside(run.follow, &granted, context, wait_for_ends(run, &ids, context));
+        let ends = super::logs::beside(
+            run.follow || run.job.is_none(),
+            &granted,
+            context,
+            wait_for_ends(job, run, &ids, context),
+        );
         tokio::select! {
             ended = ends => return Ok(finish(&ended?, context)),
             () = signal.as_mut() => {}
         }
-        context.client.release(run.job.as_str(), &Release { allocation_ids: ids }).await?;
+        context.client.release(job.as_str(), &Release { allocation_ids: ids }).await?;
         context.printer.talk("interrupted: the slots are released, and the agents stop the processes");
     }
     let number = match signal.take_output() {
@@ -137,6 +183,7 @@ fn drop_new_member(request: &mut SlotRequest, problem: &Problem) -> bool {
 
 /// Gets all slots, or none if `is_stopped` says so first.
 async fn allocate(
+    job: &JobId,
     run: &Run,
     mut request: SlotRequest,
     context: &Context,
@@ -146,7 +193,7 @@ async fn allocate(
     let mut client = context.client.clone();
     while !is_stopped() {
         let asked = Instant::now();
-        let problem = match client.request_slots(run.job.as_str(), &request).await {
+        let problem = match client.request_slots(job.as_str(), &request).await {
             Ok(granted) => {
                 for slot in &granted.allocations {
                     context
@@ -218,6 +265,7 @@ async fn may_have_pools(context: &Context) -> bool {
 
 /// Waits until all of `ids` have ended, also across an outage of the cluster.
 async fn wait_for_ends(
+    job: &JobId,
     run: &Run,
     ids: &[AllocationId],
     context: &Context,
@@ -229,13 +277,10 @@ async fn wait_for_ends(
         pause = (pause + pause / 2).min(POLL_PAUSE_MAX);
         if run.fail_fast && !has_released && ended.iter().any(|end| status(end) != 0) {
             // After an error the next turn tries again.
-            has_released = context
-                .client
-                .release(run.job.as_str(), &Release { allocation_ids: open.clone() })
-                .await
-                .is_ok();
+            has_released =
+                context.client.release(job.as_str(), &Release { allocation_ids: open.clone() }).await.is_ok();
         }
-        match newly_ended(&run.job, &open, &context.client).await.map_err(Failure::from) {
+        match newly_ended(job, &open, &context.client).await.map_err(Failure::from) {
             Ok(found) => {
                 is_outage = false;
                 open.retain(|id| found.iter().all(|end| end.allocation_id != *id));

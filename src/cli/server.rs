@@ -16,7 +16,7 @@ use crate::api::ids::Name;
 use crate::server::Extensions;
 use crate::server::dev::control::{self, Request};
 use crate::server::dev::{self, DevCluster, DevOptions};
-use crate::server::{self, SecurityOptions, ServerError, ServerOptions};
+use crate::server::{self, SecurityOptions, ServerError, ServerOptions, StoreOptions};
 
 /// `slotkeeper dev`: starts a cluster, or controls one that runs.
 #[derive(Debug, clap::Args)]
@@ -32,6 +32,11 @@ pub(super) struct DevVerb {
     /// Add a launcher, as in `'sh=sh -c'`; may be repeated. Every user of this machine can then run it as you
     #[arg(long = "launcher", value_name = "NAME=COMMAND", value_parser = launcher)]
     launchers: Vec<(Name, Launcher)>,
+    /// Let jobs run any command. Every user of this machine can then run commands as you
+    #[arg(long)]
+    allow_commands: bool,
+    #[command(flatten)]
+    store: StoreOptions,
 }
 
 /// The command is split at spaces. A name alone is also the command.
@@ -72,6 +77,8 @@ pub(super) struct ServerVerb {
     options: ServerOptions,
     #[command(flatten)]
     security: SecurityOptions,
+    #[command(flatten)]
+    store: StoreOptions,
     /// Start at new addresses; if other servers have moved too, --initial-cluster lists all new peer
     /// addresses
     #[arg(long, env = "SLOTKEEPER_MOVED")]
@@ -87,6 +94,7 @@ pub(super) enum Config {
 /// Runs one server.
 pub(super) fn run_server(verb: ServerVerb, mut extensions: Extensions, printer: &Printer) -> ExitCode {
     (extensions.security, extensions.has_moved) = (verb.security, verb.moved);
+    extensions.store = verb.store;
     ended(server::run_with(verb.options, extensions), printer)
 }
 
@@ -96,6 +104,7 @@ pub(super) fn check_config(
     printer: Printer,
 ) -> Result<(), Failure> {
     extensions.security = verb.security;
+    extensions.store = verb.store;
     let effective = server::effective::configuration(verb.options, extensions)
         .map_err(|error| Failure::usage(error.to_string()))?;
     printer.data(&effective, |effective| {
@@ -108,7 +117,9 @@ pub(super) fn check_config(
 }
 
 /// Runs a development cluster.
-pub(super) fn run_dev(verb: DevVerb, extensions: Extensions, printer: &Printer) -> ExitCode {
+pub(super) fn run_dev(mut verb: DevVerb, mut extensions: Extensions, printer: &Printer) -> ExitCode {
+    extensions.store = verb.store;
+    verb.launchers.extend(verb.allow_commands.then(super::launchers::for_any_command));
     let flink_home = verb.flink_home.as_deref();
     let port = verb.options.port;
     let ready = |cluster: &DevCluster| {

@@ -3,14 +3,18 @@
 //! It reads the object, and reads it again after each event about it. The events start before the first read,
 //! so no change is missed.
 
+use std::time::Instant;
+
 use clap::ValueEnum;
 use serde_json::json;
 
 use super::context::Context;
 use super::exit::Exit;
 use super::failure::Failure;
+use super::jobs::selection::{self, Selection};
 use crate::api::ProblemCode;
 use crate::api::allocations::{AllocationDetails, AllocationState};
+use crate::api::batches::Batch;
 use crate::api::events::Event;
 use crate::api::jobs::JobState;
 use crate::api::units::DurationText;
@@ -19,11 +23,10 @@ use crate::client::{Client, ClientError, EventFilter};
 /// What to wait for.
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Wait {
-    /// Wait for a job
+    /// Wait for jobs; status 0 only if all meet the condition
     Job {
-        /// Job id
-        #[arg(value_name = "JOB")]
-        id: String,
+        #[command(flatten)]
+        jobs: Selection,
         /// Condition to wait for [default: completed for a batch, otherwise satisfied]
         #[arg(long = "for", value_name = "CONDITION")]
         condition: Option<JobCondition>,
@@ -47,6 +50,13 @@ pub(super) enum Wait {
         #[arg(long = "for", value_name = "CONDITION", default_value = "active")]
         condition: TaskManagerCondition,
     },
+}
+
+/// One object and its condition.
+enum Subject {
+    Job { id: String, condition: Option<JobCondition> },
+    Allocation { id: String, condition: AllocationCondition },
+    TaskManager { id: String, condition: TaskManagerCondition },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -100,26 +110,56 @@ impl Check {
     }
 }
 
+/// What is printed for a condition that is met.
+#[derive(serde::Serialize)]
+#[serde(untagged)]
+enum Met {
+    Batch(Box<Batch>),
+    Other(serde_json::Value),
+}
+
 pub(super) async fn run(wait: &Wait, context: &Context) -> Result<(), Failure> {
-    if let Wait::Job { id, condition: Some(JobCondition::Completed) } = wait {
-        return super::batch::wait::run(id, context).await;
-    }
-    let wait = match wait {
-        Wait::Allocation { id, condition } => &Wait::Allocation {
+    let began = Instant::now();
+    let subject = match wait {
+        Wait::Job { jobs, condition } => {
+            let wait = async |id: &str| {
+                let subject = Subject::Job { id: id.to_owned(), condition: *condition };
+                until_met(&subject, (began, jobs.only().is_some()), context).await
+            };
+            return selection::for_each(jobs, &jobs.ids(context).await?, context, wait).await;
+        }
+        Wait::Allocation { id, condition } => Subject::Allocation {
             id: super::prefix::allocation(id, None, context).await?.to_string(),
             condition: *condition,
         },
-        other => other,
+        Wait::TaskManager { id, condition } => Subject::TaskManager { id: id.clone(), condition: *condition },
     };
+    let (met, sentence) = until_met(&subject, (began, true), context).await?;
+    context.printer.done(&met, &sentence);
+    Ok(())
+}
+
+/// `start` is when the command began, and whether it has only this subject.
+async fn until_met(
+    wait: &Subject,
+    start: (Instant, bool),
+    context: &Context,
+) -> Result<(Met, String), Failure> {
     let (subject, id, condition) = wait.words();
+    let of_batch = async || {
+        let (batch, sentence) = super::batch::wait::run(&id, start, context).await?;
+        Ok((Met::Batch(Box::new(batch)), sentence))
+    };
+    if matches!(wait, Subject::Job { condition: Some(JobCondition::Completed), .. }) {
+        return of_batch().await;
+    }
     let mut state = None;
     match tokio::time::timeout(context.deadline, follow(wait, &context.client, &mut state)).await {
-        Ok(Ok(Check::HasBatch)) => super::batch::wait::run(&id, context).await,
+        Ok(Ok(Check::HasBatch)) => of_batch().await,
         Ok(Ok(Check::Met)) => {
             let met =
                 json!({"id": id, "condition": condition, "revision": context.client.observed_revision()});
-            context.printer.done(&met, &format!("{subject} {id} is {condition}"));
-            Ok(())
+            Ok((Met::Other(met), format!("{subject} {id} is {condition}")))
         }
         Ok(Ok(Check::Impossible(reason) | Check::NotYet(reason))) => {
             Err(Failure::new(Exit::Refused, format!("{subject} {id} will not become {condition}: {reason}")))
@@ -140,7 +180,7 @@ pub(super) async fn run(wait: &Wait, context: &Context) -> Result<(), Failure> {
 }
 
 /// Returns once the condition is met or impossible. Keeps the last state that it read in `state`.
-async fn follow(wait: &Wait, client: &Client, state: &mut Option<String>) -> Result<Check, ClientError> {
+async fn follow(wait: &Subject, client: &Client, state: &mut Option<String>) -> Result<Check, ClientError> {
     'restart: loop {
         let mut read_through = client.overview().await?.revision.0;
         let mut events = client.events(wait.filter(read_through));
@@ -167,7 +207,7 @@ async fn follow(wait: &Wait, client: &Client, state: &mut Option<String>) -> Res
     }
 }
 
-impl Wait {
+impl Subject {
     /// The kind of object, its id and the condition.
     fn words(&self) -> (&'static str, String, String) {
         match self {

@@ -7,9 +7,12 @@ use super::error::ClientError;
 use super::request::{Method, Request, Target};
 use crate::api::Page;
 use crate::api::attempts::Attempt;
+use crate::api::batch_controls::{BatchPatch, JobNumber, Retry, SignalRequest, Signalled};
 use crate::api::batches::{
     Batch, BatchRequest, BatchStatus, BatchTask, FilesUploaded, InputFile, InputFiles, StoredFiles,
 };
+use crate::api::ids::JobId;
+use crate::api::relay::ANSWER_TIMEOUT;
 
 const POLL_PAUSE_MIN: Duration = Duration::from_millis(20);
 const POLL_PAUSE_MAX: Duration = Duration::from_millis(500);
@@ -43,7 +46,60 @@ impl Client {
         self.call(Request::new(Method::Delete, batch_of(job_id)?)).await
     }
 
-    /// Waits until the status of a batch is final, and passes each reading to `on_progress`.
+    /// Takes the next number as the id for a new job.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn next_job_number(&self) -> Result<JobId, ClientError> {
+        let number: JobNumber =
+            self.call(Request::new(Method::Post, Target::new(&["v1", "job-numbers"])?)).await?;
+        Ok(number.job_id)
+    }
+
+    /// Holds or resumes a batch, or changes how many of its tasks run at a time.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn patch_batch(&self, job_id: &str, patch: &BatchPatch) -> Result<Batch, ClientError> {
+        self.call(Request::new(Method::Patch, batch_of(job_id)?).with_body(patch)?).await
+    }
+
+    /// Runs one failed or cancelled task again, or all of them.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn retry_batch(&self, job_id: &str, task: Option<u32>) -> Result<Batch, ClientError> {
+        let target = Target::new(&["v1", "jobs", job_id, "batch", "retry"])?;
+        self.call(Request::new(Method::Post, target).with_body(&Retry { task })?).await
+    }
+
+    /// Stops one task. The others go on.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn cancel_task(&self, job_id: &str, task: u32) -> Result<Batch, ClientError> {
+        let target = Target::new(&["v1", "jobs", job_id, "batch", "tasks", &task.to_string()])?;
+        self.call(Request::new(Method::Delete, target)).await
+    }
+
+    /// Sends a signal such as `USR1` to the first process of one running task, or of all. After a change of
+    /// the leader, a process may get it twice.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn signal_job(
+        &self,
+        job_id: &str,
+        signal: &str,
+        task: Option<u32>,
+    ) -> Result<Signalled, ClientError> {
+        let request = Request::new(Method::Post, Target::new(&["v1", "jobs", job_id, "signal"])?);
+        let body = SignalRequest { signal: signal.to_owned(), task };
+        self.call(request.with_body(&body)?.unkeyed().waiting(ANSWER_TIMEOUT)).await
+    }
+
+    /// Waits until the status of a batch is final, or it is `blocked_by` another job. Passes each reading to
+    /// `on_progress`.
     ///
     /// # Errors
     /// See [`ClientError`]. After the first answer, the wait outlasts an outage.
@@ -55,7 +111,7 @@ impl Client {
         let (began, mut batch) = (self.now(), self.batch(job_id).await?);
         loop {
             on_progress(&batch);
-            if batch.progress.status.is_final() {
+            if batch.progress.status.is_final() || batch.blocked_by.is_some() {
                 return Ok(batch);
             }
             let waited = self.now().saturating_duration_since(began);

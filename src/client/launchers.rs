@@ -4,6 +4,7 @@ use super::call::Client;
 use super::error::ClientError;
 use super::request::{Method, Request, Target};
 use crate::api::ids::QueueName;
+use crate::api::launch::Launch;
 use crate::api::launchers::LauncherOffers;
 use crate::api::task_managers::TaskManagerChanged;
 use crate::api::tokens::CreateAllocationToken;
@@ -13,6 +14,19 @@ impl Client {
     pub(crate) async fn launchers(&self, queue: Option<&QueueName>) -> Result<LauncherOffers, ClientError> {
         let target = Target::new(&["v1", "launchers"])?.query_if("queue", queue.map(QueueName::as_str));
         self.call(Request::new(Method::Get, target)).await
+    }
+
+    /// A launch of these words, by the one launcher with `any_command` that `queue` may use.
+    ///
+    /// # Errors
+    /// See [`ClientError`]. Without such a launcher, or with several, it is `Unsendable`.
+    pub async fn command(
+        &self,
+        words: Vec<String>,
+        queue: Option<&QueueName>,
+    ) -> Result<Launch, ClientError> {
+        let launcher = self.launchers(queue).await?.command_launcher().map_err(ClientError::Unsendable)?;
+        Ok(Launch { launcher, args: words, env: Default::default() })
     }
 
     pub(crate) async fn create_allocation_token(

@@ -103,6 +103,7 @@ impl Client {
             all.unreachable.extend(page.unreachable);
             all.without_process += page.without_process;
             all.may_start |= page.may_start;
+            all.store_unreachable |= page.store_unreachable;
             all.complete_up_to = all.complete_up_to.min(page.complete_up_to);
             all.next_after = page.next_after.filter(|next| *next > after);
         }

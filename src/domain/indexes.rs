@@ -77,6 +77,10 @@ pub struct Indexes {
     pub(super) job_timers: BTreeSet<(LogicalTime, JobId)>,
     /// The bytes of the uploads, by leaf queue.
     pub(super) input_bytes: super::Holdings,
+    /// The number of jobs in each queue that have a shared upload.
+    pub(super) input_users: CowMap<super::FilesId, BTreeMap<QueueName, u32>>,
+    /// For each job, the batches that have not started and depend on it.
+    pub(super) dependents: CowMap<JobId, CowSet<JobId>>,
     /// The master addresses in use.
     pub(super) masters: CowSet<(super::Endpoint, AllocationId)>,
     /// The queues with a lending limit.
@@ -256,15 +260,46 @@ impl Indexes {
     /// Lists the batch and the uploads of a job.
     pub(super) fn add_work_of(&mut self, id: &JobId, job: &Job) {
         self.job_timers.extend(job.due_at().map(|at| (at, id.clone())));
-        if !job.uploads.is_empty() {
-            self.input_bytes.add(&job.queue, job.input_bytes());
+        for (files, upload) in &job.uploads {
+            if !upload.is_shared() || self.count_input_user(*files, &job.queue, true) == 1 {
+                self.input_bytes.add(&job.queue, upload.bytes);
+            }
+        }
+        for followed in job.batch.iter().flat_map(|batch| batch.followed_jobs()) {
+            let mut dependents = self.dependents.remove(followed).unwrap_or_default();
+            dependents.insert(id.clone());
+            self.dependents.insert(followed.clone(), dependents);
         }
     }
 
     pub(super) fn remove_work_of(&mut self, id: &JobId, job: &Job) {
-        let Some(at) = job.due_at() else { return };
-        self.job_timers.remove(&(at, id.clone()));
-        self.input_bytes.subtract(&job.queue, job.input_bytes());
+        if let Some(at) = job.due_at() {
+            self.job_timers.remove(&(at, id.clone()));
+        }
+        for (files, upload) in &job.uploads {
+            if !upload.is_shared() || self.count_input_user(*files, &job.queue, false) == 0 {
+                self.input_bytes.subtract(&job.queue, upload.bytes);
+            }
+        }
+        for followed in job.batch.iter().flat_map(|batch| batch.followed_jobs()) {
+            let mut dependents = self.dependents.remove(followed).unwrap_or_default();
+            dependents.remove(id);
+            if !dependents.is_empty() {
+                self.dependents.insert(followed.clone(), dependents);
+            }
+        }
+    }
+
+    /// Counts a job in or out, and returns how many of its queue then have these files.
+    fn count_input_user(&mut self, files: super::FilesId, queue: &QueueName, is_added: bool) -> u32 {
+        let mut queues = self.input_users.remove(&files).unwrap_or_default();
+        let before = queues.remove(queue).unwrap_or(0);
+        let users = if is_added { before + 1 } else { before.saturating_sub(1) };
+        queues.extend((users > 0).then(|| (queue.clone(), users)));
+        if !queues.is_empty() {
+            self.input_users.insert(files, queues);
+        }
+        users
     }
 
     /// Lists a job as it is.

@@ -238,7 +238,7 @@ const LATER_INVARIANTS: &[Invariant] = &[
     Invariant {
         number: 29,
         name: "tasks finish once",
-        description: "A task of a batch has at most one allocation, and none once its result is recorded; the members of a gang are of one attempt.",
+        description: "A task of a batch has at most one allocation, and none once it has succeeded. Only a retry opens a failed or cancelled task again. The members of a gang are of one attempt.",
         check: Check::Step(batches::tasks_finish_once),
     },
     Invariant {
@@ -250,7 +250,7 @@ const LATER_INVARIANTS: &[Invariant] = &[
     Invariant {
         number: 31,
         name: "details end with their subjects",
-        description: "Only a known job has an owner or a name. A TaskManager is unhealthy exactly while it fails a check or is quarantined for all work.",
+        description: "Only a known job has an owner, a name or input files. A TaskManager is unhealthy exactly while it fails a check or is quarantined for all work.",
         check: Check::State(extension::details_end_with_their_subjects),
     },
     Invariant {
@@ -258,6 +258,12 @@ const LATER_INVARIANTS: &[Invariant] = &[
         name: "records agree with their batches",
         description: "Only a batch has records of attempts, within the cluster's budget. A succeeded attempt has exited by itself with status 0, and its task never runs again.",
         check: Check::State(extension::records_agree_with_their_batches),
+    },
+    Invariant {
+        number: 33,
+        name: "batches wait for their conditions",
+        description: "A batch starts only after its dependencies hold, and asks for no slot before that or while it is on hold.",
+        check: Check::State(batches::batches_wait_for_their_conditions),
     },
 ];
 

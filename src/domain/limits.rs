@@ -98,6 +98,14 @@ pub(crate) const MOVES_PARALLEL_MAX: u32 = 1_000;
 
 /// Tasks of one batch. Beyond it: `invalid_request`.
 pub(crate) const TASKS_MAX: u32 = 100_000;
+/// The highest index of a task. Beyond it: `invalid_request`.
+pub(crate) const TASK_INDEX_MAX: u32 = 999_999_999;
+/// Ranges in the indexes of one batch. Beyond it: `invalid_request`.
+pub(crate) const ARRAY_RANGES_MAX: usize = 10_000;
+/// Jobs that one batch waits for. Beyond it: `invalid_request`.
+pub(crate) const DEPENDENCIES_MAX: usize = 1_000;
+/// Bytes of the names of variables in the rules of one agent's launchers. Beyond it: `invalid_request`.
+pub(crate) const LAUNCHER_RULES_BYTES_MAX: usize = 64 << 10;
 /// Retries of one task. Beyond it: `invalid_request`.
 pub(crate) const RETRIES_MAX: u32 = 1_000;
 /// Failed attempts that a batch keeps in detail. Beyond it the oldest is forgotten.
@@ -114,3 +122,5 @@ pub(crate) const UPLOADS_PER_JOB_MAX: usize = 1_000;
 pub(crate) const INPUT_BYTES_TOTAL_MAX: u64 = 256 << 20;
 /// How long an upload stays that no work needs, in milliseconds.
 pub(crate) const UPLOAD_RETENTION_MS: u64 = 600_000;
+/// How long a batch that has not succeeded keeps its upload for a retry, in milliseconds: 3 days.
+pub(crate) const RETRY_INPUTS_RETENTION_MS: u64 = 3 * 86_400_000;

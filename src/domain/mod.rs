@@ -65,6 +65,7 @@ pub use devices::{Device, DeviceDemand, DeviceRoom, DeviceShare};
 pub use event::Event;
 pub(crate) use extension::attempts::{AttemptOutcome, AttemptRecord, JobAttempts, ProcessExit};
 pub(crate) use extension::command::{ExtendedCommand, JobDetailsPatch};
+pub(crate) use extension::launchers::{LauncherRule, LauncherRules};
 pub(crate) use extension::machines::MachineHealth;
 pub(crate) use extension::record::{LogRecord, Operation, Round, Step};
 pub(crate) use extension::state::JobDetails;
@@ -87,6 +88,10 @@ pub use log::pool::{PoolCommand, PoolEvent, WorkerReport};
 pub(crate) use log::token::AllocationToken;
 pub use log::token::{TokenCommand, TokenEvent, TokenRejection};
 pub(crate) use model::attempt::{AttemptCause, ProcessEnd, StopNotice, StoppedBy, Verdict};
+pub(crate) use model::batch::array::TaskArray;
+pub(crate) use model::batch::controls::{
+    AwaitedEnd, BatchControl, BatchOptions, Dependency, DependencyState, KnownEnd,
+};
 pub(crate) use model::batch::{
     AttemptResult, BatchAction, BatchCommand, BatchJob, BatchPhase, BatchSpec, EndedAttempt,
 };
@@ -126,10 +131,13 @@ pub use self::{
 
 pub(crate) mod testing {
     pub use super::extension::command::{ExtendedCommand, JobDetailsPatch};
+    pub use super::extension::launchers::LauncherRule;
     pub use super::extension::record::{LogRecord, Operation, Round, Step};
     pub use super::extension::state::JobDetails;
     pub use super::log::token::AllocationToken;
     pub use super::model::attempt::{ProcessEnd, StoppedBy};
+    pub use super::model::batch::array::TaskArray;
+    pub use super::model::batch::controls::{AwaitedEnd, BatchControl, BatchOptions, Dependency};
     pub use super::model::batch::{BatchAction, BatchCommand, BatchJob, BatchPhase, BatchSpec};
     pub use super::model::disconnect::{Lingering, OnDisconnect, Resumption, Stopping};
     pub use super::model::kept_for::KeptFor;

@@ -18,6 +18,7 @@ use super::middleware::refusal_throttle::RefusalThrottle;
 use super::options::HttpOptions;
 use super::relay::Relay;
 use super::response::error::Refusal;
+use super::store::StoreService;
 use crate::clock::Clock;
 use crate::consensus::SystemResolver;
 use crate::domain::{ClusterId, JobId, Outcome, Rejection, Reply, RequestKey, Revision, State, StrategyName};
@@ -40,6 +41,13 @@ pub struct Services {
     pub clock: Arc<dyn Clock>,
 }
 
+/// The two ways to the files of jobs. The autoscaler shares them.
+#[derive(Clone, Default)]
+pub(crate) struct JobFiles {
+    pub(crate) relay: Arc<Relay>,
+    pub(crate) store: Option<Arc<StoreService>>,
+}
+
 /// What every handler shares.
 #[derive(Clone)]
 pub struct App(Arc<Shared>);
@@ -55,7 +63,8 @@ pub struct Shared {
     /// One permit for each event stream that may be opened.
     pub(crate) event_streams: Arc<Semaphore>,
     pub(crate) shares: Shares,
-    pub(crate) relay: Relay,
+    pub(crate) relay: Arc<Relay>,
+    pub(crate) store: Option<Arc<StoreService>>,
     admission: Admission,
     throttle: RefusalThrottle,
     pub(crate) stopping: CancellationToken,
@@ -86,13 +95,14 @@ pub(crate) struct Written {
 impl App {
     /// Shares `services` under `options`; `stopping` is cancelled when the server stops.
     pub fn new(services: Services, options: HttpOptions, stopping: CancellationToken) -> Self {
-        Self::with_security(services, options, Arc::default(), stopping)
+        Self::with_security(services, options, Arc::default(), JobFiles::default(), stopping)
     }
 
     pub(crate) fn with_security(
         services: Services,
         options: HttpOptions,
         security: Arc<Security>,
+        JobFiles { relay, store }: JobFiles,
         stopping: CancellationToken,
     ) -> Self {
         let forwarder =
@@ -109,7 +119,8 @@ impl App {
             long_polls: LongPolls::default(),
             event_streams: Arc::new(Semaphore::new(STREAMS_MAX)),
             shares: Shares::default(),
-            relay: Relay::default(),
+            relay,
+            store,
             admission,
             throttle,
             stopping,

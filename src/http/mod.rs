@@ -22,6 +22,7 @@ mod response;
 mod router;
 mod routes;
 mod server;
+mod store;
 
 /// Synchronization primitives. `tests/concurrency` includes `server/close_signal.rs` and replaces these with
 /// its own scheduler's.
@@ -51,7 +52,10 @@ pub use server::listener::serve;
 pub use server::startup::serve_startup;
 pub(crate) use {
     access::{AuditLog, Security},
+    app::JobFiles,
+    relay::Relay,
     server::{listener::serve_with, startup::serve_startup_with},
+    store::StoreService,
 };
 
 // Names of the first release.

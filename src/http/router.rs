@@ -32,6 +32,8 @@ pub(crate) fn router(app: App) -> Router {
         .fold(handlers::ui::router(), |router, (pattern, handler)| router.route(pattern, handler))
         .fallback(not_found)
         .method_not_allowed_fallback(method_not_allowed)
+        // `dispatch` has read each body within its own limit.
+        .layer(axum::extract::DefaultBodyLimit::disable())
         .layer(from_fn_with_state((app.clone(), ROUTES.as_slice()), dispatch))
         .with_state(app)
 }

@@ -129,6 +129,7 @@ pub(crate) fn takes_parameters(method: &Method, path: &str) -> bool {
     match (resource, id, below) {
         (Some("task-managers"), Some(_), _) => is_delete,
         (Some("elections"), Some(_), Some("records")) => is_delete,
+        (Some("store"), Some(_), _) => true,
         (Some("queues"), Some(_), None) => !is_delete,
         (Some("jobs"), Some(_), None | Some("release")) => true,
         (Some("jobs"), Some(_), Some("allocations")) => is_delete,

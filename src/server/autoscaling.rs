@@ -12,6 +12,7 @@ use futures::future::join_all;
 use tokio::task::JoinSet;
 
 use super::extensions::Configured;
+use super::worker_results::WorkerResults;
 use crate::api::resources::Profile;
 use crate::api::tokens::Secret;
 use crate::autoscaler::{Action, Call, CallResult, Observed, Reconciler, Scaler};
@@ -21,7 +22,7 @@ use crate::domain::pool::Worker;
 use crate::domain::token::{Access, Token};
 use crate::domain::{Command, LogicalTime, Name, Offer, PoolCommand, TaskManagerId, WorkerReport};
 use crate::http::ClusterView;
-use crate::http::{AuthMode, Security};
+use crate::http::{AuthMode, JobFiles, Security};
 use crate::leader::{Intent, Leader, Submission};
 use crate::provider::{InstanceState, ProviderError, WorkerSpec};
 use crate::replica::Replica;
@@ -42,6 +43,7 @@ pub(super) struct Autoscaling {
     clock: Arc<dyn Clock>,
     security: Arc<Security>,
     providers: BTreeMap<Name, Configured>,
+    files: JobFiles,
 }
 
 impl Autoscaling {
@@ -50,15 +52,24 @@ impl Autoscaling {
         providers: BTreeMap<Name, Configured>,
         (leader, replica): (&Leader, &Replica),
         (cluster, clock, security): (Arc<dyn ClusterView>, Arc<dyn Clock>, Arc<Security>),
+        files: JobFiles,
     ) -> JoinSet<()> {
         leader.set_providers(providers.keys().cloned().collect());
         let local = providers.iter().filter(|(_, configured)| configured.provider.shares_machine());
         leader.set_local_providers(local.map(|(name, _)| name.clone()).collect());
         let mut task = JoinSet::new();
         task.spawn(
-            Self { leader: leader.clone(), replica: replica.clone(), cluster, clock, security, providers }
-                .run()
-                .boxed(),
+            Self {
+                leader: leader.clone(),
+                replica: replica.clone(),
+                cluster,
+                clock,
+                security,
+                providers,
+                files,
+            }
+            .run()
+            .boxed(),
         );
         task
     }
@@ -81,6 +92,7 @@ impl Autoscaling {
         }
         let (mut scaler, mut reconciler, mut calls) =
             (Scaler::default(), Reconciler::default(), JoinSet::new());
+        let mut results = WorkerResults::default();
         let began = self.clock.now();
         let now = || LogicalTime(u64::try_from((self.clock.now() - began).as_millis()).unwrap_or(u64::MAX));
         loop {
@@ -88,8 +100,17 @@ impl Autoscaling {
             if let Ok(outlook) = self.leader.outlook().await {
                 let deciding = self.clock.now();
                 let decided = tokio::task::spawn_blocking(move || (scaler.decide(&outlook), scaler)).await;
-                let Ok((commands, returned)) = decided else { return };
+                let Ok((mut commands, returned)) = decided else { return };
                 (scaler, cost) = (returned, self.clock.now() - deciding);
+                let level = self.replica.read().feature_level();
+                if self
+                    .files
+                    .store
+                    .as_ref()
+                    .is_some_and(|store| store.is_in_use(level, self.cluster.as_ref()))
+                {
+                    results.postpone(&mut commands, &self.replica.read(), &self.files.relay);
+                }
                 self.submit(commands).await;
             }
             while let Some(Ok((call, result))) = calls.try_join_next() {

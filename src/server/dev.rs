@@ -146,6 +146,7 @@ impl Dev {
         mut extensions: Extensions,
     ) -> Result<Self, ServerError> {
         let (data_dir, temporary) = folder(options)?;
+        extensions.store.store.get_or_insert_with(|| data_dir.join(crate::storage::STORE_FOLDER));
         let servers = dev_ports::addresses(&data_dir, SERVERS, options.port)?;
         // This may block for seconds, while nothing else runs yet.
         let flink = flink_home.map(|home| DevFlink::prepare(home, &data_dir, &servers)).transpose()?;

@@ -42,6 +42,9 @@ pub(crate) fn configuration(
         "connections_max": config.connections_max,
         "worker_threads": config.worker_threads,
         "stop_deadline": duration(config.stop_deadline),
+        "store": extensions.store.store,
+        "store_size": MemorySize { bytes: extensions.store.size_bytes() },
+        "store_retention": duration(extensions.store.retention()),
         "providers": Some(Vec::from_iter(extensions.providers.keys())).filter(|names| !names.is_empty()),
     });
     match config.start {

@@ -31,6 +31,7 @@ pub struct Extensions {
     /// Whether the server may run at other addresses than before.
     pub has_moved: bool,
     pub(super) providers: BTreeMap<Name, Configured>,
+    pub(crate) store: super::StoreOptions,
 }
 
 /// One `[providers.NAME]`.
@@ -59,9 +60,10 @@ impl Extensions {
         self.providers.insert(name, Configured { provider, servers: Vec::new() });
     }
 
-    /// Adds the providers and the security options of a server's configuration file.
+    /// Adds the providers, the store and the security options of a server's configuration file.
     pub(super) fn read_file(&mut self, path: Option<&Path>) -> Result<(), ConfigError> {
         self.security = self.security.clone().with_file(path)?;
+        self.store = self.store.clone().with_file(path)?;
         path.map_or(Ok(()), |path| self.read_providers(path))
     }
 

@@ -33,8 +33,10 @@ mod run;
 mod security;
 pub mod signals;
 mod space_watch;
+mod store;
 pub mod text_file;
 pub mod values;
+mod worker_results;
 
 pub use config::{ClusterStart, ConfigError, Endpoint, ServerConfig};
 pub use dev_ports::DevServer;
@@ -48,3 +50,4 @@ pub use security::SecurityOptions;
 // Names of the first release.
 #[doc(hidden)]
 pub use self::NodeDeps as NodeSeams;
+pub(crate) use store::StoreOptions;

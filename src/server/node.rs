@@ -32,7 +32,7 @@ use crate::http::Security;
 use crate::scheduler::Registry;
 
 use crate::consensus::{Bootstrap, Consensus, ConsensusOptions, PeerListener, Timing, Transport};
-use crate::http::{self, HttpOptions, Services};
+use crate::http::{self, HttpOptions, JobFiles, Services};
 use crate::leader::{ConsensusLog, Leader, LeaderDeps, LeaderOptions, LeaderTask, Log, LogMinter};
 use crate::replica::Replica;
 use crate::server::Extensions;
@@ -159,6 +159,7 @@ impl Node {
         let (replica, metrics, place) = (Replica::new(), Metrics::new(), config.replace.map(Place::of));
         let security = extensions.security.start(&config, &metrics, deps.clock.wall_ms())?;
         let credentials = extensions.security.credentials(&security)?;
+        let files = JobFiles { store: extensions.store.start(&config).await?, ..JobFiles::default() };
         let mut watching = JoinSet::new();
         watching.spawn(extensions.security.reload(security.clone()).boxed());
         let consensus_options = ConsensusOptions {
@@ -186,7 +187,7 @@ impl Node {
         let (cluster, looking) = ConsensusView::new(consensus.clone(), log, deps.clock.clone());
         watching.spawn(looking.boxed());
         let view = (cluster.clone() as Arc<dyn http::ClusterView>, deps.clock.clone(), security.clone());
-        let autoscaling = Autoscaling::start(extensions.providers, (&leader, &replica), view);
+        let autoscaling = Autoscaling::start(extensions.providers, (&leader, &replica), view, files.clone());
         watching.spawn(space_watch::run(data_dir.clone(), consensus.clone(), leader.clone()).boxed());
         if let Some(place) = place {
             let ids = (consensus.status().node_id, place);
@@ -197,7 +198,7 @@ impl Node {
         let services = Services { leader: leader.clone(), replica: replica.clone(), cluster, metrics, clock };
         let threads = deps.serving.clone().unwrap_or_else(Handle::current);
         let serving =
-            threads.spawn(http::serve_with(api, services, (http_options, security), stopping.clone()));
+            threads.spawn(http::serve_with(api, services, (http_options, security), files, stopping.clone()));
         let cut_off =
             CutOff { stopping: stopping.clone(), leader: leader.clone(), serving: serving.abort_handle() };
         tracing::info!(api = %api_addr, peer = %peer_addr, node = consensus.status().node_id, "this node serves");

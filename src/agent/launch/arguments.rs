@@ -21,7 +21,7 @@ pub(super) fn of(command: &[String], launch: &Launch) -> Vec<String> {
 }
 
 /// Whether `command` ends with a shell and its options, of which the last has `c`.
-fn awaits_script(command: &[String]) -> bool {
+pub(super) fn awaits_script(command: &[String]) -> bool {
     let is_shell = |word: &String| {
         Path::new(word).file_name().is_some_and(|name| SHELLS.iter().any(|shell| name == *shell))
     };

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use super::link::Supervision;
 use crate::api::ids::{Name, QueueName};
+use crate::api::launchers::{LauncherRule, is_variable_name};
 use crate::api::units::DurationText;
 
 /// The `PATH` of launched processes if the agent has none.
@@ -22,6 +23,8 @@ const PIDS_MAX: u32 = 1 << 22;
 pub struct Launcher {
     /// The program and its first arguments. A job's arguments are appended; no shell is involved.
     pub command: Vec<String>,
+    /// Whether a job's first argument is the program, in place of `command`. It also allows any variable.
+    pub any_command: bool,
     /// Only jobs of these queues and those below them may use it; empty is all.
     pub queues: Vec<QueueName>,
     /// Whether each process gets a tenant's token for its job's queue, in `SLOTKEEPER_TOKEN_FILE`.
@@ -51,6 +54,7 @@ impl Launcher {
     pub fn new(command: impl IntoIterator<Item = impl Into<String>>) -> Self {
         Self {
             command: command.into_iter().map(Into::into).collect(),
+            any_command: false,
             queues: Vec::new(),
             token: false,
             is_flink: false,
@@ -65,12 +69,17 @@ impl Launcher {
         }
     }
 
+    /// A launcher that runs the words of a job as they are, without a shell.
+    pub fn for_any_command() -> Self {
+        Self { any_command: true, ..Self::new(Vec::<String>::new()) }
+    }
+
     /// Whether the launcher is valid and its program exists.
     pub fn is_usable(&self) -> bool {
         self.check().is_ok()
     }
 
-    /// Checks the launcher and returns the absolute path of its program.
+    /// Checks the launcher and returns the absolute path of its program, which is empty with `any_command`.
     pub(super) fn check(&self) -> Result<PathBuf, String> {
         let is_pattern = |text: &str| text == "*" || is_variable_name(text.strip_suffix('*').unwrap_or(text));
         if let Some(pattern) = self.env_allowed.iter().find(|pattern| !is_pattern(pattern)) {
@@ -90,6 +99,13 @@ impl Launcher {
         if self.pids_max.is_some_and(|count| count.get() > PIDS_MAX) {
             return Err(format!("`pids_max` is at most {PIDS_MAX}"));
         }
+        if self.any_command {
+            return self
+                .command
+                .is_empty()
+                .then(PathBuf::new)
+                .ok_or("`any_command` excludes `command`".to_owned());
+        }
         let program = self.command.first().filter(|program| !program.is_empty());
         let program = program.ok_or("`command` is empty")?;
         let found = if program.contains('/') {
@@ -104,14 +120,15 @@ impl Launcher {
         })
     }
 
-    /// The grace of a process whose job asks for `wanted`.
-    pub(super) fn grace_for(&self, wanted: Option<DurationText>) -> Result<Duration, String> {
-        let Some(wanted) = wanted else { return Ok(self.stop_grace) };
-        let longest = DurationText::from(self.stop_grace_max.max(self.stop_grace));
-        if wanted.ms > longest.ms {
-            return Err(format!("a `stop_grace` of {wanted} is above its `stop_grace_max` of {longest}"));
+    pub(super) fn rule(&self) -> LauncherRule {
+        LauncherRule {
+            any_command: self.any_command,
+            // Otherwise a job could write any file of the launcher's user, or choose what a relative path runs.
+            takes_paths: self.any_command || super::arguments::awaits_script(&self.command),
+            env_allowed: self.env_allowed.clone(),
+            env_reserved: self.env_files.keys().cloned().collect(),
+            stop_grace_max_ms: DurationText::from(self.stop_grace_max.max(self.stop_grace)).ms,
         }
-        Ok(Duration::from_millis(wanted.ms))
     }
 
     /// The `PATH` of this launcher's processes.
@@ -119,18 +136,6 @@ impl Launcher {
         let given = self.env.get("PATH").cloned().or_else(|| std::env::var("PATH").ok());
         given.unwrap_or_else(|| DEFAULT_PATH.to_owned())
     }
-
-    pub(super) fn allows(&self, name: &str) -> bool {
-        let matches = |pattern: &String| match pattern.strip_suffix('*') {
-            Some(prefix) => name.starts_with(prefix),
-            None => name == pattern,
-        };
-        is_variable_name(name) && self.env_allowed.iter().any(matches)
-    }
-}
-
-fn is_variable_name(text: &str) -> bool {
-    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte))
 }
 
 fn is_executable(path: &Path) -> bool {
@@ -229,11 +234,11 @@ mod tests {
     #[test]
     fn a_job_may_set_only_the_named_variables_and_prefixes() {
         let mut launcher = Launcher::new(["true"]);
-        assert!(!launcher.allows("APP_MODE"));
+        assert!(!launcher.rule().allows("APP_MODE"));
         launcher.env_allowed = vec!["APP_*".to_owned(), "TZ".to_owned()];
-        assert!(launcher.allows("APP_MODE") && launcher.allows("TZ"));
+        assert!(launcher.rule().allows("APP_MODE") && launcher.rule().allows("TZ"));
         for name in ["TZDIR", "app_mode", "MY_APP_MODE", "APP_A=B", ""] {
-            assert!(!launcher.allows(name), "{name}");
+            assert!(!launcher.rule().allows(name), "{name}");
         }
     }
 

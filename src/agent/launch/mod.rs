@@ -1,6 +1,7 @@
 //! Launchers: the agent has a supervisor run the process that an allocation names.
 //!
-//! `config` says what may run. `link` connects to a `supervisor` by the `protocol`, and `table` follows its
+//! `config` says what may run, and `plan` how. `inputs` and `dir_cache` fetch its files.
+//! `link` connects to a `supervisor` by the `protocol`, and `table` follows its
 //! processes. `tree` finds their descendants, `cgroup` limits them, and `meter` reads what they use.
 //! `work_dir` and `log_files` have the files, which `results` serves and removes. `adoption` takes over from
 //! an earlier agent. `user` runs work as another user, and `secrets` reads its `env_files`.
@@ -11,6 +12,7 @@ mod adoption;
 mod arguments;
 mod cgroup;
 mod config;
+mod dir_cache;
 #[cfg(fuzzing)]
 pub(crate) mod fuzzing;
 mod gpus;
@@ -19,6 +21,7 @@ mod inputs;
 mod link;
 mod log_files;
 mod meter;
+mod plan;
 mod protocol;
 mod results;
 mod secrets;
@@ -35,7 +38,7 @@ use std::fs::File;
 use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use tokio::sync::{Notify, mpsc};
@@ -53,7 +56,7 @@ use self::link::Link;
 pub(crate) use self::link::{Supervision, prepare_cgroups, spawn_supervisor};
 pub(super) use self::meter::Meters;
 pub(super) use self::protocol::EndDetails;
-use self::protocol::{Plan, Request, boot_clock};
+use self::protocol::{JobPaths, Request, boot_clock};
 pub(super) use self::results::Results;
 pub(crate) use self::supervisor::Supervisor;
 use self::table::{Progress, Table};
@@ -63,14 +66,14 @@ use self::work_dir::{Sessions, WorkDir};
 use super::hooks::{HookFailure, Hooks};
 use super::message::Message;
 use super::work::{StopReason, Work};
-use crate::api::ids::{Name, TaskManagerSession};
+use crate::api::ids::{AllocationId, Name, TaskManagerSession};
 use crate::api::launch::Launch;
-use crate::api::stop::{GRACE_VARIABLE, SIGNAL_VARIABLE, StopNotice};
+use crate::api::launchers::LauncherRules;
+use crate::api::relay::Finding;
+use crate::api::stop::StopNotice;
 use crate::api::task_managers::RegisterTaskManager;
+use crate::api::work_files::WorkFiles;
 use crate::client::Client;
-
-/// The variable that names a directory which is removed when the process has ended.
-const SCRATCH: &str = "SLOTKEEPER_SCRATCH_DIR";
 
 /// Valid launchers, each with its program and its user as this machine knows them.
 pub(crate) struct Launchers(BTreeMap<Name, (Launcher, Resolved)>);
@@ -106,6 +109,7 @@ pub(super) struct Launches {
     table: Table,
     client: Client,
     inputs: inputs::Inputs,
+    dir_cache: dir_cache::DirCache,
     /// Held while a new supervisor starts.
     starting_supervisor: tokio::sync::Mutex<()>,
     /// Work that has ended here, and whose files stay until the cluster has ended it too.
@@ -143,6 +147,7 @@ impl Launches {
             client,
             hooks,
             results: Results::open(&config, &work_dir).map_err(unusable)?,
+            dir_cache: dir_cache::DirCache::open(work_dir.cache()),
             work_dir,
             failures: Arc::clone(&table.failures),
             table,
@@ -195,6 +200,19 @@ impl Launches {
         kept.map(|(name, (launcher, _))| (name.clone(), launcher.queues.clone())).collect()
     }
 
+    pub(super) fn launcher_rules(&self) -> LauncherRules {
+        locked(&self.launchers)
+            .0
+            .iter()
+            .map(|(name, (launcher, _))| (name.clone(), launcher.rule()))
+            .collect()
+    }
+
+    pub(super) fn signal(&self, ids: &[AllocationId], name: &str) -> Finding {
+        let count = self.table.signal(ids.iter().map(|id| id.0), name);
+        count.map_or_else(|| Finding::Failed(OLD_SUPERVISOR.to_owned()), Finding::Count)
+    }
+
     /// Later starts use these launchers. Processes that run keep the settings of their start.
     pub(super) fn replace_launchers(&self, launchers: Launchers) {
         *locked(&self.launchers) = launchers;
@@ -210,6 +228,9 @@ impl Launches {
         let broken = |(name, launcher): &(Name, Launcher)| {
             Some(format!("launcher `{name}`: {}", launcher.check().err()?))
         };
+        if self.results.is_short_of_space() {
+            self.dir_cache.shrink_to(0);
+        }
         self.results.unfit_cause().or_else(|| launchers.iter().find_map(broken))
     }
 
@@ -251,84 +272,24 @@ impl Launches {
         }
     }
 
-    fn plan(&self, work: &Work, launch: &Launch) -> Result<Plan, String> {
-        let (name, launchers) = (&launch.launcher, locked(&self.launchers));
-        let (launcher, Resolved { program, user, account }) =
-            launchers.0.get(name).ok_or_else(|| format!("this TaskManager has no launcher `{name}`"))?;
-        let dir = self.work_dir.of(work.allocation_id);
-        let text = |path: PathBuf| {
-            path.into_os_string()
-                .into_string()
-                .map_err(|_| "the work directory's path is not UTF-8".to_owned())
-        };
-        let mut own = work.variables(&self.task_manager_id, "granted");
-        own.extend([(SCRATCH, text(dir.scratch())?), (tree::MARKER, text(dir.0)?)]);
-        let time_left = work.time_left(SystemTime::now());
-        let deadline = time_left.and_then(|left| SystemTime::UNIX_EPOCH.elapsed().ok()?.checked_add(left));
-        own.extend(deadline.map(|deadline| ("SLOTKEEPER_DEADLINE", deadline.as_secs().to_string())));
-        // The leader tells a fault of the job by the first words of these messages.
-        for (variable, value) in &launch.env {
-            // The servers repeat the variables of a task here.
-            let is_repeated = own.iter().any(|own| (own.0, &own.1) == (variable, value));
-            if is_repeated || [GRACE_VARIABLE, SIGNAL_VARIABLE].contains(&variable.as_str()) {
-                continue;
-            }
-            if own.iter().any(|(own, _)| own == variable) || launcher.env_files.contains_key(variable) {
-                return Err(format!("the variable `{variable}` is set by the agent"));
-            }
-            if !launcher.allows(variable) {
-                return Err(format!(
-                    "the variable `{variable}` is not in `env_allowed` of launcher `{name}`"
-                ));
-            }
-        }
-        let mut env = BTreeMap::from([("PATH".to_owned(), launcher.path())]);
-        env.extend(["USER", "LOGNAME"].map(|variable| (variable.to_owned(), account.name.clone())));
-        env.insert("HOME".to_owned(), text(self.work_dir.of(work.allocation_id).scratch())?);
-        env.extend(work.thread_count());
-        env.extend(work.rank_variables());
-        env.extend(work.device_order());
-        env.extend(launcher.env.clone().into_iter().chain(launch.env.clone()));
-        env.extend(secrets::read(&launcher.env_files)?);
-        env.extend(own.into_iter().map(|(name, value)| (name.to_owned(), value)));
-        let denied_devices = self.gpus.restrict(work, &mut env);
-
-        let has_own_home = [&launcher.env, &launch.env].iter().any(|given| given.contains_key("HOME"));
-        Ok(Plan {
-            id: work.allocation_id,
-            allocation: serde_json::Value::clone(&work.document),
-            program: program.clone(),
-            args: arguments::of(&launcher.command, launch),
-            env,
-            files: Vec::new(),
-            user: user.clone(),
-            has_secrets: !launcher.env_files.is_empty(),
-            pids_max: launcher.pids_max,
-            denied_devices,
-            profile: work.profile.clone(),
-            stop_grace: launcher
-                .grace_for(launch.stop_grace())
-                .map_err(|problem| format!("launcher `{name}`: {problem}"))?,
-            stop_first: launcher.stop_first,
-            signal: launch.stop_signal(),
-            time_left,
-            is_task: work.task().is_some(),
-            home: account.home.clone().filter(|_| !has_own_home),
-            keep_for: work.keep_for(),
-            output_file_bytes: self.config.output_file_bytes,
-            output_files_kept: self.config.output_files_kept,
-        })
-    }
-
     async fn launch(&self, work: &Work, launch: Launch) -> Result<(), HookFailure> {
         work.check_master_port().map_err(HookFailure)?;
         let mut plan = self.plan(work, &launch).map_err(HookFailure)?;
         plan.files
             .extend(self.inputs.of(work, &self.client, &self.task_manager_id).await.map_err(HookFailure)?);
+        // The cache keeps the chunks while this lives.
+        let mut chunks = None;
+        if let Some(dir) = WorkFiles::of(&launch.env).dir {
+            let fetched = self.dir_cache.fetch(work, dir.id, &self.client, &self.task_manager_id).await;
+            plan.dir_chunks = chunks.insert(fetched.map_err(HookFailure)?).paths();
+        }
         let plan = self.with_token(work, &launch.launcher, plan).await.map_err(HookFailure)?;
         self.ensure_supervisor()
             .await
             .map_err(|error| HookFailure(LaunchSetupError::Supervisor(error).to_string()))?;
+        if self.table.is_own_old() && (chunks.is_some() || plan.paths != JobPaths::default()) {
+            return Err(HookFailure(OLD_SUPERVISOR.to_owned()));
+        }
         let mut progress =
             self.table.start(plan).ok_or_else(|| HookFailure("the supervisor has ended".to_owned()))?;
         self.results.starting(work);
@@ -363,6 +324,7 @@ impl Drop for Launches {
 }
 
 const AGENT_ENDED: &str = "the agent has ended";
+const OLD_SUPERVISOR: &str = "the supervisor is older than 0.4.0";
 
 #[async_trait]
 impl Hooks for Launches {

@@ -47,6 +47,9 @@ pub(super) struct Hello {
     /// Whether it obeys `Plan::denied_devices`, or why not. `None` without cgroups, and from release 0.3.0.
     #[serde(default)]
     pub(super) denies_devices: Option<Result<(), String>>,
+    /// Whether it obeys `Request::Signal`, and the `dir_chunks` and `paths` of a plan. False in release 0.3.
+    #[serde(default)]
+    pub(super) takes_job_files: bool,
     #[serde(default)]
     pub(super) running: Vec<Running>,
 }
@@ -76,6 +79,11 @@ pub(super) enum Request {
         id: Uuid,
         notice: Option<StopNotice>,
     },
+    /// For the first process, from the job's owner.
+    Signal {
+        id: Uuid,
+        name: String,
+    },
 }
 
 /// Everything needed to run one process. It has no `Debug`, because it may hold secrets.
@@ -88,6 +96,11 @@ pub(super) struct Plan {
     pub(super) env: BTreeMap<String, String>,
     #[serde(default)]
     pub(super) files: Vec<StartFile>,
+    /// Together a tar stream, which is unpacked into the working directory.
+    #[serde(default)]
+    pub(super) dir_chunks: Vec<PathBuf>,
+    #[serde(default)]
+    pub(super) paths: JobPaths,
     #[serde(default)]
     pub(super) user: Option<User>,
     /// Whether `env` has values that must stay on this machine.
@@ -116,6 +129,15 @@ pub(super) struct Plan {
     pub(super) keep_for: Duration,
     pub(super) output_file_bytes: u64,
     pub(super) output_files_kept: usize,
+}
+
+/// The places that a job has named. They start at the working directory, and the work's user opens them.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct JobPaths {
+    pub(super) chdir: Option<PathBuf>,
+    pub(super) stdout: Option<PathBuf>,
+    pub(super) stderr: Option<PathBuf>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -1,6 +1,6 @@
 //! The agent's table of launched processes, kept current from the notices of their supervisors.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use super::link::{Connected, Link};
 use super::meter::Meters;
-use super::protocol::{End, EndDetails, Notice, Plan, Reader, Request, boot_clock};
+use super::protocol::{End, EndDetails, Hello, Notice, Plan, Reader, Request, boot_clock};
 use super::work_dir::WorkDir;
 use crate::agent::message::Message;
 use crate::agent::work::Work;
@@ -46,6 +46,8 @@ struct State {
     /// By a number that is never reused.
     links: BTreeMap<u64, Link>,
     last_link: u64,
+    /// The links to supervisors of release 0.3.
+    old_links: BTreeSet<u64>,
     /// The link that gets new processes.
     own: Option<u64>,
     processes: BTreeMap<Uuid, Process>,
@@ -74,17 +76,36 @@ impl Table {
     }
 
     /// Takes a new supervisor for all later starts.
-    pub(super) fn use_own(&self, Connected { link, notices, .. }: Connected) -> io::Result<()> {
+    pub(super) fn use_own(&self, Connected { link, hello, notices }: Connected) -> io::Result<()> {
         let mut state = self.state();
         if let Some(ends_at) = state.lease_ends_at.filter(|_| link.is_process) {
             link.send(Request::Lease(ends_at));
         }
-        state.own = Some(self.follow(&mut state, link, notices)?);
+        state.own = Some(self.follow(&mut state, link, &hello, notices)?);
         Ok(())
     }
 
     pub(super) fn has_own(&self) -> bool {
         self.state().own.is_some()
+    }
+
+    pub(super) fn is_own_old(&self) -> bool {
+        let state = self.state();
+        state.own.is_some_and(|own| state.old_links.contains(&own))
+    }
+
+    /// Returns how many of these processes run. `None` if a supervisor would ignore the signal.
+    pub(super) fn signal(&self, ids: impl Iterator<Item = Uuid>, name: &str) -> Option<u32> {
+        let state = self.state();
+        let mut count = Some(0);
+        for (id, process) in ids.filter_map(|id| Some((id, state.processes.get(&id)?))) {
+            let is_running = matches!(*process.progress.borrow(), Progress::Running);
+            if let Some(link) = state.links.get(&process.link).filter(|_| is_running) {
+                link.send(Request::Signal { id, name: name.to_owned() });
+                count = count.filter(|_| !state.old_links.contains(&process.link)).map(|count| count + 1);
+            }
+        }
+        count
     }
 
     /// Takes over the processes of an earlier agent's supervisor.
@@ -93,7 +114,7 @@ impl Table {
             return Ok(Vec::new());
         }
         let (mut state, mut adopted) = (self.state(), Vec::new());
-        let link = self.follow(&mut state, link, notices)?;
+        let link = self.follow(&mut state, link, &hello, notices)?;
         for running in hello.running {
             let work = Work::from(&serde_json::from_value(running.allocation)?);
             let (id, progress) = (work.allocation_id, watch::Sender::new(Progress::Running));
@@ -107,7 +128,7 @@ impl Table {
         Ok(adopted)
     }
 
-    fn follow(&self, state: &mut State, link: Link, mut notices: Reader) -> io::Result<u64> {
+    fn follow(&self, state: &mut State, link: Link, hello: &Hello, mut notices: Reader) -> io::Result<u64> {
         if state.is_closed {
             return Err(io::Error::other("the agent has ended"));
         }
@@ -120,6 +141,7 @@ impl Table {
             this.link_closed(number);
         })?;
         state.links.insert(number, link);
+        state.old_links.extend((!hello.takes_job_files).then_some(number));
         Ok(number)
     }
 

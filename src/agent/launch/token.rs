@@ -17,13 +17,15 @@ use crate::client::ClientError;
 const TOKEN_FILE: &str = "SLOTKEEPER_TOKEN_FILE";
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// An outage of the servers is no failed start. The agent drops this future when it stops the work.
-async fn until_answered<T, Call: Future<Output = Result<T, ClientError>>>(
+/// An outage of the servers or the store is no failed start. The agent drops this future when it stops the
+/// work.
+pub(super) async fn until_answered<T, Call: Future<Output = Result<T, ClientError>>>(
     call: impl Fn() -> Call,
 ) -> Result<T, ClientError> {
     loop {
         match call().await {
             Err(ClientError::Unavailable { .. } | ClientError::OutcomeUnknown { .. }) => {}
+            Err(error) if error.code() == Some(ProblemCode::StoreUnavailable) => {}
             answer => return answer,
         }
         tokio::time::sleep(RETRY_PAUSE).await;

@@ -5,6 +5,7 @@
 //! agent.json              the sessions under which agents have used this directory
 //! removed.jsonl           the tasks of batches whose directories were removed for lack of space
 //! probe                   exists for a moment, to see whether the directory can be written
+//! cache/ID                the chunks of the folders of `--dir`
 //! supervisors/NAME        the socket of each supervisor
 //! ALLOCATION/open         the allocation; renamed to `ended` once the cluster has ended it
 //! ALLOCATION/running      how to find its processes, while there are any
@@ -13,6 +14,7 @@
 //! ALLOCATION/stdout.log   and stderr.log, rotated to .1, .2, ...
 //! ALLOCATION/work/        the working directory
 //! ALLOCATION/too-large    says why `work` was removed
+//! ALLOCATION/stored       the store has its output and results; it names any result that is missing
 //! ALLOCATION/scratch/     removed when the processes have ended
 //! ```
 //!
@@ -178,6 +180,10 @@ impl WorkDir {
         self.0.join("removed.jsonl")
     }
 
+    pub(super) fn cache(&self) -> PathBuf {
+        self.0.join("cache")
+    }
+
     pub(super) fn sockets(&self) -> PathBuf {
         self.0.join("supervisors")
     }
@@ -223,6 +229,10 @@ impl AllocationDir {
         self.0.join("too-large")
     }
 
+    pub(super) fn stored(&self) -> PathBuf {
+        self.0.join("stored")
+    }
+
     pub(super) fn log(&self, stderr: bool) -> PathBuf {
         self.0.join(if stderr { "stderr.log" } else { "stdout.log" })
     }
@@ -253,7 +263,9 @@ impl AllocationDir {
             parts.map(|part| self.0.join(part)).chain([self.work(), self.scratch()]).collect();
         // Children first, because a directory is closed to this process afterwards.
         for path in paths.iter().rev() {
-            change_mode(path, |mode| mode & 0o700)?;
+            if !path.is_symlink() {
+                change_mode(path, |mode| mode & 0o700)?;
+            }
             std::os::unix::fs::lchown(path, Some(user.uid), Some(user.gid))?;
         }
         self.0.parent().map_or(Ok(()), |parent| WorkDir(parent.to_owned()).admit_users())?;

@@ -5,15 +5,17 @@ use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 
-use super::submit::Submission;
+use super::submit::{Submission, empty_request};
 use crate::api::allocations::Preference;
 use crate::api::batches::BatchRequest;
 use crate::api::constraints::Constraint;
-use crate::api::devices::DeviceRequest;
+use crate::api::devices::{DeviceAmount, DeviceRequest};
 use crate::api::ids::{JobId, Name, QueueName, StrategyName};
-use crate::api::launch::{Launch, OnDisconnect};
-use crate::api::units::DurationText;
+use crate::api::job_options::{Memory, TaskIndexes, TimeLimit};
+use crate::api::launch::OnDisconnect;
+use crate::api::units::{CpuCores, DurationText};
 use crate::cli::failure::Failure;
+use crate::cli::job_options::Command;
 use crate::cli::new_job::NewJob;
 use crate::cli::values::{TypedProfile, document};
 use crate::server::values;
@@ -27,7 +29,10 @@ struct File {
     queue: Option<QueueName>,
     priority: Option<i32>,
     files: Option<Vec<PathBuf>>,
-    launch: crate::api::Object<LaunchKeys>,
+    dir: Option<PathBuf>,
+    launch: Option<crate::api::Object<LaunchKeys>>,
+    command: Option<Vec<String>>,
+    env: Option<Variables>,
     #[serde(default = "crate::api::batches::one")]
     tasks: u32,
     parallel: Option<u32>,
@@ -46,6 +51,22 @@ struct File {
     on_disconnect: Option<OnDisconnect>,
     stop_grace: Option<DurationText>,
     signal: Option<crate::api::stop::StopSignal>,
+    cpus: Option<CpuCores>,
+    mem: Option<Memory>,
+    gpus: Option<DeviceAmount>,
+    time: Option<TimeLimit>,
+    array: Option<TaskIndexes>,
+    after: Option<Vec<JobId>>,
+    after_any: Option<Vec<JobId>>,
+    after_failure: Option<Vec<JobId>>,
+    #[serde(default)]
+    hold: bool,
+    max_failures: Option<u32>,
+    #[serde(alias = "result")]
+    results: Option<Vec<String>>,
+    chdir: Option<String>,
+    stdout: Option<String>,
+    stderr: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -79,10 +100,22 @@ pub(super) fn read(path: &Path) -> Result<Submission, Failure> {
     let folder = path.parent().unwrap_or(Path::new(""));
     let files = file.files.into_iter().flatten().map(|given| input_path(folder, given));
     let files = files.collect::<Result<_, _>>().map_err(|problem| source.invalid("files", &problem))?;
-    let LaunchKeys { launcher, args, env } = file.launch.0;
+    let dir = file.dir.map(|given| input_path(folder, given)).transpose();
+    let dir = dir.map_err(|problem| source.invalid("dir", &problem))?;
+    let command = match (file.launch, file.command, file.env) {
+        (Some(crate::api::Object(LaunchKeys { launcher, args, env })), None, None) => Command {
+            launcher: Some(launcher),
+            words: args.unwrap_or_default(),
+            env: env.unwrap_or_default().0,
+        },
+        (None, Some(words), env) => Command { launcher: None, words, env: env.unwrap_or_default().0 },
+        _ => {
+            return Err(
+                source.invalid("launch", "the file has either `launch`, or `command` and perhaps `env`")
+            );
+        }
+    };
     let request = BatchRequest {
-        files_id: None,
-        launch: Launch { launcher, args: args.unwrap_or_default(), env: env.unwrap_or_default().0 },
         tasks: file.tasks,
         parallel: file.parallel,
         retries: file.retries,
@@ -97,11 +130,28 @@ pub(super) fn read(path: &Path) -> Result<Submission, Failure> {
         on_disconnect: file.on_disconnect,
         stop_grace: file.stop_grace,
         signal: file.signal,
+        cpus: file.cpus,
+        mem: file.mem,
+        gpus: file.gpus,
+        time: file.time,
+        array: file.array,
+        hold: file.hold,
+        max_failures: file.max_failures,
+        chdir: file.chdir,
+        stdout: file.stdout,
+        stderr: file.stderr,
+        after: file.after.unwrap_or_default(),
+        after_any: file.after_any.unwrap_or_default(),
+        after_failure: file.after_failure.unwrap_or_default(),
+        results: file.results.unwrap_or_default(),
+        ..empty_request()
     };
     Ok(Submission {
         id: file.name,
         job: NewJob { queue: file.queue, priority: file.priority, name: None },
+        dir,
         files,
+        command,
         request,
         source,
     })

@@ -1,5 +1,6 @@
 //! The verbs for batches, and how a batch is shown.
 
+pub(super) mod controls;
 mod file;
 pub(super) mod submit;
 pub(super) mod tasks;
@@ -7,25 +8,10 @@ pub(super) mod wait;
 
 use super::allocations::{exit_text, stderr_text};
 use super::context::Context;
-use super::failure::Failure;
 use super::table::{Details, printable};
 use crate::api::batches::{Batch, BatchProgress, BatchStatus, FailedAttempt, UnreachableMachine};
 
 pub(super) const LEFT_BEHIND: &str = "left processes behind, which were killed; their output may be cut off";
-
-/// Stop the tasks of a batch, and keep the job with its output
-#[derive(Debug, clap::Args)]
-pub(super) struct Cancel {
-    /// Job id
-    #[arg(value_name = "JOB")]
-    id: String,
-}
-
-pub(super) async fn cancel(Cancel { id }: &Cancel, context: &Context) -> Result<(), Failure> {
-    let batch = context.client.cancel_batch(id).await?;
-    context.printer.done(&batch, &summary(&batch));
-    Ok(())
-}
 
 /// Such a batch waits for a machine that may come later. More often the launcher or the size is a mistake.
 async fn warn_if_never_fits(id: &str, context: &Context) {
@@ -51,7 +37,37 @@ fn summary(batch: &Batch) -> String {
         BatchStatus::Succeeded | BatchStatus::Failed => "has",
         _ => "is",
     };
-    format!("job {} {verb} {}: {}", batch.job_id, batch.progress.status.as_str(), counts(&batch.progress))
+    let wait = wait_text(batch).map(|wait| format!("; {wait}")).unwrap_or_default();
+    format!(
+        "job {} {verb} {}: {}{wait}",
+        batch.job_id,
+        batch.progress.status.as_str(),
+        counts(&batch.progress)
+    )
+}
+
+/// Why no task starts.
+fn wait_text(batch: &Batch) -> Option<String> {
+    let id = &batch.job_id;
+    if batch.progress.waits_for.as_deref()? == "hold" {
+        return Some(format!("it is on hold until `slotkeeper jobs resume {id}`"));
+    }
+    let mut unmet = batch.dependencies.iter().filter(|other| other.state != "met");
+    let first = batch.blocked_by.as_ref().or(unmet.clone().next())?.describe();
+    let more = unmet.nth(1).map(|_| format!(", and for {} more", unmet.count() + 1));
+    Some(format!("it waits for {first}{}", more.unwrap_or_default()))
+}
+
+/// Why it does not start unless somebody acts, or was cancelled for another job.
+fn blocked_text(batch: &Batch) -> Option<String> {
+    let other = batch.blocked_by.as_ref()?;
+    let (id, cause) = (&batch.job_id, other.describe());
+    Some(match other.state.as_str() {
+        "blocked" => {
+            format!("job {id} waits for {cause}; `slotkeeper jobs retry {}` runs that again", other.job_id)
+        }
+        _ => format!("job {id} is cancelled, because it is `{}` {cause}", other.condition),
+    })
 }
 
 /// One line, which ends with the last line of the process's standard error.
@@ -89,12 +105,24 @@ pub(super) fn dropped_text(batch: &Batch) -> Option<String> {
 pub(super) fn details(batch: &Batch) -> String {
     let details = Details::default()
         .with(if batch.gang { "gang" } else { "batch" }, counts(&batch.progress))
+        .with_some("array", batch.array.as_ref())
         .with("parallel", batch.parallel)
         .with("retries", batch.retries)
+        .with_some("max failures", batch.max_failures)
+        .with_some("results", Some(batch.results.join(" ")).filter(|all| !all.is_empty()))
+        .with_some("waiting", blocked_text(batch).or_else(|| wait_text(batch)))
         .with_some("ended at", batch.ended_at)
         .with_some("kept until", batch.expires_at)
         .with_some("warning", left_processes_text(batch))
         .with_some("note", dropped_text(batch));
+    let details = batch.dependencies.iter().fold(details, |details, other| {
+        let label = match other.condition.as_str() {
+            "after_any" => "after any",
+            "after_failure" => "after failure",
+            _ => "after",
+        };
+        details.with(label, other.describe())
+    });
     let details = batch
         .unreachable
         .iter()

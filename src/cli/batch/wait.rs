@@ -1,7 +1,7 @@
 //! `slotkeeper wait job` for a batch.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::{counts, failure_text, summary};
 use crate::api::batches::{Batch, BatchStatus};
@@ -13,11 +13,19 @@ use crate::cli::printer::progress_bar;
 
 const FAILURES_SHOWN: usize = 5;
 
-pub(in crate::cli) async fn run(id: &str, context: &Context) -> Result<(), Failure> {
-    if context.client.batch(id).await?.progress.status == BatchStatus::Waiting {
+/// Returns a batch that has succeeded, with its summary. With `is_alone`, programs also get any other.
+pub(in crate::cli) async fn run(
+    id: &str,
+    (began, is_alone): (Instant, bool),
+    context: &Context,
+) -> Result<(Batch, String), Failure> {
+    let first = context.client.batch(id).await?;
+    if first.progress.waits_for.as_deref() == Some("hold") {
+        context.printer.talk(&format!("note: {}", summary(&first)));
+    } else if first.progress.status == BatchStatus::Waiting {
         super::warn_if_never_fits(id, context).await;
     }
-    let (bar, mut last) = (progress_bar(), None);
+    let (bar, mut last) = (progress_bar(), summary(&first));
     let mut told = Vec::new();
     let mut avoided = BTreeSet::new();
     let ended = context.client.wait_for_batch(id, |batch| {
@@ -39,17 +47,19 @@ pub(in crate::cli) async fn run(id: &str, context: &Context) -> Result<(), Failu
         bar.set_length(batch.progress.tasks.into());
         bar.set_position((batch.progress.succeeded + batch.progress.failed).into());
         bar.set_message(counts(&batch.progress));
-        last = Some(summary(batch));
+        last = summary(batch);
     });
     let ended = match context.timeout {
-        None => Ok(ended.await),
-        Some(limit) => tokio::time::timeout(Duration::from_millis(limit.ms), ended).await.map_err(|_| limit),
+        Some(limit) if !first.progress.status.is_final() => {
+            let left = Duration::from_millis(limit.ms).saturating_sub(began.elapsed());
+            tokio::time::timeout(left, ended).await.map_err(|_| limit)
+        }
+        _ => Ok(ended.await),
     };
     bar.finish_and_clear();
-    let batch = ended.map_err(|limit| match last {
-        Some(last) => Failure::new(Exit::Refused, format!("after {limit}, {last}"))
-            .with_hint(format!("`slotkeeper jobs describe {id}` shows what runs and what waits")),
-        None => Failure::new(Exit::Unavailable, format!("no server answered within {limit}")),
+    let batch = ended.map_err(|limit| {
+        Failure::new(Exit::Refused, format!("after {limit}, {last}"))
+            .with_hint(format!("`slotkeeper jobs describe {id}` shows what runs and what waits"))
     })??;
     if let Some(text) = super::left_processes_text(&batch) {
         context.printer.talk(&format!("warning: {text}; see `slotkeeper jobs tasks {id}`"));
@@ -57,11 +67,17 @@ pub(in crate::cli) async fn run(id: &str, context: &Context) -> Result<(), Failu
     for gap in crate::cli::logs::gaps::of_results(&batch, context).await {
         context.printer.talk(&format!("warning: {gap}"));
     }
-    let has_succeeded = batch.progress.status == BatchStatus::Succeeded;
-    if has_succeeded || !context.printer.is_for_people() {
-        context.printer.done(&batch, &summary(&batch));
+    let sentence = summary(&batch);
+    if batch.progress.status == BatchStatus::Succeeded {
+        return Ok((batch, sentence));
     }
-    if has_succeeded { Ok(()) } else { Err(failure(&batch, context).await) }
+    if is_alone && !context.printer.is_for_people() {
+        context.printer.done(&batch, &sentence);
+    }
+    match super::blocked_text(&batch) {
+        Some(text) => Err(Failure::new(Exit::Refused, text)),
+        None => Err(failure(&batch, context).await),
+    }
 }
 
 async fn failure(batch: &Batch, context: &Context) -> Failure {
@@ -89,7 +105,12 @@ async fn failure(batch: &Batch, context: &Context) -> Failure {
     if !batch.gang && failed.len() > shown.len().max(1) {
         failure.causes.push(format!("and {} more tasks", failed.len() - shown.len().max(1)));
     }
+    if let Some(limit) =
+        batch.max_failures.filter(|limit| batch.progress.failed >= *limit && batch.progress.cancelled > 0)
+    {
+        failure.causes.push(format!("the other tasks were cancelled because of `--max-failures {limit}`"));
+    }
     let task = shown.iter().find(|ended| ended.cause != "start_failed").map(|ended| ended.task);
-    failure.hint = task.map(|task| format!("see `slotkeeper jobs tasks {id} --status failed` and `slotkeeper logs {id} --task {task} --stderr`"));
+    failure.hint = task.map(|task| format!("see `slotkeeper jobs tasks {id} --status failed` and `slotkeeper logs {id} --task {task} --stderr`; `slotkeeper jobs retry {id}` runs the failed tasks again"));
     failure
 }

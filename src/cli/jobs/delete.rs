@@ -1,15 +1,15 @@
 //! `slotkeeper jobs delete`.
 
+use super::selection::{self, Selection};
 use crate::api::ids::JobMasterId;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 
-/// End a job and release its slots
+/// End jobs and release their slots
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct Delete {
-    /// Job id
-    #[arg(value_name = "JOB")]
-    id: String,
+    #[command(flatten)]
+    jobs: Selection,
     /// Do nothing unless this is the job's current master
     #[arg(long, value_name = "ID")]
     job_master_id: Option<JobMasterId>,
@@ -17,15 +17,22 @@ pub(in crate::cli) struct Delete {
 
 pub(super) async fn run(delete: &Delete, context: &Context) -> Result<(), Failure> {
     let asks = !context.yes && std::io::IsTerminal::is_terminal(&std::io::stdin());
-    if asks && context.client.job(&delete.id).await.is_ok_and(|job| job.batch.is_some()) {
-        context.printer.talk(
-            "This also deletes the logs and results of its batch; `slotkeeper jobs cancel` keeps them.",
-        );
+    let ids = delete.jobs.ids(context).await?;
+    if asks && (ids.len() > 1 || context.client.job(&ids[0]).await.is_ok_and(|job| job.batch.is_some())) {
+        context
+            .printer
+            .talk("This also deletes the logs and results of a batch; `slotkeeper jobs cancel` keeps them.");
     }
-    context.confirm(&format!("End job `{}` and release all that it holds?", delete.id))?;
+    context.confirm(&format!(
+        "End {} and release all that {}?",
+        selection::named(&ids),
+        if ids.len() > 1 { "they hold" } else { "it holds" }
+    ))?;
     let master = delete.job_master_id.as_ref().map(JobMasterId::as_str);
-    let deleted = context.client.delete_job_as(&delete.id, master).await?;
-    let sentence = format!("job `{}` is ended (revision {})", deleted.job_id, deleted.revision);
-    context.printer.done(&deleted, &sentence);
-    Ok(())
+    let end = async |id: &str| {
+        let deleted = context.client.delete_job_as(id, master).await?;
+        let sentence = format!("job `{}` is ended (revision {})", deleted.job_id, deleted.revision);
+        Ok((deleted, sentence))
+    };
+    selection::for_each(&delete.jobs, &ids, context, end).await
 }

@@ -1,57 +1,25 @@
 //! `slotkeeper jobs list`.
 
+use super::selection::Filter;
 use super::state_text;
-use crate::api::batches::BatchStatus;
-use crate::api::jobs::{JobState, JobView};
+use crate::api::jobs::JobView;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 use crate::cli::table::Table;
 use crate::cli::watch::{self, WatchOption};
-use crate::client::JobFilter;
 
 /// List jobs
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct List {
-    /// Filter by queue
-    #[arg(long)]
-    queue: Option<String>,
-    /// Filter by state; a job with a batch is running until the batch ends, and finished afterwards
-    #[arg(long, value_enum)]
-    state: Option<State>,
+    #[command(flatten)]
+    filter: Filter,
     #[command(flatten)]
     watch: WatchOption,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-enum State {
-    Running,
-    Finished,
-    Waiting,
-    Succeeded,
-    Failed,
-    Cancelled,
-}
-
-impl State {
-    fn includes(self, job: &JobView) -> bool {
-        let status = match self {
-            Self::Running => return job.is_active(),
-            Self::Finished => return !job.is_active(),
-            Self::Waiting => BatchStatus::Waiting,
-            Self::Succeeded => BatchStatus::Succeeded,
-            Self::Failed => BatchStatus::Failed,
-            Self::Cancelled => BatchStatus::Cancelled,
-        };
-        job.batch.as_ref().is_some_and(|batch| batch.status == status)
-    }
-}
-
 pub(super) async fn run(list: &List, context: &Context) -> Result<(), Failure> {
     watch::show(context, list.watch, |context| async move {
-        let state = list.state.filter(|state| *state != State::Finished).map(|_| JobState::Running);
-        let filter = JobFilter { queue: list.queue.clone(), state, ..JobFilter::default() };
-        let mut jobs = context.client.all_job_views(filter).await?;
-        jobs.retain(|job| list.state.is_none_or(|state| state.includes(job)));
+        let jobs = list.filter.jobs(&context).await?;
         context.printer.list(&jobs, |jobs| table(jobs).render());
         Ok(())
     })

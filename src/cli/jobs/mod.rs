@@ -6,10 +6,12 @@ mod get;
 mod heartbeat;
 mod list;
 mod put;
+pub(super) mod selection;
 mod set;
 mod usage;
 
 use super::amounts::held;
+use super::batch::controls;
 use super::context::Context;
 use super::failure::Failure;
 use super::table::Details;
@@ -29,7 +31,15 @@ pub(super) enum Jobs {
     },
     Explain(explain::Explain),
     Tasks(super::batch::tasks::Tasks),
-    Cancel(super::batch::Cancel),
+    /// Stop the tasks of batches, and keep the jobs with their output
+    Cancel(controls::Tasks),
+    /// Run the failed and cancelled tasks of batches again
+    Retry(controls::Tasks),
+    /// Start no further task of batches; running ones go on
+    Hold(selection::Selection),
+    /// End the hold of batches
+    Resume(selection::Selection),
+    Signal(controls::Signal),
     Put(put::Put),
     Set(set::Set),
     Delete(delete::Delete),
@@ -43,7 +53,11 @@ pub(super) async fn run(verb: &Jobs, context: &Context) -> Result<(), Failure> {
         Jobs::Describe { id } => describe(super::prefix::job(id, context).await?, context).await,
         Jobs::Explain(explain) => explain::run(explain, context).await,
         Jobs::Tasks(tasks) => super::batch::tasks::run(tasks, context).await,
-        Jobs::Cancel(cancel) => super::batch::cancel(cancel, context).await,
+        Jobs::Cancel(tasks) => controls::cancel(tasks, context).await,
+        Jobs::Retry(tasks) => controls::retry(tasks, context).await,
+        Jobs::Hold(jobs) => controls::hold(jobs, true, context).await,
+        Jobs::Resume(jobs) => controls::hold(jobs, false, context).await,
+        Jobs::Signal(signal) => controls::signal(signal, context).await,
         Jobs::Put(put) => put::run(put, context).await,
         Jobs::Set(set) => set::run(set, context).await,
         Jobs::Delete(delete) => delete::run(delete, context).await,
@@ -65,7 +79,14 @@ async fn describe(id: String, context: &Context) -> Result<(), Failure> {
 
 fn state_text(job: &Job) -> &'static str {
     match (job.state, job.end_reason) {
-        (JobState::Running, _) => job.batch.as_ref().map_or("running", |batch| batch.status.as_str()),
+        (JobState::Running, _) => {
+            job.batch.as_ref().map_or("running", |batch| match batch.waits_for.as_deref() {
+                Some("hold") if batch.running > 0 => "running (hold)",
+                Some("hold") => "waiting (hold)",
+                Some(_) => "waiting (dependency)",
+                None => batch.status.as_str(),
+            })
+        }
         (JobState::Finished, None) => "finished",
         (JobState::Finished, Some(JobEndReason::Deleted)) => "finished (deleted)",
         (JobState::Finished, Some(JobEndReason::LeaseExpired)) => "finished (lease expired)",

@@ -1,6 +1,7 @@
 //! `slotkeeper jobs set`.
 
 use super::details;
+use crate::api::batch_controls::BatchPatch;
 use crate::api::ids::{JobMasterId, QueueName};
 use crate::api::jobs::PatchJob;
 use crate::api::units::DurationText;
@@ -20,6 +21,15 @@ pub(in crate::cli) struct Set {
     /// Higher goes first
     #[arg(long, group = "fields", allow_negative_numbers = true)]
     priority: Option<i32>,
+    /// The most tasks of its batch that run at a time; a lower number stops no task
+    #[arg(
+        long,
+        group = "fields",
+        value_name = "COUNT",
+        allow_negative_numbers = true,
+        conflicts_with = "if_job_master_id"
+    )]
+    parallel: Option<u32>,
     /// Make this the job's master
     #[arg(long, group = "fields", value_name = "ID")]
     job_master_id: Option<JobMasterId>,
@@ -60,7 +70,18 @@ pub(super) async fn run(set: &Set, context: &Context) -> Result<(), Failure> {
         name: if set.no_name { Some(None) } else { set.name.clone().map(Some) },
     };
     let fence = set.if_job_master_id.as_ref().map(JobMasterId::as_str);
-    let mut job = context.client.patch_job_view(&set.id, &patch, fence).await?;
+    let changes_job = patch != PatchJob::default();
+    if set.parallel.is_some() {
+        if changes_job && context.idempotency_key.is_some() {
+            return Err(Failure::usage("with `--idempotency-key`, `--parallel` needs a command of its own"));
+        }
+        context.client.patch_batch(&set.id, &BatchPatch { hold: None, parallel: set.parallel }).await?;
+    }
+    let mut job = if changes_job {
+        context.client.patch_job_view(&set.id, &patch, fence).await?
+    } else {
+        context.client.job_view(&set.id).await?
+    };
     if context.printer.is_for_people() {
         // The answer to a write lacks the batch, which has the true state.
         job.job.batch = context.client.job(&set.id).await.ok().and_then(|read| read.batch);

@@ -2,12 +2,16 @@
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
-const TIPS: [(&[&str], &str); 9] = [
-    (&["--time", "--time-limit", "-t"], "`--max-duration 1:30:00` limits the time of each process"),
-    (&["--gres", "--gpus", "--gpu", "--gpus-per-task", "-G"], "`--device gpu=1` gives each process a GPU"),
-    (&["--mem", "--memory", "--mem-per-cpu"], "`--profile cpu=4,memory=8GiB` gives each process its memory"),
-    (&["--cpus", "--cpus-per-task", "-c"], "`--profile cpu=4,memory=8GiB` gives each process its cores"),
-    (&["--array", "-a"], "`submit --tasks 20 --parallel 4` runs an array"),
+const TIPS: [(&[&str], &str); 10] = [
+    (&["--time-limit", "-t"], "`--time 1:30:00` limits the time of each process"),
+    (&["--gres", "--gpu", "--gpus-per-task", "-G"], "`--gpus 1` gives each process a GPU"),
+    (&["--memory", "--mem-per-cpu"], "`--mem 8G` gives each process its memory"),
+    (&["--cpus-per-task", "-c"], "`--cpus 4` gives each process its cores"),
+    (&["--array", "-a"], "`submit --array 0-19%4` runs an array"),
+    (
+        &["--dependency", "-d"],
+        "`submit --after JOB` waits for another job, as do `--after-any` and `--after-failure`",
+    ),
     (
         &["--ntasks", "--nodes", "-n", "-N"],
         "`submit --gang --tasks 8` and `run --slots 8` start processes together",
@@ -16,8 +20,8 @@ const TIPS: [(&[&str], &str); 9] = [
         &["--partition", "--account", "-p", "-A"],
         "`--queue` names the queue, and `--constraint` chooses machines",
     ),
-    (&["--job-name", "-J"], "the first argument is the job's id, and `--name` adds a name"),
-    (&["--wrap"], "the command follows `--`, as in `--launcher sh -- 'echo hello'`"),
+    (&["--job-name", "-J"], "`--name` gives the job a name"),
+    (&["--wrap"], "the command follows `--`, as in `-- sh -c 'echo hello'`"),
 ];
 
 /// Replaces the tips if `submit` or `run` has refused an option of Slurm.
@@ -47,8 +51,8 @@ mod tests {
     fn an_option_of_slurm_leads_to_the_one_with_its_meaning() {
         let said = |line: &str| with_tip(Line::try_parse_from(line.split(' ')).unwrap_err()).to_string();
         for (line, meant, alike) in [
-            ("slotkeeper submit a --time 1:00:00", "--max-duration", "--timeout"),
-            ("slotkeeper run a --gres=gpu:1", "--device", "--yes"),
+            ("slotkeeper submit a --time-limit 1:00:00", "`--time 1:30:00`", "--timeout"),
+            ("slotkeeper run a --gres=gpu:1", "--gpus 1", "--yes"),
         ] {
             assert!(said(line).contains(meant) && !said(line).contains(alike), "{}", said(line));
         }

@@ -14,6 +14,8 @@ use crate::client::{ClientError, ProcessReader};
 
 /// A message names so many unreachable agents, and counts the others.
 const AGENTS_NAMED_MAX: usize = 20;
+pub(in crate::cli) const STORE_UNREACHABLE: &str =
+    "the store may have more, but does not answer now; see `slotkeeper status`";
 
 pub(in crate::cli) enum Subject {
     Job(Processes),
@@ -51,7 +53,8 @@ pub(in crate::cli) fn newest(listed: &[Process], task: Option<u32>) -> Vec<&Proc
         return tasks.remove(&index).or_else(|| others.nth(index as usize)).into_iter().collect();
     }
     // An earlier `run` in the same job may have had more processes.
-    let count = listed.iter().rev().find_map(|process| process.task).map_or(0, |last| last.count);
+    let last = listed.iter().rev().find_map(|process| process.task);
+    let count = last.map_or(0, |last| if last.batch { u32::MAX } else { last.count });
     tasks.range(..count).map(|(_, process)| *process).chain(others).collect()
 }
 
@@ -96,14 +99,15 @@ pub(in crate::cli) fn unreachable(agents: &[TaskManagerId]) -> Option<Failure> {
     };
     Some(
         Failure::new(Exit::Unavailable, message)
-            .with_hint("logs and files stay on that machine; its agent must run, at 0.3.0 or later. A stopped worker of a pool has lost them"),
+            .with_hint("what the store does not have is only on that machine; its agent must run, at 0.3.0 or later. A stopped worker of a pool has lost it"),
     )
 }
 
 /// Why no process was found.
 pub(in crate::cli) fn nothing(job: &str, task: Option<u32>, listed: &Processes) -> Failure {
     let what = task.map_or_else(|| format!("job `{job}`"), |index| format!("task {index} of job `{job}`"));
-    unreachable(&listed.unreachable).unwrap_or_else(|| {
+    let store = || listed.store_unreachable.then(|| Failure::new(Exit::Unavailable, STORE_UNREACHABLE));
+    store().or_else(|| unreachable(&listed.unreachable)).unwrap_or_else(|| {
         Failure::new(Exit::Refused, format!("no agent has a process of {what}")).with_hint(
             if listed.may_start {
                 "it may not have started yet; `slotkeeper logs --follow` waits for it"

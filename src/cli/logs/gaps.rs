@@ -8,6 +8,7 @@ use crate::api::batches::{Batch, BatchStatus, BatchTask};
 use crate::api::output::{Process, Processes};
 use crate::api::relay::ANSWER_TIMEOUT;
 use crate::cli::context::Context;
+use crate::cli::table::printable;
 use crate::client::ClientError;
 
 /// A sentence has so many ranges of tasks, and counts the tasks beyond them.
@@ -17,6 +18,8 @@ const LOOK_TIMEOUT: Duration = ANSWER_TIMEOUT.saturating_add(Duration::from_secs
 /// An agent removes results a moment after the cluster has ended their task.
 const SETTLE_PAUSE: Duration = Duration::from_millis(100);
 const SETTLE_TRIES: usize = 5;
+/// With `--result`, the agents say only after the upload whether a file is missing.
+const UPLOAD_TRIES: usize = 25;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Gap {
@@ -27,6 +30,7 @@ enum Gap {
     AbsentOrNotStarted,
     OnlyEarlier,
     NotYet,
+    NotStored,
 }
 
 impl Gap {
@@ -43,6 +47,9 @@ impl Gap {
             }
             Self::OnlyEarlier => format!("only an earlier attempt of {tasks} is within reach: {AWAY}"),
             Self::NotYet => format!("there is no output of {tasks} yet"),
+            Self::NotStored => {
+                format!("the results of {tasks} are not in the store yet, and wait on their machines")
+            }
         }
     }
 }
@@ -59,6 +66,10 @@ impl Gaps {
     fn sentences(&self, listed: &Processes) -> Vec<String> {
         let mut all: Vec<_> = self.0.iter().map(|(gap, tasks)| gap.sentence(&named(tasks))).collect();
         let is_away = |gap: &Gap| matches!(gap, Gap::Absent | Gap::AbsentOrNotStarted | Gap::OnlyEarlier);
+        if listed.store_unreachable && self.0.keys().any(|gap| *gap != Gap::NotYet && *gap != Gap::NotStored)
+        {
+            all.push(choice::STORE_UNREACHABLE.to_owned());
+        }
         if self.0.keys().any(is_away) {
             all.extend(choice::unreachable(&listed.unreachable).map(|outage| outage.message));
         }
@@ -67,7 +78,7 @@ impl Gaps {
 }
 
 /// `task 3`, or `tasks 0-2, 7`.
-fn named(tasks: &[u32]) -> String {
+pub(in crate::cli) fn named(tasks: &[u32]) -> String {
     let ranges: Vec<&[u32]> = tasks.chunk_by(|left, right| left + 1 == *right).collect();
     let shown = ranges.iter().take(RANGES_MAX).map(|range| match range {
         [first, .., last] => format!("{first}-{last}"),
@@ -130,10 +141,13 @@ pub(in crate::cli) async fn of_results(batch: &Batch, context: &Context) -> Vec<
 
 async fn look_at_results(batch: &Batch, context: &Context) -> Result<Vec<String>, ClientError> {
     let list = || context.client.processes(batch.job_id.as_str(), None, 0);
+    let began = std::time::Instant::now();
     let mut listed = list().await?;
-    for _ in 0..SETTLE_TRIES {
-        let is_settling = batch.ended_at.is_some() && listed.items.iter().any(|process| process.running);
-        if !is_settling || !listed.unreachable.is_empty() {
+    let has_results = !batch.results.is_empty();
+    for _ in 0..if has_results { UPLOAD_TRIES } else { SETTLE_TRIES } {
+        let is_unsettled = |process: &Process| process.running || (has_results && process.store_pending);
+        let is_settling = batch.ended_at.is_some() && listed.items.iter().any(is_unsettled);
+        if !is_settling || !listed.unreachable.is_empty() || began.elapsed() >= LOOK_TIMEOUT / 2 {
             break;
         }
         tokio::time::sleep(SETTLE_PAUSE).await;
@@ -141,15 +155,25 @@ async fn look_at_results(batch: &Batch, context: &Context) -> Result<Vec<String>
     }
     let mut gaps = out_of_reach(batch, &listed, context).await?;
     gaps.0.remove(&Gap::NotYet);
+    let mut problems = BTreeMap::<&str, Vec<u32>>::new();
     for (task, process) in by_task(&listed) {
+        // A task that has failed is expected to lack its results.
+        let has_failed = last_failure(batch, task) >= attempt(process);
+        if let Some(problem) = process.result_problem.as_deref().filter(|_| !has_failed) {
+            problems.entry(problem).or_default().push(task);
+        }
         let found = [
             (process.removed, Gap::Removed),
             (process.work_removed, Gap::WorkRemoved),
             (process.output_lost, Gap::OutputLost),
+            (has_results && process.store_pending && batch.ended_at.is_some(), Gap::NotStored),
         ];
         found.into_iter().filter(|(holds, _)| *holds).for_each(|(_, gap)| gaps.add(gap, task));
     }
-    Ok(gaps.sentences(&listed))
+    let problems = problems.iter().take(RANGES_MAX);
+    let problems = problems
+        .map(|(problem, tasks)| format!("a result of {} is missing: {}", named(tasks), printable(problem)));
+    Ok(gaps.sentences(&listed).into_iter().chain(problems).collect())
 }
 
 /// The tasks whose newest attempt no agent has listed.

@@ -36,7 +36,7 @@ pub(super) struct Logs {
     /// Job id or allocation id
     #[arg(value_name = "JOB|ALLOCATION")]
     pub(super) subject: String,
-    /// Only this task, counted from 0 [default: all, with a prefix on each line if there are several]
+    /// Only this task [default: all, with a prefix on each line if there are several]
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     pub(super) task: Option<u32>,
     /// Only this attempt of a batch's tasks, counted from 1 [default: the newest]

@@ -95,7 +95,8 @@ impl Transaction<'_> {
 
     fn record_attempt(&mut self, allocation: &Allocation, ended: &EndedAttempt) {
         let Some(verdict) = &ended.verdict else { return };
-        let is_cancelled = self.batch_of(&allocation.job).is_some_and(|batch| batch.ended_at.is_some());
+        let is_cancelled =
+            self.batch_of(&allocation.job).is_some_and(|batch| batch.is_cancelling(ended.index));
         let exit = if let EndReason::Exited { exit, .. } = &ended.reason { Some(exit) } else { None };
         let record = AttemptRecord {
             allocation: ended.allocation,

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use super::Transaction;
 use super::shape::{check_requirement, invalid};
 use crate::domain::{
-    AllocationId, BatchAction, BatchCommand, BatchJob, BatchSpec, EndReason, Event, Job, JobEnd, JobId,
-    PutRequirements, Rejection, Reply, RequirementVersion, limits,
+    AllocationId, BatchAction, BatchCommand, BatchJob, BatchOptions, BatchSpec, EndReason, Event, Job,
+    JobEnd, JobId, PutRequirements, Rejection, Reply, RequirementVersion, limits,
 };
 
 impl Transaction<'_> {
@@ -18,11 +18,13 @@ impl Transaction<'_> {
         BatchCommand { job: id, action }: &BatchCommand,
     ) -> Result<Reply, Rejection> {
         let (job, now) = (self.job_of(id, None)?, self.state.now);
+        let options = self.details.options.clone().unwrap_or_default();
         match (action, &job.batch) {
             (BatchAction::Upload(files), _) => self.upload(id, files)?,
-            (BatchAction::Submit(spec), Some(batch)) if batch.spec == *spec => {}
+            (BatchAction::Submit(spec), Some(batch))
+                if batch.spec == *spec && batch.controls.options == options => {}
             (BatchAction::Submit(spec), None) if job.requirements.is_empty() => {
-                self.submit_batch(id, spec)?
+                self.submit_batch(id, spec, &options)?
             }
             (BatchAction::Submit(_), _) => return Err(Rejection::BatchConflict(id.clone())),
             (BatchAction::Cancel, None) => {
@@ -34,8 +36,14 @@ impl Transaction<'_> {
         Ok(Reply::Done)
     }
 
-    fn submit_batch(&mut self, id: &JobId, spec: &Arc<BatchSpec>) -> Result<(), Rejection> {
+    fn submit_batch(
+        &mut self,
+        id: &JobId,
+        spec: &Arc<BatchSpec>,
+        options: &Arc<BatchOptions>,
+    ) -> Result<(), Rejection> {
         check_spec(spec)?;
+        let controls = self.controls_for(id, spec, options)?;
         let job = self.job_of(id, None)?;
         super::inputs::check_uploaded(job, spec.requirement.work.as_deref())?;
         let version = RequirementVersion(job.requirements_version.0.saturating_add(1));
@@ -46,8 +54,11 @@ impl Transaction<'_> {
             version,
             requirements,
         })?;
-        let batch = Arc::new(BatchJob::new(spec.clone(), self.state.now));
-        self.change_work_of(id, |job| job.batch = Some(batch));
+        let mut batch = BatchJob::new(spec.clone(), controls, self.state.now);
+        if batch.impossible_dependency().is_some() {
+            batch.end(self.state.now);
+        }
+        self.change_work_of(id, |job| job.batch = Some(Arc::new(batch)));
         self.changed_batches.insert(id.clone());
         Ok(())
     }
@@ -83,9 +94,13 @@ impl Transaction<'_> {
             self.changed_batches.remove(&id);
             let Some(batch) = self.batch_of(&id) else { continue };
             let (name, demand, phase) = (batch.spec.requirement.name.clone(), batch.demand(), batch.phase());
+            let is_over = batch.end_for_dependents().phase.is_some();
             self.change_requirement(&id, &name, |line| {
                 (line.requirement.min, line.requirement.desired) = demand
             });
+            if is_over {
+                self.tell_dependents(&id);
+            }
             self.events.push(Event::BatchChanged { job: id, phase });
         }
     }

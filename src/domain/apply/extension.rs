@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use super::Transaction;
-use super::shape::{cut_reason, invalid};
+use super::shape::{check_length, cut_reason, invalid};
 use crate::domain::{
-    Command, ExtendedCommand, FeatureLevel, JobDetails, JobDetailsPatch, JobWrite, Rejection, Reply, limits,
+    Command, ExtendedCommand, FeatureLevel, JobDetails, JobDetailsPatch, JobId, JobWrite, LauncherRule,
+    Rejection, Reply, TaskManagerId, limits,
 };
 
 /// Refuses a text that is not the name of a job.
@@ -36,17 +37,48 @@ impl Transaction<'_> {
         }
         match command {
             ExtendedCommand::WriteJob { command, details } => self.write_job_with_details(command, details),
-            ExtendedCommand::RegisterUnhealthy {
-                command: command @ Command::RegisterTaskManager { .. },
-                problem,
-            } => {
-                self.details.problem = Some(cut_reason(problem));
+            ExtendedCommand::Register { command, problem, launchers } => {
+                check_length("launcher_rules", launchers.len(), limits::LAUNCHERS_MAX)?;
+                let bytes = launchers.values().map(LauncherRule::bytes).sum();
+                check_length("launcher_rules", bytes, limits::LAUNCHER_RULES_BYTES_MAX)?;
+                self.details.problem = problem.as_ref().map(cut_reason);
+                self.details.launchers = (!launchers.is_empty()).then(|| Arc::clone(launchers));
                 self.execute(command)
             }
-            ExtendedCommand::RegisterUnhealthy { .. } => {
-                Err(invalid("command", "only a registration has a problem"))
+            ExtendedCommand::SubmitBatch { command, options } => {
+                self.details.options = Some(Arc::clone(options));
+                self.execute(command)
             }
+            ExtendedCommand::ControlBatch { job, control } => self.control_batch(job, *control),
+            ExtendedCommand::NextJobNumber => Ok(Reply::NodeId(self.next_job_number())),
             ExtendedCommand::Report { command, ends } => self.report_with_ends(command, ends),
+        }
+    }
+
+    fn next_job_number(&mut self) -> u64 {
+        loop {
+            self.state.extension.last_job_number += 1;
+            let number = self.state.extension.last_job_number;
+            if JobId::new(&number.to_string()).is_ok_and(|id| !self.state.jobs.contains_key(&id)) {
+                return number;
+            }
+        }
+    }
+
+    /// Stores the rules of the registration, also for the pool of a worker.
+    pub(super) fn note_registered_launchers(&mut self, id: &TaskManagerId) {
+        let pool = self.state.pools().workers().get(id).map(|worker| worker.pool.clone());
+        let extension = &mut self.state.extension;
+        match &self.details.launchers {
+            Some(rules) => {
+                extension.launchers.insert(id.clone(), Arc::clone(rules));
+                pool.into_iter()
+                    .for_each(|pool| drop(extension.pool_launchers.insert(pool, Arc::clone(rules))));
+            }
+            None => {
+                extension.launchers.remove(id);
+                pool.into_iter().for_each(|pool| drop(extension.pool_launchers.remove(&pool)));
+            }
         }
     }
 

@@ -5,7 +5,10 @@ use std::sync::Arc;
 
 use super::Transaction;
 use super::shape::{check_length, check_room, invalid};
-use crate::domain::{AllocationPhase, FilesId, InputFile, Job, JobId, Rejection, Upload, WorkSpec, limits};
+use crate::domain::{
+    AllocationPhase, BatchJob, BatchPhase, FeatureLevel, FilesId, InputFile, Job, JobId, Rejection, Upload,
+    WorkSpec, limits,
+};
 
 const PATH_BYTES_MAX: usize = 255;
 
@@ -58,15 +61,34 @@ impl Transaction<'_> {
         if !job.uploads.contains_key(&files_id) {
             check_room("uploads of one job", job.uploads.len(), limits::UPLOADS_PER_JOB_MAX)?;
             let limit = limits::INPUT_BYTES_TOTAL_MAX;
-            if self.state.input_bytes_by_queue().map(|(_, bytes)| bytes).sum::<u64>() + bytes > limit {
+            let total = self.state.input_bytes_by_queue().map(|(_, bytes)| bytes).sum::<u64>();
+            if total + bytes > limit && !self.state.has_input_files(&job.queue, files_id) {
                 return Err(Rejection::LimitReached { what: "bytes of input files".to_owned(), limit });
             }
         }
         let kept_until = self.state.now.after(limits::UPLOAD_RETENTION_MS);
-        self.change_work_of(id, |job| {
-            job.uploads.insert(files_id, Upload { files: files.clone(), kept_until, bytes })
-        });
+        let mut upload = Upload { files: files.clone(), kept_until, bytes };
+        if self.state.feature_level() >= FeatureLevel::FOUR {
+            self.state.extension.inputs.insert(files_id, std::mem::take(&mut upload.files));
+        }
+        self.change_work_of(id, |job| job.uploads.insert(files_id, upload));
         Ok(())
+    }
+
+    /// Removes the content of those of `uploads` that no job has any more.
+    pub(super) fn drop_unused_inputs(&mut self, uploads: Vec<FilesId>) {
+        for files in uploads {
+            if !self.state.indexes.input_users.contains_key(&files) {
+                self.state.extension.inputs.remove(&files);
+            }
+        }
+    }
+
+    fn may_start_tasks(&self, batch: &BatchJob) -> bool {
+        let Some(ended_at) = batch.ended_at else { return true };
+        self.state.feature_level() >= FeatureLevel::FOUR
+            && batch.phase() != BatchPhase::Succeeded
+            && self.state.now < ended_at.after(limits::RETRY_INPUTS_RETENTION_MS)
     }
 
     pub(super) fn expire_uploads(&mut self, id: &JobId) {
@@ -79,9 +101,10 @@ impl Transaction<'_> {
         let batch = job
             .batch
             .iter()
-            .filter(|batch| batch.ended_at.is_none())
+            .filter(|batch| self.may_start_tasks(batch))
             .map(|batch| &batch.spec.requirement.work);
         let needed: BTreeSet<_> = starting.chain(batch).flatten().filter_map(|work| work.files).collect();
+        let uploads = job.uploads.keys().copied().collect();
         self.change_work_of(id, |job| {
             job.uploads.retain(|files_id, upload| {
                 if needed.contains(files_id) {
@@ -90,5 +113,6 @@ impl Transaction<'_> {
                 upload.kept_until > now
             });
         });
+        self.drop_unused_inputs(uploads);
     }
 }

@@ -173,9 +173,10 @@ impl Transaction<'_> {
         self.state.indexes.remove_job(id, record);
         let job = Arc::make_mut(record);
         job.requirements.clear();
-        job.uploads.clear();
+        let uploads = std::mem::take(&mut job.uploads).into_keys().collect();
         self.state.indexes.add_job(id, job);
         let queue = job.queue.clone();
+        self.drop_unused_inputs(uploads);
         self.end_allocations(held, &EndReason::JobFinished);
         self.count_job(&queue, |jobs| jobs.checked_sub(1));
         let job = Arc::make_mut(self.state.jobs.get_mut(id).expect("it was there a moment ago"));

@@ -11,6 +11,7 @@
 
 mod allocations;
 mod attempts;
+mod batch_controls;
 mod batches;
 mod disconnect;
 mod elections;
@@ -94,6 +95,10 @@ struct Transaction<'a> {
 struct Details {
     /// The problem of the TaskManager that registers.
     problem: Option<Arc<str>>,
+    /// What the launchers of the TaskManager that registers allow.
+    launchers: Option<Arc<super::LauncherRules>>,
+    /// The options of the batch that is submitted.
+    options: Option<Arc<super::BatchOptions>>,
     /// The exact cause of the attempts that end for this reason.
     cause: Option<(EndReason, AttemptCause)>,
     /// Until when the processes of the ending allocations may still run.

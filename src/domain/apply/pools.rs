@@ -85,6 +85,7 @@ impl Transaction<'_> {
             && pools.workers_of(name).next().is_none()
         {
             pools.by_name.remove(name);
+            self.state.extension.pool_launchers.remove(name);
             self.events.push(Event::Pool(PoolEvent::Deleted(name.clone())));
         }
     }

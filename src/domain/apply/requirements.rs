@@ -149,7 +149,12 @@ impl Transaction<'_> {
 
     /// Checks the `pending_max` of the job's queues. If nothing waits in its leaf, what is free now does not
     /// count.
-    fn check_backlog(&self, job: &Job, lines: &[Requirement], ending: usize) -> Result<(), Rejection> {
+    pub(super) fn check_backlog(
+        &self,
+        job: &Job,
+        lines: &[Requirement],
+        ending: usize,
+    ) -> Result<(), Rejection> {
         if self.state.queue_path(&job.queue).all(|(_, queue)| queue.policy.pending_max.is_none()) {
             return Ok(());
         }

@@ -119,6 +119,7 @@ impl Transaction<'_> {
             }
         };
         self.note_registered_health(id, is_new_session);
+        self.note_registered_launchers(id);
         self.note_worker_registered(id, registration.capabilities);
         let record = self.state.task_managers.get(id).expect("it has just registered");
         let (epoch, generation) = (record.epoch, record.generation);
@@ -252,6 +253,7 @@ impl Transaction<'_> {
         let record = self.state.task_managers.remove(id).expect("only a known TaskManager is forgotten");
         self.state.indexes.remove_task_manager(id, &record);
         self.set_machine_health(id, MachineHealth::default());
+        self.state.extension.launchers.remove(id);
         if self.state.feature_level() >= FeatureLevel::TWO
             && let Some(condition) = record.condition_on_return()
         {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::domain::{Command, Name, ProcessEnd};
+use crate::domain::{BatchControl, BatchOptions, Command, JobId, LauncherRules, Name, ProcessEnd};
 
 /// A command of feature level 4 or later.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -16,12 +16,14 @@ pub enum ExtendedCommand {
         /// The change of the details.
         details: JobDetailsPatch,
     },
-    /// Registers a TaskManager that fails one of its own checks.
-    RegisterUnhealthy {
+    /// Registers a TaskManager with its health and the rules of its launchers.
+    Register {
         /// A `RegisterTaskManager`.
         command: Command,
-        /// What is wrong.
-        problem: Arc<str>,
+        /// The check that it fails.
+        problem: Option<Arc<str>>,
+        /// What its launchers allow.
+        launchers: Arc<LauncherRules>,
     },
     /// Reports work, and how the processes of tasks have ended.
     Report {
@@ -30,6 +32,22 @@ pub enum ExtendedCommand {
         /// Also of processes that the cluster has stopped.
         ends: Vec<ProcessEnd>,
     },
+    /// Submits a batch with options.
+    SubmitBatch {
+        /// A `Batch` that submits.
+        command: Command,
+        /// The options.
+        options: Arc<BatchOptions>,
+    },
+    /// Changes a submitted batch.
+    ControlBatch {
+        /// The job.
+        job: JobId,
+        /// The change.
+        control: BatchControl,
+    },
+    /// Takes the next number that no job has as its id. The reply is the nearest released one, `NodeId`.
+    NextJobNumber,
 }
 
 impl ExtendedCommand {
@@ -37,8 +55,10 @@ impl ExtendedCommand {
     pub fn released(&self) -> Option<&Command> {
         match self {
             Self::WriteJob { command, .. }
-            | Self::RegisterUnhealthy { command, .. }
-            | Self::Report { command, .. } => Some(command),
+            | Self::Register { command, .. }
+            | Self::Report { command, .. }
+            | Self::SubmitBatch { command, .. } => Some(command),
+            Self::ControlBatch { .. } | Self::NextJobNumber => None,
         }
     }
 }

@@ -9,6 +9,7 @@
 
 pub(super) mod attempts;
 pub(super) mod command;
+pub(super) mod launchers;
 pub(super) mod machines;
 pub(super) mod record;
 pub(super) mod state;

@@ -10,7 +10,10 @@ use super::machines::MachineHealth;
 use crate::collections::cow_map::CowMap;
 use crate::collections::cow_set::CowSet;
 use crate::domain::token::{ALLOCATION_TOKEN_PREFIX, Token};
-use crate::domain::{AllocationId, JobId, LogicalTime, Name, State, TaskManagerId};
+use crate::domain::{
+    AllocationId, FilesId, InputFile, Job, JobId, LauncherRules, LogicalTime, Name, PoolName, QueueName,
+    State, TaskManagerId,
+};
 
 /// The parts of the state that feature level 4 added. Below it, all have their defaults.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -21,6 +24,12 @@ pub(in crate::domain) struct Extension {
     pub(in crate::domain) machines: CowMap<TaskManagerId, Arc<MachineHealth>>,
     /// The quarantined `machines`, by the end of their quarantine.
     pub(in crate::domain) quarantines: CowSet<(LogicalTime, TaskManagerId)>,
+    pub(in crate::domain) launchers: CowMap<TaskManagerId, Arc<LauncherRules>>,
+    /// Those of each pool's last worker.
+    pub(in crate::domain) pool_launchers: CowMap<PoolName, Arc<LauncherRules>>,
+    /// The content of the uploads that have no files of their own. Equal uploads share one entry.
+    pub(in crate::domain) inputs: CowMap<FilesId, Arc<[InputFile]>>,
+    pub(in crate::domain) last_job_number: u64,
 }
 
 impl Extension {
@@ -46,6 +55,25 @@ impl State {
 
     pub(crate) fn machine_health(&self, id: &TaskManagerId) -> Option<&MachineHealth> {
         self.extension.machines.get(id).map(Arc::as_ref)
+    }
+
+    pub(crate) fn launchers_of(&self, id: &TaskManagerId) -> Option<&LauncherRules> {
+        self.extension.launchers.get(id).map(Arc::as_ref)
+    }
+
+    pub(crate) fn launchers_of_pool(&self, name: &PoolName) -> Option<&LauncherRules> {
+        self.extension.pool_launchers.get(name).map(Arc::as_ref)
+    }
+
+    /// The files of one upload of `job`.
+    pub(crate) fn input_files<'a>(&'a self, job: &'a Job, id: FilesId) -> Option<&'a [InputFile]> {
+        let upload = job.uploads.get(&id)?;
+        Some(if upload.is_shared() { self.extension.inputs.get(&id)? } else { &upload.files })
+    }
+
+    /// Whether these files already count against the limits of `queue`.
+    pub(crate) fn has_input_files(&self, queue: &QueueName, id: FilesId) -> bool {
+        self.indexes.input_users.get(&id).is_some_and(|queues| queues.contains_key(queue))
     }
 
     /// The TaskManagers that fail a check or are blamed.

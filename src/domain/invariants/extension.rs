@@ -1,8 +1,10 @@
 //! The invariants of the state's extension.
 
+use std::collections::BTreeSet;
+
 use super::{Checked, Finding, require};
 use crate::domain::extension::attempts::ATTEMPT_RECORDS_MAX;
-use crate::domain::{AttemptCause, AttemptOutcome, BatchPhase, Health, ProcessExit};
+use crate::domain::{AttemptCause, AttemptOutcome, BatchPhase, FilesId, Health, ProcessExit};
 
 pub(super) fn details_end_with_their_subjects(state: &Checked<'_>) -> Finding {
     for (id, _) in state.each(&state.extension.jobs) {
@@ -14,6 +16,19 @@ pub(super) fn details_end_with_their_subjects(state: &Checked<'_>) -> Finding {
             .is_none_or(|until| state.extension.quarantines.contains(&(until, id.clone())));
         require(state.task_managers.contains_key(id) && is_listed, || format!("{id} has left its health"))?;
     }
+    for (id, _) in state.each(&state.extension.launchers) {
+        require(state.task_managers.contains_key(id), || format!("{id} has left its launchers"))?;
+    }
+    for (name, _) in state.each(&state.extension.pool_launchers) {
+        require(state.pools().all().contains_key(name), || format!("pool {name} has left its launchers"))?;
+    }
+    let mut shared = BTreeSet::<&FilesId>::new();
+    for (_, job) in state.each(&state.jobs) {
+        shared.extend(job.uploads.iter().filter(|(_, upload)| upload.is_shared()).map(|(files, _)| files));
+    }
+    require(state.extension.inputs.keys().eq(shared), || {
+        "the input files differ from the uploads".to_owned()
+    })?;
     for (until, id) in state.each(state.extension.quarantines.iter()) {
         let is_current =
             state.machine_health(id).is_some_and(|health| health.quarantined_until == Some(*until));

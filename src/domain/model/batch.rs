@@ -1,9 +1,11 @@
 //! The progress of a batch: tasks that each run until they have succeeded once.
 //!
-//! Tasks start in the order of their indexes. A task that has started, and is neither open nor failed, has
-//! succeeded. So waiting and succeeded tasks take no memory. A gang starts, fails and succeeds as one unit,
-//! under the index 0.
+//! Tasks start in the order of their indexes. A task that has started, and is neither open nor in a failed or
+//! cancelled range, has succeeded. So waiting and succeeded tasks take no memory. A gang starts, fails and
+//! succeeds as one unit, under the index 0.
 
+pub(in crate::domain) mod array;
+pub(in crate::domain) mod controls;
 pub(in crate::domain) mod results;
 
 use std::collections::VecDeque;
@@ -11,6 +13,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use self::controls::Controls;
 use super::allocation::EndReason;
 use super::attempt::{AttemptCause, StopNotice, TaskHistory, Verdict};
 use super::batch_faults::BatchFaults;
@@ -107,13 +110,18 @@ pub(crate) struct OpenTask {
     has_stopped_member: bool,
     #[serde(with = "level_4")]
     history: TaskHistory,
+    /// Whether its running attempt is its last.
+    #[serde(with = "level_4")]
+    is_cancelled: bool,
 }
 
-/// Consecutive tasks that have failed for the same cause.
+/// Consecutive tasks that have failed for the same cause, or were cancelled.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FailedRange {
     pub(crate) first: u32,
     pub(crate) cause: Arc<str>,
+    #[serde(with = "level_4")]
+    pub(crate) is_cancelled: bool,
 }
 
 /// The end of a task's allocation.
@@ -156,7 +164,7 @@ pub struct BatchJob {
     pub(crate) ended_at: Option<LogicalTime>,
     /// When the job of an ended batch is deleted.
     pub(crate) expires_at: Option<LogicalTime>,
-    /// The first index that has never started.
+    /// No task from this index on has started.
     pub(crate) next: u32,
     pub(crate) open: CowMap<u32, OpenTask>,
     pub(crate) running: CowMap<u32, AllocationId>,
@@ -178,6 +186,8 @@ pub struct BatchJob {
     /// The notice of any member of the gang's present attempt.
     #[serde(with = "level_4")]
     pub(crate) gang_notice: Option<StopNotice>,
+    #[serde(with = "level_4")]
+    pub(crate) controls: Controls,
 }
 
 pub(crate) fn count(length: usize) -> u32 {
@@ -185,7 +195,7 @@ pub(crate) fn count(length: usize) -> u32 {
 }
 
 impl BatchJob {
-    pub(in crate::domain) fn new(spec: Arc<BatchSpec>, now: LogicalTime) -> Self {
+    pub(in crate::domain) fn new(spec: Arc<BatchSpec>, controls: Controls, now: LogicalTime) -> Self {
         Self {
             spec,
             succeeded: 0,
@@ -205,6 +215,7 @@ impl BatchJob {
             task_managers: CowMap::new(),
             faults: BatchFaults::default(),
             gang_notice: None,
+            controls,
         }
     }
 
@@ -224,7 +235,7 @@ impl BatchJob {
     }
 
     pub(crate) fn unfinished(&self) -> u32 {
-        self.spec.tasks - self.succeeded - self.failed
+        self.spec.tasks - self.succeeded - self.failed - self.controls.cancelled
     }
 
     /// How far the whole batch has come.
@@ -232,16 +243,17 @@ impl BatchJob {
         match self.ended_at {
             None if self.running.is_empty() => BatchPhase::Waiting,
             None => BatchPhase::Running,
-            Some(_) if self.unfinished() > 0 => BatchPhase::Cancelled,
+            Some(_) if self.unfinished() > 0 && !self.has_too_many_failures() => BatchPhase::Cancelled,
             Some(_) if self.failed > 0 => BatchPhase::Failed,
+            Some(_) if self.controls.cancelled > 0 => BatchPhase::Cancelled,
             Some(_) => BatchPhase::Succeeded,
         }
     }
 
     /// How far one task has come.
     pub fn phase_of(&self, index: u32) -> BatchPhase {
-        if self.cause_of(index).is_some() {
-            BatchPhase::Failed
+        if let Some((_, range)) = self.range_of(index) {
+            if range.is_cancelled { BatchPhase::Cancelled } else { BatchPhase::Failed }
         } else if index < self.next && !self.open.contains_key(&self.unit_of(index)) {
             BatchPhase::Succeeded
         } else if self.ended_at.is_some() {
@@ -255,8 +267,22 @@ impl BatchJob {
 
     /// Why a task has failed for good.
     pub fn cause_of(&self, index: u32) -> Option<&str> {
-        let (_, range) = self.failed_ranges.range(index..).next()?;
-        (range.first <= index).then_some(&*range.cause)
+        self.range_of(index).filter(|(_, range)| !range.is_cancelled).map(|(_, range)| &*range.cause)
+    }
+
+    /// The range that has `index`, with its last index.
+    fn range_of(&self, index: u32) -> Option<(u32, &FailedRange)> {
+        let (last, range) = self.failed_ranges.range(index..).next()?;
+        (range.first <= index).then_some((*last, range))
+    }
+
+    /// The first task from `from` on that is in no range.
+    fn first_unclosed(&self, mut from: u32) -> Option<u32> {
+        loop {
+            let index = self.tasks_from(from).next()?;
+            let Some((last, _)) = self.range_of(index) else { return Some(index) };
+            from = last + 1;
+        }
     }
 
     /// The machines that get no task of it now.
@@ -278,18 +304,22 @@ impl BatchJob {
         let running = count(self.running.len());
         if self.ended_at.is_some() {
             (0, running)
+        } else if self.is_kept_waiting() {
+            (if self.is_gang() { running } else { 0 }, running)
         } else if self.is_gang() {
             // A member that has finished gives its slot up.
             let members = if running == 0 || self.is_stopping { self.spec.tasks } else { running };
             (members, members)
         } else {
-            (0, self.spec.requirement.desired.min(running + count(self.ready.len()) + self.fresh()))
+            // A lowered limit stops no task.
+            (0, self.parallel().min(running + count(self.ready.len()) + self.fresh()).max(running))
         }
     }
 
     /// The tasks that may start for the first time.
     fn fresh(&self) -> u32 {
-        if self.delayed.len() < DELAYED_MAX { self.spec.tasks - self.next } else { 0 }
+        let never_started = self.unfinished() - count(self.open.len()) * self.unit_size();
+        if self.delayed.len() < DELAYED_MAX { never_started } else { 0 }
     }
 
     /// Until when it only prefers other machines for its retries, if it does.
@@ -325,9 +355,10 @@ impl BatchJob {
         };
         let untried = self.ready.iter().take(RETRIES_EXAMINED_MAX).find(is_untried);
         let is_fresh_next = self.fresh() > 0 && self.ready.len() < RETRIES_EXAMINED_MAX;
-        let index = *untried.or(self.ready.iter().next().filter(|_| !is_fresh_next)).unwrap_or(&self.next);
+        let retry = untried.or(self.ready.iter().next().filter(|_| !is_fresh_next)).copied();
+        let index = retry.or_else(|| self.first_unclosed(self.next)).expect("each slot has a waiting task");
         if !self.ready.remove(&index) {
-            self.next += self.unit_size();
+            self.next = index + self.unit_size();
             self.open.insert(index, OpenTask::default());
         }
         let task = self.open.get_mut(&index).expect("a ready task is open");

@@ -141,10 +141,6 @@ impl Job {
         self.batch.as_ref().is_some_and(|batch| batch.is_gang())
     }
 
-    pub(crate) fn input_bytes(&self) -> u64 {
-        self.uploads.values().map(|upload| upload.bytes).sum()
-    }
-
     /// Whether it may hold slots.
     pub fn is_running(&self) -> bool {
         self.phase == JobPhase::Running

@@ -59,6 +59,7 @@ pub struct InputFile {
 /// Input files that a job has uploaded together.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Upload {
+    /// Empty from level 4 on, where the state keeps equal files once.
     pub(crate) files: Arc<[InputFile]>,
     /// When they are removed, unless work needs them.
     pub(crate) kept_until: LogicalTime,
@@ -67,6 +68,10 @@ pub struct Upload {
 }
 
 impl Upload {
+    pub(crate) fn is_shared(&self) -> bool {
+        self.files.is_empty()
+    }
+
     pub(crate) fn bytes_of(files: &[InputFile]) -> usize {
         const OVERHEAD_BYTES: usize = 128;
         files.iter().map(|file| file.path.len() + file.content.len() + OVERHEAD_BYTES).sum()

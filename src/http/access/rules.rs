@@ -33,6 +33,8 @@ pub(crate) enum Rule {
     Job,
     /// As `Job`, and the queue in the body must be the tenant's. The job need not exist.
     PutJob,
+    /// Those who may create a job: operators and all tenants. The handler checks any queue.
+    Submit,
     /// Viewers, and the tenant of the job in the body.
     Plan,
     /// As `Fleet`; a tenant reads the subject if it is one of its queues.
@@ -77,6 +79,7 @@ impl Rule {
             (Self::Public | Self::Any, _) | (_, Role::Admin) => true,
             (Self::Admin | Self::Tokens, _) => false,
             (_, Role::Operator) => true,
+            (Self::Submit, role) => role == Role::Tenant,
             (_, Role::Viewer) => is_read || self == Self::Plan,
             (_, Role::Worker) => matches!(self, Self::Worker | Self::Register),
             (Self::Listing | Self::Queue | Self::Allocation, Role::Tenant) => is_read,

@@ -11,7 +11,7 @@ use super::Actor;
 use crate::api::overview::Alarm;
 use crate::api::{Problem, ProblemCode};
 use crate::domain::election::{ELECTIONS_MAX, ElectionName, RecordKey, TOTAL_BYTES_MAX, record_bytes};
-use crate::domain::{FeatureLevel, FilesId, Holdings, JobId, QueueName, RequestKey, State, limits};
+use crate::domain::{FeatureLevel, FilesId, Holdings, Job, JobId, QueueName, RequestKey, State, limits};
 use crate::http::App;
 use crate::http::response::error::Refusal;
 
@@ -188,7 +188,7 @@ pub(crate) fn take_record(
     owner.map(|queue| limit.store(app, &state, queue, growth, elections.bytes(), held)).transpose()
 }
 
-/// Takes the bytes of a tenant's upload, unless its job has these files already.
+/// Takes the bytes of a tenant's upload, unless its queue has these files already.
 pub(crate) fn take_upload(
     app: &App,
     actor: &Actor,
@@ -197,7 +197,8 @@ pub(crate) fn take_upload(
     bytes: usize,
 ) -> Result<Option<Taken>, Refusal> {
     let (max, state) = (limits::INPUT_BYTES_TOTAL_MAX as usize, app.state());
-    let job = state.jobs().get(job).filter(|job| actor.is_tenant() && !job.uploads.contains_key(&id));
+    let is_new = |job: &Job| !job.uploads.contains_key(&id) && !state.has_input_files(&job.queue, id);
+    let job = state.jobs().get(job).filter(|job| actor.is_tenant() && is_new(job));
     let stored = state.input_bytes_by_queue().map(|(_, bytes)| bytes as usize).sum();
     let limit = SharedLimit { what: "bytes of input files", max };
     job.map(|job| limit.store(app, &state, &job.queue, bytes, stored, state.input_bytes_by_queue()))

@@ -4,18 +4,23 @@ use std::ops::Bound;
 
 use axum::extract::State;
 
+use super::launchers;
 use crate::api::attempts::Attempt;
 use crate::api::batches::{Batch, BatchRequest, BatchStatus, BatchTask};
 use crate::api::{Page, ProblemCode};
-use crate::domain::{self, BatchAction, BatchCommand, BatchJob, Command, JobId, Rejection, RequestKey};
-use crate::http::App;
+use crate::domain::{
+    self, BatchAction, BatchCommand, BatchJob, BatchOptions, BatchSpec, Command, ExtendedCommand, JobId,
+    Operation, Rejection, RequestKey,
+};
+use crate::http::access::Actor;
 use crate::http::request::extract::{JsonBody, Key, PathParameters, QueryParameters};
 use crate::http::request::pagination::PageOf;
-use crate::http::request::{convert, terms};
+use crate::http::request::{batch, terms};
 use crate::http::response::error::Refusal;
-use crate::http::response::{Answer, attempts, batches};
+use crate::http::response::{Answer, attempts, batches, render};
 use crate::http::routes::routes;
-use crate::leader::Intent;
+use crate::http::{App, store};
+use crate::leader::Request;
 
 routes! {
     put_batch: Leader, Job;
@@ -34,12 +39,43 @@ pub(crate) async fn put_batch(
     State(app): State<App>,
     path: PathParameters,
     Key(key): Key,
+    actor: Actor,
     JsonBody(request): JsonBody<BatchRequest>,
 ) -> Result<Answer<Batch>, Refusal> {
+    let id: JobId = path.get("job_id")?;
     app.check_strategy("strategy", request.strategy.as_ref())?;
-    let spec = convert::batch(request)?;
-    terms::check_stop_terms(spec.requirement.work.as_deref(), app.state().feature_level())?;
-    write(&app, key, path.get("job_id")?, BatchAction::Submit(spec.into())).await
+    let dir = store::dirs::named(&app, &id, request.dir_id.as_deref()).await?;
+    let counts_gpus = request.gpus.is_some() && launchers::counts_gpus(&app.state());
+    let (spec, options) = batch::convert(request, dir, counts_gpus)?;
+    check(&app.state(), &actor, &id, &spec, &options)?;
+    let command = Command::Batch(BatchCommand { job: id.clone(), action: BatchAction::Submit(spec.into()) });
+    let operation = if options == BatchOptions::default() {
+        Operation::Released(command)
+    } else {
+        ExtendedCommand::SubmitBatch { command, options: options.into() }.into()
+    };
+    write(&app, key, &id, operation).await
+}
+
+fn check(
+    state: &domain::State,
+    actor: &Actor,
+    id: &JobId,
+    spec: &BatchSpec,
+    options: &BatchOptions,
+) -> Result<(), Refusal> {
+    let work = spec.requirement.work.as_deref();
+    terms::check_level(work, state.feature_level())?;
+    // A repeated submission gets the answer of the first.
+    let Some(job) = state.jobs().get(id).filter(|job| job.batch.is_none()) else { return Ok(()) };
+    if let Some(hidden) = options.after.iter().find(|dependency| !actor.sees_job(state, &dependency.job)) {
+        return Err(Refusal::from(&Rejection::UnknownJob(hidden.job.clone())));
+    }
+    let refusal =
+        render::launch(work).and_then(|launch| launchers::refusal_by_all(state, &job.queue, &launch));
+    refusal.map_or(Ok(()), |problem| {
+        Err(Refusal::invalid("launch", format!("no agent can start it: {problem}")))
+    })
 }
 
 /// Cancels a batch: its tasks stop. The job stays, with its output. An ended batch keeps its status.
@@ -50,19 +86,20 @@ pub(crate) async fn cancel_batch(
     path: PathParameters,
     Key(key): Key,
 ) -> Result<Answer<Batch>, Refusal> {
-    write(&app, key, path.get("job_id")?, BatchAction::Cancel).await
+    let id: JobId = path.get("job_id")?;
+    let command = Command::Batch(BatchCommand { job: id.clone(), action: BatchAction::Cancel });
+    write(&app, key, &id, Operation::Released(command)).await
 }
 
-async fn write(
+pub(super) async fn write(
     app: &App,
     key: Option<RequestKey>,
-    id: JobId,
-    action: BatchAction,
+    id: &JobId,
+    operation: Operation,
 ) -> Result<Answer<Batch>, Refusal> {
-    let command = Command::Batch(BatchCommand { job: id.clone(), action });
-    let written = app.submit(key, Intent::Command(command)).await?;
+    let written = app.submit_request(key, Request::Apply(operation)).await?;
     let state = app.state();
-    let body = batches::batch(&state, &id, batch_of(&state, &id)?);
+    let body = batches::batch(&state, id, batch_of(&state, id)?);
     Ok(Answer::written(written.revision, written.replayed, body))
 }
 
@@ -83,7 +120,9 @@ pub(crate) async fn get_batch(
 ) -> Result<Answer<Batch>, Refusal> {
     query.finish()?;
     let (id, state) = (path.get("job_id")?, app.state());
-    Ok(Answer::read(state.revision(), batches::batch(&state, &id, batch_of(&state, &id)?)))
+    let batch = batch_of(&state, &id)?;
+    let body = Batch { blocked_by: batches::blocked_by(&state, batch), ..batches::batch(&state, &id, batch) };
+    Ok(Answer::read(state.revision(), body))
 }
 
 /// Lists the tasks of a job's batch by their index.
@@ -105,7 +144,7 @@ pub(crate) async fn list_batch_tasks(
     let id = path.get("job_id")?;
     let batch = batch_of(&state, &id)?;
     let first = if let (Bound::Excluded(last), _) = page.range() { last.saturating_add(1) } else { 0 };
-    let mut body = page.fill((first..batch.spec.tasks).map(|index| (index, ())), |index, ()| {
+    let mut body = page.fill(batch.tasks_from(first).map(|index| (index, ())), |index, ()| {
         let is_wanted = wanted.is_none_or(|wanted| batches::status(batch.phase_of(*index)) == wanted);
         is_wanted.then(|| (batches::batch_task(&state, batch, *index), 0))
     });

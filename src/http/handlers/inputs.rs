@@ -60,10 +60,11 @@ pub(crate) async fn get_inputs(
     let (task_manager, id): (TaskManagerId, _) = (path.get("id")?, AllocationId(path.get("allocation_id")?));
     let state = app.state();
     let slot = state.allocations().get(&id).filter(|slot| slot.task_manager == task_manager);
-    let upload = slot.and_then(|slot| state.jobs().get(&slot.job)?.uploads.get(&slot.work.as_ref()?.files?));
+    let upload =
+        slot.and_then(|slot| state.input_files(state.jobs().get(&slot.job)?, slot.work.as_ref()?.files?));
     let missing =
         || Refusal::new(ProblemCode::NotFound, format!("`{task_manager}` has no input files for `{id}`"));
-    let files = upload.ok_or_else(missing)?.files.iter().map(|file| StoredFile {
+    let files = upload.ok_or_else(missing)?.iter().map(|file| StoredFile {
         path: file.path.clone(),
         content: file.content.to_vec(),
         executable: file.is_executable,

@@ -44,9 +44,14 @@ pub(crate) async fn allocate(
     let job: JobId = path.get("job_id")?;
     app.check_strategy("strategy", request.strategy.as_ref())?;
     let waiting_since = request.waiting_since_revision.map(crate::domain::Revision);
-    let request = convert::allocation(job.clone(), request)?;
+    let mut dir = None;
+    if request.dir_id.is_some() {
+        // Boxed, so that the many requests without a folder need no memory for this future.
+        dir = Box::pin(crate::http::store::dirs::named(&app, &job, request.dir_id.as_deref())).await?;
+    }
+    let request = convert::allocation(job.clone(), request, dir)?;
     if request.work.is_some() {
-        crate::http::request::terms::check_stop_terms(request.work.as_deref(), app.state().feature_level())?;
+        crate::http::request::terms::check_level(request.work.as_deref(), app.state().feature_level())?;
     }
     let waits = request.wait_ms > 0;
     let waiting = SharedLimit { what: "waiting requests", max: app.services.leader.waiting_length() };

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use axum::extract::State;
 
 use crate::api::Page;
+use crate::api::batch_controls::JobNumber;
 use crate::api::jobs::PatchJob;
 use crate::api::jobs::{JobDeleted, JobHeartbeat, JobHeartbeatAnswer, JobSpec, JobState, JobView};
 use crate::api::units::DurationText;
@@ -15,7 +16,7 @@ use crate::domain::{
 };
 use crate::http::App;
 use crate::http::access::Actor;
-use crate::http::request::extract::{JsonBody, Key, PathParameters, QueryParameters};
+use crate::http::request::extract::{JsonBody, Key, Nothing, PathParameters, QueryParameters};
 use crate::http::request::pagination::PageOf;
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
@@ -30,6 +31,7 @@ routes! {
     patch_job: Leader, PutJob;
     delete_job: Leader, Job;
     heartbeat_job: Leader, Job;
+    next_job_number: Leader, Submit;
 }
 
 /// The shortest lease of a job: below it the network alone would end jobs.
@@ -69,6 +71,21 @@ pub(crate) async fn put_job(
         }
     };
     write(&app, key, &id, command, details).await
+}
+
+/// Takes the next number as the id for a new job. The cluster never gives it again.
+#[utoipa::path(post, path = "/v1/job-numbers", tag = "Jobs", responses((status = 200, body = JobNumber)))]
+pub(crate) async fn next_job_number(
+    State(app): State<App>,
+    Key(key): Key,
+    JsonBody(Nothing {}): JsonBody<Nothing>,
+) -> Result<Answer<JobNumber>, Refusal> {
+    let written = app.submit_request(key, Request::Apply(ExtendedCommand::NextJobNumber.into())).await?;
+    let Reply::NodeId(number) = written.reply else {
+        return Err(crate::http::app::unexpected(&written.reply));
+    };
+    let job_id = JobId::new(&number.to_string()).expect("a number is a valid id");
+    Ok(Answer::written(written.revision, written.replayed, JobNumber { job_id }))
 }
 
 /// Changes the named fields of a running job.

@@ -5,12 +5,16 @@ use std::sync::Arc;
 
 use axum::extract::State;
 
-use crate::api::launchers::{FLINK_VERSION_LABEL, LauncherOffer, LauncherOffers};
+use crate::api::job_options::GPU;
+use crate::api::launch::Launch;
+use crate::api::launchers::{
+    AGENT_VARIABLES, COMMAND_LAUNCHER, FLINK_VERSION_LABEL, LauncherOffer, LauncherOffers,
+};
 use crate::api::task_managers::TaskManagerChanged;
 use crate::api::tokens::CreateAllocationToken;
 use crate::domain::{
-    self, AllocationId, AllocationToken, Capabilities, Command, Condition, KeptFor, Name, QueueName,
-    Rejection, TaskManagerId, TokenCommand,
+    self, AllocationId, AllocationToken, Capabilities, Command, Condition, KeptFor, LauncherRule, Name,
+    Offer, QueueName, Rejection, TaskManagerId, TokenCommand,
 };
 use crate::http::App;
 use crate::http::access::Actor;
@@ -81,7 +85,83 @@ fn offers(state: &domain::State, queues: &[&QueueName]) -> LauncherOffers {
         task_managers,
         pools,
     });
-    LauncherOffers { items: items.collect(), pools, flink_versions: versions.into_iter().collect() }
+    // A pool that has never had a worker is expected to run `--allow-commands`.
+    let is_any_command = |(name, rule): &(Option<&Name>, Option<&LauncherRule>)| {
+        rule.map_or(name.is_none_or(|name| name.as_str() == COMMAND_LAUNCHER), |rule| rule.any_command)
+    };
+    let found: BTreeSet<_> = rules(state, queues).filter(is_any_command).map(|(name, _)| name).collect();
+    let mut any_command: Vec<Name> = found.iter().flatten().map(|name| (*name).clone()).collect();
+    if any_command.is_empty() && !found.is_empty() {
+        any_command.push(Name::new(COMMAND_LAUNCHER).expect("the name is valid"));
+    }
+    let flink_versions = versions.into_iter().collect();
+    LauncherOffers {
+        items: items.collect(),
+        pools,
+        flink_versions,
+        any_command,
+        counts_gpus: counts_gpus(state),
+    }
+}
+
+/// Each launcher that `queues` may use on a known TaskManager or in a pool, with its rule if its agent has
+/// stated one. A pool that has never had a worker has no names.
+fn rules<'a>(
+    state: &'a domain::State,
+    queues: &'a [&QueueName],
+) -> impl Iterator<Item = (Option<&'a Name>, Option<&'a LauncherRule>)> {
+    let admits = move |kept_for: &KeptFor, launcher: Option<&Name>| {
+        queues.iter().any(|queue| kept_for.admits(state.lineage(queue), launcher))
+    };
+    let machines = state
+        .task_managers()
+        .iter()
+        .filter_map(|(id, known)| Some((id, known.status.capabilities.as_ref()?)));
+    let of_machines = machines.flat_map(move |(id, own)| {
+        let names = own.launchers.iter().filter(move |name| admits(&own.kept_for, Some(name)));
+        names.map(move |name| (Some(name), state.launchers_of(id).and_then(|rules| rules.get(name))))
+    });
+    let pools = state.pools().all().iter().filter(|(_, pool)| !pool.is_deleted);
+    let of_pools = pools.flat_map(move |(id, pool)| {
+        let kept_for = pool.kept_for(&pool.config.template);
+        let names = pool.launchers.iter().flatten().map(Some).chain(pool.launchers.is_none().then_some(None));
+        let names = names.filter(move |name| admits(&kept_for, *name));
+        names.map(move |name| {
+            (name, state.launchers_of_pool(id).zip(name).and_then(|(rules, name)| rules.get(name)))
+        })
+    });
+    of_machines.chain(of_pools)
+}
+
+/// Why every agent with this launcher would refuse a task. `None` also if none has it yet.
+pub(super) fn refusal_by_all(state: &domain::State, queue: &QueueName, launch: &Launch) -> Option<String> {
+    if let Some(variable) = AGENT_VARIABLES.iter().find(|name| launch.env.contains_key(**name)) {
+        return Some(format!("the variable `{variable}` is set by the agent"));
+    }
+    let queues = [queue];
+    let mut refusal = None;
+    for (_, rule) in
+        rules(state, &queues).filter(|(name, _)| name.is_none_or(|name| *name == launch.launcher))
+    {
+        refusal = Some(rule?.refusal(launch)?);
+    }
+    refusal
+}
+
+/// Whether some machine has GPUs as an amount in its profile, and none has them as devices.
+pub(super) fn counts_gpus(state: &domain::State) -> bool {
+    let machines = state.task_managers().values().map(|known| (&known.offer, known.status.devices()));
+    let templates = state.pools().all().values().map(|pool| &pool.config.template);
+    let mut counts = false;
+    for (offer, devices) in machines.chain(templates.map(|template| (&template.offer, &template.devices[..])))
+    {
+        if devices.iter().any(|device| device.kind.as_str() == GPU) {
+            return false;
+        }
+        let (Offer::Static { slot_profile: profile, .. } | Offer::Dynamic { total: profile, .. }) = offer;
+        counts |= profile.extended().keys().any(|name| name.as_str() == GPU);
+    }
+    counts
 }
 
 /// Gives a launched allocation a token, in place of its former one.

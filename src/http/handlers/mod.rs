@@ -3,6 +3,7 @@
 pub(crate) mod alarms;
 pub(crate) mod allocations;
 pub(crate) mod backup;
+pub(crate) mod batch_controls;
 pub(crate) mod batches;
 pub(crate) mod cluster;
 pub(crate) mod defrag;
@@ -29,6 +30,7 @@ pub(crate) mod questions;
 pub(crate) mod queues;
 pub(crate) mod requirements;
 pub(crate) mod settings;
+pub(crate) mod store;
 pub(crate) mod task_managers;
 pub(crate) mod tokens;
 pub(crate) mod ui;
@@ -42,6 +44,7 @@ pub(super) fn routes() -> impl Iterator<Item = Route> {
     [
         allocations::routes(),
         backup::routes(),
+        batch_controls::routes(),
         batches::routes(),
         cluster::routes(),
         defrag::routes(),
@@ -67,6 +70,7 @@ pub(super) fn routes() -> impl Iterator<Item = Route> {
         queues::routes(),
         requirements::routes(),
         settings::routes(),
+        store::routes(),
         task_managers::routes(),
         tokens::routes(),
         upgrade::routes(),

@@ -1,5 +1,7 @@
-//! The processes of a job, their logs and their files. Each answer is one bounded piece from an agent.
+//! The processes of a job, their logs and their files. Each answer is one bounded piece from an agent, or else
+//! from the store.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::extract::State;
@@ -16,13 +18,13 @@ use crate::api::output::{
 use crate::api::relay::{Finding, Question, Topic};
 use crate::api::units::DurationText;
 use crate::domain::{AllocationId, JobId, Rejection, TaskManagerId};
-use crate::http::App;
 use crate::http::access::Actor;
 use crate::http::relay::job::{self, JobWork};
 use crate::http::relay::{self, Permit, ask};
 use crate::http::request::extract::{PathParameters, QueryParameters};
 use crate::http::response::error::Refusal;
 use crate::http::routes::routes;
+use crate::http::{App, store};
 
 routes! {
     list_processes: Read, Job;
@@ -76,6 +78,7 @@ pub(crate) async fn list_processes(
         }
     }
     page.unreachable.sort();
+    add_stored(&app, &question, task, &mut page).await?;
     page.next_after = page.items.get(PROCESSES_PER_PAGE - 1).map(|last| last.fencing_token);
     let is_absent = |(token, agent): &&(u64, TaskManagerId)| {
         task.is_none()
@@ -97,6 +100,33 @@ pub(crate) async fn list_processes(
     }
     drop(state);
     Ok(json(&page, permit))
+}
+
+/// Adds the processes that only the store has. An agent whose attempts are all stored is not missed.
+async fn add_stored(
+    app: &App,
+    question: &Question,
+    task: Option<u32>,
+    page: &mut Processes,
+) -> Result<(), Refusal> {
+    let Ok(store) = store::open(app) else { return Ok(()) };
+    let index = store.index(&question.job_id).await;
+    page.store_unreachable = index.is_err();
+    let Ok(Some((_, index))) = index else { return Ok(()) };
+    let mut all: BTreeMap<_, _> =
+        page.items.drain(..).map(|process| (process.fencing_token, process)).collect();
+    for stored in index.list(question.after, task) {
+        match all.get(&stored.fencing_token) {
+            Some(known) if !known.removed && !known.work_removed && !known.store_pending => {}
+            _ => drop(all.insert(stored.fencing_token, stored)),
+        }
+    }
+    page.items = all.into_values().take(PROCESSES_PER_PAGE).collect();
+    if !page.unreachable.is_empty() {
+        let missed = JobWork::of(&app.state(), &question.job_id)?.sole_holders(task, |id| index.has(id));
+        page.unreachable.retain(|agent| missed.contains(agent));
+    }
+    Ok(())
 }
 
 /// A piece of the output of a process.
@@ -208,7 +238,7 @@ async fn read(
             format!("`{agent}` has no such files of allocation {id}: {cause}"),
         )
     };
-    match ask(app.clone(), agent.clone(), question, Arc::clone(&permit)).await? {
+    match ask_or_read_stored(app, &agent, id, question, &permit).await? {
         Finding::Log(piece) => Ok(json(&piece, permit)),
         Finding::Files(listing) => Ok(json(&listing, permit)),
         Finding::Content { bytes } => Ok(respond("application/octet-stream", bytes, permit)),
@@ -223,7 +253,29 @@ async fn read(
             "they were removed because the disk budget `ended_kept_size` or `min_free_disk` was reached",
         )),
         Finding::Failed(problem) => Err(unavailable(problem)),
-        Finding::Processes(_) => Err(unavailable("the agent has answered another question".to_owned())),
+        Finding::Processes(_) | Finding::Count(_) => {
+            Err(unavailable("the agent has answered another question".to_owned()))
+        }
+    }
+}
+
+/// The agent goes first, because it has the whole working directory.
+async fn ask_or_read_stored(
+    app: &App,
+    agent: &TaskManagerId,
+    id: AllocationId,
+    question: Question,
+    permit: &Arc<Permit>,
+) -> Result<Finding, Refusal> {
+    let answer = ask(app.clone(), agent.clone(), question.clone(), Arc::clone(permit)).await;
+    let is_gone = match &answer {
+        Ok(finding) => matches!(finding, Finding::Missing | Finding::OverBudget),
+        Err(refusal) => refusal.code() == ProblemCode::AgentUnreachable,
+    };
+    let has_ended = is_gone && !app.state().allocations().contains_key(&id);
+    match has_ended.then(|| store::open(app).ok()).flatten() {
+        Some(store) => store.answer(&question.job_id, id, &question.topic).await?.map_or(answer, Ok),
+        None => answer,
     }
 }
 

@@ -42,7 +42,7 @@ pub(super) fn alarms(app: &App) -> Vec<Alarm> {
     let raised = app.services.leader.alarms();
     let alarms =
         raised.iter().map(|alarm| Alarm { code: alarm.code().to_owned(), detail: alarm.to_string() });
-    let alarms = alarms.chain(super::alarms::of_state(app));
+    let alarms = alarms.chain(super::alarms::of_state(app)).chain(crate::http::store::alarms(app));
     let duplicates = app.services.leader.duplicate_ids().into_iter().map(|id| Alarm {
         code: "duplicate_task_manager_id".to_owned(),
         detail: format!("two running agents have the id `{id}`; give each agent an id of its own"),

@@ -29,7 +29,7 @@ pub(crate) async fn plan(
 ) -> Result<Answer<Plan>, Refusal> {
     let (job, request) = request.into_request();
     app.check_strategy("strategy", request.strategy.as_ref())?;
-    let request = convert::allocation(job, request)?;
+    let request = convert::allocation(job, request, None)?;
     let (slots, strategy, profile) = (request.slots, request.rules.strategy.clone(), request.profile.clone());
     let job = request.job.clone();
     let (planned, detail) =
@@ -75,7 +75,7 @@ pub(crate) async fn explain_job(
         .map_err(|rejection| Refusal::from(&rejection))?;
     let is_disk_full = app.services.leader.alarms().contains(&crate::leader::Alarm::DiskFull);
     let disk = if is_disk_full { "; the leader's disk is full, so ended work keeps its slots" } else { "" };
-    let causes: Vec<_> = found
+    let mut causes: Vec<_> = found
         .missing
         .into_iter()
         .map(|missing| MissingSlots {
@@ -87,10 +87,11 @@ pub(crate) async fn explain_job(
             reasons: error::reasons(&missing.reasons),
         })
         .collect();
-    let missing: u64 = causes.iter().map(|cause| u64::from(cause.slots)).sum();
     let state = app.state();
     let job =
         state.jobs().get(&job_id).ok_or_else(|| Refusal::from(&Rejection::UnknownJob(job_id.clone())))?;
+    causes.extend(job.batch.as_ref().and_then(|batch| kept_waiting(&state, batch)));
+    let missing: u64 = causes.iter().map(|cause| u64::from(cause.slots)).sum();
     let body = JobExplanation {
         queue: job.queue.clone(),
         priority: job.priority,
@@ -104,6 +105,28 @@ pub(crate) async fn explain_job(
         revision: state.revision(),
     };
     Ok(Answer::read(state.revision(), body))
+}
+
+/// The scheduler sees no demand of a batch that is on hold or waits for another.
+fn kept_waiting(state: &DomainState, batch: &crate::domain::BatchJob) -> Option<MissingSlots> {
+    use crate::http::response::batches;
+    let cause = batches::waits_for(batch)?;
+    let running = u32::try_from(batch.running.len()).unwrap_or(u32::MAX);
+    let slots = batch.parallel().min(batch.unfinished()).checked_sub(running).filter(|slots| *slots > 0)?;
+    let unmet = || batch.dependencies().map(batches::dependency).find(|other| other.state != "met");
+    let detail = match batches::blocked_by(state, batch).or_else(unmet).filter(|_| !batch.controls.is_held) {
+        Some(other) => format!("it waits for {}", other.describe()),
+        None => "it is on hold; `slotkeeper jobs resume` ends that".to_owned(),
+    };
+    let requirement = Some(batch.spec.requirement.name.clone());
+    Some(MissingSlots {
+        requirement,
+        slots,
+        cause: cause.to_owned(),
+        detail,
+        position: 0,
+        reasons: Vec::new(),
+    })
 }
 
 fn decision(placed: usize, slots: u32) -> PlanDecision {

@@ -51,13 +51,14 @@ pub(crate) async fn register_task_manager(
     // A level that is too low would drop members of the registration.
     app.services.leader.caught_up().await?;
     let level = app.state().feature_level();
-    let problem = request.problem.take().filter(|_| level >= domain::FeatureLevel::FOUR);
+    let problem = request.problem.take().map(Into::into);
+    let launchers = std::mem::take(&mut request.launcher_rules);
     let command = convert::registration(request, level)?;
-    let operation = match problem {
-        Some(problem) => {
-            domain::ExtendedCommand::RegisterUnhealthy { command, problem: problem.into() }.into()
-        }
-        None => domain::Operation::Released(command),
+    let is_extended = level >= domain::FeatureLevel::FOUR && (problem.is_some() || !launchers.is_empty());
+    let operation = if is_extended {
+        domain::ExtendedCommand::Register { command, problem, launchers: launchers.into() }.into()
+    } else {
+        domain::Operation::Released(command)
     };
     let written = app.submit_request(key, crate::leader::Request::Apply(operation)).await?;
     let Reply::TaskManagerRegistered { created, epoch, generation, allocations } = written.reply else {

@@ -84,7 +84,14 @@ fn rule(owner: &str, member: &str) -> Option<Rule> {
         | "session_ids" | "job_master_id" => Rule::Name(":"),
         "label" | "spread_by" if owner == "Constraint" => Rule::Key,
         "labels" | "values" => Rule::LabelValue,
-        "files_id" => Rule::Bounded("^[0-9a-fA-F]{64}$".to_owned(), 64),
+        "after" | "after_any" | "after_failure" if owner == "BatchRequest" => Rule::Name(""),
+        "results" | "chdir" | "stdout" | "stderr" if owner.ends_with("Request") => {
+            Rule::Bounded(r"^[^\x00-\x1f\x7f-\x9f]+$".to_owned(), crate::api::output::PATH_BYTES_MAX)
+        }
+        "array" if owner == "BatchRequest" => Rule::Text(crate::api::job_options::ARRAY_BYTES_MAX),
+        "mem" => Rule::Pattern(patterns::memory()),
+        "time" if owner == "BatchRequest" => Rule::Text(64),
+        "files_id" | "dir_id" | "chunk_id" | "chunk_ids" => Rule::Bounded("^[0-9a-fA-F]{64}$".to_owned(), 64),
         "host" | "address" | "api_addr" | "peer_addr" => Rule::Address,
         "time_limit" | "wait" | "lease" | "deadline" | "heartbeat_interval" | "max_duration" | "keep_for"
         | "wait_max" | "ttl" | "ready_after" | "stop_graces" => Rule::Duration,
@@ -146,6 +153,8 @@ fn items_max(owner: &str, member: &str) -> Option<usize> {
             limits::KEPT_QUEUES_MAX
         }
         "launchers" => limits::LAUNCHERS_MAX,
+        "after" | "after_any" | "after_failure" => limits::DEPENDENCIES_MAX,
+        "results" => crate::api::work_files::RESULT_PATTERNS_MAX,
         "args" | "env" if owner == "Launch" => limits::LAUNCH_ITEMS_MAX,
         "put" | "delete" if owner == "ChangeQueues" => limits::QUEUES_MAX,
         "slots" if owner == "StuckSlots" => limits::SLOTS_PER_TASK_MANAGER_MAX as usize,

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use crate::domain::allocation::{Allocation, AllocationPhase, EndedAllocation};
 use crate::domain::job::{Job, JobEnd, JobPhase};
-use crate::domain::{BatchPhase, JobId, Rejection, State, TaskManagerId, WorkSpec};
+use crate::domain::{
+    AllocationId, AttemptCause, BatchPhase, JobId, Rejection, State, TaskManagerId, WorkSpec,
+};
 use crate::http::response::error::Refusal;
 
 pub(crate) struct JobWork<'a> {
@@ -34,7 +36,31 @@ impl<'a> JobWork<'a> {
         all.into_iter().filter(|id| may_launch(self.state, id)).cloned().collect()
     }
 
-    /// Outside a batch, the ended allocations with a fencing token above `after`, with their TaskManagers.
+    /// The living allocations with a process, of one task or of all.
+    pub(crate) fn launched(&self, task: Option<u32>) -> Vec<(AllocationId, TaskManagerId)> {
+        let all = self.job.allocations.iter().filter_map(|id| Some((*id, self.state.allocations().get(id)?)));
+        let is_meant = |held: &Allocation| task.is_none() || held.task.as_ref().map(|own| own.index) == task;
+        let launched = all.filter(|(_, held)| launches(held.work.as_deref()) && is_meant(held));
+        launched.map(|(id, held)| (id, held.task_manager.clone())).collect()
+    }
+
+    /// The TaskManagers with an attempt, of one task or of any, that is running or is not `is_stored`.
+    pub(crate) fn sole_holders(
+        &self,
+        task: Option<u32>,
+        is_stored: impl Fn(AllocationId) -> bool,
+    ) -> BTreeSet<TaskManagerId> {
+        let Some(own) = self.state.attempts_of(self.id).filter(|own| own.dropped == 0) else {
+            return self.holders(0);
+        };
+        let started = own.records.values().filter(|record| record.cause != AttemptCause::StartFailed);
+        let meant = started.filter(|record| task.is_none_or(|task| record.task == task));
+        let ended =
+            meant.filter(|record| !is_stored(record.allocation)).filter_map(|record| own.machine_of(record));
+        ended.cloned().chain(self.launched(task).into_iter().map(|(_, agent)| agent)).collect()
+    }
+
+    /// Outside a batch, the ended    /// Outside a batch, the ended allocations with a fencing token above `after`, with their TaskManagers.
     pub(crate) fn ended_outside_batch(&self, after: u64) -> Vec<(u64, TaskManagerId)> {
         if self.job.batch.is_some() {
             return Vec::new();
@@ -47,7 +73,7 @@ impl<'a> JobWork<'a> {
     pub(crate) fn may_start(&self, task: Option<u32>) -> bool {
         if let Some(batch) = &self.job.batch {
             let phase = task.map_or(batch.phase(), |index| batch.phase_of(index));
-            return task.is_none_or(|index| index < batch.spec.tasks)
+            return task.is_none_or(|index| batch.has_task(index))
                 && matches!(phase, BatchPhase::Waiting | BatchPhase::Running);
         }
         let mut declared = self.job.requirements.values().map(|line| &line.requirement);

@@ -110,6 +110,14 @@ impl Relay {
         open.map(|(number, (question, _))| (*number, question.clone())).collect()
     }
 
+    /// `None` if the agent does not answer in time.
+    pub(crate) async fn ask(&self, agent: &TaskManagerId, question: Question) -> Option<Finding> {
+        let timeout = question.wait() + ANSWER_TIMEOUT;
+        let (caller, finding) = oneshot::channel();
+        let _open = self.enter(agent, Some((question, caller)));
+        tokio::time::timeout(timeout, finding).await.ok()?.ok()
+    }
+
     /// Drops an answer that no caller waits for.
     pub(crate) fn answer(&self, agent: &TaskManagerId, number: u64, finding: Finding) {
         let open = self.table().inboxes.get_mut(agent).and_then(|inbox| inbox.open.remove(&number));
@@ -146,11 +154,9 @@ pub(crate) async fn ask(
         if !job::is_present(&app.state(), &agent) {
             return Err(unreachable("is lost or has left the cluster"));
         }
-        let (timeout, (caller, finding)) = (question.wait() + ANSWER_TIMEOUT, oneshot::channel());
-        let _open = app.relay.enter(&agent, Some((question, caller)));
-        let answered = while_leading(&app, tokio::time::timeout(timeout, finding)).await?;
+        let answered = while_leading(&app, app.relay.ask(&agent, question)).await?;
         let silent = || unreachable("does not answer: its agent is down, cut off, or older than 0.3.0");
-        answered.ok().and_then(Result::ok).ok_or_else(silent)
+        answered.ok_or_else(silent)
     };
     // The agent works on after the caller has left, so the question counts until it is answered.
     tokio::spawn(asking).await.unwrap_or_else(|_| Err(error::shutting_down()))

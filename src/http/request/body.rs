@@ -15,6 +15,10 @@ use crate::api::{Problem, ProblemCode};
 use crate::http::options::HttpOptions;
 use crate::http::response::error::Refusal;
 
+/// The index of a pack is large, and a chunk may come from a laptop on a slow line.
+const STORE_SIZE_FACTOR: usize = 4;
+const STORE_TIME_FACTOR: u32 = 24;
+
 /// Reads the whole body.
 ///
 /// # Errors
@@ -26,15 +30,19 @@ pub(crate) async fn read(head: &Parts, body: Body, options: &HttpOptions) -> Res
         headers.get(header::CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
     // Base64 makes input files a third longer.
     let is_upload = head.uri.path().split('/').nth(4) == Some("inputs");
-    let limit = options.body_bytes_max.saturating_mul(if is_upload { 2 } else { 1 });
+    let mut segments = head.uri.path().split('/');
+    let is_for_store = segments.nth(2) == Some("store") || segments.nth(1) == Some("results");
+    let factor = if is_for_store { STORE_SIZE_FACTOR } else { 1 + usize::from(is_upload) };
+    let limit = options.body_bytes_max.saturating_mul(factor);
+    let timeout = options.body_timeout * if is_for_store { STORE_TIME_FACTOR } else { 1 };
     if announced.is_some_and(|length| usize::try_from(length).map_or(true, |length| length > limit)) {
         return Err(too_large(limit, is_upload));
     }
-    match tokio::time::timeout(options.body_timeout, Limited::new(body, limit).collect()).await {
+    match tokio::time::timeout(timeout, Limited::new(body, limit).collect()).await {
         Ok(Ok(collected)) => Ok(collected.to_bytes()),
         Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large(limit, is_upload)),
         Ok(Err(_)) => Err(Refusal::invalid("body", "it did not arrive whole")),
-        Err(_) => Err(too_slow(options.body_timeout)),
+        Err(_) => Err(too_slow(timeout)),
     }
 }
 

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use super::devices;
 use super::terms::Terms;
 use crate::api::allocations::{ALLOCATION_WAIT_MS_MAX, AllocationMode, Preference, SlotRequest};
-use crate::api::batches::BatchRequest;
 use crate::api::constraints::{Constraint, LabelOperator};
 use crate::api::requirements::{Declaration, RequirementSpec};
 use crate::api::resources::{Ceiling, Profile};
@@ -18,6 +17,7 @@ use crate::api::settings::SettingsChange;
 use crate::api::settings::{PreemptionMode, ReclaimMode};
 use crate::api::task_managers::{Registration, Resumes};
 use crate::api::units::INTEGER_MAX;
+use crate::api::work_files::{StoredDir, WorkFiles};
 use crate::domain;
 use crate::domain::limits;
 use crate::domain::{Capabilities, FeatureLevel, Preemption, SchedulingPatch};
@@ -188,13 +188,17 @@ fn check_share(total: &ResourceProfile, slot_profile: &ResourceProfile, slots: u
 
 /// The requested profile of each slot. An all-zero profile means the default slot. Otherwise such slots would
 /// cost nothing on a dynamic TaskManager, and one job could take them all.
-fn wanted(field: &str, given: Option<&Profile>) -> Result<Option<ResourceProfile>, Refusal> {
+pub(super) fn wanted(field: &str, given: Option<&Profile>) -> Result<Option<ResourceProfile>, Refusal> {
     let wanted = given.map(|given| profile(field, given)).transpose()?;
     Ok(wanted.filter(|wanted| !wanted.is_zero()))
 }
 
 /// An allocation request of `job`.
-pub(crate) fn allocation(job: JobId, request: SlotRequest) -> Result<leader::AllocationRequest, Refusal> {
+pub(crate) fn allocation(
+    job: JobId,
+    request: SlotRequest,
+    dir: Option<StoredDir>,
+) -> Result<leader::AllocationRequest, Refusal> {
     check_range("slots", request.slots, 1..=limits::SLOTS_PER_REQUEST_MAX)?;
     if request.wait.ms > ALLOCATION_WAIT_MS_MAX {
         return Err(Refusal::invalid("wait", "at most 60s"));
@@ -223,6 +227,7 @@ pub(crate) fn allocation(job: JobId, request: SlotRequest) -> Result<leader::All
             stop_grace: request.stop_grace,
             signal: request.signal,
             files_id: request.files_id,
+            work_files: WorkFiles { dir, chdir: request.chdir, ..WorkFiles::default() },
         }
         .checked("")?,
     })
@@ -277,38 +282,8 @@ fn requirement(index: usize, line: RequirementSpec) -> Result<domain::Requiremen
     Ok(domain::Requirement { name: line.name, profile, min: line.min, desired: line.desired, rules, work })
 }
 
-/// A batch. `apply` checks its counts.
-pub(crate) fn batch(request: BatchRequest) -> Result<domain::BatchSpec, Refusal> {
-    let BatchRequest { launch, exclusive, max_duration, devices, on_disconnect, files_id, tasks, .. } =
-        request;
-    let terms = Terms {
-        launch: Some(launch),
-        exclusive,
-        max_duration,
-        devices,
-        on_disconnect,
-        files_id,
-        stop_grace: request.stop_grace,
-        signal: request.signal,
-        ..Terms::default()
-    };
-    let work = terms.checked("")?;
-    let launch_bytes = work.iter().flat_map(|work| &work.launch).map(domain::Launch::bytes).sum::<usize>();
-    let fitting = u32::try_from(limits::LAUNCH_BYTES_TOTAL_MAX / launch_bytes.max(1)).unwrap_or(u32::MAX);
-    let parallel = if request.gang { tasks } else { fitting.min(limits::SLOTS_PER_REQUEST_MAX) };
-    let requirement = domain::Requirement {
-        name: domain::RequirementName::new("tasks").expect("the name is valid"),
-        profile: wanted("profile", request.profile.as_ref())?,
-        min: if request.gang { tasks } else { 0 },
-        desired: request.parallel.unwrap_or(parallel).min(tasks),
-        rules: rules("", request.constraints, request.prefer, request.strategy)?,
-        work,
-    };
-    Ok(domain::BatchSpec { requirement, tasks, retries: request.retries })
-}
-
 /// The placement rules; `within` is the path of their object in the request.
-fn rules(
+pub(super) fn rules(
     within: &str,
     constraints: Vec<Constraint>,
     prefer: Preference,

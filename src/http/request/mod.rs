@@ -1,5 +1,6 @@
 //! Request parsing: bodies, parameters, idempotency keys and pagination.
 
+pub(crate) mod batch;
 pub(crate) mod body;
 pub(crate) mod convert;
 pub(crate) mod devices;

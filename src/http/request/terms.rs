@@ -9,16 +9,17 @@ use crate::api::launch::{Launch, OnDisconnect};
 use crate::api::requirements::Migrate;
 use crate::api::stop::{GRACE_VARIABLE, SIGNAL_VARIABLE, StopSignal};
 use crate::api::units::DurationText;
+use crate::api::work_files::{FILES_VARIABLE, RESERVED_PREFIX, WorkFiles};
 use crate::domain::{self, FeatureLevel, Rejection, WorkSpec, limits};
 use crate::http::response::error::Refusal;
 
 const STOP_GRACE_MAX_MS: u64 = 86_400_000;
 
-/// Refuses a grace or a signal at a level that would misjudge the end of such work.
-pub(crate) fn check_stop_terms(work: Option<&WorkSpec>, current: FeatureLevel) -> Result<(), Refusal> {
+/// Refuses a grace, a signal or paths at a level that would misjudge such work.
+pub(crate) fn check_level(work: Option<&WorkSpec>, current: FeatureLevel) -> Result<(), Refusal> {
     let launch = work.and_then(|work| work.launch.as_ref());
     let has_terms = launch.is_some_and(|launch| {
-        [GRACE_VARIABLE, SIGNAL_VARIABLE].iter().any(|name| launch.env.contains_key(*name))
+        [GRACE_VARIABLE, SIGNAL_VARIABLE, FILES_VARIABLE].iter().any(|name| launch.env.contains_key(*name))
     });
     if has_terms && current < FeatureLevel::FOUR {
         return Err(Refusal::from(&Rejection::UpgradeNotFinalized { needed: FeatureLevel::FOUR, current }));
@@ -39,6 +40,7 @@ pub(super) struct Terms {
     pub(super) files_id: Option<String>,
     pub(super) stop_grace: Option<DurationText>,
     pub(super) signal: Option<StopSignal>,
+    pub(super) work_files: WorkFiles,
 }
 
 impl Terms {
@@ -67,9 +69,30 @@ impl Terms {
         Ok(())
     }
 
+    fn add_files_variable(&mut self, within: &str) -> Result<(), Refusal> {
+        let mut variables = self.launch.iter().flat_map(|launch| launch.env.keys());
+        if variables.any(|name| name.starts_with(RESERVED_PREFIX)) {
+            let problem = format!("only servers set a variable that begins with `{RESERVED_PREFIX}`");
+            return Err(Refusal::invalid(format!("{within}launch.env"), problem));
+        }
+        if self.work_files == WorkFiles::default() {
+            return Ok(());
+        }
+        self.work_files
+            .check(self.files_id.is_some())
+            .map_err(|(field, problem)| Refusal::invalid(field, problem))?;
+        let Some(launch) = &mut self.launch else {
+            return Err(Refusal::invalid("launch", "only a launched process has a working directory"));
+        };
+        let files = serde_json::to_string(&self.work_files).expect("paths are plain data");
+        launch.env.insert(FILES_VARIABLE.to_owned(), files);
+        Ok(())
+    }
+
     /// `within` is the path of their object.
     pub(super) fn checked(mut self, within: &str) -> Result<Option<Arc<WorkSpec>>, Refusal> {
         self.add_stop_variables()?;
+        self.add_files_variable(within)?;
         let launch = self.launch.map(|launch| checked_launch(within, launch)).transpose()?;
         // A requirement is granted again when its allocation ends, so a shorter time would fill the log.
         if self.max_duration.is_some_and(|duration| duration.ms < 100) {

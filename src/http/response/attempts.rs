@@ -2,7 +2,7 @@
 
 use super::render::timestamp;
 use crate::api::attempts::{Attempt, AttemptOutcome};
-use crate::api::batches::{BatchStatus, BatchTask};
+use crate::api::batches::BatchTask;
 use crate::domain::{self, AllocationId, AttemptRecord, JobAttempts, JobId, ProcessExit, State};
 
 pub(crate) fn ended(own: &JobAttempts, record: &AttemptRecord) -> Option<Attempt> {
@@ -56,9 +56,8 @@ pub(super) fn running(state: &State, id: AllocationId) -> Option<Attempt> {
 pub(crate) fn add_newest(state: &State, job: &JobId, tasks: &mut [BatchTask]) {
     let Some(own) = state.attempts_of(job) else { return };
     let lacks_one = |task: &BatchTask| {
-        let has_started =
-            task.attempt.is_some() || matches!(task.status, BatchStatus::Succeeded | BatchStatus::Failed);
-        has_started && task.last_attempt.is_none()
+        let may_have_started = task.attempt.is_some() || task.status.is_final();
+        may_have_started && task.last_attempt.is_none()
     };
     let mut missing = tasks.iter().filter(|task| lacks_one(task)).count();
     for record in own.records.values().rev() {

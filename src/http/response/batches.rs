@@ -1,11 +1,18 @@
 //! Conversion of batches and their tasks to API types.
 
+use std::collections::BTreeSet;
+
 use super::render::{self, timestamp};
+use crate::api::batch_controls::BatchDependency;
 use crate::api::batches::{
     AvoidedMachine, Batch, BatchProgress, BatchStatus, BatchTask, FailedAttempt, Task, UnreachableMachine,
 };
 use crate::api::units::DurationText;
-use crate::domain::{AttemptResult, BatchJob, BatchPhase, EndedAttempt, Grant, JobId, State};
+use crate::api::work_files::{FILES_VARIABLE, WorkFiles};
+use crate::domain::{
+    AttemptResult, AwaitedEnd, BatchJob, BatchPhase, Dependency, DependencyState, EndedAttempt, Grant, JobId,
+    KnownEnd, State, TaskArray,
+};
 
 pub(crate) fn status(phase: BatchPhase) -> BatchStatus {
     match phase {
@@ -29,8 +36,66 @@ pub(super) fn progress(batch: &BatchJob) -> BatchProgress {
         running,
         succeeded: batch.succeeded,
         failed: batch.failed,
-        cancelled,
+        cancelled: cancelled + batch.controls.cancelled,
+        waits_for: waits_for(batch).map(str::to_owned),
     }
+}
+
+pub(crate) fn waits_for(batch: &BatchJob) -> Option<&'static str> {
+    let cause = if batch.controls.is_held { "hold" } else { "dependency" };
+    (batch.ended_at.is_none() && batch.is_kept_waiting()).then_some(cause)
+}
+
+pub(crate) fn dependency((dependency, known): (&Dependency, KnownEnd)) -> BatchDependency {
+    let condition = match dependency.awaits {
+        AwaitedEnd::Success => "after",
+        AwaitedEnd::Any => "after_any",
+        AwaitedEnd::Failure => "after_failure",
+    };
+    let state = match dependency.state(known) {
+        DependencyState::Pending => "pending",
+        DependencyState::Met => "met",
+        DependencyState::Blocked => "blocked",
+        DependencyState::Impossible => "impossible",
+    };
+    BatchDependency {
+        job_id: dependency.job.clone(),
+        condition: condition.to_owned(),
+        state: state.to_owned(),
+        status: known.phase.map(status),
+    }
+}
+
+fn directly_blocked_by(batch: &BatchJob) -> Option<BatchDependency> {
+    let has_state =
+        |wanted| batch.dependencies().find(|(dependency, known)| dependency.state(*known) == wanted);
+    let blocked = || has_state(DependencyState::Blocked).filter(|_| batch.ended_at.is_none());
+    has_state(DependencyState::Impossible).or_else(blocked).map(dependency)
+}
+
+/// Searches the waiting batches up the chain.
+pub(crate) fn blocked_by(state: &State, batch: &BatchJob) -> Option<BatchDependency> {
+    let mut open = vec![batch];
+    let mut seen = BTreeSet::new();
+    while let Some(batch) = open.pop() {
+        if let Some(found) = directly_blocked_by(batch) {
+            return Some(found);
+        }
+        let others = batch.followed_jobs().filter(|job| batch.ended_at.is_none() && seen.insert(*job));
+        let others = others.filter_map(|job| state.jobs().get(job)?.batch.as_deref());
+        open.extend(others.filter(|other| other.ended_at.is_none()));
+    }
+    None
+}
+
+fn array_text(array: &TaskArray) -> String {
+    let run = |(first, last, step): (u32, u32, u32)| match step {
+        _ if first == last => first.to_string(),
+        1 => format!("{first}-{last}"),
+        _ if last - first == step => format!("{first},{last}"),
+        _ => format!("{first}-{last}:{step}"),
+    };
+    array.runs().map(run).collect::<Vec<_>>().join(",")
 }
 
 pub(crate) fn batch(state: &State, id: &JobId, batch: &BatchJob) -> Batch {
@@ -45,13 +110,16 @@ pub(crate) fn batch(state: &State, id: &JobId, batch: &BatchJob) -> Batch {
         until: timestamp(work.until),
     });
     let attempts = state.attempts_of(id);
+    let mut launch = render::launch(batch.spec.requirement.work.as_deref());
+    let files = launch.as_ref().map(|launch| WorkFiles::of(&launch.env)).unwrap_or_default();
+    launch.iter_mut().for_each(|launch| drop(launch.env.remove(FILES_VARIABLE)));
     Batch {
         job_id: id.clone(),
         progress: progress(batch),
-        parallel: batch.spec.requirement.desired,
+        parallel: batch.parallel(),
         retries: batch.spec.retries,
         gang: batch.is_gang(),
-        launch: render::launch(batch.spec.requirement.work.as_deref()),
+        launch,
         submitted_at: timestamp(batch.submitted_at),
         ended_at: batch.ended_at.map(timestamp),
         expires_at: batch.expires_at.map(timestamp),
@@ -60,6 +128,11 @@ pub(crate) fn batch(state: &State, id: &JobId, batch: &BatchJob) -> Batch {
         unreachable: unreachable.collect(),
         attempts_with_left_processes: attempts.map_or(0, |own| own.with_left_processes),
         attempts_dropped: attempts.map_or(0, |own| own.dropped),
+        array: batch.controls.options.array.as_ref().map(array_text),
+        dependencies: batch.dependencies().map(dependency).collect(),
+        blocked_by: directly_blocked_by(batch),
+        max_failures: batch.controls.options.max_failures,
+        results: files.results,
     }
 }
 

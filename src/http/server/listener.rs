@@ -29,7 +29,7 @@ use crate::http::access::{AuditLog, Security};
 use crate::http::fast_path;
 use crate::http::middleware::head_limits::{FORWARDING_BYTES, FORWARDING_HEADERS};
 use crate::http::options::HttpOptions;
-use crate::http::{App, Services, router};
+use crate::http::{App, JobFiles, Services, router, store};
 
 /// How long to wait after the listener failed, for example for want of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -41,7 +41,7 @@ pub async fn serve(
     options: HttpOptions,
     stopping: CancellationToken,
 ) {
-    serve_with(listener, services, (options, Arc::default()), stopping).await;
+    serve_with(listener, services, (options, Arc::default()), JobFiles::default(), stopping).await;
 }
 
 /// Like [`serve`], with TLS and tokens.
@@ -49,9 +49,10 @@ pub(crate) async fn serve_with(
     listener: TcpListener,
     services: Services,
     (options, security): (HttpOptions, Arc<Security>),
+    files: JobFiles,
     stopping: CancellationToken,
 ) {
-    let app = App::with_security(services, options, security, stopping.clone());
+    let app = App::with_security(services, options, security, files, stopping.clone());
     let server = Server { router: router::router(app.clone()), app, limiter: ConnectionLimiter::default() };
     let mut connections = JoinSet::new();
     let overdue = (server.limiter.clone(), server.app.options.clone());
@@ -59,6 +60,8 @@ pub(crate) async fn serve_with(
     let mut upkeep = JoinSet::new();
     upkeep.spawn(server.app.long_polls.clone().follow(server.app.services.replica.clone()).boxed());
     upkeep.spawn(crate::http::handlers::alarms::exchange(server.app.clone()).boxed());
+    upkeep.spawn(store::upkeep::check(server.app.clone()).boxed());
+    upkeep.spawn(store::upkeep::clean(server.app.clone()).boxed());
     upkeep.spawn(async move { overdue.0.close_the_overdue(&overdue.1).await }.boxed());
     loop {
         tokio::select! {

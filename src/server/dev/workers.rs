@@ -30,7 +30,9 @@ pub(super) fn add_provider(
     for (name, launcher) in launchers {
         let [command, allowed] =
             [&launcher.command, &launcher.env_allowed].map(|list| Value::from(list.clone()));
-        config.push_str(&format!("[launchers.'{name}']\ncommand = {command}\nenv_allowed = {allowed}\n"));
+        let keys =
+            format!("command = {command}\nenv_allowed = {allowed}\nany_command = {}", launcher.any_command);
+        config.push_str(&format!("[launchers.'{name}']\n{keys}\n"));
     }
     let file = data_dir.join("worker.toml");
     std::fs::write(&file, config).map_err(|error| unavailable(&error))?;

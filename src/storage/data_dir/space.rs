@@ -70,6 +70,7 @@ fn data_bytes(directory: &Path) -> u64 {
     let Ok(files) = fs::read_dir(directory) else { return 0 };
     files
         .flatten()
+        .filter(|file| file.file_name() != super::STORE_FOLDER)
         .map(|file| match file.metadata() {
             Ok(metadata) if metadata.is_dir() => data_bytes(&file.path()),
             Ok(metadata) => metadata.len(),

@@ -94,6 +94,11 @@ impl Catalog {
         old.filter(|entry| entry.is_of_batch() && !entry.process.running).cloned().collect()
     }
 
+    /// The tasks of batches whose allocations have not ended here.
+    pub(super) fn running_tasks(&self) -> impl Iterator<Item = &Entry> {
+        self.entries.values().filter(|entry| entry.is_of_batch() && entry.process.running)
+    }
+
     pub(super) fn removed(&self) -> Vec<Entry> {
         self.entries.values().filter(|entry| entry.process.removed).cloned().collect()
     }

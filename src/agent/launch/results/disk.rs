@@ -34,6 +34,10 @@ impl Room {
         self.bytes_min.saturating_sub(self.bytes)
     }
 
+    pub(super) fn is_short(self) -> bool {
+        self.lacking_bytes() > 0 || self.lacks_inodes()
+    }
+
     pub(super) fn lacks_inodes(self) -> bool {
         self.inodes < self.inodes_min
     }
@@ -65,7 +69,7 @@ impl Disk {
     pub(super) fn unfit_cause(&self) -> Option<String> {
         let path = self.work_dir.display();
         let room = self.room();
-        let is_short = room.lacking_bytes() > 0 || room.lacks_inodes();
+        let is_short = room.is_short();
         if is_short && self.is_exhausted.load(Ordering::Relaxed) {
             let shortage = if room.lacks_inodes() {
                 format!("only {} free inodes", room.inodes)

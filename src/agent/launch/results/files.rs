@@ -15,13 +15,15 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{Dir, Mode, OFlags};
 
 use crate::agent::launch::log_files::read_at;
-use crate::api::output::{FILE_PIECE_BYTES, FILES_PER_PAGE, FileEntry, FileKind, FileListing};
+use crate::api::output::{
+    FILE_PIECE_BYTES, FILES_PER_PAGE, FileEntry, FileKind, FileListing, LISTED_CONTENT_BYTES,
+};
 
 const LINKS_MAX: usize = 40;
 /// Each level takes a descriptor.
 const DEPTH_MAX: usize = 64;
 
-fn open(top: &Path, path: &Path) -> io::Result<File> {
+pub(super) fn open(top: &Path, path: &Path) -> io::Result<File> {
     // Without `NONBLOCK`, opening a named pipe waits for a writer.
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
     let outside = || io::Error::other("it leads out of the working directory");
@@ -57,7 +59,7 @@ fn at(path: &str, error: impl std::fmt::Display) -> io::Error {
     io::Error::other(format!("`{}`: {error}", path.escape_debug()))
 }
 
-fn version_of(found: &Metadata) -> u64 {
+pub(super) fn version_of(found: &Metadata) -> u64 {
     let facts = [found.ino(), found.len(), found.mtime().cast_unsigned(), found.mtime_nsec().cast_unsigned()];
     crc32c::crc32c(facts.map(u64::to_le_bytes).as_flattened()).into()
 }
@@ -81,6 +83,11 @@ pub(super) fn list(top: &Path, path: &str, cursor: Option<&str>) -> io::Result<F
     let opened = open(top, Path::new(path)).map_err(|error| at(path, error))?;
     let name = Path::new(path).file_name().unwrap_or_default().to_string_lossy().into_owned();
     let mut listing = FileListing { file: entry(name, &opened.metadata()?), ..FileListing::default() };
+    if listing.file.kind == FileKind::File && listing.file.size <= LISTED_CONTENT_BYTES {
+        // After an error or a change, the reader asks for the content, and learns the cause.
+        let content = read_at(&opened, 0, LISTED_CONTENT_BYTES + 1).unwrap_or_default();
+        listing.content = if content.len() as u64 == listing.file.size { content } else { Vec::new() };
+    }
     if listing.file.kind != FileKind::Directory {
         return Ok(listing);
     }

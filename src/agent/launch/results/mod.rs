@@ -1,12 +1,14 @@
 //! What launched work has written, while it runs and afterwards.
 //!
 //! `catalog` finds work by job and task, `files` reads its working directory, and `retention` removes it.
-//! `disk` says when the space is short.
+//! `disk` says when the space is short. `upload` first sends it to the store, in the format of `pack`.
 
 mod catalog;
 mod disk;
 mod files;
+mod pack;
 mod retention;
+mod upload;
 
 use std::io;
 use std::sync::{Arc, Mutex, mpsc};
@@ -20,6 +22,7 @@ use uuid::Uuid;
 use self::catalog::{Catalog, Entry};
 use self::disk::Disk;
 use self::retention::{Chore, Retention};
+use self::upload::Uploads;
 use super::config::LaunchConfig;
 use super::user::as_owner;
 use super::work_dir::WorkDir;
@@ -38,6 +41,7 @@ pub(in crate::agent) struct Results {
     work_dir: WorkDir,
     catalog: Arc<Mutex<Catalog>>,
     disk: Arc<Disk>,
+    uploads: Arc<Uploads>,
     chores: mpsc::Sender<Chore>,
     is_loaded: watch::Receiver<bool>,
 }
@@ -48,13 +52,20 @@ impl Results {
         let ((chores, inbox), (loaded, is_loaded)) = (mpsc::channel(), watch::channel(false));
         let catalog = Arc::new(Mutex::new(Catalog::default()));
         let disk = Arc::new(Disk::new(work_dir.0.clone(), config.min_free_disk_bytes));
-        let retention = Retention::new(config, work_dir.clone(), Arc::clone(&catalog), Arc::clone(&disk));
+        let uploads = Arc::new(Uploads::default());
+        let retention = Retention::new(
+            config,
+            work_dir.clone(),
+            Arc::clone(&catalog),
+            Arc::clone(&disk),
+            Arc::clone(&uploads),
+        );
         std::thread::Builder::new().name("launch-retention".to_owned()).spawn(move || {
             retention.load();
             loaded.send_replace(true);
             retention.run(&inbox);
         })?;
-        let results = Self { work_dir: work_dir.clone(), catalog, disk, chores, is_loaded };
+        let results = Self { work_dir: work_dir.clone(), catalog, disk, uploads, chores, is_loaded };
         if let Some(cause) = results.unfit_cause() {
             warn!("{cause}");
         }
@@ -64,6 +75,10 @@ impl Results {
     /// Why the work directory cannot take new work now, as a sentence. Blocks.
     pub(crate) fn unfit_cause(&self) -> Option<String> {
         self.disk.unfit_cause()
+    }
+
+    pub(super) fn is_short_of_space(&self) -> bool {
+        self.disk.room().is_short()
     }
 
     pub(super) fn starting(&self, work: &Work) {
@@ -123,6 +138,8 @@ impl Results {
                 return Ok(Finding::Processes(listed));
             }
             Topic::Log { id, .. } | Topic::Files { id, .. } | Topic::Content { id, .. } => id.0,
+            Topic::Unstored => return Ok(Finding::Count(self.unstored())),
+            Topic::Signal { .. } => return Ok(Finding::Count(0)),
             Topic::Unknown => return Err(io::Error::other("the agent is too old for this request")),
         };
         let is_meant = |entry: &Entry| entry.job_id == *job_id && entry.process.fencing_token > *after;

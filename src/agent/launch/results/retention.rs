@@ -1,5 +1,6 @@
 //! Removes the directories of ended allocations, on a thread of its own.
 //!
+//! - The task of a batch first waits for the store. It counts against no limit meanwhile.
 //! - All of them together stay within a size, and the oldest go first.
 //! - They also go, oldest first, while the disk has less free space than `min_free_disk`.
 //! - Those of a batch go when their job is deleted. The others stay within a number.
@@ -19,6 +20,7 @@ use uuid::Uuid;
 
 use super::catalog::{Catalog, Entry};
 use super::disk::Disk;
+use super::upload::Uploads;
 use crate::agent::launch::config::LaunchConfig;
 use crate::agent::launch::locked;
 use crate::agent::launch::user::{owned_bytes, remove_owned};
@@ -31,7 +33,14 @@ const RETRY_PAUSE: Duration = Duration::from_secs(60);
 const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) enum Chore {
+    /// The cluster has ended this allocation.
     Keep(Uuid),
+    /// It waits for a store that exists.
+    Pending(Uuid),
+    /// The store has these, each with its missing result.
+    Stored(Vec<(Uuid, Option<String>)>),
+    /// It no longer waits for the store.
+    Retain(Uuid),
     Remove(DeletedWork),
 }
 
@@ -39,6 +48,7 @@ pub(super) struct Retention {
     work_dir: WorkDir,
     catalog: Arc<Mutex<Catalog>>,
     disk: Arc<Disk>,
+    uploads: Arc<Uploads>,
     count_max: usize,
     bytes_max: u64,
     /// Allocations with their sizes, by the order of their ends.
@@ -55,10 +65,11 @@ impl Retention {
         work_dir: WorkDir,
         catalog: Arc<Mutex<Catalog>>,
         disk: Arc<Disk>,
+        uploads: Arc<Uploads>,
     ) -> Self {
         let (count_max, bytes_max) = (config.ended_kept, config.ended_kept_bytes);
         let (kept, counted, not_removed) = Default::default();
-        Self { work_dir, catalog, disk, count_max, bytes_max, kept, counted, bytes: 0, not_removed }
+        Self { work_dir, catalog, disk, uploads, count_max, bytes_max, kept, counted, bytes: 0, not_removed }
     }
 
     /// Fills the catalog with what earlier agents have left.
@@ -79,6 +90,15 @@ impl Retention {
         loop {
             match chores.recv_timeout(DISK_CHECK_INTERVAL) {
                 Ok(Chore::Keep(id)) => self.keep(id),
+                Ok(Chore::Pending(id)) => self.mark_pending(id),
+                Ok(Chore::Stored(stored)) => stored.into_iter().for_each(|(id, problem)| {
+                    // Without the file, the next agent uploads the task again.
+                    let _ = fs::write(self.work_dir.of(id).stored(), problem.as_deref().unwrap_or_default());
+                    self.mark_stored(id, problem);
+                }),
+                Ok(Chore::Retain(id)) if locked(&self.catalog).get(id).is_some() => self.retain(id),
+                // Its job was deleted meanwhile.
+                Ok(Chore::Retain(id)) => self.remove(&self.work_dir.of(id).0),
                 Ok(Chore::Remove(deleted)) => self.remove_deleted(&deleted),
                 Err(RecvTimeoutError::Timeout) => self.free_disk(),
                 Err(RecvTimeoutError::Disconnected) => return,
@@ -95,8 +115,38 @@ impl Retention {
         if dir.ended_at().is_none() {
             dir.mark_ended();
         }
-        let entry = locked(&self.catalog).get(id);
         self.remove(&dir.scratch());
+        let task = locked(&self.catalog).get(id).filter(Entry::is_of_batch);
+        if let Some(task) = task.filter(|task| !task.process.removed) {
+            if let Ok(problem) = fs::read_to_string(dir.stored()) {
+                self.mark_stored(id, Some(problem).filter(|problem| !problem.is_empty()));
+            } else if let Some(has_store) = self.uploads.add(task.job_id, id) {
+                if has_store {
+                    self.mark_pending(id);
+                }
+                return;
+            }
+        }
+        self.retain(id);
+    }
+
+    fn mark_pending(&self, id: Uuid) {
+        locked(&self.catalog).change(id, |process| {
+            process.running = false;
+            process.store_pending = !process.stored;
+        });
+    }
+
+    fn mark_stored(&self, id: Uuid, problem: Option<String>) {
+        locked(&self.catalog).change(id, |process| {
+            process.stored = true;
+            process.result_problem = problem;
+        });
+    }
+
+    fn retain(&mut self, id: Uuid) {
+        let dir = self.work_dir.of(id);
+        let entry = locked(&self.catalog).get(id);
         let mut bytes = dir.bytes();
         if bytes > self.bytes_max {
             // It would displace all others, and then go itself with the logs that explain its size.
@@ -120,7 +170,10 @@ impl Retention {
         }
         self.free_disk();
         // Last, so that a reader who sees the end also sees what it has displaced.
-        locked(&self.catalog).change(id, |process| process.running = false);
+        locked(&self.catalog).change(id, |process| {
+            process.running = false;
+            process.store_pending = false;
+        });
     }
 
     /// Leaves the logs, and returns their size.

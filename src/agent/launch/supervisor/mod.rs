@@ -7,8 +7,10 @@
 //!
 //! Each agent gets a new supervisor for new work, so an upgrade replaces supervisors as their work ends.
 
+mod job_paths;
 mod output;
 mod process;
+mod unpack;
 mod warnings;
 mod watch;
 
@@ -92,6 +94,7 @@ impl Supervisor {
                         failure,
                         no_limits,
                         denies_devices: None,
+                        takes_job_files: true,
                         running: Vec::new(),
                     },
                 );
@@ -168,7 +171,14 @@ impl Supervisor {
             state.processes.values().map(|process| process.shown.clone()).collect()
         };
         let (hello, stream) = (
-            Hello { version: VERSION, failure: None, no_limits, denies_devices, running },
+            Hello {
+                version: VERSION,
+                failure: None,
+                no_limits,
+                denies_devices,
+                takes_job_files: true,
+                running,
+            },
             stream.try_clone()?,
         );
         thread::Builder::new().name("notices".to_owned()).spawn(move || {
@@ -192,6 +202,9 @@ impl Supervisor {
             Request::Terminate(id) => tell(id, Event::Terminate(StoppedBy::Cluster)),
             Request::Kill(id) => tell(id, Event::Kill(StoppedBy::Cluster)),
             Request::Notice { id, notice } => tell(id, Event::Notice(notice)),
+            Request::Signal { id, name } => {
+                warnings::signal_named(&name).into_iter().for_each(|signal| tell(id, Event::Signal(signal)));
+            }
             Request::Start(plan)
                 if plan.user.as_ref().is_some_and(|user| !(may_switch && user.is_ordinary())) =>
             {

@@ -6,6 +6,7 @@ use std::ffi::CString;
 use std::fs::File;
 use std::io;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{Receiver, Sender};
 use std::thread;
@@ -33,6 +34,7 @@ pub(super) enum Event {
     Exited { is_success: bool },
     OutOfMemory,
     Notice(Option<StopNotice>),
+    Signal(Signal),
     Terminate(StoppedBy),
     Kill(StoppedBy),
     Expire,
@@ -88,12 +90,13 @@ impl Job {
             inbox: &self.inbox,
             details: EndDetails::default(),
             has_expired: false,
+            ending_signal: None,
         };
         if watched.is_ok() {
             self.supervisor.notify(Notice::Started { id: self.plan.id, cgroup: self.cgroup.clone() });
         }
         let may_have_processes = watched.is_err() || watch.run();
-        let Watch { mut details, has_expired, .. } = watch;
+        let Watch { mut details, has_expired, ending_signal, .. } = watch;
         // A process that keeps forking can escape a search, but not a signal to its group.
         let _ = rustix::process::kill_process_group(pid, Signal::KILL);
         while may_have_processes && let Err(left) = tree.kill() {
@@ -103,7 +106,7 @@ impl Job {
         let (status, resident_peak_bytes) = reap(pid);
         details.memory_peak_bytes = details.memory_peak_bytes.max(resident_peak_bytes);
         let output = watched.map_err(|error| format!("the process cannot be supervised: {error}"))?;
-        let mut exit = self.exit(status, output.finish());
+        let mut exit = self.exit(status, ending_signal, output.finish());
         if details.left_processes && exit.code == Some(0) {
             exit.stderr_tail.push_str(LEFT_PROCESSES);
         }
@@ -119,11 +122,12 @@ impl Job {
         self.cgroup.as_ref().is_some_and(Cgroup::was_out_of_memory)
     }
 
-    fn exit(&self, status: Option<ExitStatus>, stderr_tail: String) -> Exit {
+    fn exit(&self, status: Option<ExitStatus>, ending_signal: Option<Signal>, stderr_tail: String) -> Exit {
         let out_of_memory = self.was_out_of_memory();
-        // Work that has lost a process has not succeeded, whatever its first process says.
+        // Work that has lost a process, or was told to stop, has not succeeded, whatever its first process says.
+        let cause = out_of_memory.then_some(Signal::KILL).or(ending_signal);
         let (code, signal) = match status {
-            Some(status) if out_of_memory && status.success() => (None, Some(Signal::KILL.as_raw())),
+            Some(status) if cause.is_some() && status.success() => (None, cause.map(Signal::as_raw)),
             Some(status) => (status.code(), status.signal()),
             None => (None, None),
         };
@@ -142,8 +146,12 @@ impl Job {
             let name = file.path.display();
             file.create(&dir.0).map_err(|error| format!("the file `{name}` cannot be created: {error}"))?;
         }
+        let unpacked = super::unpack::unpack(&plan.dir_chunks, &dir.work());
+        let unpacked = unpacked.map_err(|error| format!("the job's folder cannot be unpacked: {error}"))?;
         if let Some(user) = &plan.user {
-            let handed = dir.hand_to(user, plan.files.iter().map(|file| file.path.as_path()));
+            let unpacked: Vec<_> = unpacked.iter().map(|path| Path::new("work").join(path)).collect();
+            let files = plan.files.iter().map(|file| &file.path).chain(&unpacked);
+            let handed = dir.hand_to(user, files.map(PathBuf::as_path));
             handed.map_err(|error| format!("the files cannot be given to user {}: {error}", user.uid))?;
         }
         let entries =
@@ -159,9 +167,10 @@ impl Job {
         if let Some(home) = plan.home.as_ref().filter(|home| is_usable_home(home, plan.user.as_ref())) {
             command.env("HOME", home);
         }
-        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let work = CString::new(dir.work().into_os_string().into_encoded_bytes())
-            .map_err(|error| error.to_string())?;
+        let (start, [stdout, stderr]) = super::job_paths::open(plan, dir)?;
+        command.stdin(Stdio::null()).stdout(stdout).stderr(stderr);
+        let work =
+            CString::new(start.into_os_string().into_encoded_bytes()).map_err(|error| error.to_string())?;
         inherited::drop_oom_protection(&mut command);
         confine(&mut command, entries.unwrap_or_default(), plan.user.as_ref(), work);
         inherited::restore_open_files(&mut command);

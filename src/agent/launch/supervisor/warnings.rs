@@ -35,9 +35,11 @@ pub(super) struct Warnings {
     is_notice_announced: bool,
     /// Until when a withdrawn notice still explains an exit.
     withdrawn_until: Option<Instant>,
+    /// A signal of the job's owner that asks the task to stop, and until when it explains an exit.
+    owners_stop: Option<(Signal, Instant)>,
 }
 
-fn signal_named(name: &str) -> Option<Signal> {
+pub(super) fn signal_named(name: &str) -> Option<Signal> {
     Some(match name {
         "HUP" => Signal::HUP,
         "INT" => Signal::INT,
@@ -80,6 +82,18 @@ impl Warnings {
             // A drain lets a task finish.
             Some(StopNotice::Drain) => {}
         }
+    }
+
+    /// Takes a signal of the job's owner.
+    pub(super) fn note_signal(&mut self, signal: Signal, now: Instant) {
+        if [Signal::TERM, Signal::INT, Signal::QUIT].contains(&signal) || self.signal == Some(signal) {
+            self.owners_stop = now.checked_add(self.reaction).map(|until| (signal, until));
+        }
+    }
+
+    /// The owner's signal, if a task that ends at `now` has probably stopped for it.
+    pub(super) fn owners_stop(&self, now: Instant) -> Option<Signal> {
+        self.owners_stop.filter(|(_, until)| now < *until).map(|(signal, _)| signal)
     }
 
     pub(super) fn next_at(&self) -> Option<Instant> {

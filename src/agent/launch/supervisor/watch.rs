@@ -30,6 +30,8 @@ pub(super) struct Watch<'a> {
     pub(super) inbox: &'a Receiver<Event>,
     pub(super) details: EndDetails,
     pub(super) has_expired: bool,
+    /// The signal of the job's owner for which the process has ended.
+    pub(super) ending_signal: Option<Signal>,
 }
 
 impl Watch<'_> {
@@ -39,6 +41,7 @@ impl Watch<'_> {
         let mut warnings = Warnings::of(self.plan, started_at);
         let event = self.next_end(&mut warnings);
         self.details.stopped_by = warnings.cause(Instant::now());
+        self.ending_signal = warnings.owners_stop(Instant::now());
         match event {
             Event::Exited { is_success } if self.details.stopped_by.is_some() => {
                 match warnings.own_signal().filter(|_| !is_success) {
@@ -66,7 +69,7 @@ impl Watch<'_> {
         match event {
             Event::Kill(cause) | Event::Terminate(cause) => self.note_stop(cause),
             Event::Expire => self.has_expired = true,
-            Event::Exited { .. } | Event::OutOfMemory | Event::Notice(_) => {}
+            Event::Exited { .. } | Event::OutOfMemory | Event::Notice(_) | Event::Signal(_) => {}
         }
         true
     }
@@ -77,6 +80,10 @@ impl Watch<'_> {
             let until_warning = warnings.next_at().map(|at| at.saturating_duration_since(Instant::now()));
             match self.inbox.recv_timeout(until_warning.unwrap_or(Duration::MAX).min(MEMORY_CHECK_INTERVAL)) {
                 Ok(Event::Notice(notice)) => warnings.note(notice, Instant::now()),
+                Ok(Event::Signal(signal)) => {
+                    warnings.note_signal(signal, Instant::now());
+                    self.signal_first(signal);
+                }
                 Ok(event) => return event,
                 Err(RecvTimeoutError::Disconnected) => return Event::Kill(StoppedBy::Supervisor),
                 Err(RecvTimeoutError::Timeout) if self.cgroup.is_some_and(Cgroup::was_out_of_memory) => {
@@ -115,7 +122,7 @@ impl Watch<'_> {
         let mut pauses = Pauses::default();
         while began.elapsed() < reaction && !self.tree.members().is_empty() {
             match self.inbox.recv_timeout(pauses.advance()) {
-                Ok(Event::Notice(_)) | Err(RecvTimeoutError::Timeout) => {}
+                Ok(Event::Notice(_) | Event::Signal(_)) | Err(RecvTimeoutError::Timeout) => {}
                 Ok(Event::Terminate(_)) | Err(RecvTimeoutError::Disconnected) => break,
                 Ok(event) => return self.note_kill(event),
             }
@@ -160,7 +167,7 @@ impl Watch<'_> {
             let has_members = !self.tree.members().is_empty();
             let wait = if has_members { pauses.advance() } else { race.saturating_sub(began.elapsed()) };
             match self.inbox.recv_timeout(wait) {
-                Ok(Event::Notice(_)) => continue,
+                Ok(Event::Notice(_) | Event::Signal(_)) => continue,
                 // The work was done before the cluster's stop arrived.
                 Ok(Event::Terminate(StoppedBy::Cluster) | Event::Kill(StoppedBy::Cluster))
                     if !has_members => {}

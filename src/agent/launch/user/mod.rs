@@ -101,8 +101,16 @@ fn other_owner(dir: &Path) -> Option<User> {
 
 /// Runs `act` with the file permissions of the owner of `dir`.
 pub(super) fn as_owner<T: Send>(dir: &Path, act: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
-    match other_owner(dir) {
-        Some(user) => rights::acting_as(&user, act),
+    as_user(other_owner(dir).as_ref(), act)
+}
+
+/// Runs `act` with the file permissions of `user`. `None` is this process's own.
+pub(super) fn as_user<T: Send>(
+    user: Option<&User>,
+    act: impl FnOnce() -> io::Result<T> + Send,
+) -> io::Result<T> {
+    match user {
+        Some(user) => rights::acting_as(user, act),
         None => act(),
     }
 }

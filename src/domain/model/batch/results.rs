@@ -33,6 +33,10 @@ impl BatchJob {
             return None;
         }
         let task = self.open.get_mut(&unit).expect("a running task is open");
+        if task.is_cancelled {
+            self.cancel_task(unit, now);
+            return None;
+        }
         if ended.verdict.is_some() {
             task.history.may_run_until = task.history.may_run_until.max(may_run_until);
         }
@@ -76,6 +80,7 @@ impl BatchJob {
             task.history.avoids_until = now.after(RETRY_WAIT_MS);
         }
         let mut blamed = Vec::new();
+        let failed_before = self.failed;
         let outcome = match result {
             Some((AttemptResult::Succeeded, _)) => {
                 self.succeeded += self.unit_size();
@@ -95,7 +100,8 @@ impl BatchJob {
                 AttemptOutcome::Failed
             }
         };
-        if self.unfinished() == 0 {
+        let gives_up = self.failed > failed_before && self.has_too_many_failures();
+        if self.unfinished() == 0 || gives_up {
             // Without retries, no task shows by itself that another machine completes it.
             let failing = self.faults.failing().filter(|_| self.succeeded > 0);
             blamed.extend(failing.map(|(machine, _)| machine.clone()));
@@ -120,7 +126,7 @@ impl BatchJob {
         }
         let problem =
             if verdict.cause.is_crash() { "its machines keep crashing" } else { "interrupted too often" };
-        self.fail(unit, self.unit_size(), format!("{problem}; last: {cause}").into());
+        self.close(unit, unit + self.unit_size() - 1, Some(format!("{problem}; last: {cause}").into()));
     }
 
     fn note_failure(
@@ -143,13 +149,13 @@ impl BatchJob {
             }
             return self.run_again(unit, task, Some(now.after(backoff_ms)));
         }
-        self.fail(unit, self.unit_size(), cause.clone());
+        self.close(unit, unit + self.unit_size() - 1, Some(cause.clone()));
         // The other tasks would fail in the same way, with ever longer pauses. While a machine is untried, a
         // failed start is excused and does not come here.
         let starts_nowhere = result == AttemptResult::NotStarted && self.running.is_empty() && !self.has_run;
-        if starts_nowhere && self.next < self.spec.tasks {
-            let first = std::mem::replace(&mut self.next, self.spec.tasks);
-            self.fail(first, self.spec.tasks - first, cause);
+        if starts_nowhere {
+            self.close_fresh(Some(&cause));
+            self.next = self.task_before(u32::MAX).map_or(self.next, |last| last + 1);
         }
     }
 
@@ -161,16 +167,33 @@ impl BatchJob {
         };
     }
 
-    fn fail(&mut self, mut first: u32, tasks: u32, cause: Arc<str>) {
-        let mut last = first + tasks - 1;
-        self.failed += tasks;
-        if let Some(before) = first.checked_sub(1).filter(|before| self.cause_of(*before) == Some(&*cause)) {
-            first = self.failed_ranges.remove(&before).expect("the range ends there").first;
+    /// Records that tasks have failed for `cause`, or without one that they were cancelled.
+    pub(super) fn close(&mut self, first: u32, mut last: u32, cause: Option<Arc<str>>) {
+        let mut range =
+            FailedRange { first, is_cancelled: cause.is_none(), cause: cause.unwrap_or_default() };
+        let count = self.count_between(first, last);
+        *(if range.is_cancelled { &mut self.controls.cancelled } else { &mut self.failed }) += count;
+        let end_of_equal = |index: Option<u32>| {
+            let (end, other) = self.range_of(index?)?;
+            (other.cause == range.cause && other.is_cancelled == range.is_cancelled).then_some(end)
+        };
+        let before = end_of_equal(self.task_before(first));
+        last = end_of_equal(self.tasks_from(last + 1).next()).unwrap_or(last);
+        if let Some(before) = before {
+            range.first = self.failed_ranges.remove(&before).expect("the range ends there").first;
         }
-        if self.cause_of(last + 1) == Some(&*cause) {
-            last = *self.failed_ranges.range(last..).next().expect("it was just found").0;
+        self.failed_ranges.insert(last, range);
+    }
+
+    /// Closes all tasks that have never started.
+    pub(super) fn close_fresh(&mut self, cause: Option<&Arc<str>>) {
+        let mut from = self.next;
+        while let Some(first) = self.first_unclosed(from) {
+            let bound = self.failed_ranges.range(first..).next().map_or(u32::MAX, |(_, later)| later.first);
+            let last = self.task_before(bound).unwrap_or(first);
+            self.close(first, last, cause.cloned());
+            from = last + 1;
         }
-        self.failed_ranges.insert(last, FailedRange { first, cause });
     }
 }
 

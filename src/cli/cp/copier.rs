@@ -1,4 +1,4 @@
-//! `slotkeeper cp`: copies a file or a directory out of the working directory of a launched process.
+//! Copies a file or a directory of one process, piece by piece.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -6,104 +6,31 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
 use indicatif::{HumanBytes, ProgressBar};
 
-use super::context::Context;
-use super::exit::Exit;
-use super::failure::Failure;
-use super::logs::choice::{self, Subject};
-use super::printer::spinner;
 use crate::api::ProblemCode;
-use crate::api::allocations::AllocationDetails;
-use crate::api::output::{FILE_PIECE_BYTES, FileEntry, FileKind, Process};
+use crate::api::output::{FILE_PIECE_BYTES, FileEntry, FileKind};
+use crate::cli::context::Context;
+use crate::cli::exit::Exit;
+use crate::cli::failure::Failure;
+use crate::cli::logs::choice;
 use crate::client::{ClientError, ProcessReader};
-use crate::server::signals::StopSignals;
 
 /// Pieces that are under way together.
 const WINDOW: usize = 3;
 /// Files of one piece that are under way together.
 const SMALL_FILES: usize = 8;
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+const PASSING: [ProblemCode; 2] = [ProblemCode::AgentUnreachable, ProblemCode::StoreUnavailable];
 
-/// Copy a file or a directory out of the working directory of a launched process
-#[derive(Debug, clap::Args)]
-pub(super) struct Cp {
-    /// A job or an allocation, and a path in its working directory; `JOB:.` is all of it
-    #[arg(value_name = "JOB:PATH", value_parser = source)]
-    source: (String, String),
-    /// The name of the copy, or an existing directory to copy into
-    #[arg(value_name = "LOCAL")]
-    local: PathBuf,
-    /// The task, counted from 0 [default: task 0, or the newest process of work without tasks]
-    #[arg(long, value_name = "N", allow_negative_numbers = true)]
-    task: Option<u32>,
-}
-
-fn source(text: &str) -> Result<(String, String), &'static str> {
-    let parts = text.split_once(':').filter(|(job, _)| !job.is_empty());
-    let (job, path) =
-        parts.ok_or("the source is JOB:PATH, such as `train:model.pt`; `cp` copies only out of a job")?;
-    Ok((job.to_owned(), path.to_owned()))
-}
-
-pub(super) async fn run(verb: &Cp, context: &Context) -> Result<(), Failure> {
-    let reader = find(verb, context).await?;
-    let mut signals = StopSignals::listen()
-        .map_err(|error| Failure::new(Exit::Unavailable, format!("signals cannot be received: {error}")))?;
-    let copier = Copier { reader, context, progress: spinner("copying") };
-    let (files, bytes) = tokio::select! {
-        copied = copier.all(&verb.source.1, &verb.local) => copied?,
-        _ = signals.next() => return Err(Failure::new(Exit::Refused, "interrupted: the copy is not complete")),
-    };
-    drop(copier);
-    let sentence =
-        format!("copied {files} {}, {}", if files == 1 { "file" } else { "files" }, HumanBytes(bytes));
-    context.printer.done(&serde_json::json!({"files": files, "bytes": bytes}), &sentence);
-    Ok(())
-}
-
-async fn find(verb: &Cp, context: &Context) -> Result<ProcessReader, Failure> {
-    let job = &verb.source.0;
-    let listed = match choice::find(job, verb.task, context).await? {
-        Subject::Allocation(reader) => return Ok(reader),
-        Subject::Job(listed) => listed,
-    };
-    let task = verb.task.or_else(|| listed.items.last()?.task.map(|_| 0));
-    let process =
-        choice::newest(&listed.items, task).pop().ok_or_else(|| choice::nothing(job, task, &listed))?;
-    choice::check_is_last(job, process, &listed, context).await?;
-    if let Some(first) = process.task.filter(|first| verb.task.is_none() && first.count > 1) {
-        context.printer.talk(&format!("this is task 0 of {}; `--task` chooses another", first.count));
-    }
-    if let Some(doubt) = unfinished(job, process, context).await {
-        context.printer.talk(&format!("warning: {doubt}, so its files may be incomplete"));
-    }
-    if let Some(failure) = choice::unreachable(&listed.unreachable) {
-        context.printer.talk(&format!("warning: {}; a later attempt may be there", failure.message));
-    }
-    Ok(context.client.process(job, process.allocation_id, &process.task_manager_id))
-}
-
-/// Why the files of `process` may not be the result of its task.
-async fn unfinished(job: &str, process: &Process, context: &Context) -> Option<&'static str> {
-    let id = process.allocation_id;
-    let has_failed = match context.client.allocation(&id.to_string()).await {
-        Ok(AllocationDetails::Living(_)) => return Some("the process still runs"),
-        Ok(AllocationDetails::Ended(end)) => end.exit.is_none_or(|exit| exit.code != Some(0)),
-        // The cluster forgets old allocations, but not the result of a task.
-        Err(_) => {
-            let task = process.task.filter(|task| task.batch)?;
-            !context.client.has_task_succeeded(job, task.index).await.ok()?
-        }
-    };
-    has_failed.then_some("the process has not succeeded")
-}
-
-struct Copier<'a> {
-    reader: ProcessReader,
-    context: &'a Context,
-    progress: ProgressBar,
+pub(super) struct Copier<'a> {
+    pub(super) reader: ProcessReader,
+    pub(super) context: &'a Context,
+    pub(super) progress: ProgressBar,
+    /// Set when a directory has come from the store, which has only its results.
+    pub(super) has_only_results: &'a std::cell::Cell<bool>,
 }
 
 /// A file that is removed unless it has got its final name.
@@ -121,8 +48,9 @@ fn not_written(path: &Path, error: &io::Error) -> Failure {
 
 impl Copier<'_> {
     /// Returns the numbers of files and bytes.
-    async fn all(&self, path: &str, local: &Path) -> Result<(u64, u64), Failure> {
-        let top = self.patiently(|| self.reader.files(path, None)).await?.file;
+    pub(super) async fn all(&self, path: &str, local: &Path) -> Result<(u64, u64), Failure> {
+        let listing = self.patiently(|| self.reader.files(path, None)).await?;
+        let top = listing.file;
         if top.kind == FileKind::Other {
             return Err(Failure::new(Exit::Refused, format!("{path:?} is neither a file nor a directory")));
         }
@@ -132,13 +60,16 @@ impl Copier<'_> {
         }
         let name = Path::new(path).file_name().filter(|_| is_into && !path.ends_with("/."));
         let local = name.map_or_else(|| local.to_owned(), |name| local.join(name));
+        if !listing.content.is_empty() {
+            return Ok((1, self.file(path, &local, &top, Some(listing.content.into())).await?));
+        }
         let (mut open, mut files, mut bytes) = (vec![(path.to_owned(), local, top)], 0, 0);
         let mut small = Vec::new();
         while let Some((path, local, entry)) = open.pop() {
             match entry.kind {
                 FileKind::File if entry.size < FILE_PIECE_BYTES => small.push((path, local, entry)),
                 FileKind::File => {
-                    bytes += self.file(&path, &local, &entry).await?;
+                    bytes += self.file(&path, &local, &entry, None).await?;
                     files += 1;
                 }
                 FileKind::Directory => {
@@ -156,7 +87,7 @@ impl Copier<'_> {
                 }
             }
         }
-        let copies = small.iter().map(|(path, local, entry)| self.file(path, local, entry));
+        let copies = small.iter().map(|(path, local, entry)| self.file(path, local, entry, None));
         let sizes: Vec<u64> =
             futures::stream::iter(copies).buffer_unordered(SMALL_FILES).try_collect().await?;
         Ok((files + sizes.len() as u64, bytes + sizes.iter().sum::<u64>()))
@@ -175,6 +106,7 @@ impl Copier<'_> {
                     format!("the agent lists {:?}, which is no file name", entry.name),
                 ));
             }
+            self.has_only_results.update(|earlier| earlier || page.only_results);
             entries.extend(page.items);
             cursor = page.next_cursor;
             if cursor.is_none() {
@@ -183,7 +115,14 @@ impl Copier<'_> {
         }
     }
 
-    async fn file(&self, path: &str, local: &Path, entry: &FileEntry) -> Result<u64, Failure> {
+    /// `content` has come with the listing.
+    async fn file(
+        &self,
+        path: &str,
+        local: &Path,
+        entry: &FileEntry,
+        content: Option<Bytes>,
+    ) -> Result<u64, Failure> {
         let failed = |error| not_written(local, &error);
         // A name such as `/dev/stdout` is written through, never replaced.
         let is_replaced = !local.symlink_metadata().is_ok_and(|found| !found.is_file());
@@ -201,10 +140,13 @@ impl Copier<'_> {
         // A small file is read in one step, so it may have changed since it was listed.
         let count = entry.size / FILE_PIECE_BYTES + 1;
         let version = (count > 1).then_some(entry.version);
-        let piece = |number: u64| {
-            self.patiently(move || self.reader.content(path, number * FILE_PIECE_BYTES, version))
+        let piece = async |number: u64| match &content {
+            Some(content) => Ok(content.clone()),
+            None => {
+                self.patiently(move || self.reader.content(path, number * FILE_PIECE_BYTES, version)).await
+            }
         };
-        let (mut pieces, mut bytes) = (futures::stream::iter(0..count).map(piece).buffered(WINDOW), 0);
+        let (mut pieces, mut bytes) = (futures::stream::iter(0..count).map(&piece).buffered(WINDOW), 0);
         while let Some(piece) = pieces.try_next().await? {
             file.write_all(&piece).map_err(failed)?;
             bytes += piece.len() as u64;
@@ -221,7 +163,7 @@ impl Copier<'_> {
         Ok(bytes)
     }
 
-    /// Repeats a call while the agent is unreachable, for `--timeout`.
+    /// Repeats a call while the agent or the store is unreachable, for `--timeout`.
     async fn patiently<T, Call: Future<Output = Result<T, ClientError>>>(
         &self,
         call: impl Fn() -> Call,
@@ -230,7 +172,8 @@ impl Copier<'_> {
         loop {
             match call().await {
                 Err(error)
-                    if error.code() == Some(ProblemCode::AgentUnreachable) && Instant::now() < deadline =>
+                    if error.code().is_some_and(|code| PASSING.contains(&code))
+                        && Instant::now() < deadline =>
                 {
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }

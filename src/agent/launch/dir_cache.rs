@@ -1,0 +1,207 @@
+//! Fetches the folders of `--dir`, and keeps their chunks for later tasks, also across a restart.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fs;
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+use futures::{StreamExt as _, TryStreamExt as _};
+use tokio::sync::OnceCell;
+
+use super::locked;
+use super::token::until_answered;
+use crate::agent::work::Work;
+use crate::api::store::ContentId;
+use crate::client::Client;
+
+/// Beyond it the chunks go that were used longest ago, unless a start needs them.
+const BYTES_MAX: u64 = 2 << 30;
+const LISTS_MAX: usize = 64;
+const FETCHES_AT_ONCE: usize = 4;
+
+/// The chunks of a folder, for one job. The servers decide for each job whether it may have the folder.
+type List = (String, ContentId, Arc<OnceCell<Vec<ContentId>>>);
+
+pub(super) struct DirCache {
+    path: PathBuf,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The newest first.
+    lists: VecDeque<List>,
+    /// Each with the number of its last use.
+    chunks: BTreeMap<ContentId, (u64, Arc<Chunk>)>,
+    uses: u64,
+}
+
+struct Chunk {
+    id: ContentId,
+    path: PathBuf,
+    /// Set once the file is known to be whole.
+    bytes: OnceCell<u64>,
+    /// What an earlier agent has left.
+    found_bytes: u64,
+}
+
+/// The cache keeps these chunks while this lives.
+pub(super) struct Fetched(Vec<Arc<Chunk>>);
+
+impl Fetched {
+    pub(super) fn paths(&self) -> Vec<PathBuf> {
+        self.0.iter().map(|chunk| chunk.path.clone()).collect()
+    }
+}
+
+impl Chunk {
+    fn size(&self) -> u64 {
+        self.bytes.get().copied().unwrap_or(self.found_bytes)
+    }
+
+    /// A file of an earlier agent may be cut short, because none is synced.
+    async fn fetch(&self, client: &Client, agent: &str, allocation: &str) -> Result<u64, String> {
+        let id = self.id;
+        let path = self.path.clone();
+        let kept =
+            blocking(move || Ok(fs::read(path).ok().filter(|bytes| ContentId::of(bytes) == id))).await?;
+        if let Some(bytes) = kept {
+            return Ok(bytes.len() as u64);
+        }
+        let bytes = until_answered(|| client.dir_chunk_of(agent, allocation, id)).await;
+        let bytes = bytes.map_err(|error| error.to_string())?;
+        let path = self.path.clone();
+        blocking(move || store(&path, id, &bytes)).await
+    }
+}
+
+fn store(path: &Path, id: ContentId, bytes: &[u8]) -> io::Result<u64> {
+    if ContentId::of(bytes) != id {
+        return Err(io::Error::other(format!("chunk {id} has arrived damaged")));
+    }
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(path.parent().unwrap_or(path))?;
+    // A cancelled start may still be writing the same chunk.
+    let draft = path.with_extension(uuid::Uuid::new_v4().to_string());
+    let written = fs::write(&draft, bytes).and_then(|()| fs::rename(&draft, path));
+    written.inspect_err(|_| drop(fs::remove_file(&draft))).map(|()| bytes.len() as u64)
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> Result<T, String> {
+    let done = tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| Err(error.into()));
+    done.map_err(|error| error.to_string())
+}
+
+impl DirCache {
+    /// Blocks.
+    pub(super) fn open(path: PathBuf) -> Self {
+        let mut state = State::default();
+        for file in fs::read_dir(&path).into_iter().flatten().flatten() {
+            let Some(id) = file.file_name().to_str().and_then(|name| name.parse().ok()) else {
+                let _a_draft = fs::remove_file(file.path());
+                continue;
+            };
+            let found_bytes = file.metadata().map_or(0, |found| found.len());
+            let chunk = Chunk { id, path: file.path(), bytes: OnceCell::new(), found_bytes };
+            state.chunks.insert(id, (0, Arc::new(chunk)));
+        }
+        Self { path, state: Mutex::new(state) }
+    }
+
+    /// Waits through an outage of the servers or the store. Tasks that start together share each fetch.
+    pub(super) async fn fetch(
+        &self,
+        work: &Work,
+        id: ContentId,
+        client: &Client,
+        agent: &str,
+    ) -> Result<Fetched, String> {
+        let allocation = &work.allocation_id.to_string();
+        let failed = |problem: String| format!("the job's folder cannot be fetched: {problem}");
+        let list = self.list_of(&work.job_id, id);
+        let ask =
+            || async { until_answered(|| client.dir_of(agent, allocation)).await.map(|dir| dir.chunk_ids) };
+        let ids = list.get_or_try_init(ask).await.map_err(|error| failed(error.to_string()))?;
+        let chunks = self.take(ids);
+        let fetch = |chunk: Arc<Chunk>| async move {
+            chunk.bytes.get_or_try_init(|| chunk.fetch(client, agent, allocation)).await.map(drop)
+        };
+        let fetches = futures::stream::iter(chunks.clone()).map(fetch).buffer_unordered(FETCHES_AT_ONCE);
+        fetches.try_collect::<()>().await.map_err(failed)?;
+        self.shrink_to(BYTES_MAX);
+        Ok(Fetched(chunks))
+    }
+
+    fn list_of(&self, job: &str, id: ContentId) -> Arc<OnceCell<Vec<ContentId>>> {
+        let lists = &mut locked(&self.state).lists;
+        let known =
+            lists.iter().position(|list| list.0 == job && list.1 == id).and_then(|at| lists.remove(at));
+        let list = Arc::clone(
+            &lists.push_front_mut(known.unwrap_or_else(|| (job.to_owned(), id, Arc::default()))).2,
+        );
+        lists.truncate(LISTS_MAX);
+        list
+    }
+
+    fn take(&self, ids: &[ContentId]) -> Vec<Arc<Chunk>> {
+        let State { chunks, uses, .. } = &mut *locked(&self.state);
+        *uses += 1;
+        let take = |id: &ContentId| {
+            let path = self.path.join(id.to_string());
+            // An operator may have emptied the cache.
+            let known = chunks.remove(id).filter(|(_, known)| !known.bytes.initialized() || path.exists());
+            let new = || Arc::new(Chunk { id: *id, path, bytes: OnceCell::new(), found_bytes: 0 });
+            let chunk = known.map_or_else(new, |(_, known)| known);
+            chunks.insert(*id, (*uses, Arc::clone(&chunk)));
+            chunk
+        };
+        ids.iter().map(take).collect()
+    }
+
+    /// Removes unused chunks until the others have at most `bytes_max`.
+    pub(super) fn shrink_to(&self, bytes_max: u64) {
+        let chunks = &mut locked(&self.state).chunks;
+        let mut total: u64 = chunks.values().map(|(_, chunk)| chunk.size()).sum();
+        if total <= bytes_max {
+            return;
+        }
+        let unused = chunks.iter().filter(|(_, (_, chunk))| Arc::strong_count(chunk) == 1);
+        let mut unused: Vec<_> = unused.map(|(id, (used, _))| (std::cmp::Reverse(*used), *id)).collect();
+        unused.sort_unstable();
+        while total > bytes_max
+            && let Some((_, chunk)) = unused.pop().and_then(|(_, id)| chunks.remove(&id))
+        {
+            total -= chunk.size();
+            // The next agent counts a file that stays.
+            let _ = fs::remove_file(&chunk.path);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_chunk_that_was_used_longest_ago_goes_unless_a_start_needs_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let [a, b, c] = [b"a", b"b", b"c"].map(|bytes| {
+            let id = ContentId::of(bytes);
+            store(&folder.path().join(id.to_string()), id, bytes).unwrap();
+            id
+        });
+        let cache = DirCache::open(folder.path().to_owned());
+        let needed = cache.take(&[a]);
+        [b, c].iter().for_each(|id| drop(cache.take(&[*id])));
+        let kept = || [a, b, c].map(|id| folder.path().join(id.to_string()).exists());
+        cache.shrink_to(2);
+        assert_eq!(kept(), [true, false, true]);
+        cache.shrink_to(0);
+        assert_eq!(kept(), [true, false, false]);
+        drop(needed);
+        assert!(store(&folder.path().join("x"), a, b"other").is_err());
+    }
+}

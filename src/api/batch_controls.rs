@@ -1,0 +1,93 @@
+//! JSON types for what a batch waits for, and for its owner's changes.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::batches::BatchStatus;
+use super::ids::{JobId, TaskManagerId};
+
+/// A job that a batch waits for.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct BatchDependency {
+    /// The other job.
+    #[schema(value_type = String)]
+    pub job_id: JobId,
+    /// The member that named it: `after`, `after_any` or `after_failure`.
+    pub condition: String,
+    /// `pending`, `met`, `blocked` until the other job is retried, or `impossible`.
+    pub state: String,
+    /// How the other job has ended.
+    #[serde(default, deserialize_with = "super::tolerant::value_if_known")]
+    pub status: Option<BatchStatus>,
+}
+
+impl BatchDependency {
+    /// The other job and its state, as in "job 7, which has failed".
+    pub(crate) fn describe(&self) -> String {
+        let end = match self.status {
+            None => "has not ended",
+            Some(BatchStatus::Succeeded) => "has succeeded",
+            Some(BatchStatus::Failed) => "has failed",
+            Some(_) => "was cancelled",
+        };
+        let is_deleted = self.state == "impossible" && self.status != Some(BatchStatus::Succeeded);
+        format!("job {}, which {end}{}", self.job_id, if is_deleted { " and is deleted" } else { "" })
+    }
+}
+
+/// Changes a batch. A missing member stays as it is.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+#[schema(example = json!({"parallel": 8}))]
+#[non_exhaustive]
+pub struct BatchPatch {
+    /// Whether no further task starts. Running ones go on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hold: Option<bool>,
+    /// The most tasks that run at a time. A lower number stops no task.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(minimum = 1)]
+    pub parallel: Option<u32>,
+}
+
+/// The tasks to run again.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+#[schema(example = json!({}))]
+pub(crate) struct Retry {
+    /// Only this one; missing is all that have failed or were cancelled.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) task: Option<u32>,
+}
+
+/// A signal for the first process of running tasks.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(example = json!({"signal": "USR1"}))]
+pub(crate) struct SignalRequest {
+    /// HUP, INT, QUIT, USR1, USR2, ALRM, TERM, URG or XCPU.
+    pub(crate) signal: String,
+    /// Only this task; missing is all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) task: Option<u32>,
+}
+
+/// Who has got a signal.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct Signalled {
+    /// The processes that have got it.
+    pub processes: u32,
+    /// The TaskManagers that did not pass it on: their agents are silent, or older than 0.4.0.
+    #[schema(value_type = Vec<String>)]
+    pub unreachable: Vec<TaskManagerId>,
+}
+
+/// An id for a new job.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct JobNumber {
+    /// A number that the cluster gives only once.
+    #[schema(value_type = String)]
+    pub(crate) job_id: JobId,
+}

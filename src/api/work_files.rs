@@ -1,0 +1,140 @@
+//! Where the files of launched work come from and go to.
+
+use std::path::{Component, Path};
+
+use globset::{GlobBuilder, GlobMatcher};
+use serde::{Deserialize, Serialize};
+
+use super::ids::QueueName;
+use super::job_options::BadOption;
+use super::output::PATH_BYTES_MAX;
+use super::store::ContentId;
+
+/// The start of the variables that only servers put into a launch. No launcher of an earlier agent allows a
+/// name with a colon, so such an agent refuses work that it would misread.
+pub(crate) const RESERVED_PREFIX: &str = "slotkeeper:";
+pub(crate) const FILES_VARIABLE: &str = "slotkeeper:files";
+pub(crate) const RESULT_PATTERNS_MAX: usize = 64;
+
+/// A launch carries it as JSON in [`FILES_VARIABLE`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct WorkFiles {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) dir: Option<StoredDir>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) results: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) chdir: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) stdout: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) stderr: Option<String>,
+}
+
+/// A folder in the store. Each queue has its own, so that an id alone opens nothing.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StoredDir {
+    pub(crate) queue: QueueName,
+    pub(crate) id: ContentId,
+}
+
+impl WorkFiles {
+    pub(crate) fn of(env: &std::collections::BTreeMap<String, String>) -> Self {
+        env.get(FILES_VARIABLE).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+    }
+
+    /// Whether the job names places outside its working directory.
+    pub(crate) fn has_paths(&self) -> bool {
+        self.chdir.is_some() || self.stdout.is_some() || self.stderr.is_some()
+    }
+
+    pub(crate) fn check(&self, has_upload: bool) -> Result<(), BadOption> {
+        if self.results.len() > RESULT_PATTERNS_MAX {
+            return Err(("results", format!("at most {RESULT_PATTERNS_MAX} patterns")));
+        }
+        let paths = [("chdir", &self.chdir), ("stdout", &self.stdout), ("stderr", &self.stderr)];
+        let paths = paths.into_iter().filter_map(|(field, path)| Some((field, path.as_ref()?)));
+        for (field, path) in paths.chain(self.results.iter().map(|pattern| ("results", pattern))) {
+            if path.is_empty() || path.len() > PATH_BYTES_MAX || path.contains(char::is_control) {
+                return Err((field, format!("it has 1 to {PATH_BYTES_MAX} bytes, and no control character")));
+            }
+            let checked = match field {
+                "results" => ResultPattern::parse(path).map(drop),
+                "chdir" => Ok(()),
+                _ => output_path(path, "", 0).map(drop),
+            };
+            checked.map_err(|problem| (field, problem))?;
+        }
+        let uses_work_dir = has_upload || self.dir.is_some() || !self.results.is_empty();
+        if uses_work_dir && self.chdir.as_deref().is_some_and(|path| !is_inside(path)) {
+            let problem =
+                "uploads and results are in the task's own directory, so it must be a folder in that";
+            return Err(("chdir", problem.to_owned()));
+        }
+        Ok(())
+    }
+}
+
+fn is_inside(path: &str) -> bool {
+    Path::new(path).components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir))
+}
+
+/// Fills in the job and the task.
+pub(crate) fn output_path(pattern: &str, job: &str, task: u32) -> Result<String, String> {
+    let mut path = String::new();
+    let mut characters = pattern.chars();
+    while let Some(character) = characters.next() {
+        match (character == '%').then(|| characters.next()) {
+            None => path.push(character),
+            Some(Some('%')) => path.push('%'),
+            Some(Some('j' | 'A')) => path.push_str(job),
+            Some(Some('a' | 't')) => path.push_str(&task.to_string()),
+            Some(_) => return Err("after `%` comes `j` for the job, `a` for the task, or `%`".to_owned()),
+        }
+    }
+    Ok(path)
+}
+
+/// A pattern of `--result`, part by part. `None` is `**`.
+pub(crate) struct ResultPattern(pub(crate) Vec<Option<GlobMatcher>>);
+
+impl ResultPattern {
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+        if !is_inside(text) {
+            return Err(format!("`{text}` is not inside the task's working directory"));
+        }
+        let matcher = |part: &str| {
+            let glob = (part != "**").then(|| GlobBuilder::new(part).build()).transpose();
+            Ok(glob
+                .map_err(|error| format!("`{text}`: {}", error.kind()))?
+                .map(|glob| glob.compile_matcher()))
+        };
+        let parts = text.split('/').filter(|part| !matches!(*part, "" | "."));
+        parts.map(matcher).collect::<Result<_, _>>().map(Self)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pattern_has_the_job_and_the_task() {
+        assert_eq!(output_path("logs/%j-%a.%%.%A_%t", "7", 3).unwrap(), "logs/7-3.%.7_3");
+        assert!(output_path("%N.out", "7", 3).is_err() && output_path("100%", "7", 3).is_err());
+    }
+
+    #[test]
+    fn results_and_their_directory_stay_inside_the_working_directory() {
+        let check = |result: &str, chdir: Option<&str>| {
+            let chdir = chdir.map(str::to_owned);
+            WorkFiles { results: vec![result.to_owned()], chdir, ..WorkFiles::default() }.check(false)
+        };
+        assert_eq!(check("./out/**/*.{pt,csv}", Some("src")), Ok(()));
+        for refused in ["/etc/passwd", "a/../../b", "", "[a", "a\n"] {
+            assert_eq!(check(refused, None).unwrap_err().0, "results", "{refused}");
+        }
+        assert_eq!(check("model.pt", Some("/shared")).unwrap_err().0, "chdir");
+    }
+}

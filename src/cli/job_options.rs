@@ -1,0 +1,87 @@
+//! The options that `submit` and `run` share, and the steps that both take before they ask for slots.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use super::context::Context;
+use super::exit::Exit;
+use super::failure::Failure;
+use crate::api::devices::DeviceAmount;
+use crate::api::ids::{Name, QueueName};
+use crate::api::job_options::{Memory, SlotOptions, TimeLimit};
+use crate::api::launch::Launch;
+use crate::api::units::CpuCores;
+
+pub(super) const LAUNCHER_HELP: &str = "Launcher of the agent [default: the one that runs any command]";
+
+/// What each process gets.
+#[derive(Debug, Clone, Default, clap::Args)]
+#[command(next_help_heading = "Each task")]
+pub(super) struct JobOptions {
+    /// Cores [default: the default slot, or 1 with `--mem`]
+    #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = CpuCores::parse)]
+    pub(super) cpus: Option<CpuCores>,
+    /// Memory, for example `8G`
+    #[arg(long, value_name = "SIZE", value_parser = Memory::parse)]
+    pub(super) mem: Option<Memory>,
+    /// GPUs, or below 1 a share of one
+    #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = DeviceAmount::parse)]
+    pub(super) gpus: Option<DeviceAmount>,
+    /// Time limit, for example `2h` or `1:30:00`; a plain number is minutes
+    #[arg(long, value_name = "TIME", value_parser = TimeLimit::parse)]
+    pub(super) time: Option<TimeLimit>,
+    /// Start in a copy of this folder, without `.git` and what `.gitignore` or `.slotkeeperignore` names; up
+    /// to 512 MiB
+    #[arg(long, value_name = "FOLDER")]
+    pub(super) dir: Option<PathBuf>,
+    /// Put this file or directory into each working directory; may be repeated, up to 1 MiB together
+    #[arg(long = "file", value_name = "PATH")]
+    pub(super) files: Vec<PathBuf>,
+    /// Start in this directory of the machine, as on a shared file system, or in this folder of `--dir`
+    #[arg(long, value_name = "DIR")]
+    pub(super) chdir: Option<String>,
+}
+
+impl JobOptions {
+    pub(super) fn slot(&self) -> SlotOptions {
+        SlotOptions { cpus: self.cpus, mem: self.mem, gpus: self.gpus, time: self.time }
+    }
+}
+
+/// A process whose launcher may still have to be found.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Command {
+    pub(super) launcher: Option<Name>,
+    pub(super) words: Vec<String>,
+    pub(super) env: BTreeMap<String, String>,
+}
+
+impl Command {
+    pub(super) async fn launch(
+        self,
+        queue: Option<&QueueName>,
+        context: &Context,
+    ) -> Result<Launch, Failure> {
+        let Self { launcher, words, env } = self;
+        if let Some(launcher) = launcher {
+            return Ok(Launch { launcher, args: words, env });
+        }
+        let Some(program) = words.first() else {
+            return Err(Failure::usage("the job needs a command after `--`, or `--launcher NAME`"));
+        };
+        // A program's path may have a space in it.
+        if words.len() == 1
+            && program.contains(char::is_whitespace)
+            && !std::path::Path::new(program).exists()
+        {
+            let hint = "give each word as an argument of its own, or write `-- sh -c 'COMMAND'`";
+            return Err(Failure::usage("the command runs without a shell, and this one is a single word")
+                .with_hint(hint));
+        }
+        let launcher = context.client.launchers(queue).await?.command_launcher().map_err(|problem| {
+            Failure::new(Exit::Refused, problem)
+                .with_hint("`slotkeeper launchers` lists those for `--launcher NAME`")
+        })?;
+        Ok(Launch { launcher, args: words, env })
+    }
+}

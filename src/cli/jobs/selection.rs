@@ -1,0 +1,147 @@
+//! The jobs that one command acts on: by their ids, or by a filter.
+
+use crate::api::batches::BatchStatus;
+use crate::api::jobs::{JobState, JobView};
+use crate::cli::context::Context;
+use crate::cli::failure::Failure;
+use crate::client::JobFilter;
+
+/// All of these must hold.
+#[derive(Debug, Clone, Default, clap::Args)]
+pub(in crate::cli) struct Filter {
+    /// Only jobs of this queue
+    #[arg(long)]
+    queue: Option<String>,
+    /// Only jobs in this state; a job with a batch is running until the batch ends, and finished afterwards
+    #[arg(long, value_enum)]
+    state: Option<State>,
+    /// Only jobs with this name
+    #[arg(long)]
+    name: Option<String>,
+    /// Only jobs of this owner
+    #[arg(long)]
+    owner: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum State {
+    Running,
+    Finished,
+    Waiting,
+    Succeeded,
+    Failed,
+    Cancelled,
+}
+
+impl State {
+    fn includes(self, job: &JobView) -> bool {
+        let status = match self {
+            Self::Running => return job.is_active(),
+            Self::Finished => return !job.is_active(),
+            Self::Waiting => BatchStatus::Waiting,
+            Self::Succeeded => BatchStatus::Succeeded,
+            Self::Failed => BatchStatus::Failed,
+            Self::Cancelled => BatchStatus::Cancelled,
+        };
+        job.batch.as_ref().is_some_and(|batch| batch.status == status)
+    }
+}
+
+impl Filter {
+    pub(super) async fn jobs(&self, context: &Context) -> Result<Vec<JobView>, Failure> {
+        let state = self.state.filter(|state| *state != State::Finished).map(|_| JobState::Running);
+        let filter = JobFilter { queue: self.queue.clone(), state, ..JobFilter::default() };
+        let mut jobs = context.client.all_job_views(filter).await?;
+        jobs.retain(|job| {
+            self.state.is_none_or(|state| state.includes(job))
+                && (self.name.is_none() || self.name == job.name)
+                && (self.owner.is_none() || self.owner == job.owner)
+        });
+        // Job 9 comes before job 10.
+        jobs.sort_by_key(|job| job.job_id.as_str().parse::<u64>().ok());
+        Ok(jobs)
+    }
+}
+
+/// Ids, or a filter.
+#[derive(Debug, Clone, clap::Args)]
+pub(in crate::cli) struct Selection {
+    /// Job ids; without any, the options choose among the jobs with a batch
+    #[arg(value_name = "JOB", required_unless_present = "Filter", conflicts_with = "Filter")]
+    ids: Vec<String>,
+    #[command(flatten)]
+    filter: Filter,
+}
+
+impl Selection {
+    /// The id, if exactly one was given.
+    pub(in crate::cli) fn only(&self) -> Option<&str> {
+        self.ids.first().filter(|_| self.ids.len() == 1).map(String::as_str)
+    }
+
+    pub(in crate::cli) fn is_filter(&self) -> bool {
+        self.ids.is_empty()
+    }
+
+    /// A filter that matches nothing is an error, because it is more often a mistake than not.
+    pub(in crate::cli) async fn ids(&self, context: &Context) -> Result<Vec<String>, Failure> {
+        if context.idempotency_key.is_some() && self.only().is_none() {
+            return Err(Failure::usage("`--idempotency-key` is for one job"));
+        }
+        if !self.is_filter() {
+            return Ok(self.ids.clone());
+        }
+        let jobs = self.filter.jobs(context).await?.into_iter();
+        let batches = jobs.filter(|job| job.state == JobState::Running && job.batch.is_some());
+        let ids: Vec<_> = batches.map(|job| job.job_id.to_string()).collect();
+        if ids.is_empty() {
+            return Err(Failure::new(
+                crate::cli::exit::Exit::Refused,
+                "no job with a batch matches the filter",
+            ));
+        }
+        Ok(ids)
+    }
+}
+
+/// `job 7`, or `the 12 jobs 1, 2, ...`.
+pub(in crate::cli) fn named(ids: &[String]) -> String {
+    const NAMED_MAX: usize = 10;
+    let more = if ids.len() > NAMED_MAX { ", ..." } else { "" };
+    match ids {
+        [only] => format!("job `{only}`"),
+        _ => format!("the {} jobs {}{more}", ids.len(), ids[..ids.len().min(NAMED_MAX)].join(", ")),
+    }
+}
+
+/// Runs `act` for each job, also after a failure. For programs, several answers are printed as one list.
+pub(in crate::cli) async fn for_each<T: serde::Serialize>(
+    selection: &Selection,
+    ids: &[String],
+    context: &Context,
+    act: impl AsyncFn(&str) -> Result<(T, String), Failure>,
+) -> Result<(), Failure> {
+    if let Some(id) = selection.only() {
+        let (answer, sentence) = act(id).await?;
+        context.printer.done(&answer, &sentence);
+        return Ok(());
+    }
+    let mut answers = Vec::new();
+    let mut failures = Vec::new();
+    for id in ids {
+        match act(id).await {
+            Ok((_, sentence)) if context.printer.is_for_people() => context.printer.talk(&sentence),
+            Ok((answer, _)) => answers.push(answer),
+            Err(failure) => {
+                context.printer.failure(&failure);
+                failures.push((id.clone(), failure.exit));
+            }
+        }
+    }
+    if !context.printer.is_for_people() {
+        context.printer.data(&answers, |_| String::new());
+    }
+    let Some(&(_, exit)) = failures.first() else { return Ok(()) };
+    let failed: Vec<_> = failures.into_iter().map(|(id, _)| id).collect();
+    Err(Failure::new(exit, format!("this has not succeeded for {}", named(&failed))))
+}

@@ -1,0 +1,248 @@
+//! Lists a local folder without what its ignore files name, and writes it as a tar stream.
+//!
+//! The stream has no times and no owners, so equal content gives equal bytes.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File, Metadata};
+use std::io::{self, Read as _};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use tar::{EntryType, Header};
+
+use super::chunks::ChunkWriter;
+use crate::api::store::{DIR_BYTES_MAX, DIR_ENTRIES_MAX};
+
+const IGNORE_FILE: &str = ".slotkeeperignore";
+/// A chunk ends after one in so many files, chosen by its name. So a changed file moves no later boundary.
+const FILES_PER_CUT: u32 = 16;
+const CHUNK_BYTES_MIN: usize = 768 << 10;
+/// The coarsest clock of a file system. A file that has changed within it could change again unnoticed.
+const CLOCK_STEP: Duration = Duration::from_secs(2);
+
+/// A file, a directory or a symbolic link.
+pub(crate) struct Entry {
+    /// Relative to the folder.
+    pub(crate) path: PathBuf,
+    pub(crate) metadata: Metadata,
+}
+
+/// What is sent of a folder.
+pub(crate) struct LocalDir {
+    pub(crate) top: PathBuf,
+    /// Each directory comes before its entries.
+    pub(crate) entries: Vec<Entry>,
+    /// Sockets, pipes and devices.
+    pub(crate) skipped: Vec<PathBuf>,
+}
+
+fn at(path: &Path, error: impl std::fmt::Display) -> io::Error {
+    io::Error::other(format!("`{}`: {error}", path.display()))
+}
+
+impl Entry {
+    pub(crate) fn bytes(&self) -> u64 {
+        if self.metadata.is_file() { self.metadata.len() } else { 0 }
+    }
+
+    pub(crate) fn is_executable(&self) -> bool {
+        self.metadata.mode() & 0o100 != 0
+    }
+}
+
+/// The deepest part with more than half of all `amounts`, or else the largest, with its amount.
+pub(crate) fn largest_part<'a>(amounts: impl Iterator<Item = (&'a Path, u64)>) -> (&'a Path, u64) {
+    let mut parts: BTreeMap<&Path, u64> = BTreeMap::new();
+    for (path, amount) in amounts {
+        path.ancestors().for_each(|part| *parts.entry(part).or_default() += amount);
+    }
+    let total = parts.remove(Path::new("")).unwrap_or(0);
+    let rank =
+        |(part, amount): &(&Path, u64)| (if *amount > total / 2 { part.iter().count() } else { 0 }, *amount);
+    parts.into_iter().max_by_key(rank).unwrap_or((Path::new(""), 0))
+}
+
+impl LocalDir {
+    /// Blocks.
+    pub(crate) fn list(folder: &Path) -> io::Result<Self> {
+        let top = folder.canonicalize().map_err(|error| at(folder, error))?;
+        if !top.is_dir() {
+            return Err(at(folder, "it is not a folder"));
+        }
+        // As for git, the files above the folder count only within a repository.
+        let is_in_repository = top.ancestors().any(|above| above.join(".git").exists());
+        let mut walk = ignore::WalkBuilder::new(&top);
+        walk.standard_filters(false).git_ignore(true).add_custom_ignore_filename(IGNORE_FILE);
+        walk.parents(is_in_repository).require_git(is_in_repository).sort_by_file_path(Path::cmp);
+        let mut dir = Self { top, entries: Vec::new(), skipped: Vec::new() };
+        for found in walk.filter_entry(|found| found.file_name() != ".git").build() {
+            let found = found.map_err(io::Error::other)?;
+            // A line that is not understood may be the one that names a secret.
+            if let Some(error) = found.error() {
+                return Err(io::Error::other(error.to_string()));
+            }
+            let path = found.path().strip_prefix(&dir.top).unwrap_or(found.path()).to_owned();
+            let metadata = found.metadata().map_err(io::Error::other)?;
+            if !(metadata.is_file() || metadata.is_dir() || metadata.is_symlink()) {
+                dir.skipped.push(path);
+            } else if found.depth() > 0 {
+                dir.entries.push(Entry { path, metadata });
+            }
+            if dir.entries.len() > DIR_ENTRIES_MAX {
+                break;
+            }
+        }
+        dir.check_size().map_err(|problem| at(folder, problem)).map(|()| dir)
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.entries.iter().map(Entry::bytes).sum()
+    }
+
+    fn check_size(&self) -> Result<(), String> {
+        let largest = |amount: fn(&Entry) -> u64| {
+            largest_part(self.entries.iter().map(|entry| (entry.path.as_path(), amount(entry))))
+        };
+        let problem = if self.entries.len() > DIR_ENTRIES_MAX {
+            let (part, count) = largest(|_| 1);
+            format!("{DIR_ENTRIES_MAX} files, and `{}` has at least {count}", part.display())
+        } else if self.bytes() > DIR_BYTES_MAX {
+            let (part, bytes) = largest(Entry::bytes);
+            format!("512 MiB, and `{}` has {} MiB", part.display(), bytes >> 20)
+        } else if self.entries.is_empty() {
+            return Err("it has nothing to send: it is empty, or its ignore files name everything".to_owned());
+        } else {
+            return Ok(());
+        };
+        Err(format!("a folder has at most {problem}; name what the job does not need in `{IGNORE_FILE}`"))
+    }
+
+    /// Differs whenever the content may differ. `None` if a file is too new to tell.
+    pub(crate) fn fingerprint(&self, listed_at: SystemTime) -> Option<blake3::Hash> {
+        let settled = listed_at.checked_sub(CLOCK_STEP)?.duration_since(SystemTime::UNIX_EPOCH).ok()?;
+        let mut hasher = blake3::Hasher::new();
+        for Entry { path, metadata: found } in &self.entries {
+            hasher
+                .update(path.as_os_str().as_encoded_bytes())
+                .update(&[0])
+                .update(&found.mode().to_le_bytes());
+            // A directory also changes with its ignored entries.
+            if !found.is_dir() {
+                let times = [found.ctime(), found.ctime_nsec(), found.mtime(), found.mtime_nsec()];
+                if u64::try_from(found.ctime()).ok()? >= settled.as_secs() {
+                    return None;
+                }
+                hasher.update(times.map(i64::to_le_bytes).as_flattened());
+                hasher.update([found.dev(), found.ino(), found.len()].map(u64::to_le_bytes).as_flattened());
+            }
+        }
+        Some(hasher.finalize())
+    }
+
+    /// Blocks.
+    pub(super) fn write(&self, stream: &mut ChunkWriter) -> io::Result<()> {
+        let mut archive = tar::Builder::new(stream);
+        for entry in &self.entries {
+            let source = self.top.join(&entry.path);
+            append(&mut archive, entry, &source).map_err(|error| at(&source, error))?;
+            let is_boundary =
+                crc32c::crc32c(entry.path.as_os_str().as_encoded_bytes()).is_multiple_of(FILES_PER_CUT);
+            if is_boundary && archive.get_ref().buffered_bytes() >= CHUNK_BYTES_MIN {
+                archive.get_mut().cut()?;
+            }
+        }
+        archive.finish()
+    }
+}
+
+fn append(archive: &mut tar::Builder<&mut ChunkWriter>, entry: &Entry, source: &Path) -> io::Result<()> {
+    let mut header = Header::new_gnu();
+    header.set_mode(if entry.is_executable() { 0o755 } else { 0o644 });
+    header.set_size(entry.bytes());
+    header.set_uid(0);
+    header.set_gid(0);
+    if entry.metadata.is_symlink() {
+        header.set_entry_type(EntryType::Symlink);
+        return archive.append_link(&mut header, &entry.path, fs::read_link(source)?);
+    }
+    if entry.metadata.is_dir() {
+        header.set_entry_type(EntryType::Directory);
+        return archive.append_data(&mut header, &entry.path, io::empty());
+    }
+    // A large file gets chunks of its own, which stay as they are when its neighbours change.
+    let is_large = entry.bytes() >= CHUNK_BYTES_MIN as u64;
+    if is_large {
+        archive.get_mut().cut()?;
+    }
+    let mut content = File::open(source)?.take(entry.bytes());
+    header.set_entry_type(EntryType::Regular);
+    archive.append_data(&mut header, &entry.path, &mut content)?;
+    if content.limit() > 0 {
+        return Err(io::Error::other("it has shrunk while it was read"));
+    }
+    if is_large { archive.get_mut().cut() } else { Ok(()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn folder(files: &[(&str, &str)]) -> tempfile::TempDir {
+        let top = tempfile::tempdir().unwrap();
+        for (path, content) in files {
+            fs::create_dir_all(top.path().join(path).parent().unwrap()).unwrap();
+            fs::write(top.path().join(path), content).unwrap();
+        }
+        top
+    }
+
+    fn files(top: &Path) -> Vec<String> {
+        let entries =
+            LocalDir::list(top).unwrap().entries.into_iter().filter(|entry| entry.metadata.is_file());
+        entries.map(|entry| entry.path.display().to_string()).collect()
+    }
+
+    #[test]
+    fn our_ignore_file_overrides_gits_and_a_parent_counts_only_in_a_repository() {
+        let top = folder(&[
+            (".gitignore", "*.key\n"),
+            ("job/.gitignore", "*.csv\r\n.env\r\n"),
+            ("job/.slotkeeperignore", "!needed.csv\ndocs/\n"),
+            ("job/.env", ""),
+            ("job/a.key", ""),
+            ("job/big.csv", ""),
+            ("job/needed.csv", ""),
+            ("job/docs/a", ""),
+        ]);
+        let job = top.path().join("job");
+        assert_eq!(files(&job), [".gitignore", ".slotkeeperignore", "a.key", "needed.csv"]);
+        fs::create_dir(top.path().join(".git")).unwrap();
+        fs::write(top.path().join(".git/config"), "").unwrap();
+        assert_eq!(files(&job), [".gitignore", ".slotkeeperignore", "needed.csv"]);
+        assert!(files(top.path()).iter().all(|path| !path.starts_with(".git/")));
+    }
+
+    #[test]
+    fn a_folder_that_is_too_large_or_has_nothing_says_why() {
+        let top = folder(&[("data/raw/a", ""), ("train.py", "")]);
+        File::options().write(true).open(top.path().join("data/raw/a")).unwrap().set_len(600 << 20).unwrap();
+        let problem = || LocalDir::list(top.path()).err().unwrap().to_string();
+        assert!(problem().contains("`data/raw/a` has 600 MiB"), "{}", problem());
+        fs::write(top.path().join(".gitignore"), "*").unwrap();
+        assert!(problem().contains("nothing to send"));
+    }
+
+    #[test]
+    fn the_fingerprint_sees_a_change_that_keeps_the_size_and_the_time() {
+        let top = folder(&[("a", "1")]);
+        let later = SystemTime::now() + 2 * CLOCK_STEP;
+        let before = LocalDir::list(top.path()).unwrap();
+        assert_eq!(before.fingerprint(SystemTime::now()), None);
+        let mut draft = File::create(top.path().join("b")).unwrap();
+        io::Write::write_all(&mut draft, b"2").unwrap();
+        draft.set_modified(before.entries[0].metadata.modified().unwrap()).unwrap();
+        fs::rename(top.path().join("b"), top.path().join("a")).unwrap();
+        assert_ne!(before.fingerprint(later), LocalDir::list(top.path()).unwrap().fingerprint(later));
+    }
+}

@@ -1,0 +1,134 @@
+//! Client calls for the store, and the agent's side of them.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::call::Client;
+use super::chunks::upload_stream;
+use super::dir::LocalDir;
+use super::error::ClientError;
+use super::request::{Method, Request, Target};
+use crate::api::ProblemCode;
+use crate::api::ids::QueueName;
+use crate::api::store::{ChunkStatus, ContentId, Dir, NewDir, Pack, StoreStatus};
+
+/// What a server may wait for its store.
+const STORE_WAIT: Duration = Duration::from_secs(12);
+/// What a chunk may take on a slow line.
+const CHUNK_WAIT: Duration = Duration::from_secs(120);
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+fn for_queue(segments: &[&str], queue: Option<&QueueName>) -> Result<Target, ClientError> {
+    Ok(Target::new(segments)?.query_if("queue", queue.map(QueueName::as_str)))
+}
+
+impl Client {
+    /// Whether the cluster has a store, and how full it is.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn store(&self) -> Result<StoreStatus, ClientError> {
+        match self.call(Request::new(Method::Get, Target::new(&["v1", "store"])?)).await {
+            // A server before release 0.4.
+            Err(error) if error.code() == Some(ProblemCode::NotFound) => Ok(StoreStatus::default()),
+            answer => answer,
+        }
+    }
+
+    /// Stores a folder without `.git` and what its `.gitignore` and `.slotkeeperignore` files name. Returns the
+    /// `dir_id`, which a batch or a request in `queue` must name within an hour.
+    ///
+    /// # Errors
+    /// See [`ClientError`]. A folder that cannot be read, or is too large, is `Unsendable`.
+    pub async fn upload_dir(&self, folder: &Path, queue: Option<&QueueName>) -> Result<String, ClientError> {
+        let folder = folder.to_owned();
+        let listed = tokio::task::spawn_blocking(move || LocalDir::list(&folder)).await;
+        let listed = listed.unwrap_or_else(|error| Err(error.into()));
+        let dir = listed.map_err(|error| ClientError::Unsendable(error.to_string()))?;
+        Ok(self.upload_listed(Arc::new(dir), queue, &|_| ()).await?.dir_id.to_string())
+    }
+
+    /// `on_progress` gets the bytes of each chunk that the store then has.
+    pub(crate) async fn upload_listed(
+        &self,
+        dir: Arc<LocalDir>,
+        queue: Option<&QueueName>,
+        on_progress: &(dyn Fn(u64) + Sync),
+    ) -> Result<Dir, ClientError> {
+        let upload = |id: ContentId, bytes: Bytes| async move {
+            let target = for_queue(&["v1", "store", "chunks", &id.to_string()], queue)?;
+            let count = bytes.len() as u64;
+            let status: ChunkStatus = self.call_store(Request::new(Method::Get, target.clone())).await?;
+            if !status.stored {
+                let put = Request { body: Some(bytes), ..Request::new(Method::Put, target) };
+                self.call_store::<ChunkStatus>(put).await?;
+            }
+            on_progress(count);
+            Ok(())
+        };
+        let ((), chunks) = upload_stream(move |stream| dir.write(stream), upload).await?;
+        self.put_dir(chunks.into_iter().map(|(id, _)| id).collect(), queue).await
+    }
+
+    pub(crate) async fn put_dir(
+        &self,
+        chunk_ids: Vec<ContentId>,
+        queue: Option<&QueueName>,
+    ) -> Result<Dir, ClientError> {
+        let request = Request::new(Method::Post, for_queue(&["v1", "store", "dirs"], queue)?);
+        self.call_store(request.with_body(&NewDir { chunk_ids })?).await
+    }
+
+    /// Repeats the call while the store is away, for the client's deadline.
+    async fn call_store<T: serde::de::DeserializeOwned>(&self, request: Request) -> Result<T, ClientError> {
+        let wait = if request.method == Method::Put { CHUNK_WAIT } else { STORE_WAIT };
+        let request = request.unkeyed().waiting(wait);
+        let deadline = self.now() + self.options().deadline;
+        loop {
+            match self.call(request.clone()).await {
+                Err(error)
+                    if error.code() == Some(ProblemCode::StoreUnavailable) && self.now() < deadline =>
+                {
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                }
+                answer => return answer,
+            }
+        }
+    }
+
+    pub(crate) async fn dir_of(&self, agent: &str, allocation: &str) -> Result<Dir, ClientError> {
+        let target = Target::new(&["v1", "task-managers", agent, "allocations", allocation, "dir"])?;
+        self.call(Request::new(Method::Get, target).waiting(STORE_WAIT)).await
+    }
+
+    pub(crate) async fn dir_chunk_of(
+        &self,
+        agent: &str,
+        allocation: &str,
+        id: ContentId,
+    ) -> Result<Bytes, ClientError> {
+        let target =
+            Target::new(&["v1", "task-managers", agent, "allocations", allocation, "dir", &id.to_string()])?;
+        Ok(self.raw_call(Request::new(Method::Get, target).waiting(STORE_WAIT)).await?.body)
+    }
+
+    pub(crate) async fn put_result_chunk(
+        &self,
+        (agent, job): (&str, &str),
+        id: ContentId,
+        bytes: Bytes,
+    ) -> Result<(), ClientError> {
+        let target = Target::new(&["v1", "task-managers", agent, "results", job, "chunks", &id.to_string()])?;
+        let request = Request { body: Some(bytes), ..Request::new(Method::Put, target) };
+        self.raw_call(request.unkeyed().waiting(STORE_WAIT)).await.map(drop)
+    }
+
+    pub(crate) async fn put_pack(&self, (agent, job): (&str, &str), pack: &Pack) -> Result<(), ClientError> {
+        let request =
+            Request::new(Method::Post, Target::new(&["v1", "task-managers", agent, "results", job])?);
+        self.raw_call(request.with_body(pack)?.unkeyed().waiting(STORE_WAIT)).await.map(drop)
+    }
+}

@@ -1,0 +1,119 @@
+//! What the owner of a job does after the submission: hold, retry, cancel a task, send a signal.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::extract::State;
+use futures::future::join_all;
+
+use super::batches::write;
+use crate::api::ProblemCode;
+use crate::api::batch_controls::{BatchPatch, Retry, SignalRequest, Signalled};
+use crate::api::batches::Batch;
+use crate::api::relay::{Finding, Question, Topic};
+use crate::api::stop::signal_name;
+use crate::domain::{BatchControl, ExtendedCommand, JobId, RequestKey};
+use crate::http::App;
+use crate::http::access::Actor;
+use crate::http::relay::job::JobWork;
+use crate::http::relay::{self, ask};
+use crate::http::request::extract::{JsonBody, Key, PathParameters};
+use crate::http::response::Answer;
+use crate::http::response::error::Refusal;
+use crate::http::routes::routes;
+
+routes! {
+    patch_batch: Leader, Job;
+    retry_batch: Leader, Job;
+    cancel_task: Leader, Job;
+    signal_job: Leader, Job;
+}
+
+async fn control(
+    app: &App,
+    key: Option<RequestKey>,
+    path: &PathParameters,
+    control: BatchControl,
+) -> Result<Answer<Batch>, Refusal> {
+    let job: JobId = path.get("job_id")?;
+    write(app, key, &job.clone(), ExtendedCommand::ControlBatch { job, control }.into()).await
+}
+
+/// Holds or resumes a batch, or changes how many of its tasks run at a time. A request does one of the two.
+#[utoipa::path(patch, path = "/v1/jobs/{job_id}/batch", tag = "Batches", request_body = BatchPatch,
+    params(("job_id" = String, Path, description = "The job")), responses((status = 200, body = Batch)))]
+pub(crate) async fn patch_batch(
+    State(app): State<App>,
+    path: PathParameters,
+    Key(key): Key,
+    JsonBody(patch): JsonBody<BatchPatch>,
+) -> Result<Answer<Batch>, Refusal> {
+    let change = match (patch.hold, patch.parallel) {
+        (Some(true), None) => BatchControl::Hold,
+        (Some(false), None) => BatchControl::Resume,
+        (None, Some(parallel)) => BatchControl::SetParallel(parallel),
+        _ => return Err(Refusal::invalid("body", "it has either `hold` or `parallel`")),
+    };
+    control(&app, key, &path, change).await
+}
+
+/// Runs the failed and cancelled tasks again, each with all its retries. Without any, nothing changes.
+#[utoipa::path(post, path = "/v1/jobs/{job_id}/batch/retry", tag = "Batches", request_body = Retry,
+    params(("job_id" = String, Path, description = "The job")), responses((status = 200, body = Batch)))]
+pub(crate) async fn retry_batch(
+    State(app): State<App>,
+    path: PathParameters,
+    Key(key): Key,
+    JsonBody(retry): JsonBody<Retry>,
+) -> Result<Answer<Batch>, Refusal> {
+    control(&app, key, &path, BatchControl::Retry(retry.task)).await
+}
+
+/// Cancels one task. A task that has ended keeps its status.
+#[utoipa::path(delete, path = "/v1/jobs/{job_id}/batch/tasks/{task}", tag = "Batches",
+    params(("job_id" = String, Path, description = "The job"), ("task" = u32, Path, description = "The index of the task")),
+    responses((status = 200, body = Batch)))]
+pub(crate) async fn cancel_task(
+    State(app): State<App>,
+    path: PathParameters,
+    Key(key): Key,
+) -> Result<Answer<Batch>, Refusal> {
+    control(&app, key, &path, BatchControl::CancelTask(path.get("task")?)).await
+}
+
+/// Sends a signal to the first process in each launched slot of a job. Nothing enters the log.
+#[utoipa::path(post, path = "/v1/jobs/{job_id}/signal", tag = "Jobs", request_body = SignalRequest,
+    params(("job_id" = String, Path, description = "The job")), responses((status = 200, body = Signalled)))]
+pub(crate) async fn signal_job(
+    State(app): State<App>,
+    actor: Actor,
+    path: PathParameters,
+    JsonBody(request): JsonBody<SignalRequest>,
+) -> Result<Answer<Signalled>, Refusal> {
+    let job_id: JobId = path.get("job_id")?;
+    let name = signal_name(&request.signal).map_err(|problem| Refusal::invalid("signal", problem))?;
+    let permit = relay::permit(&app, &actor)?;
+    app.services.cluster.read_barrier().await?;
+    let mut by_agent = BTreeMap::<_, Vec<_>>::new();
+    for (id, agent) in JobWork::of(&app.state(), &job_id)?.launched(request.task) {
+        by_agent.entry(agent).or_default().push(id);
+    }
+    let asked = by_agent.iter().map(|(agent, ids)| {
+        let topic = Topic::Signal { ids: ids.clone(), name: name.clone() };
+        ask(
+            app.clone(),
+            agent.clone(),
+            Question { job_id: job_id.clone(), after: 0, topic },
+            Arc::clone(&permit),
+        )
+    });
+    let mut signalled = Signalled::default();
+    for (agent, answer) in by_agent.keys().zip(join_all(asked).await) {
+        match answer {
+            Ok(Finding::Count(count)) => signalled.processes += count,
+            Err(refusal) if refusal.code() != ProblemCode::AgentUnreachable => return Err(refusal),
+            _ => signalled.unreachable.push(agent.clone()),
+        }
+    }
+    Ok(Answer::read(app.services.replica.revision(), signalled))
+}

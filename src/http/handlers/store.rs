@@ -1,0 +1,178 @@
+//! `/v1/store`: clients upload folders. Agents fetch them, and upload the results of their tasks.
+
+use axum::extract::State;
+use axum::http::header;
+use axum::response::{IntoResponse as _, Response};
+use bytes::Bytes;
+
+use crate::api::ProblemCode;
+use crate::api::store::{ChunkStatus, Dir, NewDir, Pack, StoreStatus};
+use crate::api::work_files::StoredDir;
+use crate::domain::{AllocationId, QueueName, Rejection, TaskManagerId};
+use crate::http::access::Actor;
+use crate::http::request::extract::{JsonBody, PathParameters, QueryParameters};
+use crate::http::response::Answer;
+use crate::http::response::error::Refusal;
+use crate::http::routes::routes;
+use crate::http::{App, store};
+
+routes! {
+    get_store: Read, Any;
+    get_chunk_status: Read, Submit;
+    put_chunk: Leader, Submit;
+    put_dir: Leader, Submit;
+    get_dir_of_allocation: Read, Worker;
+    get_chunk_of_allocation: Read, Worker;
+    put_result_chunk: Leader, Worker;
+    put_pack: Leader, Worker;
+}
+
+fn answer<T>(app: &App, body: T) -> Answer<T> {
+    Answer::read(app.services.replica.revision(), body)
+}
+
+/// The queue that the caller's job is going to have.
+fn queue_of(app: &App, actor: &Actor, mut query: QueryParameters) -> Result<QueueName, Refusal> {
+    let queue = query.take("queue")?.unwrap_or_else(|| actor.default_queue());
+    query.finish()?;
+    let state = app.state();
+    if !state.queues().contains_key(&queue) || !actor.sees_queue(&state, &queue) {
+        return Err(Refusal::from(&Rejection::UnknownQueue(queue)));
+    }
+    Ok(queue)
+}
+
+/// Whether the cluster has a store, and how full it is.
+#[utoipa::path(get, path = "/v1/store", tag = "Store", responses((status = 200, body = StoreStatus)))]
+pub(crate) async fn get_store(
+    State(app): State<App>,
+    query: QueryParameters,
+) -> Result<Answer<StoreStatus>, Refusal> {
+    query.finish()?;
+    match store::open(&app) {
+        Err(refusal) if refusal.code() == ProblemCode::NoStore => Ok(answer(&app, StoreStatus::default())),
+        opened => Ok(answer(&app, opened?.status())),
+    }
+}
+
+/// Whether a queue has a chunk, so that it needs no upload.
+#[utoipa::path(get, path = "/v1/store/chunks/{chunk_id}", tag = "Store", params(
+        ("chunk_id" = String, Path, description = "The SHA-256 of the chunk"),
+        ("queue" = Option<String>, Query, description = "The queue of the job; the default is that of a new job")),
+    responses((status = 200, body = ChunkStatus)))]
+pub(crate) async fn get_chunk_status(
+    State(app): State<App>,
+    actor: Actor,
+    path: PathParameters,
+    query: QueryParameters,
+) -> Result<Answer<ChunkStatus>, Refusal> {
+    let queue = queue_of(&app, &actor, query)?;
+    let stored = store::open(&app)?.has_dir_chunk(&queue, path.get("chunk_id")?).await?;
+    Ok(answer(&app, ChunkStatus { stored }))
+}
+
+/// Stores up to 2 MiB of a folder's tar stream. A folder must name the chunk within an hour.
+#[utoipa::path(put, path = "/v1/store/chunks/{chunk_id}", tag = "Store",
+    request_body(content = Vec<u8>, content_type = "application/octet-stream"), params(
+        ("chunk_id" = String, Path, description = "The SHA-256 of the body"),
+        ("queue" = Option<String>, Query, description = "The queue of the job; the default is that of a new job")),
+    responses((status = 200, body = ChunkStatus)))]
+pub(crate) async fn put_chunk(
+    State(app): State<App>,
+    actor: Actor,
+    path: PathParameters,
+    query: QueryParameters,
+    body: Bytes,
+) -> Result<Answer<ChunkStatus>, Refusal> {
+    let queue = queue_of(&app, &actor, query)?;
+    store::open(&app)?.put_dir_chunk(queue, path.get("chunk_id")?, body).await?;
+    Ok(answer(&app, ChunkStatus { stored: true }))
+}
+
+/// Makes a folder of stored chunks. A batch or a request of that queue must name it within an hour.
+///
+/// The chunks are a tar stream of files, directories and symbolic links. Each directory comes before its
+/// entries.
+#[utoipa::path(post, path = "/v1/store/dirs", tag = "Store", request_body = NewDir,
+    params(("queue" = Option<String>, Query, description = "The queue of the job; the default is that of a new job")),
+    responses((status = 200, body = Dir)))]
+pub(crate) async fn put_dir(
+    State(app): State<App>,
+    actor: Actor,
+    query: QueryParameters,
+    JsonBody(request): JsonBody<NewDir>,
+) -> Result<Answer<Dir>, Refusal> {
+    let queue = queue_of(&app, &actor, query)?;
+    Ok(answer(&app, store::open(&app)?.put_dir(queue, request.chunk_ids).await?))
+}
+
+fn dir_of(app: &App, path: &PathParameters, query: QueryParameters) -> Result<StoredDir, Refusal> {
+    query.finish()?;
+    let agent: TaskManagerId = path.get("id")?;
+    let id = AllocationId(path.get("allocation_id")?);
+    let state = app.state();
+    let held = state.allocations().get(&id).filter(|held| held.task_manager == agent);
+    let missing = || Refusal::new(ProblemCode::NotFound, format!("`{agent}` has no folder for `{id}`"));
+    held.and_then(|held| store::dirs::of_work(held.work.as_deref())).ok_or_else(missing)
+}
+
+/// The folder of an allocation that this TaskManager is to start.
+#[utoipa::path(get, path = "/v1/task-managers/{id}/allocations/{allocation_id}/dir", tag = "Store", params(
+        ("id" = String, Path, description = "The TaskManager"),
+        ("allocation_id" = uuid::Uuid, Path, description = "The allocation")),
+    responses((status = 200, body = Dir)))]
+pub(crate) async fn get_dir_of_allocation(
+    State(app): State<App>,
+    path: PathParameters,
+    query: QueryParameters,
+) -> Result<Answer<Dir>, Refusal> {
+    let dir = dir_of(&app, &path, query)?;
+    Ok(answer(&app, store::open(&app)?.dir(&dir).await?))
+}
+
+/// A chunk of that folder.
+#[utoipa::path(get, path = "/v1/task-managers/{id}/allocations/{allocation_id}/dir/{chunk_id}", tag = "Store", params(
+        ("id" = String, Path, description = "The TaskManager"),
+        ("allocation_id" = uuid::Uuid, Path, description = "The allocation"),
+        ("chunk_id" = String, Path, description = "The chunk")),
+    responses((status = 200, content_type = "application/octet-stream", body = Vec<u8>, description = "The bytes")))]
+pub(crate) async fn get_chunk_of_allocation(
+    State(app): State<App>,
+    path: PathParameters,
+    query: QueryParameters,
+) -> Result<Response, Refusal> {
+    let dir = dir_of(&app, &path, query)?;
+    let bytes = store::open(&app)?.dir_chunk(&dir, path.get("chunk_id")?).await?;
+    let headers =
+        [(header::CONTENT_TYPE, "application/octet-stream"), (header::X_CONTENT_TYPE_OPTIONS, "nosniff")];
+    Ok((headers, bytes).into_response())
+}
+
+/// An agent stores a chunk of the logs and results of a job. Only `slotkeeper agent` needs this.
+#[utoipa::path(put, path = "/v1/task-managers/{id}/results/{job_id}/chunks/{chunk_id}", tag = "Store",
+    request_body(content = Vec<u8>, content_type = "application/octet-stream"), params(
+        ("id" = String, Path, description = "The TaskManager"),
+        ("job_id" = String, Path, description = "The job"),
+        ("chunk_id" = String, Path, description = "The SHA-256 of the body")),
+    responses((status = 200, description = "It is stored")))]
+pub(crate) async fn put_result_chunk(
+    State(app): State<App>,
+    path: PathParameters,
+    body: Bytes,
+) -> Result<(), Refusal> {
+    let source = (&path.get("id")?, &path.get("job_id")?);
+    store::open(&app)?.put_result_chunk(source, path.get("chunk_id")?, body).await
+}
+
+/// An agent stores the index of those chunks. Readers then find its processes.
+#[utoipa::path(post, path = "/v1/task-managers/{id}/results/{job_id}", tag = "Store", request_body = Pack, params(
+        ("id" = String, Path, description = "The TaskManager"),
+        ("job_id" = String, Path, description = "The job")),
+    responses((status = 200, description = "It is stored")))]
+pub(crate) async fn put_pack(
+    State(app): State<App>,
+    path: PathParameters,
+    JsonBody(pack): JsonBody<Pack>,
+) -> Result<(), Refusal> {
+    store::open(&app)?.put_pack(&path.get("id")?, &path.get("job_id")?, pack).await
+}

@@ -1,0 +1,77 @@
+//! Converts a batch with its short options. `apply` checks its counts and its dependencies.
+
+use super::convert::{rules, wanted};
+use super::terms::Terms;
+use crate::api::batches::BatchRequest;
+use crate::api::job_options::{SlotOptions, SlotTerms};
+use crate::api::work_files::{StoredDir, WorkFiles};
+use crate::domain::{self, AwaitedEnd, BatchOptions, BatchSpec, Dependency, TaskArray, limits};
+use crate::http::response::error::Refusal;
+
+/// `counts_gpus` is as in `GET /v1/launchers`.
+pub(crate) fn convert(
+    mut request: BatchRequest,
+    dir: Option<StoredDir>,
+    counts_gpus: bool,
+) -> Result<(BatchSpec, BatchOptions), Refusal> {
+    let options = options(&mut request)?;
+    let BatchRequest { cpus, mem, gpus, time, mut profile, mut devices, mut max_duration, tasks, .. } =
+        request;
+    let terms = SlotTerms { profile: &mut profile, devices: &mut devices, max_duration: &mut max_duration };
+    let added = SlotOptions { cpus, mem, gpus, time }.add_to(terms, counts_gpus);
+    added.map_err(|(field, problem)| Refusal::invalid(field, problem))?;
+    let BatchRequest { results, chdir, stdout, stderr, .. } = request;
+    let terms = Terms {
+        launch: Some(request.launch),
+        exclusive: request.exclusive,
+        max_duration,
+        devices,
+        on_disconnect: request.on_disconnect,
+        files_id: request.files_id,
+        stop_grace: request.stop_grace,
+        signal: request.signal,
+        work_files: WorkFiles { dir, results, chdir, stdout, stderr },
+        ..Terms::default()
+    };
+    let work = terms.checked("")?;
+    let launch_bytes = work.iter().flat_map(|work| &work.launch).map(domain::Launch::bytes).sum::<usize>();
+    let fitting = u32::try_from(limits::LAUNCH_BYTES_TOTAL_MAX / launch_bytes.max(1)).unwrap_or(u32::MAX);
+    let parallel = if request.gang { tasks } else { fitting.min(limits::SLOTS_PER_REQUEST_MAX) };
+    let requirement = domain::Requirement {
+        name: domain::RequirementName::new("tasks").expect("the name is valid"),
+        profile: wanted("profile", profile.as_ref())?,
+        min: if request.gang { tasks } else { 0 },
+        desired: request.parallel.unwrap_or(parallel).min(tasks),
+        rules: rules("", request.constraints, request.prefer, request.strategy)?,
+        work,
+    };
+    Ok((BatchSpec { requirement, tasks, retries: request.retries }, options))
+}
+
+/// Also gives the request the `tasks` and the `parallel` of its array.
+fn options(request: &mut BatchRequest) -> Result<BatchOptions, Refusal> {
+    let array = request.array.as_ref().map(|array| TaskArray::new(&array.indexes));
+    if let Some((given, array)) = request.array.as_ref().zip(array.as_ref()) {
+        if ![1, array.len()].contains(&request.tasks) {
+            return Err(Refusal::invalid(
+                "tasks",
+                "`array` has another number of tasks; give only one of them",
+            ));
+        }
+        request.tasks = array.len();
+        request.parallel = request.parallel.or(given.parallel);
+    }
+    let named = [
+        (&request.after, AwaitedEnd::Success),
+        (&request.after_any, AwaitedEnd::Any),
+        (&request.after_failure, AwaitedEnd::Failure),
+    ];
+    let after =
+        named.into_iter().flat_map(|(jobs, awaits)| jobs.iter().map(move |job| (job.clone(), awaits)));
+    let after: Vec<_> = after.map(|(job, awaits)| Dependency { job, awaits }).collect();
+    super::convert::check_count("after", after.len(), limits::DEPENDENCIES_MAX)?;
+    if let Some(job) = request.after.iter().find(|job| request.after_failure.contains(job)) {
+        return Err(Refusal::invalid("after_failure", format!("job `{job}` cannot both succeed and fail")));
+    }
+    Ok(BatchOptions { array, after, hold: request.hold, max_failures: request.max_failures })
+}

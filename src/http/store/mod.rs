@@ -1,0 +1,241 @@
+//! The leader's use of the store (ADR 30). Agents and clients reach the store only through it.
+//!
+//! ```text
+//! term                               the leader's term, by which the others see that they share the store
+//! queues/QUEUE/chunks/ID             the chunks of that queue's folders
+//! queues/QUEUE/dirs/ID               a folder: the list of its chunks
+//! jobs/JOB@CREATED-TOKEN/chunks/ID   the chunks of one job's packs
+//! jobs/JOB@CREATED-TOKEN/packs/ID    the index of a pack
+//! ```
+//!
+//! Nothing of it is in the replicated state. `accounts` counts what it holds, `dirs` and `results` write and
+//! read it, and `upkeep` checks it and removes what is no longer needed.
+
+mod accounts;
+mod cache;
+pub(crate) mod dirs;
+pub(crate) mod reading;
+pub(crate) mod results;
+pub(crate) mod upkeep;
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use self::accounts::{Accounts, Payer};
+use self::cache::Cache;
+use super::response::error::Refusal;
+use super::{App, ClusterView};
+use crate::api::overview::Alarm;
+use crate::api::store::{CHUNK_BYTES_MAX, ContentId, ProcessRecord, StoreStatus};
+use crate::api::{Problem, ProblemCode};
+use crate::domain::{FeatureLevel, SessionNumber, State};
+use crate::store::{Store, StoreError};
+
+const CACHED_CHUNK_BYTES: u64 = 32 << 20;
+const CACHED_RECORD_BYTES: u64 = 8 << 20;
+const CACHED_PROCESSES: u64 = 300_000;
+const CACHED_ENTRIES_MAX: u64 = 1_024;
+const PROBLEM_CHARS_MAX: usize = 400;
+
+/// The store of one server, with its limits.
+pub(crate) struct StoreService {
+    store: Store,
+    size_bytes: u64,
+    retention: Duration,
+    /// Whether it is the default of a lone server, which no other server can reach.
+    is_private: bool,
+    /// Why the last read, and the last write, have failed.
+    problems: Mutex<[Option<String>; 2]>,
+    is_not_shared: Mutex<bool>,
+    session: Mutex<Option<Arc<Session>>>,
+}
+
+/// What a leader knows of the store. Other leaders write to it too, so each session begins anew.
+struct Session {
+    number: SessionNumber,
+    accounts: Mutex<Accounts>,
+    indexes: Cache<Arc<results::JobIndex>>,
+    records: Cache<Arc<ProcessRecord>>,
+    chunks: Cache<Bytes>,
+}
+
+/// The store as one request of the leader uses it.
+#[derive(Clone)]
+pub(crate) struct OpenStore {
+    app: App,
+    service: Arc<StoreService>,
+    session: Arc<Session>,
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl StoreService {
+    pub(crate) fn new(store: Store, size_bytes: u64, retention: Duration, is_private: bool) -> Self {
+        Self {
+            store,
+            size_bytes,
+            retention,
+            is_private,
+            problems: Mutex::default(),
+            is_not_shared: Mutex::default(),
+            session: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn is_in_use(&self, level: FeatureLevel, cluster: &dyn ClusterView) -> bool {
+        level >= FeatureLevel::FOUR && !(self.is_private && cluster.picture().members.len() > 1)
+    }
+
+    /// Raises or ends the alarm.
+    fn note<T>(&self, is_write: bool, result: Result<T, StoreError>) -> Result<T, Refusal> {
+        let problem = result.as_ref().err().map(|error| error.0.chars().take(PROBLEM_CHARS_MAX).collect());
+        let earlier = std::mem::replace(&mut locked(&self.problems)[usize::from(is_write)], problem.clone());
+        match (&result, earlier) {
+            (Err(error), None) => {
+                tracing::warn!(alarm = "store_unavailable", %error, "the store cannot be used")
+            }
+            (Ok(_), Some(_)) => tracing::info!("the store answers again"),
+            _ => {}
+        }
+        result.map_err(|_| unavailable(&problem.unwrap_or_default()))
+    }
+
+    fn problem(&self) -> Option<String> {
+        locked(&self.problems).iter().flatten().next().cloned()
+    }
+}
+
+fn unavailable(cause: &str) -> Refusal {
+    Problem::new(ProblemCode::StoreUnavailable, format!("the store: {cause}"))
+        .with_retry_after_ms(1_000)
+        .into()
+}
+
+fn in_use(app: &App) -> Option<&Arc<StoreService>> {
+    let level = app.state().feature_level();
+    app.store.as_ref().filter(|service| service.is_in_use(level, app.services.cluster.as_ref()))
+}
+
+/// Refuses a cluster without a store, and a server that does not lead.
+pub(crate) fn open(app: &App) -> Result<OpenStore, Refusal> {
+    let no_store = || {
+        let detail =
+            "the cluster has no store; give all servers the option `store`, and finalize any upgrade";
+        Refusal::new(ProblemCode::NoStore, detail)
+    };
+    let service = Arc::clone(in_use(app).ok_or_else(no_store)?);
+    if !app.leads() {
+        return Err(Refusal::no_leader("only the leader uses the store").undecided());
+    }
+    let number = State::session(&app.state());
+    let mut current = locked(&service.session);
+    let session = current.take().filter(|session| session.number == number).unwrap_or_else(|| {
+        Arc::new(Session {
+            number,
+            accounts: Mutex::new(Accounts::new(app.services.clock.now())),
+            indexes: Cache::new(CACHED_PROCESSES, CACHED_ENTRIES_MAX),
+            records: Cache::new(CACHED_RECORD_BYTES, CACHED_ENTRIES_MAX),
+            chunks: Cache::new(CACHED_CHUNK_BYTES, CACHED_ENTRIES_MAX),
+        })
+    });
+    *current = Some(Arc::clone(&session));
+    drop(current);
+    Ok(OpenStore { app: app.clone(), service, session })
+}
+
+pub(crate) fn alarms(app: &App) -> Vec<Alarm> {
+    let Some(service) = in_use(app) else { return Vec::new() };
+    let alarm = |code: &str, detail: String| Alarm { code: code.to_owned(), detail };
+    let away = service.problem().map(|problem| {
+        alarm("store_unavailable", format!("the store cannot be used, so uploads wait: {problem}"))
+    });
+    let apart = locked(&service.is_not_shared).then(|| {
+        let detail = "this server does not see what the leader stores; give all servers the same `store`";
+        alarm("store_not_shared", detail.to_owned())
+    });
+    let now = app.services.clock.now();
+    let is_full = open(app).is_ok_and(|store| store.accounts().is_full(now));
+    let full = is_full.then(|| {
+        alarm(
+            "store_full",
+            "the store has reached `store_size`, so uploads wait; delete jobs, or raise it".to_owned(),
+        )
+    });
+    away.into_iter().chain(apart).chain(full).collect()
+}
+
+impl OpenStore {
+    pub(crate) fn status(&self) -> StoreStatus {
+        StoreStatus {
+            configured: true,
+            used_bytes: self.accounts().total(),
+            size_bytes: self.service.size_bytes,
+            retention: self.service.retention.into(),
+            available: self.service.problem().is_none(),
+        }
+    }
+
+    fn accounts(&self) -> MutexGuard<'_, Accounts> {
+        locked(&self.session.accounts)
+    }
+
+    async fn get(&self, key: &str) -> Result<Option<Bytes>, Refusal> {
+        self.service.note(false, self.service.store.get(key).await)
+    }
+
+    async fn size_of(&self, key: &str) -> Result<Option<u64>, Refusal> {
+        self.service.note(false, self.service.store.size_of(key).await)
+    }
+
+    /// Stores `bytes` unless the key has them, within the payer's share.
+    async fn put_once(&self, payer: &Payer, key: &str, bytes: Bytes) -> Result<(), Refusal> {
+        let length = bytes.len() as u64;
+        if self.size_of(key).await? == Some(length) {
+            return Ok(());
+        }
+        self.charge(payer, length)?;
+        let written = self.service.note(true, self.service.store.put(key, bytes).await);
+        written.inspect_err(|_| self.accounts().subtract(payer, length))
+    }
+
+    /// `top` is the folder of a queue or of a job.
+    async fn put_chunk(&self, payer: &Payer, top: &str, id: ContentId, bytes: Bytes) -> Result<(), Refusal> {
+        if bytes.len() > CHUNK_BYTES_MAX {
+            return Err(Refusal::new(ProblemCode::BodyTooLarge, "a chunk has at most 2 MiB"));
+        }
+        if id_of(&bytes).await != Some(id) {
+            return Err(Refusal::invalid("chunk_id", "it is not the SHA-256 of the body"));
+        }
+        self.put_once(payer, &chunk_key(top, id), bytes).await
+    }
+
+    async fn chunk(&self, top: &str, id: ContentId) -> Result<Bytes, Refusal> {
+        let key = chunk_key(top, id);
+        if let Some(bytes) = self.session.chunks.get(&key) {
+            return Ok(bytes);
+        }
+        let removed = |what| Refusal::new(ProblemCode::OutputRemoved, format!("the store {what} chunk {id}"));
+        let bytes = self.get(&key).await?.ok_or_else(|| removed("no longer has"))?;
+        if id_of(&bytes).await != Some(id) {
+            // The next upload of equal content then stores it again.
+            let _ = self.service.store.remove(&[key]).await;
+            return Err(removed("has damaged"));
+        }
+        self.session.chunks.insert(key, bytes.clone(), bytes.len() as u64);
+        Ok(bytes)
+    }
+}
+
+/// On another thread, because a chunk takes milliseconds.
+async fn id_of(bytes: &Bytes) -> Option<ContentId> {
+    let bytes = bytes.clone();
+    tokio::task::spawn_blocking(move || ContentId::of(&bytes)).await.ok()
+}
+
+fn chunk_key(top: &str, id: ContentId) -> String {
+    format!("{top}/chunks/{id}")
+}

@@ -1,0 +1,198 @@
+//! Answers from the store what the agent of a process can no longer answer.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::OpenStore;
+use super::results::Stored;
+use crate::api::ProblemCode;
+use crate::api::output::{
+    FILE_PIECE_BYTES, FILES_PER_PAGE, FileEntry, FileKind, FileListing, LISTED_CONTENT_BYTES,
+    LOG_PIECE_BYTES, LogPiece,
+};
+use crate::api::relay::{Finding, Topic};
+use crate::api::store::{ProcessRecord, Span, StoredLog, StoredResult};
+use crate::domain::{AllocationId, JobId};
+use crate::http::response::error::Refusal;
+
+const RECORD_BYTES_MAX: u64 = 32 << 20;
+
+/// The stream of one pack.
+struct Reader<'a> {
+    store: &'a OpenStore,
+    top: String,
+    stored: Stored,
+}
+
+fn damaged() -> Refusal {
+    Refusal::new(ProblemCode::OutputRemoved, "the store has a damaged record of this process")
+}
+
+impl OpenStore {
+    /// `None` if the store does not have the process.
+    pub(crate) async fn answer(
+        &self,
+        job: &JobId,
+        id: AllocationId,
+        topic: &Topic,
+    ) -> Result<Option<Finding>, Refusal> {
+        let found = self.index(job).await?.and_then(|(top, index)| Some((top, index.get(id)?)));
+        let Some((top, stored)) = found else { return Ok(None) };
+        let reader = Reader { store: self, top, stored };
+        let record = reader.record().await?;
+        Ok(Some(match topic {
+            Topic::Log { stderr, offset, tail, .. } => {
+                let logs = [&record.stdout, &record.stderr];
+                let piece = reader.log(logs[usize::from(*stderr)], *offset, *tail).await?;
+                let other = logs[usize::from(!*stderr)];
+                Finding::Log(LogPiece {
+                    other_stream_has_output: other.size > 0 || other.lost.is_some(),
+                    ..piece
+                })
+            }
+            Topic::Files { path, cursor, .. } => match record.files.get(&normalized(path)) {
+                Some(file) => {
+                    let is_small = file.span.bytes <= LISTED_CONTENT_BYTES;
+                    let content = reader.read(file.span, 0, if is_small { u64::MAX } else { 0 }).await?;
+                    Finding::Files(FileListing {
+                        file: entry(path, Some(file)),
+                        content,
+                        ..FileListing::default()
+                    })
+                }
+                None => directory(&record.files, path, cursor.as_deref()),
+            },
+            Topic::Content { path, offset, version, .. } => match record.files.get(&normalized(path)) {
+                Some(file) if version.is_none_or(|wanted| wanted == file.version) => Finding::Content {
+                    bytes: Bytes::from(reader.read(file.span, *offset, FILE_PIECE_BYTES).await?),
+                },
+                Some(_) => Finding::Failed(format!("`{}` has changed during the copy", path.escape_debug())),
+                None => not_stored(path),
+            },
+            _ => return Ok(None),
+        }))
+    }
+}
+
+fn normalized(path: &str) -> String {
+    path.split('/').filter(|part| !matches!(*part, "" | ".")).collect::<Vec<_>>().join("/")
+}
+
+fn not_stored(path: &str) -> Finding {
+    let path = path.escape_debug();
+    Finding::Failed(format!(
+        "`{path}`: its machine no longer serves it, and the store has only the files of `--result`"
+    ))
+}
+
+/// Without a file it is a directory.
+fn entry(path: &str, file: Option<&StoredResult>) -> FileEntry {
+    let name = normalized(path).rsplit('/').next().unwrap_or_default().to_owned();
+    match file {
+        Some(&StoredResult { span, executable, version }) => {
+            FileEntry { name, kind: FileKind::File, size: span.bytes, executable, version }
+        }
+        None => FileEntry { name, kind: FileKind::Directory, ..FileEntry::default() },
+    }
+}
+
+fn directory(files: &BTreeMap<String, StoredResult>, path: &str, cursor: Option<&str>) -> Finding {
+    let mut prefix = normalized(path);
+    prefix.extend((!prefix.is_empty()).then_some('/'));
+    let later = files.range::<str, _>((Bound::Included(prefix.as_str()), Bound::Unbounded));
+    let mut children = BTreeMap::new();
+    for (inner, file) in later.map_while(|(path, file)| Some((path.strip_prefix(&prefix)?, file))) {
+        let (name, file) = inner.split_once('/').map_or((inner, Some(file)), |(name, _)| (name, None));
+        children.insert(name, file);
+    }
+    if children.is_empty() {
+        return not_stored(path);
+    }
+    let page = children.into_iter().filter(|(name, _)| Some(*name) > cursor).take(FILES_PER_PAGE);
+    let items: Vec<_> = page.map(|(name, file)| entry(name, file)).collect();
+    let next_cursor = items.get(FILES_PER_PAGE - 1).map(|last| last.name.clone());
+    Finding::Files(FileListing {
+        file: entry(path, None),
+        items,
+        next_cursor,
+        only_results: true,
+        content: Vec::new(),
+    })
+}
+
+impl Reader<'_> {
+    async fn record(&self) -> Result<Arc<ProcessRecord>, Refusal> {
+        let records = &self.store.session.records;
+        let key = format!("{}/{}", self.top, self.stored.process.allocation_id);
+        if let Some(record) = records.get(&key) {
+            return Ok(record);
+        }
+        let bytes = self.read(self.stored.record, 0, RECORD_BYTES_MAX).await?;
+        let record = serde_json::from_slice(&bytes).map_err(|_| damaged())?;
+        Ok(records.insert(key, Arc::new(record), bytes.len() as u64))
+    }
+
+    /// At most `count` bytes of `span`, from its byte `from` on.
+    async fn read(&self, span: Span, from: u64, count: u64) -> Result<Vec<u8>, Refusal> {
+        let chunks = &self.stored.chunks;
+        let mut at = span.offset.saturating_add(from);
+        let end = at.saturating_add(count.min(span.bytes.saturating_sub(from)));
+        let mut bytes = Vec::new();
+        while at < end {
+            let number = chunks.partition_point(|(_, chunk_end)| *chunk_end <= at);
+            let (id, chunk_end) = *chunks.get(number).ok_or_else(damaged)?;
+            let chunk = self.store.chunk(&self.top, id).await?;
+            let stop = end.min(chunk_end);
+            let position =
+                |offset: u64| chunk.len().checked_sub(usize::try_from(chunk_end.checked_sub(offset)?).ok()?);
+            let part = position(at).zip(position(stop)).and_then(|(first, last)| chunk.get(first..last));
+            bytes.extend_from_slice(part.filter(|part| !part.is_empty()).ok_or_else(damaged)?);
+            at = stop;
+        }
+        Ok(bytes)
+    }
+
+    async fn log(&self, log: &StoredLog, offset: u64, tail: Option<u64>) -> Result<LogPiece, Refusal> {
+        let mut wanted = offset;
+        if let Some(lines) = tail {
+            wanted = wanted.max(self.start_of_tail(log, lines).await?);
+        }
+        let piece = log.pieces.iter().find(|(start, span)| start.saturating_add(span.bytes) > wanted);
+        let &(start, span) = piece.unwrap_or(&(log.size, Span { offset: 0, bytes: 0 }));
+        let offset = wanted.max(start);
+        let data = self.read(span, offset - start, LOG_PIECE_BYTES).await?;
+        let next_offset = offset.saturating_add(data.len() as u64);
+        Ok(LogPiece {
+            data,
+            offset,
+            next_offset,
+            size: log.size,
+            ended: next_offset >= log.size,
+            removed_bytes: offset - wanted,
+            lost: log.lost,
+            file_missing: log.file_missing,
+            other_stream_has_output: false,
+        })
+    }
+
+    async fn start_of_tail(&self, log: &StoredLog, mut lines: u64) -> Result<u64, Refusal> {
+        if lines == 0 {
+            return Ok(log.size);
+        }
+        for &(start, span) in log.pieces.iter().rev() {
+            // The last byte belongs to the last line, whether or not it is a line feed.
+            let count = log.size.saturating_sub(start).saturating_sub(1).min(LOG_PIECE_BYTES);
+            let bytes = self.read(span, 0, count).await?;
+            for (at, _) in bytes.iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n') {
+                lines -= 1;
+                if lines == 0 {
+                    return Ok(start + at as u64 + 1);
+                }
+            }
+        }
+        Ok(0)
+    }
+}

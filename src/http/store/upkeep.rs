@@ -1,0 +1,247 @@
+//! Checks the store on every server. The leader also removes what is no longer needed.
+//!
+//! - A job's results go when it is deleted, or when its batch has ended longer ago than the retention.
+//! - The results of a job that the leader has never seen go only by their age. It may be missing only from
+//!   the backup that the cluster was restored from.
+//! - A folder goes an hour after the last job that could start a task from it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::accounts::JobUse;
+use super::{OpenStore, StoreService, chunk_key, dirs, in_use, locked, open, results};
+use crate::domain::{BatchPhase, Holdings, Job, QueueName, SessionNumber, State};
+use crate::http::App;
+use crate::http::response::error::Refusal;
+use crate::store::Object;
+
+const TERM_KEY: &str = "term";
+const PAUSE: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// So many checks in a row must miss the leader's term, because a new leader needs a moment to write it.
+const MISSES_MAX: u32 = 3;
+const SWEEP_INTERVAL: Duration = Duration::from_secs(600);
+const UNUSED_DIR_GRACE: Duration = Duration::from_secs(3_600);
+
+/// Reads the leader's term from the store, which the leader first writes there.
+pub(crate) async fn check(app: App) {
+    let mut misses = 0;
+    while let Some(service) = &app.store {
+        if in_use(&app).is_some()
+            && let Ok(has_term) = check_once(&app, service).await
+        {
+            misses = if has_term { 0 } else { misses + 1 };
+            *locked(&service.is_not_shared) = misses >= MISSES_MAX;
+        }
+        let is_well = misses == 0 && service.problem().is_none();
+        tokio::time::sleep(if is_well { CHECK_INTERVAL } else { CHECK_INTERVAL / 2 }).await;
+    }
+}
+
+async fn check_once(app: &App, service: &StoreService) -> Result<bool, Refusal> {
+    let picture = app.services.cluster.picture();
+    let term =
+        format!("{} {}\n", picture.cluster_id.map(|id| id.to_string()).unwrap_or_default(), picture.term);
+    let stored = service.note(false, service.store.get(TERM_KEY).await)?;
+    let has_term = stored.is_some_and(|stored| stored == term.as_bytes());
+    let has_failed_write = locked(&service.problems)[1].is_some();
+    if !app.leads() {
+        locked(&service.problems)[1] = None;
+        *locked(&service.session) = None;
+        return Ok(has_term || app.leader_id().is_none());
+    }
+    if !has_term || has_failed_write {
+        service.note(true, service.store.put(TERM_KEY, term.into()).await)?;
+    }
+    Ok(true)
+}
+
+/// After a failure, which has raised the alarm, the next turn tries again.
+pub(crate) async fn clean(app: App) {
+    let clock = &app.services.clock;
+    let mut swept: Option<(SessionNumber, Instant)> = None;
+    while app.store.is_some() {
+        let mut pause = PAUSE;
+        if let Ok(store) = open(&app) {
+            let interval = SWEEP_INTERVAL.min(store.service.retention / 2);
+            let is_recent = |(number, at)| number == store.session.number && clock.now() < at + interval;
+            if !swept.is_some_and(is_recent) && store.sweep().await.is_ok() {
+                swept = Some((store.session.number, clock.now()));
+            }
+            let began = clock.now();
+            let unneeded = store.unneeded_jobs().await;
+            // With very many jobs the search takes at most a hundredth of one core.
+            pause = pause.max((clock.now() - began) * 100);
+            let _ = store.remove_jobs(unneeded).await;
+        }
+        tokio::time::sleep(pause).await;
+    }
+}
+
+fn job_of<'a>(state: &'a State, top: &str) -> Option<&'a Job> {
+    let id = results::job_in(top)?;
+    state.jobs().get(&id).map(|job| &**job).filter(|job| results::top_of(&id, job) == top)
+}
+
+/// Whether the store keeps anything for the job.
+fn is_retained(state: &State, job: &Job, retention_ms: u64) -> bool {
+    let ended_at = job.batch.as_ref().and_then(|batch| batch.ended_at);
+    job.is_running() && ended_at.is_none_or(|at| state.now() < at.after(retention_ms))
+}
+
+/// The keys of the folders from which a task may still start.
+fn needed_dirs(state: &State, retention_ms: u64) -> BTreeSet<String> {
+    let jobs = state.jobs().values().filter(|job| is_retained(state, job, retention_ms));
+    let batches =
+        jobs.filter_map(|job| job.batch.as_ref()).filter(|batch| batch.phase() != BatchPhase::Succeeded);
+    let of_batches = batches.map(|batch| &batch.spec.requirement.work);
+    let others =
+        state.allocations().values().filter(|held| held.batch_task().is_none()).map(|held| &held.work);
+    of_batches
+        .chain(others)
+        .filter_map(|work| dirs::of_work(work.as_deref()))
+        .map(|dir| dirs::key_of(&dir))
+        .collect()
+}
+
+fn add_to_job(jobs: &mut BTreeMap<String, JobUse>, found: Object) {
+    let Some(top) = found.key.rsplitn(3, '/').nth(2).filter(|top| results::job_in(top).is_some()) else {
+        return;
+    };
+    let job = jobs.entry(top.to_owned()).or_default();
+    job.bytes += found.bytes;
+    job.written_ms = job.written_ms.max(found.written_ms);
+}
+
+/// The queue and the kind of an object that this program has written below `queues`.
+fn queue_and_kind(key: &str) -> Option<(QueueName, &str)> {
+    let ["queues", queue, kind @ ("dirs" | "chunks"), id] = key.split('/').collect::<Vec<_>>()[..] else {
+        return None;
+    };
+    id.parse::<crate::api::store::ContentId>().ok()?;
+    Some((queue.parse().ok()?, kind))
+}
+
+impl OpenStore {
+    fn retention_ms(&self) -> u64 {
+        u64::try_from(self.service.retention.as_millis()).unwrap_or(u64::MAX)
+    }
+
+    /// Runs `search` on a copy of the state, so that neither applying nor a request waits for it.
+    async fn search<T: Send + 'static>(
+        &self,
+        search: impl FnOnce(&State) -> T + Send + 'static,
+    ) -> Option<T> {
+        let state = self.app.state().without_indexes();
+        tokio::task::spawn_blocking(move || search(&state)).await.ok()
+    }
+
+    async fn unneeded_jobs(&self) -> Vec<String> {
+        let jobs = self.accounts().jobs.clone();
+        if jobs.is_empty() {
+            return Vec::new();
+        }
+        let retention_ms = self.retention_ms();
+        let wall_ms = self.app.services.clock.wall_ms();
+        let search = move |state: &State| {
+            let is_unneeded = |(top, used): &(String, JobUse)| {
+                let is_old = wall_ms >= used.written_ms.saturating_add(retention_ms);
+                match job_of(state, top) {
+                    // The state's time stands still in an idle cluster, so the age of the files decides.
+                    Some(job) => !job.is_running() || (is_old && has_ended(job)),
+                    None => used.queue.is_some() || is_old,
+                }
+            };
+            jobs.into_iter().filter(is_unneeded).map(|(top, _)| top).collect()
+        };
+        self.search(search).await.unwrap_or_default()
+    }
+
+    async fn remove_jobs(&self, tops: Vec<String>) -> Result<(), Refusal> {
+        for top in tops {
+            // The packs go first, so that none names a missing chunk.
+            for part in ["packs", "chunks"] {
+                let below = format!("{top}/{part}");
+                let keys =
+                    self.service.store.list(&below, Vec::new(), |all, found| all.push(found.key)).await;
+                self.remove(&self.service.note(false, keys)?).await?;
+            }
+            self.session.indexes.remove(&top);
+            self.accounts().forget_job(&top);
+        }
+        Ok(())
+    }
+
+    async fn remove(&self, keys: &[String]) -> Result<(), Refusal> {
+        if keys.is_empty() {
+            return Ok(());
+        }
+        // A deposed leader does not know what its successor needs.
+        self.app.services.cluster.read_barrier().await?;
+        if !open(&self.app).is_ok_and(|current| Arc::ptr_eq(&current.session, &self.session)) {
+            return Err(Refusal::no_leader("the leader has changed"));
+        }
+        self.service.note(true, self.service.store.remove(keys).await)
+    }
+
+    /// Removes those of `keys` that nobody has asked for lately, also from `objects`.
+    async fn remove_unused(
+        &self,
+        mut keys: Vec<String>,
+        objects: &mut BTreeMap<String, u64>,
+    ) -> Result<(), Refusal> {
+        let grace = UNUSED_DIR_GRACE.min(self.service.retention);
+        let now = self.app.services.clock.now();
+        self.accounts().begin_removal(&mut keys, now, grace);
+        let removed = self.remove(&keys).await;
+        self.accounts().begin_removal(&mut Vec::new(), now, grace);
+        for key in &keys {
+            objects.remove(key);
+        }
+        removed
+    }
+
+    /// Lists the whole store, removes unused folders, and counts the rest.
+    async fn sweep(&self) -> Result<(), Refusal> {
+        let store = &self.service.store;
+        let began_ms = self.app.services.clock.wall_ms();
+        let objects =
+            store.list("queues", BTreeMap::new(), |all, found| all.extend([(found.key, found.bytes)]));
+        let mut objects = self.service.note(false, objects.await)?;
+        let mut jobs = self.service.note(false, store.list("jobs", BTreeMap::new(), add_to_job).await)?;
+        let retention_ms = self.retention_ms();
+        let search = move |state: &State| {
+            jobs.iter_mut()
+                .for_each(|(top, used)| used.queue = job_of(state, top).map(|job| job.queue.clone()));
+            (jobs, needed_dirs(state, retention_ms))
+        };
+        let Some((jobs, mut needed)) = self.search(search).await else { return Ok(()) };
+        let unneeded = |objects: &BTreeMap<String, u64>, needed: &BTreeSet<String>, wanted: &str| {
+            let is_of_kind = |key: &&String| queue_and_kind(key).is_some_and(|(_, kind)| kind == wanted);
+            objects
+                .keys()
+                .filter(is_of_kind)
+                .filter(|key| !needed.contains(*key))
+                .cloned()
+                .collect::<Vec<_>>()
+        };
+        self.remove_unused(unneeded(&objects, &needed, "dirs"), &mut objects).await?;
+        for key in objects.keys() {
+            let Some((queue, "dirs")) = queue_and_kind(key) else { continue };
+            let ids = self.chunks_of(key).await?.unwrap_or_default();
+            needed.extend(ids.into_iter().map(|id| chunk_key(&dirs::top_of(&queue), id)));
+        }
+        self.remove_unused(unneeded(&objects, &needed, "chunks"), &mut objects).await?;
+        let mut by_queue = Holdings::default();
+        for (key, bytes) in &objects {
+            queue_and_kind(key).iter().for_each(|(queue, _)| by_queue.add(queue, *bytes));
+        }
+        self.accounts().recount(by_queue, jobs, began_ms);
+        Ok(())
+    }
+}
+
+fn has_ended(job: &Job) -> bool {
+    job.batch.as_ref().is_none_or(|batch| batch.ended_at.is_some())
+}

@@ -1,0 +1,246 @@
+//! The store: a folder that the servers share, or an S3 bucket. It keeps bytes under keys (ADR 30).
+//!
+//! Every call has a time limit and a task of its own, and few run at a time. So a store that hangs takes a
+//! bounded number of threads, and holds up nothing else.
+
+mod s3;
+
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
+use object_store::local::LocalFileSystem;
+use object_store::path::Path as Key;
+use object_store::{ObjectStore, ObjectStoreExt as _};
+use tokio::sync::Semaphore;
+
+const CALLS_MAX: usize = 64;
+/// Below a server's limit for one request.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// For a call that lists or removes many objects.
+const LONG_CALL_TIMEOUT: Duration = Duration::from_secs(1800);
+/// The file by which a folder differs from an empty mount point.
+const MARKER: &str = "slotkeeper-store";
+
+/// Why a call has failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct StoreError(pub(crate) String);
+
+impl From<object_store::Error> for StoreError {
+    fn from(error: object_store::Error) -> Self {
+        Self(error.to_string())
+    }
+}
+
+/// A stored object.
+#[derive(Debug, Clone)]
+pub(crate) struct Object {
+    pub(crate) key: String,
+    pub(crate) bytes: u64,
+    pub(crate) written_ms: u64,
+}
+
+/// Clones share the store.
+#[derive(Debug, Clone)]
+pub(crate) struct Store {
+    objects: Arc<dyn ObjectStore>,
+    prefix: Key,
+    folder: Option<PathBuf>,
+    /// The free space that a write must leave on the disk of the folder.
+    kept_free_bytes: u64,
+    calls: Arc<Semaphore>,
+}
+
+impl Store {
+    /// Takes `s3://BUCKET/PREFIX` or a folder. It touches neither.
+    pub(crate) fn new(location: &Path) -> Result<Self, StoreError> {
+        let invalid = |error: &dyn std::error::Error| StoreError(error.to_string());
+        let (objects, prefix, folder): (Arc<dyn ObjectStore>, _, _) = match location
+            .to_str()
+            .and_then(|text| text.split_once("://"))
+        {
+            Some(("s3", rest)) => {
+                let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+                (Arc::new(s3::bucket(bucket)?), Key::parse(prefix).map_err(|error| invalid(&error))?, None)
+            }
+            Some(_) => return Err(StoreError("it is a folder, `s3://BUCKET/PREFIX` or `off`".to_owned())),
+            None => {
+                let folder = std::path::absolute(location).map_err(|error| invalid(&error))?;
+                let prefix = Key::from_absolute_path(&folder).map_err(|error| invalid(&error))?;
+                let files = LocalFileSystem::new().with_fsync(true).with_automatic_cleanup(true);
+                (Arc::new(files), prefix, Some(folder))
+            }
+        };
+        Ok(Self { objects, prefix, folder, kept_free_bytes: 0, calls: Arc::new(Semaphore::new(CALLS_MAX)) })
+    }
+
+    /// Creates the folder, once for each start of a server. On the disk of `data_dir`, writes then leave
+    /// `kept_free_bytes`, so that the store cannot stop the server.
+    pub(crate) async fn prepare(&mut self, data_dir: &Path, kept_free_bytes: u64) -> Result<(), StoreError> {
+        let Some(folder) = self.folder.clone() else { return Ok(()) };
+        let data_dir = data_dir.to_owned();
+        let create = move || {
+            std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
+            std::fs::File::options().append(true).create(true).open(folder.join(MARKER))?;
+            Ok(rustix::fs::stat(&folder)?.st_dev == rustix::fs::stat(&data_dir)?.st_dev)
+        };
+        if self.call(CALL_TIMEOUT, blocking(create).boxed()).await? {
+            self.kept_free_bytes = kept_free_bytes;
+        }
+        Ok(())
+    }
+
+    fn key(&self, key: &str) -> Key {
+        self.prefix.parts().chain(key.split('/').map(Into::into)).collect()
+    }
+
+    /// Runs `work` to its end, also if the caller stops waiting.
+    async fn call<T: Send + 'static>(
+        &self,
+        limit: Duration,
+        work: BoxFuture<'static, Result<T, StoreError>>,
+    ) -> Result<T, StoreError> {
+        let running = async {
+            let permit = Arc::clone(&self.calls).acquire_owned().await;
+            tokio::spawn(work.inspect(move |_| drop(permit)))
+                .await
+                .map_err(|error| StoreError(error.to_string()))?
+        };
+        let late = |_| Err(StoreError(format!("it did not answer within {} s", limit.as_secs())));
+        tokio::time::timeout(limit, running).await.unwrap_or_else(late)
+    }
+
+    /// Refuses a folder that is not mounted, or that has no room for `bytes`.
+    async fn check_folder(&self, bytes: Option<u64>) -> Result<(), StoreError> {
+        let Some(folder) = self.folder.clone() else { return Ok(()) };
+        let kept = self.kept_free_bytes;
+        blocking(move || {
+            let marker = folder.join(MARKER);
+            let space = rustix::fs::statvfs(&marker).map_err(|error| {
+                let way_out = "mount the folder again, or restart the server to create it";
+                io::Error::other(format!("`{}`: {error}; {way_out}", marker.display()))
+            })?;
+            let free = space.f_bavail.saturating_mul(space.f_frsize);
+            if kept > 0 && bytes.is_some_and(|bytes| free < kept + bytes) {
+                let mebibytes = kept >> 20;
+                return Err(io::Error::other(format!(
+                    "its disk is full; {mebibytes} MiB stay free for the server"
+                )));
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    async fn unless_missing<T>(&self, result: object_store::Result<T>) -> Result<Option<T>, StoreError> {
+        match result {
+            Err(object_store::Error::NotFound { .. }) => self.check_folder(None).await.map(|()| None),
+            result => Ok(Some(result?)),
+        }
+    }
+
+    /// Returns when the bytes are durable.
+    pub(crate) async fn put(&self, key: &str, bytes: Bytes) -> Result<(), StoreError> {
+        let (this, key) = (self.clone(), self.key(key));
+        let put = async move {
+            this.check_folder(Some(bytes.len() as u64)).await?;
+            this.objects.put(&key, bytes.into()).await?;
+            Ok(())
+        };
+        self.call(CALL_TIMEOUT, put.boxed()).await
+    }
+
+    pub(crate) async fn get(&self, key: &str) -> Result<Option<Bytes>, StoreError> {
+        let (this, key) = (self.clone(), self.key(key));
+        let get = async move {
+            let read = async { this.objects.get(&key).await?.bytes().await };
+            this.unless_missing(read.await).await
+        };
+        self.call(CALL_TIMEOUT, get.boxed()).await
+    }
+
+    pub(crate) async fn size_of(&self, key: &str) -> Result<Option<u64>, StoreError> {
+        let (this, key) = (self.clone(), self.key(key));
+        let head =
+            async move { this.unless_missing(this.objects.head(&key).await.map(|found| found.size)).await };
+        self.call(CALL_TIMEOUT, head.boxed()).await
+    }
+
+    /// Passes each object below `below` to `take`, which gathers them in `all`.
+    pub(crate) async fn list<T: Send + 'static>(
+        &self,
+        below: &str,
+        mut all: T,
+        take: fn(&mut T, Object),
+    ) -> Result<T, StoreError> {
+        let (this, below) = (self.clone(), self.key(below));
+        let list = async move {
+            let mut objects = this.objects.list(Some(&below));
+            while let Some(found) = objects.try_next().await? {
+                let key = found.location.as_ref().strip_prefix(this.prefix.as_ref()).unwrap_or_default();
+                let written_ms = u64::try_from(found.last_modified.timestamp_millis()).unwrap_or(0);
+                take(
+                    &mut all,
+                    Object { key: key.trim_start_matches('/').to_owned(), bytes: found.size, written_ms },
+                );
+            }
+            this.check_folder(None).await.map(|()| all)
+        };
+        self.call(LONG_CALL_TIMEOUT, list.boxed()).await
+    }
+
+    /// A missing object is no error.
+    pub(crate) async fn remove(&self, keys: &[String]) -> Result<(), StoreError> {
+        let this = self.clone();
+        let keys: Vec<_> = keys.iter().map(|key| Ok(self.key(key))).collect();
+        let remove = async move {
+            let mut removals = this.objects.delete_stream(futures::stream::iter(keys).boxed());
+            while let Some(removal) = removals.next().await {
+                this.unless_missing(removal).await?;
+            }
+            Ok(())
+        };
+        self.call(LONG_CALL_TIMEOUT, remove.boxed()).await
+    }
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> Result<T, StoreError> {
+    let done = tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| Err(error.into()));
+    done.map_err(|error| StoreError(error.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_folder_that_is_away_is_not_taken_for_an_empty_one() {
+        let base = tempfile::tempdir().unwrap();
+        let folder = base.path().join("a store 100%");
+        let mut store = Store::new(&folder).unwrap();
+        store.prepare(base.path(), 0).await.unwrap();
+        store.put("a/b@1", Bytes::from("x")).await.unwrap();
+        let keys = || store.list("a", Vec::new(), |all, found| all.push(found.key));
+        assert_eq!((keys().await.unwrap(), store.get("a/c").await), (vec!["a/b@1".to_owned()], Ok(None)));
+        std::fs::rename(&folder, base.path().join("away")).unwrap();
+        assert!(store.get("a/b@1").await.is_err() && keys().await.is_err());
+        assert!(store.put("a/c", Bytes::new()).await.is_err() && !folder.exists());
+    }
+
+    #[tokio::test]
+    async fn a_write_leaves_the_server_its_free_space() {
+        let base = tempfile::tempdir().unwrap();
+        let mut store = Store::new(&base.path().join("store")).unwrap();
+        store.prepare(base.path(), 1 << 60).await.unwrap();
+        assert!(store.put("a", Bytes::from("x")).await.unwrap_err().0.contains("disk is full"));
+        assert_eq!(store.get("a").await, Ok(None));
+    }
+}
