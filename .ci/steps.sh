@@ -220,6 +220,15 @@ step_training() {
   chaos/training
 }
 
+# The store on a real S3 server.
+step_s3() {
+  if [ "$(id -u)" != 0 ] || ! command -v micromamba >/dev/null || ! chaos/doctor --need netns; then
+    not_done S3 "the S3 server needs root, network namespaces and micromamba"
+    return
+  fi
+  chaos/s3
+}
+
 # The providers' contract against the example receiver and a real Docker engine.
 step_providers() {
   tests/providers/run webhook

@@ -19,6 +19,8 @@ mod pools;
 #[path = "support/repeat.rs"]
 #[allow(dead_code)]
 mod repeat;
+#[path = "support/start_rules.rs"]
+mod start_rules;
 #[path = "support/domain.rs"]
 mod support;
 #[path = "support/tokens.rs"]

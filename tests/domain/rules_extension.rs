@@ -40,13 +40,33 @@ pub fn examples() -> Vec<ExtendedCommand> {
         failed: vec![],
         exited: vec![],
     };
+    let launcher = LauncherRule {
+        any_command: true,
+        takes_paths: true,
+        env_allowed: vec!["*".into()],
+        env_reserved: vec!["HOME".into()],
+        stop_grace_max_ms: 60_000,
+    };
+    let options = BatchOptions {
+        array: Some(TaskArray::new(&[1, 3, 5, 200].into())),
+        after: vec![Dependency { job: job("other"), awaits: AwaitedEnd::Failure }],
+        hold: true,
+        max_failures: Some(2),
+    };
     vec![
         with_details(put("job"), Some("alice"), Some(Some("nightly run"))),
-        ExtendedCommand::RegisterUnhealthy {
+        ExtendedCommand::Register {
             command: register("tm", "session", offer),
-            problem: "no disk".into(),
+            problem: Some("no disk".into()),
+            launchers: std::sync::Arc::new([(Name::new("any").unwrap(), launcher)].into()),
         },
         ExtendedCommand::Report { command: report, ends: vec![end] },
+        ExtendedCommand::SubmitBatch {
+            command: crate::level_3::submit("job", requirement("tasks", 0, 2), 4, 1),
+            options: options.into(),
+        },
+        ExtendedCommand::ControlBatch { job: job("job"), control: BatchControl::Retry(Some(3)) },
+        ExtendedCommand::NextJobNumber,
     ]
 }
 

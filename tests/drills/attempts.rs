@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::output::fleet;
 use super::secured::{ADMIN, PROGRAM, Secured};
-use crate::cluster::SETTLE;
+use crate::cluster::{Cluster, SETTLE};
 use crate::http::Caller;
 use crate::launch_site::until;
 
@@ -33,9 +33,17 @@ async fn a_tenant_finds_its_attempts_after_a_leader_change_and_a_restore() {
     let survivor = (leader + 1) % 3;
     assert_eq!(secured.status(survivor, &blue, "GET /v1/jobs/job/batch/attempts", &Value::Null).await, 404);
 
+    let (restored, api) = restored_copy(&secured, &[]);
+    let read = Caller::new(&[api], 0).read("/v1/jobs/job/batch/attempts", SETTLE).await.unwrap();
+    assert_eq!(read.body["items"], attempts);
+    drop(restored);
+}
+
+/// A lone server from a backup, and its address.
+pub fn restored_copy(secured: &Secured, options: &[&str]) -> (Cluster, String) {
     let backup = secured.files.join("backup");
     secured.run(ADMIN, &format!("backup {}", backup.display()));
-    let mut restored = crate::cluster::Cluster::empty(PROGRAM.as_ref(), &[]);
+    let mut restored = Cluster::empty(PROGRAM.as_ref(), options);
     let number = restored.reserve();
     let (api, peer) = restored.addresses(number);
     fs::create_dir_all(restored.data_dir(number)).unwrap();
@@ -45,6 +53,5 @@ async fn a_tenant_finds_its_attempts_after_a_leader_change_and_a_restore() {
         .arg(restored.data_dir(number));
     assert!(restore.arg(&backup).status().unwrap().success());
     restored.start_server(number);
-    let read = Caller::new(&[api], 0).read("/v1/jobs/job/batch/attempts", SETTLE).await.unwrap();
-    assert_eq!(read.body["items"], attempts);
+    (restored, api)
 }

@@ -23,6 +23,7 @@ mod roles;
 mod runbook;
 mod secured;
 mod shares;
+mod store;
 mod teams;
 mod tls;
 mod tokens;

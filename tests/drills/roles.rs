@@ -26,6 +26,13 @@ const MATRIX: &str = "
     vwo  GET /v1/task-managers/{id}/allocations/{allocation_id}/inputs
     vto  GET /v1/jobs/{job_id}/batch; GET /v1/jobs/{job_id}/batch/tasks; GET /v1/jobs/{job_id}/batch/attempts
     to   PUT /v1/jobs/{job_id}/batch; DELETE /v1/jobs/{job_id}/batch; POST /v1/jobs/{job_id}/inputs
+    to   PATCH /v1/jobs/{job_id}/batch; POST /v1/jobs/{job_id}/batch/retry; DELETE /v1/jobs/{job_id}/batch/tasks/{task}
+    to   POST /v1/jobs/{job_id}/signal; POST /v1/job-numbers; POST /v1/store/dirs
+    to   GET /v1/store/chunks/{chunk_id}; PUT /v1/store/chunks/{chunk_id}
+    vtwo GET /v1/store
+    vwo  GET /v1/task-managers/{id}/allocations/{allocation_id}/dir
+    vwo  GET /v1/task-managers/{id}/allocations/{allocation_id}/dir/{chunk_id}
+    wo   PUT /v1/task-managers/{id}/results/{job_id}/chunks/{chunk_id}; POST /v1/task-managers/{id}/results/{job_id}
     wo   POST /v1/task-managers; DELETE /v1/task-managers/{id}; POST /v1/task-managers/{id}/heartbeat
     wo   POST /v1/task-managers/{id}/confirm; PUT /v1/task-managers/{id}/stuck-slots; POST /v1/task-managers/{id}/notice
     wo   POST /v1/task-managers/{id}/usage; POST /v1/task-managers/{id}/allocation-tokens

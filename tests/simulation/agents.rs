@@ -331,10 +331,9 @@ impl Agent {
         let key = Some(RequestKey { key: registering.key.clone(), fingerprint: [0; 16] });
         self.fails_a_check = state.feature_level() >= FeatureLevel::FOUR && self.keys.is_multiple_of(4);
         let request = if self.fails_a_check {
-            Request::SubmitExtended(
-                key,
-                Box::new(ExtendedCommand::RegisterUnhealthy { command, problem: "no disk".into() }),
-            )
+            let problem = Some("no disk".into());
+            let launchers = std::sync::Arc::default();
+            Request::SubmitExtended(key, Box::new(ExtendedCommand::Register { command, problem, launchers }))
         } else {
             Request::Submit(Box::new(Submission { key, intent: Intent::Command(command) }))
         };

@@ -14,7 +14,7 @@ use crate::calls::{Answer, CallId, Calls, Request, place_of};
 use crate::draw::Draw;
 use crate::oracle::Oracle;
 use crate::tally::{self, Effect};
-use crate::{market, tenants, trace, upkeep};
+use crate::{market, start_rules, tenants, trace, upkeep};
 
 /// The upper bound of a client's timeout for one attempt.
 const PATIENCE_MAX_MS: u64 = 2_500;
@@ -66,8 +66,8 @@ pub struct Client {
 struct Pending {
     key: IdempotencyKey,
     submission: Submission,
-    /// With these, the command is sent as one of feature level 4.
-    details: Option<JobDetailsPatch>,
+    /// A command of feature level 4, which is sent in place of the submission's.
+    extended: Option<ExtendedCommand>,
     call: Option<(CallId, u64)>,
     tries: u32,
     next_try_ms: u64,
@@ -75,11 +75,9 @@ struct Pending {
 
 impl Pending {
     fn request(&self) -> Request {
-        match (self.submission.clone(), self.details.clone()) {
-            (Submission { key, intent: Intent::Command(command) }, Some(details)) => {
-                Request::SubmitExtended(key, Box::new(ExtendedCommand::WriteJob { command, details }))
-            }
-            (submission, _) => Request::Submit(Box::new(submission)),
+        match self.extended.clone() {
+            Some(command) => Request::SubmitExtended(self.submission.key.clone(), Box::new(command)),
+            None => Request::Submit(Box::new(self.submission.clone())),
         }
     }
 }
@@ -187,8 +185,14 @@ impl Client {
         }
         if self.version == 0 && self.life % 3 == 1 && oracle.state().feature_level() >= FeatureLevel::THREE {
             self.version += 1;
-            let batch = market::batch(&mut self.draw, oracle.state(), &self.job);
-            return self.submit(Intent::Command(batch));
+            return self.submit_batch(oracle.state());
+        }
+        let has_batch = oracle.state().jobs().get(&self.job).is_some_and(|job| job.batch.is_some());
+        if has_batch && oracle.state().feature_level() >= FeatureLevel::FOUR && self.draw.percent(15) {
+            let control = start_rules::random_control(|| self.draw.index(180));
+            let job = self.job.clone();
+            self.submit(Intent::Command(Command::ExpireDue));
+            return self.extend(|_| ExtendedCommand::ControlBatch { job, control });
         }
         // A steady client acts seldom, so more of its acts are upkeep.
         let upkeep_to = if self.load == Load::Steady { 93 } else { 81 };
@@ -249,8 +253,24 @@ impl Client {
         if level >= FeatureLevel::FOUR && self.life.is_multiple_of(2) {
             let name = Some(Some(format!("life {}", self.life).into()));
             let details = JobDetailsPatch { owner: Name::new(&self.name).ok(), name };
-            self.pending.as_mut().expect("it was just submitted").details = Some(details);
+            self.extend(|command| ExtendedCommand::WriteJob { command, details });
         }
+    }
+
+    fn submit_batch(&mut self, state: &slotkeeper::domain::State) {
+        let batch = market::batch(&mut self.draw, state, &self.job);
+        self.submit(Intent::Command(batch));
+        if state.feature_level() >= FeatureLevel::FOUR && self.draw.percent(40) {
+            let options = start_rules::random_options(|| self.draw.index(60), &start_rules::batches(state));
+            self.extend(|command| ExtendedCommand::SubmitBatch { command, options: options.into() });
+        }
+    }
+
+    /// Replaces the command that was just submitted by one of feature level 4.
+    fn extend(&mut self, make: impl FnOnce(Command) -> ExtendedCommand) {
+        let pending = self.pending.as_mut().unwrap();
+        let Intent::Command(command) = &pending.submission.intent else { panic!("it is no command") };
+        pending.extended = Some(make(command.clone()));
     }
 
     fn submit(&mut self, intent: Intent) {
@@ -258,7 +278,8 @@ impl Client {
         let key = IdempotencyKey::new(&format!("{}{}:{}", self.key_prefix, self.name, self.keys)).unwrap();
         let request = RequestKey { key: key.clone(), fingerprint: [0; 16] };
         let submission = Submission { key: Some(request), intent };
-        self.pending = Some(Pending { key, submission, details: None, call: None, tries: 0, next_try_ms: 0 });
+        self.pending =
+            Some(Pending { key, submission, extended: None, call: None, tries: 0, next_try_ms: 0 });
     }
 
     fn allocate(&mut self, state: &slotkeeper::domain::State) {

@@ -26,6 +26,8 @@ mod planted;
 mod runner;
 #[path = "../support/sharing_rules/mod.rs"]
 mod sharing_rules;
+#[path = "../support/start_rules.rs"]
+mod start_rules;
 mod tally;
 mod tenants;
 #[path = "../support/tokens.rs"]

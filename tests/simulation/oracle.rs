@@ -14,6 +14,7 @@ use slotkeeper::testing::{self, ExtendedCommand, Operation, Round};
 
 use crate::losses::Loss;
 use crate::sharing_rules::Rules;
+use crate::start_rules::StartRules;
 use crate::tally::{self, Effect};
 use crate::trace;
 
@@ -41,6 +42,7 @@ pub struct Oracle {
     /// The tasks outside gangs whose exit with status 0 is in the log.
     succeeded: BTreeSet<(JobId, u32)>,
     pub rules: Rules,
+    starts: StartRules,
     pub records: u64,
 }
 
@@ -58,6 +60,7 @@ impl Oracle {
             began_at: None,
             succeeded: BTreeSet::new(),
             rules: Rules::default(),
+            starts: StartRules::default(),
             records: 0,
         }
     }
@@ -85,6 +88,10 @@ impl Oracle {
             self.answered(step.key.as_ref().map(|key| &key.key), outcome);
             self.check_details(&step.operation, outcome);
         }
+        let operations =
+            record.round().into_iter().flat_map(|round| &round.steps).map(|step| &step.operation);
+        self.starts.follow(operations.zip(&applied.outcomes), &applied.events, &self.state);
+        (0..std::mem::take(&mut self.starts.late_starts)).for_each(|_| tally::saw(Effect::LateStart));
         self.check_sharing(&previous, record.round(), &applied);
         for event in &applied.events {
             self.happened(event, &previous);

@@ -64,6 +64,8 @@ pub enum Effect {
     GangStopped,
     /// A job was created with an owner and a name.
     NamedJob,
+    /// A batch started a task after a dependency, a hold or a retry.
+    LateStart,
     /// A round had a case of the rules of sharing.
     Sharing(#[allow(dead_code, reason = "the tally reads its name")] Case),
 }

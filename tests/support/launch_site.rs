@@ -41,13 +41,18 @@ pub struct Site {
 impl Site {
     /// Starts the cluster, and writes the agent's file with these further keys.
     pub fn new(keys: &str) -> Self {
+        Self::with_options(keys, &[])
+    }
+
+    /// The same with options for `dev`.
+    pub fn with_options(keys: &str, options: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let ready = dir.path().join("ready.json");
         let mut dev = command(
             PROGRAM,
             &["--output", "json", "dev", "--port", "0", "--task-managers", "0", "--data-dir"],
         );
-        dev.arg(dir.path().join("data")).stdout(File::create(&ready).unwrap());
+        dev.arg(dir.path().join("data")).args(options).stdout(File::create(&ready).unwrap());
         let cluster = Owned(dev.spawn().unwrap());
         let read = || serde_json::from_slice::<Value>(&fs::read(&ready).unwrap());
         until("the cluster serves", || read().is_ok());
@@ -83,7 +88,9 @@ impl Site {
     }
 
     pub fn cli(&self, arguments: &[&str]) -> Command {
-        command(PROGRAM, &[&["--servers", &self.server], arguments].concat())
+        let mut cli = command(PROGRAM, &[&["--servers", &self.server], arguments].concat());
+        cli.env("XDG_CACHE_HOME", self.path("cache"));
+        cli
     }
 
     pub fn ask(&self, arguments: &[&str]) -> Value {

@@ -2,6 +2,7 @@
 
 mod batches;
 mod claims;
+mod dependencies;
 mod kept;
 mod machines;
 mod moves;

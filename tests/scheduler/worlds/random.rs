@@ -9,11 +9,13 @@ use rand::seq::{IndexedRandom, IteratorRandom};
 use rand::{Rng, SeedableRng};
 use slotkeeper::domain::pool::{PoolConfig, Template};
 use slotkeeper::domain::*;
+use slotkeeper::testing::{BatchAction, ExtendedCommand};
 
 use super::oracle::judge;
 use super::world::World;
 use crate::level_2::*;
 use crate::pools::{config, put};
+use crate::start_rules;
 use crate::support::*;
 
 const CPU: Resource = Resource::Plain(0);
@@ -162,6 +164,25 @@ fn disturb(world: &mut World, random: &mut StdRng, step: usize, crashed: &mut BT
     true
 }
 
+/// Submits a batch with conditions, ends one, or changes one.
+fn act_as_owner(world: &mut World, random: &mut StdRng, step: usize) {
+    let state = world.state.clone();
+    let batches = start_rules::batches(&state);
+    match (random.random_range(0..4), batches.choose(random).copied().cloned()) {
+        (0, Some(job)) => world.run(crate::level_3::batch_action(job.as_str(), BatchAction::Cancel)),
+        (1, Some(job)) => {
+            let control = start_rules::random_control(|| random.random_range(0..180));
+            // A gang, for one, refuses some of them.
+            let _ = world.try_extended(ExtendedCommand::ControlBatch { job, control });
+        }
+        _ => {
+            let options = start_rules::random_options(|| random.random_range(0..60), &batches);
+            let queue = ["a", "b", "c"].choose(random).unwrap();
+            world.submit_with(&format!("later-{step}"), queue, line(random, "l"), options);
+        }
+    }
+}
+
 /// The number of victims, each of which must have led to a grant unless the world was disturbed meanwhile.
 fn check_victims(world: &World, disturbances: &[LogicalTime]) -> usize {
     let mut victims = 0;
@@ -190,6 +211,10 @@ fn play(seed: u64) -> Vec<&'static str> {
     for step in 0..random.random_range(2..=12) {
         let now = world.state.now();
         disturbances.extend(disturb(&mut world, random, step, &mut crashed).then_some(now));
+        if seed % 3 == 2 {
+            act_as_owner(&mut world, random, step);
+            disturbances.push(world.state.now());
+        }
         world.pass(*[0, 1, 2, 6].choose(random).unwrap());
     }
     let rests = (0..12).any(|_| {
@@ -203,8 +228,11 @@ fn play(seed: u64) -> Vec<&'static str> {
     let is_idle =
         |id: &TaskManagerId| state.task_managers().get(id).is_none_or(|known| known.slots.is_empty());
     assert!(!state.pools().workers().keys().any(is_idle), "an idle worker stays");
-    let shown =
-        [("victims", check_victims(&world, &disturbances) > 0), ("workers", state.pools().last_worker() > 0)];
+    let shown = [
+        ("victims", check_victims(&world, &disturbances) > 0),
+        ("workers", state.pools().last_worker() > 0),
+        ("late starts", world.starts.late_starts > 0),
+    ];
     causes
         .into_iter()
         .map(|cause| cause.code())
@@ -231,6 +259,7 @@ fn every_world_comes_to_rest_with_all_promises_kept() {
     assert!(failed.is_empty(), "{} worlds have failed: {failed:?}", failed.len());
     assert_eq!(
         shown,
-        ["gang", "never_fits", "no_capacity", "queue_limit", "reserved", "victims", "workers"].into()
+        ["gang", "late starts", "never_fits", "no_capacity", "queue_limit", "reserved", "victims", "workers"]
+            .into()
     );
 }

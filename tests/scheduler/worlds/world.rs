@@ -7,9 +7,11 @@ use slotkeeper::autoscaler::Scaler;
 use slotkeeper::domain::pool::{WorkerPhase, is_vacated};
 use slotkeeper::domain::*;
 use slotkeeper::scheduler::{Blocklist, Decision, Explanation, Registry, Scheduler};
+use slotkeeper::testing::{BatchOptions, ExtendedCommand, Operation, Step, apply_step};
 
 use crate::level_2::capable;
 use crate::pools::registration;
+use crate::start_rules::StartRules;
 use crate::support::*;
 
 const TICK_MS: u64 = 500;
@@ -26,6 +28,7 @@ pub struct World {
     pub quota: usize,
     /// Whether the blocklist has the machines that batches avoid, as on a leader.
     pub follows_avoided: bool,
+    pub starts: StartRules,
     boots_at: BTreeMap<TaskManagerId, LogicalTime>,
     is_traced: bool,
 }
@@ -46,26 +49,32 @@ impl World {
             silent: Vec::new(),
             quota: usize::MAX,
             follows_avoided: false,
+            starts: StartRules::default(),
             boots_at: BTreeMap::new(),
             is_traced: std::env::var_os("SLOTKEEPER_SEED").is_some(),
         }
     }
 
-    fn apply(&mut self, at: LogicalTime, command: Command) -> Result<Reply, Rejection> {
+    fn apply(&mut self, at: LogicalTime, operation: Operation) -> Result<Reply, Rejection> {
         let mut round = self.state.begin_round(self.state.session(), at);
-        let keyed = KeyedCommand { key: None, command };
-        let result = (*self.state.apply_command(&mut round, &keyed).result).clone();
+        let step = Step { key: None, operation };
+        let outcome = apply_step(&mut self.state, &mut round, &step);
         self.scheduler.observe(&self.state, round.events());
         let events = self.state.end_round(round).events;
         if self.is_traced && !events.is_empty() {
-            println!("{} {:?}", at.0, keyed.command);
+            println!("{} {:?}", at.0, step.operation);
         }
+        self.starts.follow([(&step.operation, &outcome)].into_iter(), &events, &self.state);
         self.history.extend(events.into_iter().map(|event| (at, event)));
-        result
+        (*outcome.result).clone()
+    }
+
+    pub fn try_extended(&mut self, command: ExtendedCommand) -> Result<Reply, Rejection> {
+        self.apply(self.state.now(), command.into())
     }
 
     pub fn try_run(&mut self, command: Command) -> Result<Reply, Rejection> {
-        self.apply(self.state.now(), command)
+        self.apply(self.state.now(), Operation::Released(command))
     }
 
     pub fn run(&mut self, command: Command) {
@@ -97,11 +106,15 @@ impl World {
     }
 
     /// A gang if the requirement has a minimum; otherwise two tasks more than run at a time.
-    pub fn submit_batch(&mut self, id: &str, queue: &str, priority: i32, mut line: Requirement) {
+    pub fn submit_batch(&mut self, id: &str, queue: &str, priority: i32, line: Requirement) {
         self.declare(id, queue, priority, Vec::new());
-        line.min = line.min.min(1) * line.desired;
-        let tasks = if line.min > 0 { line.min } else { line.desired + 2 };
-        self.run(crate::level_3::submit(id, line, tasks, 2));
+        self.run(batch_of(id, line));
+    }
+
+    pub fn submit_with(&mut self, id: &str, queue: &str, line: Requirement, options: BatchOptions) {
+        self.declare(id, queue, 0, Vec::new());
+        let command = batch_of(id, line);
+        self.try_extended(ExtendedCommand::SubmitBatch { command, options: options.into() }).unwrap();
     }
 
     pub fn preempt(&mut self, grace_seconds: u64) {
@@ -213,7 +226,7 @@ impl World {
                 });
             }
             self.schedule();
-            self.apply(self.state.now().after(TICK_MS), Command::ExpireDue).unwrap();
+            self.apply(self.state.now().after(TICK_MS), Operation::Released(Command::ExpireDue)).unwrap();
         }
         self.schedule();
         assert_eq!(self.state.violations(), []);
@@ -222,4 +235,10 @@ impl World {
     pub fn explain(&mut self, id: &JobId) -> Explanation {
         self.scheduler.explain(&self.state, &self.blocklist, self.state.now(), id).unwrap()
     }
+}
+
+fn batch_of(id: &str, mut line: Requirement) -> Command {
+    line.min = line.min.min(1) * line.desired;
+    let tasks = if line.min > 0 { line.min } else { line.desired + 2 };
+    crate::level_3::submit(id, line, tasks, 2)
 }

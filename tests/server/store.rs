@@ -1,0 +1,97 @@
+//! The store in a folder, on real processes. `chaos/s3` has the same on an S3 server.
+
+use std::fs;
+
+use super::submitting::site;
+use crate::launch_site::{Site, until};
+
+impl Site {
+    fn has_alarm(&self, code: &str) -> bool {
+        self.prints("sk status || true").contains(&format!("ALARM {code}"))
+    }
+
+    fn objects(&self, below: &str) -> usize {
+        self.prints(&format!("find data/store -type f -path '*{below}*' | wc -l")).trim().parse().unwrap()
+    }
+
+    fn until_stored(&self, job: &str) {
+        until("the results are stored", || self.objects(&format!("/{job}@*/packs/")) > 0);
+    }
+}
+
+#[test]
+fn equal_content_is_stored_once_and_results_outlive_their_machine() {
+    let site = site(&[]);
+    let mut agent = site.commands_agent("w");
+    site.prints("mkdir p; head -c 5000000 /dev/urandom >p/big; echo old >p/small");
+    let submit = "sk wait job $(sk submit --dir p --tasks 2 --result 'out/*' -- \
+                  sh -c 'mkdir out; cp big small out; touch other; echo said >&2')";
+    site.prints(submit);
+    let chunks = site.objects("/queues/");
+    site.prints(&format!("touch p/small; {submit}"));
+    assert_eq!(site.objects("/queues/"), chunks);
+    // The same size and the same second do not hide a change.
+    site.prints(&format!("echo new >p/small; {submit}"));
+    assert!(site.objects("/queues/") <= chunks + 3, "the large file is stored again");
+    agent.signal(rustix::process::Signal::TERM);
+    assert_eq!(agent.status(), Some(0));
+    fs::remove_dir_all(site.path("work-w")).unwrap();
+    let read = "sk cp 3:out got --all-tasks; cmp got/1/out/big p/big; cat got/0/out/small; sk logs 3 --task 1 --stderr";
+    assert_eq!(site.prints(read), "new\nsaid");
+    site.refuses("sk cp 3:other .", "--result");
+    site.must("jobs delete 1 2 3 --yes");
+    until("the results are removed", || site.objects("/jobs/") == 0);
+}
+
+#[test]
+fn a_store_that_is_away_fails_no_task_and_a_pool_keeps_its_worker_meanwhile() {
+    let site = site(&[]);
+    site.must("pools put a --provider local --max 1 --idle-timeout 1s");
+    site.prints("mv data/store away; sk submit job --launcher sleep -- 0; sk wait job job");
+    until("the alarm is raised", || site.has_alarm("store_unavailable"));
+    // Another pool's idle worker leaves meanwhile, which shows that the time for it has passed.
+    site.must("pools put b --provider local --min 1 --max 1 --idle-timeout 5s");
+    until("both workers run", || site.must("workers list").matches("running").count() == 2);
+    site.must("pools set b --min 0");
+    until("one worker is left", || site.ask(&["workers", "list"]).as_array().unwrap().len() == 1);
+    assert_eq!(site.ask(&["workers", "list"])[0]["pool"], "a");
+    site.prints("mv away data/store");
+    until("the pool is empty", || site.ask(&["workers", "list"]).as_array().unwrap().is_empty());
+    site.prints("sk logs job");
+    until("the alarm has ended", || !site.has_alarm("store_unavailable"));
+}
+
+#[test]
+fn a_full_store_keeps_results_on_the_machine_until_there_is_room() {
+    let site = site(&["--store-size", "3MiB"]);
+    let _agent = site.commands_agent("w");
+    let submit = "sk wait job $(sk submit --result r -- sh -c 'head -c 2000000 /dev/urandom >r')";
+    site.prints(submit);
+    site.until_stored("1");
+    site.prints(submit);
+    until("the alarm is raised", || site.has_alarm("store_full"));
+    site.prints("sk cp 2:r early; mkdir p; head -c 2000000 /dev/urandom >p/big");
+    site.refuses("sk submit --dir p -- true", "the store is full");
+    site.must("jobs delete 1 --yes");
+    site.until_stored("2");
+}
+
+#[test]
+fn results_end_with_the_retention_and_a_missing_one_is_named() {
+    let site = site(&["--store-retention", "5s"]);
+    let mut agent = site.commands_agent("w");
+    let (status, _, said) = site.shell("sk wait job $(sk submit --result typo.pt -- echo done)");
+    assert!(status == Some(0) && said.contains("typo.pt"), "{said}");
+    agent.signal(rustix::process::Signal::TERM);
+    assert_eq!(agent.status(), Some(0));
+    until("the results are removed", || site.objects("/jobs/") == 0);
+    site.refuses("sk logs 1", "error");
+}
+
+#[test]
+fn without_a_store_a_small_folder_runs_and_a_large_one_names_the_option() {
+    let site = site(&["--store", "off"]);
+    let _agent = site.commands_agent("w");
+    assert_eq!(site.prints("mkdir p; echo small >p/a; sk wait job $(sk submit --dir p -- cat a) >&2; sk logs 1"), "small");
+    site.refuses("head -c 2000000 /dev/zero >p/b; sk submit --dir p -- true", "`store`");
+}
