@@ -142,7 +142,7 @@ final class Rollout {
             abandon("its processes cannot be placed: " + shortage.path("detail").asText());
         } else if (haveStarted && isComplete || sinceProgress.exceeds(ROOM_WAIT)) {
             stop();
-        } else if (next.isOverdue(deployment.inPhase)) {
+        } else if (next.isOverdue(deployment.inPhase, 0)) {
             abandon("its processes did not start within `start_timeout`. " + shortage.path("detail").asText(""));
         }
     }

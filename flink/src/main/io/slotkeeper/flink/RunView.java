@@ -161,8 +161,10 @@ final class RunView {
         return usual.compareTo(PATIENCE_MIN) > 0 ? usual : PATIENCE_MIN;
     }
 
-    boolean isOverdue(Stopwatch inPhase) {
-        return inPhase.exceeds(Duration.ofMillis(specification.startTimeoutMs + specification.stableAfterMs));
+    /** {@code waitMs} is a further wait of the controller's own, which does not count against the run. */
+    boolean isOverdue(Stopwatch inPhase, long waitMs) {
+        return inPhase.exceeds(
+                Duration.ofMillis(specification.startTimeoutMs + specification.stableAfterMs + waitMs));
     }
 
     private String jobId() throws IOException {

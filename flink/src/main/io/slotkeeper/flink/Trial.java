@@ -18,8 +18,8 @@ final class Trial {
     private static final Logger LOG = LoggerFactory.getLogger(Trial.class);
     /** After this time without room, a new version whose job does not run is rolled back. */
     private static final Duration OUTAGE_WAIT = Duration.ofMinutes(1);
-    /** The most time between the two checkpoints. Some sinks commit in the background. */
-    private static final long COMMIT_WAIT_MS = 5000;
+    /** The most time between the two checkpoints of a version that is stable already. */
+    private static final long STABLE_COMMIT_WAIT_MS = 5000;
 
     private final Deployment deployment;
     private final ApplicationState state;
@@ -50,7 +50,7 @@ final class Trial {
         if (run.isSteady(job) && (job.has("batch") || hasCommitted(run))) {
             return true;
         }
-        if (run.isOverdue(deployment.inPhase)) {
+        if (run.isOverdue(deployment.inPhase, commitWaitMs(run))) {
             String seen = JobReport.causeOf(job).orElse(
                     run.shortage().path("detail")
                             .asText("the job is " + job.path("state").asText("not submitted")));
@@ -107,8 +107,14 @@ final class Trial {
         return false;
     }
 
+    /** The time between the two checkpoints. Some sinks commit in the background, and fail late. */
+    private long commitWaitMs(RunView run) {
+        long waitMs = run.specification.stableAfterMs;
+        return state.version == state.stableVersion ? Math.min(STABLE_COMMIT_WAIT_MS, waitMs) : waitMs;
+    }
+
     private void takeCheckpoint(RunView run) throws IOException {
-        long waitMs = checkpoints == 0 ? 0 : Math.min(COMMIT_WAIT_MS, run.specification.stableAfterMs);
+        long waitMs = checkpoints == 0 ? 0 : commitWaitMs(run);
         if (sinceCheckpoint.exceeds(Duration.ofMillis(waitMs))) {
             trigger = Objects.requireNonNullElseGet(trigger, FlinkRest::newTriggerId);
             if (run.pollCheckpoint(trigger)) {
