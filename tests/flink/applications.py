@@ -86,8 +86,8 @@ class Sums(Applied):
         self.job.check_result()
 
 
-def secured(sandbox: Sandbox, flink: Flink, agents: int, queue: dict) -> tuple[Fleet, Slotkeeper]:
-    fleet = patient_fleet(sandbox, flink, agents, is_secure=True, servers=1)
+def secured(sandbox: Sandbox, flink: Flink, agents: int, queue: dict, servers: int = 1) -> tuple[Fleet, Slotkeeper]:
+    fleet = patient_fleet(sandbox, flink, agents, is_secure=True, servers=servers)
     fleet.api("/v1/queues/team", "PUT", queue)
     tenant = Slotkeeper(fleet.servers)
     tenant.use_credentials(fleet.ca, fleet.create_token("team", "--role", "tenant", "--queue", "team"))
@@ -311,6 +311,18 @@ def test_a_drain_of_a_taskmanager_alone_keeps_the_leader(sandbox: Sandbox, flink
     app.job.hurry()
     wait_for("the end", lambda: app.listed()["result"] == "SUCCEEDED")
     app.job.check_result()
+
+
+def test_a_drain_leaves_a_job_whose_program_forbids_restarts(sandbox: Sandbox, flink: Flink) -> None:
+    fleet = patient_fleet(sandbox, flink, agents=1, servers=1)
+    app = Sums(fleet, sandbox, flink)
+    app.apply(args=app.named("never-restarts"))
+    before, leader = app.processes(), app.leader()
+    fleet.start_agent("other")
+    fleet.cli("task-managers", "drain", "agent-0", "--deadline", "1h")
+    wait_for("the decision to stay", lambda: "would not restart" in fleet.log_of(leader) or not before <= app.processes())
+    assert app.checkpoint()["counts"]["restored"] == 0 and before <= app.processes()
+    app.finish()
 
 
 class Faults:

@@ -4,10 +4,11 @@ import os
 import random
 import signal
 import subprocess
+from collections.abc import Callable
 from pathlib import Path
 
-from applications import Sums
-from clusters import Flink, patient_fleet, step
+from applications import Sums, secured
+from clusters import Flink, patient_fleet, start_dev, step
 from fleet import PATIENCE_SECONDS, Sandbox, wait_for
 from recovery import INCREMENTAL, exists
 
@@ -78,6 +79,50 @@ def test_a_version_that_cannot_commit_ends_or_overrides_its_restore_is_rolled_ba
     for name in ("commit-fails", "gives-up", "own-path"):
         step(name)
         assert "rolled back; version 2 runs" in app.fail(BAD_VERSIONS[name], args=app.named(name))
+    app.finish()
+
+
+def test_a_commit_that_fails_late_in_the_background_is_rolled_back(sandbox: Sandbox, flink: Flink) -> None:
+    app = started(sandbox, flink)
+    printed = app.fail("commit fails late", args=app.named("commit-fails-late"), stable_after="12s")
+    assert "rolled back; version 1 runs" in printed, printed
+    app.finish()
+
+
+def test_unaligned_checkpoints_are_named_and_a_savepoint_has_the_new_files_format(sandbox: Sandbox, flink: Flink) -> None:
+    app = started(sandbox, flink, config=INCREMENTAL | {"execution.checkpointing.unaligned.enabled": "true"})
+
+    def upgrade_is_native(**changes: object) -> bool:
+        applied = app.apply(**changes)["application"]
+        path = applied["history"][-1]["from"]
+        assert "/savepoints/" in path and applied["warning"] is None, applied
+        # Only a native savepoint has RocksDB's own files.
+        return b"MANIFEST" in Path(path.removeprefix("file:"), "_metadata").read_bytes()
+
+    step("an upgrade from an unaligned checkpoint has a warning")
+    assert "takes unaligned checkpoints" in app.apply(args=app.named("second"))["application"]["warning"]
+
+    step("one from a savepoint has none, and the running version's format does not count")
+    assert upgrade_is_native(args=app.named("third"), upgrade="savepoint", savepoints={"format": "native"})
+
+    step("a change of the backend takes a canonical one, whatever the files say")
+    assert not upgrade_is_native(config={"state.backend.type": "hashmap"})
+    app.finish()
+
+
+def test_a_savepoint_outlasts_a_pause_of_its_jobmanager(sandbox: Sandbox, flink: Flink) -> None:
+    app = started(sandbox, flink, config={"slotkeeper.leader.lease": "5min", "heartbeat.timeout": "1h"})
+    pid, stall = app.slotkeeper.pid_of(app.leader()), app.job.folder / "stall"
+    stall.touch()
+    command = sandbox.start("savepoint", app.slotkeeper.command("flink", "savepoint", app.name))
+    wait_for("the savepoint to begin", lambda: list(app.storage.glob("savepoints/app/manual-*")))
+    os.kill(pid, signal.SIGSTOP)
+    wait_for("a call to time out", lambda: "Flink gives no answer" in app.slotkeeper.log_of(app.controller()))
+    os.kill(pid, signal.SIGCONT)
+    stall.unlink()
+    assert command.wait(PATIENCE_SECONDS) == 0
+    (savepoint,) = app.verb("get")["application"]["savepoints"]
+    assert exists(savepoint["path"])
     app.finish()
 
 
@@ -206,6 +251,60 @@ def test_a_failed_or_stalled_application_heals_and_a_cancelled_one_stays_down(sa
     (app.job.folder / "break-task").unlink()
     app.verb("restart")
     app.finish()
+
+
+def heal_restart_and_roll_back(app: Sums, disturb: Callable[[], None] = lambda: None) -> None:
+    """`disturb` is called while each of the three is under way."""
+
+    def request(verb: str) -> dict:
+        number, before = app.state()["request"] + 1, app.processes()
+        app.verb(verb, "--wait", "0s")
+        wait_for("the request to be taken", lambda: app.state()["request"] == number)
+        disturb()
+        wait_for("the outcome", lambda: app.state()["answered"] == number)
+        state = app.state()
+        assert (state["phase"], state["error"]) == ("running", None) and not app.processes() & before, state
+        return state
+
+    app.apply(config=NO_RESTART)
+    step("a failed job starts again")
+    (app.job.folder / "break-task").touch()
+    wait_for("the failure", lambda: app.state()["failures"])
+    (app.job.folder / "break-task").unlink()
+    disturb()
+    app.wait_for_phase("running")
+    assert "break-task exists" in app.state()["warning"]
+
+    step("a restart keeps the version")
+    assert request("restart")["version"] == 1
+
+    step("a rollback undoes a fresh start")
+    app.write(args=aside(app))
+    app.slotkeeper.cli("flink", "apply", app.file, "--fresh")
+    earlier = app.verb("history")[0]["rollback_from"]
+    assert exists(earlier) and request("rollback")["run"]["from"] == earlier
+    app.finish()
+
+
+def test_a_tenants_job_heals_restarts_and_rolls_back_while_the_servers_leader_changes(sandbox: Sandbox, flink: Flink) -> None:
+    fleet, tenant = secured(sandbox, flink, agents=1, queue={}, servers=3)
+
+    def kill_leader() -> None:
+        leader = fleet.leader()
+        sandbox.kill(f"server-{leader}")
+        wait_for("another leader", lambda: fleet.leader() != leader)
+        fleet.start_server(leader)
+
+    heal_restart_and_roll_back(Sums(tenant, sandbox, flink), kill_leader)
+
+
+def test_a_job_on_a_pool_heals_restarts_and_rolls_back(sandbox: Sandbox, flink: Flink) -> None:
+    dev = start_dev(sandbox, flink, "--task-managers", 0, home=flink.home)
+    # A worker holds one TaskManager, or the JobManager and the controller.
+    size = ["--total-profile", "cpu=2,heap=1300MiB", "--flink-version", flink.version]
+    dev.cli("pools", "put", "flink", "--provider", "local", "--max", 6, "--idle-timeout", "2s", *size)
+    heal_restart_and_roll_back(Sums(dev, sandbox, flink))
+    wait_for("the workers to go", lambda: dev.cli("workers", "list") == [])
 
 
 def test_the_file_suspends_and_restart_and_down_keep_the_state(sandbox: Sandbox, flink: Flink) -> None:

@@ -1,4 +1,6 @@
+import java.time.Instant;
 import java.util.List;
+import java.util.Objects;
 import org.apache.flink.api.common.functions.MapFunction;
 import org.apache.flink.api.common.state.CheckpointListener;
 import org.apache.flink.api.common.state.ListState;
@@ -48,6 +50,26 @@ final class Faulty {
             // Meanwhile the real sink commits, which a rollback must not repeat.
             Thread.sleep(300);
             throw new IllegalStateException("this version cannot commit");
+        }
+    }
+
+    /** Commits in the background, and learns only after 8 s that its first commit has failed. */
+    static final class LateCommitter implements MapFunction<Long, Long>, CheckpointListener {
+        private static final long serialVersionUID = 1L;
+
+        private transient Instant failsAt;
+
+        @Override
+        public Long map(Long number) {
+            if (failsAt != null && Instant.now().isAfter(failsAt)) {
+                throw new IllegalStateException("this version's commit fails late");
+            }
+            return number;
+        }
+
+        @Override
+        public void notifyCheckpointComplete(long checkpoint) {
+            failsAt = Objects.requireNonNullElse(failsAt, Instant.now().plusSeconds(8));
         }
     }
 

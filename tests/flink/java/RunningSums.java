@@ -22,8 +22,9 @@ import org.apache.flink.streaming.api.functions.sink.filesystem.rollingpolicies.
  * a second until the file {@code FOLDER/hurry} exists, so a test decides when it ends. The files
  * {@code break-main} and {@code break-task} cause exceptions, {@code stall} blocks the job, and {@code times} gets the
  * time of each number. The names {@code throws}, {@code crashes}, {@code other-uid}, {@code commit-fails},
- * {@code gives-up}, {@code forgets}, {@code claims} and {@code own-path} give bad versions. The version
- * {@code hangs} blocks for good once the file {@code hang} exists.
+ * {@code commit-fails-late}, {@code gives-up}, {@code forgets}, {@code claims} and {@code own-path} give bad
+ * versions. The version {@code hangs} blocks for good once the file {@code hang} exists, and
+ * {@code never-restarts} sets its own restart strategy.
  */
 public final class RunningSums {
     private static final int KEYS = 16;
@@ -81,6 +82,7 @@ public final class RunningSums {
     private static Configuration optionsOf(String name) {
         return Configuration.fromMap(Map.of(
                 "claims", Map.of("execution.state-recovery.claim-mode", "CLAIM"),
+                "never-restarts", Map.of("restart-strategy.type", "none"),
                 "own-path", Map.of("execution.state-recovery.path", "/elsewhere"))
                         .getOrDefault(name, Map.of()));
     }
@@ -92,6 +94,9 @@ public final class RunningSums {
         DataStream<Long> numbers =
                 env.fromSource(source, WatermarkStrategy.noWatermarks(), "numbers").uid("numbers")
                         .setParallelism(1);
+        if (name.equals("commit-fails-late")) {
+            return numbers.map(new Faulty.LateCommitter()).setParallelism(1);
+        }
         return name.equals("commit-fails")
                 ? numbers.map(new Faulty.Committer()).uid("extra").setParallelism(1) : numbers;
     }

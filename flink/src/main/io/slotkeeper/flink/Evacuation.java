@@ -50,6 +50,7 @@ final class Evacuation {
     private final Map<String, JsonNode> spares = new ConcurrentHashMap<>();
     private final Stopwatch sinceNeeded = new Stopwatch();
     private Instant handledDeadline;
+    private String reportedJob;
 
     /** {@code known} is a live view of the TaskManagers that Flink knows. */
     Evacuation(Configuration configuration, String restAddress, WorkerJob workers, Set<String> known) {
@@ -136,17 +137,25 @@ final class Evacuation {
             String id = job.path("id").asText();
             try {
                 if (rest.get("/jobs/" + id + "/checkpoints/config").path("interval").asLong() == Long.MAX_VALUE) {
-                    return Optional.empty();
+                    return stayFor(id, "takes no periodic checkpoints");
                 }
             } catch (FileNotFoundException isBatch) {
-                return Optional.empty();
+                return stayFor(id, "takes no checkpoints");
             }
             if (!restarts(rest.get("/jobs/" + id + "/config"))) {
-                return Optional.empty();
+                return stayFor(id, "would not restart");
             }
             jobs.add(id);
         }
         return Optional.of(jobs);
+    }
+
+    private Optional<List<String>> stayFor(String job, String reason) {
+        if (!job.equals(reportedJob)) {
+            reportedJob = job;
+            LOG.info("Nothing moves before the deadline, because job {} {}.", job, reason);
+        }
+        return Optional.empty();
     }
 
     /** A job's own restart strategy goes before the cluster's. Flink gives it only as a description. */

@@ -13,6 +13,8 @@ import java.util.Optional;
 import java.util.function.Predicate;
 import java.util.stream.Collectors;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
 
 /**
  * An application's savepoints, each in a folder of its own and with a record {@code savepoint.TRIGGER_ID}.
@@ -24,6 +26,7 @@ final class Savepoints {
     /** Flink goes on with a savepoint while its JobManager gives no answer. */
     static final Duration ANSWER_WAIT = Duration.ofMinutes(1);
 
+    private static final Logger LOG = LoggerFactory.getLogger(Savepoints.class);
     private static final String MANUAL = "manual";
     private static final int MANUAL_LISTED_MAX = 100;
     private static final int FAILURES_LISTED_MAX = 5;
@@ -121,6 +124,8 @@ final class Savepoints {
                 if (!isUnanswered || sinceAnswer.exceeds(ANSWER_WAIT)) {
                     conclude(entry, storage.as(run.configuration),
                             Objects.toString(error.getMessage(), error.toString()));
+                } else {
+                    LOG.info("Savepoint {} may go on, but Flink gives no answer: {}", entry.id, error.toString());
                 }
             }
         }
