@@ -38,8 +38,8 @@ impl Client {
         }
     }
 
-    /// Stores a folder without `.git` and what its `.gitignore` and `.slotkeeperignore` files name. Returns the
-    /// `dir_id`, which a batch or a request in `queue` must name within an hour.
+    /// Stores a folder without `.git` and what its `.gitignore` and `.slotkeeperignore` files name. Returns
+    /// the `dir_id`, which a batch or a request in `queue` must name within an hour.
     ///
     /// # Errors
     /// See [`ClientError`]. A folder that cannot be read, or is too large, is `Unsendable`.

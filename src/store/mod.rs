@@ -1,4 +1,4 @@
-//! The store: a folder that the servers share, or an S3 bucket. It keeps bytes under keys (ADR 30).
+//! The store: a folder that the servers share, or an S3 bucket. It keeps bytes under keys (ADR 35).
 //!
 //! Every call has a time limit and a task of its own, and few run at a time. So a store that hangs takes a
 //! bounded number of threads, and holds up nothing else.

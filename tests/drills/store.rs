@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::attempts::restored_copy;
 use super::output::fleet;
 use super::secured::{PROGRAM, Secured};
-use crate::launch_site::outcome;
+use crate::launch_site::{outcome, until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tenants_folder_and_results_are_its_own_and_survive_a_leader_and_a_restore() {
@@ -60,11 +60,23 @@ async fn a_tenants_folder_and_results_are_its_own_and_survive_a_leader_and_a_res
     assert_eq!(secured.run(&red, "logs second"), "second");
     assert_eq!(outcome(secured.command(&blue, "logs second")).0, Some(1));
 
-    let (_restored, api) = restored_copy(&secured, &["--store", &store]);
-    drop(secured);
-    let mut copy = Command::new(PROGRAM);
-    copy.args(["--servers", &api, "--timeout", "60s", "cp", "first:copy"]).arg(folder.path());
-    let (status, said) = outcome(copy);
-    assert_eq!(status, Some(0), "{said}");
+    let (restored, api) = restored_copy(&secured, &["--store", &store]);
+    let at_copy = |line: &str| {
+        let mut command = Command::new(PROGRAM);
+        command.args(["--servers", &api, "--timeout", "60s"]).args(line.split(' '));
+        let (status, said) = outcome(command);
+        assert_eq!(status, Some(0), "{said}");
+    };
+    at_copy(&format!("cp first:copy {base}"));
     assert_eq!(fs::read_to_string(folder.path().join("copy")).unwrap(), "red");
+
+    until("the copy has noticed the original", || restored.all_logs().contains("another cluster has used"));
+    at_copy("jobs delete second --yes");
+    // Each cluster writes its term every few seconds, and the copy looks for deleted jobs more often.
+    for _ in 0..3 {
+        let term = || fs::read(format!("{store}/term")).unwrap();
+        let earlier = term();
+        until("the other cluster has written", || term() != earlier);
+    }
+    assert_eq!(secured.run(&red, "logs second"), "second");
 }

@@ -142,7 +142,7 @@ async fn a_tenant_in_a_nested_queue_follows_the_batch_chapter() {
     let mut secured = Secured::start().await;
     let ([red, blue], home) = (teams(&secured), tempfile::tempdir().unwrap());
     let _agent =
-        agent(&secured, "tm", "total_profile = 'cpu=4'\n[launchers.sh]\ncommand = ['sh', '-c']").await;
+        agent(&secured, "tm", "total_profile = 'cpu=4'\n[launchers.command]\nany_command = true").await;
     let yaml = CHAPTER.split_once("```yaml\n").unwrap().1.split_once("```").unwrap().0;
     std::fs::write(home.path().join("job.yaml"), yaml).unwrap();
     let last = (

@@ -92,6 +92,9 @@ fn results_end_with_the_retention_and_a_missing_one_is_named() {
 fn without_a_store_a_small_folder_runs_and_a_large_one_names_the_option() {
     let site = site(&["--store", "off"]);
     let _agent = site.commands_agent("w");
-    assert_eq!(site.prints("mkdir p; echo small >p/a; sk wait job $(sk submit --dir p -- cat a) >&2; sk logs 1"), "small");
+    assert_eq!(
+        site.prints("mkdir p; echo small >p/a; sk wait job $(sk submit --dir p -- cat a) >&2; sk logs 1"),
+        "small"
+    );
     site.refuses("head -c 2000000 /dev/zero >p/b; sk submit --dir p -- true", "`store`");
 }

@@ -16,7 +16,8 @@ impl Site {
     /// Runs a shell script in the site's folder, in which `sk` is the command line.
     pub fn shell(&self, script: &str) -> (Option<i32>, String, String) {
         let program = env!("CARGO_BIN_EXE_slotkeeper");
-        let script = format!("sk() {{ {program} --servers {} --timeout 120s \"$@\"; }}\n{script}", self.server);
+        let script =
+            format!("sk() {{ {program} --servers {} --timeout 120s \"$@\"; }}\n{script}", self.server);
         let mut shell = std::process::Command::new("sh");
         shell.args(["-ec", &script]).current_dir(self.path("")).env("XDG_CACHE_HOME", self.path("cache"));
         let output = shell.output().unwrap();
@@ -51,7 +52,8 @@ fn a_pipeline_runs_from_a_folder_and_a_retry_mends_it_across_a_leader_change() {
     fs::create_dir_all(site.path("my project/.git")).unwrap();
     let train = "#!/bin/sh\n[ $SLOTKEEPER_TASK_INDEX.$SLOTKEEPER_ATTEMPT != 4.1 ]  || exit 3\n\
                  echo \"$SLOTKEEPER_TASK_INDEX $1\" >model.pt";
-    for (name, text) in [("train", train), (".gitignore", "*.log\n!kept.log"), (".slotkeeperignore", "data")] {
+    for (name, text) in [("train", train), (".gitignore", "*.log\n!kept.log"), (".slotkeeperignore", "data")]
+    {
         fs::write(site.path("my project").join(name), text).unwrap();
     }
     fs::set_permissions(site.path("my project/train"), fs::Permissions::from_mode(0o755)).unwrap();
@@ -69,7 +71,11 @@ fn a_pipeline_runs_from_a_folder_and_a_retry_mends_it_across_a_leader_change() {
     assert_eq!(site.prints("sk logs 2 | xargs"), ".gitignore .slotkeeperignore empty kept.log link train");
     let models = site.prints("sk cp 1:model.pt models/ --all-tasks; cd models; cat 0/* 2/* 4/* 200/*");
     assert_eq!(models, "0 a  $b\n2 a  $b\n4 a  $b\n200 a  $b");
-    assert_eq!(site.prints("sk jobs delete 1 2 --yes >&2; sk submit -- true"), "3", "no number is used again");
+    assert_eq!(
+        site.prints("sk jobs delete 1 2 --yes >&2; sk submit -- true"),
+        "3",
+        "no number is used again"
+    );
 }
 
 #[test]
@@ -85,9 +91,13 @@ fn an_owner_holds_signals_cancels_and_resumes() {
     site.must("jobs set job --parallel 2");
     site.lines(2);
     site.prints("sk jobs hold job; sk jobs signal job USR1");
-    assert!(site.lines(4).ends_with(&["got 0".into(), "got 1".into()]) || site.read("out").ends_with("got 0\n"));
+    assert!(
+        site.lines(4).ends_with(&["got 0".into(), "got 1".into()]) || site.read("out").ends_with("got 0\n")
+    );
     site.must("jobs cancel job --task 0 --yes");
-    until("the task has stopped", || site.attempts("job").iter().any(|attempt| attempt["outcome"] == "cancelled"));
+    until("the task has stopped", || {
+        site.attempts("job").iter().any(|attempt| attempt["outcome"] == "interrupted")
+    });
     site.prints("touch out.go; sk jobs resume job");
     site.refuses("sk wait job job", "cancelled");
     site.prints("sk jobs retry job --task 0; sk wait job job");
@@ -98,7 +108,9 @@ fn an_owner_holds_signals_cancels_and_resumes() {
 fn verbs_take_several_jobs_or_a_filter() {
     let site = site(&[]);
     let _agent = site.commands_agent("w");
-    site.prints("for name in a a b; do sk submit --name $name --hold -- true; done; sk jobs cancel --name a --yes");
+    site.prints(
+        "for name in a a b; do sk submit --name $name --hold -- true; done; sk jobs cancel --name a --yes",
+    );
     site.refuses("sk jobs cancel --yes", "");
     site.refuses("sk jobs resume 3; sk wait job 1 3", "job 1");
     site.prints("sk wait job --name b; sk jobs delete --state cancelled --yes");
@@ -117,7 +129,7 @@ fn what_cannot_run_is_said_at_submit_and_leaves_no_job() {
     for (options, cause) in [
         ("--after 77", "77"),
         ("--mem 8", "unit"),
-        ("--time 1:99:00", "time"),
+        ("--time 1:2:3:4", "time"),
         ("--array 5-1", "array"),
         ("--array 0-3 --gang", "gang"),
         ("--result ../x", "result"),
@@ -141,7 +153,8 @@ fn a_file_takes_the_spellings_of_the_flags_and_paths_of_a_shared_file_system() {
         shared.display()
     );
     fs::write(site.path("job.yaml"), file).unwrap();
-    let printed = site.prints("mkdir shared; sk wait job $(sk submit -f job.yaml) >&2; cd shared; cat 1-7.out all.err");
+    let printed =
+        site.prints("mkdir shared; sk wait job $(sk submit -f job.yaml) >&2; cd shared; cat 1-7.out all.err");
     assert_eq!(printed, format!("{}\n1\n1", shared.display()));
     let (status, said) = outcome(site.cli(&["run", "--chdir", "/no/such/folder", "--", "true"]));
     assert!(status != Some(0) && said.contains("/no/such/folder"), "{said}");

@@ -123,7 +123,8 @@ impl Launcher {
     pub(super) fn rule(&self) -> LauncherRule {
         LauncherRule {
             any_command: self.any_command,
-            // Otherwise a job could write any file of the launcher's user, or choose what a relative path runs.
+            // Otherwise a job could write any file of the launcher's user, or choose what a relative path
+            // runs.
             takes_paths: self.any_command || super::arguments::awaits_script(&self.command),
             env_allowed: self.env_allowed.clone(),
             env_reserved: self.env_files.keys().cloned().collect(),

@@ -28,6 +28,7 @@ enum Gap {
     OutputLost,
     Absent,
     AbsentOrNotStarted,
+    Cancelled,
     OnlyEarlier,
     NotYet,
     NotStored,
@@ -45,6 +46,7 @@ impl Gap {
             Self::AbsentOrNotStarted => {
                 format!("no agent has the output of {tasks}: no process started, or {AWAY}")
             }
+            Self::Cancelled => format!("there is no output of the cancelled {tasks}"),
             Self::OnlyEarlier => format!("only an earlier attempt of {tasks} is within reach: {AWAY}"),
             Self::NotYet => format!("there is no output of {tasks} yet"),
             Self::NotStored => {
@@ -218,6 +220,7 @@ fn gap_of(task: &BatchTask, shown: Option<u32>, last_failure: Option<u32>) -> Op
     match (task.status, shown) {
         (BatchStatus::Succeeded, None) => Some(Gap::Absent),
         (BatchStatus::Waiting | BatchStatus::Running, None) if last_failure.is_none() => Some(Gap::NotYet),
+        (BatchStatus::Cancelled, None) if task.attempt.or(last_failure).is_none() => Some(Gap::Cancelled),
         (_, None) => Some(Gap::AbsentOrNotStarted),
         (BatchStatus::Succeeded, _) if last_failure >= shown => Some(Gap::OnlyEarlier),
         (status, _) if status.is_final() && task.attempt > shown => Some(Gap::OnlyEarlier),

@@ -1,5 +1,5 @@
-//! The processes of a job, their logs and their files. Each answer is one bounded piece from an agent, or else
-//! from the store.
+//! The processes of a job, their logs and their files. Each answer is one bounded piece from an agent, or
+//! else from the store.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -60,7 +60,8 @@ impl<'a> JobWork<'a> {
         ended.cloned().chain(self.launched(task).into_iter().map(|(_, agent)| agent)).collect()
     }
 
-    /// Outside a batch, the ended    /// Outside a batch, the ended allocations with a fencing token above `after`, with their TaskManagers.
+    /// Outside a batch, the ended    /// Outside a batch, the ended allocations with a fencing token above
+    /// `after`, with their TaskManagers.
     pub(crate) fn ended_outside_batch(&self, after: u64) -> Vec<(u64, TaskManagerId)> {
         if self.job.batch.is_some() {
             return Vec::new();

@@ -80,7 +80,8 @@ impl Accounts {
         self.refused_at = None;
     }
 
-    /// Takes the results of a sweep that began at `began_ms`: the bytes of each queue's folders, and the jobs.
+    /// Takes the results of a sweep that began at `began_ms`: the bytes of each queue's folders, and the
+    /// jobs.
     pub(super) fn recount(&mut self, dirs: Holdings, mut jobs: BTreeMap<String, JobUse>, began_ms: u64) {
         for (folder, known) in std::mem::take(&mut self.jobs) {
             if known.written_ms >= began_ms {

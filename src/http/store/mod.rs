@@ -1,4 +1,4 @@
-//! The leader's use of the store (ADR 30). Agents and clients reach the store only through it.
+//! The leader's use of the store (ADR 35). Agents and clients reach the store only through it.
 //!
 //! ```text
 //! term                               the leader's term, by which the others see that they share the store
@@ -49,6 +49,8 @@ pub(crate) struct StoreService {
     /// Why the last read, and the last write, have failed.
     problems: Mutex<[Option<String>; 2]>,
     is_not_shared: Mutex<bool>,
+    /// When this server last found the term of another cluster in the store.
+    other_cluster_at: Mutex<Option<std::time::Instant>>,
     session: Mutex<Option<Arc<Session>>>,
 }
 
@@ -82,6 +84,7 @@ impl StoreService {
             is_private,
             problems: Mutex::default(),
             is_not_shared: Mutex::default(),
+            other_cluster_at: Mutex::default(),
             session: Mutex::default(),
         }
     }

@@ -4,6 +4,7 @@
 //! - The results of a job that the leader has never seen go only by their age. It may be missing only from
 //!   the backup that the cluster was restored from.
 //! - A folder goes an hour after the last job that could start a task from it.
+//! - Nothing goes while another cluster uses the store, such as the original of a trial restore.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,6 +24,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const MISSES_MAX: u32 = 3;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(600);
 const UNUSED_DIR_GRACE: Duration = Duration::from_secs(3_600);
+/// Another cluster that still runs writes its term again well within this time.
+const OTHER_CLUSTER_PAUSE: Duration = Duration::from_secs(120);
 
 /// Reads the leader's term from the store, which the leader first writes there.
 pub(crate) async fn check(app: App) {
@@ -41,10 +44,16 @@ pub(crate) async fn check(app: App) {
 
 async fn check_once(app: &App, service: &StoreService) -> Result<bool, Refusal> {
     let picture = app.services.cluster.picture();
-    let term =
-        format!("{} {}\n", picture.cluster_id.map(|id| id.to_string()).unwrap_or_default(), picture.term);
+    let cluster = picture.cluster_id.map(|id| id.to_string()).unwrap_or_default();
+    let term = format!("{cluster} {}\n", picture.term);
     let stored = service.note(false, service.store.get(TERM_KEY).await)?;
-    let has_term = stored.is_some_and(|stored| stored == term.as_bytes());
+    let has_term = stored.as_ref().is_some_and(|stored| stored == term.as_bytes());
+    if stored.is_some_and(|stored| !stored.starts_with(cluster.as_bytes())) {
+        if !service.has_other_cluster(app) {
+            tracing::warn!("another cluster has used the store; this one removes nothing while that goes on");
+        }
+        *locked(&service.other_cluster_at) = Some(app.services.clock.now());
+    }
     let has_failed_write = locked(&service.problems)[1].is_some();
     if !app.leads() {
         locked(&service.problems)[1] = None;
@@ -55,6 +64,12 @@ async fn check_once(app: &App, service: &StoreService) -> Result<bool, Refusal> 
         service.note(true, service.store.put(TERM_KEY, term.into()).await)?;
     }
     Ok(true)
+}
+
+impl StoreService {
+    fn has_other_cluster(&self, app: &App) -> bool {
+        locked(&self.other_cluster_at).is_some_and(|at| app.services.clock.now() < at + OTHER_CLUSTER_PAUSE)
+    }
 }
 
 /// After a failure, which has raised the alarm, the next turn tries again.
@@ -73,7 +88,9 @@ pub(crate) async fn clean(app: App) {
             let unneeded = store.unneeded_jobs().await;
             // With very many jobs the search takes at most a hundredth of one core.
             pause = pause.max((clock.now() - began) * 100);
-            let _ = store.remove_jobs(unneeded).await;
+            if !store.service.has_other_cluster(&app) {
+                let _ = store.remove_jobs(unneeded).await;
+            }
         }
         tokio::time::sleep(pause).await;
     }
@@ -191,6 +208,9 @@ impl OpenStore {
         mut keys: Vec<String>,
         objects: &mut BTreeMap<String, u64>,
     ) -> Result<(), Refusal> {
+        if self.service.has_other_cluster(&self.app) {
+            return Ok(());
+        }
         let grace = UNUSED_DIR_GRACE.min(self.service.retention);
         let now = self.app.services.clock.now();
         self.accounts().begin_removal(&mut keys, now, grace);

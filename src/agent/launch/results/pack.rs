@@ -21,7 +21,8 @@ const PROBLEM_CHARS_MAX: usize = 200;
 /// A pack takes no further process after so many bytes.
 const PACK_BYTES: u64 = 256 << 20;
 
-/// Writes the first of `processes`, and more while the pack is small. Returns them with their records. Blocks.
+/// Writes the first of `processes`, and more while the pack is small. Returns them with their records.
+/// Blocks.
 pub(super) fn write(
     stream: &mut ChunkWriter,
     processes: Vec<(Process, AllocationDir)>,
@@ -135,7 +136,8 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    /// `matched` has the numbers of parts that the directory can have matched. With all, it gives all that it has.
+    /// `matched` has the numbers of parts that the directory can have matched. With all, it gives all that it
+    /// has.
     fn visit(
         &mut self,
         directory: &str,

@@ -78,7 +78,8 @@ impl Results {
         self.uploads.count() > 0 && !locked(&self.uploads.state).is_failing
     }
 
-    /// Runs for as long as the agent does. The jobs take turns, so one that is over its share holds up no other.
+    /// Runs for as long as the agent does. The jobs take turns, so one that is over its share holds up no
+    /// other.
     pub(in crate::agent) async fn upload(self, client: Client, agent: TaskManagerId) {
         loop {
             if self.uploads.count() == 0 {

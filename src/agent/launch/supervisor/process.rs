@@ -124,7 +124,8 @@ impl Job {
 
     fn exit(&self, status: Option<ExitStatus>, ending_signal: Option<Signal>, stderr_tail: String) -> Exit {
         let out_of_memory = self.was_out_of_memory();
-        // Work that has lost a process, or was told to stop, has not succeeded, whatever its first process says.
+        // Work that has lost a process, or was told to stop, has not succeeded, whatever its first process
+        // says.
         let cause = out_of_memory.then_some(Signal::KILL).or(ending_signal);
         let (code, signal) = match status {
             Some(status) if cause.is_some() && status.success() => (None, cause.map(Signal::as_raw)),
