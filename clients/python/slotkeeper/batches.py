@@ -9,6 +9,8 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path, PurePosixPath
 from typing import Any, TypedDict
 
+from .transport import SlotkeeperError
+
 INPUT_FILES_MAX, INPUT_BYTES_MAX = 1000, 1 << 20
 
 
@@ -45,7 +47,27 @@ class JobAttempt(Attempt):
     job_id: str
 
 
+class Dependency(TypedDict):
+    """`state` is "pending", "met", "impossible", or "blocked" until the other job is retried."""
+
+    job_id: str
+    condition: str
+    state: str
+    status: str | None
+
+
+class Signalled(TypedDict):
+    processes: int
+    unreachable: list[str]
+
+
 class OptionalBatchMembers(TypedDict, total=False):
+    array: str
+    waits_for: str
+    dependencies: list[Dependency]
+    blocked_by: Dependency
+    max_failures: int
+    results: list[str]
     avoided: list[dict[str, Any]]
     unreachable: list[dict[str, Any]]
     attempts_with_left_processes: int
@@ -56,6 +78,7 @@ class Batch(OptionalBatchMembers):
     job_id: str
     status: str
     tasks: int
+    parallel: int
     waiting: int
     running: int
     succeeded: int
@@ -77,24 +100,45 @@ class Task(OptionalTaskMembers):
     cause: str | None
 
 
+class Blocked(SlotkeeperError):
+    """A batch cannot start, because of how the job `blocked_by` has ended. That job may be further up the chain."""
+
+    def __init__(self, batch: Batch) -> None:
+        super().__init__(batch)
+        self.batch = batch
+        self.blocked_by = batch["blocked_by"]["job_id"]
+
+    def __str__(self) -> str:
+        other = self.batch["blocked_by"]
+        advice = f"; `retry({self.blocked_by!r})` runs that again" if other["state"] == "blocked" else ""
+        return f"job `{self.batch['job_id']}` waits for job `{self.blocked_by}`, whose status is {other['status']}{advice}"
+
+
 def is_final(batch: Batch) -> bool:
     return batch["status"] in ("succeeded", "failed", "cancelled")
 
 
-def read_inputs(paths: Iterable[str | Path]) -> list[dict[str, object]]:
+def named_inputs(paths: Iterable[str | Path]) -> Iterator[tuple[Path, str, int]]:
     """Each file or directory appears under its last name. A directory that is named `.` gives its content."""
-    files: list[dict[str, object]] = []
-    room = INPUT_BYTES_MAX
     for path in paths:
         name = os.path.basename(os.fspath(path).rstrip("/"))
-        for source, target, mode in walk(Path(path), PurePosixPath("" if name == ".." else name)):
-            with source.open("rb") as file:
-                content = file.read(room + 1)
-            room -= len(content)
-            if room < 0 or len(files) == INPUT_FILES_MAX:
-                limit = f"a job takes at most {INPUT_FILES_MAX} files, with 1 MiB together"
-                raise ValueError(f"{source}: {limit}; put larger input on shared storage, and pass its path as an argument")
-            files.append({"path": target, "content": base64.b64encode(content).decode(), "executable": bool(mode & stat.S_IXUSR)})
+        yield from walk(Path(path), PurePosixPath("" if name == ".." else name))
+
+
+def read_inputs(paths: Iterable[str | Path]) -> list[dict[str, object]]:
+    return add_inputs([], named_inputs(paths))
+
+
+def add_inputs(files: list[dict[str, object]], found: Iterable[tuple[Path, str, int]]) -> list[dict[str, object]]:
+    room = INPUT_BYTES_MAX - sum(len(base64.b64decode(str(file["content"]))) for file in files)
+    for source, target, mode in found:
+        with source.open("rb") as file:
+            content = file.read(room + 1)
+        room -= len(content)
+        if room < 0 or len(files) >= INPUT_FILES_MAX:
+            limit = f"a job takes at most {INPUT_FILES_MAX} files, with 1 MiB together"
+            raise ValueError(f"{source}: {limit}; send larger input with `dir` to the store, or put it on shared storage")
+        files.append({"path": target, "content": base64.b64encode(content).decode(), "executable": bool(mode & stat.S_IXUSR)})
     return files
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import time
 import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -10,11 +11,16 @@ from pathlib import Path
 from typing import Any, TypedDict, cast
 from urllib.parse import quote, urlencode
 
-from .batches import Batch, JobAttempt, Task, is_final, read_inputs
-from .output import Output
-from .transport import Refused, Unavailable
+from .batches import Batch, Blocked, JobAttempt, Signalled, Task, is_final, read_inputs
+from .folder import Folder
+from .output import ANSWER_TIMEOUT, Output
+from .results import gaps, is_unsettled
+from .store import Store
+from .transport import Refused, SlotkeeperError, Unavailable
 
 POLL_PAUSE_MIN, POLL_PAUSE_MAX = 0.02, 0.5
+# Seconds for which `wait` lets the results of an ended batch reach the store.
+UPLOAD_WAIT = 10.0
 
 
 class JobDetails(TypedDict, total=False):
@@ -83,7 +89,33 @@ def job_path(job_id: str) -> str:
     return f"/v1/jobs/{quote(job_id, safe='')}"
 
 
-class Client(Output):
+def given(**members: object) -> dict[str, Any]:
+    """Leaves out what is None, because servers of release 0.3 refuse a newer member also as null."""
+    return {name: value for name, value in members.items() if value is not None}
+
+
+def texts(values: str | Iterable[str] | None) -> list[str] | None:
+    """One text is one item: job "12" is not the jobs 1 and 2."""
+    return [values] if isinstance(values, str) else list(values or ()) or None
+
+
+def path_text(path: str | Path | None) -> str | None:
+    return None if path is None else os.fspath(path)
+
+
+def check_options(job: Job, options: Mapping[str, object]) -> None:
+    if "name" in options and job.get("name") != options["name"]:
+        known = f"with the name {job['name']!r}" if "name" in job else "without a name"
+        raise ValueError(f"job `{job['job_id']}` exists, {known}")
+    if any(job.get(name) != value for name, value in options.items()):
+        raise ValueError(f"job `{job['job_id']}` exists, in queue `{job['queue']}` with priority {job['priority']}")
+
+
+def pause(waited: float) -> None:
+    time.sleep(min(max(waited / 20, POLL_PAUSE_MIN), POLL_PAUSE_MAX))
+
+
+class Client(Output, Store):
     """A cluster's API. Each call raises `Refused` or `Unavailable`; `request` and `items` reach the other endpoints."""
 
     def items(self, path: str, **filters: str) -> Iterator[Any]:
@@ -134,53 +166,122 @@ class Client(Output):
 
     def submit(
         self,
-        job_id: str,
-        launcher: str,
+        job_id: str | None = None,
+        launcher: str | None = None,
         args: Sequence[str] = (),
         *,
+        command: Sequence[str] = (),
         env: Mapping[str, str] | None = None,
+        dir: str | Path | None = None,
         files: Iterable[str | Path] = (),
         queue: str | None = None,
         priority: int | None = None,
         name: str | None = None,
+        cpus: float | None = None,
+        mem: str | None = None,
+        gpus: float | None = None,
+        time: str | int | None = None,
+        array: str | None = None,
+        after: str | Iterable[str] | None = None,
+        after_any: str | Iterable[str] | None = None,
+        after_failure: str | Iterable[str] | None = None,
+        hold: bool = False,
+        max_failures: int | None = None,
+        results: str | Iterable[str] | None = None,
+        chdir: str | Path | None = None,
+        stdout: str | Path | None = None,
+        stderr: str | Path | None = None,
         stop_grace: str | None = None,
         signal: str | None = None,
         **members: object,
     ) -> Batch:
-        """Stores a batch, and returns at once. Creates the job unless it is running.
+        """Stores a batch, and returns at once. Creates the job unless it is running; without `job_id` it gets a number.
 
+        The work is either a `command`, whose words run without a shell, or a `launcher` with `args`.
+        The options are those of `slotkeeper submit`, such as `mem="8G"`, `time="1:30:00"` and `array="0-99%4"`.
+        `dir` is sent without `.git` and what its `.gitignore` and `.slotkeeperignore` files name.
         `stop_grace` is the time between SIGTERM and SIGKILL, such as "2m". `signal`, such as "USR1@90s", goes to the
-        first process so long before `max_duration`, and at the notice of a preemption or drain.
+        first process so long before the time limit, and at the notice of a preemption or drain.
         `members` are those of the request, such as `tasks`, `parallel`, `retries`, `gang` and `profile`.
-        An equal batch changes nothing, also after its end, so the call can be repeated after `Unavailable`.
+        An equal batch changes nothing, also after its end. So after `Unavailable`, repeat the call with the error's `job_id`.
         """
-        if isinstance(args, str) or isinstance(files, (str, Path)):
-            raise TypeError("`args` and `files` are lists")
+        if isinstance(args, str) or isinstance(command, str) or isinstance(files, (str, Path)):
+            raise TypeError("`command`, `args` and `files` are lists")
+        if (launcher is None) != bool(command) or (command and args):
+            raise TypeError("`submit` takes either `command=[...]`, or a `launcher` and perhaps `args`")
         inputs = read_inputs(files)
-        launch = {"launcher": launcher, "args": list(args), "env": dict(env or {})}
-        # Servers of release 0.3 refuse these members, also as null.
-        stop = {member: value for member, value in (("stop_grace", stop_grace), ("signal", signal)) if value is not None}
-        body = {"launch": launch, "on_disconnect": {"keep_for": "10m"}, **stop, **members}
-        self._create_unless_running(job_id, queue=queue, priority=priority, name=name)
-        if inputs:
-            body["files_id"] = self.request("POST", f"{job_path(job_id)}/inputs", {"files": inputs})["files_id"]
-        return cast(Batch, self.request("PUT", f"{job_path(job_id)}/batch", body))
-
-    def _create_unless_running(self, job_id: str, **options: object) -> None:
-        given = {name: value for name, value in options.items() if value is not None}
+        folder = None if dir is None else Folder(dir)
+        for doubt in folder.doubts() if folder else ():
+            warnings.warn(doubt, stacklevel=2)
+        body = {
+            "on_disconnect": {"keep_for": "10m"},
+            **given(cpus=cpus, mem=mem, gpus=gpus, time=time, array=array, hold=hold or None, max_failures=max_failures),
+            **given(after=texts(after), after_any=texts(after_any), after_failure=texts(after_failure), results=texts(results)),
+            **given(chdir=path_text(chdir), stdout=path_text(stdout), stderr=path_text(stderr)),
+            **given(stop_grace=stop_grace, signal=signal),
+            **members,
+        }
+        options = given(queue=queue, priority=priority, name=name)
         try:
-            job = self.request("GET", job_path(job_id))
+            running = None if job_id is None else self._running_job(job_id)
+            if running:
+                check_options(running, options)
+                queue = running["queue"]
+            launcher = self._command_launcher(queue) if launcher is None else launcher
+            body.setdefault("launch", {"launcher": launcher, "args": list(command or args), "env": dict(env or {})})
+            has_store = bool(folder or results) and self._has_store()
+            if folder and has_store:
+                body["dir_id"] = self._upload(folder, queue)
+            elif folder:
+                folder.add_to(inputs)
+            if results and not has_store:
+                warnings.warn("the servers have no option `store`, so the results stay on the machines", stacklevel=2)
+            if job_id is None:
+                job_id = self._free_number()
+            if not running:
+                self.request("PUT", job_path(job_id), options)
+            return self._put_batch(job_id, body, inputs, is_new=not running)
+        except Unavailable as error:
+            error.job_id = job_id
+            raise
+
+    def _running_job(self, job_id: str) -> Job | None:
+        try:
+            job = self.job(job_id)
         except Refused as refusal:
             if refusal.code != "unknown_job":
                 raise
-            job = None
-        if job is None or job["state"] != "running":
-            self.request("PUT", job_path(job_id), given)
-        elif "name" in given and job.get("name") != given["name"]:
-            known = f"with the name {job['name']!r}" if "name" in job else "without a name"
-            raise ValueError(f"job `{job_id}` exists, {known}")
-        elif any(job[name] != value for name, value in given.items()):
-            raise ValueError(f"job `{job_id}` exists, in queue `{job['queue']}` with priority {job['priority']}")
+            return None
+        return job if job["state"] == "running" else None
+
+    def _free_number(self) -> str:
+        while True:
+            number: str = self.request("POST", "/v1/job-numbers")["job_id"]
+            # Somebody may just have chosen it as an id.
+            if not self._running_job(number):
+                return number
+
+    def _command_launcher(self, queue: str | None) -> str:
+        names: list[str] = self.request("GET", f"/v1/launchers?{urlencode(given(queue=queue))}").get("any_command", [])
+        if not names:
+            raise LookupError("no agent runs any command for this queue; start one with `--allow-commands`, or name a launcher")
+        if len(names) > 1:
+            raise LookupError(f"several launchers run any command; name one of {', '.join(names)} as `launcher`, with `args`")
+        return names[0]
+
+    def _put_batch(self, job_id: str, body: dict[str, Any], inputs: list[dict[str, object]], *, is_new: bool) -> Batch:
+        try:
+            if inputs:
+                body["files_id"] = self.request("POST", f"{job_path(job_id)}/inputs", {"files": inputs})["files_id"]
+            return cast(Batch, self.request("PUT", f"{job_path(job_id)}/batch", body))
+        except (Refused, TypeError):
+            # An empty job would stay for ever, and keep its queue and priority from the corrected call.
+            if is_new:
+                with suppress(SlotkeeperError):
+                    job = self.job(job_id)
+                    if not (job.get("batch") or job["slots_allocated"] or job["slots_pending"]):
+                        self.delete_job(job_id)
+            raise
 
     def batch(self, job_id: str) -> Batch:
         """The status of a job's batch, its counts and its latest failures."""
@@ -215,11 +316,32 @@ class Client(Output):
         In place of a process it takes the id of a batch's job and a `task`, and reads `attempt` or else the newest.
         Raises `LookupError` if there is no such attempt.
         """
+        return self._log(self._process(process, task, attempt), stderr=stderr, tail=tail, follow=follow)
+
+    def files(
+        self, process: Mapping[str, Any] | str, path: str = ".", *, task: int | None = None, attempt: int | None = None
+    ) -> Iterator[dict[str, Any]]:
+        """The entries of a directory in the working directory, each with `name`, `kind` and `size`.
+
+        Takes a process or a task, as `logs` does. Warns if the list is that of the store, which has only the results.
+        """
+        return self._files(self._process(process, task, attempt), path)
+
+    def read_file(
+        self, process: Mapping[str, Any] | str, path: str, *, task: int | None = None, attempt: int | None = None
+    ) -> Iterator[bytes]:
+        """A file of the working directory in pieces. Raises `Refused` if it is missing, or changes meanwhile.
+
+        Takes a process or a task, as `logs` does.
+        """
+        return self._file(self._process(process, task, attempt), path)
+
+    def _process(self, process: Mapping[str, Any] | str, task: int | None, attempt: int | None) -> Mapping[str, Any]:
         if isinstance(process, str) and task is not None:
-            process = self._attempt(process, task, attempt)
-        elif isinstance(process, str) or task is not None or attempt is not None:
-            raise TypeError("`logs` takes either a process, or a job's id with `task` and perhaps `attempt`")
-        return self._log(process, stderr=stderr, tail=tail, follow=follow)
+            return self._attempt(process, task, attempt)
+        if isinstance(process, str) or task is not None or attempt is not None:
+            raise TypeError("give either a process, or a job's id with `task` and perhaps `attempt`")
+        return process
 
     def _attempt(self, job_id: str, task: int, attempt: int | None) -> Mapping[str, Any]:
         # Only the agents list a running attempt, and only the records have one whose machine is gone.
@@ -234,6 +356,7 @@ class Client(Output):
     def wait(self, job_id: str, *, timeout: float | None = None, on_progress: Callable[[Batch], object] | None = None) -> Batch:
         """Returns the batch once it has succeeded, failed or been cancelled. `on_progress` gets each reading.
 
+        Raises `Blocked` if the batch waits for a job that has failed. Warns of `results` that a succeeded task lacks.
         Raises `TimeoutError` at the first reading that ends after `timeout` seconds.
         After its first answer, the wait outlasts an outage of the servers.
         """
@@ -241,18 +364,70 @@ class Client(Output):
         while True:
             if on_progress:
                 on_progress(batch)
-            if is_final(batch):
-                return batch
             waited = time.monotonic() - began
+            if is_final(batch):
+                patience = UPLOAD_WAIT if timeout is None else min(UPLOAD_WAIT, timeout - waited)
+                for gap in self._result_gaps(job_id, patience) if batch.get("results") else ():
+                    warnings.warn(f"job `{job_id}`: {gap}", stacklevel=2)
+                return batch
+            if batch.get("blocked_by"):
+                raise Blocked(batch)
             if timeout is not None and waited >= timeout:
                 raise TimeoutError(f"job `{job_id}` was still {batch['status']} at the last answer within {waited:.1f} s")
-            time.sleep(min(max(waited / 20, POLL_PAUSE_MIN), POLL_PAUSE_MAX))
+            pause(waited)
             with suppress(Unavailable):
                 batch = self.batch(job_id)
 
-    def cancel(self, job_id: str) -> Batch:
-        """Stops the tasks of a batch. The job stays, with its output."""
-        return cast(Batch, self.request("DELETE", f"{job_path(job_id)}/batch"))
+    def _result_gaps(self, job_id: str, patience: float) -> list[str]:
+        began = time.monotonic()
+        try:
+            succeeded = list(self.tasks(job_id, "succeeded"))
+            while True:
+                processes, outages = self._processes(job_id, None)
+                waited = time.monotonic() - began
+                # An agent says only after its upload whether a result is missing.
+                if waited >= patience or not any(map(is_unsettled, processes)):
+                    found = gaps(succeeded, processes)
+                    return found + outages if found else []
+                pause(waited)
+        except SlotkeeperError as error:
+            return [f"its results could not be checked: {error}"]
+
+    def cancel(self, job_id: str, *, task: int | None = None) -> Batch:
+        """Stops the tasks of a batch, or one of them. The job stays, with its output."""
+        below = "" if task is None else f"/tasks/{task:d}"
+        return cast(Batch, self.request("DELETE", f"{job_path(job_id)}/batch{below}"))
+
+    def retry(self, job_id: str, *, task: int | None = None) -> Batch:
+        """Runs the failed and cancelled tasks again, or one of them."""
+        return cast(Batch, self.request("POST", f"{job_path(job_id)}/batch/retry", given(task=task)))
+
+    def hold(self, job_id: str) -> Batch:
+        """Starts no further task until `resume`. Running tasks go on."""
+        return self._patch_batch(job_id, hold=True)
+
+    def resume(self, job_id: str) -> Batch:
+        """Ends a hold."""
+        return self._patch_batch(job_id, hold=False)
+
+    def set_parallel(self, job_id: str, parallel: int) -> Batch:
+        """Changes how many tasks run at a time. A lower number stops no task."""
+        return self._patch_batch(job_id, parallel=parallel)
+
+    def _patch_batch(self, job_id: str, **change: object) -> Batch:
+        return cast(Batch, self.request("PATCH", f"{job_path(job_id)}/batch", change))
+
+    def signal(self, job_id: str, signal: str, *, task: int | None = None) -> Signalled:
+        """Sends a signal such as "USR1" to the first process of each running task, or of one.
+
+        Warns if an agent does not answer, or no process runs. After a change of the leader, a process may get it twice.
+        """
+        sent: Signalled = self._retry("POST", f"{job_path(job_id)}/signal", given(signal=signal, task=task), None, ANSWER_TIMEOUT)
+        if sent["unreachable"]:
+            warnings.warn(f"the signal has not reached the agents {', '.join(sent['unreachable'])}", stacklevel=2)
+        elif not sent["processes"]:
+            warnings.warn(f"no running process of job `{job_id}` has got the signal", stacklevel=2)
+        return sent
 
     def usage(self, job_id: str) -> list[dict[str, Any]]:
         """What the job's running slots really use, in groups of one requirement and size."""

@@ -15,19 +15,28 @@ ANSWER_TIMEOUT, LOG_WAIT = 5, 5
 
 
 class Output(Transport):
-    """In these calls, a process is an item of `processes` or `attempts`, or an allocation."""
+    """A process is an item of `processes` or `attempts`, or an allocation. Its agent answers, or else the store."""
 
     def processes(self, job_id: str, *, task: int | None = None) -> list[dict[str, Any]]:
-        """The launched processes of a job, oldest first. Warns of agents that may have more and do not answer."""
+        """The launched processes of a job, oldest first. Warns if an agent or the store may have more and does not answer."""
+        found, outages = self._processes(job_id, task)
+        for outage in outages:
+            warnings.warn(outage, stacklevel=2)
+        return found
+
+    def _processes(self, job_id: str, task: int | None) -> tuple[list[dict[str, Any]], list[str]]:
         found: list[dict[str, Any]] = []
+        outages = []
         after = 0
         while after is not None:
             page = self._relayed(job_id, "", task=task, after=after)
             if page["unreachable"]:
-                warnings.warn(f"unreachable agents: {', '.join(page['unreachable'])}", stacklevel=2)
+                outages.append(f"unreachable agents: {', '.join(page['unreachable'])}")
+            if page.get("store_unreachable"):
+                outages.append("the store may have more processes, but does not answer")
             found += ({**item, "job_id": job_id} for item in page["items"])
             after = page.get("next_after")
-        return found
+        return found, list(dict.fromkeys(outages))
 
     def _log(self, process: Mapping[str, Any], *, stderr: bool, tail: int | None, follow: bool) -> Iterator[bytes]:
         options = {"stderr": str(stderr).lower(), "wait": f"{LOG_WAIT if follow else 0}s"}
@@ -46,18 +55,23 @@ class Output(Transport):
                 return
             piece = self._read(process, "logs", offset=piece["next_offset"], **options)
 
-    def files(self, process: Mapping[str, Any], path: str = ".") -> Iterator[dict[str, Any]]:
-        """The entries of a directory in the working directory, each with `name`, `kind` and `size`."""
+    def _files(self, process: Mapping[str, Any], path: str) -> Iterator[dict[str, Any]]:
         cursor = None
         while True:
             page = self._read(process, "files", path=path, cursor=cursor)
+            if cursor is None and page.get("only_results"):
+                warnings.warn("the machine no longer serves the files, and the store has only those of `results`", stacklevel=2)
             yield from page["items"]
             if (cursor := page.get("next_cursor")) is None:
                 return
 
-    def read_file(self, process: Mapping[str, Any], path: str) -> Iterator[bytes]:
-        """A file of the working directory in pieces. Raises `Refused` if it changes meanwhile."""
-        offset, version = 0, self._read(process, "files", path=path)["file"]["version"]
+    def _file(self, process: Mapping[str, Any], path: str) -> Iterator[bytes]:
+        listing = self._read(process, "files", path=path)
+        # A small file comes with its listing.
+        if "content" in listing:
+            yield base64.b64decode(listing["content"])
+            return
+        offset, version = 0, listing["file"]["version"]
         while piece := self._read(process, "content", path=path, offset=offset, version=version):
             offset += len(piece)
             yield piece

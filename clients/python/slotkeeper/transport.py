@@ -44,6 +44,9 @@ class Refused(SlotkeeperError):
 class Unavailable(SlotkeeperError):
     """No server gave a final answer in time. A write may have taken effect: repeat it with `idempotency_key` to find out."""
 
+    # Set by `submit` once the job has an id. Repeat the call with it, or a numbered job may run twice.
+    job_id: str | None = None
+
     def __init__(self, cause: str, idempotency_key: str | None) -> None:
         super().__init__(f"no final answer in time; the last try: {cause}")
         self.idempotency_key = idempotency_key
@@ -170,10 +173,12 @@ class Transport:
         return answer
 
     def _retry(self, method: str, path: str, body: object, key: str | None, wait: float) -> Any:
-        headers = {"content-type": "application/json", "idempotency-key": key} if key else {}
+        headers = {"idempotency-key": key} if key else {}
+        if method != "GET":
+            headers["content-type"] = "application/octet-stream" if isinstance(body, bytes) else "application/json"
         if token := self._token if self._token_file is None else read_token(self._token_file):
             headers["authorization"] = f"Bearer {token}"
-        payload = None if body is None else json.dumps(body).encode()
+        payload = body if body is None or isinstance(body, bytes) else json.dumps(body).encode()
         deadline, pause = time.monotonic() + self._timeout + wait, PAUSE_MIN
         while True:
             index = self._current
