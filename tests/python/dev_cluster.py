@@ -57,9 +57,9 @@ class DevCluster(Client):
 
 
 @contextmanager
-def dev_cluster(heartbeat_timeout="1h"):
+def dev_cluster(heartbeat_timeout="1h", options=()):
     command = [os.environ["SLOTKEEPER_BIN"], "--output", "json", "dev", "--port", "0", "--task-managers", "0", "--log", "error"]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+    with subprocess.Popen([*command, *options], stdout=subprocess.PIPE, text=True) as process:
         try:
             announcement = ""
             for line in process.stdout:
