@@ -30,8 +30,9 @@ pub(super) async fn send(
 ) -> Result<Option<String>, Failure> {
     let listed_at = SystemTime::now();
     let dir = LocalDir::list(folder).map_err(|error| Failure::usage(format!("`--dir`: {error}")))?;
-    warn(&dir, launch, files, context.printer);
-    if !context.client.store().await?.configured {
+    let has_store = context.client.store().await?.configured;
+    warn(&dir, (launch, files), has_store, context.printer);
+    if !has_store {
         return add_as_files(&dir, files).map(|()| None);
     }
     let memo = dir.fingerprint(listed_at).and_then(|fingerprint| Memo::of(&dir.top, fingerprint));
@@ -78,7 +79,7 @@ fn add_as_files(dir: &LocalDir, files: &mut Vec<InputFile>) -> Result<(), Failur
     Ok(())
 }
 
-fn warn(dir: &LocalDir, launch: &Launch, files: &[InputFile], printer: Printer) {
+fn warn(dir: &LocalDir, (launch, files): (&Launch, &[InputFile]), has_store: bool, printer: Printer) {
     let tell = |what: &str, paths: Vec<&Path>| {
         let named: Vec<_> =
             paths.iter().take(NAMED_MAX).map(|path| format!("`{}`", path.display())).collect();
@@ -99,7 +100,12 @@ fn warn(dir: &LocalDir, launch: &Launch, files: &[InputFile], printer: Printer) 
         fs::read_link(&link).is_ok_and(|target| target.is_absolute())
             || link.canonicalize().is_ok_and(|target| !target.starts_with(&dir.top))
     };
-    tell("`--dir` sends links without the targets that are outside it", links.filter(leads_out).collect());
+    let of_links = if has_store {
+        "`--dir` sends links without the targets that are outside it"
+    } else {
+        "without a store, `--dir` sends copies of what these links name outside it"
+    };
+    tell(of_links, links.filter(leads_out).collect());
     let words = launch.args.iter().flat_map(|argument| argument.split_whitespace());
     let words = words.map(|word| Path::new(word.trim_start_matches("./")));
     let is_plain = |word: &&Path| word.components().all(|part| matches!(part, Component::Normal(_)));

@@ -41,6 +41,17 @@ fn at(path: &Path, error: impl std::fmt::Display) -> io::Error {
     io::Error::other(format!("`{}`: {error}", path.display()))
 }
 
+/// The library stops at the first line that is not UTF-8, and reports nothing.
+fn check_ignore_files(directory: &Path) -> io::Result<()> {
+    let is_text = |bytes: Vec<u8>| !bytes.contains(&0) && str::from_utf8(&bytes).is_ok();
+    for path in [".gitignore", IGNORE_FILE].map(|name| directory.join(name)) {
+        if path.is_file() && !is_text(fs::read(&path).map_err(|error| at(&path, error))?) {
+            return Err(at(&path, "it is not UTF-8, so it would not keep its files from being sent"));
+        }
+    }
+    Ok(())
+}
+
 impl Entry {
     pub(crate) fn bytes(&self) -> u64 {
         if self.metadata.is_file() { self.metadata.len() } else { 0 }
@@ -71,7 +82,9 @@ impl LocalDir {
             return Err(at(folder, "it is not a folder"));
         }
         // As for git, the files above the folder count only within a repository.
-        let is_in_repository = top.ancestors().any(|above| above.join(".git").exists());
+        let levels_up = top.ancestors().position(|above| above.join(".git").exists());
+        let is_in_repository = levels_up.is_some();
+        top.ancestors().skip(1).take(levels_up.unwrap_or(0)).try_for_each(check_ignore_files)?;
         let mut walk = ignore::WalkBuilder::new(&top);
         walk.standard_filters(false).git_ignore(true).add_custom_ignore_filename(IGNORE_FILE);
         walk.parents(is_in_repository).require_git(is_in_repository).sort_by_file_path(Path::cmp);
@@ -84,6 +97,9 @@ impl LocalDir {
             }
             let path = found.path().strip_prefix(&dir.top).unwrap_or(found.path()).to_owned();
             let metadata = found.metadata().map_err(io::Error::other)?;
+            if metadata.is_dir() {
+                check_ignore_files(found.path())?;
+            }
             if !(metadata.is_file() || metadata.is_dir() || metadata.is_symlink()) {
                 dir.skipped.push(path);
             } else if found.depth() > 0 {
@@ -221,6 +237,21 @@ mod tests {
         fs::write(top.path().join(".git/config"), "").unwrap();
         assert_eq!(files(&job), [".gitignore", ".slotkeeperignore", "needed.csv"]);
         assert!(files(top.path()).iter().all(|path| !path.starts_with(".git/")));
+    }
+
+    #[test]
+    fn an_ignore_file_that_cannot_be_read_whole_is_refused() {
+        let top = folder(&[(".git/config", ""), ("job/sub/.env", "")]);
+        for name in [".gitignore", "job/.slotkeeperignore", "job/sub/.gitignore"] {
+            for bytes in [&b"# caf\xe9\n.env\n"[..], b".\0e\0n\0v\0"] {
+                fs::write(top.path().join(name), bytes).unwrap();
+                let problem = LocalDir::list(&top.path().join("job")).err().unwrap().to_string();
+                assert!(problem.contains(name) && problem.contains("UTF-8"), "{problem}");
+            }
+            fs::write(top.path().join(name), "\u{feff}.env").unwrap();
+            assert!(files(&top.path().join("job")).iter().all(|path| path != "sub/.env"), "{name}");
+            fs::remove_file(top.path().join(name)).unwrap();
+        }
     }
 
     #[test]
