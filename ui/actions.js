@@ -3,6 +3,7 @@
 import { ApiError, messageOf, path, write } from "./api.js";
 import { byId, h, render } from "./dom.js";
 import { count } from "./format.js";
+import { href } from "./route.js";
 import { sentence } from "./widgets.js";
 
 const TOAST_MS = 5000;
@@ -44,6 +45,53 @@ export function releaseAction({ allocation_id: id, job_id: job, task_manager_id:
   });
 }
 
+/**
+ * @param {Api.Job} job
+ * @param {Api.Batch} batch
+ */
+export function batchActions({ job_id: id, state }, batch) {
+  if (state !== "running") return null;
+  const [job, subject, isOpen] = [path`/v1/jobs/${id}`, `job ${id}`, batch.ended_at === null];
+  const [target, retried] = [`${job}/batch`, batch.failed + batch.cancelled];
+  const parallel = h("label", {}, "Tasks at a time", h("input", { name: "parallel", type: "number", min: 1, required: true, value: String(batch.parallel) }));
+  return [
+    isOpen && button(batch.waits_for === "hold"
+      ? { verb: "Resume", subject, effect: "Its waiting tasks may start again.", run: () => write(target, { hold: false }, "PATCH") }
+      : { verb: "Hold", subject, effect: "No further task starts. Running ones go on.", run: () => write(target, { hold: true }, "PATCH") }),
+    isOpen && !batch.gang && batch.tasks > 1 && button({
+      verb: "Limit", subject, fields: parallel, effect: "A lower number stops no task that runs.",
+      run: (form) => write(target, { parallel: Number(form.get("parallel")) }, "PATCH"),
+    }),
+    retried > 0 && button({
+      verb: "Retry", subject, run: () => write(`${target}/retry`),
+      effect: batch.gang ? "The whole gang runs again." : `This runs ${count(retried, "failed or cancelled task")} again, each with all its retries.`,
+    }),
+    isOpen && button({
+      verb: "Cancel", subject, isDangerous: true, run: () => write(target, {}, "DELETE"),
+      effect: `This stops ${count(batch.running, "running task")}, and no other starts. The job stays, with its output.`,
+    }),
+    !isOpen && button({
+      verb: "Delete", subject, isDangerous: true, effect: "Its logs and its results are deleted too. This cannot be undone.",
+      run: () => write(job, {}, "DELETE").then(() => location.assign(href("jobs"))),
+    }),
+  ];
+}
+
+/**
+ * @param {string} id the job
+ * @param {Api.Task} task
+ */
+export function taskAction(id, { index, status }) {
+  const [target, subject] = [path`/v1/jobs/${id}/batch`, `task ${index} of job ${id}`];
+  if (status === "succeeded") return null;
+  return button(["failed", "cancelled"].includes(status)
+    ? { verb: "Retry", subject, effect: "It runs again, with all its retries.", run: () => write(`${target}/retry`, { task: index }) }
+    : {
+      verb: "Cancel", subject, isDangerous: true, effect: "It stops, or never starts. The other tasks go on.",
+      run: () => write(`${target}/tasks/${index}`, {}, "DELETE"),
+    });
+}
+
 /** @param {Action} action */
 function button(action) {
   return h("button", { "aria-haspopup": "dialog", onclick: () => ask(action) }, action.verb);
@@ -73,7 +121,7 @@ function ask(action) {
       action.fields,
       error !== "" && h("p.notice.bad", { role: "alert" }, sentence(error)),
       h("div.controls", {},
-        h("button", { type: "button", disabled: isBusy, onclick: () => dialog.close() }, "Cancel"),
+        h("button", { type: "button", disabled: isBusy, onclick: () => dialog.close() }, "Go back"),
         h("button.primary", { class: action.isDangerous && "danger", disabled: isBusy }, action.verb))));
   };
   render(dialog);

@@ -1,7 +1,7 @@
 // Calls the API of the replica that served the page.
 
 export const TIMEOUT_MS = 15000;
-const WRITE_TRIES = 8;
+const TRIES = 8;
 /** How long reads wait for the revision of this page's last write. */
 const READ_OWN_WRITE_MS = 10000;
 const RARELY_MS = 10000;
@@ -37,6 +37,12 @@ export async function signIn(token) {
   location.reload();
 }
 
+/** Asks once whose token the page has. Without a token, or without an answer, it is null. */
+export async function identify() {
+  if (session.token) session.identity ??= await read("/v1/whoami").catch(() => null);
+  return session.identity;
+}
+
 /** The reload also drops everything that the page has read. */
 export function signOut() {
   sessionStorage.removeItem(TOKEN_KEY);
@@ -65,6 +71,17 @@ export const sleep = (milliseconds) => new Promise((resolve) => setTimeout(resol
  * @param {string[]} names
  */
 export const path = (parts, ...names) => String.raw(parts, ...names.map(encodeURIComponent));
+
+/**
+ * The path of the logs, the files or a file's content of one process.
+ * @param {string} job
+ * @param {Api.Process} process
+ * @param {"logs" | "files" | "content"} part
+ * @param {Record<string, string>} query
+ */
+export function processPath(job, { allocation_id: id, task_manager_id }, part, query) {
+  return `${path`/v1/jobs/${job}/processes/${id}/${part}`}?${new URLSearchParams({ task_manager_id, ...query })}`;
+}
 
 /**
  * Sends one request. After a 401 the page sends no more until a sign-in.
@@ -171,21 +188,30 @@ export function rarely() {
 }
 
 /**
- * Posts a write. All tries share one idempotency key, so it takes effect once, also across a leader change.
+ * Sends a write. All tries share one idempotency key, so it takes effect once, also across a leader change.
  * @param {string} target
  * @param {object} [body]
+ * @param {"POST" | "PATCH" | "DELETE"} [method]
  */
-export async function write(target, body = {}) {
+export async function write(target, body = {}, method = "POST") {
   const key = `ui-${crypto.getRandomValues(new Uint32Array(4)).join("-")}`;
-  const options = { method: "POST", headers: { "content-type": "application/json", "idempotency-key": key }, body: JSON.stringify(body) };
+  const headers = { "content-type": "application/json", "idempotency-key": key };
+  const response = await sendPatiently(target, { method, headers, body: method === "DELETE" ? null : JSON.stringify(body) });
+  lastWrite = { revision: Number(response.headers.get("slotkeeper-revision")), at: performance.now() };
+}
+
+/**
+ * Repeats a request whose failure may pass.
+ * @param {string} target
+ * @param {RequestInit} [options]
+ */
+export async function sendPatiently(target, options) {
   for (let tries = 1; ; tries++) {
     try {
-      const response = await send(target, options);
-      lastWrite = { revision: Number(response.headers.get("slotkeeper-revision")), at: performance.now() };
-      return;
+      return await send(target, options);
     } catch (error) {
       const mayPass = error instanceof ApiError && (error.status === 0 || error.status >= 500 || error.problem.retryable);
-      if (!mayPass || tries === WRITE_TRIES) throw error;
+      if (!mayPass || tries === TRIES) throw error;
       await sleep(error.problem.retry_after_ms ?? 250 * tries);
     }
   }

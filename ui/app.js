@@ -1,7 +1,8 @@
 // The frame of the dashboard: navigation, keys, and when the current view is loaded again.
 
-import { hasStatus, messageOf, send, session, signIn, signOut, sleep } from "./api.js";
+import { hasStatus, identify, messageOf, session, signIn, signOut, sleep } from "./api.js";
 import { byId, h, render } from "./dom.js";
+import { downloadNotice } from "./download.js";
 import { otherReplicas, watchReplica } from "./failover.js";
 import { number, words } from "./format.js";
 import { currentJobs, sample, status } from "./history.js";
@@ -10,6 +11,7 @@ import { currentRoute, href } from "./route.js";
 import { openSearch } from "./search.js";
 import { cluster } from "./views/cluster.js";
 import { events } from "./views/events.js";
+import { files } from "./views/files.js";
 import { fleet } from "./views/fleet.js";
 import { flinkItem, flinkList } from "./views/flink.js";
 import { job } from "./views/job.js";
@@ -37,8 +39,11 @@ const SECTIONS = [
   { name: "flink", title: "Flink", list: flinkList, item: flinkItem, icon: "M1.5 3.5h3L9 8h5.5M1.5 12.5h3L9 8M12 5.5L14.5 8 12 10.5" },
 ];
 
-/** @type {Section} It is reached from a job, so the sidebar leaves it out. */
-const LOGS = { name: "logs", title: "Logs", list: jobs, item: logs, icon: "" };
+/** @type {Section[]} They are reached from a job, so the sidebar leaves them out. */
+const OF_A_JOB = [
+  { name: "logs", title: "Logs", list: jobs, item: logs, icon: "" },
+  { name: "files", title: "Files", list: jobs, item: files, icon: "" },
+];
 
 /** @type {View<null>} */
 const notFound = { load: async () => null, render: () => empty("There is no such page", h("a", { href: href("cluster") }, "Go to the cluster")) };
@@ -51,7 +56,7 @@ let signInError = "";
 
 function navigate() {
   const route = currentRoute();
-  const section = [...SECTIONS, LOGS].find(({ name }) => name === route.section);
+  const section = [...SECTIONS, ...OF_A_JOB].find(({ name }) => name === route.section);
   const view = (route.id ? section?.item : section?.list) ?? notFound;
   const key = JSON.stringify([route.section, route.id]);
   document.title = [route.id, section?.title, "Slotkeeper"].filter(Boolean).join(" · ");
@@ -115,7 +120,7 @@ async function keepSampling() {
     await visible();
     const [began, revision, healthBefore] = [performance.now(), status.overview?.revision, health()];
     await sample();
-    if (session.token) session.identity ??= await send("/v1/whoami").then((answer) => answer.json()).catch(() => null);
+    if (!session.identity && await identify()) showView();
     const rest = status.contact === "live" ? Math.min(10000, Math.max(2000, REST_FACTOR * (performance.now() - began))) : 1000;
     if (revision !== undefined) {
       // This covers the changes that the event stream leaves out.
@@ -171,11 +176,13 @@ function signInForm() {
 function showFrame() {
   const brand = h("a.brand", { href: href("cluster") }, h("img", { src: "icon.svg", alt: "" }), "Slotkeeper");
   render(byId("sidebar"), brand, !session.refusal && sidebar());
-  render(byId("notices"), !session.refusal && notices());
+  render(byId("notices"), !session.refusal && [notices(), downloadNotice()]);
 }
 
 function sidebar() {
-  const { overview, contact, node } = status;
+  const { contact, node } = status;
+  // The counts cover the whole cluster, of which a tenant's views show only a part.
+  const overview = session.identity?.role === "tenant" ? null : status.overview;
   const counts = new Map([["fleet", overview?.task_managers.total], ["queues", overview?.queues], ["jobs", overview && currentJobs(overview)]]);
   const links = SECTIONS.map(({ name, title, icon }, index) =>
     h("a", { href: href(name), "aria-current": name === currentRoute().section && "page", "aria-keyshortcuts": index + 1, title: `Key ${index + 1}` },
@@ -231,6 +238,10 @@ function onKey(event) {
   event.preventDefault();
 }
 
+addEventListener("download", () => {
+  showFrame();
+  showView();
+});
 addEventListener("hashchange", navigate);
 addEventListener("keydown", onKey);
 addEventListener("redraw", showView);

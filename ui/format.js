@@ -20,11 +20,17 @@ const TERMINAL_CODES = /\x1b\[[0-?]*[ -/]*[@-~]|\x1b\][^\x07\x1b\n]*(?:\x07|\x1b
 export const UNFINISHED_CODE = /\x1b(?:\[[0-?]{0,64}|\][^\x07\x1b\n]{0,2048}\x1b?|[ -/]?)$/;
 /* eslint-enable no-control-regex */
 
+/** @param {string} text */
+export const withoutCodes = (text) => text.replace(TERMINAL_CODES, "");
+
 /**
  * What a program wrote for a terminal, without the codes that a browser draws as boxes.
  * @param {string} text
  */
-export const plain = (text) => text.replace(TERMINAL_CODES, "").replace(/\r\n?/g, "\n");
+export const plain = (text) => withoutCodes(text).replace(/\r\n?/g, "\n");
+
+/** @param {string} text */
+export const fromBase64 = (text) => Uint8Array.from(atob(text), (character) => character.charCodeAt(0));
 
 /** @param {number | null | undefined} value */
 export const number = (value) => (value === null || value === undefined ? "–" : NUMBER.format(value));

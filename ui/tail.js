@@ -1,12 +1,14 @@
 // Follows one log of one process, and keeps its end.
 
-import { ApiError, TIMEOUT_MS, messageOf, path, send, sleep } from "./api.js";
-import { UNFINISHED_CODE, bytes, plain } from "./format.js";
+import { ApiError, TIMEOUT_MS, messageOf, processPath, send, sleep } from "./api.js";
+import { Painter } from "./colours.js";
+import { UNFINISHED_CODE, bytes, fromBase64 } from "./format.js";
 import { visible } from "./live.js";
 
 const FIRST_LINES = 500;
 const CHARACTERS_MAX = 256 * 1024;
-const PIECES_MAX = 2000;
+/** Beyond so many runs, the older half becomes one run without colours. */
+const RUNS_MAX = 4000;
 const PAUSE_MS = 200;
 const RETRY_MS = 2000;
 
@@ -19,10 +21,11 @@ export class Tail {
   constructor(job, process, isStderr) {
     this.process = process;
     this.isStderr = isStderr;
-    this.target = path`/v1/jobs/${job}/processes/${process.allocation_id}/logs?task_manager_id=${process.task_manager_id}&stderr=${String(isStderr)}`;
-    /** @type {string[]} each becomes a text node, so that new output does not clear a selection */
-    this.pieces = [];
-    /** Whether there was output before the first piece. */
+    this.target = processPath(job, process, "logs", { stderr: String(isStderr) });
+    /** @type {import("./colours.js").Run[]} each becomes a node, so that new output does not clear a selection */
+    this.runs = [];
+    this.painter = new Painter();
+    /** Whether there was output before the first run. */
     this.isCut = false;
     /** The output that was asked for, and that the agent no longer had. */
     this.removedBytes = 0;
@@ -79,23 +82,29 @@ export class Tail {
   take(piece) {
     if (!this.last) this.isCut = piece.offset > 0;
     else if (piece.offset > this.last.next_offset) {
-      this.append(`${this.decoder.decode()}\n[${bytes(piece.offset - this.last.next_offset)} left out]\n`);
+      this.append([{ text: `${this.decoder.decode()}\n[${bytes(piece.offset - this.last.next_offset)} left out]\n` }]);
+      this.painter = new Painter();
       this.unfinished = "";
     }
     this.removedBytes += piece.removed_bytes ?? 0;
-    const data = Uint8Array.from(atob(piece.data), (character) => character.charCodeAt(0));
-    const text = this.unfinished + this.decoder.decode(data, { stream: !piece.ended });
+    const text = this.unfinished + this.decoder.decode(fromBase64(piece.data), { stream: !piece.ended });
     this.unfinished = piece.ended ? "" : UNFINISHED_CODE.exec(text)?.[0] ?? "";
-    this.append(plain(text.slice(0, text.length - this.unfinished.length)));
+    this.append(this.painter.paint(text.slice(0, text.length - this.unfinished.length)));
     Object.assign(this, { last: piece, state: piece.ended ? "ended" : "live", error: "" });
   }
 
-  /** @param {string} text */
-  append(text) {
-    if (text) this.pieces.push(text);
-    const length = this.pieces.reduce((sum, piece) => sum + piece.length, 0);
-    // Cutting more than the excess lets many appends pass before the next new layout.
-    if (length > CHARACTERS_MAX) Object.assign(this, { pieces: [this.pieces.join("").slice(-0.75 * CHARACTERS_MAX)], isCut: true });
-    else if (this.pieces.length > PIECES_MAX) this.pieces = [this.pieces.join("")];
+  /** @param {import("./colours.js").Run[]} added */
+  append(added) {
+    let runs = this.runs.concat(added);
+    if (runs.length > RUNS_MAX) runs = [{ text: runs.slice(0, -RUNS_MAX / 2).map((run) => run.text).join("") }, ...runs.slice(-RUNS_MAX / 2)];
+    const length = runs.reduce((sum, run) => sum + run.text.length, 0);
+    if (length > CHARACTERS_MAX) {
+      // Cutting more than the excess lets many appends pass before the next new layout.
+      let excess = length - 0.75 * CHARACTERS_MAX;
+      while (runs[0].text.length <= excess) excess -= runs.splice(0, 1)[0].text.length;
+      runs[0] = { ...runs[0], text: runs[0].text.slice(excess) };
+      this.isCut = true;
+    }
+    this.runs = runs;
   }
 }

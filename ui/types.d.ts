@@ -146,7 +146,8 @@ declare namespace Api {
     created_at: string;
     batch?: Progress;
   }
-  interface Progress extends Record<"tasks" | "waiting" | "running" | "succeeded" | "failed" | "cancelled", number> { status: string }
+  interface Progress extends Record<"tasks" | "waiting" | "running" | "succeeded" | "failed" | "cancelled", number> { status: string; waits_for?: string }
+  interface Dependency { job_id: string; condition: string; state: string; status: string | null }
   interface Batch extends Progress {
     parallel: number;
     retries: number;
@@ -160,6 +161,11 @@ declare namespace Api {
     unreachable?: { task_manager_id: string; tasks: number; until: string }[];
     attempts_with_left_processes: number;
     attempts_dropped: number;
+    array?: string;
+    dependencies?: Dependency[];
+    blocked_by?: Dependency;
+    max_failures?: number;
+    results?: string[];
   }
   interface Attempt {
     task: number;
@@ -197,8 +203,12 @@ declare namespace Api {
     removed?: boolean;
     work_removed?: boolean;
     output_lost?: boolean;
+    store_pending?: boolean;
+    result_problem?: string;
   }
-  interface Processes { items: Process[]; next_after?: number; unreachable: string[]; may_start: boolean }
+  interface Processes { items: Process[]; next_after?: number; unreachable: string[]; may_start: boolean; store_unreachable?: boolean }
+  interface FileEntry { name: string; kind: string; size: number }
+  interface FileListing { file: FileEntry; items: FileEntry[]; next_cursor?: string; only_results?: boolean }
   interface LogPiece {
     data: string;
     offset: number;

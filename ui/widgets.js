@@ -1,5 +1,6 @@
 // The parts that several views share.
 
+import { Painter, spans } from "./colours.js";
 import { h } from "./dom.js";
 import { number, plain, words } from "./format.js";
 import { href, setQuery } from "./route.js";
@@ -11,7 +12,7 @@ const ROWS_MAX = 5000;
 const TONES = [
   ["good", ["active", "running", "leader", "healthy", "succeeded", "live", "stable"]],
   ["warn", ["cordoned", "draining", "pending", "suspect", "flapping", "candidate", "stopped", "requested", "starting", "stopping", "waiting", "retrying",
-    "preparing", "saving", "switching", "deploying", "interrupted", "quarantined"]],
+    "preparing", "saving", "switching", "deploying", "interrupted", "quarantined", "held", "waits_for_job"]],
   ["bad", ["lost", "unreachable", "start_failed", "task_manager_lost", "slot_stuck", "failed", "unavailable", "restarting", "rolled_back", "unhealthy",
     "never_fits"]],
 ];
@@ -36,7 +37,7 @@ export const sentence = (text) => plain(text).split("`").map((part, index) => (i
  * @param {string | null | undefined} detail
  * @param {{stderr_tail?: string} | null | undefined} exit
  */
-export const endDetail = (detail, exit) => [detail && plain(detail), exit?.stderr_tail && h("pre", {}, plain(exit.stderr_tail))];
+export const endDetail = (detail, exit) => [detail && plain(detail), exit?.stderr_tail && h("pre", {}, spans(new Painter().paint(exit.stderr_tail)))];
 
 /** @param {Child[]} text */
 export const warning = (...text) => h("p.notice.warn", {}, text);
@@ -57,6 +58,13 @@ export const link = (section, id) => h("a", { href: href(section, id) }, id);
 export function logLink(job, { allocation_id: process, task_manager_id: on }, task) {
   return h("a", { href: href("logs", job, { task: String(task ?? ""), process, on }) }, "Logs");
 }
+
+/**
+ * Links to the logs and the files of a task's newest attempt, or of the process that `query` names.
+ * @param {string} job
+ * @param {Record<string, string>} query
+ */
+export const outputLinks = (job, query) => [h("a", { href: href("logs", job, query) }, "Logs"), " ", h("a", { href: href("files", job, query) }, "Files")];
 
 /**
  * @param {Child} title

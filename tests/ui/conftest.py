@@ -22,6 +22,12 @@ def cluster():
 
 
 @pytest.fixture
+def without_store(monkeypatch):
+    """For the clusters that start later. Output is then gone with its agent's files."""
+    monkeypatch.setenv("SLOTKEEPER_STORE", "off")
+
+
+@pytest.fixture
 def page(browser):
     faults = []
     # Chromium does not know the CA of a test.

@@ -5,6 +5,7 @@ import shutil
 import signal
 from pathlib import Path
 
+import pytest
 from dev_cluster import PATIENCE_SECONDS, DevCluster, batch_with_gaps, dev_cluster, secure_cluster, shell_agent, wait_for
 from playwright.sync_api import Page, Route, expect
 from test_dashboard import MARKUP, row, visit
@@ -63,7 +64,7 @@ def test_the_largest_batch_shows_its_real_use_and_filters_all_tasks(page, cluste
     cluster.report_usage(slot, epoch, cpu_cores=0.5, memory_bytes=3 << 20)
     visit(page, cluster.members("follower")[0]["api_addr"], "jobs/sweep?status=running")
     expect(card(page, "Real use")).to_contain_text("0.5 cores · 3 MiB")
-    cells = ["0", "running", "1", "tm-1", DATE, DURATION, NONE, NONE, NONE, "Logs"]
+    cells = ["0", "running", "1", "tm-1", DATE, DURATION, NONE, NONE, NONE, "Logs Files", "Cancel"]
     expect(card(page, "Tasks").get_by_role("cell")).to_have_text(cells)
     expect(page.get_by_role("link", name="Next page")).to_have_count(0)
     cluster.cancel("sweep")
@@ -194,14 +195,14 @@ def test_a_task_shows_each_attempt_with_its_log(page: Page, cluster: DevCluster,
         visit(page, cluster.servers[0], "jobs/job")
         card(page, "Tasks").get_by_role("link", name="0", exact=True).click()
         attempts, left = card(page, "Attempts of task 0"), "left processes behind, which were killed"
-        first = ["1", "failed", "worker", DATE, DURATION, "3", SIZE, f"exited; {left}", "Logs"]
-        second = ["2", "running", "worker", DATE, DURATION, NONE, NONE, NONE, "Logs"]
+        first = ["1", "failed", "worker", DATE, DURATION, "3", SIZE, f"exited; {left}", "Logs Files"]
+        second = ["2", "running", "worker", DATE, DURATION, NONE, NONE, NONE, "Logs Files"]
         expect(attempts.get_by_role("cell")).to_have_text(second + first)
         expect(card(page, "Batch").locator(".notice")).to_have_text(f"1 attempt {left}. Their output may be cut off.")
         for title in ["Latest attempts", "Recently ended"]:
             expect(card(page, title).locator("pre")).to_have_text("red")
         (tmp_path / "go").touch()
-        ended = ["0", "succeeded", "2", "worker", DATE, DURATION, "0", SIZE, NONE, "Logs"]
+        ended = ["0", "succeeded", "2", "worker", DATE, DURATION, "0", SIZE, NONE, "Logs Files", ""]
         expect(card(page, "Tasks").get_by_role("cell")).to_have_text(ended)
         attempts.get_by_role("link", name="Logs").last.click()
         expect(page.get_by_role("log")).to_have_text("out 1")
@@ -237,6 +238,7 @@ def test_a_batch_names_the_lost_machine_that_it_waits_for_and_its_dropped_record
         expect(wait).to_have_count(0)
 
 
+@pytest.mark.usefixtures("without_store")
 def test_a_batch_and_its_logs_name_each_gap(page: Page, cluster: DevCluster, tmp_path: Path) -> None:
     with batch_with_gaps(cluster, tmp_path):
         for task, gap in enumerate(["Rotation has removed", "10 B of stdout could not be written", "file of stdout is missing"]):
@@ -248,6 +250,7 @@ def test_a_batch_and_its_logs_name_each_gap(page: Page, cluster: DevCluster, tmp
     expect(main.locator(".notice").first).to_contain_text("No agent has the output of at least 3 tasks")
 
 
+@pytest.mark.usefixtures("without_store")
 def test_an_earlier_attempt_does_not_pass_for_one_whose_files_are_gone(page: Page, cluster: DevCluster, tmp_path: Path) -> None:
     with shell_agent(cluster, tmp_path):
         cluster.submit("job", "sh", ["echo out; [ $SLOTKEEPER_ATTEMPT = 2 ]"], retries=1)

@@ -24,7 +24,7 @@ def row(page, text):
 
 def act(page, verb, confirm=True):
     page.locator("main").get_by_role("button", name=verb, exact=True).first.click()
-    page.locator("#confirm").get_by_role("button", name=verb if confirm else "Cancel").click()
+    page.locator("#confirm").get_by_role("button", name=verb if confirm else "Go back").click()
 
 
 def state(cluster, name):
@@ -311,13 +311,13 @@ def test_a_tenant_signs_in_and_sees_only_its_own_until_its_token_is_revoked(page
         admin.put_job("later", queue="team")
         expect(row(page, "later")).to_have_count(1)
         page.keyboard.press("1")
-        expect(row(page, "voter")).to_have_count(1)
+        expect(main).to_contain_text("As team-token sees it")
 
         page.get_by_role("button", name="Sign out").click()
         expect(page.get_by_label("Token")).to_be_visible()
         assert page.evaluate("sessionStorage.length") == 0
         sign_in(tenant["token"])
-        expect(row(page, "voter")).to_have_count(1)
+        expect(main).to_contain_text("As team-token sees it")
         admin.request("DELETE", f"/v1/tokens/{tenant['token_id']}")
         expect(page.get_by_role("alert")).to_contain_text("expired or was revoked")
-        expect(row(page, "voter")).to_have_count(0)
+        expect(main).not_to_contain_text("As team-token sees it")

@@ -1,10 +1,12 @@
 // The parts of a job's view that show its batch: progress, gaps, attempts and tasks.
 
+import { taskAction } from "../actions.js";
 import { list, messageOf, path, rarely, read, send } from "../api.js";
 import { h } from "../dom.js";
 import { bytes, count, date, duration, number, plain, words } from "../format.js";
 import { href } from "../route.js";
-import { badge, card, choice, empty, endDetail, facts, link, logLink, percent, rowLimit, table, warning } from "../widgets.js";
+import { badge, card, choice, empty, endDetail, facts, link, logLink, outputLinks, percent, rowLimit, table, warning } from "../widgets.js";
+import { estimate, lengthOf, loadTimeline } from "./timeline.js";
 
 const TASKS_PER_PAGE = 20;
 /** The agents are asked for the gaps of so many processes. */
@@ -13,14 +15,24 @@ const TASKS_NAMED_MAX = 20;
 const LEFT_BEHIND = "left processes behind, which were killed";
 const STATUSES = /** @type {const} */ (["succeeded", "failed", "cancelled", "running", "waiting"]);
 
-/** @type {["removed" | "work_removed" | "output_lost", string][]} */
+/** @type {["removed" | "work_removed" | "output_lost" | "result_problem", string][]} */
 const GAPS = [
   ["removed", "The output and the results were removed for lack of space"],
   ["work_removed", "The results are gone, usually for lack of space"],
   ["output_lost", "Some output could not be written"],
+  ["result_problem", "The store lacks a result"],
 ];
 
-/** @typedef {{batch: Api.Batch, tasks: Api.Task[], next?: string, opened: {task: string, attempts: Api.Attempt[]} | null}} BatchData */
+const CONDITIONS = new Map([["after", "succeeds"], ["after_any", "ends"], ["after_failure", "fails"]]);
+
+/**
+ * @typedef {object} BatchData
+ * @property {Api.Batch} batch
+ * @property {Api.Task[]} tasks
+ * @property {string} [next]
+ * @property {{task: string, attempts: Api.Attempt[]} | null} opened
+ * @property {import("./timeline.js").Timeline} timeline
+ */
 
 /** @type {ReturnType<typeof rarely<string[]>>} */
 const lookedAt = rarely();
@@ -42,7 +54,8 @@ export async function loadBatch(job, query) {
     next = page.next_cursor;
   } while (next && tasks.length < TASKS_PER_PAGE);
   const task = query.get("task");
-  return { batch, tasks, next, opened: task ? { task, attempts: await loadAttempts(job, task) } : null };
+  const timeline = await loadTimeline(job, batch);
+  return { batch, tasks, next, timeline, opened: task ? { task, attempts: await loadAttempts(job, task) } : null };
 }
 
 /**
@@ -70,6 +83,7 @@ async function findGaps(id, batch) {
   /** @type {Api.Process[]} */
   const processes = [];
   const unreachable = new Set();
+  let isStoreAway = false;
   /** @type {number | undefined} */
   let after = 0;
   while (after !== undefined && processes.length < PROCESSES_MAX) {
@@ -77,6 +91,7 @@ async function findGaps(id, batch) {
     const page = await (await send(path`/v1/jobs/${id}/processes?after=${String(after)}`)).json();
     processes.push(...page.items);
     for (const agent of page.unreachable) unreachable.add(agent);
+    isStoreAway ||= Boolean(page.store_unreachable);
     after = page.next_after;
   }
   const newest = [...new Map(processes.map((process) => [process.task?.index ?? 0, process]))].sort((a, b) => a[0] - b[0]);
@@ -89,6 +104,7 @@ async function findGaps(id, batch) {
   if (after !== undefined) gaps.push(`Only the first ${number(processes.length)} processes were checked for missing output.`);
   else if (absent > 0) gaps.push(`No agent has the output of at least ${count(absent, "task")}: no process started, or the machine or its files are gone.`);
   if (unreachable.size > 0) gaps.push(`These agents may have output, and do not answer: ${[...unreachable].join(", ")}.`);
+  if (isStoreAway) gaps.push("The store may have output, and does not answer.");
   return gaps;
 }
 
@@ -102,6 +118,7 @@ function warnings(batch, { job_id: id, state, created_at: created }) {
   const gaps = hasOutput && lookedAt(`${id} ${created} ${batch.ended_at}`, () =>
     findGaps(id, batch).catch((error) => [`It is not known whether output is missing: ${messageOf(error)}`]));
   return [
+    batch.blocked_by && blockage(batch.blocked_by),
     unreachable.map(({ task_manager_id: machine, tasks, until }) =>
       warning("Waits for ", link("fleet", machine), ` until ${date(until)}: it is lost, and may still run ${count(tasks, "task")}. If it is off, `,
         h("code", {}, `slotkeeper task-managers remove ${machine}`), " ends the wait.")),
@@ -112,6 +129,19 @@ function warnings(batch, { job_id: id, state, created_at: created }) {
   ];
 }
 
+/** @param {Api.Dependency} dependency */
+function blockage({ job_id: id, state, status }) {
+  const end = status === "cancelled" ? "was cancelled" : `has ${status ?? "ended"}`;
+  const advice = state === "blocked" ? "A retry of that job can end the wait." : "Submit a new job.";
+  return warning("It cannot start, because job ", link("jobs", id), ` ${end}. ${advice}`);
+}
+
+/** @param {Api.Dependency} dependency */
+function dependencyLine({ job_id: id, condition, state }) {
+  const tone = { met: "good", pending: "warn" }[state] ?? "bad";
+  return h("p", {}, "job ", link("jobs", id), ` ${CONDITIONS.get(condition) ?? words(condition)} `, badge(state, tone));
+}
+
 /** @param {Api.Progress} progress */
 export function progressBar(progress) {
   const values = { "aria-valuenow": progress.succeeded + progress.failed, "aria-valuemax": progress.tasks };
@@ -120,10 +150,10 @@ export function progressBar(progress) {
 }
 
 /**
- * @param {Api.Batch} batch
+ * @param {BatchData} data
  * @param {Api.Job} job
  */
-export function progressCard(batch, job) {
+export function progressCard({ batch, timeline }, job) {
   const { launch, submitted_at: submitted, ended_at: ended, expires_at: expires } = batch;
   return card(`${batch.gang ? "Gang" : "Batch"} of ${count(batch.tasks, "task")}`,
     progressBar(batch),
@@ -131,9 +161,14 @@ export function progressCard(batch, job) {
       && h("li", {}, h("i.swatch", { class: status }), h("b", {}, number(batch[status])), ` ${status}`))),
     facts([
       ["Process", launch && h("pre", {}, [launch.launcher, ...(launch.args ?? [])].join(" "))],
+      ["Indexes", batch.array],
+      ["Starts once", batch.dependencies?.map(dependencyLine)],
       ["At a time", batch.parallel < batch.tasks && `at most ${number(batch.parallel)}`],
       ["Retries", batch.retries],
+      ["Stops after", batch.max_failures && count(batch.max_failures, "failed task")],
+      ["Results", batch.results && h("code", {}, batch.results.join(" "))],
       ["Submitted", date(submitted)],
+      ["Estimated end", estimate(batch, timeline)],
       ["Ended", ended && `${date(ended)}, after ${duration(Date.parse(ended) - Date.parse(submitted))}`],
       ["Kept until", expires && date(expires)],
     ]),
@@ -174,7 +209,7 @@ function causeOf({ outcome, cause, out_of_memory: isOutOfMemory, left_processes:
 const attemptColumns = [
   ["TaskManager", (attempt) => link("fleet", attempt.task_manager_id)],
   ["Started", (attempt) => date(attempt.started_at), "nowrap"],
-  ["Duration", ({ started_at: start, ended_at: end }) => duration((end ? Date.parse(end) : Date.now()) - Date.parse(start)), "number"],
+  ["Duration", (attempt) => duration(lengthOf(attempt)), "number"],
   ["Exit", ({ exit_code: code, signal }) => code ?? (signal === null ? "–" : `signal ${signal}`), "number"],
   ["Peak memory", ({ memory_peak_bytes: peak }) => (peak === null ? "–" : bytes(peak)), "number"],
 ];
@@ -204,15 +239,16 @@ export function attemptsCard({ batch, opened }, { id, query }) {
         ["Outcome", (attempt) => badge(attempt.outcome)],
         ...attemptColumns,
         ["Cause", (attempt) => causeOf(attempt) || "–"],
-        ["Output", (attempt) => logLink(id, attempt, attempt.task), "action"],
+        ["Output", ({ task, allocation_id: process, task_manager_id: on }) => outputLinks(id, { task: String(task), process, on }), "action"],
       ], [...opened.attempts].reverse()));
 }
 
 /**
  * @param {BatchData} data
+ * @param {Api.Job} job
  * @param {Route} route
  */
-export function tasksCard({ tasks, next }, route) {
+export function tasksCard({ batch, tasks, next }, job, route) {
   const { id, query } = route;
   /** @type {(label: string, cursor: string) => Tree} */
   const pageLink = (label, cursor) => h("a.button", { href: href("jobs", id, { ...Object.fromEntries(query), cursor }) }, label);
@@ -226,7 +262,9 @@ export function tasksCard({ tasks, next }, route) {
       ["Attempt", (task) => number(task.last_attempt?.attempt ?? task.attempt)],
       ...newestAttemptColumns,
       ["Cause", ({ cause, last_attempt: last }) => (cause ? plain(cause) : last && causeOf(last)) || "–"],
-      ["Output", (task) => h("a", { href: href("logs", id, { task: String(task.index) }) }, "Logs"), "action"],
+      ["Output", (task) => outputLinks(id, { task: String(task.index) }), "action"],
+      // The tasks of a gang stop and start together.
+      ["", (task) => job.state === "running" && !batch.gang && taskAction(id, task), "action"],
     ], tasks),
     (query.has("cursor") || next) && h("p.more", {}, query.has("cursor") && pageLink("First page", ""), next && pageLink("Next page", next)));
 }

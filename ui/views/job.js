@@ -1,5 +1,6 @@
 // One job: its batch, what it holds and uses, why the rest is missing, and what ended.
 
+import { batchActions } from "../actions.js";
 import { list, path, read, readFromLeader } from "../api.js";
 import { h } from "../dom.js";
 import { flinkCluster, webUiButton } from "../flink.js";
@@ -9,6 +10,7 @@ import { badge, card, empty, endDetail, filter, heading, link, logLink, meter, r
 import { attemptsCard, failuresCard, loadBatch, progressCard, tasksCard } from "./batch.js";
 import { jobBadge, jobDetails, neverFits } from "./jobs.js";
 import { allocationColumns } from "./task-manager.js";
+import { timelineCard } from "./timeline.js";
 
 const ENDED_MAX = 20;
 const HELD_MAX = 5000;
@@ -58,12 +60,14 @@ export const job = {
         [h("a", { href: href("jobs") }, "Jobs"), jobDetails(shown) && ` · ${jobDetails(shown)}`, ` · created ${date(shown.created_at)}`],
         filter(route, "Filter by TaskManager or allocation id"),
         h("a.button", { href: href("logs", shown.job_id) }, "Logs"),
+        h("a.button", { href: href("files", shown.job_id) }, "Files"),
+        batch && batchActions(shown, batch.batch),
         cluster && [h("a.button", { href: href("flink", cluster.name) }, "Flink cluster"), webUiButton(cluster)]),
       tiles(shown, explanation?.missing ?? shown.slots_pending),
-      batch && [progressCard(batch.batch, shown), attemptsCard(batch, route)],
+      batch && [progressCard(batch, shown), timelineCard(batch.batch, batch.timeline, route), attemptsCard(batch, route)],
       explanation !== null && explanation.causes.length > 0 && card("Why slots are missing", explanation.causes.map(cause)),
       usage.length > 0 && card(["Real use", h("small", {}, "for each slot")], table(usageColumns, usage)),
-      batch && [failuresCard(batch.batch, route), tasksCard(batch, route)],
+      batch && [failuresCard(batch.batch, route), tasksCard(batch, shown, route)],
       requirements.length > 0 && card("Requirements", table(requirementColumns, requirements)),
       card(["Allocations", isCut && h("small", {}, `Only the first ${number(held.length)} are loaded`)],
         heldFound.length === 0 ? empty("No allocations", held.length > 0 ? "None matches the filter." : "The job holds no slots.")
@@ -88,7 +92,7 @@ function tiles({ slots_allocated: held, queue, priority, used }, missing) {
 function cause({ slots, requirement, cause: name, detail, position, reasons }) {
   return h("div.cause", {},
     h("p", {}, h("b", {}, `${count(slots, "slot")} for ${requirement ?? "a waiting request"}`), badge(name, name === "never_fits" ? "bad" : "warn"),
-      h("small", {}, `place ${position} in its queue`)),
+      position > 0 && h("small", {}, `place ${position} in its queue`)),
     h("p", {}, sentence(detail)),
     h("span.chips", {}, reasons.map(({ reason, task_managers: refusing }) => h("span.chip", {}, `${words(reason)}: ${count(refusing, "TaskManager")}`))));
 }

@@ -1,6 +1,6 @@
 // The list of jobs.
 
-import { list, path, rarely, send } from "../api.js";
+import { list, path, rarely, send, session } from "../api.js";
 import { h } from "../dom.js";
 import { flinkCluster } from "../flink.js";
 import { count, duration, number, profileText } from "../format.js";
@@ -24,22 +24,24 @@ export const jobs = {
   load: (route, onPartial) => list("/v1/jobs", FILTERS.get(route.query.get("show") ?? "") ?? { ended: "false" }, onPartial),
   render: (all, route) => {
     const [show, matches] = [route.query.get("show") ?? "", matcher(route)];
-    const found = all.filter((job) => matches(searchText(job)) && (show !== "waiting" || isWaiting(job))
+    const [owner, me] = [route.query.get("owner") ?? "", session.identity?.name];
+    const found = all.filter((job) => matches(searchText(job)) && (!owner || job.owner === owner) && (show !== "waiting" || isWaiting(job))
       && (show !== "failed" || job.batch?.status === "failed"));
     found.sort((a, b) => b.slots_pending - a.slots_pending || b.slots_allocated - a.slots_allocated || created(b) - created(a));
     const unfit = explained(`${show} ${all.some(isWaiting)}`, () => neverFitting(all));
-    const advice = all.length > 0 || show ? "None matches the filter." : ["Create one with ", h("code", {}, "slotkeeper jobs put NAME"), "."];
-    const widen = show !== "all" && [" ", h("a", { href: href("jobs", "", { q: route.query.get("q") ?? "", show: "all" }) }, "Show ended jobs too")];
+    const advice = all.length > 0 || show || owner ? "None matches the filter." : ["Create one with ", h("code", {}, "slotkeeper jobs put NAME"), "."];
+    const widen = show !== "all" && [" ", h("a", { href: href("jobs", "", { q: route.query.get("q") ?? "", owner, show: "all" }) }, "Show ended jobs too")];
     return [
-      heading("Jobs", count(found.length, "job"), filter(route, "Filter by id, name, owner, queue or batch status"),
+      heading("Jobs", [count(found.length, "job"), owner && ` of ${owner}`], filter(route, "Filter by id, name, owner, queue or batch status"),
+        me && choice("owner", owner, [["", "Everyone's"], [me, "Mine"]], { rows: "" }),
         choice("show", show, [["", "Current"], ["waiting", "Waiting"], ["failed", "Failed"], ["finished", "Ended"], ["all", "All"]])),
-      card(null, found.length === 0 ? empty("No jobs", advice, widen) : table(columns(unfit), found, rowLimit(route))),
+      card(null, found.length === 0 ? empty("No jobs", advice, widen) : table(jobColumns(unfit), found, rowLimit(route))),
     ];
   },
 };
 
 /** @param {Api.Job} job */
-const created = (job) => Date.parse(job.created_at);
+export const created = (job) => Date.parse(job.created_at);
 
 /**
  * A batch that waits for a retry lacks no slot.
@@ -77,11 +79,12 @@ export const jobDetails = ({ name, owner }) => [name, owner && `by ${owner}`].fi
  */
 export function jobBadge(job, isUnfit) {
   if (isUnfit && job.slots_pending > 0 && job.slots_allocated === 0) return badge("never_fits");
+  if (job.batch?.waits_for) return badge(job.batch.waits_for === "hold" ? "held" : "waits_for_job");
   return badge(job.end_reason ?? job.batch?.status ?? (job.slots_pending > 0 ? "waiting" : job.state));
 }
 
 /** @type {(unfit?: Set<string>) => Column<Api.Job>[]} */
-const columns = (unfit) => [
+export const jobColumns = (unfit) => [
   ["Job", (job) => [link("jobs", job.job_id), flinkCluster(job.job_id) && h("span.chip", {}, "Flink"),
     jobDetails(job) && h("div", {}, h("small", {}, jobDetails(job)))]],
   ["State", (job) => jobBadge(job, unfit?.has(job.job_id))],

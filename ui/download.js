@@ -1,0 +1,110 @@
+// Saves a file or a log of a process. A link could not carry the token, so the page collects the pieces itself.
+
+import { messageOf, processPath, sendPatiently } from "./api.js";
+import { h } from "./dom.js";
+import { bytes, fromBase64 } from "./format.js";
+import { sentence } from "./widgets.js";
+
+/** The browser holds the whole file before it saves it. */
+const BYTES_MAX = 1 << 30;
+const URL_KEPT_MS = 60000;
+
+/** @typedef {{data: Blob, left: number, removed?: number}} Piece `left` counts the bytes that follow */
+/** @typedef {{name: string, text: string, tone: string, isRunning: boolean}} Download */
+
+/** @type {Download | null} */
+let current = null;
+
+/** @param {Download | null} next */
+function show(next) {
+  current = next;
+  dispatchEvent(new Event("download"));
+}
+
+/** The progress of the download, or what went wrong. It stays when the view changes. */
+export function downloadNotice() {
+  return current && h("p.notice", { class: current.tone, id: "download" }, h("b", {}, current.name), ": ", sentence(current.text),
+    h("button", { onclick: () => show(null) }, current.isRunning ? "Stop" : "Close"));
+}
+
+/**
+ * @param {string} name of the saved file
+ * @param {() => AsyncGenerator<Piece>} pieces
+ */
+export function downloadButton(name, pieces) {
+  return h("button", { disabled: current?.isRunning, title: `Save as ${name}`, onclick: () => download(name, pieces()) }, "Download");
+}
+
+/**
+ * @param {string} name
+ * @param {AsyncGenerator<Piece>} pieces
+ */
+async function download(name, pieces) {
+  const own = { name, text: "Downloading…", tone: "good", isRunning: true };
+  const parts = [];
+  let [size, missing] = [0, 0];
+  show(own);
+  try {
+    for await (const { data, left, removed = 0 } of pieces) {
+      if (current !== own) return;
+      parts.push(data);
+      size += data.size;
+      missing += removed;
+      if (size + left > BYTES_MAX) throw new Error(`The page saves at most ${bytes(BYTES_MAX)}. Use \`slotkeeper cp\` or \`slotkeeper logs\`.`);
+      show(Object.assign(own, { text: `${bytes(size)} of ${bytes(size + left)}` }));
+    }
+    if (current !== own) return;
+    save(name, parts);
+    show(missing > 0 ? { name, text: `Saved without ${bytes(missing)} that rotation has removed.`, tone: "warn", isRunning: false } : null);
+  } catch (error) {
+    if (current === own) show({ name, text: `Not saved. ${messageOf(error)}`, tone: "bad", isRunning: false });
+  }
+}
+
+/**
+ * @param {string} name
+ * @param {Blob[]} parts
+ */
+function save(name, parts) {
+  // With this type, no browser shows a user's file as a page of this origin.
+  const url = URL.createObjectURL(new Blob(parts, { type: "application/octet-stream" }));
+  Object.assign(document.createElement("a"), { href: url, download: name }).click();
+  setTimeout(() => URL.revokeObjectURL(url), URL_KEPT_MS);
+}
+
+/**
+ * The pieces of one version of a file.
+ * @param {string} job
+ * @param {Api.Process} process
+ * @param {string} path
+ * @returns {AsyncGenerator<Piece>}
+ */
+export async function* filePieces(job, process, path) {
+  const listing = await (await sendPatiently(processPath(job, process, "files", { path }))).text();
+  // A version has 64 bits, which a number would round.
+  const { size, version } = JSON.parse(listing.replace(/"version":\s*(\d+)/g, "\"version\":\"$1\"")).file;
+  for (let offset = 0; offset < size;) {
+    const data = await (await sendPatiently(processPath(job, process, "content", { path, version, offset: String(offset) }))).blob();
+    if (data.size === 0) throw new Error("The file has become shorter.");
+    offset += data.size;
+    yield { data, left: size - offset };
+  }
+}
+
+/**
+ * The pieces of a log, up to where it ends when they are first asked for.
+ * @param {string} job
+ * @param {Api.Process} process
+ * @param {boolean} isStderr
+ * @returns {AsyncGenerator<Piece>}
+ */
+export async function* logPieces(job, process, isStderr) {
+  for (let offset = 0, end = Infinity; offset < end;) {
+    /** @type {Api.LogPiece} */
+    const piece = await (await sendPatiently(processPath(job, process, "logs", { stderr: String(isStderr), offset: String(offset) }))).json();
+    end = Math.min(end, piece.size);
+    if (piece.next_offset <= offset && offset < end) throw new Error("A part of the log cannot be read.");
+    yield { data: new Blob([fromBase64(piece.data)]), left: Math.max(0, end - piece.next_offset), removed: piece.offset - offset };
+    offset = piece.next_offset;
+  }
+}
