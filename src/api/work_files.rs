@@ -49,6 +49,15 @@ impl WorkFiles {
         self.chdir.is_some() || self.stdout.is_some() || self.stderr.is_some()
     }
 
+    /// Patterns for the files of `stdout` and `stderr` that are in the working directory.
+    pub(crate) fn own_output_files(&self, job: &str, task: u32) -> Vec<String> {
+        let start = Path::new(self.chdir.as_deref().unwrap_or_default());
+        let names = [&self.stdout, &self.stderr].into_iter().flatten();
+        let paths = names.filter_map(|name| Some(start.join(output_path(name, job, task).ok()?)));
+        let paths = paths.map(|path| path.display().to_string()).filter(|path| is_inside(path));
+        paths.map(|path| globset::escape(&path)).collect()
+    }
+
     pub(crate) fn check(&self, has_upload: bool) -> Result<(), BadOption> {
         if self.results.len() > RESULT_PATTERNS_MAX {
             return Err(("results", format!("at most {RESULT_PATTERNS_MAX} patterns")));

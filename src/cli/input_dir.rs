@@ -1,5 +1,6 @@
 //! Sends the folder of `--dir` to the store, or without one as input files.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
@@ -105,8 +106,20 @@ fn warn(dir: &LocalDir, (launch, files): (&Launch, &[InputFile]), has_store: boo
     } else {
         "without a store, `--dir` sends copies of what these links name outside it"
     };
-    tell(of_links, links.filter(leads_out).collect());
-    let words = launch.args.iter().flat_map(|argument| argument.split_whitespace());
+    tell(of_links, links.clone().filter(leads_out).collect());
+    let sent: BTreeSet<&Path> = dir.entries.iter().map(|entry| entry.path.as_path()).collect();
+    let is_broken = |path: &&Path| {
+        let Ok(target) = dir.top.join(path).canonicalize() else { return false };
+        target.strip_prefix(&dir.top).is_ok_and(|inside| inside != Path::new("") && !sent.contains(inside))
+    };
+    tell(
+        "an ignore file keeps the targets of these links from being sent",
+        links.filter(is_broken).collect(),
+    );
+    let tracked = tracked_and_ignored(&dir.top);
+    let left_out = tracked.iter().map(PathBuf::as_path).filter(|path| !sent.contains(path));
+    tell("git tracks files that `.gitignore` keeps from being sent", left_out.collect());
+    let words = launch.args.iter().flat_map(|argument| argument.split([' ', '\t', '\n', '=']));
     let words = words.map(|word| Path::new(word.trim_start_matches("./")));
     let is_plain = |word: &&Path| word.components().all(|part| matches!(part, Component::Normal(_)));
     let (sent, ignored): (Vec<_>, Vec<_>) =
@@ -124,6 +137,16 @@ fn warn(dir: &LocalDir, (launch, files): (&Launch, &[InputFile]), has_store: boo
     let scripts =
         small.filter_map(|path| Some(InputFile::new(path.to_str()?, fs::read(dir.top.join(path)).ok()?)));
     doubts::warn_of_files(launch, &scripts.collect::<Vec<_>>(), printer);
+}
+
+/// Empty without git or a repository.
+fn tracked_and_ignored(top: &Path) -> Vec<PathBuf> {
+    let mut git = std::process::Command::new("git");
+    git.args(["-c", "core.fsmonitor=false", "ls-files", "-z", "--cached", "--ignored"]);
+    git.arg("--exclude-per-directory=.gitignore").current_dir(top);
+    let listed = git.output().map(|output| output.stdout).unwrap_or_default();
+    let listed = String::from_utf8_lossy(&listed);
+    listed.split_terminator('\0').map(PathBuf::from).filter(|path| top.join(path).exists()).collect()
 }
 
 /// The chunks of a folder's last upload, so that an unchanged folder is not read again.

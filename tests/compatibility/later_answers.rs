@@ -55,6 +55,7 @@ fn later(schema: &Value, strict: &mut BTreeSet<String>) -> Value {
         }
         ("array", _) => json!([later(&schema["items"], strict)]),
         ("string", Some("uuid")) => json!(UUID),
+        ("string", Some("byte")) => json!("eA=="),
         ("string", Some("date-time")) => json!("2026-01-01T00:00:00.000Z"),
         // Valid as a name and as a duration.
         ("string", _) => json!("1s"),

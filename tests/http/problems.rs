@@ -14,7 +14,8 @@ use super::cluster::Cluster;
 
 /// Codes that other tests provoke (`elections`, `forwarding`, `limits`, the drills), or that only a fault
 /// inside the server can.
-const ELSEWHERE: [&str; 23] = [
+const ELSEWHERE: [&str; 24] = [
+    "store_unavailable",
     "file_unavailable",
     "agent_unreachable",
     "output_removed",
@@ -67,6 +68,8 @@ async fn every_code_is_met_where_the_contract_says() {
     level_2(&cluster, &seen).await;
     cluster.raise_level(slotkeeper::domain::FeatureLevel::THREE).await;
     batches(&api, &seen).await;
+    let chunk = format!("/v1/store/chunks/{}?queue=default", "0".repeat(64));
+    seen.expect(api.get(&chunk).await, 409, "no_store");
     idempotency(&api, &seen).await;
     full_disk(&cluster, &seen).await;
     cluster.replica(0).install(&cluster.replica(0).snapshot().encode().unwrap()).unwrap();

@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::submitting::site;
-use crate::launch_site::{Site, until};
+use crate::launch_site::{Site, outcome, until};
 
 impl Site {
     fn has_alarm(&self, code: &str) -> bool {
@@ -49,6 +49,9 @@ fn a_store_that_is_away_fails_no_task_and_a_pool_keeps_its_worker_meanwhile() {
     site.must("pools put a --provider local --max 1 --idle-timeout 1s");
     site.prints("mv data/store away; sk submit job --launcher sleep -- 0; sk wait job job");
     until("the alarm is raised", || site.has_alarm("store_unavailable"));
+    let folder = site.path("away").display().to_string();
+    let (status, said) = outcome(site.cli(&["submit", "--launcher", "sleep", "--dir", &folder, "--", "0"]));
+    assert!(status != Some(0) && said.contains("store_unavailable"), "{said}");
     // Another pool's idle worker leaves meanwhile, which shows that the time for it has passed.
     site.must("pools put b --provider local --min 1 --max 1 --idle-timeout 5s");
     until("both workers run", || site.must("workers list").matches("running").count() == 2);
@@ -97,4 +100,25 @@ fn without_a_store_a_small_folder_runs_and_a_large_one_names_the_option() {
         "small"
     );
     site.refuses("head -c 2000000 /dev/zero >p/b; sk submit --dir p -- true", "`store`");
+}
+
+#[test]
+fn an_old_file_is_no_result_and_each_missing_result_is_named() {
+    let site = site(&[]);
+    let mut agent = site.commands_agent("w");
+    let (status, _, said) = site.shell(
+        "mkdir p; cd p; echo old | tee old.pt >new.pt; echo '*.yaml' >.gitignore; touch a.yaml; ln -s a.yaml link
+         git init -q; git add -f a.yaml
+         sk wait job $(sk submit --dir . --result old.pt --result new.pt --result typo --stdout 'log[%j].out' \
+             -- sh -c 'echo new | tee new.pt')",
+    );
+    assert_eq!(status, Some(0), "{said}");
+    for warning in ["`old.pt` came with", "no file matches `typo`", "git tracks files", "these links"] {
+        assert!(said.contains(warning), "{warning}: {said}");
+    }
+    agent.signal(rustix::process::Signal::TERM);
+    assert_eq!(agent.status(), Some(0));
+    let (_, copied, said) = site.shell("sk cp 1:. got; cd got; ls; cat log* new.pt");
+    assert_eq!(copied, "log[1].out\nnew.pt\nnew\nnew\n");
+    assert!(said.contains("no file matches `typo`"), "{said}");
 }

@@ -111,7 +111,8 @@ fn verbs_take_several_jobs_or_a_filter() {
     site.prints(
         "for name in a a b; do sk submit --name $name --hold -- true; done; sk jobs cancel --name a --yes",
     );
-    site.refuses("sk jobs cancel --yes", "");
+    site.refuses("sk jobs cancel --state running --yes", "no job");
+    site.refuses("sk jobs cancel --yes", "required");
     site.refuses("sk jobs resume 3; sk wait job 1 3", "job 1");
     site.prints("sk wait job --name b; sk jobs delete --state cancelled --yes");
     site.refuses("sk wait job --name typo", "no job");

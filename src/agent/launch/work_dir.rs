@@ -39,6 +39,10 @@ use super::user::{User, owned_bytes, remove_owned};
 use crate::api::ids::TaskManagerSession;
 use crate::files::remove_tree;
 
+/// The fraction of the time of each file from a job's folder. A write replaces it, which tells a result
+/// from an old file of the same name.
+pub(super) const UNPACKED_NANOSECONDS: u32 = 1;
+
 const OPEN: &str = "open";
 const RUNNING: &str = "running";
 const EXIT: &str = "exit";

@@ -64,6 +64,11 @@ pub(super) async fn run(verb: &Cp, context: &Context) -> Result<(), Failure> {
         context.printer.talk(
             "warning: a machine no longer has the directory, so only the files of `--result` are copied",
         );
+        if let Ok(batch) = context.client.batch(&verb.source.0).await {
+            for gap in super::logs::gaps::of_results(&batch, context).await {
+                context.printer.talk(&format!("warning: {gap}"));
+            }
+        }
     }
     let sentence =
         format!("copied {files} {}, {}", if files == 1 { "file" } else { "files" }, HumanBytes(bytes));

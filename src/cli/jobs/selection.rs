@@ -12,7 +12,8 @@ pub(in crate::cli) struct Filter {
     /// Only jobs of this queue
     #[arg(long)]
     queue: Option<String>,
-    /// Only jobs in this state; a job with a batch is running until the batch ends, and finished afterwards
+    /// Only jobs in this state; a batch that has ended is finished, and `jobs list` also counts a waiting one
+    /// as running
     #[arg(long, value_enum)]
     state: Option<State>,
     /// Only jobs with this name
@@ -92,7 +93,10 @@ impl Selection {
             return Ok(self.ids.clone());
         }
         let jobs = self.filter.jobs(context).await?.into_iter();
+        // `jobs list` has always counted a waiting batch as running. To cancel it would surprise.
+        let only_running = self.filter.state == Some(State::Running);
         let batches = jobs.filter(|job| job.state == JobState::Running && job.batch.is_some());
+        let batches = batches.filter(|job| !(only_running && State::Waiting.includes(job)));
         let ids: Vec<_> = batches.map(|job| job.job_id.to_string()).collect();
         if ids.is_empty() {
             return Err(Failure::new(

@@ -8,7 +8,7 @@ use std::path::Path;
 use super::files;
 use crate::agent::launch::log_files;
 use crate::agent::launch::user::as_owner;
-use crate::agent::launch::work_dir::AllocationDir;
+use crate::agent::launch::work_dir::{AllocationDir, UNPACKED_NANOSECONDS};
 use crate::api::output::{FileKind, Process};
 use crate::api::store::{CHUNK_BYTES_MAX, ProcessRecord, Span, StoredLog, StoredResult};
 use crate::api::work_files::{ResultPattern, WorkFiles};
@@ -35,17 +35,13 @@ pub(super) fn write(
             stderr: write_log(stream, &dir.log(true))?,
             files: BTreeMap::new(),
         };
-        let launch =
-            dir.allocation().and_then(|mut allocation| Some(allocation.pointer_mut("/launch/env")?.take()));
-        let patterns =
-            WorkFiles::of(&launch.and_then(|env| serde_json::from_value(env).ok()).unwrap_or_default())
-                .results;
+        let patterns = patterns_of(&dir, &process);
         if !patterns.is_empty() {
             let work = dir.work();
             record.files = as_owner(&work, || write_results(stream, &work, &patterns, &mut problems))?;
         }
         process.output_lost = record.stdout.lost.is_some() || record.stderr.lost.is_some();
-        process.result_problem = problems.first().map(|text| text.chars().take(PROBLEM_CHARS_MAX).collect());
+        process.result_problem = summary(&problems);
         process.running = false;
         process.store_pending = false;
         process.stored = true;
@@ -55,6 +51,28 @@ pub(super) fn write(
         }
     }
     Ok(written)
+}
+
+/// Those of `--result`, and the output files that would otherwise end with the machine.
+fn patterns_of(dir: &AllocationDir, process: &Process) -> Vec<String> {
+    let allocation = dir.allocation().unwrap_or_default();
+    let env = serde_json::from_value(allocation["launch"]["env"].clone()).unwrap_or_default();
+    let files = WorkFiles::of(&env);
+    let job = allocation["job_id"].as_str().unwrap_or_default();
+    let own = files.own_output_files(job, process.task.map_or(0, |task| task.index));
+    [files.results, own].concat()
+}
+
+/// As many problems as fit, and the number of the others.
+fn summary(problems: &[String]) -> Option<String> {
+    let mut text: String = problems.first()?.chars().take(PROBLEM_CHARS_MAX).collect();
+    for (number, problem) in problems.iter().enumerate().skip(1) {
+        if text.len() + problem.len() > PROBLEM_CHARS_MAX {
+            return Some(format!("{text}; and {} more", problems.len() - number));
+        }
+        text = format!("{text}; {problem}");
+    }
+    Some(text)
 }
 
 fn append(stream: &mut ChunkWriter, bytes: &[u8]) -> io::Result<Span> {
@@ -92,7 +110,16 @@ fn write_results(
             .iter()
             .for_each(|pattern| search.visit("", &pattern.0, BTreeSet::from([0])));
         let found = search.found;
-        problems.extend(found.is_empty().then(|| format!("no file matches `{text}`")));
+        let is_submitted = |path: &String| {
+            let found = files::open(work, Path::new(path)).and_then(|file| file.metadata());
+            found.is_ok_and(|found| found.mtime_nsec() == i64::from(UNPACKED_NANOSECONDS))
+        };
+        if found.is_empty() {
+            problems.insert(0, format!("no file matches `{text}`"));
+        } else if found.iter().all(is_submitted) {
+            problems.insert(0, format!("`{text}` came with `--dir`, and the task has not written it"));
+            continue;
+        }
         paths.extend(found);
     }
     let mut results = BTreeMap::new();
@@ -167,9 +194,9 @@ impl Search<'_> {
                     FileKind::Directory if !next.is_empty() => self.visit(&path, parts, next),
                     _ if !next.contains(&parts.len()) => {}
                     FileKind::File => drop(self.found.insert(path)),
-                    _ => self
-                        .problems
-                        .push(format!("`{path}` is a link out of the directory, or no regular file")),
+                    _ => {
+                        self.problems.push(format!("`{path}` is no regular file; name the target of a link"))
+                    }
                 }
             }
             cursor = listing.next_cursor;

@@ -8,9 +8,11 @@ use std::fs::{self, File};
 use std::io::{self, BufReader, Read};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Component, Path, PathBuf};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tar::EntryType;
 
+use crate::agent::launch::work_dir::UNPACKED_NANOSECONDS;
 use crate::api::store::DIR_ENTRIES_MAX;
 
 const BUFFER_BYTES: usize = 256 << 10;
@@ -57,6 +59,8 @@ pub(super) fn unpack(chunks: &[PathBuf], work: &Path) -> io::Result<Vec<PathBuf>
     let stream = BufReader::with_capacity(BUFFER_BYTES, Chunks { paths: chunks.iter(), file: None });
     let mut archive = tar::Archive::new(Bounded(stream, &left));
     let mut directories = BTreeSet::from([PathBuf::new()]);
+    let seconds = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    let unpacked_at = UNIX_EPOCH + Duration::new(seconds, UNPACKED_NANOSECONDS);
     let mut paths = Vec::new();
     for (number, entry) in archive.entries()?.enumerate() {
         let mut entry = entry?;
@@ -71,7 +75,7 @@ pub(super) fn unpack(chunks: &[PathBuf], work: &Path) -> io::Result<Vec<PathBuf>
             return Err(at(&"it is not in a directory of the folder"));
         }
         let target = work.join(&path);
-        match create(&mut entry, &target) {
+        match create(&mut entry, &target, unpacked_at) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(at(&error)),
             _ => {}
         }
@@ -83,7 +87,7 @@ pub(super) fn unpack(chunks: &[PathBuf], work: &Path) -> io::Result<Vec<PathBuf>
     Ok(paths)
 }
 
-fn create(entry: &mut tar::Entry<'_, impl Read>, target: &Path) -> io::Result<()> {
+fn create(entry: &mut tar::Entry<'_, impl Read>, target: &Path, unpacked_at: SystemTime) -> io::Result<()> {
     match entry.header().entry_type() {
         EntryType::Directory => fs::create_dir(target),
         EntryType::Symlink => std::os::unix::fs::symlink(entry.link_name()?.unwrap_or_default(), target),
@@ -92,7 +96,7 @@ fn create(entry: &mut tar::Entry<'_, impl Read>, target: &Path) -> io::Result<()
             let file = File::options().write(true).create_new(true).mode(mode).open(target)?;
             let mut file = io::BufWriter::with_capacity(BUFFER_BYTES, file);
             let is_whole = io::copy(entry, &mut file)? == entry.size();
-            io::Write::flush(&mut file)?;
+            file.into_inner()?.set_modified(unpacked_at)?;
             if is_whole { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
         }
         _ => Err(io::Error::other("it is no file, directory or symbolic link")),
