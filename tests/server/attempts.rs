@@ -31,14 +31,19 @@ struct Scene {
 
 impl Scene {
     fn start(options: &str) -> Self {
-        (0..3).find_map(|_| Self::try_start(options)).unwrap()
+        (0..3).find_map(|_| Self::try_start(options, "6s")).unwrap()
+    }
+
+    /// For ends that wait for no lease. A busy machine then fences no agent.
+    fn with_long_lease(options: &str) -> Self {
+        (0..3).find_map(|_| Self::try_start(options, "2m")).unwrap()
     }
 
     /// `None` if another test had the port of a gang, which is then past its first attempt.
-    fn try_start(options: &str) -> Option<Self> {
+    fn try_start(options: &str, lease: &str) -> Option<Self> {
         let site = Site::new(&format!("slots = {PROCESSES}\nisolation = 'off'"))
             .with_launcher_keys("stop_grace = '1s'");
-        site.must("settings set heartbeat_timeout=6s preemption=on preemption_grace=2s");
+        site.must(&format!("settings set heartbeat_timeout={lease} preemption=on preemption_grace=2s"));
         let mut batches = Vec::new();
         for (reaction, trap) in REACTIONS {
             for (shape, tasks) in [("", 1), ("--gang --tasks 2", 2)] {
@@ -183,7 +188,7 @@ fn a_removed_task_manager() {
 
 #[test]
 fn a_release() {
-    let scene = Scene::start("");
+    let scene = Scene::with_long_lease("");
     let _spare = scene.site.agent_named("spare", &[]);
     for Batch { job, .. } in &scene.batches {
         let held = scene.site.attempts(job)[0]["allocation_id"].clone();
@@ -194,7 +199,7 @@ fn a_release() {
 
 #[test]
 fn a_drain() {
-    let scene = Scene::start("");
+    let scene = Scene::with_long_lease("");
     let _spare = scene.site.agent_named("spare", &[]);
     scene.site.must("task-managers drain w --deadline 1s --yes");
     scene.all_run_again(&["drain_deadline"]);
@@ -202,21 +207,21 @@ fn a_drain() {
 
 #[test]
 fn a_preemption() {
-    let scene = Scene::start("");
+    let scene = Scene::with_long_lease("");
     scene.site.submit("urgent", &format!("--priority 9 --gang --tasks {PROCESSES}"), "true");
     scene.all_run_again(&["preempted"]);
 }
 
 #[test]
 fn a_cancellation() {
-    let scene = Scene::start("");
+    let scene = Scene::with_long_lease("");
     scene.batches.iter().for_each(|batch| drop(scene.site.must(&format!("jobs cancel {}", batch.job))));
     scene.none_succeeds("is cancelled", "cancelled");
 }
 
 #[test]
 fn a_time_limit() {
-    Scene::start("--max-duration 8s").none_succeeds("has failed", "max_duration");
+    Scene::with_long_lease("--max-duration 8s").none_succeeds("has failed", "max_duration");
 }
 
 #[test]

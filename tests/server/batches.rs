@@ -19,8 +19,11 @@ struct Site {
 
 impl Site {
     fn start(task_managers: &str) -> Self {
-        let (dev, ready) =
-            start(&["--launcher", "sh=sh -c", "--slots", "2", "--task-managers", task_managers]);
+        Self::with_options(&["--task-managers", task_managers])
+    }
+
+    fn with_options(options: &[&str]) -> Self {
+        let (dev, ready) = start(&[&["--launcher", "sh=sh -c", "--slots", "2"], options].concat());
         let site = Self { dev, servers: servers(&ready), dir: tempfile::tempdir().unwrap() };
         site.expect("settings set heartbeat_timeout=60s", 0, "");
         site
@@ -122,7 +125,7 @@ fn a_file_describes_a_batch_and_its_faults_are_named_with_their_line() {
 
 #[test]
 fn neither_an_earlier_attempt_nor_a_run_passes_for_the_result_of_a_task() {
-    let site = Site::start("1");
+    let site = Site::with_options(&["--task-managers", "1", "--store", "off"]);
     let (copy, script) = (
         format!("cp job:out {}", site.dir.path().join("log").display()),
         "echo $SLOTKEEPER_ATTEMPT >out; [ $SLOTKEEPER_ATTEMPT = 2 ] || { echo started >$0/log; exec sleep 600; }",

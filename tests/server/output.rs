@@ -12,8 +12,9 @@ use crate::launch_site::{Owned, Site, outcome, until};
 
 const KEYS: &str = "slots = 2\nisolation = 'off'\noutput_file_size = '1KiB'";
 
+/// Without a store, so that only the agent has the files. `store.rs` has the cases with one.
 fn site(keys: &str) -> Site {
-    let site = Site::new(&format!("{KEYS}\n{keys}"));
+    let site = Site::with_options(&format!("{KEYS}\n{keys}"), &["--store", "off"]);
     site.ask(&["settings", "set", "heartbeat_timeout=2m"]);
     site
 }

@@ -106,8 +106,7 @@ fn a_job_has_its_own_grace_up_to_the_launchers_and_only_the_first_process_gets_s
     site.lines(1);
     site.must("jobs cancel train");
     assert_eq!(site.lines(2), ["up", "1"]);
-    site.submit("greedy", "--stop-grace 2min", "true");
-    assert!(site.wait("greedy").1.contains("above its `stop_grace_max`"));
+    site.refuses("sk submit --launcher sh --stop-grace 2min -- true", "above its `stop_grace_max`");
 }
 
 #[test]

@@ -69,9 +69,14 @@ impl Filter {
 pub(in crate::cli) struct Selection {
     /// Job ids; without any, the options choose among the jobs with a batch
     #[arg(value_name = "JOB", required_unless_present = "Filter", conflicts_with = "Filter")]
+    #[arg(value_parser = plain_text)]
     ids: Vec<String>,
     #[command(flatten)]
     filter: Filter,
+}
+
+fn plain_text(id: &str) -> Result<String, &'static str> {
+    if id.contains(char::is_control) { Err("an id has no control character") } else { Ok(id.to_owned()) }
 }
 
 impl Selection {
