@@ -46,8 +46,12 @@ impl StartRules {
         }
         for event in events {
             let Event::AllocationGranted { id, job, .. } = event else { continue };
+            // Beside its batch, a job may ask for slots directly.
+            let Some(slot) = after.allocations().get(id).filter(|slot| slot.requirement.is_some()) else {
+                continue;
+            };
             assert!(!held.contains(job), "{job} got {id} while it was on hold");
-            let task = after.allocations().get(id).and_then(|slot| slot.task.as_ref());
+            let task = slot.task.as_ref();
             assert!(
                 task.is_none_or(|task| !cancelled.contains(&(job.clone(), task.index))),
                 "{job}: {task:?}"
