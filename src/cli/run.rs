@@ -116,7 +116,7 @@ pub(super) async fn run(run: &Run, context: &Context) -> Result<ExitCode, Failur
     let Some(job) = &run.job else {
         let job = run.new_job.create_numbered(context).await?;
         let status = run_in(&job, run, (request, files), context).await;
-        // Nobody knows the number, so nobody would delete the job.
+        // The user has not seen the number, and would not delete the job.
         let _ = context.client.delete_job(job.as_str()).await;
         return status;
     };

@@ -45,7 +45,7 @@ async fn a_tenants_folder_and_results_are_its_own_and_survive_a_leader_and_a_res
     let refusal = secured.json(&blue, "PUT /v1/jobs/own/batch", &by_dir).await;
     assert!(refusal["detail"].as_str().unwrap().contains("dir_id"), "{refusal}");
 
-    let noise: Vec<u8> = (0..7_500_000).map(|_| rand::random()).collect();
+    let noise: Vec<u8> = (0..8_300_000).map(|_| rand::random()).collect();
     fs::create_dir(folder.path().join("large")).unwrap();
     fs::write(folder.path().join("large/noise"), noise).unwrap();
     let (status, said) = submit(&secured, &blue, &format!("--dir {base}/large"), "true");

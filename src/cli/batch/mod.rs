@@ -58,7 +58,7 @@ fn wait_text(batch: &Batch) -> Option<String> {
     Some(format!("it waits for {first}{}", more.unwrap_or_default()))
 }
 
-/// Why it does not start unless somebody acts, or was cancelled for another job.
+/// Why it does not start unless its owner acts, or was cancelled for another job.
 fn blocked_text(batch: &Batch) -> Option<String> {
     let other = batch.blocked_by.as_ref()?;
     let (id, cause) = (&batch.job_id, other.describe());

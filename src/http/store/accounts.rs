@@ -99,7 +99,7 @@ impl Accounts {
         self.jobs = jobs;
     }
 
-    /// Keeps those of `keys` that nobody has asked for within `grace`. They cannot be asked for until the
+    /// Keeps those of `keys` that no request has named within `grace`. They cannot be asked for until the
     /// next call. An earlier leader may have promised any key until this one began.
     pub(super) fn begin_removal(&mut self, keys: &mut Vec<String>, now: Instant, grace: Duration) {
         self.used_at.retain(|_, at| now < *at + grace);

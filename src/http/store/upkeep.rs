@@ -202,7 +202,7 @@ impl OpenStore {
         self.service.note(true, self.service.store.remove(keys).await)
     }
 
-    /// Removes those of `keys` that nobody has asked for lately, also from `objects`.
+    /// Removes those of `keys` that no request has named lately, also from `objects`.
     async fn remove_unused(
         &self,
         mut keys: Vec<String>,
