@@ -100,10 +100,10 @@ def test_a_task_gets_its_signal_before_the_time_limit_and_is_refused_too_long_a_
     with dev_cluster() as cluster, shell_agent(cluster, tmp_path, "launchers.sh.stop_grace_max = '1m'"):
         script = "trap 'kill $!; exit 7' USR1; sleep 600 & wait"
         cluster.submit("saves", "sh", [script], max_duration="10m", signal="USR1@595s", stop_grace="1m")
-        cluster.submit("slow", "sh", ["true"], stop_grace="2m")
         assert cluster.wait("saves", timeout=PATIENCE_SECONDS)["status"] == "failed"
         assert [ended["exit_code"] for ended in cluster.attempts("saves")] == [7]
-        assert "stop_grace_max" in cluster.wait("slow", timeout=PATIENCE_SECONDS)["failures"][0]["detail"]
+        with pytest.raises(Refused, match="stop_grace_max"):
+            cluster.submit("slow", "sh", ["true"], stop_grace="2m")
 
 
 def test_dropped_records_give_a_warning(monkeypatch: pytest.MonkeyPatch) -> None:
