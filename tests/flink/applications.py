@@ -220,6 +220,7 @@ def test_a_given_path_outlives_a_failed_or_interrupted_start(sandbox: Sandbox, f
     step("a corrected file does not start empty")
     app.verb("down")
     app.fail("memory", "--from", path, taskmanager_memory="100m")
+    app.fail("choose one with `--from`", from_savepoint=str(sandbox.folder / "other"))
     assert app.apply()["application"]["history"][-1]["from"] == path
 
     step("a suspension during the start keeps the path")

@@ -322,7 +322,7 @@ def test_the_file_suspends_and_restart_and_down_keep_the_state(sandbox: Sandbox,
     assert app.running_name() == "second"
 
     step("the savepoint of `down` starts the next application")
-    path = app.verb("down", "--savepoint", "--yes")["savepoint"]
+    path = app.slotkeeper.run("flink", "down", app.name, "--savepoint", "--yes", "-o", "table").stdout.strip()
     assert app.listed() is None
     app.apply(suspended=False, upgrade="stateless", from_savepoint=path)
     app.finish()

@@ -63,6 +63,10 @@ pub(super) async fn run(down: &Down, context: &Context) -> Result<(), Failure> {
         done["savepoint"] = json!(cluster.status.restore.as_ref().map(|point| &point.path));
     }
     context.printer.done(&done, &format!("the Flink cluster `{name}` is down"));
+    // The cluster has forgotten the path, so a script needs it on standard output.
+    if let Some(path) = done["savepoint"].as_str().filter(|_| context.printer.is_for_people()) {
+        context.printer.data(&done, |_| format!("{}\n", crate::cli::table::printable(path)));
+    }
     Ok(())
 }
 

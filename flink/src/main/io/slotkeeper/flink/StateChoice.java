@@ -102,6 +102,13 @@ final class StateChoice {
             if (newest.isEmpty() && state.hasState) {
                 throw new Refusal(Controller.STATE_LOST);
             }
+            String ofFile = next.specification.fromSavepoint;
+            boolean hasTwoPaths =
+                    ofFile != null && state.givenPath != null && !ofFile.equals(state.givenPath);
+            if (newest.isEmpty() && hasTwoPaths) {
+                throw new Refusal("`from_savepoint` names " + ofFile + ", and an earlier `--from` named "
+                        + state.givenPath + "; choose one with `--from`");
+            }
             run.from = newest.or(() -> Optional.ofNullable(state.givenPath))
                     .orElse(next.specification.fromSavepoint);
         }
