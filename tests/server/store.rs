@@ -122,3 +122,18 @@ fn an_old_file_is_no_result_and_each_missing_result_is_named() {
     assert_eq!(copied, "log[1].out\nnew.pt\nnew\nnew\n");
     assert!(said.contains("no file matches `typo`"), "{said}");
 }
+
+#[test]
+fn files_that_the_agent_removes_are_missed_unless_the_job_has_named_its_results() {
+    let site = site(&[]);
+    let mut agent = site.commands_agent("w");
+    site.prints("sk submit plain -- touch r; sk submit named --result r -- touch r; sk wait job plain named");
+    agent.signal(rustix::process::Signal::TERM);
+    assert_eq!(agent.status(), Some(0));
+    fs::rename(site.path("work-w"), site.path("work")).unwrap();
+    let _agent = site.agent(&["env", "SLOTKEEPER_MIN_FREE_DISK=7PiB"]);
+    until("both are removed", || site.read("work/removed.jsonl").lines().count() == 2);
+    assert!(site.wait("plain").1.contains("the results of task 0 are gone"));
+    assert!(!site.wait("named").1.contains("warning"));
+    site.prints("sk logs plain; sk cp named:r .");
+}

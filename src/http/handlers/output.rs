@@ -115,10 +115,14 @@ async fn add_stored(
     let Ok(Some((_, index))) = index else { return Ok(()) };
     let mut all: BTreeMap<_, _> =
         page.items.drain(..).map(|process| (process.fencing_token, process)).collect();
-    for stored in index.list(question.after, task) {
-        match all.get(&stored.fencing_token) {
-            Some(known) if !known.removed && !known.work_removed && !known.store_pending => {}
-            _ => drop(all.insert(stored.fencing_token, stored)),
+    let names_results = JobWork::of(&app.state(), &question.job_id)?.names_results();
+    for mut stored in index.list(question.after, task) {
+        let known = all.get(&stored.fencing_token);
+        let has_lost_files = known.is_some_and(|known| known.removed || known.work_removed);
+        // Without `--result`, any file may have been a result, and the store has none.
+        stored.work_removed = has_lost_files && !names_results;
+        if has_lost_files || known.is_none_or(|known| known.store_pending) {
+            all.insert(stored.fencing_token, stored);
         }
     }
     page.items = all.into_values().take(PROCESSES_PER_PAGE).collect();

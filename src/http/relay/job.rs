@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::api::work_files::WorkFiles;
 use crate::domain::allocation::{Allocation, AllocationPhase, EndedAllocation};
 use crate::domain::job::{Job, JobEnd, JobPhase};
 use crate::domain::{
@@ -60,8 +61,14 @@ impl<'a> JobWork<'a> {
         ended.cloned().chain(self.launched(task).into_iter().map(|(_, agent)| agent)).collect()
     }
 
-    /// Outside a batch, the ended    /// Outside a batch, the ended allocations with a fencing token above
-    /// `after`, with their TaskManagers.
+    /// Whether its batch names the files that matter.
+    pub(crate) fn names_results(&self) -> bool {
+        let work = self.job.batch.as_ref().and_then(|batch| batch.spec.requirement.work.as_deref());
+        let launch = work.and_then(|work| work.launch.as_ref());
+        launch.is_some_and(|launch| !WorkFiles::of(&launch.env).results.is_empty())
+    }
+
+    /// Outside a batch, the ended allocations with a fencing token above `after`, with their TaskManagers.
     pub(crate) fn ended_outside_batch(&self, after: u64) -> Vec<(u64, TaskManagerId)> {
         if self.job.batch.is_some() {
             return Vec::new();
