@@ -132,7 +132,7 @@ fn files_that_the_agent_removes_are_missed_unless_the_job_has_named_its_results(
     assert_eq!(agent.status(), Some(0));
     fs::rename(site.path("work-w"), site.path("work")).unwrap();
     let _agent = site.agent(&["env", "SLOTKEEPER_MIN_FREE_DISK=7PiB"]);
-    until("both are removed", || site.read("work/removed.jsonl").lines().count() == 2);
+    until("both are removed", || site.read("work/removed.jsonl").matches("job_id").count() == 2);
     assert!(site.wait("plain").1.contains("the results of task 0 are gone"));
     assert!(!site.wait("named").1.contains("warning"));
     site.prints("sk logs plain; sk cp named:r .");
