@@ -88,7 +88,7 @@ fn results_end_with_the_retention_and_a_missing_one_is_named() {
     agent.signal(rustix::process::Signal::TERM);
     assert_eq!(agent.status(), Some(0));
     until("the results are removed", || site.objects("/jobs/") == 0);
-    site.refuses("sk logs 1", "error");
+    site.refuses("sk logs 1", "`w`");
 }
 
 #[test]

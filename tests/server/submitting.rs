@@ -91,9 +91,9 @@ fn an_owner_holds_signals_cancels_and_resumes() {
     site.must("jobs set job --parallel 2");
     site.lines(2);
     site.prints("sk jobs hold job; sk jobs signal job USR1");
-    assert!(
-        site.lines(4).ends_with(&["got 0".into(), "got 1".into()]) || site.read("out").ends_with("got 0\n")
-    );
+    let mut lines = site.lines(4);
+    lines.sort();
+    assert_eq!(lines, ["got 0", "got 1", "up", "up"]);
     site.must("jobs cancel job --task 0 --yes");
     until("the task has stopped", || {
         site.attempts("job").iter().any(|attempt| attempt["outcome"] == "interrupted")

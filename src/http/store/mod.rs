@@ -54,7 +54,7 @@ pub(crate) struct StoreService {
     session: Mutex<Option<Arc<Session>>>,
 }
 
-/// What a leader knows of the store. Other leaders write to it too, so each session begins anew.
+/// What a leader knows of the store. Other leaders write to it too, so a new leader reads it again.
 struct Session {
     number: SessionNumber,
     accounts: Mutex<Accounts>,
