@@ -150,6 +150,7 @@ spec:
     high-availability: {type: kubernetes, storageDir: 's3://b/ha'}
     pipeline.name: 1.10
     job.autoscaler: {enabled: true, metrics.window: 3 min, stabilization.interval: 1m}
+    job.autoscaler.scale-down.interval: '0'
     kubernetes.operator.job.restart.failed: 'false'
     kubernetes.operator.periodic.savepoint.interval: 0 0 * * *
   taskManager:
@@ -183,7 +184,7 @@ async fn convert_maps_a_flink_deployment_and_names_each_field_that_it_leaves_out
         "name": "orders", "jar": "s3://b/orders.jar", "args": ["--day", "007"], "storage_dir": "s3://b/ha",
         "upgrade": "stateless", "suspended": true, "slots": 2, "parallelism": 6,
         "taskmanager_memory": "2048MiB",
-        "restart": {"failed": false}, "autoscale": {"mode": "on", "window": "3m"},
+        "restart": {"failed": false}, "autoscale": {"mode": "on", "window": "3m", "scale_down_after": "0s"},
         "config": {"pipeline.name": "1.10"}, "env": {"REGION": "north"},
     });
     assert_eq!(serde_json::from_str::<serde_json::Value>(&run.assert_status(0).out).unwrap(), expected);

@@ -2,6 +2,7 @@
 
 import os
 import random
+import shutil
 import signal
 import subprocess
 from collections.abc import Callable
@@ -314,6 +315,12 @@ def test_the_file_suspends_and_restart_and_down_keep_the_state(sandbox: Sandbox,
     before = app.processes()
     assert app.verb("restart")["application"]["version"] == 1 and not app.processes() & before
 
+    step("an unchanged file is no success while the job fails")
+    (app.job.folder / "break-task").touch()
+    wait_for("the refusal", lambda: "version 1 is failing" in app.slotkeeper.run("flink", "apply", app.file).stderr)
+    (app.job.folder / "break-task").unlink()
+    app.checkpoint()
+
     step("an edit of a suspended file starts nothing")
     applied = app.apply(suspended=True, args=app.named("second"))
     assert "/savepoints/" in applied["restore"]["path"] and applied["application"]["history"][-1]["outcome"] == "pending"
@@ -321,9 +328,15 @@ def test_the_file_suspends_and_restart_and_down_keep_the_state(sandbox: Sandbox,
     app.verb("resume")
     assert app.running_name() == "second"
 
+    step("a path that was given during a suspension holds for a later edit")
+    copy = shutil.copytree(app.verb("suspend")["restore"]["path"].removeprefix("file:"), sandbox.folder / "copy")
+    app.apply("--from", copy, suspended=True)
+    assert app.apply(suspended=False, args=app.named("third"))["application"]["history"][-1]["from"] == str(copy)
+
     step("the savepoint of `down` starts the next application")
     path = app.slotkeeper.run("flink", "down", app.name, "--savepoint", "--yes", "-o", "table").stdout.strip()
     assert app.listed() is None
+    assert "has savepoints of that name" in app.slotkeeper.run("flink", "apply", app.file, "--dry-run").stderr
     app.apply(suspended=False, upgrade="stateless", from_savepoint=path)
     app.finish()
 

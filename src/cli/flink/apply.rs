@@ -1,6 +1,6 @@
 //! `slotkeeper flink apply`: compares a file with the running version, and requests the upgrade.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 
@@ -11,7 +11,7 @@ use super::progress::Wait;
 use super::resume::Start;
 use super::site::Site;
 use super::specification::{Change, Policy, Specification, Upgrade};
-use super::{get, lifecycle, options, up};
+use super::{artifact, get, lifecycle, options, up};
 use crate::api::flink::FlinkApplication;
 use crate::api::ids::QueueName;
 use crate::api::requirements::RequirementSpec;
@@ -64,6 +64,9 @@ pub(super) async fn run(apply: &Apply, context: &Context) -> Result<(), Failure>
     let is_same = changes.is_empty() && adopted.is_none() && apply.from.is_none() && !apply.fresh;
     let change = (!is_same).then(|| summary(apply, &changes, current.is_none() && adopted.is_none()));
     warn(apply, &wanted, &controller, &changes);
+    if controller.cluster.is_none() && apply.from.is_none() && !apply.fresh {
+        warn_of_savepoints(&wanted, context);
+    }
     let switch = wanted.suspended.filter(|is_suspended| is_switch(*is_suspended, application));
     changes.extend(switch.map(Change::of_suspension));
     let difference: String = changes.iter().map(Change::lines).collect();
@@ -72,6 +75,9 @@ pub(super) async fn run(apply: &Apply, context: &Context) -> Result<(), Failure>
         controller.pending().is_none() && application.is_some_and(|known| known.phase != "failed");
     let is_done = is_same && is_settled && switch.is_none();
     if let Some(known) = application.filter(|_| is_done) {
+        if !apply.dry_run {
+            controller.cluster.iter().try_for_each(refuse_if_failing)?;
+        }
         let hint = if known.is_idle() {
             format!("; `slotkeeper flink resume {name}` starts it")
         } else {
@@ -116,6 +122,33 @@ pub(super) async fn run(apply: &Apply, context: &Context) -> Result<(), Failure>
         .printer
         .data(&Report { changes: &changes, cluster: Some(&cluster) }, |_| get::summary(&cluster, context));
     Ok(())
+}
+
+/// Status 0 must not stand for a job that keeps failing.
+fn refuse_if_failing(cluster: &Cluster) -> Result<(), Failure> {
+    let Some(application) = cluster.application().filter(|known| !known.is_idle()) else { return Ok(()) };
+    let is_running = cluster.status.jobs.iter().any(|job| job.state == "running");
+    let causes = cluster.errors();
+    if is_running || causes.is_empty() {
+        return Ok(());
+    }
+    let message = format!("nothing has changed, and version {} is failing", application.version);
+    let hint = format!("it keeps trying; `slotkeeper flink get {}` shows it", cluster.status.name);
+    Err(Failure { causes, ..Failure::new(Exit::Refused, message).with_hint(hint) })
+}
+
+/// After `flink down`, only the storage directory knows that the application had state.
+fn warn_of_savepoints(wanted: &Wanted, context: &Context) {
+    let storage = wanted.up.storage_dir.as_deref().filter(|_| wanted.policy.from_savepoint.is_none());
+    let Some(storage) = storage.and_then(artifact::local_folder) else { return };
+    let folder = Path::new(storage).join("savepoints").join(wanted.up.name.to_string());
+    if std::fs::read_dir(&folder).is_ok_and(|mut entries| entries.next().is_some()) {
+        context.printer.talk(&format!(
+            "warning: the application starts without state, although {} has savepoints of that name; \
+             `--from` starts from one",
+            folder.display()
+        ));
+    }
 }
 
 /// Whether the key `suspended` asks for another phase.

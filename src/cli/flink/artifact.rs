@@ -31,15 +31,20 @@ pub(super) enum Kind {
     Modules,
 }
 
+/// The path of a storage directory that is in the file system.
+pub(super) fn local_folder(storage: &str) -> Option<&str> {
+    let folder = storage.strip_prefix("file://").or(storage.strip_prefix("file:")).unwrap_or(storage);
+    folder.starts_with('/').then_some(folder)
+}
+
 impl Artifact {
     /// Reads the file and names its copy. The error is a sentence for the user.
     pub(super) fn plan(original: &Path, storage: &str, kind: Kind) -> Result<Self, String> {
-        let folder = storage.strip_prefix("file://").or(storage.strip_prefix("file:")).unwrap_or(storage);
-        if !folder.starts_with('/') {
+        let Some(folder) = local_folder(storage) else {
             return Err(format!(
                 "this command cannot write to `{storage}`; upload the file, and give its URI"
             ));
-        }
+        };
         let unreadable = |error: io::Error| format!("`{}`: {error}", original.display());
         let metadata = fs::metadata(original).map_err(unreadable)?;
         if kind == Kind::Modules && metadata.is_dir() {

@@ -18,6 +18,7 @@ const IGNORED: &[(&[&str], &str)] = &[
         "Slotkeeper provides the high availability",
     ),
     (&["env.log.dir", "env.stdout-err.redirect-to-file"], "the agent keeps the output and the log"),
+    (&["rest.port"], "each JobManager takes a free port of `rest.bind-port`"),
     (&["taskmanager.compute.numa"], "the agent does not bind processes to NUMA nodes"),
     (&["user.artifacts.base-dir"], "each JobManager fetches into its own scratch directory"),
     (&["pipeline.jars"], "use `user.artifacts.artifact-list`, or `jars` in the file of `flink apply`"),

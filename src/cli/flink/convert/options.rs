@@ -24,6 +24,8 @@ pub(super) enum Kind {
     Time,
     Memory,
     Cores,
+    /// A time that may be 0.
+    Delay,
     /// Texts with `;` between them.
     List,
 }
@@ -53,8 +55,8 @@ const KEYS: [(&str, &str, Kind); 26] = [
     ("job.autoscaler.target.utilization", "autoscale.utilization", Kind::Share),
     ("job.autoscaler.utilization.target", "autoscale.utilization", Kind::Share),
     ("job.autoscaler.metrics.window", "autoscale.window", Kind::Time),
-    ("job.autoscaler.scale-down.interval", "autoscale.scale_down_after", Kind::Time),
-    ("job.autoscaler.scale-up.grace-period", "autoscale.scale_down_after", Kind::Time),
+    ("job.autoscaler.scale-down.interval", "autoscale.scale_down_after", Kind::Delay),
+    ("job.autoscaler.scale-up.grace-period", "autoscale.scale_down_after", Kind::Delay),
     ("job.autoscaler.catch-up.duration", "autoscale.catch_up", Kind::Time),
     ("job.autoscaler.vertex.exclude.ids", "autoscale.exclude", Kind::List),
     ("user.artifacts.artifact-list", "jars", Kind::List),
@@ -74,9 +76,10 @@ impl Kind {
             Self::Share => text.parse::<f64>().ok().filter(|share| share.is_finite()).map(Value::from),
             Self::Truth => text.to_lowercase().parse::<bool>().ok().map(Value::from),
             // Flink reads a bare number as milliseconds.
-            Self::Time => {
+            Self::Time | Self::Delay => {
                 let time = text.parse().map(|ms| DurationText { ms }).or_else(|_| DurationText::parse(text));
-                time.ok().filter(|time| time.ms > 0).map(|time| json!(time.to_string()))
+                let allows_zero = matches!(self, Self::Delay);
+                time.ok().filter(|time| time.ms > 0 || allows_zero).map(|time| json!(time.to_string()))
             }
             Self::Memory => {
                 let mebibytes = MemorySize::parse(text).ok()?.bytes >> 20;

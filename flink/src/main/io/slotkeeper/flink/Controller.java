@@ -143,6 +143,9 @@ final class Controller {
         next.from = request.from != null || next.startsEmpty
                 ? request.from
                 : choice.forRollback(request.returnsTo);
+        if (next.from == null && !next.startsEmpty && request.returnsTo == 0) {
+            choice.inherit(next);
+        }
         boolean keepsRun = next.from == null && !request.fresh && !request.restart;
         if (request.suspended) {
             rollout.postpone(next);

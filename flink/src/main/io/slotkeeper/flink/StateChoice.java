@@ -89,6 +89,22 @@ final class StateChoice {
         return true;
     }
 
+    /** A {@code --from} or {@code --fresh} that a suspended application got also holds for later edits. */
+    void inherit(Run next) throws ApiException {
+        int given = state.givenVersion;
+        if (given == 0 || given != state.version || !state.entry(given).outcome.equals("pending")) {
+            return;
+        }
+        boolean isByUpgradeMode = state.givenPath == null
+                && deployment.specification(given).upgrade.equals("stateless");
+        if (!isByUpgradeMode) {
+            next.from = state.givenPath;
+            next.startsEmpty = next.from == null;
+            state.warn("the next start is " + (next.startsEmpty ? "without state" : "from " + next.from)
+                    + ", as was asked for version " + given);
+        }
+    }
+
     /** Sets the path that a run starts from. */
     void assign(RunView next, Optional<String> newest) throws Refusal {
         Run run = next.stored;
