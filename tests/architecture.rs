@@ -35,7 +35,7 @@ const MODULES: [(&str, &[&str]); 25] = [
     ("http", &["domain", "api", "leader", "replica", "consensus", "clock", "telemetry", "tls", "store"]),
     ("client", &["api", "dns", "tls"]),
     ("provider", &["files"]),
-    ("agent", &["api", "client", "clock", "files"]),
+    ("agent", &["api", "client", "clock", "files", "tls"]),
     ("sim", &["domain", "scheduler", "solver", "autoscaler", "api", "http"]),
     ("cli", &["api", "client", "agent", "server", "scheduler", "sim", "clock", "telemetry", "tls"]),
     (
@@ -65,7 +65,7 @@ const MODULES: [(&str, &[&str]); 25] = [
 ];
 
 /// A crate, and the only modules that may name it.
-const CRATE_HOMES: [(&str, &[&str]); 21] = [
+const CRATE_HOMES: [(&str, &[&str]); 23] = [
     ("bincode", &["codec"]),
     ("file_rotate", &["http"]),
     ("lz4_flex", &["codec"]),
@@ -81,6 +81,8 @@ const CRATE_HOMES: [(&str, &[&str]); 21] = [
     ("reqwest", &["client", "provider", "store"]),
     ("object_store", &["store"]),
     ("bollard", &["provider"]),
+    ("oci_client", &["agent"]),
+    ("zstd", &["agent"]),
     ("kube", &["provider"]),
     ("k8s_openapi", &["provider"]),
     ("clap", &["cli", "server"]),

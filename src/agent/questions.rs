@@ -1,4 +1,4 @@
-//! The agent's tasks that serve logs and files, pass signals on, and that learn which jobs are deleted.
+//! The agent's tasks that serve logs, files and streams, pass signals on, and learn which jobs are deleted.
 
 use std::sync::Weak;
 use std::time::Duration;
@@ -10,7 +10,9 @@ use tracing::debug;
 use super::contact::Contact;
 use super::launch::{Launches, Results};
 use crate::api::ProblemCode;
-use crate::api::relay::{ANSWER_TIMEOUT, KEPT_JOBS_MAX, KeptJobs, Topic};
+use crate::api::ids::TaskManagerId;
+use crate::api::relay::{ANSWER_TIMEOUT, Finding, KEPT_JOBS_MAX, KeptJobs, Question, Topic};
+use crate::client::Client;
 
 const PAUSE: Duration = Duration::from_millis(250);
 /// The pause after a server of an earlier release has refused the route.
@@ -38,25 +40,9 @@ impl Contact {
             for (number, question) in questions {
                 after = number;
                 let client = self.surroundings.client.with_limits(ANSWER_TIMEOUT, ANSWER_TIMEOUT);
-                let (id, results) = (self.id.clone(), results.clone());
-                let signalled = match &question.topic {
-                    Topic::Signal { ids, name } => {
-                        launches.upgrade().map(|launches| launches.signal(ids, name))
-                    }
-                    _ => None,
-                };
-                answering.spawn(
-                    async move {
-                        let finding = match signalled {
-                            Some(finding) => finding,
-                            None => results.answer(question).await,
-                        };
-                        if let Err(error) = client.answer_question(id.as_str(), number, finding).await {
-                            debug!(%error, "an answer is not taken");
-                        }
-                    }
-                    .boxed(),
-                );
+                let answer =
+                    answer(client, self.id.clone(), (number, question), results.clone(), launches.clone());
+                answering.spawn(answer.boxed());
             }
         }
     }
@@ -73,5 +59,39 @@ impl Contact {
                 }
             }
         }
+    }
+}
+
+/// For a stream, it goes on until that ends.
+async fn answer(
+    client: Client,
+    agent: TaskManagerId,
+    (number, question): (u64, Question),
+    results: Results,
+    launches: Weak<Launches>,
+) {
+    let mut serving = None;
+    let finding = match question.topic {
+        Topic::Signal { ids, name } => {
+            launches.upgrade().map_or(Finding::Missing, |launches| launches.signal(&ids, &name))
+        }
+        Topic::Stream { id, stream_id, target } => {
+            match launches.upgrade().map(|launches| launches.entrance(id.0)) {
+                Some(Ok(entrance)) => {
+                    let stream = client.connect_stream(agent.as_str(), stream_id).await;
+                    serving = stream.ok().map(|stream| entrance.serve(stream, target));
+                    if serving.is_some() { Finding::Count(1) } else { Finding::Missing }
+                }
+                Some(Err(problem)) => Finding::Failed(problem),
+                None => Finding::Missing,
+            }
+        }
+        _ => results.answer(question).await,
+    };
+    if let Err(error) = client.answer_question(agent.as_str(), number, finding).await {
+        debug!(%error, "an answer is not taken");
+    }
+    if let Some(serving) = serving {
+        serving.await;
     }
 }

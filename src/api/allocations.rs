@@ -140,6 +140,9 @@ pub struct SlotRequest {
     /// The directory in which the processes start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub chdir: Option<String>,
+    /// The image in which the process runs, such as `python:3.12`. Its launcher must allow it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub image: Option<String>,
 }
 
 /// Whether the TaskManager has confirmed an allocation.
@@ -350,6 +353,7 @@ impl SlotRequest {
             signal: None,
             dir_id: None,
             chdir: None,
+            image: None,
         }
     }
 }

@@ -24,7 +24,7 @@ pub struct Attempt {
     /// What it means for its task.
     #[serde(deserialize_with = "tolerant::value")]
     pub outcome: AttemptOutcome,
-    /// When it got its slot.
+    /// When it got its slot, or with an image when the pull ended.
     #[schema(value_type = String, format = DateTime)]
     pub started_at: Timestamp,
     /// When the cluster learned of its end.
@@ -42,6 +42,9 @@ pub struct Attempt {
     pub memory_peak_bytes: Option<u64>,
     /// Whether it left processes behind that had to be killed. Their output may be cut off.
     pub left_processes: bool,
+    /// Whether it still waits for its image. Its time limit has not started then.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub pulling: bool,
 }
 
 /// What an attempt means for its task.

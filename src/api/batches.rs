@@ -137,6 +137,9 @@ pub struct BatchRequest {
     /// The directory in which the processes start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub chdir: Option<String>,
+    /// The image in which the process runs, such as `python:3.12`. Its launcher must allow it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub image: Option<String>,
     /// The file to which standard output is appended. `%j` is the job and `%a` the task.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stdout: Option<String>,
@@ -182,6 +185,7 @@ impl BatchRequest {
             dir_id: None,
             results: Vec::new(),
             chdir: None,
+            image: None,
             stdout: None,
             stderr: None,
         }

@@ -73,6 +73,7 @@ impl From<AllocationRequest> for SlotRequest {
             signal: None,
             dir_id: None,
             chdir: None,
+            image: None,
         }
     }
 }
@@ -167,6 +168,7 @@ impl From<Requirement> for RequirementSpec {
             devices: BTreeMap::new(),
             on_disconnect: None,
             migrate: None,
+            image: None,
         }
     }
 }

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::ids::Name;
+use super::images::IMAGE_VARIABLE;
 use super::launch::Launch;
 use super::stop::{GRACE_VARIABLE, SIGNAL_VARIABLE};
 use super::units::DurationText;
@@ -50,11 +51,23 @@ impl LauncherRule {
         is_variable_name(name) && self.env_allowed.iter().any(matches)
     }
 
+    pub(crate) fn refusal_of_image(&self, image: Option<&str>) -> Option<String> {
+        match (image, &self.no_containers) {
+            (None, _) => self.images.is_required.then(|| "it runs only work with an image".to_owned()),
+            (Some(_), _) if self.images.patterns.is_empty() => Some("it has no `images`".to_owned()),
+            (Some(name), _) if !self.images.admits(image) => {
+                Some(format!("`{name}` is not among its `images`: {}", self.images.patterns.join(", ")))
+            }
+            (Some(_), Some(cause)) => Some(format!("its machine runs no containers: {cause}")),
+            (Some(_), None) => None,
+        }
+    }
+
     /// Why the launcher refuses `launch`. The leader tells a fault of the job by the first words.
     pub(crate) fn refusal(&self, launch: &Launch) -> Option<String> {
         let name = &launch.launcher;
         let is_term = |variable: &&String| {
-            [GRACE_VARIABLE, SIGNAL_VARIABLE, FILES_VARIABLE].contains(&variable.as_str())
+            [GRACE_VARIABLE, SIGNAL_VARIABLE, FILES_VARIABLE, IMAGE_VARIABLE].contains(&variable.as_str())
         };
         for variable in launch.env.keys().filter(|variable| !is_term(variable)) {
             if self.env_reserved.contains(variable) {
@@ -69,7 +82,9 @@ impl LauncherRule {
         let longest = DurationText { ms: self.stop_grace_max_ms };
         let problem = if let Some(wanted) = launch.stop_grace().filter(|wanted| wanted.ms > longest.ms) {
             format!("a `stop_grace` of {wanted} is above its `stop_grace_max` of {longest}")
-        } else if self.any_command && launch.args.first().is_none_or(String::is_empty) {
+        } else if let Some(problem) = self.refusal_of_image(launch.image()) {
+            problem
+        } else if self.any_command && launch.args.first().map_or(launch.image().is_none(), String::is_empty) {
             "the job names no command".to_owned()
         } else if !self.takes_paths && WorkFiles::of(&launch.env).has_paths() {
             "only one with `any_command` or `sh -c` takes `chdir`, `stdout` and `stderr`".to_owned()

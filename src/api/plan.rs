@@ -97,6 +97,7 @@ impl DryRun {
             signal: None,
             dir_id: None,
             chdir: None,
+            image: None,
         };
         (self.job_id, request)
     }

@@ -156,6 +156,8 @@ problem_codes! {
     FileUnavailable = "file_unavailable", 404, false, "The file cannot be read";
     /// Logs or files are on a TaskManager that is lost or silent.
     AgentUnreachable = "agent_unreachable", 409, true, "The agent that has the files does not answer";
+    /// No command can run in the slot, and no port of it can be reached.
+    StreamRefused = "stream_refused", 409, false, "The slot cannot be entered";
     /// Logs or files went with their job, or for a limit of the agent.
     OutputRemoved = "output_removed", 410, false, "The output is no longer kept";
     /// The request needs a store, and the leader has none.

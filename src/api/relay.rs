@@ -54,6 +54,12 @@ pub(crate) enum Topic {
         ids: Vec<AllocationId>,
         name: String,
     },
+    /// Asks the agent to open the stream of this id.
+    Stream {
+        id: AllocationId,
+        stream_id: uuid::Uuid,
+        target: super::streams::StreamTarget,
+    },
     /// Counts the tasks of all jobs that the store does not have yet.
     Unstored,
     /// A topic of a later release.

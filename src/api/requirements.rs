@@ -72,6 +72,9 @@ pub struct RequirementSpec {
     /// How its slots move on a drain, a notice, a `defrag` or an edit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub migrate: Option<Migrate>,
+    /// The image in which the process runs, such as `python:3.12`. Its launcher must allow it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub image: Option<String>,
 }
 
 object_only! { RequirementSpec }

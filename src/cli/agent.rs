@@ -69,7 +69,7 @@ pub(super) struct AgentVerb {
     /// The ids of its devices of one kind, for example `gpu=0,1`; may be repeated
     #[arg(long = "device", env = "SLOTKEEPER_OFFERED_DEVICES", value_name = "KIND=ID,...", value_delimiter = ';', value_parser = devices::offered)]
     devices: Vec<devices::Offered>,
-    /// Add the launcher `command`, with which jobs run any command; without a profile, offer the whole machine
+    /// Add the launcher `command`, with which jobs run any command or image; without a profile, offer the whole machine
     #[arg(long, env = "SLOTKEEPER_ALLOW_COMMANDS", value_parser = clap::builder::BoolishValueParser::new())]
     allow_commands: bool,
     /// Command that starts the work of a slot; its exit status tells whether it did
@@ -146,6 +146,15 @@ pub(super) struct AgentVerb {
     /// [default: 5 % of the disk, at most 1GiB]
     #[arg(long, env = "SLOTKEEPER_MIN_FREE_DISK", value_name = "SIZE", value_parser = MemorySize::parse)]
     min_free_disk: Option<MemorySize>,
+    /// How much disk space the unpacked images may take together [default: 50GiB]
+    #[arg(long, env = "SLOTKEEPER_IMAGE_CACHE_SIZE", value_name = "SIZE", value_parser = MemorySize::parse)]
+    image_cache_size: Option<MemorySize>,
+    /// crun or runc, as a name or a path [default: the first of the two that works]
+    #[arg(long, env = "SLOTKEEPER_CONTAINER_RUNTIME", value_name = "PROGRAM")]
+    container_runtime: Option<PathBuf>,
+    /// Directory with the CDI specifications of GPUs; may be repeated [default: /etc/cdi and /var/run/cdi]
+    #[arg(long = "cdi-dir", env = "SLOTKEEPER_CDI_DIR", value_name = "DIR")]
+    cdi_dirs: Vec<PathBuf>,
     /// Whether the CPU and memory of launched processes are limited
     #[arg(long, env = "SLOTKEEPER_ISOLATION", value_enum, value_name = "MODE", default_value_t = Isolation::Auto)]
     isolation: Isolation,
@@ -350,6 +359,11 @@ fn launch_config(
     config.ended_kept = verb.ended_kept.map_or(config.ended_kept, usize::from);
     config.ended_kept_bytes = verb.ended_kept_size.map_or(config.ended_kept_bytes, |size| size.bytes);
     config.min_free_disk_bytes = verb.min_free_disk.map(|size| size.bytes);
+    config.image_cache_bytes = verb.image_cache_size.map_or(config.image_cache_bytes, |size| size.bytes);
+    config.container_runtime.clone_from(&verb.container_runtime);
+    if !verb.cdi_dirs.is_empty() {
+        config.cdi_dirs.clone_from(&verb.cdi_dirs);
+    }
     config.isolate = verb.isolation != Isolation::Off;
     config.requires_isolation = verb.isolation == Isolation::Required;
     config.supervision = verb.supervisor_socket.clone().map_or(Supervision::Child, Supervision::Service);

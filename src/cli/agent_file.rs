@@ -59,6 +59,18 @@ struct LauncherKeys {
     #[serde(default)]
     env_files: BTreeMap<String, std::path::PathBuf>,
     pids_max: Option<std::num::NonZeroU32>,
+    #[serde(default)]
+    exec: bool,
+    #[serde(default)]
+    images: Vec<String>,
+    #[serde(default)]
+    images_only: bool,
+    #[serde(default)]
+    mounts: Vec<String>,
+    registry_auth_file: Option<std::path::PathBuf>,
+    registry_ca_file: Option<std::path::PathBuf>,
+    #[serde(default)]
+    insecure_registries: Vec<String>,
 }
 
 /// The content of a file.
@@ -271,6 +283,13 @@ fn launcher(mut keys: LauncherKeys) -> Result<Launcher, String> {
     launcher.stop_grace_max =
         keys.stop_grace_max.map_or(launcher.stop_grace_max, |grace| Duration::from_millis(grace.ms));
     launcher.stop_first = keys.stop_first;
+    launcher.exec = keys.exec;
+    launcher.images = keys.images;
+    launcher.images_only = keys.images_only;
+    launcher.mounts = keys.mounts;
+    launcher.registry_auth_file = keys.registry_auth_file.map(values::path).transpose()?;
+    launcher.registry_ca_file = keys.registry_ca_file.map(values::path).transpose()?;
+    launcher.insecure_registries = keys.insecure_registries;
     Ok(launcher)
 }
 

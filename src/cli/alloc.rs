@@ -147,6 +147,7 @@ pub(super) async fn run(alloc: &Alloc, context: &Context) -> Result<(), Failure>
         signal: None,
         dir_id: None,
         chdir: None,
+        image: None,
         on_disconnect: alloc.process.on_disconnect(),
         devices: alloc.process.devices()?,
     };

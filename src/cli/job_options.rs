@@ -1,4 +1,4 @@
-//! The options that `submit` and `run` share, and the steps that both take before they ask for slots.
+//! The options that `submit`, `run` and `shell` share, and their steps before they ask for slots.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -6,9 +6,11 @@ use std::path::PathBuf;
 use super::context::Context;
 use super::exit::Exit;
 use super::failure::Failure;
+use crate::api::allocations::SlotRequest;
+use crate::api::batches::InputFile;
 use crate::api::devices::DeviceAmount;
 use crate::api::ids::{Name, QueueName};
-use crate::api::job_options::{Memory, SlotOptions, TimeLimit};
+use crate::api::job_options::{Memory, SlotOptions, SlotTerms, TimeLimit};
 use crate::api::launch::Launch;
 use crate::api::units::CpuCores;
 
@@ -43,8 +45,31 @@ pub(super) struct JobOptions {
 }
 
 impl JobOptions {
-    pub(super) fn slot(&self) -> SlotOptions {
+    fn slot(&self) -> SlotOptions {
         SlotOptions { cpus: self.cpus, mem: self.mem, gpus: self.gpus, time: self.time }
+    }
+
+    /// Adds these options and `command` to a request for slots. Also returns the input files that it lacks.
+    pub(super) async fn complete(
+        &self,
+        mut request: SlotRequest,
+        command: Command,
+        queue: Option<&QueueName>,
+        context: &Context,
+    ) -> Result<(SlotRequest, Vec<InputFile>), Failure> {
+        let mut files = super::input_files::read(&self.files)?;
+        let launch = command.launch(queue, context).await?;
+        let counts_gpus = self.gpus.is_some() && context.client.launchers(queue).await?.counts_gpus;
+        let SlotRequest { profile, devices, max_duration, .. } = &mut request;
+        let added = self.slot().add_to(SlotTerms { profile, devices, max_duration }, counts_gpus);
+        added.map_err(|(option, problem)| Failure::usage(format!("`--{option}`: {problem}")))?;
+        super::doubts::warn(&launch, &files, context.printer);
+        if let Some(folder) = &self.dir {
+            request.dir_id = super::input_dir::send(folder, (&launch, &mut files), queue, context).await?;
+        }
+        request.chdir.clone_from(&self.chdir);
+        request.launch = Some(launch);
+        Ok((request, files))
     }
 }
 
@@ -66,11 +91,11 @@ impl Command {
         if let Some(launcher) = launcher {
             return Ok(Launch { launcher, args: words, env });
         }
-        let Some(program) = words.first() else {
+        if words.is_empty() && !env.contains_key(crate::api::images::IMAGE_VARIABLE) {
             return Err(Failure::usage("the job needs a command after `--`, or `--launcher NAME`"));
-        };
+        }
         // A program's path may have a space in it.
-        if words.len() == 1
+        if let [program] = words.as_slice()
             && program.contains(char::is_whitespace)
             && !std::path::Path::new(program).exists()
         {

@@ -6,6 +6,7 @@ use super::devices;
 use super::failure::Failure;
 use crate::api::devices::{DeviceAmount, DeviceRequest};
 use crate::api::ids::Name;
+use crate::api::images::{IMAGE_VARIABLE, ImageName};
 use crate::api::launch::{Launch, OnDisconnect};
 use crate::api::stop::StopSignal;
 use crate::api::units::DurationText;
@@ -17,6 +18,9 @@ pub(super) struct LaunchOptions {
     /// Start a process in each slot with this launcher of the agent
     #[arg(long, value_name = "NAME", value_parser = Name::new)]
     pub(super) launcher: Option<Name>,
+    /// Run the process in a container of this image, such as `python:3.12`; the launcher must allow it
+    #[arg(long, value_name = "IMAGE", value_parser = ImageName::normalized)]
+    image: Option<String>,
     /// Set a variable that the launcher allows; may be repeated
     #[arg(long, value_name = "NAME=VALUE", value_parser = variable)]
     env: Vec<(String, String)>,
@@ -65,14 +69,18 @@ impl LaunchOptions {
 
     pub(super) fn launch(&self) -> Result<Option<Launch>, Failure> {
         let env = self.env()?;
+        if self.launcher.is_none() && self.image.is_some() {
+            return Err(Failure::usage("`--image` needs `--launcher NAME` here"));
+        }
         if self.launcher.is_none() && !(env.is_empty() && self.args.is_empty()) {
             return Err(Failure::usage("`--env` and the arguments after `--` need `--launcher NAME`"));
         }
         Ok(self.launcher.clone().map(|launcher| Launch { launcher, args: self.args.clone(), env }))
     }
 
+    /// The variables of the launch, which also carry its image.
     pub(super) fn env(&self) -> Result<BTreeMap<String, String>, Failure> {
-        let mut env = BTreeMap::new();
+        let mut env = BTreeMap::from_iter(self.image.clone().map(|image| (IMAGE_VARIABLE.to_owned(), image)));
         for (name, value) in &self.env {
             if env.insert(name.clone(), value.clone()).is_some() {
                 return Err(Failure::usage(format!("`--env {name}` is given twice")));

@@ -32,7 +32,9 @@ pub(super) async fn run(verb: &ListLaunchers, context: &Context) -> Result<(), F
 
 /// The launcher of `--allow-commands`.
 pub(super) fn for_any_command() -> (Name, Launcher) {
-    (Name::new(COMMAND_LAUNCHER).expect("the name is valid"), Launcher::for_any_command())
+    // A job that may run any command could fetch any image itself.
+    let launcher = Launcher { images: vec!["*".to_owned()], ..Launcher::for_any_command() };
+    (Name::new(COMMAND_LAUNCHER).expect("the name is valid"), launcher)
 }
 
 /// The queues that something is kept for, if there are any.

@@ -84,6 +84,9 @@ pub(super) enum Verb {
     Run(Box<Run>),
     Logs(Logs),
     Cp(Cp),
+    Exec(super::streams::exec::Exec),
+    Shell(Box<super::streams::shell::Shell>),
+    PortForward(super::streams::port_forward::PortForward),
     /// Show current and ended allocations
     Allocations {
         #[command(subcommand)]

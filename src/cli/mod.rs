@@ -49,6 +49,7 @@ mod overcommit;
 mod pools;
 mod prefix;
 mod printer;
+mod pulls;
 mod queues;
 mod recover;
 mod release;
@@ -58,6 +59,7 @@ mod server;
 mod settings;
 mod sim;
 mod status;
+mod streams;
 mod supervisor;
 mod table;
 mod task_managers;
@@ -152,6 +154,9 @@ async fn dispatch(verb: &Verb, context: &Context) -> Result<ExitCode, Failure> {
         Verb::Submit(options) => batch::submit::run(options, context).await?,
         Verb::Alloc(alloc) => alloc::run(alloc, context).await?,
         Verb::Run(options) => return run::run(options, context).await,
+        Verb::Exec(verb) => return streams::exec::run(verb, context).await,
+        Verb::Shell(verb) => return streams::shell::run(verb, context).await,
+        Verb::PortForward(verb) => streams::port_forward::run(verb, context).await?,
         Verb::Allocations { verb } => allocation_queries::run(verb, context).await?,
         Verb::Logs(verb) => logs::run(verb, context).await?,
         Verb::Cp(verb) => cp::run(verb, context).await?,

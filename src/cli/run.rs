@@ -17,7 +17,6 @@ use crate::api::allocations::{Allocation, AllocationDetails, EndedAllocation, Re
 use crate::api::attempts::LEFT_PROCESSES;
 use crate::api::batches::InputFile;
 use crate::api::ids::{AllocationId, JobId};
-use crate::api::job_options::SlotTerms;
 use crate::api::reasons::RefusalReasonCount;
 use crate::api::resources::Profile;
 use crate::api::units::DurationText;
@@ -69,13 +68,12 @@ pub(super) struct Run {
 
 /// The request for slots, and the input files that it still lacks.
 async fn request(run: &Run, context: &Context) -> Result<(SlotRequest, Vec<InputFile>), Failure> {
-    let mut files = super::input_files::read(&run.options.files)?;
     let command = Command {
         launcher: run.process.launcher.clone(),
         words: run.process.args.clone(),
         env: run.process.env()?,
     };
-    let mut request = SlotRequest {
+    let request = SlotRequest {
         ranks: true,
         slots: run.slots,
         profile: run.profile.clone(),
@@ -88,24 +86,11 @@ async fn request(run: &Run, context: &Context) -> Result<(SlotRequest, Vec<Input
         devices: run.process.devices()?,
         stop_grace: run.stop.stop_grace,
         signal: run.stop.signal.clone(),
-        chdir: run.options.chdir.clone(),
         ..SlotRequest::default()
     };
     let needs_queue = command.launcher.is_none() || run.options.dir.is_some();
     let queue = run.new_job.queue_of(run.job.as_ref().filter(|_| needs_queue), context).await;
-    let launch = command.launch(queue.as_ref(), context).await?;
-    let counts_gpus =
-        run.options.gpus.is_some() && context.client.launchers(queue.as_ref()).await?.counts_gpus;
-    let SlotRequest { profile, devices, max_duration, .. } = &mut request;
-    let added = run.options.slot().add_to(SlotTerms { profile, devices, max_duration }, counts_gpus);
-    added.map_err(|(option, problem)| Failure::usage(format!("`--{option}`: {problem}")))?;
-    super::doubts::warn(&launch, &files, context.printer);
-    if let Some(folder) = &run.options.dir {
-        request.dir_id =
-            super::input_dir::send(folder, (&launch, &mut files), queue.as_ref(), context).await?;
-    }
-    request.launch = Some(launch);
-    Ok((request, files))
+    run.options.complete(request, command, queue.as_ref(), context).await
 }
 
 pub(super) async fn run(run: &Run, context: &Context) -> Result<ExitCode, Failure> {
@@ -137,8 +122,9 @@ async fn run_in(
         .map_err(|error| Failure::new(Exit::Unavailable, format!("signals cannot be received: {error}")))?;
     let mut signal = std::pin::pin!(futures::future::maybe_done(signals.next()));
     let is_stopped = || futures::FutureExt::now_or_never(signal.as_mut()).is_some();
+    let with_image = request.launch.as_ref().and_then(|launch| launch.image()).map(|_| job.as_str());
     let granted = tokio::select! {
-        granted = allocate(job, run, request, context, is_stopped) => granted?,
+        granted = allocate(job, run.wait, request, context, is_stopped) => granted?,
         never = keep_uploaded(job, &files, &context.client), if !files.is_empty() => match never {},
     };
     let ids: Vec<AllocationId> = granted.iter().map(|allocation| allocation.allocation_id).collect();
@@ -147,7 +133,12 @@ async fn run_in(
             run.follow || run.job.is_none(),
             &granted,
             context,
-            wait_for_ends(job, run, &ids, context),
+            super::pulls::beside(
+                with_image,
+                context,
+                |line| context.printer.talk(line),
+                wait_for_ends(job, run, &ids, context),
+            ),
         );
         tokio::select! {
             ended = ends => return Ok(finish(&ended?, context)),
@@ -165,7 +156,11 @@ async fn run_in(
 }
 
 /// The servers drop an upload that no work has named for 10 minutes.
-async fn keep_uploaded(job: &JobId, files: &[InputFile], client: &Client) -> std::convert::Infallible {
+pub(super) async fn keep_uploaded(
+    job: &JobId,
+    files: &[InputFile],
+    client: &Client,
+) -> std::convert::Infallible {
     loop {
         tokio::time::sleep(UPLOAD_INTERVAL).await;
         // The request for slots reports an outage, or files that are gone.
@@ -182,14 +177,14 @@ fn drop_new_member(request: &mut SlotRequest, problem: &Problem) -> bool {
 }
 
 /// Gets all slots, or none if `is_stopped` says so first.
-async fn allocate(
+pub(super) async fn allocate(
     job: &JobId,
-    run: &Run,
+    wait: DurationText,
     mut request: SlotRequest,
     context: &Context,
     mut is_stopped: impl FnMut() -> bool,
 ) -> Result<Vec<Allocation>, Failure> {
-    let (began, patience) = (Instant::now(), Duration::from_millis(run.wait.ms));
+    let (began, patience) = (Instant::now(), Duration::from_millis(wait.ms));
     let mut client = context.client.clone();
     while !is_stopped() {
         let asked = Instant::now();

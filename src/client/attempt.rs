@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+pub(super) use reqwest::Upgraded;
 use reqwest::header::{HeaderMap, HeaderName};
 
 use super::credentials::Credentials;
@@ -15,6 +16,7 @@ use super::names::ServerNames;
 use super::request::{Method, Request};
 use crate::dns::SystemResolver;
 
+use crate::api::streams::STREAM_PROTOCOL;
 use crate::api::{Problem, headers};
 
 /// The largest answer that is read. Beyond it the try counts as broken.
@@ -39,8 +41,8 @@ pub(super) struct Exchanged {
 /// How a try ended.
 #[derive(Debug)]
 pub(super) enum Verdict {
-    /// The answer.
-    Answered { status: u16, body: Bytes, told: Told },
+    /// The answer, and after an upgrade the connection.
+    Answered { status: u16, body: Bytes, told: Told, connection: Option<Upgraded> },
     /// A refusal that another try would not change.
     Refused { problem: Box<Problem>, told: Told },
     /// A retryable failure.
@@ -105,6 +107,10 @@ impl Transport {
         key: Option<&str>,
         timeout: Duration,
     ) -> Verdict {
+        if request.upgrades {
+            // Boxed, so that other calls need no memory for this future.
+            return Box::pin(self.upgrade(server, request, timeout)).await;
+        }
         match self.exchange(server, request, key, timeout).await {
             Ok(Exchanged { status, headers, body }) => judge(server, status, &headers, body),
             Err(trouble) => Verdict::Again(trouble),
@@ -136,6 +142,32 @@ impl Transport {
             Err(_elapsed) => Err(trouble(Failure::Timeout { server: server.to_owned() }, true)),
             Ok(Err(error)) => Err(network_trouble(server, &error)),
             Ok(Ok(exchanged)) => Ok(exchanged),
+        }
+    }
+
+    /// Sends `request`, and waits at most `timeout` for the upgrade of its connection. Judges other answers.
+    async fn upgrade(&self, server: &str, request: &Request, timeout: Duration) -> Verdict {
+        let open = async {
+            let builder = self.request(server, request).header("connection", "upgrade");
+            let builder =
+                builder.header("upgrade", STREAM_PROTOCOL).header("content-type", "application/json");
+            let response = builder.body(request.body.clone().unwrap_or_default()).send().await?;
+            let (status, headers) = (response.status().as_u16(), response.headers().clone());
+            if status == 101 {
+                let connection = Some(response.upgrade().await?);
+                return Ok(Verdict::Answered {
+                    status,
+                    body: Bytes::new(),
+                    told: told_by(&headers),
+                    connection,
+                });
+            }
+            Ok::<_, ExchangeError>(judge(server, status, &headers, read_body(response).await?))
+        };
+        match tokio::time::timeout(timeout, open).await {
+            Err(_elapsed) => Verdict::Again(trouble(Failure::Timeout { server: server.to_owned() }, false)),
+            Ok(Err(error)) => Verdict::Again(network_trouble(server, &error)),
+            Ok(Ok(verdict)) => verdict,
         }
     }
 
@@ -256,7 +288,7 @@ fn innermost(error: &dyn std::error::Error) -> String {
 fn judge(server: &str, status: u16, headers: &HeaderMap, body: Bytes) -> Verdict {
     let told = told_by(headers);
     match status {
-        200..=299 => Verdict::Answered { status, body, told },
+        200..=299 => Verdict::Answered { status, body, told, connection: None },
         307 | 308 => redirected(server, headers),
         _ => match serde_json::from_slice::<Problem>(&body) {
             Ok(problem) => named_problem(server, status, headers, problem),

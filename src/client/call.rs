@@ -54,6 +54,7 @@ pub(super) struct RawAnswer {
     pub(super) server: String,
     pub(super) status: u16,
     pub(super) body: Bytes,
+    pub(super) connection: Option<super::attempt::Upgraded>,
 }
 
 impl Client {
@@ -174,9 +175,9 @@ impl Client {
             let limit = tries.next_limit();
             let verdict = self.shared.transport.attempt(&address, request, tries.key_to_send(), limit).await;
             match verdict {
-                Verdict::Answered { status, body, told } => {
+                Verdict::Answered { status, body, told, connection } => {
                     self.learn(server, told);
-                    return Ok(RawAnswer { server: address, status, body });
+                    return Ok(RawAnswer { server: address, status, body, connection });
                 }
                 Verdict::Refused { problem, told } => {
                     self.learn(server, told);

@@ -25,6 +25,7 @@ mod elections;
 mod error;
 mod events;
 mod health;
+mod images;
 mod jobs;
 mod keys;
 mod launchers;
@@ -42,6 +43,7 @@ mod requirements;
 mod servers;
 mod settings;
 mod store;
+pub(crate) mod stream;
 mod task_managers;
 #[cfg(test)]
 mod tests;

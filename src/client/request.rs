@@ -40,6 +40,8 @@ pub(super) struct Request {
     pub(super) keyed: bool,
     /// Whether executing it twice is harmless, so that it can drop its key when the key table is full.
     pub(super) repeatable: bool,
+    /// Whether its connection becomes a stream.
+    pub(super) upgrades: bool,
 }
 
 impl Request {
@@ -52,6 +54,7 @@ impl Request {
             wait: Duration::ZERO,
             keyed: method.writes(),
             repeatable: matches!(method, Method::Put | Method::Patch),
+            upgrades: false,
         }
     }
 

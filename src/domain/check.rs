@@ -104,9 +104,10 @@ impl<'a> Room<'a> {
         work: Option<&WorkSpec>,
     ) -> Result<(), RefusalReason> {
         if let Some(launch) = work.and_then(|work| work.launch.as_ref())
-            && !self
-                .capabilities
-                .is_some_and(|capabilities| capabilities.launchers.contains(&launch.launcher))
+            && !self.capabilities.is_some_and(|capabilities| {
+                capabilities.launchers.contains(&launch.launcher)
+                    && capabilities.kept_for.admits_image(launch)
+            })
         {
             return Err(RefusalReason::NoLauncher);
         }

@@ -195,8 +195,8 @@ impl Indexes {
     /// The oldest grant that is not confirmed, and when its time is up, if the settings limit that.
     pub(super) fn oldest_unconfirmed(&self, state: &State) -> Option<(AllocationId, LogicalTime)> {
         let timeout_ms = state.settings.confirm_timeout_ms?;
-        let (id, ()) = self.unconfirmed.first_key_value()?;
-        let allocation = state.allocations.get(id)?;
+        let mut grants = self.unconfirmed.keys().filter_map(|id| Some((id, state.allocations.get(id)?)));
+        let (id, allocation) = grants.find(|(_, allocation)| !allocation.is_pulling())?;
         Some((*id, allocation.granted_at.after(timeout_ms)))
     }
 

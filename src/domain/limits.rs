@@ -124,3 +124,8 @@ pub(crate) const INPUT_BYTES_TOTAL_MAX: u64 = 256 << 20;
 pub(crate) const UPLOAD_RETENTION_MS: u64 = 600_000;
 /// How long a batch that has not succeeded keeps its upload for a retry, in milliseconds: 3 days.
 pub(crate) const RETRY_INPUTS_RETENTION_MS: u64 = 3 * 86_400_000;
+
+/// Bytes of an image's name or digest. Beyond it: `invalid_request`.
+pub(crate) const IMAGE_BYTES_MAX: usize = 512;
+/// The digests that a job keeps of images that none of its slots uses. Beyond it they are forgotten.
+pub(crate) const UNUSED_IMAGES_MAX: usize = 16;

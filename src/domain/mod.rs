@@ -65,7 +65,7 @@ pub use devices::{Device, DeviceDemand, DeviceRoom, DeviceShare};
 pub use event::Event;
 pub(crate) use extension::attempts::{AttemptOutcome, AttemptRecord, JobAttempts, ProcessExit};
 pub(crate) use extension::command::{ExtendedCommand, JobDetailsPatch};
-pub(crate) use extension::launchers::{LauncherRule, LauncherRules};
+pub(crate) use extension::launchers::{ImageRule, LauncherRule, LauncherRules};
 pub(crate) use extension::machines::MachineHealth;
 pub(crate) use extension::record::{LogRecord, Operation, Round, Step};
 pub(crate) use extension::state::JobDetails;
@@ -131,7 +131,7 @@ pub use self::{
 
 pub(crate) mod testing {
     pub use super::extension::command::{ExtendedCommand, JobDetailsPatch};
-    pub use super::extension::launchers::LauncherRule;
+    pub use super::extension::launchers::{ImageRule, LauncherRule};
     pub use super::extension::record::{LogRecord, Operation, Round, Step};
     pub use super::extension::state::JobDetails;
     pub use super::log::token::AllocationToken;

@@ -71,7 +71,11 @@ pub(super) fn describe(placer: &Placer<'_>, job: &Job, part: &Part<'_>, reasons:
             RefusalReason::QueueStopped => format!("queue `{}` or a parent of it is stopped", job.queue),
             RefusalReason::NoLauncher => {
                 let launch = part.work.and_then(|work| work.launch.as_ref());
-                format!("no launcher `{}` on {count}", launch.map_or("", |launch| launch.launcher.as_str()))
+                let name = launch.map_or("", |launch| launch.launcher.as_str());
+                match launch.and_then(|launch| launch.image()) {
+                    Some(_) => format!("no launcher `{name}` that can run the image on {count}"),
+                    None => format!("no launcher `{name}` on {count}"),
+                }
             }
             RefusalReason::NotAccepting => format!("{count} cordoned or draining"),
             RefusalReason::KeptForQueues => format!("{count} kept for other queues than `{}`", job.queue),

@@ -233,7 +233,7 @@ impl ServerTls {
     deprecated,
     reason = "the Kubernetes client uses ring too, and the other provider adds a large C build"
 )]
-fn provider() -> Arc<CryptoProvider> {
+pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 

@@ -1,4 +1,4 @@
-//! The extension of feature level 4: its encoding, and a job's owner and name.
+//! The extension of feature level 4: its encoding, and a job's owner, name and images.
 
 use slotkeeper::codec::{at_level, decode, encode};
 use slotkeeper::domain::*;
@@ -46,6 +46,8 @@ pub fn examples() -> Vec<ExtendedCommand> {
         env_allowed: vec!["*".into()],
         env_reserved: vec!["HOME".into()],
         stop_grace_max_ms: 60_000,
+        images: ImageRule { patterns: vec!["a.example/*".into()], is_required: true },
+        no_containers: Some("no runtime".into()),
     };
     let options = BatchOptions {
         array: Some(TaskArray::new(&[1, 3, 5, 200].into())),
@@ -67,6 +69,10 @@ pub fn examples() -> Vec<ExtendedCommand> {
         },
         ExtendedCommand::ControlBatch { job: job("job"), control: BatchControl::Retry(Some(3)) },
         ExtendedCommand::NextJobNumber,
+        ExtendedCommand::PinImage {
+            allocation: AllocationId::minted(cluster(), 7),
+            digest: "sha256:1".into(),
+        },
     ]
 }
 
@@ -220,4 +226,84 @@ fn a_refused_write_changes_neither_the_job_nor_its_details() {
     );
     assert!(follower.apply(with_details(Command::DeleteJob { id: job("job") }, None, Some(None))).is_err());
     follower.assert_details(None, Some(&"x".repeat(256)));
+}
+
+/// Asks for a slot of a minute with `image` on a machine whose launcher has `rule`.
+fn grant_with_image(follower: &Follower, rule: LauncherRule, image: &str) -> Result<AllocationId, Rejection> {
+    let launcher = Name::new("any").unwrap();
+    let mut command =
+        register("tm", "session", Offer::Static { slots: 64, slot_profile: ResourceProfile::default() });
+    if let Command::RegisterTaskManager { capabilities, .. } = &mut command {
+        capabilities.launchers.insert(launcher.clone());
+    }
+    let launchers = std::sync::Arc::new([(launcher.clone(), rule)].into());
+    follower.apply(ExtendedCommand::Register { command, problem: None, launchers })?;
+    follower.apply_released(put("job"));
+    let launch = Launch { launcher, args: vec![], env: [("slotkeeper:image".into(), image.into())].into() };
+    let work = WorkSpec { launch: Some(launch), max_duration_ms: Some(60_000), ..WorkSpec::default() };
+    let request = Allocate {
+        job: job("job"),
+        job_master_id: None,
+        slots: 1,
+        profile: None,
+        mode: AllocationMode::AllOrNothing,
+        placements: vec![Placement { task_manager: task_manager("tm"), epoch: Epoch(1) }],
+        reasons: vec![],
+        shortfall: None,
+        work: Some(work.into()),
+    };
+    match follower.apply_after(Operation::Released(Command::Allocate(request)), 0)? {
+        Reply::Allocated { allocations, .. } => Ok(allocations[0].id),
+        other => panic!("{other:?}"),
+    }
+}
+
+fn taking(pattern: &str) -> LauncherRule {
+    LauncherRule {
+        images: ImageRule { patterns: vec![pattern.into()], is_required: false },
+        ..LauncherRule::default()
+    }
+}
+
+#[test]
+fn an_image_goes_only_to_a_launcher_that_allows_it_and_has_a_runtime() {
+    let follower = Follower::at(FeatureLevel::FOUR);
+    let without_runtime = LauncherRule { no_containers: Some("none".into()), ..taking("*") };
+    for rule in [LauncherRule::default(), taking("b.example/*"), without_runtime] {
+        assert!(matches!(
+            grant_with_image(&follower, rule, "a.example/x:1"),
+            Err(Rejection::StaleDecision(_))
+        ));
+    }
+    grant_with_image(&follower, taking("a.example/*"), "a.example/x:1").unwrap();
+}
+
+#[test]
+fn the_first_digest_holds_and_the_time_limit_starts_after_the_pull() {
+    let follower = Follower::at(FeatureLevel::FOUR);
+    let pin = |allocation, digest: &str| {
+        follower.apply(ExtendedCommand::PinImage { allocation, digest: digest.into() })
+    };
+    let ids = ["first", "second"].map(|digest| {
+        let id = grant_with_image(&follower, taking("*"), "a.example/x:1").unwrap();
+        pin(id, digest).map(|_| id).unwrap()
+    });
+    assert_eq!(follower.0.read().due_at(), None);
+    let report = Command::Report {
+        id: task_manager("tm"),
+        epoch: Epoch(1),
+        started: vec![ids[0]],
+        failed: vec![],
+        exited: vec![],
+    };
+    follower.apply_after(Operation::Released(report), 1_000).unwrap();
+    assert_eq!(follower.0.read().due_at(), Some(LogicalTime(START_MS + 61_000)));
+
+    for number in 0..40 {
+        let id = grant_with_image(&follower, taking("*"), &format!("a.example/other:{number}")).unwrap();
+        pin(id, "other").unwrap();
+        follower.apply_released(Command::Release { job: job("job"), allocations: vec![id] });
+    }
+    let images = job_details(&follower.0.read(), &job("job")).images;
+    assert!(images.len() <= 16 && &*images["a.example/x:1"] == "first", "{images:?}");
 }

@@ -37,6 +37,9 @@ const MATRIX: &str = "
     wo   POST /v1/task-managers/{id}/confirm; PUT /v1/task-managers/{id}/stuck-slots; POST /v1/task-managers/{id}/notice
     wo   POST /v1/task-managers/{id}/usage; POST /v1/task-managers/{id}/allocation-tokens
     vto  GET /v1/launchers; GET /v1/flink; GET /v1/flink/{name}; GET /flink/{name}/{rest}
+    vto  GET /v1/jobs/{job_id}/images
+    to   POST /v1/jobs/{job_id}/exec; POST /v1/jobs/{job_id}/port-forward
+    wo   POST /v1/task-managers/{id}/pulls/{allocation_id}; POST /v1/task-managers/{id}/streams/{stream_id}
     vwo  GET /v1/task-managers/{id}/questions
     wo   POST /v1/task-managers/{id}/answers/{number}; POST /v1/task-managers/{id}/kept-jobs
     vto  GET /v1/jobs/{job_id}/processes; GET /v1/jobs/{job_id}/processes/{allocation_id}/logs
@@ -132,6 +135,7 @@ async fn a_tenant_reaches_only_its_queues_and_a_worker_only_itself() {
             ("GET /v1/jobs/blue-job", &none, 404),
             ("DELETE /v1/jobs/blue%2Djob", &none, 404),
             ("POST /v1/jobs/blue-job/allocations", &slots, 404),
+            ("POST /v1/jobs/blue-job/exec", &json!({"command": ["true"]}), 404),
             (&format!("DELETE /v1/jobs/blue-job/allocations/{allocation}"), &none, 404),
             (&format!("DELETE /v1/jobs/own/allocations/{allocation}"), &none, 404),
             (&format!("GET /v1/allocations/{allocation}"), &none, 404),

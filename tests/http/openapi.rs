@@ -55,7 +55,8 @@ fn every_operation_says_what_it_does_and_what_can_go_wrong() {
         assert!(operation["summary"].as_str().is_some_and(|text| !text.is_empty()), "{name} has no summary");
         assert!(ids.insert(operation["operationId"].as_str().unwrap().to_owned()), "{name} shares its id");
         let responses = operation["responses"].as_object().unwrap();
-        assert!(responses.keys().any(|status| status.starts_with(['2', '3'])), "{name} never succeeds");
+        let succeeds = |status: &String| status.starts_with(['2', '3']) || status == "101";
+        assert!(responses.keys().any(succeeds), "{name} never succeeds");
         if name.contains(" /v1/") {
             let problem = &responses["default"]["content"]["application/problem+json"]["schema"]["$ref"];
             assert_eq!(problem, "#/components/schemas/Problem", "{name}");

@@ -14,10 +14,11 @@ use super::cluster::Cluster;
 
 /// Codes that other tests provoke (`elections`, `forwarding`, `limits`, the drills), or that only a fault
 /// inside the server can.
-const ELSEWHERE: [&str; 24] = [
+const ELSEWHERE: [&str; 25] = [
     "store_unavailable",
     "file_unavailable",
     "agent_unreachable",
+    "stream_refused",
     "output_removed",
     "unauthenticated",
     "forbidden",

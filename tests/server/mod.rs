@@ -21,6 +21,7 @@ mod saving;
 mod sharing;
 mod store;
 mod stored_directories;
+mod streams;
 mod submitting;
 mod survival;
 mod survival_of_restarts;

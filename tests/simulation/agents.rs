@@ -288,6 +288,15 @@ impl Agent {
         let exited: Vec<_> = ended.map(|grant| (grant.id, exit(grant))).collect();
         if !started.is_empty() || !failed.is_empty() || !exited.is_empty() {
             self.reported.extend(&started);
+            // Each start sees another digest, as if the tag kept moving.
+            let launch_of = |id: &AllocationId| state.allocations().get(id)?.work.as_ref()?.launch.as_ref();
+            let has_image = |id: &&AllocationId| {
+                launch_of(id).is_some_and(|launch| launch.env.contains_key(market::IMAGE_VARIABLE))
+            };
+            for id in started.iter().filter(has_image) {
+                let pin = ExtendedCommand::PinImage { allocation: *id, digest: id.to_string().into() };
+                calls.send(now_ms, self.place, Request::SubmitExtended(None, Box::new(pin)));
+            }
             let cause = FailureCause::StartFailed;
             let work = |allocation| FailedWork { allocation, cause, detail: "no disk".into() };
             let failed = failed.into_iter().map(work).collect();
@@ -330,9 +339,10 @@ impl Agent {
         };
         let key = Some(RequestKey { key: registering.key.clone(), fingerprint: [0; 16] });
         self.fails_a_check = state.feature_level() >= FeatureLevel::FOUR && self.keys.is_multiple_of(4);
-        let request = if self.fails_a_check {
-            let problem = Some("no disk".into());
-            let launchers = std::sync::Arc::default();
+        let takes_images = state.feature_level() >= FeatureLevel::FOUR && self.devices.is_some();
+        let request = if self.fails_a_check || takes_images {
+            let problem = self.fails_a_check.then(|| "no disk".into());
+            let launchers = Arc::new(if takes_images { market::launcher_rules() } else { BTreeMap::new() });
             Request::SubmitExtended(key, Box::new(ExtendedCommand::Register { command, problem, launchers }))
         } else {
             Request::Submit(Box::new(Submission { key, intent: Intent::Command(command) }))

@@ -63,6 +63,14 @@ pub fn rules(draw: &mut Draw) -> PlacementRules {
     PlacementRules { constraints: vec![constraint], ..PlacementRules::default() }
 }
 
+pub const IMAGE_VARIABLE: &str = "slotkeeper:image";
+
+/// What the launchers of a TaskManager with devices allow.
+pub fn launcher_rules() -> std::collections::BTreeMap<Name, slotkeeper::testing::LauncherRule> {
+    let images = slotkeeper::testing::ImageRule { patterns: vec!["*".to_owned()], is_required: false };
+    [(gpu(), slotkeeper::testing::LauncherRule { images, ..Default::default() })].into()
+}
+
 fn gpu() -> Name {
     Name::new("gpu").unwrap()
 }
@@ -83,8 +91,10 @@ pub fn add_devices(
     if state.task_managers().values().any(|known| known.status.devices.is_some()) && draw.percent(25) {
         let devices = DeviceDemand([(gpu(), *draw.one_of(&[300, 460, 460, 810, 1_000, 2_000]))].into());
         // A TaskManager has a launcher for each kind of its devices. Only launched work gets tokens.
-        let launch =
-            Some(slotkeeper::domain::Launch { launcher: gpu(), args: Vec::new(), env: Default::default() });
+        let has_image = state.feature_level() >= FeatureLevel::FOUR && state.revision().0.is_multiple_of(2);
+        let env =
+            has_image.then(|| (IMAGE_VARIABLE.to_owned(), "a.example/x:1".to_owned())).into_iter().collect();
+        let launch = Some(slotkeeper::domain::Launch { launcher: gpu(), args: Vec::new(), env });
         *work = Some(Arc::new(WorkSpec { devices, launch, ..work.as_deref().cloned().unwrap_or_default() }));
         rules.strategy =
             Some(draw.one_of(&["least_fragmentation", "best_fit", "least_utilization"]).parse().unwrap());

@@ -87,6 +87,7 @@ impl Oracle {
         for (step, outcome) in steps.zip(&applied.outcomes) {
             self.answered(step.key.as_ref().map(|key| &key.key), outcome);
             self.check_details(&step.operation, outcome);
+            self.check_digest(&step.operation, outcome, &previous);
         }
         let operations =
             record.round().into_iter().flat_map(|round| &round.steps).map(|step| &step.operation);
@@ -116,6 +117,17 @@ impl Oracle {
             assert_eq!((&found.owner, Some(&found.name)), (&details.owner, details.name.as_ref()), "{id}");
             tally::saw(Effect::NamedJob);
         }
+    }
+
+    /// A job keeps the first digest of its image.
+    fn check_digest(&self, operation: &Operation, outcome: &Outcome, before: &State) {
+        let Operation::Extended(command) = operation else { return };
+        let ExtendedCommand::PinImage { allocation, .. } = &**command else { return };
+        let held = self.state.allocations().get(allocation).filter(|_| outcome.result.is_ok());
+        let Some(job) = held.map(|held| &held.job) else { return };
+        let [earlier, now] = [before, &self.state].map(|state| testing::job_details(state, job).images);
+        assert!(now.len() == 1 && (earlier.is_empty() || earlier == now), "{job}: {earlier:?}, {now:?}");
+        tally::saw(Effect::PinnedImage);
     }
 
     fn check_sharing(&mut self, before: &State, round: Option<&Round>, applied: &Applied) {

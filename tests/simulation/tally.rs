@@ -64,6 +64,8 @@ pub enum Effect {
     GangStopped,
     /// A job was created with an owner and a name.
     NamedJob,
+    /// An agent has named the digest of an image.
+    PinnedImage,
     /// A batch started a task after a dependency, a hold or a retry.
     LateStart,
     /// A round had a case of the rules of sharing.

@@ -10,6 +10,11 @@ use serde_json::Value;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_slotkeeper");
 
+/// With `TEST_IMAGE`, the scripts of `run` and `submit` run in a container; see `tests/containers/run`.
+fn image() -> Vec<String> {
+    std::env::var("TEST_IMAGE").map(|image| vec![format!("--image={image}")]).unwrap_or_default()
+}
+
 /// A process that is killed when it is dropped.
 pub struct Owned(pub Child);
 
@@ -61,7 +66,9 @@ impl Site {
             "\u{feff}servers = ['{server}']\r\nid = 'w'\r\nwork_dir = 'work'\r\n{keys}\r\n\
              [launchers.sh]\r\ncommand = ['sh', '-c']\r\nenv_allowed = ['OUT']\r\n"
         );
-        fs::write(dir.path().join("agent.toml"), file).unwrap();
+        let mounts = format!("images = ['*']\nmounts = ['{}']\n", dir.path().display());
+        fs::write(dir.path().join("agent.toml"), file + if image().is_empty() { "" } else { &mounts })
+            .unwrap();
         let all_servers = serde_json::from_value(read().unwrap()["servers"].clone()).unwrap();
         Self { cluster, server, all_servers, dir }
     }
@@ -101,7 +108,9 @@ impl Site {
     /// `slotkeeper run` of a shell script, to which `$OUT` names the file `out` of this site.
     pub fn run(&self, options: &[&str], script: &str) -> Command {
         let out = format!("OUT={}", self.path("out").display());
-        self.cli(&[&["run", "job", "--launcher", "sh", "--env", &out], options, &["--", script]].concat())
+        let mut run = self.cli(&["run", "job", "--launcher", "sh", "--env", &out]);
+        run.args(image()).args(options).args(["--", script]);
+        run
     }
 
     /// Lets the agent and the commands use every server, so that the first may be killed.
@@ -141,7 +150,7 @@ impl Site {
     pub fn submit(&self, job: &str, options: &str, script: &str) {
         let out = format!("OUT={}", self.path("out").display());
         let mut submit = self.cli(&["submit", job, "--launcher", "sh", "--env", &out]);
-        submit.args(options.split_whitespace()).args(["--", script]);
+        submit.args(image()).args(options.split_whitespace()).args(["--", script]);
         let (status, said) = outcome(submit);
         assert_eq!(status, Some(0), "{said}");
     }

@@ -188,6 +188,7 @@ class Client(Output, Store):
         hold: bool = False,
         max_failures: int | None = None,
         results: str | Iterable[str] | None = None,
+        image: str | None = None,
         chdir: str | Path | None = None,
         stdout: str | Path | None = None,
         stderr: str | Path | None = None,
@@ -198,6 +199,7 @@ class Client(Output, Store):
         """Stores a batch, and returns at once. Creates the job unless it is running; without `job_id` it gets a number.
 
         The work is either a `command`, whose words run without a shell, or a `launcher` with `args`.
+        With an `image` it runs in a container, and without a command the image's own runs.
         The options are those of `slotkeeper submit`, such as `mem="8G"`, `time="1:30:00"` and `array="0-99%4"`.
         `dir` is sent without `.git` and what its `.gitignore` and `.slotkeeperignore` files name.
         `stop_grace` is the time between SIGTERM and SIGKILL, such as "2m". `signal`, such as "USR1@90s", goes to the
@@ -207,7 +209,8 @@ class Client(Output, Store):
         """
         if isinstance(args, str) or isinstance(command, str) or isinstance(files, (str, Path)):
             raise TypeError("`command`, `args` and `files` are lists")
-        if (launcher is None) != bool(command) or (command and args):
+        lacks_work = launcher is None and not command and image is None
+        if lacks_work or (command and (args or launcher is not None)):
             raise TypeError("`submit` takes either `command=[...]`, or a `launcher` and perhaps `args`")
         inputs = read_inputs(files)
         folder = None if dir is None else Folder(dir)
@@ -218,7 +221,7 @@ class Client(Output, Store):
             **given(cpus=cpus, mem=mem, gpus=gpus, time=time, array=array, hold=hold or None, max_failures=max_failures),
             **given(after=texts(after), after_any=texts(after_any), after_failure=texts(after_failure), results=texts(results)),
             **given(chdir=path_text(chdir), stdout=path_text(stdout), stderr=path_text(stderr)),
-            **given(stop_grace=stop_grace, signal=signal),
+            **given(stop_grace=stop_grace, signal=signal, image=image),
             **members,
         }
         options = given(queue=queue, priority=priority, name=name)

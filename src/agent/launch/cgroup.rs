@@ -109,6 +109,17 @@ impl Parent {
     }
 }
 
+/// The memory limit of a slot; 0 is none.
+pub(super) fn memory_bytes(profile: &Profile) -> u64 {
+    let sizes = [
+        profile.task_heap_memory,
+        profile.task_off_heap_memory,
+        profile.managed_memory,
+        profile.network_memory,
+    ];
+    sizes.iter().fold(0, |sum, size| sum.saturating_add(size.bytes))
+}
+
 /// The lowest memory limit in bytes of this process's cgroup and its ancestors, such as a container's.
 pub(in crate::agent) fn memory_limit() -> Option<u64> {
     let own = own_directories().ok()?;
@@ -239,15 +250,23 @@ impl Cgroup {
         if profile.cpu_cores.millis > 0 && (!self.is_v2 || self.cpu.join("cpu.max").exists()) {
             self.limit_cpu(profile.cpu_cores.millis)?;
         }
-        let sizes = [
-            profile.task_heap_memory,
-            profile.task_off_heap_memory,
-            profile.managed_memory,
-            profile.network_memory,
-        ];
-        self.limit_memory(sizes.iter().fold(0, |sum: u64, size| sum.saturating_add(size.bytes)))?;
+        self.limit_memory(memory_bytes(profile))?;
         self.deny(denied)?;
         directories().map(|dir| File::create(dir.join("cgroup.procs"))).collect()
+    }
+
+    /// A cgroup within this one, which tells the processes of one command from the others. Returns it with
+    /// the files for entering it.
+    pub(super) fn create_inner(&self, name: &str) -> io::Result<(Self, Vec<File>)> {
+        let memory = self.memory.join(name);
+        fs::create_dir(&memory)?;
+        let others = self.directories().skip(1).chain(self.devices.iter().filter(|dir| dir.exists()));
+        let entries = [&memory].into_iter().chain(others).map(|dir| File::create(dir.join("cgroup.procs")));
+        let entries = entries.collect::<io::Result<_>>()?;
+        Ok((
+            Self { cpu: memory.clone(), memory, accounting: None, devices: None, is_v2: self.is_v2 },
+            entries,
+        ))
     }
 
     fn deny(&self, nodes: &[DeviceNode]) -> io::Result<()> {

@@ -7,8 +7,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use super::container::Mount;
 use super::link::Supervision;
 use crate::api::ids::{Name, QueueName};
+use crate::api::images::{ImageRule, normalized_pattern};
 use crate::api::launchers::{LauncherRule, is_variable_name};
 use crate::api::units::DurationText;
 
@@ -47,6 +49,20 @@ pub struct Launcher {
     pub env_files: BTreeMap<String, PathBuf>,
     /// The most processes and threads in one slot. It needs cgroups v2.
     pub pids_max: Option<NonZeroU32>,
+    /// Whether `exec` and `port-forward` may enter its slots. `any_command` allows that too.
+    pub exec: bool,
+    /// The images that jobs may name: repositories, single images, or prefixes that end in `*`.
+    pub images: Vec<String>,
+    /// Whether it refuses work without an image.
+    pub images_only: bool,
+    /// What its containers see of the machine, each as `SOURCE[:DESTINATION][:ro]`.
+    pub mounts: Vec<String>,
+    /// Its logins, as `docker login` stores them.
+    pub registry_auth_file: Option<PathBuf>,
+    /// Further CAs of its registries, as PEM.
+    pub registry_ca_file: Option<PathBuf>,
+    /// Registries beyond loopback that may speak plain HTTP, as `HOST` or `HOST:PORT`.
+    pub insecure_registries: Vec<String>,
 }
 
 impl Launcher {
@@ -66,6 +82,13 @@ impl Launcher {
             user: None,
             env_files: BTreeMap::new(),
             pids_max: None,
+            exec: false,
+            images: Vec::new(),
+            images_only: false,
+            mounts: Vec::new(),
+            registry_auth_file: None,
+            registry_ca_file: None,
+            insecure_registries: Vec::new(),
         }
     }
 
@@ -99,6 +122,7 @@ impl Launcher {
         if self.pids_max.is_some_and(|count| count.get() > PIDS_MAX) {
             return Err(format!("`pids_max` is at most {PIDS_MAX}"));
         }
+        self.check_images()?;
         if self.any_command {
             return self
                 .command
@@ -114,10 +138,27 @@ impl Launcher {
             std::env::split_paths(&self.path()).map(|dir| dir.join(program)).find(|path| is_executable(path))
         };
         // Absolute, because the process starts in another directory.
-        found.and_then(|path| std::path::absolute(path).ok()).ok_or_else(|| {
+        let found = found.and_then(|path| std::path::absolute(path).ok());
+        // It may be a program of the images alone.
+        found.or_else(|| (!self.images.is_empty()).then(|| program.into())).ok_or_else(|| {
             let hint = if program.contains(' ') { "; give each argument as an item of its own" } else { "" };
             format!("the program `{program}` does not exist or is not executable{hint}")
         })
+    }
+
+    fn check_images(&self) -> Result<(), String> {
+        let has_registry_keys = self.registry_auth_file.is_some() || self.registry_ca_file.is_some();
+        let has_other_keys =
+            self.images_only || !self.mounts.is_empty() || !self.insecure_registries.is_empty();
+        if self.images.is_empty() && (has_registry_keys || has_other_keys) {
+            return Err("its keys for containers need `images`".to_owned());
+        }
+        if self.is_flink && !self.images.is_empty() {
+            return Err("`flink = true` excludes `images`".to_owned());
+        }
+        self.images.iter().try_for_each(|pattern| normalized_pattern(pattern).map(drop))?;
+        self.mounts.iter().try_for_each(|mount| Mount::parse(mount).map(drop))?;
+        super::images::Access::of(self, None).map(drop)
     }
 
     pub(super) fn rule(&self) -> LauncherRule {
@@ -129,6 +170,11 @@ impl Launcher {
             env_allowed: self.env_allowed.clone(),
             env_reserved: self.env_files.keys().cloned().collect(),
             stop_grace_max_ms: DurationText::from(self.stop_grace_max.max(self.stop_grace)).ms,
+            images: ImageRule {
+                patterns: self.images.iter().flat_map(|pattern| normalized_pattern(pattern)).collect(),
+                is_required: self.images_only,
+            },
+            no_containers: None,
         }
     }
 
@@ -162,6 +208,12 @@ pub struct LaunchConfig {
     pub isolate: bool,
     /// How much disk space the directories of ended allocations may take together.
     pub ended_kept_bytes: u64,
+    /// How much disk space the images may take together.
+    pub image_cache_bytes: u64,
+    /// The program that sets up containers. The default is the first of crun and runc that works.
+    pub container_runtime: Option<PathBuf>,
+    /// The directories with the CDI specifications of devices. A later one takes precedence.
+    pub cdi_dirs: Vec<PathBuf>,
     /// The free space below which old results go. The default depends on the size of the disk.
     pub(crate) min_free_disk_bytes: Option<u64>,
     /// Whether the agent refuses to start without cgroups.
@@ -182,10 +234,22 @@ impl LaunchConfig {
             ended_kept: 20,
             isolate: true,
             ended_kept_bytes: 10 << 30,
+            image_cache_bytes: 50 << 30,
+            container_runtime: None,
+            cdi_dirs: vec!["/etc/cdi".into(), "/var/run/cdi".into()],
             min_free_disk_bytes: None,
             requires_isolation: false,
             supervision: Supervision::Embedded,
             devices: Vec::new(),
+        }
+    }
+
+    /// The container runtimes to try; none if no launcher has images.
+    pub(super) fn runtimes(&self) -> Vec<PathBuf> {
+        match &self.container_runtime {
+            _ if self.launchers.values().all(|launcher| launcher.images.is_empty()) => Vec::new(),
+            Some(named) => vec![named.clone()],
+            None => vec!["crun".into(), "runc".into()],
         }
     }
 

@@ -10,10 +10,10 @@ use std::process::{Command, Stdio};
 use std::sync::mpsc::Sender;
 use std::time::Duration;
 
-use super::cgroup;
 use super::protocol::{self, Hello, Open, Reader, Request, VERSION};
 use super::supervisor::Supervisor;
-use super::work_dir::WorkDir;
+use super::work_dir::{WorkDir, with_socket};
+use super::{LaunchConfig, cgroup};
 
 /// How long a supervisor may take to answer a new connection.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(30);
@@ -48,10 +48,11 @@ pub(super) struct Connected {
 impl Link {
     /// Starts a new supervisor. Blocks.
     pub(super) fn start(
-        supervision: &Supervision,
+        config: &LaunchConfig,
         work_dir: &WorkDir,
-        isolate: bool,
+        runtimes: Vec<PathBuf>,
     ) -> io::Result<Connected> {
+        let LaunchConfig { supervision, isolate, .. } = config;
         let stream = match supervision {
             Supervision::Embedded => {
                 let (ours, theirs) = UnixStream::pair()?;
@@ -61,7 +62,7 @@ impl Link {
             }
             Supervision::Child => {
                 let (ours, theirs) = UnixStream::pair()?;
-                if isolate {
+                if *isolate {
                     prepare_cgroups();
                 }
                 // The link in `/proc` names this very program, also after an upgrade has replaced its file.
@@ -72,7 +73,10 @@ impl Link {
             Supervision::Service(socket) => UnixStream::connect(socket)
                 .map_err(|error| io::Error::new(error.kind(), format!("`{}`: {error}", socket.display())))?,
         };
-        protocol::write(&stream, &Open { version: VERSION, work_dir: work_dir.0.clone(), isolate })?;
+        protocol::write(
+            &stream,
+            &Open { version: VERSION, work_dir: work_dir.0.clone(), isolate: *isolate, runtimes },
+        )?;
         let connected = Self::greeted(stream, *supervision != Supervision::Embedded)?;
         connected.ok_or_else(|| io::Error::other("it has ended without an answer"))
     }
@@ -83,7 +87,7 @@ impl Link {
         let mut found = Vec::new();
         for entry in std::fs::read_dir(work_dir.sockets())? {
             let entry = entry?;
-            match work_dir.with_socket(Path::new(&entry.file_name()), UnixStream::connect) {
+            match with_socket(&work_dir.sockets(), Path::new(&entry.file_name()), UnixStream::connect) {
                 Ok(stream) => found.extend(Self::greeted(stream, true)?),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {

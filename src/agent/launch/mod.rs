@@ -6,26 +6,33 @@
 //! `work_dir` and `log_files` have the files, which `results` serves and removes. `adoption` takes over from
 //! an earlier agent. `user` runs work as another user, and `secrets` reads its `env_files`.
 //! `gpus` restricts work to its own cards, and `inherited` keeps the agent's own settings from it.
+//! `images` pulls what a `container` runs, and `streams` serves `exec` and `port-forward`.
 
 mod account;
 mod adoption;
 mod arguments;
 mod cgroup;
 mod config;
+mod container;
 mod dir_cache;
 #[cfg(fuzzing)]
 pub(crate) mod fuzzing;
 mod gpus;
+mod images;
 pub(super) mod inherited;
 mod inputs;
+#[cfg_attr(not(target_os = "linux"), path = "kernel/unsupported.rs")]
+mod kernel;
 mod link;
 mod log_files;
 mod meter;
 mod plan;
 mod protocol;
 mod results;
+mod root_dir;
 mod secrets;
 mod start_file;
+mod streams;
 mod supervisor;
 mod table;
 mod token;
@@ -68,7 +75,7 @@ use super::message::Message;
 use super::work::{StopReason, Work};
 use crate::api::ids::{AllocationId, Name, TaskManagerSession};
 use crate::api::launch::Launch;
-use crate::api::launchers::LauncherRules;
+use crate::api::launchers::{COMMAND_LAUNCHER, LauncherRule, LauncherRules};
 use crate::api::relay::Finding;
 use crate::api::stop::StopNotice;
 use crate::api::task_managers::RegisterTaskManager;
@@ -95,6 +102,10 @@ impl Launchers {
         });
         checked.collect::<Result<_, _>>().map(Self)
     }
+
+    fn get(&self, name: &Name) -> Result<&(Launcher, Resolved), String> {
+        self.0.get(name).ok_or_else(|| format!("this TaskManager has no launcher `{name}`"))
+    }
 }
 
 /// Runs work that names a launcher, and passes all other work to the operator's hooks.
@@ -110,6 +121,9 @@ pub(super) struct Launches {
     client: Client,
     inputs: inputs::Inputs,
     dir_cache: dir_cache::DirCache,
+    images: images::Images,
+    /// The program that sets up containers, or why there is none.
+    runtime: Result<PathBuf, String>,
     /// Held while a new supervisor starts.
     starting_supervisor: tokio::sync::Mutex<()>,
     /// Work that has ended here, and whose files stay until the cluster has ended it too.
@@ -148,6 +162,8 @@ impl Launches {
             hooks,
             results: Results::open(&config, &work_dir).map_err(unusable)?,
             dir_cache: dir_cache::DirCache::open(work_dir.cache()),
+            images: images::Images::open(work_dir.images(), config.image_cache_bytes),
+            runtime: Err("the first launcher with `images` needs a restart of the agent".to_owned()),
             work_dir,
             failures: Arc::clone(&table.failures),
             table,
@@ -160,7 +176,7 @@ impl Launches {
             config: config.clone(),
         };
         let adopted = launches.adopt().map_err(unusable)?;
-        let own = Link::start(&config.supervision, &launches.work_dir, config.isolate);
+        let own = Link::start(&config, &launches.work_dir, config.runtimes());
         let own = own.map_err(LaunchSetupError::Supervisor)?;
         launches.enforces_limits = config.isolate && own.hello.no_limits.is_none();
         match own.hello.no_limits.clone() {
@@ -171,10 +187,35 @@ impl Launches {
             }
             None => info!("cgroups limit launched processes"),
         }
+        launches.note_runtime(own.hello.runtime.clone());
         let gpus = GpuAccess::find(&config, &locked(&launches.launchers), &own.hello);
         launches.gpus = gpus;
         launches.table.use_own(own).map_err(LaunchSetupError::Supervisor)?;
         Ok((launches, adopted))
+    }
+
+    fn note_runtime(&mut self, found: Option<Result<PathBuf, String>>) {
+        if self.config.runtimes().is_empty() {
+            return;
+        }
+        self.runtime = found.unwrap_or_else(|| Err(OLD_SUPERVISOR.to_owned()));
+        // `--allow-commands` takes images where it can, and its owner has not asked for them.
+        let is_asked_for = |(name, launcher): (&Name, &Launcher)| {
+            !launcher.images.is_empty() && name.as_str() != COMMAND_LAUNCHER
+        };
+        match &self.runtime {
+            Ok(runtime) => info!(runtime = %runtime.display(), "work with an image runs in a container"),
+            Err(cause) if self.config.launchers.iter().any(is_asked_for) => {
+                warn!(cause, "this agent gets no work with an image")
+            }
+            Err(cause) => info!(cause, "this agent gets no work with an image"),
+        }
+    }
+
+    fn rule_of(&self, launcher: &Launcher) -> LauncherRule {
+        let cause = self.runtime.as_ref().err().filter(|_| !launcher.images.is_empty());
+        let no_containers = cause.map(|cause| cause[..cause.floor_char_boundary(CAUSE_BYTES_MAX)].to_owned());
+        LauncherRule { no_containers, ..launcher.rule() }
     }
 
     fn adopt(&self) -> io::Result<Adopted> {
@@ -204,7 +245,7 @@ impl Launches {
         locked(&self.launchers)
             .0
             .iter()
-            .map(|(name, (launcher, _))| (name.clone(), launcher.rule()))
+            .map(|(name, (launcher, _))| (name.clone(), self.rule_of(launcher)))
             .collect()
     }
 
@@ -230,6 +271,7 @@ impl Launches {
         };
         if self.results.is_short_of_space() {
             self.dir_cache.shrink_to(0);
+            self.images.remove_unused();
         }
         self.results.unfit_cause().or_else(|| launchers.iter().find_map(broken))
     }
@@ -273,8 +315,10 @@ impl Launches {
     }
 
     async fn launch(&self, work: &Work, launch: Launch) -> Result<(), HookFailure> {
+        // The cache keeps the layers while this lives. Boxed, so that other work needs no memory for a pull.
+        let image = Box::pin(self.image_of(work, &launch)).await.map_err(HookFailure)?;
         work.check_master_port().map_err(HookFailure)?;
-        let mut plan = self.plan(work, &launch).map_err(HookFailure)?;
+        let mut plan = self.plan(work, &launch, image.as_ref()).map_err(HookFailure)?;
         plan.files
             .extend(self.inputs.of(work, &self.client, &self.task_manager_id).await.map_err(HookFailure)?);
         // The cache keeps the chunks while this lives.
@@ -287,11 +331,15 @@ impl Launches {
         self.ensure_supervisor()
             .await
             .map_err(|error| HookFailure(LaunchSetupError::Supervisor(error).to_string()))?;
-        if self.table.is_own_old() && (chunks.is_some() || plan.paths != JobPaths::default()) {
+        if self.table.is_own_old()
+            && (chunks.is_some() || image.is_some() || plan.paths != JobPaths::default())
+        {
             return Err(HookFailure(OLD_SUPERVISOR.to_owned()));
         }
-        let mut progress =
-            self.table.start(plan).ok_or_else(|| HookFailure("the supervisor has ended".to_owned()))?;
+        let mut progress = self
+            .table
+            .start(plan, launch.launcher)
+            .ok_or_else(|| HookFailure("the supervisor has ended".to_owned()))?;
         self.results.starting(work);
         match progress.wait_for(|progress| !matches!(progress, Progress::Starting)).await.as_deref() {
             Ok(Progress::NotStarted(problem)) => Err(HookFailure(problem.clone())),
@@ -307,7 +355,7 @@ impl Launches {
             return Ok(());
         }
         let (config, path) = (self.config.clone(), self.work_dir.0.clone());
-        let start = move || Link::start(&config.supervision, &WorkDir::create(&path)?, config.isolate);
+        let start = move || Link::start(&config, &WorkDir::create(&path)?, Vec::new());
         let own = tokio::task::spawn_blocking(start).await??;
         if let Some(cause) = own.hello.no_limits.clone().filter(|_| self.enforces_limits) {
             return Err(io::Error::other(LaunchSetupError::Isolation(cause)));
@@ -323,6 +371,7 @@ impl Drop for Launches {
     }
 }
 
+const CAUSE_BYTES_MAX: usize = 256;
 const AGENT_ENDED: &str = "the agent has ended";
 const OLD_SUPERVISOR: &str = "the supervisor is older than 0.4.0";
 
@@ -341,7 +390,7 @@ impl Hooks for Launches {
         // After the lease the cluster may start the same work elsewhere, so there is no time for a grace.
         let request =
             if reason == StopReason::LeaseExpired { Request::Kill(id) } else { Request::Terminate(id) };
-        let Some(mut progress) = self.table.stop(id, request) else { return Ok(()) };
+        let Some(mut progress) = self.table.send(id, request) else { return Ok(()) };
         let is_over = |progress: &Progress| !matches!(progress, Progress::Starting | Progress::Running);
         let last = progress.wait_for(is_over).await.map(|progress| progress.clone());
         match last.map_err(|_| HookFailure(AGENT_ENDED.to_owned()))? {

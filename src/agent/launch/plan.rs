@@ -4,20 +4,27 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
+use super::container::{ContainerPlan, Mount, cdi};
+use super::gpus::{VISIBLE_GPUS, gpus_of};
+use super::images::{Defaults, Image};
 use super::protocol::{JobPaths, Plan};
 use super::{Launcher, Launches, Resolved, arguments, locked, secrets, tree};
-use crate::agent::work::Work;
+use crate::agent::work::{GPU, Work};
+use crate::api::images::{IMAGE_VARIABLE, UNUSABLE_IMAGE};
 use crate::api::launch::Launch;
 use crate::api::work_files::{FILES_VARIABLE, WorkFiles, output_path};
 
 /// The variable that names a directory which is removed when the process has ended.
 const SCRATCH: &str = "SLOTKEEPER_SCRATCH_DIR";
+/// The `PATH` of an image that sets none.
+const IMAGE_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+/// Variables of a launcher that name files of the machine, which its containers therefore see.
+const FILE_VARIABLES: [&str; 2] = ["SLOTKEEPER_TLS_CA", "SLOTKEEPER_TOKEN_FILE"];
 
 impl Launches {
-    pub(super) fn plan(&self, work: &Work, launch: &Launch) -> Result<Plan, String> {
-        let (name, launchers) = (&launch.launcher, locked(&self.launchers));
-        let (launcher, Resolved { program, user, account }) =
-            launchers.0.get(name).ok_or_else(|| format!("this TaskManager has no launcher `{name}`"))?;
+    pub(super) fn plan(&self, work: &Work, launch: &Launch, image: Option<&Image>) -> Result<Plan, String> {
+        let launchers = locked(&self.launchers);
+        let (launcher, Resolved { program, user, account }) = launchers.get(&launch.launcher)?;
         let dir = self.work_dir.of(work.allocation_id);
         let text = |path: PathBuf| {
             path.into_os_string()
@@ -30,9 +37,11 @@ impl Launches {
         let deadline = time_left.and_then(|left| SystemTime::UNIX_EPOCH.elapsed().ok()?.checked_add(left));
         own.extend(deadline.map(|deadline| ("SLOTKEEPER_DEADLINE", deadline.as_secs().to_string())));
         let variables = job_variables(launcher, launch, &own)?;
-        let mut env = BTreeMap::from([("PATH".to_owned(), launcher.path())]);
+        let path = if image.is_some() { IMAGE_PATH.to_owned() } else { launcher.path() };
+        let mut env = BTreeMap::from([("PATH".to_owned(), path)]);
         env.extend(["USER", "LOGNAME"].map(|variable| (variable.to_owned(), account.name.clone())));
         env.insert("HOME".to_owned(), text(self.work_dir.of(work.allocation_id).scratch())?);
+        env.extend(image.iter().flat_map(|image| variables_of(&image.defaults)));
         env.extend(work.thread_count());
         env.extend(work.rank_variables());
         env.extend(work.device_order());
@@ -46,13 +55,14 @@ impl Launches {
             Some((program, args)) => (program.into(), args.to_vec()),
             None => (program.clone(), arguments::of(&launcher.command, launch)),
         };
-        Ok(Plan {
+        let mut plan = Plan {
             id: work.allocation_id,
             allocation: serde_json::Value::clone(&work.document),
             program,
             args,
             dir_chunks: Vec::new(),
             paths: job_paths(work, launch)?,
+            container: None,
             env,
             files: Vec::new(),
             user: user.clone(),
@@ -71,8 +81,72 @@ impl Launches {
             keep_for: work.keep_for(),
             output_file_bytes: self.config.output_file_bytes,
             output_files_kept: self.config.output_files_kept,
-        })
+        };
+        if let Some(image) = image {
+            choose_command(&mut plan, launcher, &image.defaults)?;
+            let sets_home = variables_of(&image.defaults).any(|(name, _)| name == "HOME");
+            let home_of =
+                (!has_own_home && !sets_home).then(|| image.defaults.user.clone().unwrap_or_default());
+            let container =
+                ContainerPlan { layers: image.layers(), home_of, ..self.plan_mounts(work, launcher)? };
+            plan.container = Some(self.with_devices(container, work, &mut plan.env)?);
+        }
+        Ok(plan)
     }
+
+    /// The slot's directories keep their paths, so the variables that name them hold.
+    fn plan_mounts(&self, work: &Work, launcher: &Launcher) -> Result<ContainerPlan, String> {
+        let dir = self.work_dir.of(work.allocation_id);
+        let mut mounts =
+            launcher.mounts.iter().map(|mount| Mount::parse(mount)).collect::<Result<Vec<_>, _>>()?;
+        let files = FILE_VARIABLES.iter().filter_map(|name| launcher.env.get(*name)).map(PathBuf::from);
+        mounts.extend(
+            files
+                .filter(|file| file.is_absolute() && file.exists())
+                .map(|file| Mount::at_same_path(file, true)),
+        );
+        mounts.extend([dir.work(), dir.scratch()].map(|path| Mount::at_same_path(path, false)));
+        Ok(ContainerPlan { runtime: self.runtime.clone()?, mounts, ..ContainerPlan::default() })
+    }
+
+    fn with_devices(
+        &self,
+        mut container: ContainerPlan,
+        work: &Work,
+        env: &mut BTreeMap<String, String>,
+    ) -> Result<ContainerPlan, String> {
+        if work.profile.extended_resources.iter().any(|(name, amount)| name.as_str() == GPU && *amount > 0) {
+            return Err("a container gets a GPU only from an agent that names it, as in `--device gpu=0,1`"
+                .to_owned());
+        }
+        cdi::apply(&self.config.cdi_dirs, &work.devices(), &mut container, env)?;
+        // CUDA numbers the cards that it sees. A UUID means the same card everywhere.
+        let renumbered =
+            |(place, id): (usize, String)| if id.parse::<u32>().is_ok() { place.to_string() } else { id };
+        let visible: Vec<_> = gpus_of(work).into_iter().enumerate().map(renumbered).collect();
+        env.extend((!visible.is_empty()).then(|| (VISIBLE_GPUS.to_owned(), visible.join(","))));
+        Ok(container)
+    }
+}
+
+fn variables_of(image: &Defaults) -> impl Iterator<Item = (String, String)> {
+    let pairs = image.env.iter().flatten().filter_map(|variable| variable.split_once('='));
+    pairs.map(|(name, value)| (name.to_owned(), value.to_owned()))
+}
+
+/// A launcher's program is looked up in the image. With no command, the image's own runs in its directory.
+fn choose_command(plan: &mut Plan, launcher: &Launcher, image: &Defaults) -> Result<(), String> {
+    if let Some(program) = launcher.command.first() {
+        plan.program = program.into();
+    } else if plan.program.as_os_str().is_empty() {
+        let mut words = image.entrypoint.iter().chain(&image.cmd).flatten().cloned();
+        plan.program =
+            words.next().ok_or(format!("{UNUSABLE_IMAGE}neither it nor the job names a command"))?.into();
+        plan.args = words.collect();
+        let own = image.working_dir.as_ref().filter(|dir| !dir.is_empty()).map(PathBuf::from);
+        plan.paths.chdir = plan.paths.chdir.take().or(own);
+    }
+    Ok(())
 }
 
 /// Checks the launch, and returns the variables that it gives the process. `own` are those of the agent.
@@ -90,6 +164,7 @@ fn job_variables(
         return Err(problem);
     }
     launch.env.remove(FILES_VARIABLE);
+    launch.env.remove(IMAGE_VARIABLE);
     Ok(launch.env)
 }
 

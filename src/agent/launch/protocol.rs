@@ -16,12 +16,14 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::cgroup::{Cgroup, DeviceNode};
+use super::container::ContainerPlan;
 use super::start_file::StartFile;
 use super::user::User;
 use crate::api::attempts::StoppedBy;
 use crate::api::launch::Exit;
 use crate::api::resources::Profile;
 use crate::api::stop::{StopNotice, StopSignal};
+use crate::api::streams::ExecRequest;
 
 /// The version of these messages and of the files in the work directory.
 pub(super) const VERSION: u32 = 1;
@@ -32,6 +34,9 @@ pub(super) struct Open {
     pub(super) version: u32,
     pub(super) work_dir: PathBuf,
     pub(super) isolate: bool,
+    /// The container runtimes to try, best first.
+    #[serde(default)]
+    pub(super) runtimes: Vec<PathBuf>,
 }
 
 /// The first message of a supervisor on each connection.
@@ -47,7 +52,11 @@ pub(super) struct Hello {
     /// Whether it obeys `Plan::denied_devices`, or why not. `None` without cgroups, and from release 0.3.0.
     #[serde(default)]
     pub(super) denies_devices: Option<Result<(), String>>,
-    /// Whether it obeys `Request::Signal`, and the `dir_chunks` and `paths` of a plan. False in release 0.3.
+    /// The first of `Open::runtimes` that works, or why none does. `None` if it has tried none.
+    #[serde(default)]
+    pub(super) runtime: Option<Result<PathBuf, String>>,
+    /// Whether it obeys `Signal`, `Exec`, and the `dir_chunks`, `paths` and `container` of a plan. False in
+    /// release 0.3.
     #[serde(default)]
     pub(super) takes_job_files: bool,
     #[serde(default)]
@@ -84,6 +93,12 @@ pub(super) enum Request {
         id: Uuid,
         name: String,
     },
+    /// Runs a further command in the slot. The supervisor connects to the agent's `socket` for it.
+    Exec {
+        id: Uuid,
+        socket: PathBuf,
+        request: ExecRequest,
+    },
 }
 
 /// Everything needed to run one process. It has no `Debug`, because it may hold secrets.
@@ -101,6 +116,8 @@ pub(super) struct Plan {
     pub(super) dir_chunks: Vec<PathBuf>,
     #[serde(default)]
     pub(super) paths: JobPaths,
+    #[serde(default)]
+    pub(super) container: Option<ContainerPlan>,
     #[serde(default)]
     pub(super) user: Option<User>,
     /// Whether `env` has values that must stay on this machine.

@@ -17,6 +17,7 @@ use super::work_dir::WorkDir;
 use crate::agent::message::Message;
 use crate::agent::work::Work;
 use crate::api::attempts::StoppedBy;
+use crate::api::ids::Name;
 use crate::api::launch::Exit;
 use crate::api::stop::StopNotice;
 
@@ -61,6 +62,7 @@ struct State {
 
 struct Process {
     link: u64,
+    launcher: Option<Name>,
     keep_for: Duration,
     progress: watch::Sender<Progress>,
     is_killed: bool,
@@ -118,9 +120,16 @@ impl Table {
         for running in hello.running {
             let work = Work::from(&serde_json::from_value(running.allocation)?);
             let (id, progress) = (work.allocation_id, watch::Sender::new(Progress::Running));
-            state
-                .processes
-                .insert(id, Process { link, keep_for: work.keep_for(), progress, is_killed: false });
+            state.processes.insert(
+                id,
+                Process {
+                    link,
+                    launcher: work.launch().map(|launch| launch.launcher),
+                    keep_for: work.keep_for(),
+                    progress,
+                    is_killed: false,
+                },
+            );
             running.cgroup.into_iter().for_each(|cgroup| self.meters.start(id, cgroup, running.started_at));
             state.unsure.push(id);
             adopted.push(work);
@@ -146,23 +155,42 @@ impl Table {
     }
 
     /// `None` if the own supervisor has gone.
-    pub(super) fn start(&self, plan: Plan) -> Option<watch::Receiver<Progress>> {
+    pub(super) fn start(&self, plan: Plan, launcher: Name) -> Option<watch::Receiver<Progress>> {
         let mut state = self.state();
         let (link, id, keep_for) = (state.own?, plan.id, plan.keep_for);
         state.links.get(&link)?.send(Request::Start(Box::new(plan)));
         let (progress, seen) = watch::channel(Progress::Starting);
-        state.processes.insert(id, Process { link, keep_for, progress, is_killed: false });
+        state
+            .processes
+            .insert(id, Process { link, launcher: Some(launcher), keep_for, progress, is_killed: false });
         Some(seen)
     }
 
-    /// Sends a request that stops the process `id`. `None` if there is no such process.
-    pub(super) fn stop(&self, id: Uuid, request: Request) -> Option<watch::Receiver<Progress>> {
+    /// Sends a request to the supervisor of the process `id`. `None` if there is no such process.
+    pub(super) fn send(&self, id: Uuid, request: Request) -> Option<watch::Receiver<Progress>> {
         let state = self.state();
         let process = state.processes.get(&id)?;
         if let Some(link) = state.links.get(&process.link) {
             link.send(request);
         }
         Some(process.progress.subscribe())
+    }
+
+    /// The launcher and the progress of a running process, or why a stream cannot enter its slot.
+    pub(super) fn running(
+        &self,
+        id: Uuid,
+    ) -> Result<(Option<Name>, watch::Receiver<Progress>), &'static str> {
+        let state = self.state();
+        let process = state
+            .processes
+            .get(&id)
+            .filter(|process| matches!(*process.progress.borrow(), Progress::Running));
+        let process = process.ok_or(super::supervisor::exec::SLOT_ENDED)?;
+        if state.old_links.contains(&process.link) {
+            return Err(super::OLD_SUPERVISOR);
+        }
+        Ok((process.launcher.clone(), process.progress.subscribe()))
     }
 
     /// Tells the supervisors how `wanted` differs from the notices that they have. A process that is no

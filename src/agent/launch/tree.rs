@@ -31,6 +31,8 @@ pub(super) struct Identity {
 /// The processes of one allocation.
 pub(super) struct Tree {
     dir: PathBuf,
+    /// The variable, with its value, that its processes inherit.
+    marker: Vec<u8>,
     cgroup: Option<Cgroup>,
     leader: Option<Identity>,
     /// The launched process, if it is an unreaped child of this supervisor.
@@ -47,7 +49,13 @@ impl Tree {
 
     /// The tree of a process whose supervisor is gone.
     pub(super) fn left_behind(leader: Option<Identity>, dir: &Path, cgroup: Option<Cgroup>) -> Self {
-        Self { dir: dir.to_owned(), cgroup, leader, child: None, seen: BTreeSet::new() }
+        let marker = [MARKER.as_bytes(), b"=", dir.as_os_str().as_bytes()].concat();
+        Self { dir: dir.to_owned(), marker, cgroup, leader, child: None, seen: BTreeSet::new() }
+    }
+
+    /// Narrows the tree to one command in the slot, whose processes inherit this variable.
+    pub(super) fn marked_by(self, name: &str, value: &str) -> Self {
+        Self { marker: format!("{name}={value}").into_bytes(), ..self }
     }
 
     pub(super) fn leader(&self) -> Option<Identity> {
@@ -142,9 +150,8 @@ impl Tree {
     }
 
     fn has_marker(&self, pid: i32) -> bool {
-        let marker = [MARKER.as_bytes(), b"=", self.dir.as_os_str().as_bytes()].concat();
         let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
-        environment.split(|byte| *byte == 0).any(|variable| variable == marker)
+        environment.split(|byte| *byte == 0).any(|variable| variable == self.marker)
     }
 }
 

@@ -6,6 +6,8 @@
 //! removed.jsonl           the tasks of batches whose directories were removed for lack of space
 //! probe                   exists for a moment, to see whether the directory can be written
 //! cache/ID                the chunks of the folders of `--dir`
+//! images/NAME/            the layers and the descriptions of images
+//! streams/NAME            the socket for each command of `exec`, until its supervisor has connected
 //! supervisors/NAME        the socket of each supervisor
 //! ALLOCATION/open         the allocation; renamed to `ended` once the cluster has ended it
 //! ALLOCATION/running      how to find its processes, while there are any
@@ -16,6 +18,7 @@
 //! ALLOCATION/too-large    says why `work` was removed
 //! ALLOCATION/stored       the store has its output and results; it names any result that is missing
 //! ALLOCATION/scratch/     removed when the processes have ended
+//! ALLOCATION/container/   the runtime's files and the container's own changes; removed like `scratch`
 //! ```
 //!
 //! Each record is JSON with a `version`.
@@ -128,6 +131,20 @@ fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
     Ok(serde_json::from_value(record).ok())
 }
 
+/// Calls `open` with a path of the socket `name` in `dir` that is short enough for the system.
+pub(super) fn with_socket<T>(
+    dir: &Path,
+    name: &Path,
+    open: impl FnOnce(PathBuf) -> io::Result<T>,
+) -> io::Result<T> {
+    let path = dir.join(name);
+    if path.as_os_str().len() <= SOCKET_PATH_BYTES_MAX {
+        return open(path);
+    }
+    let dir = File::open(dir)?;
+    open(Path::new("/proc/self/fd").join(dir.as_raw_fd().to_string()).join(name))
+}
+
 /// A work directory, by its canonical path.
 #[derive(Debug, Clone)]
 pub(super) struct WorkDir(pub(super) PathBuf);
@@ -137,6 +154,7 @@ impl WorkDir {
         DirBuilder::new().recursive(true).mode(0o750).create(path)?;
         let work_dir = Self(path.canonicalize()?);
         DirBuilder::new().recursive(true).mode(0o700).create(work_dir.sockets())?;
+        DirBuilder::new().recursive(true).mode(0o700).create(work_dir.streams())?;
         Ok(work_dir)
     }
 
@@ -157,7 +175,7 @@ impl WorkDir {
     }
 
     /// Lets other users pass through, after closing what an earlier release has left open to them.
-    fn admit_users(&self) -> io::Result<()> {
+    pub(super) fn admit_users(&self) -> io::Result<()> {
         static ONE_AT_A_TIME: std::sync::Mutex<()> = std::sync::Mutex::new(());
         let _guard = super::locked(&ONE_AT_A_TIME);
         if self.0.metadata()?.mode() & 0o001 != 0 {
@@ -192,18 +210,12 @@ impl WorkDir {
         self.0.join("supervisors")
     }
 
-    /// Calls `open` with a path of the socket `name` that is short enough for the system.
-    pub(super) fn with_socket<T>(
-        &self,
-        name: &Path,
-        open: impl FnOnce(PathBuf) -> io::Result<T>,
-    ) -> io::Result<T> {
-        let path = self.sockets().join(name);
-        if path.as_os_str().len() <= SOCKET_PATH_BYTES_MAX {
-            return open(path);
-        }
-        let dir = File::open(self.sockets())?;
-        open(Path::new("/proc/self/fd").join(dir.as_raw_fd().to_string()).join(name))
+    pub(super) fn streams(&self) -> PathBuf {
+        self.0.join("streams")
+    }
+
+    pub(super) fn images(&self) -> PathBuf {
+        self.0.join("images")
     }
 
     pub(super) fn of(&self, id: Uuid) -> AllocationDir {
@@ -227,6 +239,10 @@ impl AllocationDir {
 
     pub(super) fn scratch(&self) -> PathBuf {
         self.0.join("scratch")
+    }
+
+    pub(super) fn container(&self) -> PathBuf {
+        self.0.join("container")
     }
 
     pub(super) fn too_large(&self) -> PathBuf {

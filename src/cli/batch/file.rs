@@ -11,6 +11,7 @@ use crate::api::batches::BatchRequest;
 use crate::api::constraints::Constraint;
 use crate::api::devices::{DeviceAmount, DeviceRequest};
 use crate::api::ids::{JobId, Name, QueueName, StrategyName};
+use crate::api::images::{IMAGE_VARIABLE, ImageName};
 use crate::api::job_options::{Memory, TaskIndexes, TimeLimit};
 use crate::api::launch::OnDisconnect;
 use crate::api::units::{CpuCores, DurationText};
@@ -32,6 +33,7 @@ struct File {
     dir: Option<PathBuf>,
     launch: Option<crate::api::Object<LaunchKeys>>,
     command: Option<Vec<String>>,
+    image: Option<String>,
     env: Option<Variables>,
     #[serde(default = "crate::api::batches::one")]
     tasks: u32,
@@ -102,7 +104,11 @@ pub(super) fn read(path: &Path) -> Result<Submission, Failure> {
     let files = files.collect::<Result<_, _>>().map_err(|problem| source.invalid("files", &problem))?;
     let dir = file.dir.map(|given| input_path(folder, given)).transpose();
     let dir = dir.map_err(|problem| source.invalid("dir", &problem))?;
-    let command = match (file.launch, file.command, file.env) {
+    let image = file.image.as_deref().map(ImageName::normalized).transpose();
+    let image = image.map_err(|problem| source.invalid("image", &problem))?;
+    // An image has a command of its own.
+    let words = file.command.or_else(|| (image.is_some() && file.launch.is_none()).then(Vec::new));
+    let mut command = match (file.launch, words, file.env) {
         (Some(crate::api::Object(LaunchKeys { launcher, args, env })), None, None) => Command {
             launcher: Some(launcher),
             words: args.unwrap_or_default(),
@@ -115,6 +121,7 @@ pub(super) fn read(path: &Path) -> Result<Submission, Failure> {
             );
         }
     };
+    command.env.extend(image.map(|image| (IMAGE_VARIABLE.to_owned(), image)));
     let request = BatchRequest {
         tasks: file.tasks,
         parallel: file.parallel,

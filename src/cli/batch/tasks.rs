@@ -96,7 +96,7 @@ fn cells(attempt: &Attempt, status: &str, cause: Option<&str>) -> Vec<String> {
         .or(attempt.signal.map(|signal| format!("signal {signal}")));
     vec![
         attempt.task.to_string(),
-        status.to_owned(),
+        if attempt.pulling { "pulling" } else { status }.to_owned(),
         attempt.attempt.to_string(),
         attempt.task_manager_id.to_string(),
         cell(cause.or(own_cause)),

@@ -117,6 +117,7 @@ pub(super) fn jobmanagers(up: &Up, site: &Site, start: Start) -> RequirementSpec
         prefer: Preference::default(),
         strategy: None,
         launch: Some(Launch { launcher: site.launcher.clone(), args, env: BTreeMap::new() }),
+        image: None,
         exclusive: false,
         // The leader ends a move itself, once the replacements are ready and its jobs have a checkpoint.
         migrate: Some(Migrate { max_parallel: 2, ready_after: DurationText { ms: 86_400_000 } }),

@@ -4,11 +4,14 @@ use serde::Serialize;
 
 use super::{details, usage};
 use crate::api::allocations::Allocation;
+use crate::api::images::JobImages;
 use crate::api::jobs::JobView;
 use crate::api::usage::UsageGroup;
 use crate::cli::allocations::allocations_table;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
+use crate::cli::pulls;
+use crate::cli::table::printable;
 
 /// Show a job, its allocations and their real use
 #[derive(Debug, clap::Args)]
@@ -27,6 +30,8 @@ struct Shown {
     usage: Vec<UsageGroup>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     missing_results: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    images: Option<JobImages>,
 }
 
 pub(super) async fn run(get: &Get, context: &Context) -> Result<(), Failure> {
@@ -43,8 +48,12 @@ pub(super) async fn run(get: &Get, context: &Context) -> Result<(), Failure> {
         }
         None => String::new(),
     };
-    context.printer.data(&Shown { job, allocations, usage, missing_results }, |shown| {
-        let details = details(&shown.job).render() + &batch;
+    let images = pulls::of(&get.id, context).await;
+    let pinned = images.items.iter().map(|item| format!("image: {} is {}", item.image, item.digest));
+    let of_images: String = pinned.chain(pulls::lines(&images)).map(|line| printable(&line) + "\n").collect();
+    let images = (!of_images.is_empty()).then_some(images);
+    context.printer.data(&Shown { job, allocations, usage, missing_results, images }, |shown| {
+        let details = details(&shown.job).render() + &batch + &of_images;
         if shown.allocations.is_empty() {
             return details;
         }

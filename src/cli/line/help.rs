@@ -5,8 +5,9 @@ use clap::{Command, CommandFactory as _};
 
 use super::Line;
 
-const GROUPS: [(&str, &[&str]); 8] = [
+const GROUPS: [(&str, &[&str]); 9] = [
     ("Workload", &["flink", "submit", "run", "jobs", "logs", "cp", "wait", "launchers"]),
+    ("Interactive", &["shell", "exec", "port-forward"]),
     ("Monitoring", &["status", "top", "events"]),
     ("Framework", &["alloc", "release", "allocations", "requirements", "elections"]),
     ("Capacity", &["task-managers", "queues", "pools", "workers", "defrag"]),

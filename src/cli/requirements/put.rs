@@ -9,6 +9,7 @@ use serde::{Deserialize, Deserializer};
 
 use super::show;
 use crate::api::ids::{JobId, JobMasterId, RequirementName, RequirementVersion};
+use crate::api::images::{IMAGE_VARIABLE, ImageName};
 use crate::api::requirements::{self, Migrate, RequirementSpec, Requirements};
 use crate::api::resources::Profile;
 use crate::api::units::DurationText;
@@ -21,7 +22,7 @@ use crate::cli::values::document::{self, Printed, PutBack};
 use crate::cli::values::source::Source;
 
 /// The flags that describe a single requirement. A file sets these for each of its requirements.
-const ONE_LINE: [&str; 18] = [
+const ONE_LINE: [&str; 19] = [
     "max_parallel",
     "ready_after",
     "devices",
@@ -36,6 +37,7 @@ const ONE_LINE: [&str; 18] = [
     "strategy",
     "launcher",
     "env",
+    "image",
     "args",
     "exclusive",
     "max_duration",
@@ -161,7 +163,12 @@ pub(super) async fn run(put: &Put, context: &Context) -> Result<(), Failure> {
 fn confirm_loss(context: &Context, stands: &Requirements, next: &[RequirementSpec]) -> Result<(), Failure> {
     for held in stands.requirements.iter().filter(|line| line.granted > 0) {
         let Some(new) = next.iter().find(|new| new.name == held.name) else { continue };
-        if new.launch != held.launch {
+        let mut launch = new.launch.clone();
+        let image = new.image.as_deref().and_then(|image| ImageName::normalized(image).ok());
+        launch.iter_mut().for_each(|launch| {
+            launch.env.extend(image.clone().map(|image| (IMAGE_VARIABLE.to_owned(), image)))
+        });
+        if launch != held.launch {
             context.confirm(&format!(
                 "`{}` gets another launcher, arguments or variables. End its {} slots?",
                 held.name, held.granted
@@ -205,5 +212,6 @@ fn single_line(put: &Put) -> Result<RequirementSpec, Failure> {
         }),
         on_disconnect: put.process.on_disconnect(),
         devices: put.process.devices()?,
+        image: None,
     })
 }

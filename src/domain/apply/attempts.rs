@@ -61,7 +61,7 @@ impl Transaction<'_> {
         };
         let is_suspect = match reason {
             EndReason::Exited { exit, .. } => exit.code != Some(0) && !exit.out_of_memory,
-            EndReason::MaxDuration | EndReason::StartFailed(_) => true,
+            EndReason::MaxDuration | EndReason::StartFailed(_) => !reason.has_unusable_image(),
             _ => false,
         };
         let streak_of = |machine: &TaskManagerId| self.batch_of(job)?.faults.suspects.get(machine);

@@ -1,12 +1,13 @@
 //! Applies the extended commands.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::Transaction;
 use super::shape::{check_length, cut_reason, invalid};
 use crate::domain::{
-    Command, ExtendedCommand, FeatureLevel, JobDetails, JobDetailsPatch, JobId, JobWrite, LauncherRule,
-    Rejection, Reply, TaskManagerId, limits,
+    AllocationId, Command, ExtendedCommand, FeatureLevel, JobDetails, JobDetailsPatch, JobId, JobWrite,
+    LauncherRule, Rejection, Reply, TaskManagerId, limits,
 };
 
 /// Refuses a text that is not the name of a job.
@@ -52,7 +53,27 @@ impl Transaction<'_> {
             ExtendedCommand::ControlBatch { job, control } => self.control_batch(job, *control),
             ExtendedCommand::NextJobNumber => Ok(Reply::NodeId(self.next_job_number())),
             ExtendedCommand::Report { command, ends } => self.report_with_ends(command, ends),
+            ExtendedCommand::PinImage { allocation, digest } => self.pin_image(*allocation, digest),
         }
+    }
+
+    /// The first digest wins, so that all ranks and retries run the same image.
+    fn pin_image(&mut self, id: AllocationId, digest: &Arc<str>) -> Result<Reply, Rejection> {
+        check_length("digest", digest.len(), limits::IMAGE_BYTES_MAX)?;
+        let allocations = &self.state.allocations;
+        let allocation = allocations.get(&id).ok_or(Rejection::UnknownAllocation(id))?;
+        let image = allocation.image().ok_or_else(|| invalid("digest", "the allocation has no image"))?;
+        check_length("image", image.len(), limits::IMAGE_BYTES_MAX)?;
+        let mut details = self.state.job_details(&allocation.job);
+        details.images.entry(image.into()).or_insert_with(|| Arc::clone(digest));
+        if details.images.len() > limits::UNUSED_IMAGES_MAX {
+            let held =
+                self.state.jobs.get(&allocation.job).into_iter().flat_map(|job| job.allocations.iter());
+            let used: BTreeSet<_> = held.filter_map(|id| allocations.get(id)?.image()).collect();
+            details.images.retain(|image, _| used.contains(&**image));
+        }
+        self.state.extension.jobs.insert(allocation.job.clone(), Arc::new(details));
+        Ok(Reply::Confirmed { active: 0, failed: 0, unknown: 0 })
     }
 
     fn next_job_number(&mut self) -> u64 {

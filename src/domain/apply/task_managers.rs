@@ -126,7 +126,7 @@ impl Transaction<'_> {
         Ok(Reply::TaskManagerRegistered { created, epoch, generation, allocations: self.state.assigned(id) })
     }
 
-    /// Checks the queues that a TaskManager names, and adds those of its pool.
+    /// Checks the queues that a TaskManager names, and adds those of its pool and its launchers' images.
     fn with_queues_of_pool(
         &self,
         id: &TaskManagerId,
@@ -139,6 +139,9 @@ impl Transaction<'_> {
             .try_for_each(|set| check_length("queues", set.len(), limits::KEPT_QUEUES_MAX))?;
         let (mut capabilities, worker) = (given.clone(), self.state.pools().workers().get(id));
         capabilities.kept_for.pool = worker.map(|worker| worker.template.queues.clone()).unwrap_or_default();
+        let rules = self.details.launchers.iter().flat_map(|rules| rules.iter());
+        let with_images = rules.filter_map(|(name, rule)| Some((name.clone(), rule.usable_images()?)));
+        capabilities.kept_for.images = with_images.collect();
         Ok(capabilities)
     }
 
@@ -425,7 +428,15 @@ impl Transaction<'_> {
         let held = self.state.allocations.get_mut(&id).filter(|held| held.task_manager == *task_manager);
         let Some(allocation) = held else { return false };
         if allocation.phase == AllocationPhase::Pending {
-            Arc::make_mut(allocation).phase = AllocationPhase::Active;
+            let allocation = Arc::make_mut(allocation);
+            if allocation.is_pulling() {
+                // Its time limit starts now.
+                self.state.indexes.remove_allocation(id, allocation);
+                allocation.granted_at = self.state.now;
+                allocation.phase = AllocationPhase::Active;
+                self.state.indexes.add_allocation(id, allocation);
+            }
+            allocation.phase = AllocationPhase::Active;
             self.state.indexes.unconfirmed.remove(&id);
             self.events.push(Event::AllocationActive { id });
         }

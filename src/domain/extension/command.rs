@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::domain::{BatchControl, BatchOptions, Command, JobId, LauncherRules, Name, ProcessEnd};
+use crate::domain::{
+    AllocationId, BatchControl, BatchOptions, Command, JobId, LauncherRules, Name, ProcessEnd,
+};
 
 /// A command of feature level 4 or later.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -48,6 +50,13 @@ pub enum ExtendedCommand {
     },
     /// Takes the next number that no job has as its id. The reply is the nearest released one, `NodeId`.
     NextJobNumber,
+    /// Fixes the digest of an allocation's image for its whole job, unless the job has one.
+    PinImage {
+        /// The allocation.
+        allocation: AllocationId,
+        /// What its agent has resolved the name to.
+        digest: Arc<str>,
+    },
 }
 
 impl ExtendedCommand {
@@ -58,7 +67,7 @@ impl ExtendedCommand {
             | Self::Register { command, .. }
             | Self::Report { command, .. }
             | Self::SubmitBatch { command, .. } => Some(command),
-            Self::ControlBatch { .. } | Self::NextJobNumber => None,
+            Self::ControlBatch { .. } | Self::NextJobNumber | Self::PinImage { .. } => None,
         }
     }
 }

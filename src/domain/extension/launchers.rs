@@ -23,10 +23,48 @@ pub struct LauncherRule {
     pub env_reserved: Vec<String>,
     /// The longest grace that a job may ask for.
     pub stop_grace_max_ms: u64,
+    /// The images that a job may name.
+    pub images: ImageRule,
+    /// Why its machine cannot run any of them.
+    pub no_containers: Option<String>,
 }
 
 impl LauncherRule {
     pub(crate) fn bytes(&self) -> usize {
-        self.env_allowed.iter().chain(&self.env_reserved).map(|name| name.len() + 1).sum()
+        let texts = self.env_allowed.iter().chain(&self.env_reserved).chain(&self.images.patterns);
+        texts.chain(&self.no_containers).map(|text| text.len() + 1).sum()
+    }
+
+    /// `None` if it runs only work without an image.
+    pub(crate) fn usable_images(&self) -> Option<ImageRule> {
+        let mut usable = self.images.clone();
+        usable.patterns.retain(|_| self.no_containers.is_none());
+        (usable != ImageRule::default()).then_some(usable)
+    }
+}
+
+/// The images that a launcher allows.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ImageRule {
+    /// Full names, repositories, or prefixes that end in `*`.
+    pub patterns: Vec<String>,
+    /// Whether it refuses work without an image.
+    pub is_required: bool,
+}
+
+impl ImageRule {
+    pub(crate) fn any() -> Self {
+        Self { patterns: vec!["*".to_owned()], is_required: false }
+    }
+
+    pub(crate) fn admits(&self, image: Option<&str>) -> bool {
+        let Some(image) = image else { return !self.is_required };
+        self.patterns.iter().any(|pattern| match pattern.strip_suffix('*') {
+            Some(prefix) => image.starts_with(prefix),
+            None => image
+                .strip_prefix(pattern)
+                .is_some_and(|rest| rest.is_empty() || rest.starts_with([':', '@'])),
+        })
     }
 }

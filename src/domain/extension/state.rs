@@ -1,6 +1,7 @@
 //! The state's facts beyond the released types. Each table has the key of the entity that it extends, and
 //! invariant I31 says that no entry outlives that entity.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -46,6 +47,8 @@ pub struct JobDetails {
     pub owner: Option<Name>,
     /// A text for people, which need not be unique.
     pub name: Option<Arc<str>>,
+    /// The digest of each image that its work has named.
+    pub images: BTreeMap<Arc<str>, Arc<str>>,
 }
 
 impl State {
@@ -83,6 +86,10 @@ impl State {
 
     pub(crate) fn job_details(&self, id: &JobId) -> JobDetails {
         self.extension.jobs.get(id).map(|details| JobDetails::clone(details)).unwrap_or_default()
+    }
+
+    pub(crate) fn pinned_digest(&self, job: &JobId, image: &str) -> Option<&Arc<str>> {
+        self.extension.jobs.get(job)?.images.get(image)
     }
 
     /// The owner of the jobs that `token` creates. Launched work acts for the owner of its own job.

@@ -4,11 +4,14 @@ use std::collections::BTreeSet;
 
 use super::{Checked, Finding, require};
 use crate::domain::extension::attempts::ATTEMPT_RECORDS_MAX;
-use crate::domain::{AttemptCause, AttemptOutcome, BatchPhase, FilesId, Health, ProcessExit};
+use crate::domain::{AttemptCause, AttemptOutcome, BatchPhase, FilesId, Health, ProcessExit, limits};
 
 pub(super) fn details_end_with_their_subjects(state: &Checked<'_>) -> Finding {
-    for (id, _) in state.each(&state.extension.jobs) {
+    for (id, details) in state.each(&state.extension.jobs) {
         require(state.jobs.contains_key(id), || format!("job {id} has left its details"))?;
+        let mut texts = details.images.iter().flat_map(|(image, digest)| [image, digest]);
+        let is_bounded = texts.all(|text| text.len() <= limits::IMAGE_BYTES_MAX);
+        require(is_bounded, || format!("job {id} has too long a digest or image"))?;
     }
     for (id, health) in state.each(&state.extension.machines) {
         let is_listed = health

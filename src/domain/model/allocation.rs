@@ -42,7 +42,7 @@ pub struct Allocation {
     pub phase: AllocationPhase,
     /// The requirement it serves; `None` for an imperative allocation.
     pub requirement: Option<RequirementName>,
-    /// When it was granted.
+    /// When it was granted. For work with an image, it becomes the time of the start.
     pub granted_at: LogicalTime,
     /// The revision of the grant.
     pub granted_in: Revision,
@@ -83,9 +83,17 @@ impl Allocation {
         without_devices(&self.profile, self.work.as_deref())
     }
 
-    /// When its `max_duration` is over.
+    /// When its `max_duration` is over. That time does not run while its image is pulled.
     pub fn expires_at(&self) -> Option<LogicalTime> {
-        Some(self.granted_at.after(self.work.as_ref()?.max_duration_ms?))
+        Some(self.granted_at.after(self.work.as_ref()?.max_duration_ms?)).filter(|_| !self.is_pulling())
+    }
+
+    pub(crate) fn image(&self) -> Option<&str> {
+        self.work.as_ref()?.image()
+    }
+
+    pub(crate) fn is_pulling(&self) -> bool {
+        self.phase == AllocationPhase::Pending && self.image().is_some()
     }
 
     /// When the cluster ends it: by its revocation or its `max_duration`, whichever is first.
@@ -230,7 +238,12 @@ impl EndReason {
 
     /// Whether the agent has refused what the job asked for. Released agents say so only in words.
     pub(crate) fn is_fault_of_job(&self) -> bool {
-        matches!(self, Self::StartFailed(detail) if detail.contains("the variable `") || detail.contains("`stop_grace_max`"))
+        self.has_unusable_image()
+            || matches!(self, Self::StartFailed(detail) if detail.contains("the variable `") || detail.contains("`stop_grace_max`"))
+    }
+
+    pub(crate) fn has_unusable_image(&self) -> bool {
+        matches!(self, Self::StartFailed(detail) if detail.starts_with(super::work::Launch::UNUSABLE_IMAGE))
     }
 
     /// The exact name of a reason that level 2 added. [`Self::code`] gives the nearest older name for it.

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::ids::{Name, QueueName};
-use crate::domain::Lineage;
+use crate::codec::level_4;
+use crate::domain::{ImageRule, Lineage};
 
 /// The queues that may use a TaskManager. A job must pass each set, and an empty set admits every job.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -17,6 +18,9 @@ pub struct KeptFor {
     pub pool: BTreeSet<QueueName>,
     /// For the work of each launcher.
     pub launchers: BTreeMap<Name, BTreeSet<QueueName>>,
+    /// The images of each launcher that has a rule for them. `apply` sets it.
+    #[serde(with = "level_4")]
+    pub(crate) images: BTreeMap<Name, ImageRule>,
 }
 
 impl KeptFor {
@@ -26,6 +30,11 @@ impl KeptFor {
         admits(&self.machine)
             && admits(&self.pool)
             && launcher.and_then(|name| self.launchers.get(name)).is_none_or(admits)
+    }
+
+    pub(crate) fn admits_image(&self, launch: &super::work::Launch) -> bool {
+        let image = launch.image();
+        self.images.get(&launch.launcher).map_or(image.is_none(), |rule| rule.admits(image))
     }
 
     pub(crate) fn sets(&self) -> impl Iterator<Item = &BTreeSet<QueueName>> {

@@ -54,12 +54,14 @@ impl Template {
 
     /// The TaskManager that the worker `id` is expected to register as.
     pub(crate) fn expected(&self, id: &TaskManagerId, launchers: BTreeSet<Name>, pool: &Pool) -> TaskManager {
-        let capabilities = Capabilities {
-            launchers,
-            kept_for: pool.kept_for(self),
-            default_slots: Some(self.slots),
-            ..Capabilities::default()
-        };
+        let mut kept_for = pool.kept_for(self);
+        if pool.launchers.is_none() {
+            // Only the first worker shows which images they take.
+            kept_for.images =
+                launchers.iter().map(|name| (name.clone(), crate::domain::ImageRule::any())).collect();
+        }
+        let capabilities =
+            Capabilities { launchers, kept_for, default_slots: Some(self.slots), ..Capabilities::default() };
         TaskManager {
             session: TaskManagerSession::new("expected").expect("the name is valid"),
             epoch: Epoch(0),

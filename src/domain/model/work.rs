@@ -40,6 +40,10 @@ impl WorkSpec {
     pub fn devices_of(work: Option<&Self>) -> Option<&DeviceDemand> {
         work.map(|work| &work.devices).filter(|devices| !devices.is_empty())
     }
+
+    pub(crate) fn image(&self) -> Option<&str> {
+        self.launch.as_ref()?.image()
+    }
 }
 
 /// A process, named by a launcher that the agent's configuration defines.
@@ -56,6 +60,14 @@ pub struct Launch {
 impl Launch {
     /// The variable with the job's own grace. An agent that does not know it refuses the work.
     pub(crate) const STOP_GRACE_MS: &'static str = "SLOTKEEPER_STOP_GRACE_MS";
+    /// The variable with the full name of the image. No earlier agent allows a name with a colon.
+    pub(crate) const IMAGE: &'static str = "slotkeeper:image";
+    /// Begins the cause of a failed start whose image the registry does not have or give.
+    pub(crate) const UNUSABLE_IMAGE: &'static str = "unusable image: ";
+
+    pub(crate) fn image(&self) -> Option<&str> {
+        self.env.get(Self::IMAGE).map(String::as_str)
+    }
 
     pub(crate) fn stop_grace_ms(&self) -> Option<u64> {
         self.env.get(Self::STOP_GRACE_MS)?.parse().ok()

@@ -38,6 +38,8 @@ const ROUTINE: &[&str] = &[
     "/v1/task-managers/{id}/answers/{number}",
     "/v1/task-managers/{id}/heartbeat",
     "/v1/task-managers/{id}/kept-jobs",
+    "/v1/task-managers/{id}/pulls/{allocation_id}",
+    "/v1/task-managers/{id}/streams/{stream_id}",
     "/v1/task-managers/{id}/usage",
 ];
 /// Routine too, unless the election's term changes.
@@ -166,7 +168,7 @@ impl AuditLog {
 
     pub(super) fn write(&self, app: &App, entry: Entry, actor: Option<&Actor>) {
         let outcome = match entry.status {
-            Some(200..=299) => "done",
+            Some(101 | 200..=299) => "done",
             Some(401 | 403) => "denied",
             Some(404) if entry.hides_job => "denied",
             None | Some(500 | 504) => "unknown",

@@ -13,14 +13,15 @@ use crate::api::launchers::{
 use crate::api::task_managers::TaskManagerChanged;
 use crate::api::tokens::CreateAllocationToken;
 use crate::domain::{
-    self, AllocationId, AllocationToken, Capabilities, Command, Condition, KeptFor, LauncherRule, Name,
-    Offer, QueueName, Rejection, TaskManagerId, TokenCommand,
+    self, AllocationId, AllocationToken, Capabilities, Command, Condition, JobId, KeptFor, LauncherRule,
+    Name, Offer, QueueName, Rejection, TaskManagerId, TokenCommand, WorkSpec,
 };
 use crate::http::App;
 use crate::http::access::Actor;
 use crate::http::request::extract::{JsonBody, PathParameters, QueryParameters};
-use crate::http::response::Answer;
+use crate::http::request::terms;
 use crate::http::response::error::Refusal;
+use crate::http::response::{Answer, render};
 use crate::http::routes::routes;
 use crate::leader::Intent;
 
@@ -146,6 +147,22 @@ pub(super) fn refusal_by_all(state: &domain::State, queue: &QueueName, launch: &
         refusal = Some(rule?.refusal(launch)?);
     }
     refusal
+}
+
+/// Refuses work with an image that the level or every agent would refuse. Otherwise it would wait for ever.
+pub(super) fn check_image(
+    state: &domain::State,
+    job: &JobId,
+    work: Option<&WorkSpec>,
+) -> Result<(), Refusal> {
+    if work.and_then(WorkSpec::image).is_none() {
+        return Ok(());
+    }
+    terms::check_level(work, state.feature_level())?;
+    let refusal = state.jobs().get(job).zip(render::launch(work));
+    let refusal = refusal.and_then(|(job, launch)| refusal_by_all(state, &job.queue, &launch));
+    refusal
+        .map_or(Ok(()), |problem| Err(Refusal::invalid("image", format!("no agent can start it: {problem}"))))
 }
 
 /// Whether some machine has GPUs as an amount in its profile, and none has them as devices.

@@ -14,6 +14,7 @@ pub(crate) mod flink;
 pub(crate) mod flink_rest;
 pub(crate) mod health;
 pub(crate) mod heartbeats;
+pub(crate) mod images;
 pub(crate) mod index;
 pub(crate) mod inputs;
 pub(crate) mod job_allocations;
@@ -31,6 +32,7 @@ pub(crate) mod queues;
 pub(crate) mod requirements;
 pub(crate) mod settings;
 pub(crate) mod store;
+pub(crate) mod streams;
 pub(crate) mod task_managers;
 pub(crate) mod tokens;
 pub(crate) mod ui;
@@ -55,6 +57,7 @@ pub(super) fn routes() -> impl Iterator<Item = Route> {
         flink_rest::routes(),
         health::routes(),
         heartbeats::routes(),
+        images::routes(),
         index::routes(),
         inputs::routes(),
         job_allocations::routes(),
@@ -71,6 +74,7 @@ pub(super) fn routes() -> impl Iterator<Item = Route> {
         requirements::routes(),
         settings::routes(),
         store::routes(),
+        streams::routes(),
         task_managers::routes(),
         tokens::routes(),
         upgrade::routes(),

@@ -42,6 +42,9 @@ pub(crate) async fn put_requirements(
     }
     let declaration = convert::declaration(job_id.clone(), request)?;
     let lines = declaration.requirements.clone();
+    for line in lines.iter() {
+        super::launchers::check_image(&app.state(), &job_id, line.work.as_deref())?;
+    }
     let written = app.submit(key, Intent::PutRequirements(declaration)).await?;
     let Reply::RequirementsPut { version, requirements } = &written.reply else {
         return Err(crate::http::app::unexpected(&written.reply));

@@ -26,6 +26,7 @@ use crate::http::App;
 use crate::http::access::rules::Rule;
 use crate::http::access::{Actor, Credentials, guarded};
 use crate::http::handlers::{flink, ui, upgrade};
+use crate::http::relay::streams;
 use crate::http::request::body;
 use crate::http::request::extract::Key;
 use crate::http::request::idempotency;
@@ -370,7 +371,7 @@ async fn send_on(app: &App, exchange: &Exchange, leader: &LeaderAddress, own_id:
         return Attempt::Served(error::shutting_down().into_response());
     };
     match forwarded {
-        Forwarded::Answered(response) => Attempt::Served(response),
+        Forwarded::Answered(response) => Attempt::Served(streams::pass_on(app, &exchange.head, response)),
         Forwarded::Undecided => Attempt::NotYet(no_leader_known().into_response()),
         Forwarded::NotSent(reason) => {
             tracing::debug!(leader = leader.node_id, reason, "a request could not be sent on to the leader");

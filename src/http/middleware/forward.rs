@@ -28,6 +28,7 @@ use crate::api::headers::{FORWARDED_BY, FORWARDED_IN};
 use crate::consensus::{NameCache, Resolver};
 use crate::domain::ClusterId;
 use crate::http::options::HttpOptions;
+use crate::http::relay::streams::Upgrade;
 use crate::leader::{LeaderAddress, Leadership};
 use crate::tls::ServerTls;
 
@@ -201,6 +202,9 @@ fn rebuilt(
     copy_headers(&outgoing.head.headers, headers);
     // This node has checked `Origin` against its own host; it would not match the leader's.
     headers.remove(header::ORIGIN);
+    if Upgrade::of(outgoing.head).is_some() {
+        Upgrade::add_headers(headers);
+    }
     headers.insert(FORWARDED_BY, HeaderValue::from(outgoing.node_id));
     if let Some(cluster_id) = outgoing.cluster_id {
         headers.insert(FORWARDED_IN, HeaderValue::try_from(cluster_id.to_string())?);
@@ -213,6 +217,8 @@ fn passed_back(method: &Method, response: Response<hyper::body::Incoming>) -> Re
     let mut passed = Response::new(Body::new(body));
     *passed.status_mut() = head.status;
     copy_headers(&head.headers, passed.headers_mut());
+    // With them comes the connection of a stream.
+    *passed.extensions_mut() = head.extensions;
     // A response without a body has its length only in this header.
     if let Some(length) = head.headers.get(header::CONTENT_LENGTH).filter(|_| method == Method::HEAD) {
         passed.headers_mut().insert(header::CONTENT_LENGTH, length.clone());

@@ -88,6 +88,12 @@ fn rule(owner: &str, member: &str) -> Option<Rule> {
         "results" | "chdir" | "stdout" | "stderr" if owner.ends_with("Request") => {
             Rule::Bounded(r"^[^\x00-\x1f\x7f-\x9f]+$".to_owned(), crate::api::output::PATH_BYTES_MAX)
         }
+        "image" | "digest" => Rule::Text(crate::api::images::IMAGE_BYTES_MAX),
+        "detail" if owner == "PullReport" => Rule::Text(crate::api::images::PULL_DETAIL_BYTES_MAX),
+        "command" if owner == "ExecRequest" => {
+            Rule::Bounded(r"^[^\x00]*$".to_owned(), limits::LAUNCH_BYTES_MAX)
+        }
+        "term" if owner == "Terminal" => Rule::Text(crate::api::streams::TERM_BYTES_MAX),
         "array" if owner == "BatchRequest" => Rule::Text(crate::api::job_options::ARRAY_BYTES_MAX),
         "mem" => Rule::Pattern(patterns::memory()),
         "time" if owner == "BatchRequest" => Rule::Text(64),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::api::ProblemCode;
 use crate::api::work_files::WorkFiles;
 use crate::domain::allocation::{Allocation, AllocationPhase, EndedAllocation};
 use crate::domain::job::{Job, JobEnd, JobPhase};
@@ -43,6 +44,35 @@ impl<'a> JobWork<'a> {
         let is_meant = |held: &Allocation| task.is_none() || held.task.as_ref().map(|own| own.index) == task;
         let launched = all.filter(|(_, held)| launches(held.work.as_deref()) && is_meant(held));
         launched.map(|(id, held)| (id, held.task_manager.clone())).collect()
+    }
+
+    /// The one running process of a task, or of the whole job. Without tasks, slots count from the oldest.
+    pub(crate) fn running(&self, task: Option<u32>) -> Result<(AllocationId, TaskManagerId), Refusal> {
+        let all = self.job.allocations.iter().filter_map(|id| Some((*id, self.state.allocations().get(id)?)));
+        let launched = all.filter(|(_, held)| launches(held.work.as_deref()));
+        let numbered: Vec<_> = (0..)
+            .zip(launched)
+            .map(|(place, (id, held))| {
+                // Each `run` of a job has its own rank 0.
+                (held.batch_task().map_or(place, |own| own.index), id, held)
+            })
+            .collect();
+        let mut meant = numbered.iter().filter(|(number, ..)| task.is_none_or(|task| task == *number));
+        let subject = task
+            .map_or_else(|| format!("job `{}`", self.id), |task| format!("task {task} of job `{}`", self.id));
+        let problem = match (meant.next(), meant.next()) {
+            (Some((_, id, held)), None) if held.phase == AllocationPhase::Active => {
+                return Ok((*id, held.task_manager.clone()));
+            }
+            (Some((_, _, held)), None) if held.is_pulling() => "still waits for its image".to_owned(),
+            (Some(_), None) => "is still starting".to_owned(),
+            (Some((first, ..)), Some(_)) => {
+                format!("has {} running tasks; name one, as in `--task {first}`", numbered.len())
+            }
+            (None, _) if self.may_start(task) => "has no running process yet".to_owned(),
+            (None, _) => "has no running process".to_owned(),
+        };
+        Err(Refusal::new(ProblemCode::StreamRefused, format!("{subject} {problem}")))
     }
 
     /// The TaskManagers with an attempt, of one task or of any, that is running or is not `is_stored`.

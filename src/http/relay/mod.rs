@@ -3,10 +3,13 @@
 //! - Questions live only in the leader's memory. After a leader change the caller asks again.
 //! - A question stays open until it is answered, so a restarted agent gets it again.
 //!
-//! `job` says which agents to ask, and `shares` limits the callers.
+//! `job` says which agents to ask, and `shares` limits the callers. `streams` joins connections, and
+//! `pulls` has what agents say of their images.
 
 pub(crate) mod job;
+mod pulls;
 mod shares;
+pub(crate) mod streams;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -24,6 +27,8 @@ pub(crate) struct Relay {
     table: Mutex<Table>,
     /// Random, so that the numbers of two servers do not meet.
     first_number: u64,
+    pub(crate) streams: streams::Streams,
+    pub(crate) pulls: pulls::Pulls,
 }
 
 #[derive(Default)]
@@ -63,7 +68,12 @@ impl Drop for InboxUse<'_> {
 
 impl Default for Relay {
     fn default() -> Self {
-        Self { table: Mutex::default(), first_number: rand::random::<u64>() >> 12 }
+        Self {
+            table: Mutex::default(),
+            first_number: rand::random::<u64>() >> 12,
+            streams: Default::default(),
+            pulls: Default::default(),
+        }
     }
 }
 

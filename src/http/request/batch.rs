@@ -30,6 +30,7 @@ pub(crate) fn convert(
         files_id: request.files_id,
         stop_grace: request.stop_grace,
         signal: request.signal,
+        image: request.image,
         work_files: WorkFiles { dir, results, chdir, stdout, stderr },
         ..Terms::default()
     };

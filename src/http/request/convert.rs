@@ -227,6 +227,7 @@ pub(crate) fn allocation(
             stop_grace: request.stop_grace,
             signal: request.signal,
             files_id: request.files_id,
+            image: request.image,
             work_files: WorkFiles { dir, chdir: request.chdir, ..WorkFiles::default() },
         }
         .checked("")?,
@@ -276,9 +277,11 @@ fn requirement(index: usize, line: RequirementSpec) -> Result<domain::Requiremen
     }
     let profile = wanted(&format!("{within}profile"), line.profile.as_ref())?;
     let rules = rules(&within, line.constraints, line.prefer, line.strategy)?;
-    let RequirementSpec { launch, exclusive, max_duration, devices, on_disconnect, migrate, .. } = line;
-    let work = Terms { launch, exclusive, max_duration, devices, on_disconnect, migrate, ..Terms::default() }
-        .checked(&within)?;
+    let RequirementSpec { launch, exclusive, max_duration, devices, on_disconnect, migrate, image, .. } =
+        line;
+    let work =
+        Terms { launch, exclusive, max_duration, devices, on_disconnect, migrate, image, ..Terms::default() }
+            .checked(&within)?;
     Ok(domain::Requirement { name: line.name, profile, min: line.min, desired: line.desired, rules, work })
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::convert::check_count;
 use super::devices;
 use crate::api::devices::DeviceRequest;
+use crate::api::images::{IMAGE_VARIABLE, ImageName};
 use crate::api::launch::{Launch, OnDisconnect};
 use crate::api::requirements::Migrate;
 use crate::api::stop::{GRACE_VARIABLE, SIGNAL_VARIABLE, StopSignal};
@@ -15,11 +16,13 @@ use crate::http::response::error::Refusal;
 
 const STOP_GRACE_MAX_MS: u64 = 86_400_000;
 
-/// Refuses a grace, a signal or paths at a level that would misjudge such work.
+/// Refuses a grace, a signal, paths or an image at a level that would misjudge such work.
 pub(crate) fn check_level(work: Option<&WorkSpec>, current: FeatureLevel) -> Result<(), Refusal> {
     let launch = work.and_then(|work| work.launch.as_ref());
     let has_terms = launch.is_some_and(|launch| {
-        [GRACE_VARIABLE, SIGNAL_VARIABLE, FILES_VARIABLE].iter().any(|name| launch.env.contains_key(*name))
+        [GRACE_VARIABLE, SIGNAL_VARIABLE, FILES_VARIABLE, IMAGE_VARIABLE]
+            .iter()
+            .any(|name| launch.env.contains_key(*name))
     });
     if has_terms && current < FeatureLevel::FOUR {
         return Err(Refusal::from(&Rejection::UpgradeNotFinalized { needed: FeatureLevel::FOUR, current }));
@@ -41,6 +44,7 @@ pub(super) struct Terms {
     pub(super) stop_grace: Option<DurationText>,
     pub(super) signal: Option<StopSignal>,
     pub(super) work_files: WorkFiles,
+    pub(super) image: Option<String>,
 }
 
 impl Terms {
@@ -71,7 +75,7 @@ impl Terms {
 
     fn add_files_variable(&mut self, within: &str) -> Result<(), Refusal> {
         let mut variables = self.launch.iter().flat_map(|launch| launch.env.keys());
-        if variables.any(|name| name.starts_with(RESERVED_PREFIX)) {
+        if variables.any(|name| name.starts_with(RESERVED_PREFIX) && name != IMAGE_VARIABLE) {
             let problem = format!("only servers set a variable that begins with `{RESERVED_PREFIX}`");
             return Err(Refusal::invalid(format!("{within}launch.env"), problem));
         }
@@ -89,10 +93,23 @@ impl Terms {
         Ok(())
     }
 
+    /// A launch from an answer has the variable already, and can be sent again.
+    fn add_image_variable(&mut self, within: &str) -> Result<(), Refusal> {
+        let refuse = |problem: &str| Refusal::invalid(format!("{within}image"), problem);
+        let Some(image) = self.image.as_deref().or_else(|| self.launch.as_ref()?.image()) else {
+            return Ok(());
+        };
+        let image = ImageName::normalized(image).map_err(|problem| refuse(&problem))?;
+        let launch = self.launch.as_mut().ok_or_else(|| refuse("only a launched process has an image"))?;
+        launch.env.insert(IMAGE_VARIABLE.to_owned(), image);
+        Ok(())
+    }
+
     /// `within` is the path of their object.
     pub(super) fn checked(mut self, within: &str) -> Result<Option<Arc<WorkSpec>>, Refusal> {
         self.add_stop_variables()?;
         self.add_files_variable(within)?;
+        self.add_image_variable(within)?;
         let launch = self.launch.map(|launch| checked_launch(within, launch)).transpose()?;
         // A requirement is granted again when its allocation ends, so a shorter time would fill the log.
         if self.max_duration.is_some_and(|duration| duration.ms < 100) {

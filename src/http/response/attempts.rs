@@ -29,6 +29,7 @@ pub(crate) fn ended(own: &JobAttempts, record: &AttemptRecord) -> Option<Attempt
         out_of_memory: record.out_of_memory,
         memory_peak_bytes: (record.memory_peak_kib > 0).then(|| u64::from(record.memory_peak_kib) * 1024),
         left_processes: record.left_processes,
+        pulling: false,
     })
 }
 
@@ -49,6 +50,7 @@ pub(super) fn running(state: &State, id: AllocationId) -> Option<Attempt> {
         out_of_memory: false,
         memory_peak_bytes: None,
         left_processes: false,
+        pulling: allocation.is_pulling(),
     })
 }
 

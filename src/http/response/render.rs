@@ -253,7 +253,7 @@ pub(crate) fn written_job(state: &domain::State, id: &JobId, summary: &JobSummar
     with_details(job(id, summary), details)
 }
 
-fn with_details(job: Job, domain::JobDetails { owner, name }: domain::JobDetails) -> JobView {
+fn with_details(job: Job, domain::JobDetails { owner, name, .. }: domain::JobDetails) -> JobView {
     JobView { job, owner: owner.map(|owner| owner.to_string()), name: name.as_deref().map(str::to_owned) }
 }
 

@@ -131,11 +131,6 @@ impl Activity {
         Serving(Arc::clone(self))
     }
 
-    /// Whether a request was ever served.
-    pub(crate) fn has_served(&self) -> bool {
-        self.has_served.load(Ordering::Relaxed)
-    }
-
     /// The time since the last request; `None` while a request or response is pending. Partial requests and
     /// pings do not reset it.
     pub(crate) fn idle_for(&self) -> Option<Duration> {

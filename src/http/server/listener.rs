@@ -159,12 +159,8 @@ async fn serve_ordinarily(
             answered
         }
     });
-    let mut builder = builder(&app.options);
-    if activity.has_served() {
-        // It has spoken HTTP/1.1 on the fast path.
-        builder = builder.http1_only();
-    }
-    let connection = builder.serve_connection(TokioIo::new(stream), service);
+    let builder = builder(&app.options);
+    let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
     tokio::pin!(connection);
     let mut known = CloseLevel::None;
     loop {

@@ -28,10 +28,12 @@ pub(super) fn add_provider(
     // The profiles of a template are made up, so they are not enforced.
     let mut config = "isolation = \"off\"\n".to_owned();
     for (name, launcher) in launchers {
-        let [command, allowed] =
-            [&launcher.command, &launcher.env_allowed].map(|list| Value::from(list.clone()));
-        let keys =
-            format!("command = {command}\nenv_allowed = {allowed}\nany_command = {}", launcher.any_command);
+        let [command, allowed, images] = [&launcher.command, &launcher.env_allowed, &launcher.images]
+            .map(|list| Value::from(list.clone()));
+        let keys = format!(
+            "command = {command}\nenv_allowed = {allowed}\nimages = {images}\nany_command = {}",
+            launcher.any_command
+        );
         config.push_str(&format!("[launchers.'{name}']\n{keys}\n"));
     }
     let file = data_dir.join("worker.toml");

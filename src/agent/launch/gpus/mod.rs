@@ -167,7 +167,7 @@ fn warn_of_closed_nodes(cards: &Cards, ids: &[&str], launchers: &Launchers) {
     }
 }
 
-fn gpus_of(work: &Work) -> Vec<String> {
+pub(super) fn gpus_of(work: &Work) -> Vec<String> {
     let shares = work.devices().into_iter().filter(|share| share.kind.as_str() == GPU);
     shares.map(|share| share.id.to_string()).collect()
 }

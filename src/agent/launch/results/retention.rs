@@ -116,6 +116,7 @@ impl Retention {
             dir.mark_ended();
         }
         self.remove(&dir.scratch());
+        self.remove(&dir.container());
         let task = locked(&self.catalog).get(id).filter(Entry::is_of_batch);
         if let Some(task) = task.filter(|task| !task.process.removed) {
             if let Ok(problem) = fs::read_to_string(dir.stored()) {

@@ -1,4 +1,5 @@
-//! Opens the directory and the output files that a job has named, with the rights of the work's user.
+//! Opens the directory and the output files that a job has named, as the work would: with the rights of its
+//! user, and within its container.
 
 use std::fs::{self, File};
 use std::io;
@@ -8,42 +9,60 @@ use std::process::Stdio;
 
 use rustix::fs::OFlags;
 
-use crate::agent::launch::protocol::Plan;
+use super::slot::Slot;
+use crate::agent::launch::root_dir::RootDir;
 use crate::agent::launch::user::as_user;
-use crate::agent::launch::work_dir::AllocationDir;
 
-/// Where the process starts, and its standard output and standard error.
-pub(super) fn open(plan: &Plan, dir: &AllocationDir) -> Result<(PathBuf, [Stdio; 2]), String> {
-    let failed =
-        |option: &str, path: &Path, error: io::Error| format!("`{option}`: `{}`: {error}", path.display());
-    let mut start = dir.work();
-    if let Some(chdir) = &plan.paths.chdir {
-        start = start.join(chdir);
-        let entered = as_user(plan.user.as_ref(), || start.join(".").metadata());
-        entered.map_err(|error| failed("chdir", chdir, error))?;
+/// Checks where the process starts, and returns its standard output and standard error.
+pub(super) fn open(slot: &Slot) -> Result<[Stdio; 2], String> {
+    let root = slot.container.as_ref().map(|container| &container.root);
+    let failed = |option: &str, path: &Path, error: io::Error| {
+        let place = if root.is_some() { " in the container" } else { "" };
+        format!("`{option}`: `{}`{place}: {error}", path.display())
+    };
+    let start = slot.start();
+    let paths = &slot.plan.paths;
+    if let Some(chdir) = &paths.chdir {
+        let enter =
+            || root.map_or_else(|| start.join(".").metadata().map(drop), |root| root.dir(&start).map(drop));
+        as_user(slot.user(), enter).map_err(|error| failed("chdir", chdir, error))?;
     }
     let stream = |stderr: bool, named: &Option<PathBuf>| {
         let Some(path) = named.as_ref().map(|path| start.join(path)) else { return Ok(Stdio::piped()) };
         let option = if stderr { "stderr" } else { "stdout" };
         let file =
-            as_user(plan.user.as_ref(), || append_to(&path)).map_err(|error| failed(option, &path, error))?;
+            as_user(slot.user(), || append_to(root, &path)).map_err(|error| failed(option, &path, error))?;
         // Otherwise `logs` would show nothing, as for a silent process.
         let note = format!("slotkeeper: {option} goes to {}\n", path.display());
-        let log = File::options().write(true).create(true).truncate(true).mode(0o640).open(dir.log(stderr));
+        let log =
+            File::options().write(true).create(true).truncate(true).mode(0o640).open(slot.dir.log(stderr));
         log.and_then(|mut log| io::Write::write_all(&mut log, note.as_bytes()))
             .map_err(|error| error.to_string())?;
         Ok::<_, String>(file.into())
     };
-    let streams = [stream(false, &plan.paths.stdout)?, stream(true, &plan.paths.stderr)?];
-    Ok((start, streams))
+    Ok([stream(false, &paths.stdout)?, stream(true, &paths.stderr)?])
 }
 
 /// It appends, because other tasks and earlier attempts may have the same file.
-fn append_to(path: &Path) -> io::Result<File> {
-    path.parent().map_or(Ok(()), fs::create_dir_all)?;
+fn append_to(root: Option<&RootDir>, path: &Path) -> io::Result<File> {
+    let parent = path.parent().unwrap_or(path);
     // Without `NONBLOCK`, opening a named pipe waits for a reader.
-    let flags = (OFlags::NONBLOCK | OFlags::NOCTTY).bits().cast_signed();
-    let file = File::options().append(true).create(true).custom_flags(flags).open(path)?;
+    let flags = OFlags::NONBLOCK | OFlags::NOCTTY;
+    let file = match root {
+        Some(root) => open_in_mount(root, parent, path, flags)?,
+        None => {
+            fs::create_dir_all(parent)?;
+            File::options().append(true).create(true).custom_flags(flags.bits().cast_signed()).open(path)?
+        }
+    };
     rustix::fs::fcntl_setfl(&file, OFlags::APPEND)?;
     Ok(file)
+}
+
+/// Refuses a file of the container itself, which would be lost at its end.
+fn open_in_mount(root: &RootDir, parent: &Path, path: &Path, flags: OFlags) -> io::Result<File> {
+    if rustix::fs::fstat(root.create_dir_all(parent)?)?.st_dev == rustix::fs::fstat(&root.0)?.st_dev {
+        return Err(io::Error::other("it is in none of the launcher's `mounts`, and would be lost"));
+    }
+    root.open(path, flags | OFlags::WRONLY | OFlags::APPEND | OFlags::CREATE)
 }

@@ -7,10 +7,12 @@
 //!
 //! Each agent gets a new supervisor for new work, so an upgrade replaces supervisors as their work ends.
 
+pub(super) mod exec;
 mod job_paths;
 mod output;
 mod process;
-mod unpack;
+mod slot;
+pub(super) mod unpack;
 mod warnings;
 mod watch;
 
@@ -28,13 +30,15 @@ use std::time::Duration;
 use rustix::event::{PollFd, PollFlags, Timespec};
 use uuid::Uuid;
 
+use self::exec::Commands;
 use self::process::{Event, Job};
 use super::cgroup;
+use super::container::runtime;
 use super::protocol::{
     self, End, EndDetails, Hello, Notice, Open, Plan, Reader, Request, Running, VERSION, boot_clock,
 };
 use super::user::peer_may_switch;
-use super::work_dir::WorkDir;
+use super::work_dir::{WorkDir, with_socket};
 use crate::api::attempts::StoppedBy;
 
 /// The longest time between two checks of the deadlines, of the socket, and of whether the supervisor may
@@ -55,6 +59,8 @@ struct State {
 
 struct Process {
     events: Sender<Event>,
+    commands: Commands,
+    is_of_other_user: bool,
     keep_for: Duration,
     shown: Running,
     has_expired: bool,
@@ -65,6 +71,8 @@ struct Process {
 struct Site {
     work_dir: WorkDir,
     cgroups: Option<&'static cgroup::Parent>,
+    /// See [`Hello::runtime`].
+    runtime: Option<Result<PathBuf, String>>,
 }
 
 /// The socket through which later agents connect.
@@ -94,6 +102,7 @@ impl Supervisor {
                         failure,
                         no_limits,
                         denies_devices: None,
+                        runtime: None,
                         takes_job_files: true,
                         running: Vec::new(),
                     },
@@ -176,6 +185,7 @@ impl Supervisor {
                 failure: None,
                 no_limits,
                 denies_devices,
+                runtime: site.runtime.clone(),
                 takes_job_files: true,
                 running,
             },
@@ -205,6 +215,24 @@ impl Supervisor {
             Request::Signal { id, name } => {
                 warnings::signal_named(&name).into_iter().for_each(|signal| tell(id, Event::Signal(signal)));
             }
+            Request::Exec { id, socket, request } => {
+                let found = self
+                    .state()
+                    .processes
+                    .get(&id)
+                    .map(|found| (found.commands.clone(), found.is_of_other_user));
+                let commands = found
+                    .filter(|(_, is_of_other_user)| may_switch || !is_of_other_user)
+                    .unwrap_or_default()
+                    .0;
+                let agent = with_socket(&site.work_dir.streams(), &socket, UnixStream::connect);
+                if let Err(error) = agent.and_then(|agent| commands.start(agent, request)) {
+                    self.notify(Notice::Warning {
+                        id,
+                        text: format!("a command cannot be started: {error}"),
+                    });
+                }
+            }
             Request::Start(plan)
                 if plan.user.as_ref().is_some_and(|user| !(may_switch && user.is_ordinary())) =>
             {
@@ -233,10 +261,22 @@ impl Supervisor {
         let shown =
             Running { allocation: plan.allocation.clone(), cgroup: cgroup.clone(), started_at: boot_clock() };
         let (id, keep_for, dir) = (plan.id, plan.keep_for, site.work_dir.of(plan.id));
-        let job = Job { plan, dir, cgroup, supervisor: self.clone(), events: events.clone(), inbox };
+        let commands = Commands::default();
+        let is_of_other_user = plan.user.is_some();
+        let job = Job {
+            plan: Arc::new(plan),
+            commands: commands.clone(),
+            dir,
+            cgroup,
+            supervisor: self.clone(),
+            events: events.clone(),
+            inbox,
+        };
         let spawned = thread::Builder::new().name("launch".to_owned()).spawn(|| job.run());
         spawned.map_err(|error| End::NotStarted(format!("no thread for the process: {error}")))?;
-        state.processes.insert(id, Process { events, keep_for, shown, has_expired: false });
+        state
+            .processes
+            .insert(id, Process { events, commands, is_of_other_user, keep_for, shown, has_expired: false });
         Ok(())
     }
 
@@ -284,7 +324,11 @@ impl Site {
         let found = open.isolate.then(cgroup::Parent::of_this_process);
         let no_limits = found.and_then(|found| found.map_or_else(Some, cgroup::Parent::missing_limit));
         let no_limits = no_limits.map(str::to_owned);
-        (Self { work_dir: WorkDir(open.work_dir.clone()), cgroups: found.and_then(Result::ok) }, no_limits)
+        let work_dir = WorkDir(open.work_dir.clone());
+        // The supervisor tries, because its sandbox is that of the work.
+        let probe = work_dir.streams().join(Uuid::new_v4().to_string());
+        let runtime = (!open.runtimes.is_empty()).then(|| runtime::find(&open.runtimes, &probe));
+        (Self { work_dir, cgroups: found.and_then(Result::ok), runtime }, no_limits)
     }
 }
 
@@ -300,7 +344,7 @@ impl Socket {
         // A file system without such locks only costs that waiting.
         let _ = lock.try_lock_shared();
         let name = format!("{:08x}", Uuid::new_v4().as_fields().0);
-        let listener = work_dir.with_socket(Path::new(&name), UnixListener::bind)?;
+        let listener = with_socket(&work_dir.sockets(), Path::new(&name), UnixListener::bind)?;
         let path = work_dir.sockets().join(name);
         Ok(Self { listener, inode: path.metadata()?.ino(), path, _lock: lock })
     }

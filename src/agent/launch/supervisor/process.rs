@@ -2,26 +2,24 @@
 //!
 //! The process is reaped last. Until then its id, which is also the id of its session, cannot be reused.
 
-use std::ffi::CString;
-use std::fs::File;
 use std::io;
-use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::os::unix::process::ExitStatusExt as _;
+use std::process::{Child, ExitStatus, Stdio};
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender};
 use std::thread;
 
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions};
 
 use super::Supervisor;
+use super::exec::Commands;
 use super::output::Output;
+use super::slot::Slot;
 use super::watch::Watch;
-use crate::agent::launch::account::is_usable_home;
 use crate::agent::launch::cgroup::Cgroup;
-use crate::agent::launch::inherited;
 use crate::agent::launch::protocol::{End, EndDetails, Notice, Plan};
 use crate::agent::launch::tree::{KILL_TIMEOUT, Tree};
-use crate::agent::launch::user::{self, User, remove_owned};
+use crate::agent::launch::user::remove_owned;
 use crate::agent::launch::work_dir::{AllocationDir, Processes, boot_id};
 use crate::api::attempts::{LEFT_PROCESSES, StoppedBy};
 use crate::api::launch::Exit;
@@ -41,7 +39,8 @@ pub(super) enum Event {
 }
 
 pub(super) struct Job {
-    pub(super) plan: Plan,
+    pub(super) plan: Arc<Plan>,
+    pub(super) commands: Commands,
     pub(super) dir: AllocationDir,
     /// It does not exist yet.
     pub(super) cgroup: Option<Cgroup>,
@@ -72,7 +71,7 @@ impl Job {
     /// Runs the process to its end.
     fn supervise(&self) -> Result<(End, EndDetails), String> {
         let mut record = Processes { cgroup: self.cgroup.clone(), leader: None, boot_id: boot_id() };
-        let mut child = self.spawn(&record)?;
+        let (slot, mut child) = self.spawn(&record)?;
         let pid = Pid::from_child(&child);
         let mut tree = Tree::of_child(pid, &self.dir.0, self.cgroup.clone());
         record.leader = tree.leader();
@@ -88,11 +87,13 @@ impl Job {
             tree: &mut tree,
             cgroup: self.cgroup.as_ref(),
             inbox: &self.inbox,
+            commands: &self.commands,
             details: EndDetails::default(),
             has_expired: false,
             ending_signal: None,
         };
         if watched.is_ok() {
+            self.commands.open(slot);
             self.supervisor.notify(Notice::Started { id: self.plan.id, cgroup: self.cgroup.clone() });
         }
         let may_have_processes = watched.is_err() || watch.run();
@@ -138,77 +139,18 @@ impl Job {
         Exit { code, signal, out_of_memory, stderr_tail }
     }
 
-    fn spawn(&self, record: &Processes) -> Result<Child, String> {
-        let (plan, dir) = (&self.plan, &self.dir);
-        // The record comes first, so that an agent finds whatever follows it.
-        let created = dir.create(plan.allocation.clone()).and_then(|()| dir.mark_running(record));
-        created.map_err(|error| format!("`{}` cannot be created: {error}", dir.0.display()))?;
-        for file in &plan.files {
-            let name = file.path.display();
-            file.create(&dir.0).map_err(|error| format!("the file `{name}` cannot be created: {error}"))?;
-        }
-        let unpacked = super::unpack::unpack(&plan.dir_chunks, &dir.work());
-        let unpacked = unpacked.map_err(|error| format!("the job's folder cannot be unpacked: {error}"))?;
-        if let Some(user) = &plan.user {
-            let unpacked: Vec<_> = unpacked.iter().map(|path| Path::new("work").join(path)).collect();
-            let files = plan.files.iter().map(|file| &file.path).chain(&unpacked);
-            let handed = dir.hand_to(user, files.map(PathBuf::as_path));
-            handed.map_err(|error| format!("the files cannot be given to user {}: {error}", user.uid))?;
-        }
-        let entries =
-            self.cgroup.as_ref().map(|cgroup| cgroup.create(&plan.profile, &plan.denied_devices)).transpose();
-        let entries = entries.map_err(|error| format!("the cgroup cannot be created: {error}"))?;
-        if let Some(count) = plan.pids_max
-            && !self.cgroup.as_ref().is_some_and(|cgroup| cgroup.limit_pids(count.get()))
-        {
-            return Err("`pids_max` needs cgroups v2 with the pids controller".to_owned());
-        }
-        let mut command = Command::new(&plan.program);
-        command.args(&plan.args).env_clear().envs(&plan.env);
-        if let Some(home) = plan.home.as_ref().filter(|home| is_usable_home(home, plan.user.as_ref())) {
-            command.env("HOME", home);
-        }
-        let (start, [stdout, stderr]) = super::job_paths::open(plan, dir)?;
+    fn spawn(&self, record: &Processes) -> Result<(Slot, Child), String> {
+        let (slot, entries) = Slot::prepare(Arc::clone(&self.plan), self.dir.clone(), record)?;
+        let [stdout, stderr] = super::job_paths::open(&slot)?;
+        let mut command = slot.command(&self.plan.program, &self.plan.args);
         command.stdin(Stdio::null()).stdout(stdout).stderr(stderr);
-        let work =
-            CString::new(start.into_os_string().into_encoded_bytes()).map_err(|error| error.to_string())?;
-        inherited::drop_oom_protection(&mut command);
-        confine(&mut command, entries.unwrap_or_default(), plan.user.as_ref(), work);
-        inherited::restore_open_files(&mut command);
-        command.spawn().map_err(|error| {
-            let is_denied = plan.user.is_some() && error.kind() == io::ErrorKind::PermissionDenied;
-            let hint = if is_denied { "; its user must reach the program and `work_dir`" } else { "" };
-            format!("`{}` did not start: {error}{hint}", plan.program.display())
-        })
+        let child = slot.spawn(command, &entries, false)?;
+        Ok((slot, child))
     }
 }
 
-/// Puts the process into its own session and its cgroups before it runs, so that no child of it can miss
-/// them. It enters `work` as `user`, because that directory is closed to the supervisor.
-fn confine(command: &mut Command, cgroup_entries: Vec<File>, user: Option<&User>, work: CString) {
-    let (become_user, supervisor) = (user.map(user::becoming), rustix::process::getpid());
-    let enter = move || -> io::Result<()> {
-        rustix::process::setsid()?;
-        for entry in &cgroup_entries {
-            rustix::io::write(entry, b"0")?;
-        }
-        become_user.as_ref().map_or_else(user::withhold_capabilities, |step| step())?;
-        // A killed supervisor cannot stop the work at its deadline. The kernel sends this signal when the
-        // spawning thread ends, and that thread outlives the process otherwise. A change of user clears it.
-        #[cfg(target_os = "linux")]
-        rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
-        if rustix::process::getppid() != Some(supervisor) {
-            return Err(rustix::io::Errno::SRCH.into());
-        }
-        Ok(rustix::process::chdir(work.as_c_str())?)
-    };
-    // SAFETY: between fork and exec the closure only makes system calls. It takes no lock and does not
-    // allocate.
-    unsafe { command.pre_exec(enter) };
-}
-
 /// Sends `Exited` when the process ends, without reaping it.
-fn notify_on_exit(pid: Pid, exits: Sender<Event>) -> io::Result<()> {
+pub(super) fn notify_on_exit(pid: Pid, exits: Sender<Event>) -> io::Result<()> {
     let wait = move || {
         let options = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
         // Any other error means that the supervisor has reaped the process already.
@@ -220,7 +162,7 @@ fn notify_on_exit(pid: Pid, exits: Sender<Event>) -> io::Result<()> {
 }
 
 /// Waits for the process. Also returns the most resident memory of it or of a child that it has waited for.
-fn reap(pid: Pid) -> (Option<ExitStatus>, u64) {
+pub(super) fn reap(pid: Pid) -> (Option<ExitStatus>, u64) {
     let mut status = 0;
     // SAFETY: all zeros are a valid `rusage`.
     let mut usage: libc::rusage = unsafe { std::mem::zeroed() };

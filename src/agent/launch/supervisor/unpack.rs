@@ -17,7 +17,7 @@ use crate::api::store::DIR_ENTRIES_MAX;
 
 const BUFFER_BYTES: usize = 256 << 10;
 /// The most bytes between the contents of two files. The tar library reads long names into memory.
-const HEADERS_BYTES_MAX: u64 = 64 << 10;
+pub(in crate::agent::launch) const HEADERS_BYTES_MAX: u64 = 64 << 10;
 
 /// The files of the cache as one stream, with one open at a time.
 struct Chunks<'a> {
@@ -39,7 +39,10 @@ impl Read for Chunks<'_> {
 }
 
 /// Fails once it has passed on `left` bytes.
-struct Bounded<'a, R>(R, &'a std::cell::Cell<u64>);
+pub(in crate::agent::launch) struct Bounded<'a, R>(
+    pub(in crate::agent::launch) R,
+    pub(in crate::agent::launch) &'a std::cell::Cell<u64>,
+);
 
 impl<R: Read> Read for Bounded<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal};
 
+use super::exec::Commands;
 use super::process::Event;
 use super::warnings::{Warning, Warnings};
 use crate::agent::launch::cgroup::Cgroup;
@@ -28,6 +29,7 @@ pub(super) struct Watch<'a> {
     pub(super) tree: &'a mut Tree,
     pub(super) cgroup: Option<&'a Cgroup>,
     pub(super) inbox: &'a Receiver<Event>,
+    pub(super) commands: &'a Commands,
     pub(super) details: EndDetails,
     pub(super) has_expired: bool,
     /// The signal of the job's owner for which the process has ended.
@@ -42,6 +44,8 @@ impl Watch<'_> {
         let event = self.next_end(&mut warnings);
         self.details.stopped_by = warnings.cause(Instant::now());
         self.ending_signal = warnings.owners_stop(Instant::now());
+        // A shell ignores SIGTERM, and would count as a process that the work has left behind.
+        self.commands.close();
         match event {
             Event::Exited { is_success } if self.details.stopped_by.is_some() => {
                 match warnings.own_signal().filter(|_| !is_success) {

@@ -16,6 +16,8 @@ use std::process::Command;
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 use serde::{Deserialize, Serialize};
 
+#[cfg(target_os = "linux")]
+pub(super) use self::rights::drop_capabilities;
 pub(in crate::agent) use self::rights::withhold_capabilities;
 pub(super) use self::rights::{becoming, peer_may_switch};
 use crate::files::{remove_tree, tree_bytes};

@@ -40,7 +40,7 @@ pub(in crate::agent) fn withhold_capabilities() -> io::Result<()> {
     Ok(())
 }
 
-fn drop_capabilities() -> io::Result<()> {
+pub(in crate::agent::launch) fn drop_capabilities() -> io::Result<()> {
     let none = CapabilitySet::empty();
     Ok(thread::set_capabilities(
         None,

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::{AttemptResult, BatchJob, EndedAttempt, FailedRange, OpenTask};
+use crate::domain::Launch;
 use crate::domain::model::attempt::INTERRUPTION_POINTS_MAX;
 use crate::domain::model::batch_faults::RETRY_WAIT_MS;
 use crate::domain::{AttemptOutcome, EndReason, LogicalTime, TaskManagerId, Verdict, limits};
@@ -137,11 +138,13 @@ impl BatchJob {
         cause: Arc<str>,
         now: LogicalTime,
     ) {
-        if result == AttemptResult::NotStarted && task.failed_starts < FREE_FAILED_STARTS {
+        // Every task has the same image, so neither a retry nor another task can start.
+        let lacks_image = result == AttemptResult::NotStarted && cause.contains(Launch::UNUSABLE_IMAGE);
+        if result == AttemptResult::NotStarted && task.failed_starts < FREE_FAILED_STARTS && !lacks_image {
             task.failed_starts += 1;
             return self.run_again(unit, task, None);
         }
-        if task.failures < self.spec.retries {
+        if task.failures < self.spec.retries && !lacks_image {
             let backoff_ms = (BACKOFF_MS << task.failures.min(8)).min(BACKOFF_MAX_MS);
             task.failures += 1;
             if !task.history.failed_on.is_empty() {
@@ -153,7 +156,7 @@ impl BatchJob {
         // The other tasks would fail in the same way, with ever longer pauses. While a machine is untried, a
         // failed start is excused and does not come here.
         let starts_nowhere = result == AttemptResult::NotStarted && self.running.is_empty() && !self.has_run;
-        if starts_nowhere {
+        if starts_nowhere || lacks_image {
             self.close_fresh(Some(&cause));
             self.next = self.task_before(u32::MAX).map_or(self.next, |last| last + 1);
         }

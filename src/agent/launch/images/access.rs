@@ -1,0 +1,133 @@
+//! How one launcher reaches a registry: its login, its CAs, and whether plain HTTP will do.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::Path;
+
+use base64::Engine as _;
+use serde::Deserialize;
+
+use crate::agent::launch::Launcher;
+use crate::api::images::{DOCKER_HUB, ImageName};
+
+/// It has no `Debug`, because it holds a password.
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::agent::launch) struct Access {
+    /// The user and the password.
+    pub(super) login: Option<(String, String)>,
+    pub(super) ca_pem: Option<Vec<u8>>,
+    pub(super) allows_plain_http: bool,
+}
+
+/// The file of `docker login` and `podman login`.
+#[derive(Deserialize)]
+struct AuthFile {
+    #[serde(default)]
+    auths: BTreeMap<String, Login>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Login {
+    auth: String,
+    username: String,
+    password: String,
+}
+
+impl Login {
+    fn pair(&self) -> Option<(String, String)> {
+        if !self.password.is_empty() {
+            return Some((self.username.clone(), self.password.clone()));
+        }
+        let text =
+            String::from_utf8(base64::engine::general_purpose::STANDARD.decode(&self.auth).ok()?).ok()?;
+        text.split_once(':').map(|(user, password)| (user.to_owned(), password.to_owned()))
+    }
+}
+
+/// A key names a registry, perhaps as a URL, or a folder of repositories.
+fn scope(key: &str) -> String {
+    let key = match key.split_once("://") {
+        Some((_, rest)) => rest.split('/').next().unwrap_or(rest),
+        None => key.trim_end_matches('/'),
+    };
+    let is_hub = ["index.docker.io", "registry-1.docker.io"].contains(&key);
+    format!("{}/", if is_hub { DOCKER_HUB } else { key })
+}
+
+/// No message has any of the file's content.
+fn login(path: &Path, image: Option<&ImageName>) -> Result<Option<(String, String)>, String> {
+    let bytes = std::fs::read(path).map_err(|error| error.to_string())?;
+    let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
+    let file: AuthFile = serde_json::from_slice(text)
+        .map_err(|error| format!("line {}: it is not the JSON that `docker login` writes", error.line()))?;
+    let logins = file.auths.iter().filter_map(|(key, login)| Some((scope(key), login.pair()?)));
+    let logins: BTreeMap<_, _> = logins.collect();
+    if logins.is_empty() {
+        return Err("it has no password in `auths`; credential helpers are not supported".to_owned());
+    }
+    let name = image.map(|image| format!("{}/{}/", image.registry, image.repository)).unwrap_or_default();
+    // The last match is the longest.
+    Ok(logins.into_iter().rfind(|(scope, _)| name.starts_with(scope)).map(|(_, login)| login))
+}
+
+fn is_loopback(registry: &str) -> bool {
+    let host =
+        registry.rsplit_once(':').filter(|(_, port)| !port.ends_with(']')).map_or(registry, |(host, _)| host);
+    host == "localhost"
+        || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+}
+
+impl Access {
+    /// Reads the launcher's files, so that a new password needs no restart. Without `image`, only checks.
+    pub(in crate::agent::launch) fn of(
+        launcher: &Launcher,
+        image: Option<&ImageName>,
+    ) -> Result<Self, String> {
+        let at =
+            |key: &str, path: &Path, problem: String| format!("`{key}`: `{}`: {problem}", path.display());
+        let mut access = Self::default();
+        if let Some(path) = &launcher.registry_auth_file {
+            access.login = login(path, image).map_err(|problem| at("registry_auth_file", path, problem))?;
+        }
+        if let Some(path) = &launcher.registry_ca_file {
+            let pem = std::fs::read(path).map_err(|error| at("registry_ca_file", path, error.to_string()))?;
+            if super::registry::certificates(&pem).is_empty() {
+                return Err(at("registry_ca_file", path, "it has no certificate as PEM".to_owned()));
+            }
+            access.ca_pem = Some(pem);
+        }
+        access.allows_plain_http = image.is_some_and(|image| {
+            is_loopback(&image.registry) || launcher.insecure_registries.contains(&image.registry)
+        });
+        Ok(access)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_password_goes_only_to_its_own_registry_and_folder() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let auths = serde_json::json!({"auths": {
+            "https://index.docker.io/v1/": {"auth": "aHViOnA6dw=="},
+            "a.example": {"username": "all", "password": "1"},
+            "a.example/team": {"username": "team", "password": "2"},
+        }});
+        std::fs::write(&file, auths.to_string()).unwrap();
+        let of = |image: &str| login(file.path(), Some(&ImageName::parse(image).unwrap())).unwrap();
+        assert_eq!(of("python"), Some(("hub".to_owned(), "p:w".to_owned())));
+        let users = ["a.example/team/x", "a.example/team2/x", "a.example.org/x", "a.example:1/x"];
+        assert_eq!(users.map(|image| of(image).unwrap_or_default().0), ["team", "all", "", ""]);
+        std::fs::write(&file, r#"{"auths": {"a.example": {}}, "credsStore": "desktop"}"#).unwrap();
+        assert!(login(file.path(), None).unwrap_err().contains("credential helpers"));
+    }
+
+    #[test]
+    fn only_loopback_is_trusted_without_tls() {
+        assert!(["localhost:5000", "127.0.0.2", "[::1]:5000", "[::1]"].into_iter().all(is_loopback));
+        assert!(!["localhost.example", "127.0.0.1.example:1", "10.0.0.1:5000"].into_iter().any(is_loopback));
+    }
+}

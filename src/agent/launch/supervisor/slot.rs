@@ -1,0 +1,184 @@
+//! What all processes of one slot share: its directory, user, cgroup and container.
+//!
+//! The first process and each command of `exec` start through here, so they cannot differ.
+
+use std::ffi::CString;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
+use std::sync::Arc;
+
+use rustix::process::Signal;
+
+use crate::agent::launch::account::is_usable_home;
+use crate::agent::launch::cgroup::{self, Cgroup};
+use crate::agent::launch::container::runtime::Setup;
+use crate::agent::launch::container::{Container, ContainerPlan};
+use crate::agent::launch::protocol::Plan;
+use crate::agent::launch::tree::Tree;
+use crate::agent::launch::user::{self, User};
+use crate::agent::launch::work_dir::{AllocationDir, Processes};
+use crate::agent::launch::{inherited, kernel};
+
+pub(super) struct Slot {
+    pub(super) plan: Arc<Plan>,
+    pub(super) dir: AllocationDir,
+    pub(super) cgroup: Option<Cgroup>,
+    pub(super) container: Option<Container>,
+}
+
+impl Slot {
+    /// Creates the files, the cgroup and the container. Also returns the files for entering the cgroup.
+    pub(super) fn prepare(
+        plan: Arc<Plan>,
+        dir: AllocationDir,
+        record: &Processes,
+    ) -> Result<(Self, Vec<File>), String> {
+        let mut slot = Self { plan, dir, cgroup: record.cgroup.clone(), container: None };
+        slot.create_files(record)?;
+        let plan = &slot.plan;
+        let entries = slot.cgroup.as_ref().map(|cgroup| cgroup.create(&plan.profile, &plan.denied_devices));
+        let entries =
+            entries.transpose().map_err(|error| format!("the cgroup cannot be created: {error}"))?;
+        let entries = entries.unwrap_or_default();
+        if let Some(count) = plan.pids_max
+            && !slot.cgroup.as_ref().is_some_and(|cgroup| cgroup.limit_pids(count.get()))
+        {
+            return Err("`pids_max` needs cgroups v2 with the pids controller".to_owned());
+        }
+        slot.container =
+            plan.container.as_ref().map(|wanted| slot.create_container(wanted, &entries)).transpose()?;
+        Ok((slot, entries))
+    }
+
+    fn create_files(&self, record: &Processes) -> Result<(), String> {
+        let Self { plan, dir, .. } = self;
+        // The record comes first, so that an agent finds whatever follows it.
+        let created = dir.create(plan.allocation.clone()).and_then(|()| dir.mark_running(record));
+        let of_container = plan.container.as_ref().map(|_| dir.container());
+        let created = created.and_then(|()| of_container.iter().try_for_each(fs::create_dir));
+        created.map_err(|error| format!("`{}` cannot be created: {error}", dir.0.display()))?;
+        for file in &plan.files {
+            let name = file.path.display();
+            file.create(&dir.0).map_err(|error| format!("the file `{name}` cannot be created: {error}"))?;
+        }
+        let unpacked = super::unpack::unpack(&plan.dir_chunks, &dir.work());
+        let unpacked = unpacked.map_err(|error| format!("the job's folder cannot be unpacked: {error}"))?;
+        let Some(user) = &plan.user else { return Ok(()) };
+        let unpacked: Vec<_> = unpacked.iter().map(|path| Path::new("work").join(path)).collect();
+        let files = plan.files.iter().map(|file| &file.path).chain(&unpacked).map(PathBuf::as_path);
+        let of_container = of_container.as_deref().and_then(Path::file_name).map(Path::new);
+        let handed = dir.hand_to(user, files.chain(of_container));
+        handed.map_err(|error| format!("the files cannot be given to user {}: {error}", user.uid))
+    }
+
+    fn create_container(&self, wanted: &ContainerPlan, entries: &[File]) -> Result<Container, String> {
+        let Self { plan, dir, .. } = self;
+        let variable = |name: &str| plan.env.get(name).map_or("", String::as_str);
+        let setup = Setup {
+            plan: wanted,
+            dir: &dir.container(),
+            user: plan.user.as_ref(),
+            user_name: variable("USER"),
+            home: Path::new(variable("HOME")),
+            memory_bytes: cgroup::memory_bytes(&plan.profile),
+            confine: &|command| self.confine(command, entries, &dir.container()),
+        };
+        setup.create().map_err(|error| {
+            let _nothing_more_can_be_done = Tree::left_behind(None, &dir.0, self.cgroup.clone()).kill();
+            let is_out_of_memory = self.cgroup.as_ref().is_some_and(Cgroup::was_out_of_memory);
+            let cause = if is_out_of_memory {
+                "the slot has too little memory".to_owned()
+            } else {
+                error.to_string()
+            };
+            format!("the container cannot be set up: {cause}")
+        })
+    }
+
+    pub(super) fn user(&self) -> Option<&User> {
+        self.plan.user.as_ref()
+    }
+
+    /// The directory in which processes start.
+    pub(super) fn start(&self) -> PathBuf {
+        self.plan.paths.chdir.iter().fold(self.dir.work(), |work, chdir| work.join(chdir))
+    }
+
+    /// A command with the slot's variables.
+    pub(super) fn command(&self, program: &Path, args: &[String]) -> Command {
+        let mut command = Command::new(program);
+        command.args(args).env_clear().envs(&self.plan.env);
+        let home = match &self.container {
+            Some(container) => container.home.as_ref(),
+            None => self.plan.home.as_ref().filter(|home| is_usable_home(home, self.user())),
+        };
+        command.envs(home.map(|home| ("HOME", home)));
+        command
+    }
+
+    /// Starts `command` in the slot. With `has_terminal`, its standard input is its controlling terminal.
+    pub(super) fn spawn(
+        &self,
+        mut command: Command,
+        entries: &[File],
+        has_terminal: bool,
+    ) -> Result<Child, String> {
+        let confined = self.confine(&mut command, entries, &self.start());
+        if has_terminal {
+            // SAFETY: between fork and exec the closure only makes one system call, on an open file.
+            let take =
+                || Ok(rustix::process::ioctl_tiocsctty(unsafe { std::os::fd::BorrowedFd::borrow_raw(0) })?);
+            // SAFETY: as above.
+            unsafe { command.pre_exec(take) };
+        }
+        inherited::restore_open_files(&mut command);
+        confined.and_then(|()| command.spawn()).map_err(|error| {
+            let hint = match error.kind() {
+                io::ErrorKind::NotFound if self.container.is_some() => {
+                    "; the image lacks it, or its interpreter"
+                }
+                io::ErrorKind::PermissionDenied if self.user().is_some() => {
+                    "; its user must reach the program and `work_dir`"
+                }
+                _ => "",
+            };
+            format!("`{}` did not start: {error}{hint}", command.get_program().display())
+        })
+    }
+
+    /// Puts the process into its own session and its cgroups before it runs, so that no child of it can miss
+    /// them. It enters `start` as the work's user, because that directory is closed to the supervisor.
+    fn confine(&self, command: &mut Command, entries: &[File], start: &Path) -> io::Result<()> {
+        let copies = |files: &[File]| files.iter().map(File::try_clone).collect::<io::Result<Vec<_>>>();
+        let entries = copies(entries)?;
+        let namespaces =
+            self.container.as_ref().map(|container| copies(&container.namespaces)).transpose()?;
+        let start = CString::new(start.as_os_str().as_encoded_bytes())?;
+        let become_user = self.user().map(user::becoming);
+        let supervisor = rustix::process::getpid();
+        let enter = move || -> io::Result<()> {
+            rustix::process::setsid()?;
+            for entry in &entries {
+                rustix::io::write(entry, b"0")?;
+            }
+            become_user.as_ref().map_or_else(user::withhold_capabilities, |step| step())?;
+            namespaces.as_deref().map_or(Ok(()), kernel::enter_namespaces)?;
+            // A killed supervisor cannot stop the work at its deadline. The kernel sends this signal when the
+            // spawning thread ends, which otherwise outlives the process. A change of user clears it.
+            #[cfg(target_os = "linux")]
+            rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
+            if rustix::process::getppid() != Some(supervisor) {
+                return Err(rustix::io::Errno::SRCH.into());
+            }
+            Ok(rustix::process::chdir(start.as_c_str())?)
+        };
+        inherited::drop_oom_protection(command);
+        // SAFETY: between fork and exec the closure only makes system calls. It takes no lock and does not
+        // allocate.
+        unsafe { command.pre_exec(enter) };
+        Ok(())
+    }
+}

@@ -1,0 +1,22 @@
+//! Client calls for the images of jobs.
+
+use super::call::Client;
+use super::error::ClientError;
+use super::request::{Method, Request, Target};
+use crate::api::images::{JobImages, PullAnswer, PullReport};
+
+impl Client {
+    pub(crate) async fn job_images(&self, job_id: &str) -> Result<JobImages, ClientError> {
+        self.call(Request::new(Method::Get, Target::new(&["v1", "jobs", job_id, "images"])?)).await
+    }
+
+    pub(crate) async fn report_pull(
+        &self,
+        id: &str,
+        allocation_id: &str,
+        report: &PullReport,
+    ) -> Result<PullAnswer, ClientError> {
+        let target = Target::new(&["v1", "task-managers", id, "pulls", allocation_id])?;
+        self.call(Request::new(Method::Post, target).with_body(report)?.unkeyed()).await
+    }
+}

@@ -1,0 +1,81 @@
+//! The digests of a job's images, and the pulls that are under way.
+
+use axum::extract::State;
+
+use crate::api::images::{
+    JobImages, PULL_DETAIL_BYTES_MAX, PULLS_LISTED_MAX, PinnedImage, Pull, PullAnswer, PullReport, is_digest,
+};
+use crate::domain::{AllocationId, ExtendedCommand, JobId, Rejection, TaskManagerId};
+use crate::http::App;
+use crate::http::request::extract::{JsonBody, PathParameters, QueryParameters};
+use crate::http::response::Answer;
+use crate::http::response::error::Refusal;
+use crate::http::routes::routes;
+use crate::leader::Request;
+
+routes! {
+    get_job_images: Read, Job;
+    report_pull: Leader, Worker;
+}
+
+/// The digest of each image of a job, and the slots that wait for their image.
+#[utoipa::path(get, path = "/v1/jobs/{job_id}/images", tag = "Jobs",
+    params(("job_id" = String, Path, description = "The job")), responses((status = 200, body = JobImages)))]
+pub(crate) async fn get_job_images(
+    State(app): State<App>,
+    path: PathParameters,
+    query: QueryParameters,
+) -> Result<Answer<JobImages>, Refusal> {
+    query.finish()?;
+    let id: JobId = path.get("job_id")?;
+    let state = app.state();
+    let job = state.jobs().get(&id).ok_or_else(|| Refusal::from(&Rejection::UnknownJob(id.clone())))?;
+    let pinned = state.job_details(&id).images.into_iter();
+    let items =
+        pinned.map(|(image, digest)| PinnedImage { image: image.to_string(), digest: digest.to_string() });
+    let held = job.allocations.iter().filter_map(|id| Some((*id, state.allocations().get(id)?)));
+    let pulls = held.filter(|(_, held)| held.is_pulling()).take(PULLS_LISTED_MAX).map(|(id, held)| Pull {
+        allocation_id: id,
+        task_manager_id: held.task_manager.clone(),
+        detail: app.relay.pulls.detail(id),
+    });
+    Ok(Answer::read(state.revision(), JobImages { items: items.collect(), pulls: pulls.collect() }))
+}
+
+/// An agent reports on a pull, and learns the job's digest. Only the first digest of an image enters the log.
+#[utoipa::path(post, path = "/v1/task-managers/{id}/pulls/{allocation_id}", tag = "TaskManagers", request_body = PullReport,
+    params(("id" = String, Path, description = "The TaskManager"), ("allocation_id" = uuid::Uuid, Path, description = "The allocation")),
+    responses((status = 200, body = PullAnswer)))]
+pub(crate) async fn report_pull(
+    State(app): State<App>,
+    path: PathParameters,
+    JsonBody(report): JsonBody<PullReport>,
+) -> Result<Answer<PullAnswer>, Refusal> {
+    let agent: TaskManagerId = path.get("id")?;
+    let id = AllocationId(path.get("allocation_id")?);
+    if report.detail.as_ref().is_some_and(|detail| detail.len() > PULL_DETAIL_BYTES_MAX) {
+        return Err(Refusal::invalid("detail", format!("at most {PULL_DETAIL_BYTES_MAX} bytes")));
+    }
+    if !report.digest.as_deref().is_none_or(is_digest) {
+        return Err(Refusal::invalid("digest", "it is `sha256:` and 64 hexadecimal digits"));
+    }
+    // A new leader may not have applied the grant yet.
+    app.services.cluster.read_barrier().await?;
+    let pinned = || {
+        let state = app.state();
+        let held = state.allocations().get(&id).filter(|held| held.task_manager == agent);
+        let held = held.ok_or_else(|| Refusal::from(&Rejection::UnknownAllocation(id)))?;
+        Ok::<_, Refusal>(
+            held.image().and_then(|image| state.pinned_digest(&held.job, image)).map(ToString::to_string),
+        )
+    };
+    if let (None, Some(digest)) = (pinned()?, &report.digest) {
+        let pin = ExtendedCommand::PinImage { allocation: id, digest: digest.as_str().into() };
+        app.submit_request(None, Request::Apply(pin.into())).await?;
+    }
+    let digest = pinned()?;
+    let state = app.state();
+    app.relay.pulls.note(&state, id, report);
+    let waits_for_gang = app.relay.pulls.waits_for_gang(&state, id);
+    Ok(Answer::read(state.revision(), PullAnswer { digest, waits_for_gang }))
+}
