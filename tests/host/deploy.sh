@@ -16,6 +16,20 @@ await() {
 # agent_has JQ_CONDITION
 agent_has() { slotkeeper task-managers get worker-1 --output json | jq --exit-status "$1"; }
 
+wrong=0
+
+# check FUNCTION: its name says what must hold.
+check() {
+  if "$1" >last.log 2>&1; then
+    echo "right: $1"
+  else
+    echo "WRONG: $1"
+    tail -n 5 last.log
+    journalctl --output cat --lines 5 --unit slotkeeper-agent
+    wrong=$((wrong + 1))
+  fi
+}
+
 export SLOTKEEPER_SERVERS=https://127.0.0.1:7400 SLOTKEEPER_TIMEOUT=60s
 set -e
 trap 'echo "failed: $BASH_COMMAND"; cat await.log; journalctl --output cat --lines 20 --unit "slotkeeper-*"' EXIT

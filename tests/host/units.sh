@@ -11,19 +11,6 @@
 
 CONFIG=/etc/slotkeeper/agent/agent.toml
 EAT='dd if=/dev/zero of=/dev/null bs=100M count=1'
-wrong=0
-
-# check FUNCTION: its name says what must hold.
-check() {
-  if "$1" >last.log 2>&1; then
-    echo "right: $1"
-  else
-    echo "WRONG: $1"
-    tail -n 5 last.log
-    journalctl --output cat --lines 5 --unit slotkeeper-agent
-    wrong=$((wrong + 1))
-  fi
-}
 
 # run SCRIPT [LAUNCHER]
 run() { slotkeeper run test --launcher "${2:-sh}" --profile cpu=0.5,heap=32MiB -- "$1" 2>&1; }

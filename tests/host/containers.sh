@@ -1,0 +1,60 @@
+# shellcheck shell=bash
+# The scripts in single quotes run in slots, and `check` calls the functions.
+# shellcheck disable=SC2016,SC2317
+#
+# Runs on the test host, and judges the units with their drop-in for containers. The exit status is the number of wrong results.
+
+# shellcheck source=tests/host/deploy.sh
+. ./deploy.sh
+
+BOX=(--launcher box --image 127.0.0.1:15000/base:1 --cpus 0.5 --mem 64M)
+
+run() { slotkeeper run "${BOX[@]}" "${@:2}" -- sh -ec "$1" 2>&1; }
+
+restart_all() { systemctl daemon-reload && systemctl restart slotkeeper-{supervisor,agent}; }
+
+without_the_drop_in_the_agent_says_why_it_runs_no_container() {
+  echo '{version: 0.1, storage: {filesystem: {rootdirectory: /opt/test/registry}}, http: {addr: "127.0.0.1:15000"}}' >registry.yml
+  docker-registry serve registry.yml >registry.log 2>&1 &
+  mknod -m 666 /dev/nvidia0 c 195 0 && mknod -m 666 /dev/nvidia1 c 195 1 && mkdir /etc/cdi || return
+  jq --null-input '{kind: "nvidia.com/gpu", devices: ["0", "1"] | map({name: ., containerEdits: {deviceNodes: [{path: "/dev/nvidia\(.)"}]}})}' \
+    >/etc/cdi/nvidia.json
+  sed -i '1i devices = { gpu = [0, 1] }' /etc/slotkeeper/agent/agent.toml
+  printf '\n[launchers.box]\nany_command = true\nimages = ["127.0.0.1:15000/*"]\npids_max = 50\n' >>/etc/slotkeeper/agent/agent.toml
+  restart_all && await 120 agent_has '.launchers | index("box")' && run true | grep "runs no containers"
+}
+
+with_it_a_container_runs_as_the_works_user_without_capabilities() {
+  install -D -m 644 -t /etc/systemd/system/slotkeeper-supervisor.service.d /usr/share/slotkeeper/containers.conf && restart_all || return
+  await 120 run true
+  run "test \$(id -u) = $(id -u slotkeeper-work)"'; test ! -e /etc/slotkeeper; touch /bin/new; grep -E "^CapEff:\s0+$" /proc/self/status'
+}
+
+the_memory_limit_holds_in_it_and_is_the_size_of_shared_memory() {
+  run 'df -k /dev/shm' | grep -w 65536 && run 'dd if=/dev/zero of=/dev/null bs=100M count=1' | grep "out of memory"
+}
+
+it_sees_only_its_own_gpu() {
+  slotkeeper submit holder "${BOX[@]}" --gpus 1 -- sleep 6666 && await 120 pgrep -fx 'sleep 6666' &&
+    run 'echo $CUDA_VISIBLE_DEVICES /dev/nvidia*' --gpus 1 | grep -x '0 /dev/nvidia1'
+}
+
+a_command_enters_its_cgroup_with_a_terminal_also_after_a_restart_of_the_agent() {
+  local cgroup
+  cgroup=$(<"/proc/$(pgrep -fx 'sleep 6666')/cgroup")
+  systemctl restart slotkeeper-agent && await 120 slotkeeper exec holder -- true &&
+    slotkeeper exec holder -t -- sh -c 'tty; cat /proc/self/cgroup; setsid sleep 777 &' >printed </dev/null || return
+  grep /dev/pts/0 printed && grep -F "$cgroup/exec-" printed && ! pgrep -fx 'sleep 777'
+}
+
+has_nothing_left() { ! pgrep -u slotkeeper-work && ! compgen -G '/var/lib/slotkeeper-agent/*/container'; }
+
+a_cancel_leaves_no_process_and_no_container() { slotkeeper jobs cancel holder --yes && await 120 has_nothing_left; }
+
+check without_the_drop_in_the_agent_says_why_it_runs_no_container
+check with_it_a_container_runs_as_the_works_user_without_capabilities
+check the_memory_limit_holds_in_it_and_is_the_size_of_shared_memory
+check it_sees_only_its_own_gpu
+check a_command_enters_its_cgroup_with_a_terminal_also_after_a_restart_of_the_agent
+check a_cancel_leaves_no_process_and_no_container
+exit "$wrong"
