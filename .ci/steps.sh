@@ -220,6 +220,15 @@ step_training() {
   chaos/training
 }
 
+# Images and streams on real runtimes, a real registry and real Jupyter.
+step_images() {
+  if [ "$(id -u)" != 0 ] || ! command -v micromamba >/dev/null || ! chaos/doctor --need netns; then
+    not_done IMAGES "the tests of images need root, network namespaces and micromamba"
+    return
+  fi
+  tests/containers/run
+}
+
 # The store on a real S3 server.
 step_s3() {
   if [ "$(id -u)" != 0 ] || ! command -v micromamba >/dev/null || ! chaos/doctor --need netns; then

@@ -1,0 +1,129 @@
+"""Three secured servers, a private registry and a tenant, for the tests and benchmarks of containers and streams."""
+
+import contextlib
+import fcntl
+import json
+import os
+import pty
+import select
+import struct
+import subprocess
+import termios
+import time
+
+from fleet import PATIENCE_SECONDS, Fleet, Slotkeeper, wait_for
+from registry import Registry, base_layer
+
+WORK_USER = "61001:61002"
+
+
+def toml(value):
+    """JSON's strings, numbers, truths and lists are TOML too."""
+    if isinstance(value, dict):
+        return "{" + ", ".join(f"{json.dumps(key)} = {toml(inner)}" for key, inner in value.items()) + "}"
+    return json.dumps(value, default=str)
+
+
+class Lab:
+    def __init__(self, sandbox):
+        self.sandbox, self.folder = sandbox, sandbox.folder
+        self.folder.chmod(0o755)
+        self.fleet = Fleet(sandbox, is_secure=True, server_options=["--audit-log", self.folder / "audit.log"])
+        self.fleet.api("/v1/settings", "PATCH", {"heartbeat_timeout": "2m"})
+        self.registry = Registry(sandbox, is_private=True)
+        self.base = base_layer()
+        self.image = self.registry.push("team/base:1", [self.base])
+        self.fleet.api("/v1/queues/team", "PUT", {})
+        self.user = self.tenant("team")
+
+    def tenant(self, name, queue="team"):
+        client = Slotkeeper(self.fleet.servers)
+        client.use_credentials(self.fleet.ca, self.fleet.create_token(name, "--role", "tenant", "--queue", queue))
+        return client
+
+    def launcher(self, **keys):
+        """One that may pull the private images, and runs them as another user."""
+        own = {"any_command": True, "images": [f"{self.registry.host}/team/*"], "user": WORK_USER}
+        own |= {"registry_auth_file": self.registry.auth_file, "registry_ca_file": self.registry.ca}
+        return {key: value for key, value in (own | keys).items() if value is not None}
+
+    def agent(self, name="agent", launchers=None, **keys):
+        keys = {"id": name, "servers": self.fleet.servers, "work_dir": self.folder / name, "on_exit": "keep"} | keys
+        keys = {"address": "127.0.0.1", "slots": 4, "total_profile": "cpu=4,heap=8GiB", "tls_ca": self.fleet.ca} | keys
+        keys["token_file"] = self.fleet.create_token(name, "--role", "worker", "--task-manager", name)
+        keys["launchers"] = launchers or {"box": self.launcher()}
+        file = self.folder / f"{name}.toml"
+        file.write_text("".join(f"{key} = {toml(value)}\n" for key, value in keys.items()))
+        agent = self.sandbox.start(name, [self.fleet.program, "agent", "--config", file])
+        wait_for(name, lambda: agent.poll() is not None or name in self.fleet.epochs())
+        assert agent.poll() is None, (self.folder / f"{name}.log").read_text()
+
+    def attempt(self, script, *options, image=None):
+        return self.user.run("run", "--image", image or self.image, *options, "--", "sh", "-ec", script)
+
+    def prints(self, script, *options, image=None):
+        done = self.attempt(script, *options, image=image)
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout.strip()
+
+    def refuses(self, cause, *options, image=None, script="true"):
+        done = self.attempt(script, *options, image=image)
+        assert done.returncode != 0 and cause in done.stderr, done.stderr
+
+    def submit(self, job, script, *options, image=None):
+        self.user.cli("submit", job, "--image", image or self.image, *options, "--", "sh", "-ec", script)
+
+    def wait(self, job):
+        """Returns the job's output, once it has succeeded."""
+        wait_for(f"the end of {job}", lambda: self.user.cli("jobs", "get", job)["batch"]["status"] not in ("waiting", "running"))
+        self.user.cli("wait", "job", job)
+        return self.user.run("logs", job).stdout
+
+    def attempts(self, job):
+        return self.user.cli("jobs", "tasks", job, "--attempts")
+
+    def wait_for_task(self, job):
+        wait_for(f"the process of {job}", lambda: self.user.run("exec", job, "--", "true").returncode == 0)
+
+    def through_follower(self):
+        client = Slotkeeper([self.fleet.servers[(self.fleet.leader() + 1) % 3]])
+        client.options = self.user.options
+        return client
+
+    @contextlib.contextmanager
+    def forwarded(self, job, port, client=None):
+        """Yields the local port."""
+        command = (client or self.user).command("--output", "json", "port-forward", job, f"0:{port}")
+        process = self.sandbox.start("forward", command, stdout=subprocess.PIPE)
+        yield int(json.loads(process.stdout.readline())["address"].split(":")[1])
+        self.sandbox.stop("forward")
+
+
+class Terminal:
+    """A command on a terminal of its own."""
+
+    def __init__(self, sandbox, command):
+        self.master, self.peer = pty.openpty()
+        self.resize(31, 101)
+        self.settings = termios.tcgetattr(self.peer)
+        streams = {"stdin": self.peer, "stdout": self.peer, "stderr": self.peer}
+        self.process = sandbox.start(f"terminal-{self.master}", ["setsid", "--ctty", "--wait", *command], **streams)
+        self.seen = b""
+
+    def resize(self, rows, columns):
+        fcntl.ioctl(self.master, termios.TIOCSWINSZ, struct.pack("HHHH", rows, columns, 0, 0))
+
+    def type(self, keys):
+        os.write(self.master, keys.encode())
+
+    def expect(self, text):
+        deadline = time.monotonic() + PATIENCE_SECONDS
+        while text.encode() not in self.seen:
+            assert select.select([self.master], [], [], max(0, deadline - time.monotonic()))[0], (text, self.seen)
+            self.seen += os.read(self.master, 1 << 16)
+        self.seen = self.seen.split(text.encode(), 1)[1]
+
+    def status(self):
+        status = self.process.wait(PATIENCE_SECONDS)
+        assert termios.tcgetattr(self.peer) == self.settings, "the terminal has its earlier mode"
+        return status

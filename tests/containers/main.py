@@ -1,0 +1,27 @@
+"""Runs the tests whose names contain one of the arguments, each on a cluster of its own. `run` prepares the machine."""
+
+import sys
+import time
+import traceback
+
+import images
+import streams
+from fleet import Sandbox
+from lab import Lab
+
+parts = sys.argv[1:] or [""]
+names = vars(images) | vars(streams)
+tests = [test for name, test in names.items() if name.startswith("test_") and any(part in name for part in parts)]
+failures = 0
+for test in tests:
+    print(test.__name__, flush=True)
+    start = time.monotonic()
+    try:
+        with Sandbox() as sandbox:
+            test(Lab(sandbox))
+        print(f"  passed in {time.monotonic() - start:.0f} s", flush=True)
+    except Exception:
+        traceback.print_exc()
+        failures += 1
+print(f"{len(tests) - failures} passed, {failures} failed")
+sys.exit(1 if failures or not tests else 0)

@@ -1,0 +1,21 @@
+# shellcheck shell=bash
+#
+# Installs what the tests and the benchmark of containers need. To be sourced at the top of the repository.
+
+# shellcheck source=tests/providers/tools.sh
+. tests/providers/tools.sh
+
+install_missing ip:iproute2 unshare:util-linux pgrep:procps crun:crun runc:runc docker-registry:docker-registry \
+  htpasswd:apache2-utils skopeo:skopeo umoci:umoci pigz:pigz
+make_root
+
+# 2 GB. Python compiles the few modules that it loads.
+install_notebook() { (from_conda jupyter-lab notebook --no-pyc pytorch-cpu=2.14 jupyterlab websocket-client); }
+
+# Becomes a Python program, in namespaces that have only loopback. No credentials of a real cluster reach it.
+exec_python() {
+  unset SLOTKEEPER_TOKEN SLOTKEEPER_TOKEN_FILE SLOTKEEPER_TLS_CA SLOTKEEPER_TLS_CA_PEM {http,https,all}_proxy {HTTP,HTTPS,ALL}_PROXY
+  ulimit -n "$(ulimit -Hn)"
+  # shellcheck disable=SC2016
+  PYTHONPATH=tests/flink:tests/containers exec_in_namespaces sh -c 'ip link set lo up && exec python3 -B "$@"' sh "$@"
+}
