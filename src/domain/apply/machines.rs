@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::Transaction;
+use crate::domain::RefusalReason;
 use crate::domain::extension::machines::{BLAMES_MIN, Blame};
 use crate::domain::{
     BatchJob, Condition, JobId, LogicalTime, MachineHealth, QueueName, TaskManager, TaskManagerId, WorkSpec,
@@ -45,7 +46,8 @@ impl Transaction<'_> {
                 continue;
             };
             let empty = entry.shape.emptied();
-            if empty.serves(self.state.lineage(&job.queue), work).is_ok() {
+            let has_launcher = empty.allows(id, work) != Err(RefusalReason::NoLauncher);
+            if has_launcher && empty.serves(self.state.lineage(&job.queue), work).is_ok() {
                 let by_devices = WorkSpec::devices_of(work)
                     .map_or(u32::MAX, |demand| empty.devices().slots_possible(demand));
                 missing =

@@ -180,6 +180,16 @@ fn a_batch_starts_nowhere_only_when_every_machine_has_refused_it() {
 }
 
 #[test]
+fn a_batch_does_not_wait_for_a_machine_that_lacks_its_launcher() {
+    let mut world = fleet(&[1]);
+    let offer = Offer::Static { slots: 1, slot_profile: ResourceProfile::default() };
+    world.run(register("bare", "session", offer));
+    world.submit_tasks("typo", "default", 1, 0);
+    world.play("typo", 20, |_, _| Fate::DoesNotStart);
+    assert_eq!(world.batch("typo").cause_of(0), Some("not started: no disk"));
+}
+
+#[test]
 fn a_quarantine_ends_by_itself() {
     let mut world = fleet(&[1, 1]);
     world.blame_first("default");
