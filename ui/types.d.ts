@@ -181,6 +181,7 @@ declare namespace Api {
     out_of_memory: boolean;
     memory_peak_bytes: number | null;
     left_processes: boolean;
+    pulling?: boolean;
   }
   interface FailedAttempt {
     task: number;

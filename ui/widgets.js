@@ -12,7 +12,7 @@ const ROWS_MAX = 5000;
 const TONES = [
   ["good", ["active", "running", "leader", "healthy", "succeeded", "live", "stable"]],
   ["warn", ["cordoned", "draining", "pending", "suspect", "flapping", "candidate", "stopped", "requested", "starting", "stopping", "waiting", "retrying",
-    "preparing", "saving", "switching", "deploying", "interrupted", "quarantined", "held", "waits_for_job"]],
+    "preparing", "saving", "switching", "deploying", "interrupted", "quarantined", "held", "waits_for_job", "pulling"]],
   ["bad", ["lost", "unreachable", "start_failed", "task_manager_lost", "slot_stuck", "failed", "unavailable", "restarting", "rolled_back", "unhealthy",
     "never_fits"]],
 ];

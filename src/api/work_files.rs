@@ -49,6 +49,10 @@ impl WorkFiles {
         self.chdir.is_some() || self.stdout.is_some() || self.stderr.is_some()
     }
 
+    pub(crate) fn uses_work_dir(&self, has_upload: bool) -> bool {
+        has_upload || self.dir.is_some() || !self.results.is_empty()
+    }
+
     /// Patterns for the files of `stdout` and `stderr` that are in the working directory.
     pub(crate) fn own_output_files(&self, job: &str, task: u32) -> Vec<String> {
         let start = Path::new(self.chdir.as_deref().unwrap_or_default());
@@ -75,8 +79,7 @@ impl WorkFiles {
             };
             checked.map_err(|problem| (field, problem))?;
         }
-        let uses_work_dir = has_upload || self.dir.is_some() || !self.results.is_empty();
-        if uses_work_dir && self.chdir.as_deref().is_some_and(|path| !is_inside(path)) {
+        if self.uses_work_dir(has_upload) && self.chdir.as_deref().is_some_and(|path| !is_inside(path)) {
             let problem =
                 "uploads and results are in the task's own directory, so it must be a folder in that";
             return Err(("chdir", problem.to_owned()));

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::context::Context;
 use super::table::printable;
-use crate::api::images::JobImages;
+use crate::api::images::{JobImages, PinnedImage};
 
 const FIRST_LOOK: Duration = Duration::from_millis(1500);
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -12,6 +12,16 @@ const INTERVAL: Duration = Duration::from_secs(5);
 /// Empty if the cluster is of an earlier release, or away. The caller's own requests report that.
 pub(super) async fn of(job: &str, context: &Context) -> JobImages {
     context.client.job_images(job).await.unwrap_or_default()
+}
+
+/// Names the tags that the job has resolved, or `only` one. The user may have pushed to them since.
+pub(super) async fn note_resolved(job: &str, only: Option<&str>, context: &Context) {
+    let images = of(job, context).await.items;
+    let tags = images.iter().filter(|pinned| !pinned.image.contains('@'));
+    for PinnedImage { image, digest } in tags.filter(|pinned| only.is_none_or(|only| only == pinned.image)) {
+        let note = format!("note: job {job} keeps `{image}` at {digest}; a newer image needs a new job");
+        context.printer.talk(&printable(&note));
+    }
 }
 
 /// One line for each machine.

@@ -106,6 +106,9 @@ pub(super) async fn run(run: &Run, context: &Context) -> Result<ExitCode, Failur
         return status;
     };
     run.new_job.create(job, None, context).await?;
+    if let Some(image) = request.launch.as_ref().and_then(|launch| launch.image()) {
+        super::pulls::note_resolved(job.as_str(), Some(image), context).await;
+    }
     run_in(job, run, (request, files), context).await
 }
 

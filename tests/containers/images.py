@@ -7,6 +7,7 @@ import tarfile
 import time
 
 from fleet import TOP, Slotkeeper, wait_for
+from hub import Hub
 from lab import WORK_USER
 from registry import ARCHITECTURE, PASSWORD, Registry, debian_layer, entry, layer
 
@@ -47,6 +48,20 @@ def test_a_container_has_its_image_and_all_that_a_process_has(lab):
     assert "the image lacks it" in lab.user.run("run", "--image", lab.image, "--", "python3").stderr
 
 
+def test_an_images_own_command_takes_options_and_loses_no_result(lab):
+    lab.agent()
+    settings = {"Entrypoint": ["sh", "-c", "echo $PWD $*", "sh"], "Cmd": ["default"], "WorkingDir": "/in/no/layer"}
+    image = lab.registry.push("team/tool:1", [lab.base], **settings)
+    assert lab.user.run("run", "--image", image, "--", "--epochs", 3).stdout == "/in/no/layer --epochs 3\n"
+    for job, option in enumerate((["--result", "model"], ["--file", lab.registry.ca])):
+        lab.user.cli("submit", f"job-{job}", "--image", image, *option)
+        done = lab.user.run("wait", "job", f"job-{job}")
+        assert done.returncode == 1 and "runs in `/in/no/layer`" in done.stderr, done.stderr
+    first, again = (lab.user.run("run", "named", "--image", image).stderr for _ in range(2))
+    assert "keeps" not in first and f"keeps `{image}` at {lab.registry.pushed['digest']}" in again, (first, again)
+    assert "output_removed" not in lab.attempt("true", image=image + "1").stderr
+
+
 def test_a_wrong_name_or_login_fails_at_once_and_a_cached_image_stays_private(lab):
     (lab.folder / "wrong.json").write_text(json.dumps({"auths": {lab.registry.host: {"username": "team", "password": "no"}}}))
     launchers = {
@@ -63,12 +78,35 @@ def test_a_wrong_name_or_login_fails_at_once_and_a_cached_image_stays_private(la
         lab.refuses("refuses the launcher's login", "--launcher", "wrong", image=image)
     lab.refuses("registry_ca_file", "--launcher", "distrusting", image=lab.image)
     lab.refuses("is not among its `images`", "--launcher", "box", image=f"{lab.registry.host}/other/base")
-    assert "only work with an image" in lab.user.run("submit", "--launcher", "box", "--", "true").stderr
+    for verb in ("submit", "run"):
+        assert "only work with an image" in lab.user.run(verb, "--launcher", "box", "--", "true").stderr
     lab.refuses("it is for linux/s390x", "--launcher", "box", image=lab.registry.push("team/other:1", [lab.base], "s390x"))
     lab.submit("typo", "true", "--launcher", "box", "--tasks", 1000, "--retries", 5, image=lab.image + "1")
     done = lab.user.run("wait", "job", "typo")
     assert done.returncode == 1 and "has no such image" in done.stderr and len(lab.attempts("typo")) <= 8, done.stderr
     assert PASSWORD not in (lab.folder / "agent.log").read_text()
+
+
+def test_a_registry_with_a_token_service_and_redirects_serves_images_and_may_be_away(lab):
+    lab.registry = hub = Hub(lab.sandbox)
+    public, private = hub.push("team/public:1", [lab.base]), hub.push("team/private:1", [lab.base, layer(entry("own"))])
+    (lab.folder / "wrong.json").write_text(json.dumps({"auths": {hub.host: {"username": "team", "password": "no"}}}))
+    logins = {"box": hub.auth_file, "anonymous": None, "wrong": lab.folder / "wrong.json"}
+    lab.agent(launchers={name: lab.launcher(registry_auth_file=file) for name, file in logins.items()})
+    lab.prints("true", "--launcher", "anonymous", image=public)
+    lab.prints("test -e /own", "--launcher", "box", image=private)
+    for launcher in ("anonymous", "wrong"):
+        lab.refuses("refuses the launcher's login", "--launcher", launcher, image=private)
+    lab.refuses("has no such image", "--launcher", "anonymous", image=public + "1")
+    for server, status in [("tokens", 503), ("tokens", 429), ("blobs", 503)]:
+        job = f"{server}-{status}"
+        image = hub.push(f"team/{job}:1", [lab.base, layer(entry(job))])
+        hub.outage[server] = status
+        lab.submit(job, f"test -e /{job}", "--launcher", "box", image=image)
+        wait_for("the cause of the wait", lambda own=job: "the registry is away" in lab.user.run("jobs", "get", own).stdout)
+        hub.outage[server] = None
+        lab.wait(job)
+        assert len(lab.attempts(job)) == 1
 
 
 def test_all_retries_get_one_digest_although_the_tag_and_the_leader_change(lab):
@@ -89,7 +127,7 @@ def test_all_retries_get_one_digest_although_the_tag_and_the_leader_change(lab):
     lab.agent("second")
     lab.fleet.cli("task-managers", "cordon", "first")
     lab.sandbox.kill(f"server-{lab.fleet.leader()}")
-    lab.user.cli("jobs", "retry", "job")
+    assert digest in lab.user.run("jobs", "retry", "job").stderr
     assert lab.wait("job").split() == ["old"] and digest in lab.user.run("jobs", "get", "job").stdout
     assert lab.prints("echo $VERSION") == "new"
 

@@ -1,7 +1,7 @@
 //! Turns an allocation and its launcher into the plan of one process.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use super::container::{ContainerPlan, Mount, cdi};
@@ -83,7 +83,12 @@ impl Launches {
             output_files_kept: self.config.output_files_kept,
         };
         if let Some(image) = image {
-            choose_command(&mut plan, launcher, &image.defaults)?;
+            let own_dir = choose_command(&mut plan, launcher, &image.defaults)?;
+            if let Some(dir) = own_dir.filter(|_| plan.paths.chdir.is_none()) {
+                check_own_dir(&dir, work, launch)?;
+                plan.paths.chdir = Some(dir);
+                plan.paths.creates_chdir = true;
+            }
             let sets_home = variables_of(&image.defaults).any(|(name, _)| name == "HOME");
             let home_of =
                 (!has_own_home && !sets_home).then(|| image.defaults.user.clone().unwrap_or_default());
@@ -134,19 +139,41 @@ fn variables_of(image: &Defaults) -> impl Iterator<Item = (String, String)> {
     pairs.map(|(name, value)| (name.to_owned(), value.to_owned()))
 }
 
-/// A launcher's program is looked up in the image. With no command, the image's own runs in its directory.
-fn choose_command(plan: &mut Plan, launcher: &Launcher, image: &Defaults) -> Result<(), String> {
+/// A launcher's program is looked up in the image. Without a program, the image's own command runs; then this
+/// returns the directory that the image names for it.
+fn choose_command(plan: &mut Plan, launcher: &Launcher, image: &Defaults) -> Result<Option<PathBuf>, String> {
     if let Some(program) = launcher.command.first() {
         plan.program = program.into();
-    } else if plan.program.as_os_str().is_empty() {
-        let mut words = image.entrypoint.iter().chain(&image.cmd).flatten().cloned();
-        plan.program =
-            words.next().ok_or(format!("{UNUSABLE_IMAGE}neither it nor the job names a command"))?.into();
-        plan.args = words.collect();
-        let own = image.working_dir.as_ref().filter(|dir| !dir.is_empty()).map(PathBuf::from);
-        plan.paths.chdir = plan.paths.chdir.take().or(own);
+        return Ok(None);
     }
-    Ok(())
+    let first = plan.program.to_string_lossy().into_owned();
+    let mut words = image.entrypoint.clone().unwrap_or_default();
+    if first.is_empty() {
+        words.extend(image.cmd.iter().flatten().cloned());
+    } else if first.starts_with('-') && !words.is_empty() {
+        words.push(first);
+        words.append(&mut plan.args);
+    } else {
+        return Ok(None);
+    }
+    let (program, args) =
+        words.split_first().ok_or(format!("{UNUSABLE_IMAGE}neither it nor the job names a command"))?;
+    plan.program = program.into();
+    plan.args = args.to_vec();
+    Ok(image.working_dir.as_ref().filter(|dir| !dir.is_empty()).map(|dir| Path::new("/").join(dir)))
+}
+
+/// In the image's own directory, a command would miss the job's uploads, and its results would be lost.
+fn check_own_dir(dir: &Path, work: &Work, launch: &Launch) -> Result<(), String> {
+    let has_upload = work.task().is_some_and(|task| task.files_id.is_some());
+    if !WorkFiles::of(&launch.env).uses_work_dir(has_upload) {
+        return Ok(());
+    }
+    Err(format!(
+        "{UNUSABLE_IMAGE}its own command runs in `{}`, but uploads and results are in the task's own directory; \
+         name the command after `--`, and it runs there",
+        dir.display()
+    ))
 }
 
 /// Checks the launch, and returns the variables that it gives the process. `own` are those of the agent.
@@ -174,5 +201,10 @@ fn job_paths(work: &Work, launch: &Launch) -> Result<JobPaths, String> {
         let task = || work.task().map_or(0, |task| task.index);
         pattern.map(|pattern| output_path(&pattern, &work.job_id, task()).map(PathBuf::from)).transpose()
     };
-    Ok(JobPaths { chdir: chdir.map(PathBuf::from), stdout: filled(stdout)?, stderr: filled(stderr)? })
+    Ok(JobPaths {
+        chdir: chdir.map(PathBuf::from),
+        stdout: filled(stdout)?,
+        stderr: filled(stderr)?,
+        creates_chdir: false,
+    })
 }

@@ -153,6 +153,9 @@ pub(super) struct Plan {
 #[serde(default)]
 pub(super) struct JobPaths {
     pub(super) chdir: Option<PathBuf>,
+    /// An image may name a directory that none of its layers has.
+    #[serde(default)]
+    pub(super) creates_chdir: bool,
     pub(super) stdout: Option<PathBuf>,
     pub(super) stderr: Option<PathBuf>,
 }

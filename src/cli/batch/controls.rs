@@ -37,6 +37,7 @@ pub(in crate::cli) async fn cancel(Tasks { jobs, task }: &Tasks, context: &Conte
 pub(in crate::cli) async fn retry(Tasks { jobs, task }: &Tasks, context: &Context) -> Result<(), Failure> {
     let retry = async |id: &str| {
         let batch = context.client.retry_batch(id, *task).await?;
+        crate::cli::pulls::note_resolved(id, None, context).await;
         let sentence = summary(&batch);
         Ok((batch, sentence))
     };

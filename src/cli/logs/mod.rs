@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use tokio_util::sync::CancellationToken;
 
 use self::choice::Subject;
 use self::reading::{Log, Session};
@@ -21,7 +22,7 @@ use super::context::Context;
 use super::exit::Exit;
 use super::failure::Failure;
 use crate::api::ProblemCode;
-use crate::api::allocations::Allocation;
+use crate::api::allocations::{Allocation, EndedAllocation};
 use crate::api::jobs::JobState;
 use crate::api::output::{Process, Processes};
 use crate::client::{ClientError, LogQuery, ProcessReader};
@@ -246,16 +247,18 @@ async fn search(
 }
 
 /// Awaits `work`, and with `follow` prints all output of `granted` meanwhile. Lost output is only a warning.
-pub(super) async fn beside<T>(
+pub(super) async fn beside(
     follow: bool,
     granted: &[Allocation],
     context: &Context,
-    work: impl Future<Output = Result<T, Failure>>,
-) -> Result<T, Failure> {
+    work: impl Future<Output = Result<Vec<EndedAllocation>, Failure>>,
+) -> Result<Vec<EndedAllocation>, Failure> {
+    let not_started: BTreeMap<_, _> =
+        granted.iter().map(|slot| (slot.allocation_id, CancellationToken::new())).collect();
     let (session, printing) = (Session::new(context, true, true), FuturesUnordered::new());
     for (index, slot) in granted.iter().enumerate().filter(|_| follow) {
         for stderr in [false, true] {
-            printing.push(session.print(Log {
+            let print = session.print(Log {
                 reader: context.client.process(
                     slot.job_id.as_str(),
                     slot.allocation_id,
@@ -267,7 +270,8 @@ pub(super) async fn beside<T>(
                 to_stderr: stderr || !context.printer.is_for_people(),
                 task: None,
                 is_one_of_both: false,
-            }));
+            });
+            printing.push(not_started[&slot.allocation_id].run_until_cancelled(print));
         }
     }
     let all = async {
@@ -279,6 +283,13 @@ pub(super) async fn beside<T>(
             context.printer.talk(&format!("warning: {}", failure.message));
         }
         Ok::<_, Failure>(())
+    };
+    let work = async {
+        let ended = work.await?;
+        // An agent would wait for the output of such a slot, and then call it removed.
+        let failed = ended.iter().filter(|end| end.reason == "start_failed" && end.exit.is_none());
+        failed.filter_map(|end| not_started.get(&end.allocation_id)).for_each(CancellationToken::cancel);
+        Ok(ended)
     };
     Ok(tokio::try_join!(work, printed)?.0)
 }

@@ -162,7 +162,9 @@ async fn until_started(id: AllocationId, context: &Context) -> Result<(), Failur
                 let message =
                     format!("the slot has ended: {}: {}", end_reason(&end), cause.unwrap_or_default());
                 let hint = "`shell` needs a launcher with `any_command`, and `sh` and `sleep` in its image";
-                return Err(Failure::new(Exit::Refused, stderr_text(message.trim_end())).with_hint(hint));
+                let failure = Failure::new(Exit::Refused, stderr_text(message.trim_end()));
+                let is_about_image = message.contains(crate::api::images::UNUSABLE_IMAGE);
+                return Err(if is_about_image { failure } else { failure.with_hint(hint) });
             }
         }
         pause = (pause * 2).min(POLL_PAUSE_MAX);

@@ -149,18 +149,25 @@ pub(super) fn refusal_by_all(state: &domain::State, queue: &QueueName, launch: &
     refusal
 }
 
-/// Refuses work with an image that the level or every agent would refuse. Otherwise it would wait for ever.
+/// Refuses work that the level or every agent would refuse for its image, or for lacking one. Otherwise it
+/// would wait for ever.
 pub(super) fn check_image(
     state: &domain::State,
     job: &JobId,
     work: Option<&WorkSpec>,
 ) -> Result<(), Refusal> {
-    if work.and_then(WorkSpec::image).is_none() {
-        return Ok(());
+    let has_image = work.and_then(WorkSpec::image).is_some();
+    if has_image {
+        terms::check_level(work, state.feature_level())?;
     }
-    terms::check_level(work, state.feature_level())?;
-    let refusal = state.jobs().get(job).zip(render::launch(work));
-    let refusal = refusal.and_then(|(job, launch)| refusal_by_all(state, &job.queue, &launch));
+    let Some((job, launch)) = state.jobs().get(job).zip(render::launch(work)) else { return Ok(()) };
+    // If all machines need one, the first does.
+    let needs_image = || {
+        let queues = [&job.queue];
+        let mut named = rules(state, &queues).filter(|(name, _)| *name == Some(&launch.launcher));
+        named.next().is_some_and(|(_, rule)| rule.is_some_and(|rule| rule.images.is_required))
+    };
+    let refusal = (has_image || needs_image()).then(|| refusal_by_all(state, &job.queue, &launch)).flatten();
     refusal
         .map_or(Ok(()), |problem| Err(Refusal::invalid("image", format!("no agent can start it: {problem}"))))
 }

@@ -97,9 +97,33 @@ fn of_status(status: u16) -> PullError {
     }
 }
 
+/// The library keeps only the body of the answer. In doubt the job waits: a refusal fails all its tasks.
+fn of_token_service(body: &str) -> PullError {
+    const REFUSALS: [&str; 8] = [
+        "unauthorized",
+        "authenticat",
+        "denied",
+        "forbidden",
+        "password",
+        "credential",
+        "invalid",
+        "not found",
+    ];
+    let body = body.to_lowercase();
+    let mentions = |words: &[&str]| words.iter().any(|word| body.contains(word));
+    if mentions(&REFUSALS) && !mentions(&["unavailable", "gateway", "server error", "too many"]) {
+        login_refused()
+    } else {
+        PullError::Away("its token service fails, or refuses the login without a reason".to_owned())
+    }
+}
+
 fn login_refused() -> PullError {
     // Registries hide a private repository in the same way as a missing one.
-    PullError::Refused("the registry refuses the launcher's login, or has no such repository".to_owned())
+    PullError::Refused(
+        "the registry refuses the launcher's login (`registry_auth_file`), or has no such repository"
+            .to_owned(),
+    )
 }
 
 fn not_found() -> PullError {
@@ -126,14 +150,7 @@ impl From<OciDistributionError> for PullError {
             },
             OciDistributionError::ServerError { code, .. } => of_status(code),
             OciDistributionError::UnauthorizedError { .. } => login_refused(),
-            // The library keeps only the body of a token service's answer.
-            OciDistributionError::AuthenticationFailure(body) => {
-                let body = body.to_lowercase();
-                let is_outage = ["unavailable", "gateway", "server error", "too many"]
-                    .iter()
-                    .any(|words| body.contains(words));
-                if is_outage { Self::Away("its token service fails".to_owned()) } else { login_refused() }
-            }
+            OciDistributionError::AuthenticationFailure(body) => of_token_service(&body),
             OciDistributionError::RegistryError { envelope, .. } => {
                 match envelope.errors.first().map(|first| &first.code) {
                     Some(OciErrorCode::Toomanyrequests) => of_status(429),
@@ -193,7 +210,8 @@ impl Repository {
     pub(super) async fn connect(image: &ImageName, access: &Access) -> Result<Self, PullError> {
         let secure = Self::log_in(ClientProtocol::Https, image, access).await;
         let may_be_plain = match &secure {
-            Err(PullError::Away(_)) => true,
+            // Some plain servers only close the connection. Any other outage says nothing against TLS.
+            Err(PullError::Away(cause)) => cause.contains("handshake eof") || cause.contains("reset"),
             Err(PullError::Refused(cause)) => cause.contains("corrupt message"),
             _ => false,
         };

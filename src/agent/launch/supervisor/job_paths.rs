@@ -23,8 +23,11 @@ pub(super) fn open(slot: &Slot) -> Result<[Stdio; 2], String> {
     let start = slot.start();
     let paths = &slot.plan.paths;
     if let Some(chdir) = &paths.chdir {
-        let enter =
-            || root.map_or_else(|| start.join(".").metadata().map(drop), |root| root.dir(&start).map(drop));
+        let enter = || match root {
+            Some(root) if paths.creates_chdir => root.create_dir_all(&start).map(drop),
+            Some(root) => root.dir(&start).map(drop),
+            None => start.join(".").metadata().map(drop),
+        };
         as_user(slot.user(), enter).map_err(|error| failed("chdir", chdir, error))?;
     }
     let stream = |stderr: bool, named: &Option<PathBuf>| {
