@@ -49,7 +49,9 @@ def start(lab: Lab) -> None:
     podman = ["podman", "--cgroup-manager=cgroupfs", "--runtime=crun", "--storage-driver=overlay"]
     podman += [f"--{option}={lab.folder}/podman/{option}" for option in ("root", "runroot", "tmpdir")]
     quietly(*podman, "pull", "-q", "--tls-verify=false", "--authfile", lab.registry.auth_file, lab.image)
-    theirs = statistics.median(seconds(lambda: quietly(*podman, "run", "--rm", "--network=host", lab.image, "true")) for _ in range(RUNS))
+    theirs = statistics.median(
+        seconds(lambda: quietly(*podman, "run", "--rm", "--network=host", lab.image, "true")) for _ in range(RUNS)
+    )
     subprocess.run(["umount", "--quiet", "--recursive", f"{lab.folder}/podman/root/overlay"], check=False)
     print(f"a task: {plain:.1f} ms, with a cached image {boxed:.1f} ms; podman run {theirs * 1000:.0f} ms")
     print(f"  the image costs {(boxed - plain) / (theirs * 1000):.3f} of podman's time")

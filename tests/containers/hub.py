@@ -62,7 +62,9 @@ class Hub(Registry):
     def token(self, repositories, actions):
         access = [{"type": "repository", "name": name, "actions": actions} for name in repositories]
         claims = {"iss": "tokens", "aud": "hub", "exp": int(time.time()) + 300, "access": access}
-        signed = b".".join(encoded(json.dumps(part).encode()) for part in ({"typ": "JWT", "alg": "RS256", "x5c": self.chain}, claims))
+        signed = b".".join(
+            encoded(json.dumps(part).encode()) for part in ({"typ": "JWT", "alg": "RS256", "x5c": self.chain}, claims)
+        )
         signature = subprocess.check_output(["openssl", "dgst", "-sha256", "-sign", self.key], input=signed)
         return (signed + b"." + encoded(signature)).decode()
 

@@ -38,7 +38,9 @@ def test_a_container_has_its_image_and_all_that_a_process_has(lab):
         assert [lab.attempt(script, *on).returncode for script in ("exit 42", "kill -SEGV $$")] == [42, 139]
         assert "65536" in lab.prints("df -k /dev/shm", *on, "--mem", "64M")
         lab.refuses("out of memory", *on, "--mem", "64M", script="dd if=/dev/zero of=/dev/null bs=200M count=1")
-        lab.submit(runtime, "cat input >result; echo said", *on, "--file", lab.folder / "project/input", "--stdout", "/out/%j.log")
+        lab.submit(
+            runtime, "cat input >result; echo said", *on, "--file", lab.folder / "project/input", "--stdout", "/out/%j.log"
+        )
         lab.wait(runtime)
         lab.user.cli("cp", f"{runtime}:result", lab.folder / "copy")
         assert ((lab.folder / "copy").read_text(), (lab.folder / f"out/{runtime}.log").read_text()) == ("sent", "said\n")
@@ -195,7 +197,10 @@ def test_the_files_of_a_container_are_those_that_umoci_unpacks(lab):
 
     lower = layer(
         *map(folder, ["", "gone", "emptied", "emptied/deep", "to-file", "again"]),
-        *(file(name, b"old") for name in ["gone/a", "emptied/a", "emptied/deep/a", "to-file/a", "to-folder", "again/a", "x", "y"]),
+        *(
+            file(name, b"old")
+            for name in ["gone/a", "emptied/a", "emptied/deep/a", "to-file/a", "to-folder", "again/a", "x", "y"]
+        ),
         file("long" * 40 + "ü name", b"long", mode=0o755),
         file("hard", kind=tarfile.LNKTYPE, link="t/x"),
         file("soft", kind=tarfile.SYMTYPE, link="/t/y"),
@@ -284,7 +289,9 @@ def test_a_pool_grows_from_zero_for_an_image_from_python_and_for_a_shell(lab):
         lab.sandbox.start("dev", [lab.fleet.program, "--output", "json", "dev", *options], stdout=ready)
     wait_for("the cluster", lambda: (lab.folder / "ready.json").read_text().endswith("}\n"))
     dev = Slotkeeper(json.loads((lab.folder / "ready.json").read_text())["servers"])
-    dev.cli("pools", "put", "boxes", "--provider", "local", "--max", 1, "--idle-timeout", "1s", "--total-profile", "cpu=2,heap=1GiB")
+    dev.cli(
+        "pools", "put", "boxes", "--provider", "local", "--max", 1, "--idle-timeout", "1s", "--total-profile", "cpu=2,heap=1GiB"
+    )
     script = f"import slotkeeper; slotkeeper.Client({dev.servers!r}).submit('job', image={image!r})"
     subprocess.run(["python3", "-Bc", script], env=os.environ | {"PYTHONPATH": TOP / "clients/python"}, check=True)
     dev.cli("wait", "job", "job")

@@ -125,7 +125,9 @@ class Registry:
         digest, size = digest_of(source), source.stat().st_size if isinstance(source, Path) else len(source)
         location = self.send("POST", f"{self.url}/v2/{repository}/blobs/uploads/").headers["Location"]
         with opened(source) as file:
-            self.send("PUT", f"{location}&digest={digest}", file, {"Content-Type": "application/octet-stream", "Content-Length": size})
+            self.send(
+                "PUT", f"{location}&digest={digest}", file, {"Content-Type": "application/octet-stream", "Content-Length": size}
+            )
         return {"mediaType": media_type, "digest": digest, "size": size}
 
     def push(self, name, layers, architecture=ARCHITECTURE, **config):

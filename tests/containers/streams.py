@@ -112,7 +112,9 @@ def test_the_notebook_of_the_manual_runs_pytorch_with_loader_workers_on_a_share_
     page = re.sub(r"--image \S+", f"--image {image}", page.replace("\\\n", ""))
     submit, logs, forward = (shlex.split(line, comments=True)[1:] for line in page.splitlines() if line.startswith("slotkeeper"))
     lab.user.cli(*submit)
-    token = wait_for("the address", lambda: re.search(r"token=(\w+)", lab.user.run(*(w for w in logs if w != "--follow")).stdout), 900)[1]
+    token = wait_for(
+        "the address", lambda: re.search(r"token=(\w+)", lab.user.run(*(w for w in logs if w != "--follow")).stdout), 900
+    )[1]
     assert int(subprocess.check_output(["du", "-sm", lab.folder / "agent/images"]).split()[0]) > 1024
     with lab.forwarded(forward[1], forward[2].split(":")[1], lab.through_follower()) as port:
         cell = (
@@ -122,5 +124,3 @@ def test_the_notebook_of_the_manual_runs_pytorch_with_loader_workers_on_a_share_
         )
         client = [PYTORCH / "bin/python", Path(__file__).with_name("notebook.py"), str(port), token, cell]
         assert subprocess.check_output(client, text=True, timeout=600).split() == ["40000000", "True"]
-
-
