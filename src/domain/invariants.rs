@@ -250,7 +250,7 @@ const LATER_INVARIANTS: &[Invariant] = &[
     Invariant {
         number: 31,
         name: "details end with their subjects",
-        description: "Only a known job has an owner, a name or input files. A TaskManager is unhealthy exactly while it fails a check or is quarantined for all work.",
+        description: "Only a known job has an owner, a name, digests of images or input files. A TaskManager is unhealthy exactly while it fails a check or is quarantined for all work.",
         check: Check::State(extension::details_end_with_their_subjects),
     },
     Invariant {

@@ -69,14 +69,7 @@ pub(super) fn describe(placer: &Placer<'_>, job: &Job, part: &Part<'_>, reasons:
                     .join(", "),
             },
             RefusalReason::QueueStopped => format!("queue `{}` or a parent of it is stopped", job.queue),
-            RefusalReason::NoLauncher => {
-                let launch = part.work.and_then(|work| work.launch.as_ref());
-                let name = launch.map_or("", |launch| launch.launcher.as_str());
-                match launch.and_then(|launch| launch.image()) {
-                    Some(_) => format!("no launcher `{name}` that can run the image on {count}"),
-                    None => format!("no launcher `{name}` on {count}"),
-                }
-            }
+            RefusalReason::NoLauncher => format!("no {} on {count}", wanted_launcher(part)),
             RefusalReason::NotAccepting => format!("{count} cordoned or draining"),
             RefusalReason::KeptForQueues => format!("{count} kept for other queues than `{}`", job.queue),
             RefusalReason::Lost => format!("{count} lost"),
@@ -88,6 +81,15 @@ pub(super) fn describe(placer: &Placer<'_>, job: &Job, part: &Part<'_>, reasons:
         write!(text, "; {clause}").expect("a String takes any text");
     }
     cut(text)
+}
+
+fn wanted_launcher(part: &Part<'_>) -> String {
+    let launch = part.work.and_then(|work| work.launch.as_ref());
+    let name = launch.map_or("", |launch| launch.launcher.as_str());
+    match launch.and_then(|launch| launch.image()) {
+        Some(_) => format!("launcher `{name}` that can run the image"),
+        None => format!("launcher `{name}`"),
+    }
 }
 
 /// `text` within the limit of a shortfall.

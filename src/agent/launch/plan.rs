@@ -83,12 +83,7 @@ impl Launches {
             output_files_kept: self.config.output_files_kept,
         };
         if let Some(image) = image {
-            let own_dir = choose_command(&mut plan, launcher, &image.defaults)?;
-            if let Some(dir) = own_dir.filter(|_| plan.paths.chdir.is_none()) {
-                check_own_dir(&dir, work, launch)?;
-                plan.paths.chdir = Some(dir);
-                plan.paths.creates_chdir = true;
-            }
+            choose_start(&mut plan, launcher, &image.defaults, uses_work_dir(work, launch))?;
             let sets_home = variables_of(&image.defaults).any(|(name, _)| name == "HOME");
             let home_of =
                 (!has_own_home && !sets_home).then(|| image.defaults.user.clone().unwrap_or_default());
@@ -163,17 +158,30 @@ fn choose_command(plan: &mut Plan, launcher: &Launcher, image: &Defaults) -> Res
     Ok(image.working_dir.as_ref().filter(|dir| !dir.is_empty()).map(|dir| Path::new("/").join(dir)))
 }
 
-/// In the image's own directory, a command would miss the job's uploads, and its results would be lost.
-fn check_own_dir(dir: &Path, work: &Work, launch: &Launch) -> Result<(), String> {
+fn uses_work_dir(work: &Work, launch: &Launch) -> bool {
     let has_upload = work.task().is_some_and(|task| task.files_id.is_some());
-    if !WorkFiles::of(&launch.env).uses_work_dir(has_upload) {
-        return Ok(());
+    WorkFiles::of(&launch.env).uses_work_dir(has_upload)
+}
+
+/// In the image's own directory, a command would miss the job's uploads, and its results would be lost.
+fn choose_start(
+    plan: &mut Plan,
+    launcher: &Launcher,
+    image: &Defaults,
+    uses_work_dir: bool,
+) -> Result<(), String> {
+    let own_dir = choose_command(plan, launcher, image)?;
+    let Some(dir) = own_dir.filter(|_| plan.paths.chdir.is_none()) else { return Ok(()) };
+    if uses_work_dir {
+        return Err(format!(
+            "{UNUSABLE_IMAGE}its own command runs in `{}`, but uploads and results are in the task's own \
+             directory; name the command after `--`, and it runs there",
+            dir.display()
+        ));
     }
-    Err(format!(
-        "{UNUSABLE_IMAGE}its own command runs in `{}`, but uploads and results are in the task's own directory; \
-         name the command after `--`, and it runs there",
-        dir.display()
-    ))
+    plan.paths.chdir = Some(dir);
+    plan.paths.creates_chdir = true;
+    Ok(())
 }
 
 /// Checks the launch, and returns the variables that it gives the process. `own` are those of the agent.

@@ -85,18 +85,6 @@ fn rule(owner: &str, member: &str) -> Option<Rule> {
         "label" | "spread_by" if owner == "Constraint" => Rule::Key,
         "labels" | "values" => Rule::LabelValue,
         "after" | "after_any" | "after_failure" if owner == "BatchRequest" => Rule::Name(""),
-        "results" | "chdir" | "stdout" | "stderr" if owner.ends_with("Request") => {
-            Rule::Bounded(r"^[^\x00-\x1f\x7f-\x9f]+$".to_owned(), crate::api::output::PATH_BYTES_MAX)
-        }
-        "image" | "digest" => Rule::Text(crate::api::images::IMAGE_BYTES_MAX),
-        "detail" if owner == "PullReport" => Rule::Text(crate::api::images::PULL_DETAIL_BYTES_MAX),
-        "command" if owner == "ExecRequest" => {
-            Rule::Bounded(r"^[^\x00]*$".to_owned(), limits::LAUNCH_BYTES_MAX)
-        }
-        "term" if owner == "Terminal" => Rule::Text(crate::api::streams::TERM_BYTES_MAX),
-        "array" if owner == "BatchRequest" => Rule::Text(crate::api::job_options::ARRAY_BYTES_MAX),
-        "mem" => Rule::Pattern(patterns::memory()),
-        "time" if owner == "BatchRequest" => Rule::Text(64),
         "files_id" | "dir_id" | "chunk_id" | "chunk_ids" => Rule::Bounded("^[0-9a-fA-F]{64}$".to_owned(), 64),
         "host" | "address" | "api_addr" | "peer_addr" => Rule::Address,
         "time_limit" | "wait" | "lease" | "deadline" | "heartbeat_interval" | "max_duration" | "keep_for"
@@ -119,6 +107,25 @@ fn rule(owner: &str, member: &str) -> Option<Rule> {
         "mass_loss_share_percent" => Rule::Between(1, 100),
         "idempotency_keys_max" => Rule::Between(1_000, 4_000_000),
         "extended_resources" if matches!(owner, "Profile" | "Ceiling") => Rule::Between(0, INTEGER_MAX),
+        _ => return rule_of_work(owner, member),
+    })
+}
+
+/// As [`rule`], for the options of launched work and of its streams.
+fn rule_of_work(owner: &str, member: &str) -> Option<Rule> {
+    Some(match member {
+        "results" | "chdir" | "stdout" | "stderr" if owner.ends_with("Request") => {
+            Rule::Bounded(r"^[^\x00-\x1f\x7f-\x9f]+$".to_owned(), crate::api::output::PATH_BYTES_MAX)
+        }
+        "image" | "digest" => Rule::Text(crate::api::images::IMAGE_BYTES_MAX),
+        "detail" if owner == "PullReport" => Rule::Text(crate::api::images::PULL_DETAIL_BYTES_MAX),
+        "command" if owner == "ExecRequest" => {
+            Rule::Bounded(r"^[^\x00]*$".to_owned(), limits::LAUNCH_BYTES_MAX)
+        }
+        "term" if owner == "Terminal" => Rule::Text(crate::api::streams::TERM_BYTES_MAX),
+        "array" if owner == "BatchRequest" => Rule::Text(crate::api::job_options::ARRAY_BYTES_MAX),
+        "mem" => Rule::Pattern(patterns::memory()),
+        "time" if owner == "BatchRequest" => Rule::Text(64),
         _ => return None,
     })
 }
