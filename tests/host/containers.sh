@@ -2,10 +2,13 @@
 # The scripts in single quotes run in slots, and `check` calls the functions.
 # shellcheck disable=SC2016,SC2317
 #
-# Runs on the test host, and judges the units with their drop-in for containers. The exit status is the number of wrong results.
+# Runs on the test host, and judges the units with their drop-ins for containers. The exit status is the number of wrong results.
 
 # shellcheck source=tests/host/deploy.sh
 . ./deploy.sh
+
+# A real host loads it on demand.
+./busybox insmod overlay.ko || exit
 
 BOX=(--launcher box --image 127.0.0.1:15000/base:1 --cpus 0.5 --mem 64M)
 
@@ -25,7 +28,8 @@ without_the_drop_in_the_agent_says_why_it_runs_no_container() {
 }
 
 with_it_a_container_runs_as_the_works_user_without_capabilities() {
-  install -D -m 644 -t /etc/systemd/system/slotkeeper-supervisor.service.d /usr/share/slotkeeper/containers.conf && restart_all || return
+  install -D -m 644 -t /etc/systemd/system/slotkeeper-supervisor.service.d /usr/share/slotkeeper/containers.conf &&
+    install -D -m 644 -t /etc/systemd/system/slotkeeper-agent.service.d /usr/share/slotkeeper/images.conf && restart_all || return
   await 120 run true
   run "test \$(id -u) = $(id -u slotkeeper-work)"'; test ! -e /etc/slotkeeper; touch /bin/new; grep -E "^CapEff:\s0+$" /proc/self/status'
 }
