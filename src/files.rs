@@ -1,12 +1,32 @@
-//! Measures and removes directory trees that other programs have written. Neither follows a symbolic link.
+//! Writes private files, and measures and removes directory trees that other programs have written. The last
+//! two follow no symbolic link.
 
 use std::fs::{self, Metadata, Permissions};
-use std::io;
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 
 /// The unit of `st_blocks`.
 const BLOCK_BYTES: u64 = 512;
+
+/// Replaces a file at once and durably. It, and any folder that is created for it, is closed to other users.
+pub(crate) fn write_private(path: &Path, text: &str) -> io::Result<()> {
+    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    // Two processes may replace the same file.
+    let beside = path.with_extension(format!("{:x}.tmp", rand::random::<u64>()));
+    let write = || {
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+        let mut file = fs::File::options().write(true).create_new(true).mode(0o600).open(&beside)?;
+        file.write_all(text.as_bytes())?;
+        file.sync_all()?;
+        fs::rename(&beside, path)?;
+        fs::File::open(folder)?.sync_all()
+    };
+    write().map_err(|error| {
+        let _ = fs::remove_file(&beside);
+        io::Error::new(error.kind(), format!("{} cannot be written: {error}", path.display()))
+    })
+}
 
 /// Removes a tree, also one with read-only directories. A missing tree is no error.
 pub(crate) fn remove_tree(top: &Path) -> io::Result<()> {

@@ -1,6 +1,8 @@
 //! Internal items that this package's own tests need. Any release may change or remove them.
 
-use crate::domain::{Applied, JobId, Outcome, RequestKey, RequirementState, RoundInProgress, State};
+use crate::domain::{
+    Applied, JobId, Outcome, QueueName, RequestKey, RequirementState, RoundInProgress, State,
+};
 use crate::leader::{Leader, Request, SubmitError};
 
 pub use crate::domain::testing::*;
@@ -19,6 +21,11 @@ pub fn apply_step(state: &mut State, round: &mut RoundInProgress, step: &Step) -
 /// What a job has beside its `Job`.
 pub fn job_details(state: &State, id: &JobId) -> JobDetails {
     state.job_details(id)
+}
+
+/// The setting `usage_half_life`, and the decayed use of the jobs in one queue.
+pub fn past_use(state: &State, queue: &QueueName) -> (u64, Amounts) {
+    (state.usage_half_life_ms(), state.past_use_in(queue))
 }
 
 /// Whether a move of the requirement has begun and has no replacement yet.

@@ -33,11 +33,11 @@ const MODULES: [(&str, &[&str]); 25] = [
         &["domain", "scheduler", "solver", "clock", "background", "replica", "consensus", "telemetry"],
     ),
     ("http", &["domain", "api", "leader", "replica", "consensus", "clock", "telemetry", "tls", "store"]),
-    ("client", &["api", "dns", "tls"]),
+    ("client", &["api", "dns", "files", "tls"]),
     ("provider", &["files"]),
     ("agent", &["api", "client", "clock", "files", "tls"]),
     ("sim", &["domain", "scheduler", "solver", "autoscaler", "api", "http"]),
-    ("cli", &["api", "client", "agent", "server", "scheduler", "sim", "clock", "telemetry", "tls"]),
+    ("cli", &["api", "client", "agent", "server", "scheduler", "sim", "clock", "files", "telemetry", "tls"]),
     (
         "server",
         &[
@@ -59,6 +59,7 @@ const MODULES: [(&str, &[&str]); 25] = [
             "http",
             "client",
             "agent",
+            "files",
             "tls",
         ],
     ),

@@ -124,6 +124,9 @@ pub struct ProcessEnd {
     /// The most memory that it used; 0 if that is not known.
     #[serde(default)]
     pub memory_peak_bytes: u64,
+    /// The processor time of its processes, if that is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cpu_ms: Option<u64>,
     /// Whether it left processes behind that had to be killed.
     #[serde(default)]
     pub left_processes: bool,

@@ -343,6 +343,7 @@ impl From<PatchSettings> for SettingsChange {
             preemption_grace: None,
             preemption_slots_max: None,
             reclaim: None,
+            usage_half_life: None,
             reservation_delay: None,
             reservation_timeout: None,
             strategy_parameters: None,

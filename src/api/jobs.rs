@@ -37,6 +37,9 @@ pub struct JobSpec {
     #[serde(deserialize_with = "super::settings::given", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub name: Option<Option<String>>,
+    /// From now on, shows the values of the job's variables only to its owner and to operators.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub private_env: bool,
 }
 
 /// A [`JobSpec`] without a name.
@@ -62,7 +65,7 @@ pub struct PutJob {
 
 impl From<PutJob> for JobSpec {
     fn from(PutJob { queue, priority, job_master_id, lease }: PutJob) -> Self {
-        Self { queue, priority, job_master_id, lease, name: None }
+        Self { queue, priority, job_master_id, lease, name: None, private_env: false }
     }
 }
 
@@ -165,7 +168,7 @@ pub struct JobView {
     /// The other members.
     #[serde(flatten)]
     pub job: Job,
-    /// The name of the token that created it.
+    /// The user of the token that created it, or else that token's name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
     /// A text for people, which need not be unique.
@@ -174,7 +177,7 @@ pub struct JobView {
 }
 
 view_of!(JobView, job: Job, [
-    ("owner", String, "The name of the token that created it."),
+    ("owner", String, "The user of the token that created it, or else that token's name."),
     ("name", String, "A text for people, which need not be unique."),
 ]);
 

@@ -19,6 +19,9 @@ pub(crate) const GPUS_RESTRICTED_LABEL: &str = "gpu.restricted";
 /// The launcher that `--allow-commands` adds.
 pub(crate) const COMMAND_LAUNCHER: &str = "command";
 
+/// The variable in which servers name the user for `as_owner`. No release lets a job set a name with `=`.
+pub(crate) const USER_VARIABLE: &str = "slotkeeper:as=owner";
+
 /// What every agent sets for a task.
 pub(crate) const AGENT_VARIABLES: [&str; 12] = [
     "SLOTKEEPER_ALLOCATION_ID",
@@ -34,6 +37,15 @@ pub(crate) const AGENT_VARIABLES: [&str; 12] = [
     "SLOTKEEPER_TASK_COUNT",
     "SLOTKEEPER_ATTEMPT",
 ];
+
+/// Whether the variable carries an option of the job to the agent.
+fn is_term(variable: &str) -> bool {
+    [GRACE_VARIABLE, SIGNAL_VARIABLE, FILES_VARIABLE, IMAGE_VARIABLE, USER_VARIABLE].contains(&variable)
+}
+
+pub(crate) fn is_set_by_cluster(variable: &str) -> bool {
+    is_term(variable) || AGENT_VARIABLES.contains(&variable)
+}
 
 pub(crate) fn is_variable_name(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte))
@@ -66,9 +78,6 @@ impl LauncherRule {
     /// Why the launcher refuses `launch`. The leader tells a fault of the job by the first words.
     pub(crate) fn refusal(&self, launch: &Launch) -> Option<String> {
         let name = &launch.launcher;
-        let is_term = |variable: &&String| {
-            [GRACE_VARIABLE, SIGNAL_VARIABLE, FILES_VARIABLE, IMAGE_VARIABLE].contains(&variable.as_str())
-        };
         for variable in launch.env.keys().filter(|variable| !is_term(variable)) {
             if self.env_reserved.contains(variable) {
                 return Some(format!("the variable `{variable}` is set by the agent"));
@@ -86,6 +95,8 @@ impl LauncherRule {
             problem
         } else if self.any_command && launch.args.first().map_or(launch.image().is_none(), String::is_empty) {
             "the job names no command".to_owned()
+        } else if self.as_owner && !launch.env.contains_key(USER_VARIABLE) {
+            "it runs work as the job's owner, and the token that created the job has no `user`".to_owned()
         } else if !self.takes_paths && WorkFiles::of(&launch.env).has_paths() {
             "only one with `any_command` or `sh -c` takes `chdir`, `stdout` and `stderr`".to_owned()
         } else {

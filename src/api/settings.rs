@@ -91,6 +91,40 @@ pub struct Settings {
     pub ranges: BTreeMap<String, String>,
 }
 
+/// [`SettingValues`] with those that later releases have added.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct SettingValuesView {
+    #[serde(flatten)]
+    pub(crate) values: SettingValues,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) usage_half_life: Option<DurationText>,
+}
+
+super::view::view_of!(SettingValuesView, values: SettingValues, [
+    ("usage_half_life", String, "After this time, past use counts half in the order of queues and owners; `0s` is off."),
+]);
+
+/// All settings, with their defaults and ranges.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[schema(as = Settings)]
+pub(crate) struct SettingsView {
+    /// The current values.
+    #[serde(flatten)]
+    pub(crate) values: SettingValuesView,
+    /// The revision of the last change of any setting; 0 if nothing was ever changed.
+    #[schema(value_type = u64)]
+    pub(crate) changed_in_revision: Revision,
+    /// The revision of the last change of each setting, by setting; 0 if it was never changed. Empty in
+    /// answers of servers that do not report it.
+    #[serde(default)]
+    #[schema(value_type = BTreeMap<String, u64>)]
+    pub(crate) changed_in_revisions: BTreeMap<String, Revision>,
+    /// The default values.
+    pub(crate) defaults: SettingValuesView,
+    /// What is allowed, in words, by setting.
+    pub(crate) ranges: BTreeMap<String, String>,
+}
+
 /// What to change; a missing setting stays as it is.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
@@ -164,6 +198,10 @@ pub struct SettingsChange {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub keep_for: Option<DurationText>,
+    /// After this time, past use counts half in the order of queues and owners; `0s` is off.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub usage_half_life: Option<DurationText>,
 }
 
 /// Tells a member that is null from one that is missing.

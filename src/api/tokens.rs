@@ -129,6 +129,10 @@ pub struct CreateToken {
     /// Requests per second on each server; by default no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rate_limit: Option<u32>,
+    /// The person who owns the jobs that it creates, and as whom a launcher with `as_owner` runs them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub user: Option<Name>,
     /// The token's text, made by the caller from at least 128 random bits. With it, a retry is safe. By
     /// default the server makes one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -140,7 +144,16 @@ impl CreateToken {
     /// A request with a new random text, so that a retry creates no second token.
     pub fn new(name: Name, role: Role) -> Self {
         let token = Some(Secret::generate());
-        Self { name, role, queues: Vec::new(), task_manager_id: None, ttl: None, rate_limit: None, token }
+        Self {
+            name,
+            role,
+            queues: Vec::new(),
+            task_manager_id: None,
+            ttl: None,
+            rate_limit: None,
+            user: None,
+            token,
+        }
     }
 }
 
@@ -195,6 +208,9 @@ pub struct TokenDetails {
     pub expires_at: Option<Timestamp>,
     /// Requests per second on each server.
     pub rate_limit: Option<u32>,
+    /// The person who owns the jobs that it creates.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
 }
 
 /// A new token. No later answer has its text.

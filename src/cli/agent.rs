@@ -6,206 +6,31 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
+use tokio::task::JoinSet;
+
+use super::agent_options::{AgentVerb, Isolation, total_profile};
 use super::agent_reload::Reload;
 use super::context::Context;
 use super::exit::Exit;
 use super::failure::Failure;
+use super::invitations::worker::InvitedWorker;
 use super::line::Verb;
-use super::overcommit::Factor;
-use super::{agent_ca, agent_file, devices, init_process, values};
+use super::{agent_ca, agent_file, devices, init_process};
 use crate::agent::{
     Agent, AgentConfig, AgentEnd, CommandHooks, Hooks, LaunchConfig, LaunchSetupError, Launcher, Launchers,
     NoHooks, Supervision, Surroundings, new_session_id,
 };
-use crate::api::ids::{Name, QueueName, TaskManagerId, TaskManagerSession};
-use crate::api::resources::Profile;
+use crate::api::ids::{Name, TaskManagerId, TaskManagerSession};
+use crate::api::invitations::InvitationKind;
 use crate::api::task_managers::RegisterTaskManager;
-use crate::api::units::{DurationText, MemorySize};
 use crate::client::ClientError;
 use crate::clock::WakingClock;
+use crate::server::given_invitation;
 use crate::server::signals::StopSignals;
-use crate::telemetry::log::{self, LogFormat};
+use crate::telemetry::log;
 
-/// Run a TaskManager: register its slots, and run the work that is placed in them
-#[derive(Debug, Clone, clap::Args)]
-#[command(name = "agent")]
-pub(super) struct AgentVerb {
-    /// TOML file with launchers and any of these options, named with `_` for `-`
-    #[arg(long, env = "SLOTKEEPER_AGENT_CONFIG", value_name = "FILE")]
-    pub(super) config: Option<PathBuf>,
-    /// Only check the options, the file and the launchers
-    #[arg(long)]
-    check: bool,
-    /// The TaskManager's id [default: the name of this host]
-    #[arg(long, env = "SLOTKEEPER_ID", value_name = "TASK_MANAGER")]
-    id: Option<TaskManagerId>,
-    /// Where jobs reach the TaskManager [default: the id]
-    #[arg(long, env = "SLOTKEEPER_ADDRESS", value_name = "ADDRESS")]
-    address: Option<String>,
-    /// Number of slots [default: 1, or as many as fit into the total profile]
-    #[arg(long, env = "SLOTKEEPER_SLOTS", value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=1024))]
-    slots: Option<u32>,
-    /// The resources that slots are cut from, for example `cpu=4,heap=4GiB`; `auto` is all cores and four
-    /// fifths of the memory
-    #[arg(long, env = "SLOTKEEPER_TOTAL_PROFILE", value_name = "PROFILE", value_parser = total_profile)]
-    total_profile: Option<Profile>,
-    /// Resources of a default slot [default: an equal share of the total profile]
-    #[arg(long, env = "SLOTKEEPER_SLOT_PROFILE", value_name = "PROFILE", value_parser = values::profile)]
-    slot_profile: Option<Profile>,
-    /// Offer the CPU of the total profile this many times, 1 to 10. Memory is never overcommitted
-    #[arg(long, env = "SLOTKEEPER_CPU_OVERCOMMIT", value_name = "FACTOR", value_parser = Factor::parse, default_value = "1")]
-    cpu_overcommit: Factor,
-    /// Label for placement constraints; may be repeated
-    #[arg(
-        long = "label",
-        env = "SLOTKEEPER_LABELS",
-        value_name = "KEY=VALUE",
-        value_parser = values::labels
-    )]
-    pub(super) labels: Vec<values::Labels>,
-    /// Keep the TaskManager for this queue and those below it; may be repeated [default: all queues]
-    #[arg(long = "queue", env = "SLOTKEEPER_QUEUES", value_name = "QUEUE", value_delimiter = ',')]
-    queues: Vec<QueueName>,
-    /// The ids of its devices of one kind, for example `gpu=0,1`; may be repeated
-    #[arg(long = "device", env = "SLOTKEEPER_OFFERED_DEVICES", value_name = "KIND=ID,...", value_delimiter = ';', value_parser = devices::offered)]
-    devices: Vec<devices::Offered>,
-    /// Add the launcher `command`, with which jobs run any command or image; without a profile, offer the whole machine
-    #[arg(long, env = "SLOTKEEPER_ALLOW_COMMANDS", value_parser = clap::builder::BoolishValueParser::new())]
-    allow_commands: bool,
-    /// Command that starts the work of a slot; its exit status tells whether it did
-    #[arg(long, env = "SLOTKEEPER_ON_START", value_name = "COMMAND")]
-    on_start: Option<String>,
-    /// Command that stops the work of a slot; the slot is free once it has succeeded
-    #[arg(long, env = "SLOTKEEPER_ON_STOP", value_name = "COMMAND")]
-    on_stop: Option<String>,
-    /// Command that checks this machine; while it fails, the agent gets no new work
-    #[arg(long, env = "SLOTKEEPER_HEALTH_CHECK", value_name = "COMMAND")]
-    health_check: Option<String>,
-    /// Time between two runs of the health check
-    #[arg(
-        long,
-        env = "SLOTKEEPER_HEALTH_INTERVAL",
-        value_name = "DURATION",
-        value_parser = DurationText::parse,
-        default_value = "30s"
-    )]
-    health_interval: DurationText,
-    /// How long a command may take before it is killed
-    #[arg(
-        long,
-        env = "SLOTKEEPER_HOOK_TIMEOUT",
-        value_name = "DURATION",
-        value_parser = DurationText::parse,
-        default_value = "30s"
-    )]
-    hook_timeout: DurationText,
-    /// How long the work may take to stop when the agent ends, before it deregisters anyway
-    #[arg(
-        long,
-        env = "SLOTKEEPER_STOP_DEADLINE",
-        value_name = "DURATION",
-        value_parser = DurationText::parse,
-        default_value = "30s"
-    )]
-    stop_deadline: DurationText,
-    /// What SIGTERM does to launched work
-    #[arg(long, env = "SLOTKEEPER_ON_EXIT", value_enum, value_name = "ACTION", default_value_t = OnExit::Stop)]
-    pub(super) on_exit: OnExit,
-    /// Socket of `slotkeeper supervisor --listen`, which then runs launched work outside this agent's service
-    #[arg(long, env = "SLOTKEEPER_SUPERVISOR_SOCKET", value_name = "PATH")]
-    supervisor_socket: Option<PathBuf>,
-    /// Flink installation that this agent offers to `slotkeeper flink up`; without a profile, it offers the
-    /// whole machine
-    #[arg(long, env = "SLOTKEEPER_FLINK_HOME", value_name = "DIR")]
-    flink_home: Option<PathBuf>,
-    /// File with a tenant token that the Flink processes of its queues use [default: a token for each
-    /// process]
-    #[arg(long, env = "SLOTKEEPER_FLINK_TOKEN_FILE", value_name = "FILE")]
-    flink_token_file: Option<PathBuf>,
-    /// Directory for the output and the files of launched processes [default:
-    /// ~/.local/state/slotkeeper/agent-ID]
-    #[arg(long, env = "SLOTKEEPER_WORK_DIR", value_name = "DIR")]
-    work_dir: Option<PathBuf>,
-    /// User of the processes of launchers that name none, as a name or UID:GID [default: the agent's own]
-    #[arg(long, env = "SLOTKEEPER_WORK_USER", value_name = "USER")]
-    pub(super) work_user: Option<String>,
-    /// Size at which the stdout or stderr file of a launched process is rotated; at least 1KiB [default:
-    /// 10MiB]
-    #[arg(long, env = "SLOTKEEPER_OUTPUT_FILE_SIZE", value_name = "SIZE", value_parser = file_size)]
-    output_file_size: Option<MemorySize>,
-    /// How many rotated files to keep for each of stdout and stderr; at most 100 [default: 3]
-    #[arg(long, env = "SLOTKEEPER_OUTPUT_FILES_KEPT", value_name = "COUNT", value_parser = clap::value_parser!(u16).range(0..=100))]
-    output_files_kept: Option<u16>,
-    /// How many directories of ended allocations to keep; at most 10000 [default: 20]
-    #[arg(long, env = "SLOTKEEPER_ENDED_KEPT", value_name = "COUNT", value_parser = clap::value_parser!(u16).range(0..=10_000))]
-    ended_kept: Option<u16>,
-    /// How much disk space the directories of ended allocations may take together [default: 10GiB]
-    #[arg(long, env = "SLOTKEEPER_ENDED_KEPT_SIZE", value_name = "SIZE", value_parser = MemorySize::parse)]
-    ended_kept_size: Option<MemorySize>,
-    /// Free space on the disk of the work directory below which the oldest results are removed; 0 is never
-    /// [default: 5 % of the disk, at most 1GiB]
-    #[arg(long, env = "SLOTKEEPER_MIN_FREE_DISK", value_name = "SIZE", value_parser = MemorySize::parse)]
-    min_free_disk: Option<MemorySize>,
-    /// How much disk space the unpacked images may take together [default: 50GiB]
-    #[arg(long, env = "SLOTKEEPER_IMAGE_CACHE_SIZE", value_name = "SIZE", value_parser = MemorySize::parse)]
-    image_cache_size: Option<MemorySize>,
-    /// crun or runc, as a name or a path [default: the first of the two that works]
-    #[arg(long, env = "SLOTKEEPER_CONTAINER_RUNTIME", value_name = "PROGRAM")]
-    container_runtime: Option<PathBuf>,
-    /// Directory with the CDI specifications of GPUs; may be repeated [default: /etc/cdi and /var/run/cdi]
-    #[arg(long = "cdi-dir", env = "SLOTKEEPER_CDI_DIR", value_name = "DIR")]
-    cdi_dirs: Vec<PathBuf>,
-    /// Whether the CPU and memory of launched processes are limited
-    #[arg(long, env = "SLOTKEEPER_ISOLATION", value_enum, value_name = "MODE", default_value_t = Isolation::Auto)]
-    isolation: Isolation,
-    /// Fetch the cluster's CAs at this interval, and trust them in place of SLOTKEEPER_TLS_CA_PEM; pools set
-    /// it
-    #[arg(long, env = "SLOTKEEPER_REFRESH_CA", value_name = "DURATION", value_parser = agent_ca::interval)]
-    refresh_ca: Option<Duration>,
-    /// Unix socket that shows the current view as one line of JSON
-    #[arg(long, env = "SLOTKEEPER_SOCKET", value_name = "PATH")]
-    socket: Option<PathBuf>,
-    /// Log format: human or json
-    #[arg(long, env = "SLOTKEEPER_LOG_FORMAT", value_name = "FORMAT", default_value = "human")]
-    log_format: LogFormat,
-    /// Log filter, for example `info,slotkeeper::agent=debug`
-    #[arg(long, env = "SLOTKEEPER_LOG", value_name = "FILTER", default_value = "")]
-    log: String,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-enum Isolation {
-    /// By cgroups, where the agent can create them
-    Auto,
-    /// Never
-    Off,
-    /// By cgroups; without them the agent does not start
-    Required,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub(super) enum OnExit {
-    /// Stop it, and deregister
-    Stop,
-    /// Leave it to the next agent with the same work directory
-    Keep,
-}
-
-fn total_profile(text: &str) -> Result<Profile, String> {
-    if !text.trim().eq_ignore_ascii_case("auto") {
-        return values::profile(text);
-    }
-    crate::agent::flink::machine_profile().ok_or_else(|| "the size of this machine cannot be read".to_owned())
-}
-
-fn file_size(text: &str) -> Result<MemorySize, String> {
-    let size = MemorySize::parse(text)?;
-    if size.bytes < 1024 {
-        Err("the size is at least 1KiB; for example `10MiB`".to_owned())
-    } else {
-        Ok(size)
-    }
-}
+const NO_WORK_DIR: &str = "`--work-dir` is needed: there is no home directory";
 
 pub(super) async fn run(verb: &AgentVerb, context: &Context) -> Result<ExitCode, Failure> {
     if std::process::id() == 1 {
@@ -237,9 +62,15 @@ pub(super) fn offer(
     mut launchers: BTreeMap<Name, Launcher>,
     context: &Context,
 ) -> Result<(RegisterTaskManager, Option<LaunchConfig>), Failure> {
-    let mut registration = registration(verb)?;
+    let mut registration = registration(verb, context.saved.is_some())?;
+    if verb.as_owner && !verb.allow_commands {
+        return Err(Failure::usage(
+            "`--as-owner` needs `--allow-commands`; a launcher of the file has its own key",
+        ));
+    }
     if verb.allow_commands {
-        let (name, launcher) = super::launchers::for_any_command();
+        let (name, mut launcher) = super::launchers::for_any_command();
+        launcher.as_owner = verb.as_owner;
         if launchers.contains_key(&name) {
             return Err(Failure::usage(format!(
                 "`--allow-commands` defines the launcher `{name}`, and so does the file"
@@ -262,7 +93,8 @@ pub(super) fn offer(
         )?;
     }
     for (name, launcher) in launch.iter_mut().flat_map(|launch| &mut launch.launchers) {
-        launcher.user = launcher.user.take().or_else(|| verb.work_user.clone());
+        launcher.user =
+            launcher.user.take().or_else(|| verb.work_user.clone().filter(|_| !launcher.as_owner));
         if launcher.is_flink && verb.flink_home.is_none() {
             return Err(Failure::usage(format!("launcher `{name}`: `flink = true` needs `--flink-home`")));
         }
@@ -277,15 +109,48 @@ pub(super) fn offer(
     Ok((registration, launch))
 }
 
+/// The context of an invited agent, with the task that keeps its credentials. Other agents keep `context`.
+async fn joined(verb: &AgentVerb, context: &Context) -> Result<(Context, JoinSet<()>), Failure> {
+    let mut task = JoinSet::new();
+    let has_token = context.client.credentials().token().is_some();
+    let invitation = given_invitation(verb.invite_file.as_deref(), InvitationKind::Worker);
+    // An empty variable beside a token is no invitation.
+    let invitation = invitation.filter(|given| given.is_ok() || !has_token || verb.invite_file.is_some());
+    let id = id_of(verb)?;
+    let work_dir = verb.work_dir.clone().or_else(|| default_work_dir(&id));
+    let worker = match work_dir.map(|work_dir| InvitedWorker::new(id, &work_dir)) {
+        Some(worker) if invitation.is_some() || (worker.saved.exists() && !has_token) => worker,
+        None if invitation.is_some() => return Err(Failure::usage(NO_WORK_DIR)),
+        _ => return Ok((context.clone(), task)),
+    };
+    if verb.check && !worker.saved.exists() {
+        invitation.transpose().map_err(Failure::usage)?;
+        return Ok((context.clone(), task));
+    }
+    let pause = if verb.check { None } else { Some(worker.join(invitation, context).await?) };
+    let context = worker.context(context)?;
+    if let Some(pause) = pause {
+        task.spawn(worker.maintain(context.client.clone(), pause).boxed());
+    }
+    Ok((context, task))
+}
+
 async fn serve(
     verb: &AgentVerb,
     launchers: BTreeMap<Name, Launcher>,
     context: &Context,
 ) -> Result<(), Failure> {
     log::init(verb.log_format, &verb.log).map_err(|error| Failure::usage(error.to_string()))?;
-    let hooks = hooks(verb, &registration(verb)?).await?;
+    let hooks = hooks(verb, &registration(verb, false)?).await?;
+    let (context, _maintaining) = &joined(verb, context).await?;
     let (registration, launch) = offer(verb, launchers, context)?;
-    let devices = devices::all(&verb.devices)?;
+    let mut devices = devices::all(&verb.devices)?;
+    let offers_machine =
+        context.saved.is_some() && verb.total_profile.is_none() && verb.slot_profile.is_none();
+    let is_automatic = context.saved.is_some() && verb.total_profile == total_profile("auto").ok();
+    if devices.is_empty() && (offers_machine || is_automatic) {
+        devices = devices::found();
+    }
     devices::check_visible(&devices)?;
     if verb.check {
         launch
@@ -350,8 +215,7 @@ fn launch_config(
         return Ok(None);
     }
     let work_dir = verb.work_dir.clone().or_else(|| default_work_dir(id));
-    let work_dir =
-        work_dir.ok_or_else(|| Failure::usage("`--work-dir` is needed: there is no home directory"))?;
+    let work_dir = work_dir.ok_or_else(|| Failure::usage(NO_WORK_DIR))?;
     let mut config = LaunchConfig::new(work_dir);
     config.launchers = launchers;
     config.output_file_bytes = verb.output_file_size.map_or(config.output_file_bytes, |size| size.bytes);
@@ -389,13 +253,15 @@ fn ended(end: AgentEnd) -> Result<(), Failure> {
     }
 }
 
-fn registration(verb: &AgentVerb) -> Result<RegisterTaskManager, Failure> {
-    let id = match &verb.id {
-        Some(id) => id.clone(),
-        None => {
-            host_name().ok_or_else(|| Failure::usage("`--id` is needed: this host has no usable name"))?
-        }
-    };
+fn id_of(verb: &AgentVerb) -> Result<TaskManagerId, Failure> {
+    verb.id
+        .clone()
+        .or_else(host_name)
+        .ok_or_else(|| Failure::usage("`--id` is needed: this host has no usable name"))
+}
+
+fn registration(verb: &AgentVerb, is_invited: bool) -> Result<RegisterTaskManager, Failure> {
+    let id = id_of(verb)?;
     let session = TaskManagerSession::new(&new_session_id(rand::random::<u64>));
     let mut labels = BTreeMap::new();
     for (key, value) in verb.labels.iter().flat_map(|labels| &labels.0) {
@@ -407,7 +273,7 @@ fn registration(verb: &AgentVerb) -> Result<RegisterTaskManager, Failure> {
     let mut total = verb.total_profile.clone();
     let mut slots = verb.slots.or(total.is_none().then_some(1));
     // Slots without resources could not take a job with `--cpus` or `--mem`.
-    if verb.allow_commands && total.is_none() && verb.slot_profile.is_none() {
+    if (verb.allow_commands || is_invited) && total.is_none() && verb.slot_profile.is_none() {
         let machine = total_profile("auto").map_err(Failure::usage)?;
         slots = verb
             .slots

@@ -57,6 +57,8 @@ struct LauncherKeys {
     stop_first: bool,
     user: Option<String>,
     #[serde(default)]
+    as_owner: bool,
+    #[serde(default)]
     env_files: BTreeMap<String, std::path::PathBuf>,
     pids_max: Option<std::num::NonZeroU32>,
     #[serde(default)]
@@ -283,6 +285,7 @@ fn launcher(mut keys: LauncherKeys) -> Result<Launcher, String> {
     launcher.stop_grace_max =
         keys.stop_grace_max.map_or(launcher.stop_grace_max, |grace| Duration::from_millis(grace.ms));
     launcher.stop_first = keys.stop_first;
+    launcher.as_owner = keys.as_owner;
     launcher.exec = keys.exec;
     launcher.images = keys.images;
     launcher.images_only = keys.images_only;

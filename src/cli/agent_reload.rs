@@ -5,7 +5,8 @@ use std::path::Path;
 
 use tracing::{error, info, warn};
 
-use super::agent::{self, AgentVerb, OnExit};
+use super::agent;
+use super::agent_options::{AgentVerb, OnExit};
 use super::context::Context;
 use super::failure::Failure;
 use crate::agent::{AgentEnd, AgentHandle, Launchers};
@@ -14,7 +15,7 @@ use crate::server::signals::StopSignals;
 pub(super) struct Reload {
     /// The options that the agent runs with.
     verb: AgentVerb,
-    servers: Vec<String>,
+    context: Context,
     has_work_dir: bool,
     had_terminal: bool,
 }
@@ -25,12 +26,7 @@ fn has_terminal() -> bool {
 
 impl Reload {
     pub(super) fn new(verb: &AgentVerb, context: &Context, has_work_dir: bool) -> Self {
-        Self {
-            verb: verb.clone(),
-            servers: context.servers.clone(),
-            has_work_dir,
-            had_terminal: has_terminal(),
-        }
+        Self { verb: verb.clone(), context: context.clone(), has_work_dir, had_terminal: has_terminal() }
     }
 
     pub(super) async fn until_end(mut self, mut agent: AgentHandle, signals: &mut StopSignals) -> AgentEnd {
@@ -57,6 +53,7 @@ impl Reload {
 
     fn reload(&mut self, path: &Path, agent: &AgentHandle) -> Result<(), Failure> {
         let (verb, launchers, context) = agent::read_file(path)?;
+        let context = if self.context.saved.is_some() { self.context.clone() } else { context };
         let (registration, launch) =
             tokio::task::block_in_place(|| agent::offer(&verb, launchers, &context))?;
         let launchers = launch.map(|launch| launch.launchers).unwrap_or_default();
@@ -66,7 +63,7 @@ impl Reload {
         agent.reload(Launchers::check(&launchers).map_err(agent::not_started)?, registration.labels);
         (self.verb.labels, self.verb.on_exit) = (verb.labels.clone(), verb.on_exit);
         self.verb.work_user.clone_from(&verb.work_user);
-        if format!("{verb:?}") != format!("{:?}", self.verb) || context.servers != self.servers {
+        if format!("{verb:?}") != format!("{:?}", self.verb) || context.servers != self.context.servers {
             warn!("other options have changed too; they take effect when the agent restarts");
         }
         Ok(())

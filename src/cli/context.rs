@@ -8,6 +8,8 @@ use super::printer::{Output, Printer};
 use crate::api::cluster::Cluster;
 use crate::api::ids::IdempotencyKey;
 use crate::api::units::DurationText;
+use crate::client::contexts::{Contexts, DEFAULT_SERVER};
+use crate::client::saved::SavedCluster;
 use crate::client::{Client, ClientDeps, ClientError, ClientOptions, Credentials};
 use crate::clock::{Clock as _, SystemClock};
 
@@ -16,14 +18,8 @@ use crate::clock::{Clock as _, SystemClock};
 #[command(next_help_heading = "Global options")]
 pub(super) struct GlobalOptions {
     /// Server addresses, as HOST:PORT, http://HOST:PORT or https://HOST:PORT; any server accepts any request
-    #[arg(
-        long,
-        global = true,
-        env = "SLOTKEEPER_SERVERS",
-        value_name = "SERVER,...",
-        value_delimiter = ',',
-        default_value = "127.0.0.1:7400"
-    )]
+    /// [default: those of the context, or 127.0.0.1:7400]
+    #[arg(long, global = true, env = "SLOTKEEPER_SERVERS", value_name = "SERVER,...", value_delimiter = ',')]
     pub(super) servers: Vec<String>,
     /// Output format
     #[arg(long, short, global = true, env = "SLOTKEEPER_OUTPUT", value_enum, default_value_t = Output::Table)]
@@ -73,12 +69,41 @@ pub(super) struct Context {
     pub(super) deadline: Duration,
     /// The deadline, if the user has set it.
     pub(super) timeout: Option<DurationText>,
+    /// Where the servers and the CA come from, unless they are named.
+    pub(super) saved: Option<SavedCluster>,
 }
 
 impl Context {
+    /// As [`Self::new`], for a person: without named servers, the current context applies.
+    pub(super) fn of_person(options: GlobalOptions) -> Result<Self, Failure> {
+        let saved = if options.servers.is_empty() { Contexts::current() } else { Ok(None) };
+        let saved = saved.map_err(|error| Failure::usage(error.to_string()))?;
+        let context = Self::new(options)?;
+        match saved {
+            Some(saved) => context.of_saved(saved, context.client.credentials().clone()),
+            None => Ok(context),
+        }
+    }
+
+    /// This context for the cluster in `saved`. A token in `given` replaces the saved one.
+    pub(super) fn of_saved(&self, saved: SavedCluster, given: Credentials) -> Result<Self, Failure> {
+        let unusable = |error: crate::client::CredentialsError| Failure::usage(error.to_string());
+        let credentials = saved.credentials(given).map_err(unusable)?;
+        let servers: Vec<_> =
+            saved.servers().map_err(unusable)?.iter().map(|server| credentials.with_scheme(server)).collect();
+        let mut client = client_of(servers.clone(), self.deadline, credentials)?;
+        if let Some(key) = &self.idempotency_key {
+            client = client.with_idempotency_key(key);
+        }
+        Ok(Self { client, servers, saved: Some(saved), ..self.clone() })
+    }
+
     /// # Errors
     /// If a server's address is invalid.
-    pub(super) fn new(options: GlobalOptions) -> Result<Self, Failure> {
+    pub(super) fn new(mut options: GlobalOptions) -> Result<Self, Failure> {
+        if options.servers.is_empty() {
+            options.servers.push(DEFAULT_SERVER.to_owned());
+        }
         let deadline = Duration::from_millis(options.timeout.map_or(10_000, |timeout| timeout.ms));
         let credentials =
             Credentials::from_files_or_env(options.token_file.as_deref(), options.tls_ca.as_deref())
@@ -98,6 +123,7 @@ impl Context {
             servers,
             deadline,
             timeout: options.timeout,
+            saved: None,
         })
     }
 

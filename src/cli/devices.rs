@@ -48,6 +48,14 @@ pub(super) fn all(offered: &[Offered]) -> Result<Vec<Device>, Failure> {
     Ok(all)
 }
 
+/// The GPUs of this machine, without those that a variable of this process hides.
+pub(super) fn found() -> Vec<Device> {
+    let name = |text: &str| Name::new(text).expect("the name is valid");
+    let all =
+        (0..crate::agent::gpu_count()).map(|number| Device::new(name("gpu"), name(&number.to_string())));
+    all.filter(|device| check_visible(std::slice::from_ref(device)).is_ok()).collect()
+}
+
 /// Refuses a GPU that this process was not given. The work's own variable replaces the agent's, so the work
 /// would use a card of the machine that belongs to another program.
 pub(super) fn check_visible(devices: &[Device]) -> Result<(), Failure> {

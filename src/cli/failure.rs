@@ -108,7 +108,9 @@ fn refused(problem: &Problem) -> Failure {
             Some("`slotkeeper jobs put JOB` puts a job, `slotkeeper jobs list` shows them")
         }
         ProblemCode::UnknownTaskManager => Some("`slotkeeper task-managers list` shows the TaskManagers"),
-        ProblemCode::Unauthenticated => Some("give a valid token with `--token-file` or SLOTKEEPER_TOKEN"),
+        ProblemCode::Unauthenticated => {
+            Some("give a valid token with `--token-file` or SLOTKEEPER_TOKEN, or run `slotkeeper login`")
+        }
         ProblemCode::Forbidden => Some("`slotkeeper tokens whoami` shows what the token may do"),
         ProblemCode::UnknownPool => Some("`slotkeeper pools list` shows the pools"),
         ProblemCode::UnknownQueue => Some("`slotkeeper queues list` shows the queues"),

@@ -47,8 +47,10 @@ pub(super) fn name_cluster(launcher: &mut Launcher, context: &Context) {
     let mut variables = vec![("SLOTKEEPER_SERVERS", context.servers.join(","))];
     if let Some(authorities) = context.client.credentials().authorities() {
         // Clients prefer the file, and follow its changes.
-        let file =
-            authorities.file.as_ref().filter(|file| launcher.user.is_none() || is_readable_by_all(file));
+        let file = authorities
+            .file
+            .as_ref()
+            .filter(|file| (launcher.user.is_none() && !launcher.as_owner) || is_readable_by_all(file));
         if file.is_none() || authorities.pem().len() <= crate::tls::VARIABLE_BYTES_MAX {
             variables.push(("SLOTKEEPER_TLS_CA_PEM", authorities.pem().to_owned()));
         }

@@ -4,7 +4,7 @@ pub(super) mod arguments;
 pub(super) mod help;
 pub(super) mod slurm;
 
-use super::agent::AgentVerb;
+use super::agent_options::AgentVerb;
 use super::alloc::Alloc;
 use super::allocation_queries::Allocations;
 use super::autoscale::Autoscale;
@@ -18,6 +18,8 @@ use super::elections::Elections;
 use super::events::Events;
 use super::finalize_upgrade::FinalizeUpgrade;
 use super::flink::Flink;
+use super::invitations::login::{ContextsVerb, Login, Logout};
+use super::invitations::{Invitations, Invite};
 use super::jobs::Jobs;
 use super::logs::Logs;
 use super::members::Members;
@@ -67,6 +69,8 @@ pub(super) enum Verb {
     Supervisor(SupervisorVerb),
     Status(Status),
     Top(Top),
+    Dashboard(super::dashboard::Dashboard),
+    Usage(super::usage::Usage),
     /// Show TaskManagers and take them out of service
     #[command(alias = "tm")]
     TaskManagers {
@@ -142,6 +146,15 @@ pub(super) enum Verb {
     },
     TransferLeadership(TransferLeadership),
     FinalizeUpgrade(FinalizeUpgrade),
+    Invite(Invite),
+    /// List and revoke invitations
+    #[command(subcommand)]
+    Invitations(Invitations),
+    Login(Login),
+    Logout(Logout),
+    /// List the clusters that you have logged in to, and choose one
+    #[command(subcommand)]
+    Contexts(ContextsVerb),
     /// Create, list and revoke access tokens
     #[command(subcommand)]
     Tokens(Tokens),

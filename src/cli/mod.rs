@@ -10,6 +10,7 @@
 mod agent;
 mod agent_ca;
 mod agent_file;
+mod agent_options;
 mod agent_reload;
 mod alloc;
 mod allocation_queries;
@@ -23,6 +24,7 @@ mod columns;
 mod confirm;
 mod context;
 mod cp;
+mod dashboard;
 mod defrag;
 mod devices;
 mod doubts;
@@ -37,6 +39,7 @@ pub(crate) mod fuzzing;
 mod init_process;
 mod input_dir;
 mod input_files;
+mod invitations;
 mod job_options;
 mod jobs;
 mod launch_options;
@@ -67,6 +70,7 @@ mod tls;
 mod tokens;
 mod top;
 mod transfer_leadership;
+mod usage;
 mod values;
 mod wait;
 mod watch;
@@ -75,6 +79,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, Parser as _};
+use futures::FutureExt as _;
 
 use self::context::Context;
 use self::exit::Exit;
@@ -140,8 +145,25 @@ fn run(line: Line, extensions: Extensions) -> Result<ExitCode, Failure> {
         Failure::new(Exit::Unavailable, format!("the threads can not be started: {error}"))
     })?;
     runtime.block_on(async {
-        let context = Context::new(line.global)?;
-        dispatch(&line.verb, &context).await
+        // A person's token must not reach an agent, and a broken context must not prevent its own repair.
+        let is_local = matches!(
+            line.verb,
+            Verb::Agent(_)
+                | Verb::Dev(_)
+                | Verb::Recover(_)
+                | Verb::Login(_)
+                | Verb::Logout(_)
+                | Verb::Contexts(_)
+        );
+        let context = if is_local { Context::new(line.global) } else { Context::of_person(line.global) }?;
+        let Some(saved) = context.saved.clone() else { return dispatch(&line.verb, &context).await };
+        tokio::spawn(saved.clone().follow(context.client.clone()).boxed());
+        let result = dispatch(&line.verb, &context).await;
+        if result.as_ref().err().is_none_or(|failure| failure.exit == Exit::Refused) {
+            // The next command can learn them too.
+            let _ = saved.follow_once(&context.client).await;
+        }
+        result
     })
 }
 
@@ -176,6 +198,13 @@ async fn dispatch(verb: &Verb, context: &Context) -> Result<ExitCode, Failure> {
         Verb::FinalizeUpgrade(_) => finalize_upgrade::run(context).await?,
         Verb::Agent(agent) => return agent::run(agent, context).await,
         Verb::Tokens(verb) => tokens::run(verb, context).await?,
+        Verb::Invite(verb) => invitations::invite(verb, context).await?,
+        Verb::Invitations(verb) => invitations::run(verb, context).await?,
+        Verb::Login(verb) => invitations::login::login(verb, context).await?,
+        Verb::Logout(verb) => invitations::login::logout(verb, context).await?,
+        Verb::Contexts(verb) => invitations::login::run(verb, context)?,
+        Verb::Dashboard(verb) => dashboard::run(verb, context).await?,
+        Verb::Usage(verb) => usage::run(verb, context).await?,
         Verb::Backup(options) => backup::run(options, context).await?,
         Verb::Top(options) => top::run(options, context).await?,
         Verb::Recover(options) => recover::run(options, context).await?,

@@ -20,6 +20,9 @@ pub(super) struct NewJob {
     /// Name of the job, for people; it need not be unique
     #[arg(long, value_name = "NAME")]
     pub(super) name: Option<String>,
+    /// Show the values of the job's variables only to you and to operators
+    #[arg(long)]
+    pub(super) private_env: bool,
 }
 
 impl NewJob {
@@ -65,6 +68,10 @@ impl NewJob {
     ) -> Result<bool, Failure> {
         match context.client.job_view(id.as_str()).await {
             Ok(job) if job.state == JobState::Running => {
+                if self.private_env && context.idempotency_key.is_none() {
+                    let message = format!("job `{id}` exists, and `--private-env` is for a new one");
+                    return Err(Failure::new(Exit::Refused, message).with_hint("choose another id"));
+                }
                 let has_other_name = self.name.is_some() && self.name != job.name;
                 if !has_other_name
                     && self.queue.iter().all(|queue| *queue == job.queue)
@@ -91,6 +98,7 @@ impl NewJob {
             job_master_id,
             lease: None,
             name: self.name.clone().map(Some),
+            private_env: self.private_env,
         };
         keyed_client("job", context)
             .put_job_view(id.as_str(), &job)

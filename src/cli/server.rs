@@ -16,7 +16,7 @@ use crate::api::ids::Name;
 use crate::server::Extensions;
 use crate::server::dev::control::{self, Request};
 use crate::server::dev::{self, DevCluster, DevOptions};
-use crate::server::{self, SecurityOptions, ServerError, ServerOptions, StoreOptions};
+use crate::server::{self, InvitationOptions, SecurityOptions, ServerError, ServerOptions, StoreOptions};
 
 /// `slotkeeper dev`: starts a cluster, or controls one that runs.
 #[derive(Debug, clap::Args)]
@@ -76,6 +76,8 @@ pub(super) struct ServerVerb {
     #[command(flatten)]
     options: ServerOptions,
     #[command(flatten)]
+    invitations: InvitationOptions,
+    #[command(flatten)]
     security: SecurityOptions,
     #[command(flatten)]
     store: StoreOptions,
@@ -95,6 +97,7 @@ pub(super) enum Config {
 pub(super) fn run_server(verb: ServerVerb, mut extensions: Extensions, printer: &Printer) -> ExitCode {
     (extensions.security, extensions.has_moved) = (verb.security, verb.moved);
     extensions.store = verb.store;
+    extensions.invitations = verb.invitations;
     ended(server::run_with(verb.options, extensions), printer)
 }
 
@@ -105,6 +108,7 @@ pub(super) fn check_config(
 ) -> Result<(), Failure> {
     extensions.security = verb.security;
     extensions.store = verb.store;
+    extensions.invitations = verb.invitations;
     let effective = server::effective::configuration(verb.options, extensions)
         .map_err(|error| Failure::usage(error.to_string()))?;
     printer.data(&effective, |effective| {

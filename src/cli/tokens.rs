@@ -32,6 +32,9 @@ pub(super) enum Tokens {
         /// Requests per second on each server [default: no limit]
         #[arg(long, value_name = "COUNT")]
         rate_limit: Option<u32>,
+        /// The person who owns its jobs; a launcher with `as_owner` runs them as this Unix user
+        #[arg(long, value_name = "NAME", value_parser = Name::new)]
+        user: Option<Name>,
     },
     /// List tokens, without their texts
     List,
@@ -46,7 +49,7 @@ pub(super) enum Tokens {
     Whoami,
 }
 
-fn role(text: &str) -> Result<Role, &'static str> {
+pub(super) fn role(text: &str) -> Result<Role, &'static str> {
     let known = Role::ALL.into_iter().find(|role| role.as_str().eq_ignore_ascii_case(text));
     known.ok_or("a role is viewer, tenant, worker, operator or admin")
 }
@@ -64,13 +67,14 @@ pub(super) async fn run(verb: &Tokens, context: &Context) -> Result<(), Failure>
     };
     match verb {
         Tokens::Bootstrap => print(client.bootstrap_token().await?),
-        Tokens::Create { name, role, queues, task_manager, ttl, rate_limit } => {
+        Tokens::Create { name, role, queues, task_manager, ttl, rate_limit, user } => {
             let (queues, task_manager_id) = (queues.clone(), task_manager.clone());
             let request = CreateToken {
                 queues,
                 task_manager_id,
                 ttl: *ttl,
                 rate_limit: *rate_limit,
+                user: user.clone(),
                 ..CreateToken::new(name.clone(), *role)
             };
             print(
@@ -107,21 +111,25 @@ async fn warn_of_unknown_queues(queues: &[QueueName], context: &Context) {
 }
 
 fn table(tokens: &[TokenDetails]) -> String {
-    let mut table = Table::new(&["TOKEN ID", "NAME", "ROLE", "SCOPE", "RATE LIMIT", "EXPIRES"]);
+    let mut header = vec!["TOKEN ID", "NAME", "ROLE", "SCOPE", "RATE LIMIT", "EXPIRES"];
+    header.extend(tokens.iter().any(|token| token.user.is_some()).then_some("USER"));
+    let mut table = Table::new(&header);
     for token in tokens {
         let scope = token
             .queues
             .iter()
             .map(QueueName::as_str)
             .chain(token.task_manager_id.iter().map(TaskManagerId::as_str));
-        table.row([
+        let cells = [
             token.token_id.clone(),
             token.name.clone(),
             token.role.as_str().to_owned(),
             scope.collect::<Vec<_>>().join(","),
             token.rate_limit.map(|limit| format!("{limit}/s")).unwrap_or_default(),
             token.expires_at.map(|at| at.to_string()).unwrap_or_default(),
-        ]);
+            token.user.clone().unwrap_or_default(),
+        ];
+        table.row(&cells[..header.len()]);
     }
     table.render()
 }

@@ -225,6 +225,29 @@ impl Client {
         }
     }
 
+    /// Replaces the servers of this client and its clones. An empty or invalid list is ignored.
+    pub(super) fn use_servers(&self, servers: &[String]) {
+        let addresses = servers.iter().map(|text| normalized_address(&self.credentials().with_scheme(text)));
+        self.servers().replace(addresses.collect::<Result<_, _>>().unwrap_or_default());
+    }
+
+    /// If `list` names the servers that this client was made with, it names the present ones afterwards.
+    pub(crate) fn update_server_list(&self, list: &mut String) {
+        let given = self.options.servers.join(",");
+        let servers = self.servers();
+        let has_changed = || {
+            let first = self.options.servers.iter().flat_map(|text| normalized_address(text));
+            !first.eq(servers.addresses().iter().cloned())
+        };
+        if *list == given && has_changed() {
+            *list = servers.addresses().join(",");
+        }
+    }
+
+    pub(super) fn is_last_clone(&self) -> bool {
+        Arc::strong_count(&self.shared) == 1
+    }
+
     pub(super) fn options(&self) -> &ClientOptions {
         &self.options
     }

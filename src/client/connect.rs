@@ -2,6 +2,8 @@
 
 use std::time::Instant;
 
+use super::contexts::{Contexts, DEFAULT_SERVER};
+use super::credentials::variable;
 use super::{
     Client, ClientDeps, ClientError, ClientOptions, Credentials, CredentialsError, ServerAddressError,
 };
@@ -23,7 +25,8 @@ pub enum ConnectError {
 
 impl Client {
     /// Connects to a cluster, with the token and the CA of [`Credentials::from_env`]. `servers` are addresses
-    /// separated by commas.
+    /// separated by commas. An empty text stands for `SLOTKEEPER_SERVERS`, or else for the context of
+    /// `slotkeeper login`, whose members the client then follows.
     ///
     /// ```
     /// use slotkeeper::api::allocations::{Release, SlotRequest};
@@ -53,9 +56,20 @@ impl Client {
     /// See [`ConnectError`].
     pub async fn connect(servers: &str) -> Result<Self, ConnectError> {
         let deps = ClientDeps::new(Instant::now, rand::random);
-        let client =
-            Self::with_credentials(ClientOptions::new(servers.split(',')), deps, Credentials::from_env()?)?;
+        let named = Some(servers.to_owned()).filter(|servers| !servers.trim().is_empty());
+        let named = named.or_else(|| variable("SLOTKEEPER_SERVERS"));
+        let Some(saved) = (if named.is_none() { Contexts::current()? } else { None }) else {
+            let options = ClientOptions::new(named.as_deref().unwrap_or(DEFAULT_SERVER).split(','));
+            let client = Self::with_credentials(options, deps, Credentials::from_env()?)?;
+            client.settings().await?;
+            return Ok(client);
+        };
+        let credentials = saved.credentials(Credentials::from_env()?)?;
+        let client = Self::with_credentials(ClientOptions::new(saved.servers()?), deps, credentials)?;
         client.settings().await?;
+        // The client works without the newest list, too.
+        let _ = saved.follow_once(&client).await;
+        tokio::spawn(saved.follow(client.clone()));
         Ok(client)
     }
 

@@ -3,7 +3,7 @@
 //! A call starts at the server that last succeeded, and each failure moves to the next, so every server gets
 //! a turn. Once responses identify the leader, calls start there and save the forwarding hop.
 
-/// Which server to ask, by its place in the list.
+/// Which server to ask, by its place in the list. It is counted around a list that has shrunk meanwhile.
 pub(super) type ServerIndex = usize;
 
 /// The servers in the order in which they were given, then those that a redirection named.
@@ -36,7 +36,20 @@ impl Servers {
     }
 
     pub(super) fn address(&self, server: ServerIndex) -> &str {
-        &self.addresses[server]
+        &self.addresses[server % self.count()]
+    }
+
+    pub(super) fn addresses(&self) -> &[String] {
+        &self.addresses
+    }
+
+    /// Calls go on at the same server, if it is still among `addresses`.
+    pub(super) fn replace(&mut self, addresses: Vec<String>) {
+        if !addresses.is_empty() && addresses != self.addresses {
+            let preferred = addresses.iter().position(|address| address == self.address(self.preferred));
+            let preferred = preferred.unwrap_or(self.preferred % addresses.len());
+            *self = Self { nodes: vec![None; addresses.len()], addresses, preferred };
+        }
     }
 
     pub(super) fn after(&self, server: ServerIndex) -> ServerIndex {
@@ -46,6 +59,7 @@ impl Servers {
     /// Records the node and the leader that a response of `server` named. A follower relays the leader's
     /// response unchanged, so it may be mistaken for the leader. That costs only a hop.
     pub(super) fn answered(&mut self, server: ServerIndex, node: Option<u64>, leader: Option<u64>) {
+        let server = server % self.count();
         if node.is_some() {
             self.nodes[server] = node;
         }
@@ -58,6 +72,7 @@ impl Servers {
 
     /// `server` failed: what it told is forgotten, and calls that would start there start at the next one.
     pub(super) fn failed(&mut self, server: ServerIndex) {
+        let server = server % self.count();
         self.nodes[server] = None;
         if self.preferred == server {
             self.preferred = self.after(server);
@@ -118,6 +133,17 @@ mod tests {
         servers.failed(0);
         servers.answered(2, Some(14), Some(13));
         assert_eq!(servers.preferred(), 1);
+    }
+
+    #[test]
+    fn a_call_that_is_under_way_survives_a_shorter_list() {
+        let mut servers = three();
+        servers.replace(vec!["http://d:1".into(), "http://b:1".into()]);
+        assert_eq!(servers.address(servers.preferred()), "http://b:1");
+        servers.failed(2);
+        servers.answered(2, Some(1), Some(1));
+        servers.replace(Vec::new());
+        assert_eq!(servers.address(2), "http://d:1");
     }
 
     #[test]

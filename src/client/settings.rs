@@ -3,7 +3,7 @@
 use super::call::Client;
 use super::error::ClientError;
 use super::request::{Method, Request, Target};
-use crate::api::settings::{Settings, SettingsChange};
+use crate::api::settings::{Settings, SettingsChange, SettingsView};
 
 impl Client {
     /// All settings, with their defaults and ranges.
@@ -21,5 +21,17 @@ impl Client {
     pub async fn change_settings(&self, patch: &SettingsChange) -> Result<Settings, ClientError> {
         let target = Target::new(&["v1", "settings"])?;
         self.call(Request::new(Method::Patch, target).with_body(patch)?).await
+    }
+
+    /// As [`Self::settings`], or with a patch as [`Self::change_settings`].
+    pub(crate) async fn settings_view(
+        &self,
+        patch: Option<&SettingsChange>,
+    ) -> Result<SettingsView, ClientError> {
+        let target = Target::new(&["v1", "settings"])?;
+        match patch {
+            Some(patch) => self.call(Request::new(Method::Patch, target).with_body(patch)?).await,
+            None => self.call(Request::new(Method::Get, target)).await,
+        }
     }
 }

@@ -3,6 +3,7 @@
 use super::call::Client;
 use super::error::ClientError;
 use super::request::{Method, Request, Target};
+use crate::api::past_use::PastUse;
 use crate::api::usage::{JobUsage, UsageReport, UsageTaken};
 
 impl Client {
@@ -21,5 +22,17 @@ impl Client {
     /// See [`ClientError`].
     pub async fn job_usage(&self, job_id: &str) -> Result<JobUsage, ClientError> {
         self.call(Request::new(Method::Get, Target::new(&["v1", "jobs", job_id, "usage"])?)).await
+    }
+
+    /// The record of use, with the parameters of `GET /v1/usage`.
+    pub(crate) async fn past_use(
+        &self,
+        parameters: &[(&str, Option<String>)],
+    ) -> Result<PastUse, ClientError> {
+        let mut target = Target::new(&["v1", "usage"])?;
+        for (name, value) in parameters {
+            target = target.query_if(name, value.as_deref());
+        }
+        self.call(Request::new(Method::Get, target)).await
     }
 }

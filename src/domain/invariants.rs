@@ -265,6 +265,18 @@ const LATER_INVARIANTS: &[Invariant] = &[
         description: "A batch starts only after its dependencies hold, and asks for no slot before that or while it is on hold.",
         check: Check::State(batches::batches_wait_for_their_conditions),
     },
+    Invariant {
+        number: 34,
+        name: "credentials agree with their tokens",
+        description: "A user ends with its token, and a worker's key with any of its revoked tokens. A person's invitation is used at most once.",
+        check: Check::State(extension::credentials_agree_with_their_tokens),
+    },
+    Invariant {
+        number: 35,
+        name: "accounts are the charges",
+        description: "Each owner's account in a queue is charged what that owner's jobs hold there. The record of use is within its limit.",
+        check: Check::State(extension::accounts_are_the_charges),
+    },
 ];
 
 fn all() -> impl Iterator<Item = &'static Invariant> {

@@ -65,10 +65,14 @@ pub use devices::{Device, DeviceDemand, DeviceRoom, DeviceShare};
 pub use event::Event;
 pub(crate) use extension::attempts::{AttemptOutcome, AttemptRecord, JobAttempts, ProcessExit};
 pub(crate) use extension::command::{ExtendedCommand, JobDetailsPatch};
+pub(crate) use extension::credentials::{
+    Acceptor, CredentialCommand, Invitation, Invitee, NewToken, Unaccepted,
+};
 pub(crate) use extension::launchers::{ImageRule, LauncherRule, LauncherRules};
 pub(crate) use extension::machines::MachineHealth;
 pub(crate) use extension::record::{LogRecord, Operation, Round, Step};
 pub(crate) use extension::state::JobDetails;
+pub(crate) use extension::usage::{Amounts, DAY_MS, DayUse, HALF_LIFE_RANGE, Payer};
 pub(crate) use forecast::Forecast;
 pub use ids::{
     AllocationId, ClusterId, Epoch, FencingToken, Generation, IdempotencyKey, JobId, JobMasterId,
@@ -131,9 +135,11 @@ pub use self::{
 
 pub(crate) mod testing {
     pub use super::extension::command::{ExtendedCommand, JobDetailsPatch};
+    pub use super::extension::credentials::{Acceptor, CredentialCommand, Invitation, Invitee, NewToken};
     pub use super::extension::launchers::{ImageRule, LauncherRule};
     pub use super::extension::record::{LogRecord, Operation, Round, Step};
     pub use super::extension::state::JobDetails;
+    pub use super::extension::usage::Amounts;
     pub use super::log::token::AllocationToken;
     pub use super::model::attempt::{ProcessEnd, StoppedBy};
     pub use super::model::batch::array::TaskArray;

@@ -34,6 +34,7 @@ mod sync {
 }
 
 pub use access::AuthMode;
+pub(crate) use access::CREDENTIAL_TTL;
 pub use app::{App, Services};
 pub use cluster_view::{
     BarrierFailure, CONTACT_AGE_MAX, ClusterFigures, ClusterMember, ClusterPicture, ClusterView,

@@ -164,6 +164,14 @@ pub(crate) fn restore(options: &RestoreOptions) -> Result<Contents, BackupError>
     };
     match consensus::restore(&plan, &read_backup(&options.file)?, options.above_epoch.into(), &deps.random) {
         Err(RecoveryError::Taken(path)) => Err(BackupError::Taken(path)),
-        restored => Ok(contents(&restored?)),
+        restored => {
+            let restored = restored?;
+            // Otherwise the server of a secured cluster would start as an open one.
+            if !restored.read().invitations().is_empty() {
+                let marked = super::own_ca::OwnCa::in_data_dir(&options.data_dir).mark_needed();
+                marked.map_err(|error| BackupError::Unreadable { path: options.data_dir.clone(), error })?;
+            }
+            Ok(contents(&restored))
+        }
     }
 }

@@ -198,7 +198,11 @@ fn in_file(flags: &ServerOptions, error: &ConfigError) -> Option<ConfigError> {
     let line = text_file::line_at(&text, values.remove(&key)?.span().start);
     values.retain(|key, _| {
         key != super::extensions::PROVIDERS
-            && !super::security::KEYS.iter().chain(&super::store::KEYS).any(|own| own == key)
+            && !super::security::KEYS
+                .iter()
+                .chain(&super::store::KEYS)
+                .chain(&super::invited::KEYS)
+                .any(|own| own == key)
     });
     let others: toml::Table = values.into_iter().map(|(key, value)| (key, value.into_inner())).collect();
     let without = ServerConfig::from_options(flags.clone().over(others.try_into().ok()?));

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::config::{ClusterStart, ConfigError, ServerConfig};
+use super::config::{ClusterStart, ConfigError};
 use super::{Extensions, ServerOptions};
 use crate::api::units::{DurationText, MemorySize};
 
@@ -13,9 +13,16 @@ pub(crate) fn configuration(
     options: ServerOptions,
     mut extensions: Extensions,
 ) -> Result<Value, ConfigError> {
-    let config = ServerConfig::load(options.clone())?;
-    extensions.read_file(options.config.as_deref())?;
+    let (config, invitation) = extensions.read(options)?;
     let mut security = extensions.security.clone();
+    let invitations = &extensions.invitations;
+    let has_ca = super::own_ca::OwnCa::in_data_dir(&config.data_dir).exists();
+    if let Some(Err(problem)) = invitation.as_ref().filter(|_| !has_ca && !invitations.init) {
+        return Err(ConfigError::Option { option: "the invitation", problem: problem.clone() });
+    }
+    if security.tls_cert.is_none() && (has_ca || invitations.init || invitation.is_some()) {
+        security.auth.get_or_insert(crate::http::AuthMode::Required);
+    }
     let loaded = security.load(&config)?;
     security.credentials(&loaded)?;
     (security.auth, security.audit_log) =
@@ -45,6 +52,9 @@ pub(crate) fn configuration(
         "store": extensions.store.store,
         "store_size": MemorySize { bytes: extensions.store.size_bytes() },
         "store_retention": duration(extensions.store.retention()),
+        "init": invitations.init.then_some(true),
+        "invite_file": invitations.invite_file,
+        "credential_ttl": invitations.credential_ttl.map(|ttl| duration(ttl.0)),
         "providers": Some(Vec::from_iter(extensions.providers.keys())).filter(|names| !names.is_empty()),
     });
     match config.start {

@@ -8,7 +8,9 @@ use std::sync::Arc;
 use serde::Deserialize;
 use toml::Spanned;
 
-use super::config::ConfigError;
+use super::ServerOptions;
+use super::config::{ConfigError, ServerConfig};
+use super::invited::GivenInvitation;
 use super::security::SecurityOptions;
 use super::text_file;
 use crate::client::normalized_address;
@@ -32,6 +34,7 @@ pub struct Extensions {
     pub has_moved: bool,
     pub(super) providers: BTreeMap<Name, Configured>,
     pub(crate) store: super::StoreOptions,
+    pub(crate) invitations: super::InvitationOptions,
 }
 
 /// One `[providers.NAME]`.
@@ -60,10 +63,22 @@ impl Extensions {
         self.providers.insert(name, Configured { provider, servers: Vec::new() });
     }
 
+    /// Reads and checks all options of a server.
+    pub(super) fn read(
+        &mut self,
+        options: ServerOptions,
+    ) -> Result<(ServerConfig, GivenInvitation), ConfigError> {
+        // First, because only this names a misspelled key.
+        options.clone().with_file()?;
+        self.read_file(options.config.as_deref())?;
+        self.invitations.config(options)
+    }
+
     /// Adds the providers, the store and the security options of a server's configuration file.
     pub(super) fn read_file(&mut self, path: Option<&Path>) -> Result<(), ConfigError> {
         self.security = self.security.clone().with_file(path)?;
         self.store = self.store.clone().with_file(path)?;
+        self.invitations = self.invitations.clone().with_file(path)?;
         path.map_or(Ok(()), |path| self.read_providers(path))
     }
 

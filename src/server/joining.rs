@@ -7,13 +7,14 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::FutureExt;
+use futures::future::{BoxFuture, FutureExt};
 use tokio::sync::watch;
 
 use super::config::ConfigError;
 use super::deps::NodeDeps;
 use super::exit::ServerError;
-use super::replacing::{Place, make_way, sentence};
+use super::invited::{InvitationOptions, finish_join};
+use super::replacing::{Place, Replacement, make_way, sentence};
 use crate::api::cluster::AddMember;
 use crate::client::Credentials;
 use crate::client::{Client, ClientDeps, ClientOptions};
@@ -37,8 +38,9 @@ pub(super) fn request(
 ) -> Result<RequestMembership, ServerError> {
     let (clock, random) = (deps.clock.clone(), deps.random.clone());
     let client_seams = ClientDeps::new(move || clock.now(), move || random());
-    let client = Client::with_credentials(ClientOptions::new([server]), client_seams, credentials.clone())
-        .map_err(|error| ConfigError::Option { option: "--join", problem: error.to_string() })?;
+    let client =
+        Client::with_credentials(ClientOptions::new(server.split(',')), client_seams, credentials.clone())
+            .map_err(|error| ConfigError::Option { option: "--join", problem: error.to_string() })?;
     let member = AddMember { api_addr: api_addr.to_owned(), peer_addr: peer_addr.to_owned() };
     Ok(Arc::new(move || {
         let (client, member, replace) = (client.clone(), member.clone(), replace.clone());
@@ -50,6 +52,36 @@ pub(super) fn request(
         }
         .boxed()
     }))
+}
+
+/// What is left to do for a server that has become a learner: it takes the place of a lost member, or else an
+/// invited one asks for its vote.
+pub(super) fn finish(
+    api_addr: &str,
+    (deps, credentials): (&NodeDeps, &Credentials),
+    (node_id, place): (u64, Option<Place>),
+    invitations: &InvitationOptions,
+) -> Result<BoxFuture<'static, ()>, ServerError> {
+    let invited = invitations.ca.clone().filter(|ca| ca.0.exists());
+    if place.is_none() && invited.is_none() {
+        return Ok(async {}.boxed());
+    }
+    let clock = deps.clock.clone();
+    let random = deps.random.clone();
+    let client_deps = ClientDeps::new(move || clock.now(), move || random());
+    let client = Client::with_credentials(ClientOptions::new([api_addr]), client_deps, credentials.clone())
+        .map_err(|error| ServerError::Unavailable(error.to_string()))?;
+    let learner = place.is_none().then_some(node_id);
+    let replacement = place.map(|place| Replacement::new(client.clone(), node_id, place)).transpose()?;
+    Ok(async move {
+        if let Some(replacement) = replacement {
+            replacement.run().await;
+        }
+        if let Some(ca) = invited {
+            finish_join(client, learner, ca).await;
+        }
+    }
+    .boxed())
 }
 
 /// Wraps `bootstrap`, so that it publishes in `reason` why the cluster has not accepted this server yet.

@@ -22,10 +22,12 @@ pub mod exit;
 mod extensions;
 mod former_member;
 mod invariant_checker;
+mod invited;
 mod joining;
 pub mod node;
 pub mod open_files;
 pub mod options;
+mod own_ca;
 pub mod panic_hook;
 pub mod recover;
 mod replacing;
@@ -50,4 +52,5 @@ pub use security::SecurityOptions;
 // Names of the first release.
 #[doc(hidden)]
 pub use self::NodeDeps as NodeSeams;
+pub(crate) use invited::{InvitationOptions, given_invitation};
 pub(crate) use store::StoreOptions;

@@ -24,7 +24,7 @@ use super::invariant_checker;
 use super::joining;
 use super::open_files;
 use super::options::ProfileOption;
-use super::replacing::{Place, Replacement};
+use super::replacing::Place;
 use super::{directory_watch, panic_hook, space_watch};
 use crate::client::Credentials;
 use crate::consensus::StartExtras;
@@ -157,11 +157,12 @@ impl Node {
         let peer_addr = config.peer.advertised_on(port_of(&peer.address().map_err(unavailable)?));
         let data_dir = open_data_dir(&config, &deps).await?;
         let (replica, metrics, place) = (Replica::new(), Metrics::new(), config.replace.map(Place::of));
-        let security = extensions.security.start(&config, &metrics, deps.clock.wall_ms())?;
+        let (security, issuer) =
+            extensions.security.start(&config, &extensions.invitations, &metrics, deps.clock.wall_ms())?;
         let credentials = extensions.security.credentials(&security)?;
         let files = JobFiles { store: extensions.store.start(&config).await?, ..JobFiles::default() };
         let mut watching = JoinSet::new();
-        watching.spawn(extensions.security.reload(security.clone()).boxed());
+        watching.spawn(extensions.security.reload(security.clone(), issuer, deps.clock.clone()).boxed());
         let consensus_options = ConsensusOptions {
             data_dir: data_dir.clone(),
             stores: Arc::new(DiskStores::default()),
@@ -189,9 +190,11 @@ impl Node {
         let view = (cluster.clone() as Arc<dyn http::ClusterView>, deps.clock.clone(), security.clone());
         let autoscaling = Autoscaling::start(extensions.providers, (&leader, &replica), view, files.clone());
         watching.spawn(space_watch::run(data_dir.clone(), consensus.clone(), leader.clone()).boxed());
-        if let Some(place) = place {
-            let ids = (consensus.status().node_id, place);
-            watching.spawn(Replacement::new(&api_addr, (&deps, &credentials), ids)?.run().boxed());
+        let ids = (consensus.status().node_id, place);
+        watching.spawn(joining::finish(&api_addr, (&deps, &credentials), ids, &extensions.invitations)?);
+        let fingerprint = security.tls.as_ref().and_then(|tls| tls.fingerprint());
+        if let Some(admin) = extensions.invitations.first_admin(&config.data_dir, &api_addr, fingerprint) {
+            watching.spawn(admin.invite(leader.clone(), replica.clone(), deps.clock.clone()).boxed());
         }
         let stopping = CancellationToken::new();
         let clock = deps.clock;

@@ -114,8 +114,13 @@ impl ServerOptions {
     /// # Errors
     /// A file that cannot be read, is not TOML, has an unknown key or a value of a wrong form; with its line.
     pub fn from_file(path: &Path) -> Result<Self, ConfigError> {
-        let others =
-            [&super::security::KEYS[..], &super::store::KEYS, &[super::extensions::PROVIDERS]].concat();
+        let others = [
+            &super::security::KEYS[..],
+            &super::store::KEYS,
+            &super::invited::KEYS,
+            &[super::extensions::PROVIDERS],
+        ]
+        .concat();
         let options = text_file::read(path).and_then(|text| text_file::from_toml_without(&text, &others));
         options.map_err(|problem| ConfigError::File { path: path.to_owned(), problem })
     }

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 
 use super::config::ConfigError;
 use super::former_member;
+use super::own_ca::OwnCa;
 use super::run::system_deps;
 use super::values::host_and_port;
 use crate::consensus::{self, RecoveryPlan};
@@ -77,7 +78,18 @@ pub fn run(options: &RecoverOptions) -> Result<Result<Recovery, RecoveryError>, 
     let probe = |api_addr: &str| {
         if options.although_running { None } else { former_member::probe(api_addr) }
     };
-    Ok(consensus::recover(&plan, &deps.random, &probe))
+    let recovered = consensus::recover(&plan, &deps.random, &probe);
+    let ca = options.from.iter().map(|from| OwnCa::in_data_dir(from)).find(OwnCa::exists);
+    if let Some(ca) = ca.filter(|_| recovered.is_ok()) {
+        ca.copy_to(&OwnCa::in_data_dir(&options.data_dir)).map_err(|error| ConfigError::Option {
+            option: "--data-dir",
+            problem: format!(
+                "it is recovered, but lacks ca.pem and ca-key.pem of {}: {error}",
+                ca.folder().display()
+            ),
+        })?;
+    }
+    Ok(recovered)
 }
 
 /// Refuses a directory that is named twice, which would count as two members.

@@ -13,12 +13,10 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use super::config::ConfigError;
-use super::deps::NodeDeps;
 use super::exit::ServerError;
 use crate::api::ProblemCode;
 use crate::api::cluster::{AddMember, Member, MemberChanged, MemberRole, MemberState};
-use crate::client::Credentials;
-use crate::client::{Client, ClientDeps, ClientError, ClientOptions};
+use crate::client::{Client, ClientError};
 
 /// The pause between attempts.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -49,24 +47,15 @@ pub(super) struct Replacement {
 }
 
 impl Replacement {
-    /// Prepares member `new_id` at `api_addr` to replace the old member.
+    /// Prepares member `new_id` to replace the old member.
     ///
     /// # Errors
-    /// The two ids are equal, or `api_addr` is invalid.
-    pub(super) fn new(
-        api_addr: &str,
-        (deps, credentials): (&NodeDeps, &Credentials),
-        (new_id, place): (u64, Place),
-    ) -> Result<Self, ServerError> {
+    /// The two ids are equal.
+    pub(super) fn new(client: Client, new_id: u64, place: Place) -> Result<Self, ServerError> {
         if new_id == place.old_id {
             let problem = format!("this server is member {new_id} itself");
             return Err(ConfigError::Option { option: "--replace", problem }.into());
         }
-        let (clock, random) = (deps.clock.clone(), deps.random.clone());
-        let client_seams = ClientDeps::new(move || clock.now(), move || random());
-        let client =
-            Client::with_credentials(ClientOptions::new([api_addr]), client_seams, credentials.clone())
-                .map_err(|error| ServerError::Unavailable(error.to_string()))?;
         Ok(Self { client, new_id, place })
     }
 

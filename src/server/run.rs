@@ -9,6 +9,7 @@ use tokio::runtime::Runtime;
 
 use super::config::{self, ServerConfig};
 use super::exit::{self, ServerError};
+use super::invited::GivenInvitation;
 use super::node::{Listeners, Node, NodeDeps};
 use super::options::ServerOptions;
 use super::panic_hook;
@@ -33,13 +34,12 @@ pub fn run(options: ServerOptions) -> Result<(), ServerError> {
 /// # Errors
 /// As for [`run`].
 pub fn run_with(options: ServerOptions, mut extensions: Extensions) -> Result<(), ServerError> {
-    let config = ServerConfig::load(options.clone())?;
-    extensions.read_file(options.config.as_deref())?;
+    let (config, invitation) = extensions.read(options)?;
     config::init_log(config.log_format, &config.log_filter)?;
     panic_hook::install();
     let (runtime, serving) = (runtime(Some(node_threads()))?, runtime(config.worker_threads)?);
     let deps = NodeDeps { serving: Some(serving.handle().clone()), ..system_deps() };
-    let ended = runtime.block_on(serve(config, deps, extensions));
+    let ended = runtime.block_on(serve(config, invitation, deps, extensions));
     match &ended {
         Ok(()) => tracing::info!(status = exit::CLEAN, "the server has stopped"),
         Err(error) => tracing::error!(%error, status = error.exit_status(), "the server ends"),
@@ -83,9 +83,21 @@ pub(super) fn listen() -> Result<StopSignals, ServerError> {
         .map_err(|error| ServerError::Unavailable(format!("signals can not be handled: {error}")))
 }
 
-async fn serve(config: ServerConfig, deps: NodeDeps, extensions: Extensions) -> Result<(), ServerError> {
+async fn serve(
+    mut config: ServerConfig,
+    invitation: GivenInvitation,
+    deps: NodeDeps,
+    mut extensions: Extensions,
+) -> Result<(), ServerError> {
     let mut signals = listen()?;
     let listeners = Listeners::bind(&config, deps.transport.as_ref()).await?;
+    tokio::select! {
+        prepared = extensions.invitations.prepare(invitation, &mut config, &mut extensions.security) => prepared?,
+        signal = signals.next() => {
+            tracing::info!(signal, "asked to stop while starting");
+            return Ok(());
+        }
+    }
     // A server that waits for its peers has started, too. Without systemd this does nothing.
     let _ = sd_notify::notify(false, &[sd_notify::NotifyState::Ready]);
     let node = tokio::select! {

@@ -10,9 +10,11 @@ use serde::de::value::{Error, StrDeserializer};
 use serde::{Deserialize, Serialize};
 
 use super::config::{ConfigError, ServerConfig};
-use super::{text_file, values};
+use super::own_ca::Issuer;
+use super::{InvitationOptions, text_file, values};
 use crate::client::{Credentials, read_token};
-use crate::http::{AuditLog, AuthMode, Security};
+use crate::clock::Clock;
+use crate::http::{AuditLog, AuthMode, CREDENTIAL_TTL, Security};
 use crate::telemetry::Metrics;
 use crate::tls::{ServerTls, TlsFiles, TlsMode};
 
@@ -165,10 +167,18 @@ impl SecurityOptions {
     pub(super) fn start(
         &self,
         config: &ServerConfig,
+        invitations: &InvitationOptions,
         metrics: &Metrics,
         wall_ms: u64,
-    ) -> Result<Arc<Security>, ConfigError> {
-        let mut security = self.load(config)?;
+    ) -> Result<(Arc<Security>, Option<Issuer>), ConfigError> {
+        let ttl = invitations.credential_ttl.map_or(CREDENTIAL_TTL, |ttl| ttl.0);
+        let issuer = invitations.ca.clone().map(|ca| Issuer::new(ca, config, ttl));
+        // The last certificate may have ended, or name an earlier address. If it cannot be replaced, it may still do.
+        let issued = issuer.as_ref().map_or(Ok(()), Issuer::issue).map_err(refused("TLS"));
+        let mut security = self.load(config).map_err(|error| issued.err().unwrap_or(error))?;
+        security.credential_ttl = Some(ttl);
+        let key = issuer.as_ref().map(|issuer| std::fs::read_to_string(issuer.ca.key_file()));
+        security.ca_key_pem = key.transpose().map_err(refused("TLS"))?;
         if let Some(path) = self.audit_path(config) {
             let opened = AuditLog::open(&path, metrics.http.audit_lines_lost.clone());
             security.audit =
@@ -177,7 +187,7 @@ impl SecurityOptions {
         for (alarm, detail) in security.alarms(wall_ms) {
             tracing::warn!(alarm, "THIS SERVER IS NOT SAFE: {detail}");
         }
-        Ok(Arc::new(security))
+        Ok((Arc::new(security), issuer))
     }
 
     /// What this server calls the API of its cluster with.
@@ -193,16 +203,23 @@ impl SecurityOptions {
     }
 
     /// Reloads the files periodically. It polls, because Kubernetes and cert-manager replace files without a
-    /// signal.
-    pub(super) async fn reload(self, security: Arc<Security>) {
+    /// signal. With an `issuer` it also renews the certificate.
+    pub(super) async fn reload(self, security: Arc<Security>, issuer: Option<Issuer>, clock: Arc<dyn Clock>) {
         let mut known = Ok(());
         // A pipe can be read only once.
         let token_file = self.admin_token_file.filter(|path| path.is_file());
         while security.tls.is_some() || token_file.is_some() {
             tokio::time::sleep(RELOAD_EVERY).await;
-            let (shared, token_file) = (security.clone(), token_file.clone());
-            let reloaded =
-                tokio::task::spawn_blocking(move || reload_once(&shared, token_file.as_deref())).await;
+            let shared = security.clone();
+            let token_file = token_file.clone();
+            let now = i64::try_from(clock.wall_ms() / 1_000).unwrap_or(i64::MAX);
+            let expires_at = security.tls.as_ref().map_or(now, |tls| tls.own_expires_at());
+            let due = issuer.clone().filter(|issuer| known.is_err() || issuer.is_due(expires_at, now));
+            let reloaded = tokio::task::spawn_blocking(move || {
+                let renewed = due.map_or(Ok(()), |issuer| issuer.issue());
+                reload_once(&shared, token_file.as_deref()).and(renewed)
+            })
+            .await;
             let Ok(result) = reloaded else { return };
             if let Some(error) = result.as_ref().err().filter(|_| result != known) {
                 tracing::warn!(%error, "a changed file cannot be used; the former content stays in use");

@@ -6,9 +6,9 @@ use super::trace::NodeGroup;
 use crate::api::queues::ChangeQueues;
 use crate::api::settings::SettingsChange;
 use crate::domain::{
-    Batch, Capabilities, ClusterId, Command, Device, Event, FeatureLevel, KeyedCommand, Labels, LogicalTime,
-    Offer, PoolCommand, Record, Rejection, RoundAfter, SessionStart, SettingsPatch, State, TaskManagerId,
-    TaskManagerSession, limits,
+    Capabilities, ClusterId, Command, Device, Event, ExtendedCommand, FeatureLevel, Labels, LogRecord,
+    LogicalTime, Offer, Operation, PoolCommand, Record, Rejection, Round, SessionStart, SettingsPatch, State,
+    Step, TaskManagerId, TaskManagerSession, limits,
 };
 use crate::http::{convert, queue_change};
 use crate::scheduler::{Blocklist, Decision, Outlook, Registry, Scheduler, SlotRequest};
@@ -46,13 +46,14 @@ impl Configuration {
         Cluster::new(self, registry, &[], LogicalTime(0)).map(drop)
     }
 
-    fn commands(&self, registry: &Registry, state: &State) -> Result<[Command; 2], String> {
+    fn commands(&self, registry: &Registry, state: &State) -> Result<[Operation; 2], String> {
         let patch = convert::settings_patch(self.settings.clone());
         registry.requested(patch.strategy.as_ref(), state.settings()).map_err(|error| error.to_string())?;
         let (strategy, scheduling) = (patch.strategy.clone(), patch.scheduling.clone());
         if patch != (SettingsPatch { strategy, scheduling, ..SettingsPatch::default() }) {
             return Err(
-                "only the settings of the strategy, preemption and reservations are simulated".to_owned()
+                "only the settings of the strategy, preemption, reservations and past use are simulated"
+                    .to_owned(),
             );
         }
         let mut queues = queue_change(self.queues.clone()).map_err(|refusal| refusal.detail().to_owned())?;
@@ -63,7 +64,10 @@ impl Configuration {
         }
         // A file for `queues apply` may delete queues that this cluster never had.
         queues.delete.retain(|name| state.queues().contains_key(name));
-        Ok([Command::ChangeSettings(patch), Command::ChangeQueues(queues)])
+        let usage_half_life_ms = self.settings.usage_half_life.map_or(0, |half_life| half_life.ms);
+        let settings =
+            ExtendedCommand::ChangeSettings { command: Command::ChangeSettings(patch), usage_half_life_ms };
+        Ok([settings.into(), Operation::Released(Command::ChangeQueues(queues))])
     }
 }
 
@@ -78,7 +82,8 @@ impl Cluster {
         let start = SessionStart { cluster: ClusterId(uuid::Uuid::from_u128(1 << 64)), node_id: 1, at };
         state.apply(&Record::Found { level: FeatureLevel::NEWEST, start });
         for command in configuration.commands(registry, &state).map_err(ReplayError::Configuration)? {
-            apply(&mut state, command).map_err(|error| ReplayError::Configuration(error.to_string()))?;
+            apply_operation(&mut state, command)
+                .map_err(|error| ReplayError::Configuration(error.to_string()))?;
         }
         for (name, config) in configuration.pools.configs().map_err(ReplayError::Configuration)? {
             apply(&mut state, Command::Pool(PoolCommand::Put(name.clone(), config)))
@@ -95,7 +100,11 @@ impl Cluster {
     }
 
     pub(super) fn apply(&mut self, command: Command) -> Result<Vec<Event>, Rejection> {
-        let events = apply(&mut self.state, command)?;
+        self.apply_operation(Operation::Released(command))
+    }
+
+    pub(super) fn apply_operation(&mut self, operation: Operation) -> Result<Vec<Event>, Rejection> {
+        let events = apply_operation(&mut self.state, operation)?;
         self.commands += 1;
         self.scheduler.observe(&self.state, &events);
         Ok(events)
@@ -154,9 +163,13 @@ pub(super) fn registration(id: TaskManagerId, offer: Offer, labels: Labels, devi
 }
 
 fn apply(state: &mut State, command: Command) -> Result<Vec<Event>, Rejection> {
-    let commands = vec![KeyedCommand { key: None, command }];
-    let batch = Batch { session: state.session(), at: state.now(), commands };
-    let applied = state.apply(&Record::RoundAfter(RoundAfter { after: state.revision(), batch }));
+    apply_operation(state, Operation::Released(command))
+}
+
+fn apply_operation(state: &mut State, operation: Operation) -> Result<Vec<Event>, Rejection> {
+    let round =
+        Round { session: state.session(), at: state.now(), steps: vec![Step { key: None, operation }] };
+    let applied = state.apply_record(&LogRecord::RoundAfter(state.revision(), round));
     match &*applied.outcomes[0].result {
         Ok(_) => Ok(applied.events),
         Err(rejection) => Err(rejection.clone()),

@@ -14,8 +14,8 @@ use super::trace::{Job, Trace};
 use crate::domain::pool::PoolConfig;
 use crate::domain::state::DEFAULT_QUEUE;
 use crate::domain::{
-    Command, EndReason, Event, JobId, LogicalTime, PoolCommand, PoolName, PutRequirements, QueueName,
-    Rejection, RequirementVersion, limits,
+    Command, EndReason, Event, ExtendedCommand, JobDetailsPatch, JobId, LogicalTime, Name, PoolCommand,
+    PoolName, PutRequirements, QueueName, Rejection, RequirementVersion, limits,
 };
 use crate::scheduler::{Decision, Registry};
 
@@ -246,7 +246,12 @@ impl<'a> Replay<'a> {
             job_master_id: None,
             lease_ms: None,
         };
-        if let Err(rejection) = self.cluster.apply(put) {
+        let owner = job.tenant.as_ref().and_then(|tenant| Name::new(tenant.as_str()).ok());
+        let put = ExtendedCommand::WriteJob {
+            command: put,
+            details: JobDetailsPatch { owner, ..Default::default() },
+        };
+        if let Err(rejection) = self.cluster.apply_operation(put.into()) {
             self.measures.reject(job, rejection.to_string());
             return Ok(());
         }

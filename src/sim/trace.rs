@@ -43,7 +43,7 @@ pub struct Job {
     pub submit_ms: u64,
     /// How long it must run.
     pub run_ms: u64,
-    /// The user or team. The job goes to the queue of this name if there is one, and otherwise to `default`.
+    /// The owner. The job goes to the queue of this name if there is one, and otherwise to `default`.
     pub tenant: Option<QueueName>,
     /// Higher goes first.
     pub priority: i32,

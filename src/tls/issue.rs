@@ -30,7 +30,7 @@ impl From<rcgen::Error> for TlsError {
 /// # Errors
 /// The system has no randomness.
 pub fn authority(cluster: &str, days: u16) -> Result<Issued, TlsError> {
-    let mut params = params(Vec::new(), (cluster, "Slotkeeper CA"), days)?;
+    let mut params = params(Vec::new(), (cluster, "Slotkeeper CA"), Duration::days(days.into()))?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     let key = KeyPair::generate()?;
@@ -41,12 +41,18 @@ pub fn authority(cluster: &str, days: u16) -> Result<Issued, TlsError> {
 ///
 /// # Errors
 /// The CA's files cannot be used, or a host is neither a DNS name nor an IP address.
-pub fn server(
+pub fn server(name: &str, hosts: &[String], days: u16, ca: (&Path, &Path)) -> Result<Issued, TlsError> {
+    server_for(name, hosts, Duration::days(days.into()).unsigned_abs(), ca)
+}
+
+/// Like [`server`], for any lifetime.
+pub(crate) fn server_for(
     name: &str,
     hosts: &[String],
-    days: u16,
+    life: std::time::Duration,
     (ca, ca_key): (&Path, &Path),
 ) -> Result<Issued, TlsError> {
+    let life = Duration::try_from(life).map_err(|error| TlsError(error.to_string()))?;
     for host in hosts {
         server_name(&format!("{}:0", host.strip_prefix("*.").unwrap_or(host))).map_err(|_| {
             TlsError(format!("`{host}` is neither a DNS name nor an IP address; leave out the port"))
@@ -58,7 +64,7 @@ pub fn server(
     let unit =
         parsed.as_ref().and_then(|parsed| parsed.subject().iter_organizational_unit().next()?.as_str().ok());
     let hosts = hosts.iter().map(|host| host.trim_matches(['[', ']']).to_owned()).collect();
-    let mut params = params(hosts, (unit.unwrap_or("default"), name), days)?;
+    let mut params = params(hosts, (unit.unwrap_or("default"), name), life)?;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
@@ -71,7 +77,7 @@ pub fn server(
 fn params(
     hosts: Vec<String>,
     (cluster, name): (&str, &str),
-    days: u16,
+    life: Duration,
 ) -> Result<CertificateParams, TlsError> {
     let mut params = CertificateParams::new(hosts)?;
     params.distinguished_name = DistinguishedName::new();
@@ -80,6 +86,6 @@ fn params(
     params.distinguished_name.push(DnType::CommonName, name);
     let now = OffsetDateTime::now_utc();
     // The clocks of other machines may be behind.
-    (params.not_before, params.not_after) = (now - Duration::HOUR, now + Duration::days(days.into()));
+    (params.not_before, params.not_after) = (now - Duration::HOUR, now + life);
     Ok(params)
 }

@@ -7,6 +7,7 @@ mod chain;
 mod identity;
 pub mod issue;
 mod pem;
+mod pinned;
 mod public;
 mod reloading;
 mod signer;
@@ -80,6 +81,8 @@ struct Loaded {
     own: PeerCertificate,
     expires_at: i64,
     workers_pem: String,
+    /// Of the CA, if the chain ends with it.
+    fingerprint: Option<[u8; 32]>,
     authorities: Authorities,
     api: Arc<ServerConfig>,
     peer: Arc<ServerConfig>,
@@ -134,7 +137,10 @@ impl Loaded {
             api.cert_resolver = Arc::new(by_name);
         }
         let client = client_builder().with_root_certificates(authorities.roots.clone());
+        let is_issuer =
+            |der: &&_| issuers.iter().any(|ca| pem::certificates(ca).is_ok_and(|ca| ca.contains(der)));
         Ok(Some(Self {
+            fingerprint: chain[1..].iter().find(is_issuer).map(pinned::fingerprint),
             hash,
             own,
             expires_at,
@@ -185,9 +191,19 @@ impl ServerTls {
         self.loaded().expires_at
     }
 
+    /// As [`Self::expires_at`], for the server's own certificate alone.
+    pub(crate) fn own_expires_at(&self) -> i64 {
+        self.loaded().own.expires_at
+    }
+
     /// The CAs that a pool's workers trust, as PEM.
     pub(crate) fn workers_pem(&self) -> String {
         self.loaded().workers_pem.clone()
+    }
+
+    /// What an invitation names the CA by. `None` if this server does not send its CA.
+    pub(crate) fn fingerprint(&self) -> Option<[u8; 32]> {
+        self.loaded().fingerprint
     }
 
     pub(crate) fn authorities(&self) -> Authorities {

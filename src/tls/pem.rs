@@ -9,6 +9,7 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
 
+use super::pinned::Pinned;
 use super::reloading::Reloading;
 use super::{TlsError, client_builder};
 
@@ -24,6 +25,8 @@ pub struct Authorities {
     pub(crate) file: Option<PathBuf>,
     /// The CAs that the cluster has named since. All copies share them.
     renewed: Arc<Mutex<Option<Arc<RootCertStore>>>>,
+    /// The fingerprint of the one CA to trust, in place of `roots`.
+    pin: Option<[u8; 32]>,
 }
 
 impl Authorities {
@@ -56,6 +59,7 @@ impl Authorities {
             pem: blocks.flat_map(|block| [block, "\n"]).collect::<String>().into(),
             file: None,
             renewed: Arc::default(),
+            pin: None,
         })
     }
 
@@ -63,7 +67,13 @@ impl Authorities {
     pub(crate) fn of_system() -> Self {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        Self { roots: Arc::new(roots), pem: "".into(), file: None, renewed: Arc::default() }
+        Self { roots: Arc::new(roots), pem: "".into(), file: None, renewed: Arc::default(), pin: None }
+    }
+
+    /// The CA with this fingerprint, which the server must send.
+    pub(crate) fn pinned(fingerprint: [u8; 32]) -> Self {
+        let roots = Arc::new(RootCertStore::empty());
+        Self { roots, pem: "".into(), file: None, renewed: Arc::default(), pin: Some(fingerprint) }
     }
 
     /// The certificates as PEM.
@@ -90,11 +100,14 @@ impl Authorities {
     }
 
     pub(crate) fn client_config(&self) -> ClientConfig {
-        match Reloading::new(self) {
-            Some(verifier) => {
+        match (self.pin, Reloading::new(self)) {
+            (Some(pin), _) => {
+                client_builder().dangerous().with_custom_certificate_verifier(Arc::new(Pinned(pin)))
+            }
+            (None, Some(verifier)) => {
                 client_builder().dangerous().with_custom_certificate_verifier(Arc::new(verifier))
             }
-            None => client_builder().with_root_certificates(self.roots.clone()),
+            (None, None) => client_builder().with_root_certificates(self.roots.clone()),
         }
         .with_no_client_auth()
     }

@@ -45,6 +45,8 @@ pub struct Launcher {
     pub stop_first: bool,
     /// The user of its processes, as a name or `UID:GID`. The default is the agent's own.
     pub user: Option<String>,
+    /// Whether its processes run as the user that owns their job, in place of `user`.
+    pub as_owner: bool,
     /// Variables whose values the agent reads from these files at each start.
     pub env_files: BTreeMap<String, PathBuf>,
     /// The most processes and threads in one slot. It needs cgroups v2.
@@ -80,6 +82,7 @@ impl Launcher {
             stop_grace_max: Duration::from_secs(300),
             stop_first: false,
             user: None,
+            as_owner: false,
             env_files: BTreeMap::new(),
             pids_max: None,
             exec: false,
@@ -121,6 +124,9 @@ impl Launcher {
         super::secrets::check(&self.env_files)?;
         if self.pids_max.is_some_and(|count| count.get() > PIDS_MAX) {
             return Err(format!("`pids_max` is at most {PIDS_MAX}"));
+        }
+        if self.as_owner && self.user.is_some() {
+            return Err("`as_owner` excludes `user`".to_owned());
         }
         self.check_images()?;
         if self.any_command {
@@ -175,6 +181,7 @@ impl Launcher {
                 is_required: self.images_only,
             },
             no_containers: None,
+            as_owner: self.as_owner,
         }
     }
 

@@ -26,6 +26,7 @@ mod kernel;
 mod link;
 mod log_files;
 mod meter;
+mod owner;
 mod plan;
 mod protocol;
 mod results;
@@ -58,10 +59,11 @@ pub(super) use self::cgroup::memory_limit;
 pub use self::config::{LaunchConfig, LaunchSetupError, Launcher};
 use self::gpus::GpuAccess;
 pub(super) use self::gpus::note_gang_gpus;
-pub(crate) use self::gpus::{AMD_VISIBLE_GPUS, VISIBLE_GPUS};
+pub(crate) use self::gpus::{AMD_VISIBLE_GPUS, VISIBLE_GPUS, gpu_count};
 use self::link::Link;
 pub(crate) use self::link::{Supervision, prepare_cgroups, spawn_supervisor};
 pub(super) use self::meter::Meters;
+use self::owner::Identity;
 pub(super) use self::protocol::EndDetails;
 use self::protocol::{JobPaths, Request, boot_clock};
 pub(super) use self::results::Results;
@@ -87,8 +89,7 @@ pub(crate) struct Launchers(BTreeMap<Name, (Launcher, Resolved)>);
 
 struct Resolved {
     program: PathBuf,
-    user: Option<User>,
-    account: Account,
+    identity: Identity,
 }
 
 impl Launchers {
@@ -98,7 +99,7 @@ impl Launchers {
             let program = launcher.check().map_err(invalid)?;
             let user = launcher.user.as_deref().map_or(Ok(None), User::find).map_err(invalid)?;
             let account = Account::of(user.as_ref());
-            Ok((name.clone(), (launcher.clone(), Resolved { program, user, account })))
+            Ok((name.clone(), (launcher.clone(), Resolved { program, identity: Identity { user, account } })))
         });
         checked.collect::<Result<_, _>>().map(Self)
     }
@@ -315,10 +316,11 @@ impl Launches {
     }
 
     async fn launch(&self, work: &Work, launch: Launch) -> Result<(), HookFailure> {
+        let identity = self.identity_of(&launch).await.map_err(HookFailure)?;
         // The cache keeps the layers while this lives. Boxed, so that other work needs no memory for a pull.
-        let image = Box::pin(self.image_of(work, &launch)).await.map_err(HookFailure)?;
+        let image = Box::pin(self.image_of(work, &launch, &identity)).await.map_err(HookFailure)?;
         work.check_master_port().map_err(HookFailure)?;
-        let mut plan = self.plan(work, &launch, image.as_ref()).map_err(HookFailure)?;
+        let mut plan = self.plan(work, &launch, &identity, image.as_ref()).map_err(HookFailure)?;
         plan.files
             .extend(self.inputs.of(work, &self.client, &self.task_manager_id).await.map_err(HookFailure)?);
         // The cache keeps the chunks while this lives.

@@ -7,11 +7,13 @@ use std::time::{Duration, SystemTime};
 use super::container::{ContainerPlan, Mount, cdi};
 use super::gpus::{VISIBLE_GPUS, gpus_of};
 use super::images::{Defaults, Image};
+use super::owner::Identity;
 use super::protocol::{JobPaths, Plan};
 use super::{Launcher, Launches, Resolved, arguments, locked, secrets, tree};
 use crate::agent::work::{GPU, Work};
 use crate::api::images::{IMAGE_VARIABLE, UNUSABLE_IMAGE};
 use crate::api::launch::Launch;
+use crate::api::launchers::USER_VARIABLE;
 use crate::api::work_files::{FILES_VARIABLE, WorkFiles, output_path};
 
 /// The variable that names a directory which is removed when the process has ended.
@@ -22,9 +24,15 @@ const IMAGE_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbi
 const FILE_VARIABLES: [&str; 2] = ["SLOTKEEPER_TLS_CA", "SLOTKEEPER_TOKEN_FILE"];
 
 impl Launches {
-    pub(super) fn plan(&self, work: &Work, launch: &Launch, image: Option<&Image>) -> Result<Plan, String> {
+    pub(super) fn plan(
+        &self,
+        work: &Work,
+        launch: &Launch,
+        Identity { user, account }: &Identity,
+        image: Option<&Image>,
+    ) -> Result<Plan, String> {
         let launchers = locked(&self.launchers);
-        let (launcher, Resolved { program, user, account }) = launchers.get(&launch.launcher)?;
+        let (launcher, Resolved { program, .. }) = launchers.get(&launch.launcher)?;
         let dir = self.work_dir.of(work.allocation_id);
         let text = |path: PathBuf| {
             path.into_os_string()
@@ -46,6 +54,9 @@ impl Launches {
         env.extend(work.rank_variables());
         env.extend(work.device_order());
         env.extend(launcher.env.clone().into_iter().chain(variables));
+        if let Some(servers) = env.get_mut("SLOTKEEPER_SERVERS") {
+            self.client.update_server_list(servers);
+        }
         env.extend(secrets::read(&launcher.env_files)?);
         env.extend(own.into_iter().map(|(name, value)| (name.to_owned(), value)));
         let denied_devices = self.gpus.restrict(work, &mut env);
@@ -200,6 +211,7 @@ fn job_variables(
     }
     launch.env.remove(FILES_VARIABLE);
     launch.env.remove(IMAGE_VARIABLE);
+    launch.env.remove(USER_VARIABLE);
     Ok(launch.env)
 }
 

@@ -206,6 +206,7 @@ pub(in crate::agent) struct EndDetails {
     /// Of [`End::Stopped`]. A supervisor says `Cluster` for every stop that its agent asks for.
     pub(in crate::agent) stopped_by: Option<StoppedBy>,
     pub(in crate::agent) memory_peak_bytes: u64,
+    pub(in crate::agent) cpu_ms: Option<u64>,
     pub(in crate::agent) left_processes: bool,
 }
 

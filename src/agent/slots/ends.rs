@@ -53,6 +53,7 @@ impl Slots {
                 signal: exit.signal,
                 out_of_memory: exit.out_of_memory,
                 memory_peak_bytes: details.memory_peak_bytes,
+                cpu_ms: details.cpu_ms,
                 left_processes: details.left_processes,
             };
             self.ends.insert(id, end);

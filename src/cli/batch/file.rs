@@ -30,6 +30,8 @@ struct File {
     queue: Option<QueueName>,
     priority: Option<i32>,
     files: Option<Vec<PathBuf>>,
+    #[serde(default)]
+    private_env: bool,
     dir: Option<PathBuf>,
     launch: Option<crate::api::Object<LaunchKeys>>,
     command: Option<Vec<String>>,
@@ -155,7 +157,7 @@ pub(super) fn read(path: &Path) -> Result<Submission, Failure> {
     };
     Ok(Submission {
         id: file.name,
-        job: NewJob { queue: file.queue, priority: file.priority, name: None },
+        job: NewJob { queue: file.queue, priority: file.priority, name: None, private_env: file.private_env },
         dir,
         files,
         command,

@@ -119,6 +119,7 @@ impl Submit {
         replace(&mut job.queue, &self.new_job.queue);
         replace(&mut job.priority, &self.new_job.priority);
         job.name.clone_from(&self.new_job.name);
+        job.private_env |= self.new_job.private_env;
         replace(dir, &self.options.dir);
         files.extend_from_slice(&self.options.files);
         if self.tasks.is_some() || self.array.is_some() {

@@ -35,6 +35,9 @@ pub(in crate::cli) struct Put {
     /// A name for people, which need not be unique; without it a running job keeps its name
     #[arg(long)]
     name: Option<String>,
+    /// From now on, show the values of the job's variables only to you and to operators
+    #[arg(long)]
+    private_env: bool,
     /// JSON or YAML: the body of the API, or the output of `get`; `-` is standard input
     #[arg(long, short, value_name = "FILE", conflicts_with_all = ["queue", "priority", "job_master_id", "lease", "name"])]
     file: Option<PathBuf>,
@@ -101,6 +104,7 @@ fn request(put: &Put) -> Result<(JobSpec, Source), Failure> {
                 job_master_id,
                 lease: put.lease,
                 name: put.name.clone().map(Some),
+                private_env: put.private_env,
             },
             Source::default(),
         ));
@@ -114,7 +118,7 @@ fn request(put: &Put) -> Result<(JobSpec, Source), Failure> {
         )));
     }
     let lease = lease.or(lease_ms.map(|ms| DurationText { ms }));
-    Ok((JobSpec { queue, priority, job_master_id, lease, name }, source))
+    Ok((JobSpec { queue, priority, job_master_id, lease, name, private_env: put.private_env }, source))
 }
 
 /// A put resets what it does not name. A change of priority must not remove the job master or the lease

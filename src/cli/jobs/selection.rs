@@ -22,6 +22,9 @@ pub(in crate::cli) struct Filter {
     /// Only jobs of this owner
     #[arg(long)]
     owner: Option<String>,
+    /// Only your own jobs
+    #[arg(long, conflicts_with = "owner")]
+    mine: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -52,16 +55,27 @@ impl Filter {
     pub(super) async fn jobs(&self, context: &Context) -> Result<Vec<JobView>, Failure> {
         let state = self.state.filter(|state| *state != State::Finished).map(|_| JobState::Running);
         let filter = JobFilter { queue: self.queue.clone(), state, ..JobFilter::default() };
+        let owner = if self.mine { Some(own_name(context).await?) } else { self.owner.clone() };
         let mut jobs = context.client.all_job_views(filter).await?;
         jobs.retain(|job| {
             self.state.is_none_or(|state| state.includes(job))
                 && (self.name.is_none() || self.name == job.name)
-                && (self.owner.is_none() || self.owner == job.owner)
+                && (owner.is_none() || owner == job.owner)
         });
         // Job 9 comes before job 10.
         jobs.sort_by_key(|job| job.job_id.as_str().parse::<u64>().ok());
         Ok(jobs)
     }
+}
+
+async fn own_name(context: &Context) -> Result<String, Failure> {
+    let own = context.client.whoami().await?;
+    if own.token_id.is_empty() {
+        return Err(Failure::usage(
+            "`--mine` needs a token, and this cluster gives jobs no owner without one",
+        ));
+    }
+    Ok(own.user.unwrap_or(own.name))
 }
 
 /// Ids, or a filter.

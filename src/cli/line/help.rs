@@ -5,13 +5,14 @@ use clap::{Command, CommandFactory as _};
 
 use super::Line;
 
-const GROUPS: [(&str, &[&str]); 9] = [
+const GROUPS: [(&str, &[&str]); 10] = [
     ("Workload", &["flink", "submit", "run", "jobs", "logs", "cp", "wait", "launchers"]),
     ("Interactive", &["shell", "exec", "port-forward"]),
-    ("Monitoring", &["status", "top", "events"]),
+    ("Monitoring", &["status", "top", "events", "dashboard", "usage"]),
     ("Framework", &["alloc", "release", "allocations", "requirements", "elections"]),
     ("Capacity", &["task-managers", "queues", "pools", "workers", "defrag"]),
-    ("Setup", &["dev", "server", "agent", "supervisor", "config", "tls", "tokens"]),
+    ("Setup", &["dev", "server", "agent", "supervisor", "config", "tls"]),
+    ("Access", &["login", "logout", "contexts", "invite", "invitations", "tokens"]),
     ("Maintenance", &["settings", "members", "transfer-leadership", "finalize-upgrade"]),
     ("Backup and recovery", &["backup", "inspect", "restore", "recover"]),
     ("Other", &["sim", "autoscale", "bench", "completion", "help"]),

@@ -37,7 +37,7 @@ pub(super) async fn run(set: &Set, context: &Context) -> Result<(), Failure> {
         Some(file) => document::read_with_source(file)?,
         None => (Printed(patch(&set.changes)?), Source::default()),
     };
-    let settings = context.client.change_settings(&patch).await;
+    let settings = context.client.settings_view(Some(&patch)).await;
     let settings = settings.map_err(|error| source.failure(error, Failure::from))?;
     context.printer.data(&settings, |settings| table(settings).render());
     Ok(())

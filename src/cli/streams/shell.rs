@@ -62,7 +62,7 @@ pub(in crate::cli) struct Shell {
 }
 
 pub(in crate::cli) async fn run(verb: &Shell, context: &Context) -> Result<ExitCode, Failure> {
-    let NewJob { queue, priority, name } = verb.new_job.clone();
+    let NewJob { queue, priority, name, private_env } = verb.new_job.clone();
     let master = JobMasterId::new(&format!("shell-{:016x}", rand::random::<u64>())).expect("the id is valid");
     let env = verb.image.iter().map(|image| (IMAGE_VARIABLE.to_owned(), image.clone())).collect();
     let command =
@@ -86,6 +86,7 @@ pub(in crate::cli) async fn run(verb: &Shell, context: &Context) -> Result<ExitC
         job_master_id: Some(master.clone()),
         lease: Some(LEASE),
         name,
+        private_env,
     };
     context.client.put_job_view(job.as_str(), &spec).await?;
     let session = async {

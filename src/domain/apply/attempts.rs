@@ -146,6 +146,10 @@ impl Transaction<'_> {
         check_length("allocation_ids", named, limits::ALLOCATIONS_PER_REQUEST_MAX)?;
         check_length("ends", ends.len(), limits::ALLOCATIONS_PER_REQUEST_MAX)?;
         self.living(id, *epoch)?;
+        let measure = |end: &ProcessEnd| {
+            Some((end.allocation, self.cpu_use(self.held_by(id, end.allocation)?, end.cpu_ms?)?))
+        };
+        let measured: std::collections::BTreeMap<_, _> = ends.iter().filter_map(measure).collect();
         // First, because the released members of the report have only the nearest reason.
         for end in ends {
             if let Some((reason, cause)) = self.reason_of_stop(id, end) {
@@ -160,6 +164,11 @@ impl Transaction<'_> {
                 self.end_stopped(end.allocation, EndReason::NotHeld);
             }
             self.complete_record(id, end);
+        }
+        for (allocation, (payer, used)) in measured {
+            if !self.state.allocations.contains_key(&allocation) {
+                self.note_use(&payer, &used);
+            }
         }
         Ok(reply)
     }

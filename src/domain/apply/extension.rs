@@ -54,6 +54,10 @@ impl Transaction<'_> {
             ExtendedCommand::NextJobNumber => Ok(Reply::NodeId(self.next_job_number())),
             ExtendedCommand::Report { command, ends } => self.report_with_ends(command, ends),
             ExtendedCommand::PinImage { allocation, digest } => self.pin_image(*allocation, digest),
+            ExtendedCommand::Credential(command) => self.credential_command(command),
+            ExtendedCommand::ChangeSettings { command, usage_half_life_ms } => {
+                self.change_settings_with(command, *usage_half_life_ms)
+            }
         }
     }
 
@@ -119,7 +123,9 @@ impl Transaction<'_> {
         let mut details = self.state.job_details(id);
         if matches!(reply, Reply::JobPut { created: true, .. }) {
             details.owner.clone_from(&patch.owner);
+            details.is_owned_by_user = patch.is_owned_by_user;
         }
+        details.has_private_env |= patch.hides_env;
         if let Some(name) = &patch.name {
             details.name.clone_from(name);
         }

@@ -13,6 +13,7 @@ mod allocations;
 mod attempts;
 mod batch_controls;
 mod batches;
+mod credentials;
 mod disconnect;
 mod elections;
 mod expiry;
@@ -35,6 +36,7 @@ pub(super) mod shape;
 mod slots;
 mod task_managers;
 mod tokens;
+mod usage;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -42,6 +44,7 @@ use std::sync::Arc;
 pub(crate) use self::extension::check_job_name;
 pub(crate) use self::inputs::check_files;
 pub use self::shape::{check_demand, check_devices};
+pub(crate) use self::usage::check_half_life;
 use super::allocation::{FailedWork, FailureCause};
 use super::command::{Command, KeyedCommand, Record};
 use super::event::Event;
@@ -150,7 +153,7 @@ impl State {
     ) -> RoundInProgress {
         let is_current = follows && self.cluster.is_some() && session == self.session;
         if is_current {
-            self.now = self.now.max(at.min(self.now.after(limits::TIME_STEP_MAX_MS)));
+            self.advance_clock(at);
             self.idempotency.forget(self.now, &self.settings, keeping, FORGOTTEN_PER_ROUND_MAX);
         }
         let mut hasher = ValueHasher::default();
@@ -163,6 +166,12 @@ impl State {
             outcomes: Vec::new(),
             events: Vec::new(),
         }
+    }
+
+    fn advance_clock(&mut self, at: LogicalTime) {
+        let before = self.now;
+        self.now = before.max(at.min(before.after(limits::TIME_STEP_MAX_MS)));
+        self.extension.usage.decay(before, self.now);
     }
 
     /// Applies one command of a round, or gives the remembered answer to its key.

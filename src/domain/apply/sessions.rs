@@ -29,10 +29,10 @@ impl State {
         let result = if self.cluster.is_some_and(|cluster| cluster != start.cluster) {
             Err(Rejection::WrongCluster)
         } else {
-            self.now = match self.cluster {
-                None => start.at,
-                Some(_) => self.now.max(start.at.min(self.now.after(limits::TIME_STEP_MAX_MS))),
-            };
+            match self.cluster {
+                None => self.now = start.at,
+                Some(_) => self.advance_clock(start.at),
+            }
             if self.cluster.is_none() && is_supported_raise(self.feature_level(), level) {
                 self.level_2.feature_level = level;
                 events.push(Event::FeatureLevelRaised { level });
@@ -62,6 +62,7 @@ impl Transaction<'_> {
             self.state.level_2.feature_level = level;
             let now = self.state.now;
             self.state.queues.values_mut().for_each(|queue| queue.meter.advance(&queue.used, now));
+            self.open_accounts();
             self.events.push(Event::FeatureLevelRaised { level });
         }
         Ok(Reply::Done)

@@ -44,6 +44,12 @@ impl Transaction<'_> {
         planned.work = planned.work.take().map(|work| self.with_default_keep_for(work));
         let mut tasks = self.assign_tasks(&job, requirement.is_some(), &mut planned).into_iter();
         let PlannedSlots { slots, places, usage, cost, work } = planned;
+        self.note_wait(
+            &job,
+            requirement,
+            usage.slots,
+            work.as_ref().is_some_and(|work| work.launch.is_some()),
+        );
         let mut taken: MostlyOne<Taken> = MostlyOne::with_capacity(slots.len());
         let mut begun = MostlyOne::with_capacity(slots.len());
         let mut answers = Vec::with_capacity(slots.len());
@@ -93,7 +99,7 @@ impl Transaction<'_> {
             job.usage = job.usage.checked_add(usage).expect("the sums were checked");
             job.allocations.extend(ids());
         });
-        self.charge_queues(queue, |used| used.checked_add(cost));
+        self.charge_queues(id, queue, |used| used.checked_add(cost));
         if let Some(name) = requirement {
             self.change_requirement(id, name, |line| {
                 line.granted.extend(ids());
@@ -222,7 +228,7 @@ impl Transaction<'_> {
                 job.allocations.remove(id);
             }
         });
-        self.charge_queues(queue, |used| used.checked_sub(refund.as_ref()?));
+        self.charge_queues(&first.job, queue, |used| used.checked_sub(refund.as_ref()?));
         if let Some(name) = &first.requirement {
             self.change_requirement(&first.job, name, |line| {
                 for (id, _) in ended {
@@ -265,7 +271,7 @@ impl Transaction<'_> {
         if let Some(whole) = refund {
             let queue =
                 self.state.jobs.get(&allocation.job).expect("an allocation's job is known").queue.clone();
-            self.charge_queues(queue, |used| used.checked_sub(&whole));
+            self.charge_queues(&allocation.job, queue, |used| used.checked_sub(&whole));
         }
         is_drained
     }
@@ -304,8 +310,9 @@ impl Transaction<'_> {
         AllocationId::minted(self.state.cluster.expect("a session in force belongs to a cluster"), counter)
     }
 
-    /// Changes the use of `leaf` and its ancestors.
-    fn charge_queues(&mut self, leaf: QueueName, change: impl Fn(&Usage) -> Option<Usage>) {
+    /// Changes the use of `leaf`, of its ancestors, and of the owner of `job`.
+    fn charge_queues(&mut self, job: &JobId, leaf: QueueName, change: impl Fn(&Usage) -> Option<Usage>) {
+        self.charge_owner(job, &leaf, &change);
         let is_metered = self.state.level_2.feature_level >= FeatureLevel::TWO;
         let mut next = Some(leaf);
         while let Some(name) = next {

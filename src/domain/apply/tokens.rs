@@ -37,7 +37,7 @@ impl Transaction<'_> {
         Ok(Reply::Done)
     }
 
-    fn create_token(&mut self, token: &Arc<Token>) -> Result<(), Rejection> {
+    pub(super) fn create_token(&mut self, token: &Arc<Token>) -> Result<(), Rejection> {
         let (id, tokens) = (token.hash.id(), &mut self.state.level_2.tokens);
         match tokens.by_id.get(&id) {
             Some(known)
@@ -127,9 +127,10 @@ impl Transaction<'_> {
         }
     }
 
-    fn remove_token(&mut self, id: TokenId) -> bool {
+    pub(super) fn remove_token(&mut self, id: TokenId) -> bool {
         let Some(token) = self.state.level_2.tokens.by_id.remove(&id) else { return false };
         self.events.push(Event::Token(TokenEvent { id, name: token.name.clone(), exists: false }));
+        self.end_credentials_of(&token);
         true
     }
 

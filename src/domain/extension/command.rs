@@ -5,7 +5,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::domain::{
-    AllocationId, BatchControl, BatchOptions, Command, JobId, LauncherRules, Name, ProcessEnd,
+    AllocationId, BatchControl, BatchOptions, Command, CredentialCommand, JobId, LauncherRules, Name,
+    ProcessEnd,
 };
 
 /// A command of feature level 4 or later.
@@ -57,6 +58,15 @@ pub enum ExtendedCommand {
         /// What its agent has resolved the name to.
         digest: Arc<str>,
     },
+    /// Changes invitations, or the tokens that have a user or a key.
+    Credential(CredentialCommand),
+    /// Changes the settings, and `usage_half_life` with them.
+    ChangeSettings {
+        /// A `ChangeSettings`.
+        command: Command,
+        /// 0 is off.
+        usage_half_life_ms: u64,
+    },
 }
 
 impl ExtendedCommand {
@@ -66,8 +76,11 @@ impl ExtendedCommand {
             Self::WriteJob { command, .. }
             | Self::Register { command, .. }
             | Self::Report { command, .. }
+            | Self::ChangeSettings { command, .. }
             | Self::SubmitBatch { command, .. } => Some(command),
-            Self::ControlBatch { .. } | Self::NextJobNumber | Self::PinImage { .. } => None,
+            Self::ControlBatch { .. } | Self::NextJobNumber | Self::PinImage { .. } | Self::Credential(_) => {
+                None
+            }
         }
     }
 }
@@ -77,6 +90,10 @@ impl ExtendedCommand {
 pub struct JobDetailsPatch {
     /// The owner, if the command creates the job.
     pub owner: Option<Name>,
+    /// Whether that owner is a token's user.
+    pub is_owned_by_user: bool,
+    /// Whether to hide the job's variables from now on.
+    pub hides_env: bool,
     /// The name, or its removal.
     pub name: Option<Option<Arc<str>>>,
 }

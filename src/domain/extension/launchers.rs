@@ -27,6 +27,8 @@ pub struct LauncherRule {
     pub images: ImageRule,
     /// Why its machine cannot run any of them.
     pub no_containers: Option<String>,
+    /// Whether work runs as the Unix user that owns its job.
+    pub as_owner: bool,
 }
 
 impl LauncherRule {

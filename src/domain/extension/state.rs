@@ -7,13 +7,14 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::attempts::{AttemptHistory, JobAttempts};
+use super::credentials::Credentials;
 use super::machines::MachineHealth;
+use super::usage::Ledger;
 use crate::collections::cow_map::CowMap;
 use crate::collections::cow_set::CowSet;
-use crate::domain::token::{ALLOCATION_TOKEN_PREFIX, Token};
 use crate::domain::{
-    AllocationId, FilesId, InputFile, Job, JobId, LauncherRules, LogicalTime, Name, PoolName, QueueName,
-    State, TaskManagerId,
+    FilesId, InputFile, Job, JobId, LauncherRules, LogicalTime, Name, PoolName, QueueName, State,
+    TaskManagerId,
 };
 
 /// The parts of the state that feature level 4 added. Below it, all have their defaults.
@@ -31,6 +32,8 @@ pub(in crate::domain) struct Extension {
     /// The content of the uploads that have no files of their own. Equal uploads share one entry.
     pub(in crate::domain) inputs: CowMap<FilesId, Arc<[InputFile]>>,
     pub(in crate::domain) last_job_number: u64,
+    pub(in crate::domain) credentials: Credentials,
+    pub(in crate::domain) usage: Ledger,
 }
 
 impl Extension {
@@ -43,8 +46,14 @@ impl Extension {
 /// What a job has beside its `Job`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobDetails {
-    /// The name of the token that created it.
+    /// The user of the token that created it, or else that token's name.
     pub owner: Option<Name>,
+    /// Whether the owner is a token's user.
+    pub is_owned_by_user: bool,
+    /// Whether only its owner and operators see the values of its variables.
+    pub has_private_env: bool,
+    /// Whether a request has got it launched work.
+    pub has_run: bool,
     /// A text for people, which need not be unique.
     pub name: Option<Arc<str>>,
     /// The digest of each image that its work has named.
@@ -92,16 +101,7 @@ impl State {
         self.extension.jobs.get(job)?.images.get(image)
     }
 
-    /// The owner of the jobs that `token` creates. Launched work acts for the owner of its own job.
-    pub(crate) fn owner_behind(&self, token: &Token) -> Option<Name> {
-        let named = token.name.as_str().strip_prefix(ALLOCATION_TOKEN_PREFIX).and_then(|id| id.parse().ok());
-        // An admin can give any token such a name.
-        let allocation = named
-            .map(AllocationId)
-            .filter(|id| self.tokens().of_allocations.get(id) == Some(&token.hash.id()));
-        match allocation.and_then(|id| self.allocations().get(&id)) {
-            Some(slot) => self.job_details(&slot.job).owner,
-            None => Some(token.name.clone()),
-        }
+    pub(crate) fn has_private_env(&self, job: &JobId) -> bool {
+        self.extension.jobs.get(job).is_some_and(|details| details.has_private_env)
     }
 }

@@ -4,7 +4,13 @@ use std::collections::BTreeSet;
 
 use super::{Checked, Finding, require};
 use crate::domain::extension::attempts::ATTEMPT_RECORDS_MAX;
-use crate::domain::{AttemptCause, AttemptOutcome, BatchPhase, FilesId, Health, ProcessExit, limits};
+use crate::domain::extension::credentials::{INVITATIONS_MAX, MACHINE_TOKENS_MAX};
+use crate::domain::extension::usage::DAY_ROWS_MAX;
+use crate::domain::token::Access;
+use crate::domain::{
+    AttemptCause, AttemptOutcome, BatchPhase, FeatureLevel, FilesId, Health, Invitee, ProcessExit, Usage,
+    limits,
+};
 
 pub(super) fn details_end_with_their_subjects(state: &Checked<'_>) -> Finding {
     for (id, details) in state.each(&state.extension.jobs) {
@@ -71,4 +77,39 @@ pub(super) fn records_agree_with_their_batches(state: &Checked<'_>) -> Finding {
     require(count == history.count && count <= ATTEMPT_RECORDS_MAX, || {
         format!("{count} attempts are miscounted")
     })
+}
+
+pub(super) fn credentials_agree_with_their_tokens(state: &Checked<'_>) -> Finding {
+    let credentials = &state.extension.credentials;
+    let tokens = state.tokens().all();
+    for (id, _) in state.each(&credentials.users) {
+        require(tokens.contains_key(id), || format!("token {id} has left its user"))?;
+    }
+    for (id, worker) in state.each(&credentials.workers) {
+        let is_own =
+            |token| tokens.get(token).is_some_and(|token| token.access == Access::Worker(id.clone()));
+        let has_tokens = (1..=MACHINE_TOKENS_MAX).contains(&worker.tokens.len());
+        require(has_tokens && worker.tokens.iter().all(is_own), || {
+            format!("the key of {id} has outlived a token")
+        })?;
+    }
+    for (id, invitation) in state.each(&credentials.invitations) {
+        let is_reused = invitation.uses > 1 && matches!(invitation.invitee, Invitee::Person { .. });
+        require(!is_reused, || format!("invitation {id} has let two people in"))?;
+    }
+    require(credentials.invitations.len() <= INVITATIONS_MAX, || "there are too many invitations".to_owned())
+}
+
+pub(super) fn accounts_are_the_charges(state: &Checked<'_>) -> Finding {
+    let ledger = &state.extension.usage;
+    let mut charges =
+        if state.feature_level() >= FeatureLevel::FOUR { state.charges() } else { Default::default() };
+    for (payer, account) in state.each(&ledger.accounts) {
+        let charge: Usage = charges.remove(payer).unwrap_or_default();
+        require(account.used == charge, || {
+            format!("{payer:?} pays for {:?} and holds {charge:?}", account.used)
+        })?;
+    }
+    require(charges.is_empty(), || format!("these have no account: {:?}", charges.keys()))?;
+    require(ledger.days.rows.len() <= DAY_ROWS_MAX, || "the record of use has too many rows".to_owned())
 }

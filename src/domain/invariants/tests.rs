@@ -505,3 +505,22 @@ fn i32_notices_the_attempts_of_an_unknown_job() {
         state.extension.attempts.by_job.insert(JobId::new("gone").unwrap(), Arc::default());
     });
 }
+
+#[test]
+fn i34_notices_the_user_of_a_revoked_token() {
+    notices(34, |state| {
+        state
+            .extension
+            .credentials
+            .users
+            .insert("0123456789abcdef".parse().unwrap(), crate::domain::Name::new("a").unwrap());
+    });
+}
+
+#[test]
+fn i35_notices_an_account_that_pays_for_no_slot() {
+    notices(35, |state| {
+        let one_slot = crate::domain::Usage { slots: 1, ..Default::default() };
+        state.extension.usage.charge(("gone".parse().unwrap(), None), state.now, |_| Some(one_slot.clone()));
+    });
+}

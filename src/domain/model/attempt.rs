@@ -165,6 +165,8 @@ pub struct ProcessEnd {
     pub out_of_memory: bool,
     /// 0 if it is not known.
     pub memory_peak_bytes: u64,
+    /// The processor time of its processes, if that is known.
+    pub cpu_ms: Option<u64>,
     /// Whether it left processes behind that had to be killed.
     pub left_processes: bool,
 }

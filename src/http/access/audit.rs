@@ -69,7 +69,8 @@ impl Entry {
             return None;
         }
         // A token that is given in the place of its id must not be written down.
-        let may_hold_token = request.rule == Rule::Tokens && request.subject.len() > 16;
+        let takes_id = request.rule == Rule::Tokens || request.route.starts_with("/v1/invitations/");
+        let may_hold_token = takes_id && request.subject.len() > 16;
         let path = if may_hold_token || request.route == "none" { request.route } else { request.path };
         let election = (request.route == CAMPAIGN).then(|| request.subject.parse::<ElectionName>().ok());
         Some(Self {

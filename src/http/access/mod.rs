@@ -21,6 +21,8 @@ use super::App;
 use super::response::error::Refusal;
 use crate::api::ProblemCode;
 use crate::api::jobs::DEFAULT_QUEUE;
+use crate::api::launch::Launch;
+use crate::api::launchers::is_set_by_cluster;
 use crate::api::tokens::Secret;
 use crate::domain::election::ElectionName;
 use crate::domain::token::{Access, Token, TokenHash};
@@ -40,6 +42,10 @@ pub enum AuthMode {
     Required,
 }
 
+pub(crate) const CREDENTIAL_TTL: std::time::Duration = std::time::Duration::from_secs(90 * 86_400);
+/// Stands for the value of a private variable.
+const HIDDEN: &str = "<hidden>";
+
 /// The security settings of one server. The default is an open server.
 #[derive(Default)]
 pub(crate) struct Security {
@@ -48,6 +54,9 @@ pub(crate) struct Security {
     pub(crate) audit: Option<AuditLog>,
     /// Whether a port is bound beyond loopback.
     pub(crate) is_exposed: bool,
+    /// The key of a CA that `--init` has made. The server then renews its own certificate.
+    pub(crate) ca_key_pem: Option<String>,
+    pub(crate) credential_ttl: Option<std::time::Duration>,
     admin_token: RwLock<Option<Arc<Token>>>,
     /// Why the admin token or the TLS files cannot be read again.
     unusable_file: RwLock<Option<String>>,
@@ -58,6 +67,15 @@ pub(crate) struct Security {
 impl Security {
     pub(crate) fn new(auth: AuthMode, tls: Option<Arc<ServerTls>>) -> Self {
         Self { auth, tls, ..Self::default() }
+    }
+
+    /// The life of the certificates and workers' tokens that this server issues.
+    pub(crate) fn credential_ttl_ms(&self) -> u64 {
+        u64::try_from(self.credential_ttl.unwrap_or(CREDENTIAL_TTL).as_millis()).unwrap_or(u64::MAX)
+    }
+
+    pub(crate) fn is_open_to_network(&self) -> bool {
+        self.is_exposed && self.auth != AuthMode::Required
     }
 
     /// Makes `secret` an admin token on this server, in the place of the former one.
@@ -85,7 +103,7 @@ impl Security {
     pub(crate) fn alarms(&self, wall_ms: u64) -> Vec<(&'static str, String)> {
         const DAY_SECONDS: i64 = 86_400;
         let mut alarms = Vec::new();
-        if self.is_exposed && self.auth != AuthMode::Required {
+        if self.is_open_to_network() {
             let detail = "any client that reaches this server can delete jobs and start work; set `--auth required` (docs/security.md)";
             alarms.push(("no_authentication", detail.to_owned()));
         }
@@ -101,6 +119,8 @@ impl Security {
         let now = i64::try_from(wall_ms / 1_000).unwrap_or(i64::MAX);
         if let Some(days) = self.tls.as_ref().map(|tls| (tls.expires_at() - now) / DAY_SECONDS)
             && days < 7
+            // A failed renewal raises the alarm above.
+            && self.ca_key_pem.is_none()
         {
             alarms.push((
                 "certificate_expires",
@@ -147,6 +167,30 @@ impl Actor {
     pub(crate) fn sees_queue(&self, state: &State, queue: &QueueName) -> bool {
         let Access::Tenant(own) = self.access() else { return true };
         own.contains(queue) || state.queue_path(queue).any(|(ancestor, _)| own.contains(ancestor))
+    }
+
+    /// As [`Self::sees_queue`], for a queue that no longer has a place in the tree.
+    pub(crate) fn names_queue(&self, queue: &QueueName) -> bool {
+        let Access::Tenant(own) = self.access() else { return true };
+        own.contains(queue)
+    }
+
+    pub(crate) fn owns(&self, state: &State, job: &JobId) -> bool {
+        let own = self.0.as_ref().and_then(|token| state.owner_behind(token));
+        own.is_some() && own == state.owner_of(job)
+    }
+
+    /// Hides the values of a job's private variables, unless this actor may see them.
+    pub(crate) fn hide_private(&self, state: &State, job: &JobId, launch: Option<&mut Launch>) {
+        let sees_all = !matches!(self.access(), Access::Tenant(_) | Access::Viewer);
+        let Some(launch) =
+            launch.filter(|_| !sees_all && state.has_private_env(job) && !self.owns(state, job))
+        else {
+            return;
+        };
+        for (_, value) in launch.env.iter_mut().filter(|(name, _)| !is_set_by_cluster(name)) {
+            HIDDEN.clone_into(value);
+        }
     }
 
     pub(crate) fn sees_job(&self, state: &State, job: &JobId) -> bool {

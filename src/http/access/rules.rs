@@ -101,7 +101,13 @@ pub(super) fn check_subject(
         (Access::Worker(own), Rule::Register) => {
             is_own(own, parse_json::<Registration>(request.body)?.task_manager_id.as_str())?;
         }
-        (Access::Tenant(_), Rule::Job) => sees_job(state, actor, parsed("job_id", subject)?)?,
+        (Access::Tenant(_), Rule::Job) => {
+            let job: JobId = parsed("job_id", subject)?;
+            sees_job(state, actor, job.clone())?;
+            if !request.is_read() {
+                may_change(state, actor, &job)?;
+            }
+        }
         (Access::Tenant(_), Rule::Plan) => {
             sees_job(state, actor, parse_json::<DryRun>(request.body)?.into_request().0)?
         }
@@ -146,6 +152,18 @@ fn sees_job(state: &State, actor: &Actor, job: JobId) -> Result<(), Refusal> {
     require(actor.sees_job(state, &job), Rejection::UnknownJob(job))
 }
 
+/// A change can run a command as the job's user, or among its private variables.
+fn may_change(state: &State, actor: &Actor, job: &JobId) -> Result<(), Refusal> {
+    let is_running = || state.jobs().get(job).is_some_and(|job| job.is_running());
+    match state.owner_of(job).filter(|owner| owner.is_user || state.has_private_env(job)) {
+        Some(owner) if is_running() && !actor.owns(state, job) => Err(forbidden(format!(
+            "job `{job}` belongs to `{}`; only its owner and operators change it",
+            owner.name
+        ))),
+        _ => Ok(()),
+    }
+}
+
 fn put_job(state: &State, actor: &Actor, request: &Credentials<'_>) -> Result<Verdict, Refusal> {
     let id: JobId = parsed("job_id", request.subject)?;
     let queue = if request.method == "PUT" {
@@ -157,7 +175,7 @@ fn put_job(state: &State, actor: &Actor, request: &Credentials<'_>) -> Result<Ve
     may_use(state, actor, queue.as_ref())?;
     match state.jobs().contains_key(&id) {
         false => Ok(Verdict::NewJob(queue.unwrap_or_else(|| actor.default_queue()))),
-        true if actor.sees_job(state, &id) => Ok(Verdict::Allowed),
+        true if actor.sees_job(state, &id) => may_change(state, actor, &id).map(|()| Verdict::Allowed),
         true => Err(forbidden(format!("the job id `{id}` is taken; choose another"))),
     }
 }

@@ -37,6 +37,20 @@ pub(super) fn of_state(app: &App) -> Vec<Alarm> {
     are_paused.then(paused).into_iter().chain(token_alarm(app)).chain(health_alarms(app)).collect()
 }
 
+/// Each server raises it for itself, because each has its own ports and `--auth`.
+pub(super) fn of_open_commands(app: &App) -> Option<Alarm> {
+    let state = app.security.is_open_to_network().then(|| app.state())?;
+    let runs_any =
+        |id| state.launchers_of(id).is_some_and(|rules| rules.values().any(|rule| rule.any_command));
+    let (id, _) = state.task_managers().iter().find(|(id, known)| !known.is_lost() && runs_any(id))?;
+    let detail = format!(
+        "any client that reaches this server can run any command on `{id}`, and read and change what its work can, \
+         because this server needs no token and that agent has a launcher with `any_command`; secure the cluster \
+         (docs/first-cluster.md), or listen on loopback only"
+    );
+    Some(Alarm { code: "any_command_without_authentication".to_owned(), detail })
+}
+
 fn health_alarms(app: &App) -> Vec<Alarm> {
     const NAMED_MAX: usize = 20;
     let state = app.state();
@@ -56,7 +70,7 @@ fn token_alarm(app: &App) -> Option<Alarm> {
     let tokens = (app.security.auth != AuthMode::Off).then(|| app.state().tokens().all().clone())?;
     let now = app.services.clock.wall_ms();
     let mut ending = BTreeMap::<_, Vec<&Token>>::new();
-    for token in tokens.values().filter(|token| ends_soon(token, now)) {
+    for token in tokens.values().filter(|token| ends_soon(token, now) && !app.state().is_renewed(token)) {
         ending.entry(holder(token)).or_default().push(token);
     }
     ending.first_key_value()?;

@@ -127,13 +127,14 @@ impl Filter {
         if !passes {
             return None;
         }
-        living(state, id).map(|shown| (shown, 0))
+        living(state, &self.actor, id).map(|shown| (shown, 0))
     }
 }
 
 /// Adds the drain, because a tenant cannot read TaskManagers.
-fn living(state: &domain::State, id: AllocationId) -> Option<AllocationDetails> {
+fn living(state: &domain::State, actor: &Actor, id: AllocationId) -> Option<AllocationDetails> {
     let mut shown = render::allocation(&state.grant(id)?);
+    actor.hide_private(state, &shown.job_id, shown.launch.as_mut());
     let condition = state.task_managers().get(&shown.task_manager_id).map(|holder| holder.condition);
     if let Some(domain::Condition::Draining { deadline }) = condition {
         shown.draining = true;
@@ -181,13 +182,14 @@ pub(crate) async fn list_allocations(
     responses((status = 200, body = AllocationDetails)))]
 pub(crate) async fn get_allocation(
     State(app): State<App>,
+    actor: Actor,
     path: PathParameters,
     query: QueryParameters,
 ) -> Result<Answer<AllocationDetails>, Refusal> {
     query.finish()?;
     let id = allocation_id(&path, "id")?;
     let state = app.state();
-    let living = living(&state, id);
+    let living = living(&state, &actor, id);
     let ended =
         || state.ended_allocation(id).map(|ended| AllocationDetails::Ended(render::ended_allocation(ended)));
     let body = living.or_else(ended).ok_or_else(|| Refusal::from(&Rejection::UnknownAllocation(id)))?;

@@ -72,7 +72,7 @@ fn check(
         return Err(Refusal::from(&Rejection::UnknownJob(hidden.job.clone())));
     }
     let refusal =
-        render::launch(work).and_then(|launch| launchers::refusal_by_all(state, &job.queue, &launch));
+        render::launch(work).and_then(|launch| launchers::refusal_by_all(state, id, &job.queue, launch));
     refusal.map_or(Ok(()), |problem| {
         Err(Refusal::invalid("launch", format!("no agent can start it: {problem}")))
     })
@@ -115,13 +115,16 @@ fn batch_of<'a>(state: &'a domain::State, id: &JobId) -> Result<&'a BatchJob, Re
     params(("job_id" = String, Path, description = "The job")), responses((status = 200, body = Batch)))]
 pub(crate) async fn get_batch(
     State(app): State<App>,
+    actor: Actor,
     path: PathParameters,
     query: QueryParameters,
 ) -> Result<Answer<Batch>, Refusal> {
     query.finish()?;
     let (id, state) = (path.get("job_id")?, app.state());
     let batch = batch_of(&state, &id)?;
-    let body = Batch { blocked_by: batches::blocked_by(&state, batch), ..batches::batch(&state, &id, batch) };
+    let mut body =
+        Batch { blocked_by: batches::blocked_by(&state, batch), ..batches::batch(&state, &id, batch) };
+    actor.hide_private(&state, &id, body.launch.as_mut());
     Ok(Answer::read(state.revision(), body))
 }
 

@@ -3,6 +3,7 @@
 use axum::extract::State;
 
 use crate::api::cluster::{Cluster, ClusterAuthorities, Member, MemberRole, MemberState, StateHash};
+use crate::api::invitations::ClusterServers;
 use crate::consensus::Release;
 use crate::http::App;
 use crate::http::cluster_view::{ClusterMember, MemberReport};
@@ -14,6 +15,7 @@ use crate::http::routes::routes;
 routes! {
     get_cluster: Read, Any;
     get_authorities: Read, Any;
+    get_servers: Read, Any;
 }
 
 /// The CAs that sign the servers' certificates. A pool's workers follow a renewal with it.
@@ -26,6 +28,20 @@ pub(crate) async fn get_authorities(
     query.finish()?;
     let pem = app.security.tls.as_ref().map(|tls| tls.workers_pem()).unwrap_or_default();
     Ok(Answer::read(app.services.replica.revision(), ClusterAuthorities { pem }))
+}
+
+/// The API addresses of the members. Contexts and invited agents follow them.
+#[utoipa::path(get, path = "/v1/cluster/servers", tag = "Cluster", responses((status = 200, body = ClusterServers)))]
+pub(crate) async fn get_servers(
+    State(app): State<App>,
+    query: QueryParameters,
+) -> Result<Answer<ClusterServers>, Refusal> {
+    query.finish()?;
+    Ok(Answer::read(app.services.replica.revision(), ClusterServers { servers: api_addresses(&app) }))
+}
+
+pub(super) fn api_addresses(app: &App) -> Vec<String> {
+    app.services.cluster.picture().members.into_iter().map(|member| member.api_addr).collect()
 }
 
 /// Lists the members and their progress. Waits for the slowest member, up to a time limit.

@@ -18,6 +18,7 @@ use crate::domain::{
     Revision, TaskManagerId, limits,
 };
 use crate::http::App;
+use crate::http::access::Actor;
 use crate::http::request::convert;
 use crate::http::request::extract::{JsonBody, Key, PathParameters, QueryParameters};
 use crate::http::response::Answer;
@@ -77,6 +78,7 @@ pub(crate) async fn heartbeat_task_manager(
 pub(crate) async fn get_assigned_allocations(
     State(app): State<App>,
     path: PathParameters,
+    actor: Actor,
     mut query: QueryParameters,
 ) -> Result<Answer<AssignedAllocations>, Refusal> {
     let id: TaskManagerId = path.get("id")?;
@@ -93,7 +95,7 @@ pub(crate) async fn get_assigned_allocations(
             () = tokio::time::sleep(Duration::from_millis(wait.ms)) => {}
         }
     }
-    assigned(&app, &id)
+    assigned(&app, &actor, &id)
 }
 
 /// Waits until the TaskManager has another generation than `seen`, or is gone.
@@ -111,15 +113,18 @@ async fn generation_other_than(app: &App, id: &TaskManagerId, seen: Generation) 
     }
 }
 
-fn assigned(app: &App, id: &TaskManagerId) -> Result<Answer<AssignedAllocations>, Refusal> {
+fn assigned(app: &App, actor: &Actor, id: &TaskManagerId) -> Result<Answer<AssignedAllocations>, Refusal> {
     let state = app.state();
     let known = state.task_managers().get(id);
     let task_manager = known.ok_or_else(|| Refusal::from(&Rejection::UnknownTaskManager(id.clone())))?;
-    let body = AssignedAllocations {
+    let mut body = AssignedAllocations {
         epoch: task_manager.epoch,
         generation: task_manager.generation,
         allocations: render::assignments(&state, &state.assigned(id)),
     };
+    for slot in &mut body.allocations {
+        actor.hide_private(&state, &slot.job_id, slot.launch.as_mut());
+    }
     Ok(Answer::read(state.revision(), body))
 }
 
@@ -182,6 +187,7 @@ fn process_end(end: ProcessEnd) -> domain::ProcessEnd {
         signal: end.signal,
         out_of_memory: end.out_of_memory,
         memory_peak_bytes: end.memory_peak_bytes,
+        cpu_ms: end.cpu_ms,
         left_processes: end.left_processes,
     }
 }

@@ -52,7 +52,7 @@ pub(crate) async fn allocate(
     let request = convert::allocation(job.clone(), request, dir)?;
     if request.work.is_some() {
         crate::http::request::terms::check_level(request.work.as_deref(), app.state().feature_level())?;
-        super::launchers::check_image(&app.state(), &job, request.work.as_deref())?;
+        super::launchers::check_launch(&app.state(), &job, request.work.as_deref())?;
     }
     let waits = request.wait_ms > 0;
     let waiting = SharedLimit { what: "waiting requests", max: app.services.leader.waiting_length() };

@@ -10,7 +10,7 @@ use crate::api::jobs::PatchJob;
 use crate::api::jobs::{JobDeleted, JobHeartbeat, JobHeartbeatAnswer, JobSpec, JobState, JobView};
 use crate::api::units::DurationText;
 use crate::domain::apply::check_job_name;
-use crate::domain::{Command, JobId, QueueName, Rejection, Reply};
+use crate::domain::{Command, JobId, Name, QueueName, Rejection, Reply};
 use crate::domain::{
     ExtendedCommand, FeatureLevel, JobDetailsPatch, JobPatch, JobWrite, Operation, RequestKey,
 };
@@ -52,11 +52,22 @@ pub(crate) async fn put_job(
     let (Key(key), actor) = caller;
     let id: JobId = path.get("job_id")?;
     let lease_ms = lease_ms(request.lease)?;
-    let JobSpec { queue, priority, job_master_id, name, .. } = request;
+    let JobSpec { queue, priority, job_master_id, name, private_env, .. } = request;
     // Below level 4 the state cannot hold an owner, and the caller has not asked for one.
     let stores_owner = app.state().feature_level() >= FeatureLevel::FOUR;
     let owner = actor.0.as_ref().filter(|_| stores_owner).and_then(|token| app.state().owner_behind(token));
-    let details = JobDetailsPatch { owner, name: name.map(|name| name.map(Arc::from)) };
+    if private_env && actor.is_tenant() {
+        let state = app.state();
+        if state.jobs().get(&id).is_some_and(|job| job.is_running()) && !actor.owns(&state, &id) {
+            return Err(Refusal::invalid("private_env", "only the job's owner hides its variables"));
+        }
+    }
+    let details = JobDetailsPatch {
+        is_owned_by_user: owner.as_ref().is_some_and(|owner| owner.is_user),
+        owner: owner.map(|owner| owner.name),
+        hides_env: private_env,
+        name: name.map(|name| name.map(Arc::from)),
+    };
     let queue = queue.unwrap_or_else(|| actor.default_queue());
     let command = match fence(query)? {
         None => Command::PutJob { id: id.clone(), queue, priority, job_master_id, lease_ms },
@@ -102,7 +113,8 @@ pub(crate) async fn patch_job(
 ) -> Result<Answer<JobView>, Refusal> {
     let id: JobId = path.get("job_id")?;
     let PatchJob { queue, priority, job_master_id, lease, name } = request;
-    let details = JobDetailsPatch { owner: None, name: name.map(|name| name.map(Arc::from)) };
+    let details =
+        JobDetailsPatch { name: name.map(|name| name.map(Arc::from)), ..JobDetailsPatch::default() };
     let patch = JobPatch { queue, priority, job_master_id, lease_ms: lease.map(lease_ms).transpose()? };
     let command =
         Command::WriteJob { id: id.clone(), job_master_id: fence(query)?, write: JobWrite::Patch(patch) };
@@ -114,6 +126,10 @@ pub(super) fn fence(mut query: QueryParameters) -> Result<Option<crate::domain::
     let master = query.take("job_master_id")?;
     query.finish()?;
     Ok(master)
+}
+
+pub(super) fn take_owner(query: &mut QueryParameters) -> Result<Option<Name>, Refusal> {
+    query.take_with("owner", |text| Name::new(text).map_err(|error| error.to_string()))
 }
 
 fn lease_ms(lease: Option<DurationText>) -> Result<Option<u64>, Refusal> {
@@ -149,6 +165,7 @@ async fn write(
 /// Lists jobs, finished ones included as long as they are remembered.
 #[utoipa::path(get, path = "/v1/jobs", tag = "Jobs", params(
         ("queue" = Option<String>, Query, description = "Only in this queue"),
+        ("owner" = Option<String>, Query, description = "Only of this owner"),
         ("state" = Option<JobState>, Query, description = "Only in this state"),
         ("ended" = Option<bool>, Query, description = "Only those that have finished or whose batch has ended, or only the others"),
         ("limit" = Option<u32>, Query, description = "Items of a page, 1 to 1000, default 100"),
@@ -167,6 +184,7 @@ pub(crate) async fn list_jobs(
         _ => Err("it is running or finished".to_owned()),
     })?;
     let ended = query.take::<bool>("ended")?;
+    let owner = take_owner(&mut query)?;
     query.finish()?;
     let state = app.state();
     let visible = state.jobs().range(page.range()).filter(|(_, job)| actor.sees_queue(&state, &job.queue));
@@ -174,7 +192,8 @@ pub(crate) async fn list_jobs(
         let in_queue = queue.as_ref().is_none_or(|queue| job.queue == *queue);
         let in_state = wanted.is_none_or(|wanted| render::job_state(job.phase) == wanted);
         let has_ended = !job.is_running() || job.batch.as_ref().is_some_and(|batch| batch.ended_at.is_some());
-        (in_queue && in_state && ended.is_none_or(|ended| ended == has_ended))
+        let is_owned = owner.is_none() || state.owner_of(id).map(|own| own.name) == owner;
+        (in_queue && in_state && is_owned && ended.is_none_or(|ended| ended == has_ended))
             .then(|| (render::job_view(&state, id, job), 0))
     });
     Ok(Answer::read(state.revision(), body))

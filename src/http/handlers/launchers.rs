@@ -135,7 +135,13 @@ fn rules<'a>(
 }
 
 /// Why every agent with this launcher would refuse a task. `None` also if none has it yet.
-pub(super) fn refusal_by_all(state: &domain::State, queue: &QueueName, launch: &Launch) -> Option<String> {
+pub(super) fn refusal_by_all(
+    state: &domain::State,
+    job: &JobId,
+    queue: &QueueName,
+    mut launch: Launch,
+) -> Option<String> {
+    launch.env.extend(render::user_variable(state, job));
     if let Some(variable) = AGENT_VARIABLES.iter().find(|name| launch.env.contains_key(**name)) {
         return Some(format!("the variable `{variable}` is set by the agent"));
     }
@@ -144,32 +150,36 @@ pub(super) fn refusal_by_all(state: &domain::State, queue: &QueueName, launch: &
     for (_, rule) in
         rules(state, &queues).filter(|(name, _)| name.is_none_or(|name| *name == launch.launcher))
     {
-        refusal = Some(rule?.refusal(launch)?);
+        refusal = Some(rule?.refusal(&launch)?);
     }
     refusal
 }
 
-/// Refuses work that the level or every agent would refuse for its image, or for lacking one. Otherwise it
-/// would wait for ever.
-pub(super) fn check_image(
+/// Refuses work that the level or every agent would refuse for its image, or for lacking an image or a user.
+/// Otherwise it would wait for ever.
+pub(super) fn check_launch(
     state: &domain::State,
-    job: &JobId,
+    id: &JobId,
     work: Option<&WorkSpec>,
 ) -> Result<(), Refusal> {
     let has_image = work.and_then(WorkSpec::image).is_some();
     if has_image {
         terms::check_level(work, state.feature_level())?;
     }
-    let Some((job, launch)) = state.jobs().get(job).zip(render::launch(work)) else { return Ok(()) };
+    let Some((job, launch)) = state.jobs().get(id).zip(render::launch(work)) else { return Ok(()) };
     // If all machines need one, the first does.
-    let needs_image = || {
-        let queues = [&job.queue];
-        let mut named = rules(state, &queues).filter(|(name, _)| *name == Some(&launch.launcher));
-        named.next().is_some_and(|(_, rule)| rule.is_some_and(|rule| rule.images.is_required))
+    let queues = [&job.queue];
+    let first =
+        rules(state, &queues).find(|(name, _)| *name == Some(&launch.launcher)).and_then(|(_, rule)| rule);
+    let field = match first {
+        _ if has_image => "image",
+        Some(rule) if rule.images.is_required => "image",
+        Some(rule) if rule.as_owner => "launch",
+        _ => return Ok(()),
     };
-    let refusal = (has_image || needs_image()).then(|| refusal_by_all(state, &job.queue, &launch)).flatten();
+    let refusal = refusal_by_all(state, id, &job.queue, launch);
     refusal
-        .map_or(Ok(()), |problem| Err(Refusal::invalid("image", format!("no agent can start it: {problem}"))))
+        .map_or(Ok(()), |problem| Err(Refusal::invalid(field, format!("no agent can start it: {problem}"))))
 }
 
 /// Whether some machine has GPUs as an amount in its profile, and none has them as devices.

@@ -17,6 +17,7 @@ pub(crate) mod heartbeats;
 pub(crate) mod images;
 pub(crate) mod index;
 pub(crate) mod inputs;
+pub(crate) mod invitations;
 pub(crate) mod job_allocations;
 pub(crate) mod jobs;
 pub(crate) mod launchers;
@@ -25,6 +26,7 @@ pub(crate) mod members;
 pub(crate) mod metrics;
 pub(crate) mod output;
 pub(crate) mod overview;
+pub(crate) mod past_use;
 pub(crate) mod plan;
 pub(crate) mod pools;
 pub(crate) mod questions;
@@ -60,6 +62,7 @@ pub(super) fn routes() -> impl Iterator<Item = Route> {
         images::routes(),
         index::routes(),
         inputs::routes(),
+        invitations::routes(),
         job_allocations::routes(),
         jobs::routes(),
         launchers::routes(),
@@ -67,6 +70,7 @@ pub(super) fn routes() -> impl Iterator<Item = Route> {
         metrics::routes(),
         output::routes(),
         overview::routes(),
+        past_use::routes(),
         plan::routes(),
         pools::routes(),
         questions::routes(),

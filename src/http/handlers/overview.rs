@@ -48,6 +48,7 @@ pub(super) fn alarms(app: &App) -> Vec<Alarm> {
         detail: format!("two running agents have the id `{id}`; give each agent an id of its own"),
     });
     let alarms = alarms.chain(app.shares.alarms(app.services.clock.now()));
+    let alarms = alarms.chain(super::alarms::of_open_commands(app));
     let security = app
         .security
         .alarms(app.services.clock.wall_ms())

@@ -10,6 +10,7 @@ use crate::api::resources::Profile;
 use crate::api::units::DurationText;
 use crate::domain::{self, JobId, RefusalCount, Rejection, Reply, Requirement, Revision};
 use crate::http::App;
+use crate::http::access::Actor;
 use crate::http::request::convert;
 use crate::http::request::extract::{JsonBody, Key, PathParameters, QueryParameters};
 use crate::http::response::Answer;
@@ -43,7 +44,7 @@ pub(crate) async fn put_requirements(
     let declaration = convert::declaration(job_id.clone(), request)?;
     let lines = declaration.requirements.clone();
     for line in lines.iter() {
-        super::launchers::check_image(&app.state(), &job_id, line.work.as_deref())?;
+        super::launchers::check_launch(&app.state(), &job_id, line.work.as_deref())?;
     }
     let written = app.submit(key, Intent::PutRequirements(declaration)).await?;
     let Reply::RequirementsPut { version, requirements } = &written.reply else {
@@ -59,12 +60,16 @@ pub(crate) async fn put_requirements(
     params(("job_id" = String, Path, description = "The job")), responses((status = 200, body = Requirements)))]
 pub(crate) async fn get_requirements(
     State(app): State<App>,
+    actor: Actor,
     path: PathParameters,
     query: QueryParameters,
 ) -> Result<Answer<Requirements>, Refusal> {
     query.finish()?;
     let job_id: JobId = path.get("job_id")?;
-    let (revision, body) = shown(&app, &job_id).await?;
+    let (revision, mut body) = shown(&app, &job_id).await?;
+    for line in &mut body.requirements {
+        actor.hide_private(&app.state(), &job_id, line.launch.as_mut());
+    }
     Ok(Answer::read(revision, body))
 }
 

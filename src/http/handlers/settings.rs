@@ -2,8 +2,12 @@
 
 use axum::extract::State;
 
-use crate::api::settings::{Settings, SettingsChange};
-use crate::domain::{Command, Rejection, Reply, RequestKey, SettingsPatch};
+use crate::api::settings::{SettingValuesView, SettingsChange, SettingsView};
+use crate::api::units::DurationText;
+use crate::domain::apply::check_half_life;
+use crate::domain::{
+    self, Command, ExtendedCommand, HALF_LIFE_RANGE, Operation, Rejection, Reply, RequestKey, SettingsPatch,
+};
 use crate::http::App;
 use crate::http::request::convert;
 use crate::http::request::extract::{JsonBody, Key, QueryParameters};
@@ -11,7 +15,7 @@ use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
 use crate::http::response::render;
 use crate::http::routes::routes;
-use crate::leader::Intent;
+use crate::leader::Request;
 
 routes! {
     get_settings: Read, Any;
@@ -19,37 +23,66 @@ routes! {
 }
 
 /// The settings in force, with defaults and ranges.
-#[utoipa::path(get, path = "/v1/settings", tag = "Settings", responses((status = 200, body = Settings)))]
+#[utoipa::path(get, path = "/v1/settings", tag = "Settings", responses((status = 200, body = SettingsView)))]
 pub(crate) async fn get_settings(
     State(app): State<App>,
     query: QueryParameters,
-) -> Result<Answer<Settings>, Refusal> {
+) -> Result<Answer<SettingsView>, Refusal> {
     query.finish()?;
     let state = app.state();
-    Ok(Answer::read(
-        state.revision(),
-        render::settings(state.settings(), state.setting_changes(), app.services.leader.strategies().names()),
-    ))
+    let body = view(&app, state.settings(), state.setting_changes(), state.usage_half_life_ms());
+    Ok(Answer::read(state.revision(), body))
+}
+
+fn view(
+    app: &App,
+    settings: &domain::Settings,
+    changes: &domain::SettingChanges,
+    half_life_ms: u64,
+) -> SettingsView {
+    const NAME: &str = "usage_half_life";
+    let mut settings = render::settings(settings, changes, app.services.leader.strategies().names());
+    settings.ranges.insert(NAME.to_owned(), HALF_LIFE_RANGE.to_owned());
+    settings.changed_in_revisions.insert(NAME.to_owned(), changes.revision_of(NAME));
+    let with_half_life =
+        |values, ms| SettingValuesView { values, usage_half_life: Some(DurationText { ms }) };
+    SettingsView {
+        values: with_half_life(settings.values, half_life_ms),
+        changed_in_revision: settings.changed_in_revision,
+        changed_in_revisions: settings.changed_in_revisions,
+        defaults: with_half_life(settings.defaults, 0),
+        ranges: settings.ranges,
+    }
 }
 
 /// Changes settings, all of what is given or nothing. A setting that keeps its value counts as unchanged.
 #[utoipa::path(patch, path = "/v1/settings", tag = "Settings", request_body = SettingsChange,
-    responses((status = 200, body = Settings)))]
+    responses((status = 200, body = SettingsView)))]
 pub(crate) async fn patch_settings(
     State(app): State<App>,
     Key(key): Key,
     JsonBody(request): JsonBody<SettingsChange>,
-) -> Result<Answer<Settings>, Refusal> {
+) -> Result<Answer<SettingsView>, Refusal> {
     app.check_strategy("strategy", request.strategy.as_ref())?;
+    let half_life_ms = request.usage_half_life.map(|half_life| half_life.ms);
+    half_life_ms.map_or(Ok(()), check_half_life).map_err(|rejection| Refusal::from(&rejection))?;
     let patch = convert::settings_patch(request);
     // A new leader may not have applied the latest settings yet.
     app.services.cluster.read_barrier().await?;
     refuse_early(&app, key.as_ref(), &patch)?;
-    let written = app.submit(key, Intent::Command(Command::ChangeSettings(patch))).await?;
+    let command = Command::ChangeSettings(patch);
+    // The output of `settings get` can be put back at any feature level.
+    let can_change = app.state().feature_level() >= domain::FeatureLevel::FOUR;
+    let operation = match half_life_ms.filter(|ms| can_change || *ms > 0) {
+        Some(usage_half_life_ms) => ExtendedCommand::ChangeSettings { command, usage_half_life_ms }.into(),
+        None => Operation::Released(command),
+    };
+    let written = app.submit_request(key, Request::Apply(operation)).await?;
     let Reply::SettingsChanged { settings, changes } = &written.reply else {
         return Err(crate::http::app::unexpected(&written.reply));
     };
-    let body = render::settings(settings, changes, app.services.leader.strategies().names());
+    let body =
+        view(&app, settings, changes, half_life_ms.unwrap_or_else(|| app.state().usage_half_life_ms()));
     Ok(Answer::written(written.revision, written.replayed, body))
 }
 

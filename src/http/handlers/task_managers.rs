@@ -14,6 +14,7 @@ use crate::api::task_managers::{StuckSlot, TaskManagerHealth};
 use crate::domain::Health;
 use crate::domain::{self, Command, Condition, Epoch, Generation, Name, Rejection, Reply, TaskManagerId};
 use crate::http::App;
+use crate::http::access::Actor;
 use crate::http::request::convert;
 use crate::http::request::extract::{JsonBody, Key, Nothing, PathParameters, QueryParameters};
 use crate::http::request::pagination::PageOf;
@@ -94,6 +95,7 @@ fn before(generation: Generation) -> Generation {
     responses((status = 200, body = Page<TaskManagerView>)))]
 pub(crate) async fn list_task_managers(
     State(app): State<App>,
+    actor: Actor,
     mut query: QueryParameters,
 ) -> Result<Answer<Page<TaskManagerView>>, Refusal> {
     let page = PageOf::<TaskManagerId>::take(&mut query)?;
@@ -107,7 +109,7 @@ pub(crate) async fn list_task_managers(
             wanted.is_none_or(|wanted| render::task_manager_state(task_manager.condition) == wanted);
         let is_listed = in_state
             && labels.iter().flatten().all(|condition| condition.admits_labels(&task_manager.labels));
-        is_listed.then(|| (view(&state, id, task_manager), task_manager.slots.len()))
+        is_listed.then(|| (view(&state, &actor, id, task_manager), task_manager.slots.len()))
     });
     let revision = state.revision();
     drop(state);
@@ -165,6 +167,7 @@ fn label_filter(text: &str) -> Result<Vec<domain::Constraint>, Refusal> {
     params(("id" = String, Path, description = "The TaskManager")), responses((status = 200, body = TaskManagerView)))]
 pub(crate) async fn get_task_manager(
     State(app): State<App>,
+    actor: Actor,
     path: PathParameters,
     query: QueryParameters,
 ) -> Result<Answer<TaskManagerView>, Refusal> {
@@ -173,7 +176,7 @@ pub(crate) async fn get_task_manager(
     let state = app.state();
     let known = state.task_managers().get(&id);
     let task_manager = known.ok_or_else(|| Refusal::from(&Rejection::UnknownTaskManager(id.clone())))?;
-    let (revision, mut body) = (state.revision(), view(&state, &id, task_manager));
+    let (revision, mut body) = (state.revision(), view(&state, &actor, &id, task_manager));
     drop(state);
     tell_heartbeat(&app, &mut body.task_manager);
     Ok(Answer::read(revision, body))
@@ -191,9 +194,18 @@ fn tell_heartbeat(app: &App, shown: &mut TaskManager) {
     shown.slots_stopping = stopping.len() as u64;
 }
 
-fn view(state: &domain::State, id: &TaskManagerId, task_manager: &domain::TaskManager) -> TaskManagerView {
+fn view(
+    state: &domain::State,
+    actor: &Actor,
+    id: &TaskManagerId,
+    task_manager: &domain::TaskManager,
+) -> TaskManagerView {
     let problem = state.machine_health(id).and_then(|health| render::machine_problem(id, health));
-    TaskManagerView { task_manager: shown(state, id, task_manager), problem }
+    let mut task_manager = shown(state, id, task_manager);
+    for slot in &mut task_manager.allocations {
+        actor.hide_private(state, &slot.job_id, slot.launch.as_mut());
+    }
+    TaskManagerView { task_manager, problem }
 }
 
 /// The API form of a TaskManager, without its last heartbeat.

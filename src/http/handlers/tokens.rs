@@ -5,19 +5,22 @@ use std::sync::Arc;
 use axum::extract::State;
 
 use crate::api::tokens::{Bootstrap, CreateToken, Role, Secret, TokenCreated, TokenDetails, TokenRevoked};
+use crate::api::units::DurationText;
 use crate::api::{Page, ProblemCode};
 use crate::domain::token::{Access, TOKEN_QUEUES_MAX, Token, TokenId};
-use crate::domain::{Command, LogicalTime, Name, RequestKey, TokenCommand};
+use crate::domain::{
+    self, Command, CredentialCommand, ExtendedCommand, LogicalTime, Name, Operation, RequestKey, TokenCommand,
+};
 use crate::http::App;
 use crate::http::access::Actor;
 use crate::http::access::rules::role_of;
 use crate::http::request::convert;
-use crate::http::request::extract::{JsonBody, Key, PathParameters, QueryParameters};
+use crate::http::request::extract::{JsonBody, Key, Nothing, PathParameters, QueryParameters};
 use crate::http::request::pagination::PageOf;
 use crate::http::response::error::Refusal;
 use crate::http::response::{Answer, render};
 use crate::http::routes::routes;
-use crate::leader::Intent;
+use crate::leader::{Intent, Request};
 
 routes! {
     bootstrap_token: Leader, Public;
@@ -25,9 +28,10 @@ routes! {
     list_tokens: Read, Tokens;
     revoke_token: Leader, Tokens;
     whoami: Read, Any;
+    revoke_own_token: Leader, Any;
 }
 
-/// Creates the first admin token. It works once, and not on a server with `--admin-token-file`.
+/// Creates the first admin token. It works once, and not after `--init` or with `--admin-token-file`.
 #[utoipa::path(post, path = "/v1/tokens/bootstrap", tag = "Tokens", request_body = Bootstrap,
     responses((status = 201, body = TokenCreated)))]
 pub(crate) async fn bootstrap_token(
@@ -39,9 +43,9 @@ pub(crate) async fn bootstrap_token(
         let state = app.state();
         let is_retry =
             request.token.as_ref().is_some_and(|secret| state.tokens().find(&secret.hash()).is_some());
-        state.tokens().is_bootstrapped() && !is_retry
+        (state.tokens().is_bootstrapped() || !state.invitations().is_empty()) && !is_retry
     };
-    if is_used || app.security.admin_token().is_some() {
+    if is_used || app.security.admin_token().is_some() || app.security.ca_key_pem.is_some() {
         return Err(Refusal::new(
             ProblemCode::AlreadyBootstrapped,
             "this cluster has had an admin token already",
@@ -73,8 +77,9 @@ async fn create(
     command: fn(Arc<Token>) -> TokenCommand,
 ) -> Result<Answer<TokenCreated>, Refusal> {
     let access = access(&request)?;
-    if request.ttl.is_some_and(|ttl| !(1_000..=100 * 365 * 86_400_000).contains(&ttl.ms)) {
-        return Err(Refusal::invalid("ttl", "it is 1s to 100 years"));
+    request.ttl.map_or(Ok(()), check_ttl)?;
+    if request.user.is_some() && request.role == Role::Worker {
+        return Err(Refusal::invalid("user", "a worker has none"));
     }
     request.rate_limit.map_or(Ok(()), |limit| convert::check_range("rate_limit", limit, 1..=10_000_000))?;
     let (secret, now) =
@@ -87,14 +92,27 @@ async fn create(
         expires_at: request.ttl.map(|ttl| now.after(ttl.ms)),
         rate_limit: request.rate_limit,
     });
-    let written = app.submit(key, Intent::Command(Command::Token(command(token.clone())))).await?;
-    // A retry gets the times of the first try.
-    let details = shown(app.state().tokens().find(&token.hash).unwrap_or(&token));
+    let operation = match request.user {
+        Some(user) => ExtendedCommand::Credential(CredentialCommand::CreateToken(token.clone(), user)).into(),
+        None => Operation::Released(Command::Token(command(token.clone()))),
+    };
+    let written = app.submit_request(key, Request::Apply(operation)).await?;
+    let details = stored(&app.state(), &token);
     Ok(Answer::written(written.revision, written.replayed, TokenCreated { token: secret, details })
         .created(true))
 }
 
-fn access(request: &CreateToken) -> Result<Access, Refusal> {
+pub(super) fn check_ttl(ttl: DurationText) -> Result<(), Refusal> {
+    let is_within = (1_000..=100 * 365 * 86_400_000).contains(&ttl.ms);
+    if is_within { Ok(()) } else { Err(Refusal::invalid("ttl", "it is 1s to 100 years")) }
+}
+
+/// A token that was just created. A retry gets the times of the first try.
+pub(super) fn stored(state: &domain::State, token: &Token) -> TokenDetails {
+    shown(state, state.tokens().find(&token.hash).map_or(token, Arc::as_ref))
+}
+
+pub(super) fn access(request: &CreateToken) -> Result<Access, Refusal> {
     convert::check_count("queues", request.queues.len(), TOKEN_QUEUES_MAX)?;
     if request.queues.is_empty() == (request.role == Role::Tenant) {
         return Err(Refusal::invalid("queues", "a tenant needs at least one, and no other role has any"));
@@ -121,7 +139,8 @@ pub(crate) async fn list_tokens(
     let page = PageOf::<TokenId>::take(&mut query)?;
     query.finish()?;
     let state = app.state();
-    let body = page.fill(state.tokens().all().range(page.range()), |_, token| Some((shown(token), 0)));
+    let body =
+        page.fill(state.tokens().all().range(page.range()), |_, token| Some((shown(&state, token), 0)));
     Ok(Answer::read(state.revision(), body))
 }
 
@@ -134,7 +153,25 @@ pub(crate) async fn revoke_token(
     path: PathParameters,
     Key(key): Key,
 ) -> Result<Answer<TokenRevoked>, Refusal> {
-    let id: TokenId = path.get("token_id")?;
+    revoke(&app, key, path.get("token_id")?).await
+}
+
+/// Revokes the caller's own token, if it has a `user` or is an admin's.
+#[utoipa::path(delete, path = "/v1/whoami", tag = "Tokens", responses((status = 200, body = TokenRevoked)))]
+pub(crate) async fn revoke_own_token(
+    State(app): State<App>,
+    actor: Actor,
+    JsonBody(Nothing {}): JsonBody<Nothing>,
+) -> Result<Answer<TokenRevoked>, Refusal> {
+    // Many may share any other token.
+    let is_personal =
+        |token: &Arc<Token>| token.access == Access::Admin || app.state().user_of(token).is_some();
+    let token = actor.0.filter(is_personal);
+    let token = token.ok_or_else(|| Refusal::invalid("token", "only a person's token revokes itself"))?;
+    revoke(&app, None, token.hash.id()).await
+}
+
+async fn revoke(app: &App, key: Option<RequestKey>, id: TokenId) -> Result<Answer<TokenRevoked>, Refusal> {
     let written = app.submit(key, Intent::Command(Command::Token(TokenCommand::Revoke(id)))).await?;
     let body = TokenRevoked { token_id: id.to_string(), revision: written.revision };
     Ok(Answer::written(written.revision, written.replayed, body))
@@ -157,11 +194,13 @@ pub(crate) async fn whoami(
         created_at: render::timestamp(LogicalTime::default()),
         expires_at: None,
         rate_limit: None,
+        user: None,
     };
-    Ok(Answer::read(app.services.replica.revision(), actor.0.as_deref().map_or_else(anonymous, shown)))
+    let state = app.state();
+    Ok(Answer::read(state.revision(), actor.0.map_or_else(anonymous, |token| shown(&state, &token))))
 }
 
-fn shown(token: &Token) -> TokenDetails {
+fn shown(state: &domain::State, token: &Token) -> TokenDetails {
     let (queues, task_manager_id) = match &token.access {
         Access::Tenant(queues) => (queues.iter().cloned().collect(), None),
         Access::Worker(id) => (Vec::new(), Some(id.clone())),
@@ -176,5 +215,6 @@ fn shown(token: &Token) -> TokenDetails {
         created_at: render::timestamp(token.created_at),
         expires_at: token.expires_at.map(render::timestamp),
         rate_limit: token.rate_limit,
+        user: state.user_of(token).map(Name::to_string),
     }
 }

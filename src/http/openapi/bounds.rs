@@ -63,10 +63,13 @@ fn rule(owner: &str, member: &str) -> Option<Rule> {
         "args" | "env" if owner == "Launch" => {
             Rule::Bounded(r"^[^\x00]*$".to_owned(), limits::LAUNCH_BYTES_MAX)
         }
-        "queues" if owner.contains("Token") => Rule::Name(""),
+        "queues" if owner.contains("Token") || owner.contains("Invitation") => Rule::Name(""),
         "queues" | "launcher_queues" if matches!(owner, "RegisterTaskManager" | "PoolSpec") => Rule::Name(""),
         "name" if owner == "CreateToken" => Rule::Key,
-        "token" => Rule::Bounded("^[!-~]{32,}$".to_owned(), 256),
+        "user" | "owner" => Rule::Key,
+        "by" => Rule::OneOf(&["queue", "owner", "day"]),
+        "secret" => Rule::Bounded("^[0-9a-fA-F]{32,}$".to_owned(), 256),
+        "token" | "renewal_key" => Rule::Bounded("^[!-~]{32,}$".to_owned(), 256),
         "signal" if owner.ends_with("Request") => Rule::Text(crate::api::stop::SIGNAL_BYTES_MAX),
         "strategy_parameters" => Rule::Text(256),
         "weight" if owner.contains("Queue") => Rule::Between(1, limits::QUEUE_WEIGHT_MAX.into()),
@@ -88,10 +91,11 @@ fn rule(owner: &str, member: &str) -> Option<Rule> {
         "files_id" | "dir_id" | "chunk_id" | "chunk_ids" => Rule::Bounded("^[0-9a-fA-F]{64}$".to_owned(), 64),
         "host" | "address" | "api_addr" | "peer_addr" => Rule::Address,
         "time_limit" | "wait" | "lease" | "deadline" | "heartbeat_interval" | "max_duration" | "keep_for"
-        | "wait_max" | "ttl" | "ready_after" | "stop_graces" => Rule::Duration,
+        | "wait_max" | "ttl" | "ready_after" | "stop_graces" | "usage_half_life" => Rule::Duration,
         _ if ["_timeout", "_grace", "_retention", "_delay"].iter().any(|end| member.ends_with(end)) => {
             Rule::Duration
         }
+        "since" if in_path("/v1/usage") => Rule::Duration,
         "job" if in_path("/v1/events") => Rule::Pattern(patterns::list(&patterns::name(""))),
         "kind" if in_path("/v1/events") => Rule::Pattern(patterns::list(&KINDS.join("|"))),
         "job_ids" => Rule::Name(""),
@@ -155,7 +159,7 @@ fn items_max(owner: &str, member: &str) -> Option<usize> {
         "stop_graces" => limits::LAUNCHERS_MAX,
         "requirements" => limits::REQUIREMENTS_PER_JOB_MAX,
         "allocation_ids" | "held" | "failed" | "exited" | "ends" => limits::ALLOCATIONS_PER_REQUEST_MAX,
-        "queues" if owner == "CreateToken" => token::TOKEN_QUEUES_MAX,
+        "queues" if matches!(owner, "CreateToken" | "CreateInvitation") => token::TOKEN_QUEUES_MAX,
         "devices"
             if matches!(owner, "AllocationRequest" | "PlanRequest" | "Requirement" | "BatchRequest") =>
         {

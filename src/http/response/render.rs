@@ -100,6 +100,12 @@ pub(crate) fn allocations(grants: &[Grant]) -> Vec<Allocation> {
     grants.iter().map(allocation).collect()
 }
 
+/// Names the user that owns a job to a launcher with `as_owner`.
+pub(crate) fn user_variable(state: &domain::State, job: &JobId) -> Option<(String, String)> {
+    let user = state.owner_of(job).filter(|owner| owner.is_user)?;
+    Some((crate::api::launchers::USER_VARIABLE.to_owned(), user.name.to_string()))
+}
+
 /// What a TaskManager should hold, with the notices of its tasks.
 pub(crate) fn assignments(state: &domain::State, grants: &[Grant]) -> Vec<Allocation> {
     let mut shown = allocations(grants);
@@ -107,6 +113,13 @@ pub(crate) fn assignments(state: &domain::State, grants: &[Grant]) -> Vec<Alloca
         return shown;
     }
     for allocation in &mut shown {
+        if let Some(launch) = &mut allocation.launch {
+            let rule =
+                state.launchers_of(&allocation.task_manager_id).and_then(|rules| rules.get(&launch.launcher));
+            if rule.is_some_and(|rule| rule.as_owner) {
+                launch.env.extend(user_variable(state, &allocation.job_id));
+            }
+        }
         let Some(task) = &mut allocation.task else { continue };
         let notice =
             state.allocations().get(&allocation.allocation_id).and_then(|held| state.stop_notice(held));

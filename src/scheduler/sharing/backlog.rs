@@ -10,6 +10,7 @@ use std::sync::Arc;
 use super::affinity::Affinity;
 use super::classes::{Classes, count};
 use super::demand::{Arrival, Demand, Kind, Progress, Status, Ticket};
+use super::past_use::owner_share;
 use super::tree::{JobKey, Tree, dominant_share};
 use crate::domain::{Job, JobId, QueueName, RequirementName, ResourceProfile, State};
 use crate::scheduler::workload::Workload;
@@ -94,6 +95,10 @@ impl Backlog {
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Demand> {
         self.demands.values().map(Box::as_ref)
+    }
+
+    pub(super) fn job_ids(&self) -> impl Iterator<Item = &JobId> {
+        self.jobs.keys()
     }
 
     pub(super) fn of_job(&self, job: &JobId) -> impl Iterator<Item = &Demand> {
@@ -202,12 +207,12 @@ impl Backlog {
     }
 
     /// The leaf of a demand and its key there; `None` if its job does not run.
-    #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a share is between 0 and 1")]
+    #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a share is between 0 and 2")]
     pub(super) fn place(&self, state: &State, demand: &Demand) -> Option<(usize, JobKey)> {
         let job = state.jobs().get(&demand.job).filter(|job| job.is_running())?;
         let leaf = self.tree.find(&job.queue)?;
         let share = if self.tree.is_fair(leaf) {
-            (dominant_share(state, &job.usage) * 1e12).round() as u64
+            ((dominant_share(state, &job.usage) + owner_share(state, &demand.job, job)) * 1e12).round() as u64
         } else {
             0
         };
@@ -295,7 +300,10 @@ impl Backlog {
 
     /// The fleet's totals have changed, and with them the shares of jobs in `fair` leaves.
     pub(super) fn update_shares(&mut self, state: &State) {
-        let has_share = |entry: &JobEntry| entry.listed.as_ref().is_some_and(|(_, key)| key.share > 0);
+        // Past use has no share of an empty fleet, and gets one again.
+        let counts_past = state.usage_half_life_ms() > 0;
+        let has_share =
+            |entry: &JobEntry| entry.listed.as_ref().is_some_and(|(_, key)| key.share > 0 || counts_past);
         let shared: Vec<_> =
             self.jobs.iter().filter(|(_, entry)| has_share(entry)).map(|(job, _)| job.clone()).collect();
         shared.iter().for_each(|job| self.relist(state, job));

@@ -62,13 +62,9 @@ impl Scheduler {
     /// Takes in the events of one command; `state` is the state after it.
     pub fn observe(&mut self, state: &State, events: &[Event]) {
         if events.iter().any(|event| matches!(event, Event::QueuePut { .. } | Event::QueueDeleted { .. })) {
-            self.backlog.rebuild(state);
-            // The classes name leaves of the old tree.
-            while let Some(&ticket) = self.backlog.blocked.members.keys().next() {
-                self.wake(state, ticket);
-            }
-            self.note(|changes| changes.is_all = true);
+            self.reorder(state);
         }
+        self.follow_decay(state);
         if events.iter().any(|event| matches!(event, Event::Pool(_))) {
             self.last_order = last_order(state);
         }
@@ -82,6 +78,16 @@ impl Scheduler {
             }
             self.follow(state, event);
         }
+    }
+
+    /// Computes the place of all demand anew.
+    pub(super) fn reorder(&mut self, state: &State) {
+        self.backlog.rebuild(state);
+        // The classes name leaves of the old tree.
+        while let Some(&ticket) = self.backlog.blocked.members.keys().next() {
+            self.wake(state, ticket);
+        }
+        self.note(|changes| changes.is_all = true);
     }
 
     fn follow(&mut self, state: &State, event: &Event) {
@@ -245,6 +251,7 @@ impl Scheduler {
         } else {
             self.follow_requirements(state, id, false);
         }
+        self.follow_owner(state, id, job);
         // Its share, its spread and whether it counts as running have changed.
         if !self.backlog.blocked.members.is_empty() {
             self.wake_job(state, id);

@@ -137,6 +137,7 @@ impl Scheduler {
     ) -> Result<Explanation, Rejection> {
         let inputs = Inputs { state, blocklist, now };
         let job = state.jobs().get(id).ok_or_else(|| Rejection::UnknownJob(id.clone()))?;
+        self.follow_decay(state);
         let mut explanation = Explanation {
             held: job.usage.slots,
             preempting: victims_for(state, id).collect(),
@@ -305,6 +306,8 @@ impl Scheduler {
         };
         let is_occupied = matches!(cause, Cause::NoCapacity | Cause::QueueLimit);
         let obstacle = is_occupied.then(|| self.preemption_obstacle(inputs, demand, job)).flatten();
+        let is_behind_others = matches!(cause, Cause::NoCapacity | Cause::Reserved);
+        let past_use = is_behind_others.then(|| self.describe_past_use(state, &demand.job, job)).flatten();
         let finding = |part: &Part<'_>| {
             let plan = placer.plan(*part, AllocationMode::AllOrNothing, Explains::Refusals);
             let shown = Part { slots: if demand.is_elastic() { demand.slots } else { part.slots }, ..*part };
@@ -342,7 +345,8 @@ impl Scheduler {
             };
             let pools = pools.filter(|_| !matches!(cause, Cause::QueueLimit | Cause::Backoff));
             let budget = verdict.is_none().then(|| OUT_OF_BUDGET.to_owned());
-            let notes = [Some(detail), budget, obstacle.clone(), pools, describe_avoided(job, now)];
+            let notes =
+                [Some(detail), budget, obstacle.clone(), past_use.clone(), pools, describe_avoided(job, now)];
             (cause, notes.into_iter().flatten().collect::<Vec<_>>().join("; "), plan.reasons)
         };
         parts.iter().map(finding).collect()

@@ -8,7 +8,7 @@
 //!
 //! `pass` tries demand, `blocked` and `claims` reserve for it, and `retry` wakes it again. `preemption`
 //! revokes for it, `provision` finds the workers that it needs, and `explain` says why it waits. `moves`
-//! replaces slots, and `optimal` pauses the pass for the solver.
+//! replaces slots, `past_use` adds to the shares, and `optimal` pauses the pass for the solver.
 
 mod affinity;
 mod backlog;
@@ -25,6 +25,7 @@ mod notices;
 mod optimal;
 mod outlook;
 mod pass;
+mod past_use;
 mod preemption;
 mod provision;
 mod reservation;
@@ -34,7 +35,7 @@ mod timers;
 mod tree;
 mod victims;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use self::backlog::Backlog;
@@ -51,7 +52,7 @@ use super::registry::Registry;
 use super::request::SlotRequest;
 use crate::domain::capacity::Capacity;
 use crate::domain::{
-    Allocate, AllocationId, Command, Forecast, JobId, LogicalTime, QueueName, Revision, State,
+    Allocate, AllocationId, Amounts, Command, Forecast, JobId, LogicalTime, Payer, QueueName, Revision, State,
 };
 
 /// How long the place and the notices of a request outlast it. A client needs this time to ask again.
@@ -103,6 +104,9 @@ pub struct Scheduler {
     /// Whether the last call of `next` found nothing to do, and nothing has happened since.
     is_idle: bool,
     timers: timers::Timers<Ticket>,
+    /// The step of the decay, and the past use of owners, that the order is based on.
+    past_use_step: Option<(u64, LogicalTime)>,
+    owners_past: BTreeMap<Payer, Amounts>,
 }
 
 impl Scheduler {
@@ -130,6 +134,8 @@ impl Scheduler {
             retries: Default::default(),
             is_idle: false,
             timers: Default::default(),
+            past_use_step: state.past_use_step(),
+            owners_past: BTreeMap::new(),
         };
         scheduler.restore(state);
         scheduler

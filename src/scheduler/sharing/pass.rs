@@ -58,6 +58,7 @@ impl Scheduler {
         looks: &mut u32,
     ) -> Option<Decision> {
         let inputs = Inputs { state, blocklist, now };
+        self.follow_decay(state);
         while let Some(ticket) = self.timers.pop_due(now) {
             if self
                 .backlog

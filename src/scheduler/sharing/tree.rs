@@ -1,7 +1,7 @@
 //! The order between queues: guarantees first, then hierarchical dominant resource fairness (DRF).
 //!
 //! - Among siblings, a queue below its guarantee goes first, the lowest used/guaranteed first. The others
-//!   follow by weighted dominant share, then by their oldest demand.
+//!   follow by weighted dominant share, with any past use added, then by their oldest demand.
 //! - A guarantee counts by the resources that waiting demand lacks, if it names any of them.
 //! - An inner queue's share is computed from its children. Those with ready demand are scaled down to the
 //!   lowest among them, and exhausted resources are ignored. Otherwise a child with a large share of one
@@ -12,8 +12,9 @@ use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::demand::Arrival;
+use super::past_use::past_share;
 use crate::domain::{
-    JobId, JobOrdering, Queue, QueueName, Resource, ResourceLimit, ResourceSum, State, Usage,
+    Amounts, JobId, JobOrdering, Queue, QueueName, Resource, ResourceLimit, ResourceSum, State, Usage,
 };
 
 const ROOT: usize = 0;
@@ -22,7 +23,7 @@ const ROOT: usize = 0;
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct JobKey {
     pub(super) priority: Reverse<i32>,
-    /// The job's dominant share in a `fair` leaf, in parts per 10^12; otherwise 0.
+    /// In a `fair` leaf, the job's dominant share plus its owner's past one, in parts per 10^12; otherwise 0.
     pub(super) share: u64,
     /// Of the job's first ready demand, as is the duration.
     pub(super) arrival: Arrival,
@@ -59,6 +60,8 @@ struct Node {
     /// The share of each resource, rescaled, and the largest that counts.
     shares: Vec<f64>,
     dominant: f64,
+    /// The past use of its subtree; 0 while that does not count.
+    past: Amounts,
 }
 
 impl Node {
@@ -209,6 +212,14 @@ impl Tree {
 
     pub(super) fn guarantee(&self, name: &QueueName) -> &ResourceLimit {
         &self.nodes[self.by_name[name]].guarantee
+    }
+
+    /// The past use of a queue's subtree.
+    pub(super) fn past_use(&self, state: &State, name: &QueueName) -> Amounts {
+        let children = self.find(name).into_iter().flat_map(|index| &self.nodes[index].children);
+        let below =
+            children.filter_map(|child| Some(self.past_use(state, self.nodes[*child].name.as_ref()?)));
+        below.fold(state.past_use_in(name), Amounts::plus)
     }
 
     pub(super) fn is_fair(&self, leaf: usize) -> bool {
@@ -375,13 +386,23 @@ impl Tree {
         };
         let ratio = guarantee_ratio(&node.guarantee, used, |resource| self.scarce.contains(resource))
             .or_else(|| guarantee_ratio(&node.guarantee, used, |_| true));
+        let past = match (&node.name, state.past_use_step()) {
+            (Some(name), Some(_)) => node
+                .children
+                .iter()
+                .map(|child| self.nodes[*child].past)
+                .fold(state.past_use_in(name), Amounts::plus),
+            _ => Amounts::default(),
+        };
+        let past_share = if past == Amounts::default() { 0.0 } else { past_share(state, past) };
         let rank = match ratio.filter(|ratio| *ratio < 1.0) {
             Some(ratio) => Rank { has_guarantee_met: false, ratio },
-            None => Rank { has_guarantee_met: true, ratio: dominant / node.weight },
+            None => Rank { has_guarantee_met: true, ratio: (dominant + past_share) / node.weight },
         };
         let node = &mut self.nodes[index];
         (node.shares, node.dominant, node.rank, node.oldest) =
             (shares, dominant, rank, oldest.unwrap_or_default());
+        node.past = past;
         node.is_stale = false;
     }
 

@@ -157,7 +157,9 @@ fn warn_of_closed_nodes(cards: &Cards, ids: &[&str], launchers: &Launchers) {
     let offered = ids.iter().filter_map(|id| cards.place_of(id)).map(|place| &cards.all[place].path);
     let paths: Vec<_> = offered.chain(&cards.common).collect();
     for (name, (_, resolved)) in &launchers.0 {
-        if let Some(path) = paths.iter().find(|path| user::is_closed_to(resolved.user.as_ref(), path)) {
+        if let Some(path) =
+            paths.iter().find(|path| user::is_closed_to(resolved.identity.user.as_ref(), path))
+        {
             warn!(
                 launcher = %name,
                 node = %path.display(),
@@ -165,6 +167,12 @@ fn warn_of_closed_nodes(cards: &Cards, ids: &[&str], launchers: &Launchers) {
             );
         }
     }
+}
+
+/// The GPUs that this process can use. CUDA and ROCm number them from 0.
+pub(crate) fn gpu_count() -> usize {
+    let cards = Cards::find(std::path::Path::new("/"));
+    (0..cards.all.len()).take_while(|number| cards.place_of(&number.to_string()).is_some()).count()
 }
 
 pub(super) fn gpus_of(work: &Work) -> Vec<String> {

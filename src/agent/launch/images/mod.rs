@@ -24,6 +24,7 @@ use self::cache::{Cache, Entry};
 use self::pull::Pull;
 pub(super) use self::registry::Defaults;
 use self::registry::{PullError, Repository};
+use super::owner::Identity;
 use super::token::until_answered;
 use super::user::User;
 use super::{Launches, locked};
@@ -85,9 +86,14 @@ impl Images {
 
 impl Launches {
     /// Pulls the image of `launch`, if it has one, and waits until the whole gang has it.
-    pub(super) async fn image_of(&self, work: &Work, launch: &Launch) -> Result<Option<Image>, String> {
+    pub(super) async fn image_of(
+        &self,
+        work: &Work,
+        launch: &Launch,
+        identity: &Identity,
+    ) -> Result<Option<Image>, String> {
         let Some(name) = launch.image() else { return Ok(None) };
-        let pull = self.prepare_pull(launch, ImageName::parse(name)?)?;
+        let pull = self.prepare_pull(launch, identity, ImageName::parse(name)?)?;
         let image = tokio::select! {
             biased;
             image = self.pull(work, &pull) => image?,
@@ -107,24 +113,29 @@ impl Launches {
         Ok(Some(image))
     }
 
-    fn prepare_pull(&self, launch: &Launch, name: ImageName) -> Result<Pull<'_>, String> {
+    fn prepare_pull(
+        &self,
+        launch: &Launch,
+        identity: &Identity,
+        name: ImageName,
+    ) -> Result<Pull<'_>, String> {
         let launchers = locked(&self.launchers);
-        let (launcher, resolved) = launchers.get(&launch.launcher)?;
+        let (launcher, _) = launchers.get(&launch.launcher)?;
         if let Some(problem) = self.rule_of(launcher).refusal_of_image(launch.image()) {
             return Err(format!("launcher `{}`: {problem}", launch.launcher));
         }
-        if resolved.user.is_some() {
+        if identity.user.is_some() {
             self.work_dir.admit_users().map_err(|error| error.to_string())?;
         }
         let with_images = launchers.0.values().filter(|(launcher, _)| !launcher.images.is_empty());
         let uid_of = |user: &Option<User>| user.as_ref().map(|user| user.uid);
-        let users: BTreeSet<_> = with_images.map(|(_, resolved)| uid_of(&resolved.user)).collect();
+        let users: BTreeSet<_> = with_images.map(|(_, resolved)| uid_of(&resolved.identity.user)).collect();
         Ok(Pull {
             images: &self.images,
             access: Access::of(launcher, Some(&name))?,
             name,
-            user: resolved.user.clone(),
-            keeps_blobs: users.len() > 1,
+            user: identity.user.clone(),
+            keeps_blobs: users.len() > 1 || launcher.as_owner,
             status: Mutex::default(),
         })
     }

@@ -158,7 +158,7 @@ impl Session {
         // Without `/proc`, the tree finds no member.
         let _ = rustix::process::kill_process_group(pid, Signal::KILL);
         // The slot's own stop reports what survives.
-        let status = tree.kill().ok().and_then(|()| reap(pid).0);
+        let status = tree.kill().ok().and_then(|()| reap(pid).map(|reaped| reaped.status));
         watched?;
         let is_out_of_memory = cgroup.is_some_and(Cgroup::was_out_of_memory);
         Ok(match status {

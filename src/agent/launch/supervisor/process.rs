@@ -104,8 +104,14 @@ impl Job {
             let problem = format!("{left} processes still run {KILL_TIMEOUT:?} after SIGKILL");
             self.supervisor.notify(Notice::Stuck { id: self.plan.id, problem });
         }
-        let (status, resident_peak_bytes) = reap(pid);
-        details.memory_peak_bytes = details.memory_peak_bytes.max(resident_peak_bytes);
+        let reaped = reap(pid);
+        let status = reaped.map(|reaped| reaped.status);
+        details.memory_peak_bytes =
+            details.memory_peak_bytes.max(reaped.map_or(0, |own| own.resident_peak_bytes));
+        // A cgroup also counts the processes that no parent has waited for.
+        let cpu_time = self.cgroup.as_ref().and_then(Cgroup::measure).map(|(time, _)| time);
+        let cpu_time = cpu_time.max(reaped.map(|reaped| reaped.cpu_time));
+        details.cpu_ms = cpu_time.and_then(|time| u64::try_from(time.as_millis()).ok());
         let output = watched.map_err(|error| format!("the process cannot be supervised: {error}"))?;
         let mut exit = self.exit(status, ending_signal, output.finish());
         if details.left_processes && exit.code == Some(0) {
@@ -161,17 +167,32 @@ pub(super) fn notify_on_exit(pid: Pid, exits: Sender<Event>) -> io::Result<()> {
     thread::Builder::new().name("launch-wait".to_owned()).spawn(wait).map(drop)
 }
 
-/// Waits for the process. Also returns the most resident memory of it or of a child that it has waited for.
-pub(super) fn reap(pid: Pid) -> (Option<ExitStatus>, u64) {
+/// An ended process. The amounts include the children that it has waited for.
+#[derive(Clone, Copy)]
+pub(super) struct Reaped {
+    pub(super) status: ExitStatus,
+    resident_peak_bytes: u64,
+    cpu_time: std::time::Duration,
+}
+
+/// Waits for the process.
+pub(super) fn reap(pid: Pid) -> Option<Reaped> {
     let mut status = 0;
     // SAFETY: all zeros are a valid `rusage`.
     let mut usage: libc::rusage = unsafe { std::mem::zeroed() };
     // SAFETY: both pointers are valid during the call.
     while unsafe { libc::wait4(pid.as_raw_pid(), &raw mut status, 0, &raw mut usage) } < 0 {
         if io::Error::last_os_error().kind() != io::ErrorKind::Interrupted {
-            return (None, 0);
+            return None;
         }
     }
     let unit_bytes = if cfg!(target_os = "macos") { 1 } else { 1024 };
-    (Some(ExitStatus::from_raw(status)), u64::try_from(usage.ru_maxrss).unwrap_or(0) * unit_bytes)
+    let micros = |time: libc::timeval| {
+        u64::try_from(time.tv_sec).unwrap_or(0) * 1_000_000 + u64::try_from(time.tv_usec).unwrap_or(0)
+    };
+    Some(Reaped {
+        status: ExitStatus::from_raw(status),
+        resident_peak_bytes: u64::try_from(usage.ru_maxrss).unwrap_or(0) * unit_bytes,
+        cpu_time: std::time::Duration::from_micros(micros(usage.ru_utime) + micros(usage.ru_stime)),
+    })
 }

@@ -77,7 +77,7 @@ impl User {
 }
 
 /// At least one id. Unlike a statically linked program, `id` also knows the users of a directory service.
-fn ids(option: &str, name: &str) -> Result<Vec<u32>, String> {
+pub(super) fn ids(option: &str, name: &str) -> Result<Vec<u32>, String> {
     let output = Command::new("id").args([option, "--", name]).output();
     let output =
         output.map_err(|error| format!("`id` does not run ({error}); give the user as `UID:GID`"))?;

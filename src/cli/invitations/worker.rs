@@ -1,0 +1,165 @@
+//! The credentials of an invited agent. They are in the folder `credentials` of its work directory.
+//!
+//! The token is in every request, and ends. The key goes only into the request for the next token.
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use tracing::{error, info, warn};
+
+use super::{not_accepted, unwritable};
+use crate::api::ProblemCode;
+use crate::api::ids::TaskManagerId;
+use crate::api::invitations::{AcceptInvitation, InvitationLine, RenewToken};
+use crate::api::tokens::{Secret, TokenDetails};
+use crate::cli::context::Context;
+use crate::cli::exit::Exit;
+use crate::cli::failure::Failure;
+use crate::client::saved::{FOLLOW_INTERVAL, SavedCluster, stored_secret};
+use crate::client::{Client, ClientError, Credentials};
+use crate::files::write_private;
+
+/// A start waits no longer for the cluster, because it has kept work to take over.
+const START_DEADLINE: Duration = Duration::from_secs(2);
+/// A token is replaced after this part of its life.
+const RENEW_AFTER_ONE_IN: u32 = 3;
+
+#[derive(Debug, Clone)]
+pub(in crate::cli) struct InvitedWorker {
+    id: TaskManagerId,
+    pub(in crate::cli) saved: SavedCluster,
+}
+
+enum NotRenewed {
+    Revoked(String),
+    Later(String),
+}
+
+impl InvitedWorker {
+    pub(in crate::cli) fn new(id: TaskManagerId, work_dir: &Path) -> Self {
+        Self { id, saved: SavedCluster(work_dir.join("credentials")) }
+    }
+
+    /// A copy of the folder on a machine with another id makes a key of its own.
+    fn key_file(&self) -> PathBuf {
+        self.saved.0.join(format!("key-{}", &blake3::hash(self.id.as_str().as_bytes()).to_hex()[..16]))
+    }
+
+    /// Says which invitation the worker has joined with. A revoked worker must not come back through it.
+    fn joined_with(&self, line: &InvitationLine) -> (PathBuf, String) {
+        (self.saved.0.join("invitation"), format!("{} {}\n", line.secret.token_id(), self.id))
+    }
+
+    pub(in crate::cli) fn context(&self, context: &Context) -> Result<Context, Failure> {
+        context.of_saved(self.saved.clone(), Credentials::default())
+    }
+
+    /// Makes sure that the worker has credentials. Returns how long its token is new.
+    pub(in crate::cli) async fn join(
+        &self,
+        invitation: Option<Result<InvitationLine, String>>,
+        context: &Context,
+    ) -> Result<Duration, Failure> {
+        if !self.saved.exists() {
+            let line = invitation.unwrap_or_else(|| Err("the invitation is missing".to_owned()));
+            return self.accept(&line.map_err(Failure::usage)?, context).await;
+        }
+        let obstacle = match self.renew(&self.context(context)?.client.with_deadline(START_DEADLINE)).await {
+            Ok(pause) => return Ok(pause),
+            Err(obstacle) => obstacle,
+        };
+        let is_new = |line: &InvitationLine| {
+            let (path, text) = self.joined_with(line);
+            std::fs::read_to_string(path).ok() != Some(text)
+        };
+        let accepted = match invitation {
+            Some(Ok(line)) if is_new(&line) => Some(self.accept(&line, context).await),
+            _ => None,
+        };
+        match (accepted, obstacle) {
+            (Some(Ok(pause)), _) => Ok(pause),
+            (Some(Err(failure)), NotRenewed::Revoked(_)) => Err(failure),
+            (None, NotRenewed::Revoked(cause)) => Err(Failure::usage(cause)),
+            (accepted, NotRenewed::Later(cause)) => {
+                let invitation = accepted.and_then(Result::err).map(|failure| failure.message);
+                warn!(cause, invitation, "the token is not renewed yet");
+                Ok(Duration::ZERO)
+            }
+        }
+    }
+
+    async fn accept(&self, line: &InvitationLine, context: &Context) -> Result<Duration, Failure> {
+        let token = Secret::generate();
+        let request = AcceptInvitation {
+            task_manager_id: Some(self.id.clone()),
+            renewal_key: Some(stored_secret(&self.key_file()).map_err(unwritable)?),
+            ..AcceptInvitation::new(line, token.clone())
+        };
+        let accepted = line
+            .accept(&request, context.deadline)
+            .await
+            .map_err(|error| not_accepted(error, Exit::Usage))?;
+        let (path, text) = self.joined_with(line);
+        self.saved.save(&accepted, &token).and_then(|()| write_private(&path, &text)).map_err(unwritable)?;
+        info!("this worker has joined; its next start needs no invitation");
+        Ok(pause_for(&accepted.details))
+    }
+
+    async fn renew(&self, client: &Client) -> Result<Duration, NotRenewed> {
+        let later = |error: std::io::Error| NotRenewed::Later(error.to_string());
+        // Until it is in use, each try asks for the same token. Two new ones would end the present one.
+        let next = self.saved.0.join("next-token");
+        let request = RenewToken {
+            renewal_key: stored_secret(&self.key_file()).map_err(later)?,
+            token: stored_secret(&next).map_err(later)?,
+        };
+        let details = client.renew_token(self.id.as_str(), &request).await.map_err(|error| match error {
+            ClientError::Refused(problem) if problem.code == ProblemCode::Unauthenticated => {
+                NotRenewed::Revoked(problem.detail)
+            }
+            other => NotRenewed::Later(format!("{other}: {}", other.cause())),
+        })?;
+        std::fs::rename(next, self.saved.token_file()).map_err(later)?;
+        Ok(pause_for(&details))
+    }
+
+    /// Follows the members and renews the token, first after `pause`. It never ends.
+    pub(in crate::cli) async fn maintain(self, client: Client, mut pause: Duration) {
+        let mut renewed_at = Instant::now();
+        let mut was_revoked = false;
+        loop {
+            let until_renewal = pause.saturating_sub(renewed_at.elapsed());
+            tokio::time::sleep(until_renewal.clamp(FOLLOW_INTERVAL / 6, FOLLOW_INTERVAL)).await;
+            let followed = self.saved.follow_once(&client).await;
+            // The machine was suspended, or the cluster has been restored.
+            let is_refused = followed.is_err_and(|error| error.code() == Some(ProblemCode::Unauthenticated));
+            if !is_refused && renewed_at.elapsed() < pause {
+                continue;
+            }
+            let renewed = self.renew(&client).await;
+            let is_revoked = matches!(renewed, Err(NotRenewed::Revoked(_)));
+            renewed_at = Instant::now();
+            pause = match renewed {
+                Ok(pause) => pause,
+                Err(NotRenewed::Revoked(cause)) => {
+                    if !was_revoked {
+                        error!("{cause}");
+                    }
+                    FOLLOW_INTERVAL
+                }
+                Err(NotRenewed::Later(cause)) => {
+                    warn!(cause, "the token is not renewed yet");
+                    FOLLOW_INTERVAL
+                }
+            };
+            was_revoked = is_revoked;
+        }
+    }
+}
+
+/// By the servers' clock alone, because this machine's may differ.
+fn pause_for(token: &TokenDetails) -> Duration {
+    let life_ms =
+        token.expires_at.map_or(u64::MAX, |end| end.unix_ms.saturating_sub(token.created_at.unix_ms));
+    Duration::from_millis(life_ms) / RENEW_AFTER_ONE_IN
+}

@@ -1,0 +1,58 @@
+//! Client calls for invitations, and for the renewal of an invited worker's token.
+
+use std::time::Instant;
+
+use super::request::{Method, Request, Target};
+use super::{Client, ClientDeps, ClientError, ClientOptions, ConnectError, Credentials};
+use crate::api::invitations::{
+    AcceptInvitation, CreateInvitation, InvitationAccepted, InvitationCreated, InvitationDetails,
+    InvitationLine, RenewToken,
+};
+use crate::api::tokens::{TokenDetails, TokenRevoked};
+use crate::tls::Authorities;
+
+impl InvitationLine {
+    /// Sends `request` to a server that has shown the CA of this invitation.
+    pub(crate) async fn accept(
+        &self,
+        request: &AcceptInvitation,
+        deadline: std::time::Duration,
+    ) -> Result<InvitationAccepted, ConnectError> {
+        let credentials = Credentials::default().with_authorities(Authorities::pinned(self.fingerprint));
+        let options = ClientOptions::new(&self.servers).with_deadline(deadline);
+        let client =
+            Client::with_credentials(options, ClientDeps::new(Instant::now, rand::random), credentials)?;
+        let target = Target::new(&["v1", "invitations", &self.secret.token_id(), "accept"])?;
+        Ok(client.call(Request::new(Method::Post, target).with_body(request)?.unkeyed()).await?)
+    }
+}
+
+impl Client {
+    pub(crate) async fn invite(&self, request: &CreateInvitation) -> Result<InvitationCreated, ClientError> {
+        self.call(
+            Request::new(Method::Post, Target::new(&["v1", "invitations"])?).with_body(request)?.unkeyed(),
+        )
+        .await
+    }
+
+    pub(crate) async fn all_invitations(&self) -> Result<Vec<InvitationDetails>, ClientError> {
+        self.all_pages("invitations", None).await
+    }
+
+    pub(crate) async fn revoke_invitation(&self, id: &str) -> Result<InvitationDetails, ClientError> {
+        self.call(Request::new(Method::Delete, Target::new(&["v1", "invitations", id])?).unkeyed()).await
+    }
+
+    pub(crate) async fn renew_token(
+        &self,
+        id: &str,
+        request: &RenewToken,
+    ) -> Result<TokenDetails, ClientError> {
+        let target = Target::new(&["v1", "task-managers", id, "token"])?;
+        self.call(Request::new(Method::Post, target).with_body(request)?.unkeyed()).await
+    }
+
+    pub(crate) async fn revoke_own_token(&self) -> Result<TokenRevoked, ClientError> {
+        self.call(Request::new(Method::Delete, Target::new(&["v1", "whoami"])?).unkeyed()).await
+    }
+}

@@ -1,0 +1,117 @@
+//! What an invitee keeps of its cluster: a folder with the files `servers`, `ca.pem` and `token`.
+
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fs, io};
+
+use super::request::{Method, Request, Target};
+use super::{Client, ClientError, Credentials, CredentialsError, read_token};
+use crate::api::invitations::{ClusterServers, InvitationAccepted};
+use crate::api::tokens::Secret;
+use crate::files::write_private;
+use crate::tls::Authorities;
+
+/// How often a running program asks for the members.
+pub(crate) const FOLLOW_INTERVAL: Duration = Duration::from_secs(3);
+const FOLLOW_DEADLINE: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Clone)]
+pub(crate) struct SavedCluster(pub(crate) PathBuf);
+
+pub(super) fn unusable(path: &Path, problem: impl ToString) -> CredentialsError {
+    CredentialsError::Token { source_name: path.display().to_string(), problem: problem.to_string() }
+}
+
+/// The secret in `path`, which is made and stored if there is none. An invitee stores it before it asks, so
+/// that a lost answer or a full disk loses no invitation.
+pub(crate) fn stored_secret(path: &Path) -> io::Result<Secret> {
+    read_token(path).or_else(|_| {
+        let secret = Secret::generate();
+        write_private(path, secret.expose()).map(|()| secret)
+    })
+}
+
+impl SavedCluster {
+    pub(crate) fn token_file(&self) -> PathBuf {
+        self.0.join("token")
+    }
+
+    pub(crate) fn ca_file(&self) -> PathBuf {
+        self.0.join("ca.pem")
+    }
+
+    pub(crate) fn exists(&self) -> bool {
+        self.token_file().exists()
+    }
+
+    pub(crate) fn save(&self, accepted: &InvitationAccepted, token: &Secret) -> io::Result<()> {
+        write_private(&self.ca_file(), &accepted.ca_pem)?;
+        self.save_servers(&accepted.servers)?;
+        // Last, because it says that the folder is whole.
+        write_private(&self.token_file(), token.expose())
+    }
+
+    fn save_servers(&self, servers: &[String]) -> io::Result<()> {
+        write_private(&self.0.join("servers"), &(servers.join("\n") + "\n"))
+    }
+
+    pub(crate) fn servers(&self) -> Result<Vec<String>, CredentialsError> {
+        let path = self.0.join("servers");
+        let text = fs::read_to_string(&path).map_err(|error| unusable(&path, error))?;
+        let servers: Vec<_> =
+            text.trim_start_matches('\u{feff}').split_whitespace().map(str::to_owned).collect();
+        if servers.is_empty() {
+            return Err(unusable(&path, "it names no server"));
+        }
+        // The token must not leave TLS.
+        if servers.iter().any(|server| server.contains("://")) {
+            return Err(unusable(&path, "each line is HOST:PORT, without a scheme"));
+        }
+        Ok(servers)
+    }
+
+    /// `given` with this cluster's CA, and with its token unless `given` has one.
+    pub(crate) fn credentials(&self, given: Credentials) -> Result<Credentials, CredentialsError> {
+        let given = given.with_authorities(Authorities::from_file(&self.ca_file())?);
+        if given.token().is_some() {
+            return Ok(given);
+        }
+        let path = self.token_file();
+        if path.metadata().is_ok_and(|file| file.permissions().mode() & 0o077 != 0) {
+            return Err(unusable(&path, "other users can open this token; close it with `chmod 600`"));
+        }
+        given.with_token_file(&path)
+    }
+
+    /// Makes `client` and this folder name the present members.
+    pub(crate) async fn follow_once(&self, client: &Client) -> Result<(), ClientError> {
+        let request = Request::new(Method::Get, Target::new(&["v1", "cluster", "servers"])?);
+        let reader = client.with_deadline(FOLLOW_DEADLINE);
+        let ClusterServers { servers } = reader.with_stale_reads().call(request.clone()).await?;
+        let servers = if self.servers().is_ok_and(|known| known == servers) {
+            servers
+        } else {
+            // A server that has just joined or left can have an outdated list.
+            let ClusterServers { servers } = reader.call(request).await?;
+            if !servers.is_empty() {
+                // A folder that cannot be written still serves.
+                let _ = self.save_servers(&servers);
+            }
+            servers
+        };
+        client.use_servers(&servers);
+        Ok(())
+    }
+
+    /// Follows the members for as long as `client` has another clone.
+    pub(crate) async fn follow(self, client: Client) {
+        while !client.is_last_clone() {
+            tokio::time::sleep(FOLLOW_INTERVAL).await;
+            if self.follow_once(&client).await.is_err() {
+                // Another program may have learned more.
+                client.use_servers(&self.servers().unwrap_or_default());
+            }
+        }
+    }
+}

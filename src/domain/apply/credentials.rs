@@ -1,0 +1,115 @@
+//! Applies the commands of invitations and of the tokens that they give.
+
+use std::sync::Arc;
+
+use super::Transaction;
+use super::shape::{check_room, invalid};
+use crate::domain::extension::credentials::{INVITATIONS_MAX, InvitedWorker, MACHINE_TOKENS_MAX};
+use crate::domain::token::{Access, Token, TokenHash, TokenId};
+use crate::domain::{
+    Acceptor, CredentialCommand, Invitation, Invitee, Name, NewToken, Rejection, Reply, TaskManagerId,
+    Unaccepted,
+};
+
+fn refused(cause: Unaccepted) -> Rejection {
+    invalid("invitation", &cause.to_string())
+}
+
+impl Transaction<'_> {
+    pub(super) fn credential_command(&mut self, command: &CredentialCommand) -> Result<Reply, Rejection> {
+        match command {
+            CredentialCommand::CreateToken(token, user) => drop(self.create_token_of(token, Some(user))?),
+            CredentialCommand::Invite(invitation) => self.invite(invitation)?,
+            CredentialCommand::RevokeInvitation(id) => {
+                let known = self.state.extension.credentials.invitations.get_mut(id);
+                Arc::make_mut(known.ok_or_else(|| refused(Unaccepted::Unknown))?).is_revoked = true;
+            }
+            CredentialCommand::Accept(hash, acceptor, new) => self.accept(hash, acceptor, *new)?,
+            CredentialCommand::Renew(id, key, new) => {
+                self.state.check_key(id, key).map_err(refused)?;
+                if self.create_token_of(&new.of_worker(id).into(), None)? {
+                    self.note_worker_token(id, *key, new.hash.id());
+                }
+            }
+        }
+        Ok(Reply::Done)
+    }
+
+    /// Returns whether the token is new.
+    fn create_token_of(&mut self, token: &Arc<Token>, user: Option<&Name>) -> Result<bool, Rejection> {
+        let is_new = self.state.tokens().find(&token.hash).is_none();
+        if !is_new && self.state.user_of(token) != user {
+            return Err(invalid("token", "another token has this text"));
+        }
+        self.create_token(token)?;
+        self.state.extension.credentials.users.extend(user.map(|user| (token.hash.id(), user.clone())));
+        Ok(is_new)
+    }
+
+    fn invite(&mut self, invitation: &Arc<Invitation>) -> Result<(), Rejection> {
+        let all = &mut self.state.extension.credentials.invitations;
+        if let Some(known) = all.get(&invitation.hash.id()) {
+            let is_same = (known.hash, &known.invitee) == (invitation.hash, &invitation.invitee);
+            return if is_same { Ok(()) } else { Err(invalid("secret", "another invitation has it")) };
+        }
+        if all.len() >= INVITATIONS_MAX {
+            let ended = all.values().filter(|known| known.obstacle(invitation.created_at).is_some());
+            if let Some(oldest) = ended.min_by_key(|known| known.created_at).map(|known| known.hash.id()) {
+                all.remove(&oldest);
+            }
+        }
+        check_room("invitations", all.len(), INVITATIONS_MAX)?;
+        all.insert(invitation.hash.id(), Arc::clone(invitation));
+        Ok(())
+    }
+
+    fn accept(&mut self, hash: &TokenHash, acceptor: &Acceptor, new: NewToken) -> Result<(), Rejection> {
+        let token = self.state.invited_token(hash, acceptor, new).map_err(refused)?;
+        let user = self.state.invitation(hash).and_then(|invitation| match &invitation.invitee {
+            Invitee::Person { name, is_user: true, .. } => Some(name.clone()),
+            _ => None,
+        });
+        if !self.create_token_of(&token.into(), user.as_ref())? {
+            return Ok(());
+        }
+        if let Acceptor::Worker(id, key) = acceptor {
+            // A machine that was installed anew takes the place of the earlier one.
+            if self.state.check_key(id, key).is_err() {
+                self.remove_invited_worker(id);
+            }
+            self.note_worker_token(id, *key, new.hash.id());
+        }
+        if let Some(invitation) = self.state.extension.credentials.invitations.get_mut(&hash.id()) {
+            Arc::make_mut(invitation).uses += 1;
+        }
+        Ok(())
+    }
+
+    fn note_worker_token(&mut self, id: &TaskManagerId, key: TokenHash, token: TokenId) {
+        let workers = &mut self.state.extension.credentials.workers;
+        let mut tokens = workers.remove(id).map(|known| known.tokens).unwrap_or_default();
+        tokens.push(token);
+        let replaced = (tokens.len() > MACHINE_TOKENS_MAX).then(|| tokens.remove(0));
+        workers.insert(id.clone(), InvitedWorker { key, tokens });
+        if let Some(replaced) = replaced {
+            self.remove_token(replaced);
+        }
+    }
+
+    fn remove_invited_worker(&mut self, id: &TaskManagerId) {
+        let removed = self.state.extension.credentials.workers.remove(id);
+        for token in removed.into_iter().flat_map(|worker| worker.tokens) {
+            self.remove_token(token);
+        }
+    }
+
+    /// A revoked worker must not get another token with its key.
+    pub(super) fn end_credentials_of(&mut self, token: &Token) {
+        self.state.extension.credentials.users.remove(&token.hash.id());
+        if let Access::Worker(id) = &token.access
+            && self.state.is_renewed(token)
+        {
+            self.remove_invited_worker(id);
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! Enters charges, waits and processor time into the record of use. It begins at feature level 4.
+
+use super::Transaction;
+use crate::domain::extension::usage::{HALF_LIFE_RANGE, HALF_LIVES_MS};
+use crate::domain::settings::SettingError;
+use crate::domain::{
+    Allocation, Command, DayUse, Event, FeatureLevel, JobId, Payer, QueueName, Rejection, Reply,
+    RequirementName, Usage,
+};
+
+const HALF_LIFE: &str = "usage_half_life";
+
+pub(crate) fn check_half_life(ms: u64) -> Result<(), Rejection> {
+    if ms == 0 || HALF_LIVES_MS.contains(&ms) {
+        return Ok(());
+    }
+    Err(Rejection::InvalidSetting(SettingError {
+        setting: HALF_LIFE.to_owned(),
+        range: HALF_LIFE_RANGE.to_owned(),
+    }))
+}
+
+impl Transaction<'_> {
+    fn records_use(&self) -> bool {
+        self.state.feature_level() >= FeatureLevel::FOUR
+    }
+
+    pub(super) fn charge_owner(
+        &mut self,
+        job: &JobId,
+        queue: &QueueName,
+        change: impl Fn(&Usage) -> Option<Usage>,
+    ) {
+        if self.records_use() {
+            let payer = self.state.payer_of(job, queue);
+            self.state.extension.usage.charge(payer, self.state.now, change);
+        }
+    }
+
+    /// Opens the accounts of the slots that are held when the cluster reaches level 4.
+    pub(super) fn open_accounts(&mut self) {
+        let charges = if self.records_use() { self.state.charges() } else { Default::default() };
+        for (payer, used) in charges {
+            self.state.extension.usage.charge(payer, self.state.now, |_| Some(used.clone()));
+        }
+    }
+
+    /// Counts the wait of slots that are about to be granted. The state does not know when a request began,
+    /// so only a job's first one for launched work counts, from the creation of the job.
+    pub(super) fn note_wait(
+        &mut self,
+        id: &JobId,
+        requirement: Option<&RequirementName>,
+        slots: u64,
+        is_launched: bool,
+    ) {
+        let is_counted = self.records_use() && slots > 0 && (requirement.is_some() || is_launched);
+        let Some(job) = self.state.jobs.get(id).filter(|_| is_counted) else { return };
+        let payer = self.state.payer_of(id, &job.queue);
+        let since = match requirement.and_then(|name| job.requirements.get(name)) {
+            Some(line) => line.pending_since,
+            None => {
+                let created_at = job.created_at;
+                let mut details = self.state.job_details(id);
+                if std::mem::replace(&mut details.has_run, true) {
+                    return;
+                }
+                self.state.extension.jobs.insert(id.clone(), details.into());
+                created_at
+            }
+        };
+        let wait_max_ms = self.state.now.0.saturating_sub(since.0);
+        let wait_ms = wait_max_ms.saturating_mul(slots);
+        self.note_use(&payer, &DayUse { waits: slots, wait_ms, wait_max_ms, ..DayUse::default() });
+    }
+
+    /// What a slot that ends now has used of its cores. `None` if it has none.
+    pub(super) fn cpu_use(&self, slot: &Allocation, cpu_used_ms: u64) -> Option<(Payer, DayUse)> {
+        let [cpu_millis, ..] = slot.profile.plain();
+        let cpu_granted_ms =
+            self.state.now.0.saturating_sub(slot.granted_at.0).saturating_mul(cpu_millis) / 1_000;
+        let payer = self.state.payer_of(&slot.job, &self.state.jobs.get(&slot.job)?.queue);
+        (cpu_millis > 0).then(|| (payer, DayUse { cpu_granted_ms, cpu_used_ms, ..DayUse::default() }))
+    }
+
+    pub(super) fn note_use(&mut self, payer: &Payer, used: &DayUse) {
+        self.state.extension.usage.days.add(payer, self.state.now, used);
+    }
+
+    pub(super) fn change_settings_with(
+        &mut self,
+        command: &Command,
+        half_life_ms: u64,
+    ) -> Result<Reply, Rejection> {
+        let Command::ChangeSettings(patch) = command else {
+            return Err(super::shape::invalid("command", "only a change of the settings has a half-life"));
+        };
+        check_half_life(half_life_ms)?;
+        self.state.settings.patched(patch).map_err(Rejection::InvalidSetting)?;
+        if std::mem::replace(&mut self.state.extension.usage.half_life_ms, half_life_ms) != half_life_ms {
+            self.state.setting_changes.note(HALF_LIFE, self.revision);
+            self.state.settings.changed_in = self.revision;
+            self.events.push(Event::SettingsChanged);
+        }
+        self.change_settings(patch)
+    }
+}
