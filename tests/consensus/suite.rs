@@ -168,12 +168,18 @@ impl StoreBuilder<TypeConfig, Log, StateMachine, TempDir> for Stores {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_store_passes_the_engines_suite() {
-    Suite::test_all(Stores { stay_open: true }).await.unwrap();
+/// Without optimisation, the suite has the futures of all its cases in one frame of more than 2 MiB.
+fn run_suite(stores: Stores) {
+    let run = || tokio::runtime::Runtime::new().unwrap().block_on(Suite::test_all(stores)).unwrap();
+    std::thread::Builder::new().stack_size(8 << 20).spawn(run).unwrap().join().unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_store_passes_the_engines_suite_when_it_is_reopened_around_every_call() {
-    Suite::test_all(Stores { stay_open: false }).await.unwrap();
+#[test]
+fn the_store_passes_the_engines_suite() {
+    run_suite(Stores { stay_open: true });
+}
+
+#[test]
+fn the_store_passes_the_engines_suite_when_it_is_reopened_around_every_call() {
+    run_suite(Stores { stay_open: false });
 }

@@ -18,6 +18,7 @@ mod properties;
 mod reach;
 mod rules_allocations;
 mod rules_batches;
+mod rules_credentials;
 mod rules_devices;
 mod rules_disconnect;
 mod rules_edits;

@@ -17,7 +17,7 @@ fn with_details(command: Command, owner: Option<&str>, name: Option<Option<&str>
     let owner = owner.map(|owner| Name::new(owner).unwrap());
     ExtendedCommand::WriteJob {
         command,
-        details: JobDetailsPatch { owner, name: name.map(|name| name.map(Into::into)) },
+        details: JobDetailsPatch { owner, name: name.map(|name| name.map(Into::into)), ..Default::default() },
     }
 }
 
@@ -31,6 +31,7 @@ pub fn examples() -> Vec<ExtendedCommand> {
         signal: None,
         out_of_memory: false,
         memory_peak_bytes: 1 << 20,
+        cpu_ms: Some(1_500),
         left_processes: true,
     };
     let report = Command::Report {
@@ -48,6 +49,7 @@ pub fn examples() -> Vec<ExtendedCommand> {
         stop_grace_max_ms: 60_000,
         images: ImageRule { patterns: vec!["a.example/*".into()], is_required: true },
         no_containers: Some("no runtime".into()),
+        as_owner: true,
     };
     let options = BatchOptions {
         array: Some(TaskArray::new(&[1, 3, 5, 200].into())),
@@ -73,14 +75,24 @@ pub fn examples() -> Vec<ExtendedCommand> {
             allocation: AllocationId::minted(cluster(), 7),
             digest: "sha256:1".into(),
         },
+        ExtendedCommand::Credential(super::rules_credentials::accept(
+            "secret",
+            super::rules_credentials::worker("key"),
+            "token",
+            5,
+        )),
+        ExtendedCommand::ChangeSettings {
+            command: Command::ChangeSettings(SettingsPatch::default()),
+            usage_half_life_ms: 60_000,
+        },
     ]
 }
 
 /// A replica that takes sealed records, as a follower does.
-struct Follower(Replica);
+pub struct Follower(pub Replica);
 
 impl Follower {
-    fn at(level: FeatureLevel) -> Self {
+    pub fn at(level: FeatureLevel) -> Self {
         let start = SessionStart { cluster: cluster(), node_id: 1, at: LogicalTime(START_MS) };
         let replica = Replica::new();
         replica.apply(&replica::seal(&Record::Found { level, start })).unwrap();
@@ -96,17 +108,17 @@ impl Follower {
         )
     }
 
-    fn apply_after(&self, operation: Operation, after_ms: u64) -> Result<Reply, Rejection> {
+    pub fn apply_after(&self, operation: Operation, after_ms: u64) -> Result<Reply, Rejection> {
         let applied = self.0.apply(&seal_record(&self.record(operation, after_ms))).unwrap();
         assert_eq!(self.0.read().violations(), []);
         (*applied.outcomes[0].result).clone()
     }
 
-    fn apply(&self, command: ExtendedCommand) -> Result<Reply, Rejection> {
+    pub fn apply(&self, command: ExtendedCommand) -> Result<Reply, Rejection> {
         self.apply_after(command.into(), 0)
     }
 
-    fn apply_released(&self, command: Command) {
+    pub fn apply_released(&self, command: Command) {
         self.apply_after(Operation::Released(command), 0).unwrap();
     }
 

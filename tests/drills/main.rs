@@ -10,6 +10,7 @@ mod backup;
 mod certificates;
 mod damaged_disk;
 mod damaged_majority;
+mod invited;
 mod lost_member;
 mod lost_quorum;
 mod moving;

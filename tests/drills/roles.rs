@@ -16,6 +16,10 @@ const MATRIX: &str = "
     -    POST /v1/cluster/members; DELETE /v1/cluster/members/{id}; POST /v1/cluster/members/{id}/promote
     vo   GET /metrics; GET /overview; GET /taskmanagers; GET /taskmanagers/{id}; GET /v1/cordons; GET /v1/task-managers
     vtwo GET /v1/cluster/authorities
+    vtwo GET /v1/cluster/servers; DELETE /v1/whoami
+    *    POST /v1/invitations/{invitation_id}/accept; POST /v1/task-managers/{id}/token
+    -    GET /v1/invitations; POST /v1/invitations; DELETE /v1/invitations/{invitation_id}
+    vto  GET /v1/usage
     o    POST /v1/cluster/resume-pools
     vo   GET /v1/pools; GET /v1/pools/{name}; GET /v1/workers
     o    PUT /v1/pools/{name}; DELETE /v1/pools/{name}; DELETE /v1/workers/{worker_id}; PATCH /v1/settings

@@ -84,6 +84,7 @@ fn session(process: u32) -> TaskManagerSession {
 /// Every seventh process has ended because its supervisor was stopped.
 fn process_end((allocation, exit): &(AllocationId, Exit)) -> ProcessEnd {
     ProcessEnd {
+        cpu_ms: Some(10),
         allocation: *allocation,
         stopped_by: allocation.0.as_u64_pair().1.is_multiple_of(7).then_some(StoppedBy::Supervisor),
         code: exit.code,

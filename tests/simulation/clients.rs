@@ -194,6 +194,11 @@ impl Client {
             self.submit(Intent::Command(Command::ExpireDue));
             return self.extend(|_| ExtendedCommand::ControlBatch { job, control });
         }
+        if is_tenant && oracle.state().feature_level() >= FeatureLevel::FOUR && self.draw.percent(4) {
+            let change = tenants::extended_change(&mut self.draw);
+            self.submit(Intent::Command(Command::ExpireDue));
+            return self.extend(|_| change);
+        }
         // A steady client acts seldom, so more of its acts are upkeep.
         let upkeep_to = if self.load == Load::Steady { 93 } else { 81 };
         match self.draw.within(0..=99) {
@@ -252,7 +257,12 @@ impl Client {
         }));
         if level >= FeatureLevel::FOUR && self.life.is_multiple_of(2) {
             let name = Some(Some(format!("life {}", self.life).into()));
-            let details = JobDetailsPatch { owner: Name::new(&self.name).ok(), name };
+            let details = JobDetailsPatch {
+                owner: Name::new(&self.name).ok(),
+                name,
+                is_owned_by_user: self.life % 4 == 0,
+                hides_env: false,
+            };
             self.extend(|command| ExtendedCommand::WriteJob { command, details });
         }
     }

@@ -98,3 +98,40 @@ pub fn requirements(draw: &mut Draw) -> Vec<Requirement> {
         false => vec![line("workers", 0, min + 2 * more)],
     }
 }
+
+/// Sets `usage_half_life`, or invites, admits or renews a person or a worker.
+pub fn extended_change(draw: &mut Draw) -> slotkeeper::testing::ExtendedCommand {
+    use slotkeeper::domain::token::{Access, TokenHash};
+    use slotkeeper::domain::{LogicalTime, Name, TaskManagerId};
+    use slotkeeper::testing::{Acceptor, CredentialCommand, ExtendedCommand, Invitation, Invitee, NewToken};
+    let is_worker = draw.percent(60);
+    let secret = TokenHash::of(&[u8::from(is_worker)]);
+    let key = TokenHash::of(&[draw.byte() % 2]);
+    let new = NewToken { hash: TokenHash::of(&[draw.byte() % 8]), at: LogicalTime(0), life_ms: 1_000 };
+    let id = TaskManagerId::new("invited").unwrap();
+    ExtendedCommand::Credential(match draw.index(6) {
+        0..=2 => {
+            let command = Command::ChangeSettings(SettingsPatch::default());
+            return ExtendedCommand::ChangeSettings {
+                command,
+                usage_half_life_ms: *draw.one_of(&[0, 1_000, 8_000]),
+            };
+        }
+        3 => {
+            let person =
+                Invitee::Person { name: Name::new("person").unwrap(), is_user: true, access: Access::Viewer };
+            let invitee = if is_worker { Invitee::Worker } else { person };
+            let (created_at, expires_at) = (LogicalTime(0), LogicalTime(1));
+            CredentialCommand::Invite(
+                Invitation { hash: secret, invitee, created_at, expires_at, uses: 0, is_revoked: false }
+                    .into(),
+            )
+        }
+        4 => CredentialCommand::Accept(
+            secret,
+            if is_worker { Acceptor::Worker(id, key) } else { Acceptor::Person },
+            new,
+        ),
+        _ => CredentialCommand::Renew(id, key, new),
+    })
+}

@@ -9,7 +9,7 @@ use slotkeeper::domain::*;
 use slotkeeper::scheduler::{
     Blocklist, Cause, Decision, Explanation, Registry, Scheduler, SlotRequest, Ticket,
 };
-use slotkeeper::testing::Round;
+use slotkeeper::testing::{ExtendedCommand, JobDetailsPatch, Round, Step, apply_step};
 
 use super::rules::Rules;
 use crate::scheduler::world::{job, tm};
@@ -168,6 +168,38 @@ impl Cluster {
 
     pub fn apply(&mut self, command: Command) -> Result<Reply, Rejection> {
         self.round(self.state.now(), vec![command])
+    }
+
+    fn apply_extended(&mut self, command: ExtendedCommand) {
+        let mut round = self.state.begin_round(self.state.session(), self.state.now());
+        let outcome = apply_step(&mut self.state, &mut round, &Step { key: None, operation: command.into() });
+        assert!(outcome.result.is_ok(), "{outcome:?}");
+        self.scheduler.observe(&self.state, round.events());
+        self.state.end_round(round);
+    }
+
+    /// Also raises the feature level.
+    pub fn set_half_life(&mut self, seconds: u64) {
+        self.apply(Command::RaiseFeatureLevel {
+            level: FeatureLevel::FOUR,
+            confirmed_in: self.state.session(),
+        })
+        .unwrap();
+        let command = Command::ChangeSettings(SettingsPatch::default());
+        self.apply_extended(ExtendedCommand::ChangeSettings { command, usage_half_life_ms: seconds * 1000 });
+    }
+
+    pub fn add_owned(&mut self, id: &str, leaf: &str, owner: &str, lines: &[Requirement]) {
+        let command = Command::PutJob {
+            id: job(id),
+            queue: queue(leaf),
+            priority: 0,
+            job_master_id: None,
+            lease_ms: None,
+        };
+        let details = JobDetailsPatch { owner: Name::new(owner).ok(), ..Default::default() };
+        self.apply_extended(ExtendedCommand::WriteJob { command, details });
+        self.declare(id, lines).unwrap();
     }
 
     /// Applies decisions until the scheduler has none.

@@ -16,6 +16,7 @@ mod launched;
 mod limits;
 mod optimal;
 mod order;
+mod past_use;
 mod preemption;
 mod properties;
 mod reservations;

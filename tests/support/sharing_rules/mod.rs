@@ -262,7 +262,7 @@ impl Rules {
                 self.saw(Case::SkippedGrant);
                 continue;
             }
-            let (own, others) = (rank(state, queue), rank(state, other));
+            let (own, others) = (rank(state, &job.queue), rank(state, &rival.queue));
             assert!(own <= others, "D1: {} at {own:?} went before {} at {others:?}", job.queue, rival.queue);
             self.saw(Case::ContestedGrant);
             self.claims.has_exited(&fulfil.job).then(|| self.saw(Case::ContestedGrantAfterExit));
@@ -542,8 +542,27 @@ fn withheld(state: &State, name: Option<&QueueName>, resource: &Resource) -> u64
     below.max(name.map_or(0, |name| unused_kept(state, name, resource)))
 }
 
-/// A leaf's place among its siblings: below its guarantee first, then by weighted dominant share.
-fn rank(state: &State, queue: &Queue) -> (bool, u128) {
+/// The largest share of slots, cores, memory or GPUs that a leaf's past use stands for, in parts of 2^32.
+fn past_share(state: &State, name: &QueueName) -> f64 {
+    let (half_life_ms, past) = slotkeeper::testing::past_use(state, name);
+    let mut totals = [0.0; 4];
+    for (resource, total) in state.indexes().capacity().offered().iter() {
+        match resource {
+            Resource::Slots => totals[0] += total as f64,
+            Resource::Plain(index) => totals[1 + index.min(1)] += total as f64,
+            Resource::Extended(name) if name.as_str() == "gpu" => totals[3] += 1e3 * total as f64,
+            Resource::Extended(name) if name.as_str() == "gpu.millidevices" => totals[3] += total as f64,
+            Resource::Extended(_) => {}
+        }
+    }
+    let offered = (0..4).filter(|place| half_life_ms > 0 && totals[*place] > 0.0);
+    let shares = offered.map(|place| past.0[place] as f64 * 2_f64.ln() / half_life_ms as f64 / totals[place]);
+    shares.fold(0.0, f64::max).min(1.0) * 2_f64.powi(32)
+}
+
+/// A leaf's place among its siblings: below its guarantee first, then by weighted dominant share and past use.
+fn rank(state: &State, name: &QueueName) -> (bool, u128) {
+    let queue = &state.queues()[name];
     // Exact for the small amounts of the tests, and coarser than the scheduler's floats.
     let ratio = |resource: &Resource, whole: u128| (u128::from(queue.used.amount(resource)) << 32) / whole;
     let guaranteed = queue.policy.guaranteed.iter().filter(|(_, amount)| *amount > 0);
@@ -551,10 +570,8 @@ fn rank(state: &State, queue: &Queue) -> (bool, u128) {
         Some(ratio) if ratio < 1 << 32 => (false, ratio),
         _ => {
             let (offered, weight) = (state.indexes().capacity().offered(), u128::from(queue.policy.weight));
-            (
-                true,
-                offered.iter().map(|(resource, total)| ratio(&resource, total * weight)).max().unwrap_or(0),
-            )
+            let present = offered.iter().map(|(resource, total)| ratio(&resource, total)).max().unwrap_or(0);
+            (true, (present + past_share(state, name) as u128) / weight)
         }
     }
 }
