@@ -153,7 +153,7 @@ step_shares() { benches/tenants --seconds 1 records elections; }
 
 step_host() { tests/host/run; }
 
-step_dashboard() { tests/ui/run; }
+step_dashboard() { tests/ui/run "${DASHBOARD_TESTS[@]}"; }
 
 step_python() { tests/python/run; }
 
