@@ -1,4 +1,4 @@
-"""A `slotkeeper dev` cluster, and a server with TLS and tokens, on free loopback ports, for the Python and UI tests."""
+"""A `slotkeeper dev` cluster, and servers with TLS and tokens, on free loopback ports, for the Python and UI tests."""
 
 import json
 import os
@@ -7,8 +7,9 @@ import socket
 import subprocess
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
+from unittest import mock
 
 from slotkeeper import Client
 
@@ -118,14 +119,19 @@ def batch_with_gaps(cluster: Client, folder: Path) -> Iterator[None]:
         yield
 
 
+def free_addresses(count: int) -> list[str]:
+    with ExitStack() as stack:
+        listeners = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
+        return [f"127.0.0.1:{listener.getsockname()[1]}" for listener in listeners]
+
+
 @contextmanager
 def secure_cluster(folder):
     program = os.environ["SLOTKEEPER_BIN"]
     for words in (["ca"], ["cert", "server", "--host", "127.0.0.1"]):
         subprocess.run([program, "tls", *words, "--dir", folder], check=True, timeout=PATIENCE_SECONDS)
     (folder / "admin.token").write_text(secrets.token_hex(32))
-    with socket.create_server(("127.0.0.1", 0)) as first, socket.create_server(("127.0.0.1", 0)) as second:
-        api, peer = (f"127.0.0.1:{listener.getsockname()[1]}" for listener in (first, second))
+    api, peer = free_addresses(2)
     command = [program, "server", "--data-dir", "data", "--api-addr", api, "--peer-addr", peer, "--initial-cluster", peer]
     command += ["--tls-cert", "server.pem", "--tls-key", "server-key.pem", "--tls-ca", "ca.pem"]
     with subprocess.Popen([*command, "--auth", "required", "--admin-token-file", "admin.token"], cwd=folder) as process:
@@ -135,3 +141,68 @@ def secure_cluster(folder):
             yield cluster
         finally:
             process.kill()
+
+
+class InvitedCluster(ExitStack):
+    """A cluster made by `server --init` and invitations. Each person has the contexts in `folder / NAME`."""
+
+    def __init__(self, folder: Path) -> None:
+        super().__init__()
+        self.folder = folder
+        self.servers: dict[str, subprocess.Popen] = {}
+
+    def environment(self, person: str) -> dict[str, str]:
+        return {**os.environ, "XDG_CONFIG_HOME": str(self.folder / person)}
+
+    def run(self, *words: object, person: str = "admin", stdin: str = "") -> str:
+        command = [os.environ["SLOTKEEPER_BIN"], *map(str, words)]
+        options = {"env": self.environment(person), "stdout": subprocess.PIPE, "timeout": PATIENCE_SECONDS}
+        return subprocess.run(command, check=True, input=stdin, text=True, **options).stdout.strip()
+
+    def start(self, *words: object, person: str = "machine", **variables: str) -> subprocess.Popen:
+        command, environment = [os.environ["SLOTKEEPER_BIN"], *map(str, words)], {**self.environment(person), **variables}
+        process = self.enter_context(subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True))
+        self.callback(process.kill)
+        return process
+
+    def client(self, person: str = "admin") -> Client:
+        with mock.patch.dict(os.environ, self.environment(person)):
+            return Client(timeout=PATIENCE_SECONDS)
+
+    def add_server(self) -> str:
+        """Returns its address once it votes."""
+        api, peer = free_addresses(2)
+        data = self.folder / f"server-{len(self.servers)}"
+        words = ["server", "--data-dir", data, "--api-addr", api, "--peer-addr", peer]
+        if self.servers:
+            self.servers[api] = self.start(*words, SLOTKEEPER_INVITE=self.run("invite", "server"))
+        else:
+            self.servers[api] = self.start(*words, "--init")
+            wait_for("the first invitation", (data / "admin.invite").exists)
+            self.run("login", "--invite-file", data / "admin.invite")
+        admin = self.client()
+
+        def voters() -> list[str]:
+            return [member["api_addr"] for member in admin.request("GET", "/v1/cluster")["members"] if member["role"] == "voter"]
+
+        wait_for("the new voter", lambda: api in voters())
+        return api
+
+    def add_user(self, name: str, queue: str) -> Client:
+        self.run("login", person=name, stdin=self.run("invite", "user", name, "--queue", queue))
+        return self.client(name)
+
+    def add_worker(self) -> None:
+        words = ["agent", "--id", "worker", "--work-dir", self.folder / "work", "--allow-commands"]
+        agent, admin = self.start(*words, SLOTKEEPER_INVITE=self.run("invite", "worker")), self.client()
+        # Unlike a kill, this also ends its work.
+        self.callback(agent.wait, PATIENCE_SECONDS)
+        self.callback(agent.terminate)
+        wait_for("the worker", lambda: list(admin.items("/v1/task-managers")))
+
+
+@contextmanager
+def invited_cluster(folder: Path) -> Iterator[InvitedCluster]:
+    with InvitedCluster(folder) as cluster:
+        cluster.add_server()
+        yield cluster

@@ -5,7 +5,7 @@
 export SLOTKEEPER_BIN="${SLOTKEEPER_BIN:-${CARGO_TARGET_DIR:-$PWD/target}/debug/slotkeeper}"
 export PYTHONPATH="$PWD/clients/python:$PWD/tests/python" PYTHONDONTWRITEBYTECODE=1
 # The credentials of a real cluster must not reach the tests' clients.
-unset SLOTKEEPER_TOKEN SLOTKEEPER_TOKEN_FILE SLOTKEEPER_TLS_CA SLOTKEEPER_TLS_CA_PEM
+unset SLOTKEEPER_TOKEN SLOTKEEPER_TOKEN_FILE SLOTKEEPER_TLS_CA SLOTKEEPER_TLS_CA_PEM SLOTKEEPER_SERVERS SLOTKEEPER_CONTEXT SLOTKEEPER_INVITE
 
 # use_packages NAME==VERSION...: installs each with pip into Cargo's target folder, once, and puts it on the paths.
 use_packages() {
@@ -25,7 +25,8 @@ lint_python() {
 
 run_pytest() {
   use_packages pytest==9.2.0
-  python3 -m pytest -p no:cacheprovider "$@"
+  # This folder has no context, so the tests do not find the user's.
+  XDG_CONFIG_HOME="${CARGO_TARGET_DIR:-$PWD/target}/tools/config" python3 -m pytest -p no:cacheprovider "$@"
 }
 
 use_browser() {

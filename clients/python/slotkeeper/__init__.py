@@ -3,6 +3,7 @@
 from .batches import Attempt, Batch, Blocked, Dependency, JobAttempt, Signalled, Task
 from .client import Allocation, Client, Job, OnDisconnect, Requirement
 from .transport import Refused, SlotkeeperError, Unavailable
+from .usage import Usage, UsageRow
 
 __all__ = [
     "Allocation",
@@ -20,4 +21,6 @@ __all__ = [
     "SlotkeeperError",
     "Task",
     "Unavailable",
+    "Usage",
+    "UsageRow",
 ]

@@ -8,7 +8,7 @@ import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, TypedDict, cast
+from typing import Any, TypedDict, cast, overload
 from urllib.parse import quote, urlencode
 
 from .batches import Batch, Blocked, JobAttempt, Signalled, Task, is_final, read_inputs
@@ -17,6 +17,7 @@ from .output import ANSWER_TIMEOUT, Output
 from .results import gaps, is_unsettled
 from .store import Store
 from .transport import Refused, SlotkeeperError, Unavailable
+from .usage import Usage
 
 POLL_PAUSE_MIN, POLL_PAUSE_MAX = 0.02, 0.5
 # Seconds for which `wait` lets the results of an ended batch reach the store.
@@ -26,6 +27,8 @@ UPLOAD_WAIT = 10.0
 class JobDetails(TypedDict, total=False):
     owner: str
     name: str
+    job_master_id: str | None
+    lease_ms: int | None
 
 
 class Job(JobDetails):
@@ -128,9 +131,14 @@ class Client(Output, Store):
                 return
             query["cursor"] = page["next_cursor"]
 
-    def put_job(self, job_id: str, *, queue: str | None = None, priority: int = 0, name: str | None = None) -> Job:
-        """Creates a job, or replaces its configuration. Without `queue` it is in a tenant's only queue, or else in `default`."""
-        named = {member: value for member, value in (("queue", queue), ("name", name)) if value is not None}
+    def put_job(
+        self, job_id: str, *, queue: str | None = None, priority: int = 0, name: str | None = None, private_env: bool = False
+    ) -> Job:
+        """Creates a job, or replaces its configuration. Without `queue` it is in a tenant's only queue, or else in `default`.
+
+        With `private_env`, only the job's owner and operators see the values of its variables.
+        """
+        named = given(queue=queue, name=name, private_env=private_env or None)
         return cast(Job, self.request("PUT", job_path(job_id), {**named, "priority": priority}))
 
     def job(self, job_id: str) -> Job:
@@ -172,6 +180,7 @@ class Client(Output, Store):
         *,
         command: Sequence[str] = (),
         env: Mapping[str, str] | None = None,
+        private_env: bool = False,
         dir: str | Path | None = None,
         files: Iterable[str | Path] = (),
         queue: str | None = None,
@@ -201,6 +210,7 @@ class Client(Output, Store):
         The work is either a `command`, whose words run without a shell, or a `launcher` with `args`.
         With an `image` it runs in a container, and without a command the image's own runs.
         The options are those of `slotkeeper submit`, such as `mem="8G"`, `time="1:30:00"` and `array="0-99%4"`.
+        With `private_env`, only the job's owner and operators see the values of `env`.
         `dir` is sent without `.git` and what its `.gitignore` and `.slotkeeperignore` files name.
         `stop_grace` is the time between SIGTERM and SIGKILL, such as "2m". `signal`, such as "USR1@90s", goes to the
         first process so long before the time limit, and at the notice of a preemption or drain.
@@ -242,7 +252,9 @@ class Client(Output, Store):
             if job_id is None:
                 job_id = self._free_number()
             if not running:
-                self.request("PUT", job_path(job_id), options)
+                self.request("PUT", job_path(job_id), given(**options, private_env=private_env or None))
+            elif private_env:
+                self._hide_env(running)
             return self._put_batch(job_id, body, inputs, is_new=not running)
         except Unavailable as error:
             error.job_id = job_id
@@ -256,6 +268,12 @@ class Client(Output, Store):
                 raise
             return None
         return job if job["state"] == "running" else None
+
+    def _hide_env(self, job: Job) -> None:
+        """A put resets what it leaves out, so this one repeats the job's configuration, unless its master has changed."""
+        master, lease_ms = job.get("job_master_id"), job.get("lease_ms")
+        kept = given(queue=job["queue"], priority=job["priority"], job_master_id=master, lease=lease_ms and f"{lease_ms}ms")
+        self.request("PUT", f"{job_path(job['job_id'])}?{urlencode(given(job_master_id=master))}", {**kept, "private_env": True})
 
     def _free_number(self) -> str:
         while True:
@@ -432,6 +450,30 @@ class Client(Output, Store):
             warnings.warn(f"no running process of job `{job_id}` has got the signal", stacklevel=2)
         return sent
 
-    def usage(self, job_id: str) -> list[dict[str, Any]]:
-        """What the job's running slots really use, in groups of one requirement and size."""
+    @overload
+    def usage(self, job_id: str) -> list[dict[str, Any]]: ...
+
+    @overload
+    def usage(
+        self, *, since: str | None = None, by: str | None = None, queue: str | None = None, owner: str | None = None
+    ) -> Usage: ...
+
+    def usage(
+        self,
+        job_id: str | None = None,
+        *,
+        since: str | None = None,
+        by: str | None = None,
+        queue: str | None = None,
+        owner: str | None = None,
+    ) -> Usage | list[dict[str, Any]]:
+        """The cluster's past use, such as `usage(since="30d", by="owner")`. `by` is "queue", "owner" or "day".
+
+        With a job instead: what its running slots really use, in groups of one requirement and size.
+        """
+        query = given(since=since, by=by, queue=queue, owner=owner)
+        if job_id is None:
+            return cast(Usage, self.request("GET", f"/v1/usage?{urlencode(query)}"))
+        if query:
+            raise TypeError("`usage` takes either a job, or `since`, `by`, `queue` and `owner`")
         return list(self.request("GET", f"{job_path(job_id)}/usage")["groups"])

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
+from .context import Context, current_context, is_address
 from .keys import KeySequence
 
 DEFAULT_PORT = 7400
@@ -26,6 +27,8 @@ WAIT_MAX = 60.0
 TRY_TIMEOUT = 5.0
 PAUSE_MIN, PAUSE_MAX = 0.02, 1.0
 TOKEN_MAX = 4096
+# Seconds between a context's questions for the members, and for which a server may be silent at one.
+LEARN_PAUSE, LEARN_TIMEOUT = 3.0, 1.0
 
 
 class SlotkeeperError(Exception):
@@ -103,9 +106,11 @@ class Authorities:
         return self._loaded[1]
 
 
-def read_token(file: str | Path) -> str:
+def read_token(file: str | Path, *, must_be_private: bool = False) -> str:
     try:
         with open(file, encoding="utf-8-sig", errors="replace") as opened:
+            if must_be_private and os.name == "posix" and os.fstat(opened.fileno()).st_mode & 0o077:
+                raise ValueError(f"the token file {file} is open to other users; close it with `chmod 600`")
             return checked_token(opened.read(2 * TOKEN_MAX), str(file))
     except OSError as error:
         raise ValueError(f"cannot read the token file: {error}") from error
@@ -119,12 +124,23 @@ def checked_token(text: str, source: str) -> str:
     return token
 
 
+def find_servers(named: str | Sequence[str] | None) -> tuple[Sequence[str], Context | None]:
+    """A context applies only if no servers are named, so that its token goes to no other cluster."""
+    if named is None:
+        named = os.environ.get("SLOTKEEPER_SERVERS", "").strip() or None
+    if named is not None:
+        return named.split(",") if isinstance(named, str) else named, None
+    if context := current_context():
+        return context.servers(), context
+    raise ValueError("there are no servers: name them, set SLOTKEEPER_SERVERS, or run `slotkeeper login`")
+
+
 class Transport:
     """The servers of one cluster. Threads may share it, because each try has its own connection."""
 
     def __init__(
         self,
-        servers: str | Sequence[str],
+        servers: str | Sequence[str] | None = None,
         timeout: float = 30.0,
         *,
         token: str | None = None,
@@ -135,9 +151,12 @@ class Transport:
 
         Both files are read for each call. With `tls_ca`, the path of a PEM file, a server without a scheme means https.
         The defaults are SLOTKEEPER_TOKEN_FILE or else SLOTKEEPER_TOKEN, and SLOTKEEPER_TLS_CA or else SLOTKEEPER_TLS_CA_PEM.
+
+        Without `servers` and SLOTKEEPER_SERVERS, the context of `slotkeeper login` applies. Only its CA is then trusted,
+        and its token is sent unless another is given.
         """
-        names = servers.split(",") if isinstance(servers, str) else servers
-        self._authorities = Authorities(tls_ca or os.environ.get("SLOTKEEPER_TLS_CA"))
+        names, self._context = find_servers(servers)
+        self._authorities = Authorities(self._context.ca_file if self._context else tls_ca or os.environ.get("SLOTKEEPER_TLS_CA"))
         scheme = "https" if self._authorities.context() else "http"
         self._servers = [parse_server(name.strip(), scheme) for name in names]
         if not self._servers:
@@ -145,7 +164,8 @@ class Transport:
         if not 0 < timeout <= TIMEOUT_MAX:
             raise ValueError(f"the timeout is above 0 and at most {TIMEOUT_MAX:g} seconds, not {timeout}")
         self._timeout = timeout
-        self._current = 0
+        self._current = self._failed_tries = 0
+        self._learn_at = time.monotonic()
         if token is not None and token_file is not None:
             raise ValueError("give token or token_file, not both")
         source = "`token`"
@@ -154,6 +174,15 @@ class Transport:
             token_file = os.environ.get("SLOTKEEPER_TOKEN_FILE") or None
             token = None if token_file else os.environ.get(source) or None
         self._token, self._token_file = None if token is None else checked_token(token, source), token_file
+        if self._context and token is None and token_file is None:
+            # Fails now if the file is unusable.
+            self._authorization()
+
+    def _authorization(self) -> dict[str, str]:
+        token = self._token if self._token_file is None else read_token(self._token_file)
+        if token is None and self._context:
+            token = read_token(self._context.token_file, must_be_private=True)
+        return {"authorization": f"Bearer {token}"} if token else {}
 
     def request(self, method: str, path: str, body: object = None, *, idempotency_key: str | None = None, wait: float = 0) -> Any:
         """Calls any JSON endpoint. `wait` is how many seconds the request asks the server to wait."""
@@ -176,24 +205,55 @@ class Transport:
         headers = {"idempotency-key": key} if key else {}
         if method != "GET":
             headers["content-type"] = "application/octet-stream" if isinstance(body, bytes) else "application/json"
-        if token := self._token if self._token_file is None else read_token(self._token_file):
-            headers["authorization"] = f"Bearer {token}"
+        authorization = self._authorization()
         payload = body if body is None or isinstance(body, bytes) else json.dumps(body).encode()
         deadline, pause = time.monotonic() + self._timeout + wait, PAUSE_MIN
         while True:
-            index = self._current
-            scheme, host, port = self._servers[index]
+            # Another thread may replace the list.
+            servers = self._servers
+            index = self._current % len(servers)
+            scheme, host, port = servers[index]
             timeout = min(TRY_TIMEOUT + wait, max(PAUSE_MIN, deadline - time.monotonic()))
             with closing(self._connection(scheme, host, port, timeout)) as connection:
-                answer = try_once(connection, method, path, payload, headers)
+                answer = try_once(connection, method, path, payload, {**headers, **authorization})
             if not isinstance(answer, Retry):
+                self._failed_tries = 0
+                if self._context and time.monotonic() >= self._learn_at:
+                    self._learn_servers(self._context, servers[index], authorization)
                 return answer
-            self._current = (index + 1) % len(self._servers)
+            self._current = (index + 1) % len(servers)
+            self._failed_tries += 1
+            if self._context and self._failed_tries >= len(servers):
+                with suppress(ValueError):
+                    # A new login may have replaced the context, and the old token must not go to the new servers.
+                    authorization = self._authorization()
+                    self._add_servers(self._context.servers())
             delay = answer.after + random.uniform(pause / 2, pause)
             if time.monotonic() + delay >= deadline:
                 raise Unavailable(f"{host}:{port}: {answer.cause}", key)
             time.sleep(delay)
             pause = min(PAUSE_MAX, 2 * pause)
+
+    def _learn_servers(self, context: Context, server: tuple[str, str, int], authorization: dict[str, str]) -> None:
+        """Asks the server that has just answered for the members. A failure changes nothing."""
+        self._learn_at = time.monotonic() + LEARN_PAUSE
+        try:
+            with closing(self._connection(*server, LEARN_TIMEOUT)) as connection:
+                answer = try_once(connection, "GET", "/v1/cluster/servers?consistency=stale", None, authorization)
+            names = answer.get("servers") if isinstance(answer, dict) else None
+            if not (isinstance(names, list) and names and all(map(is_address, names))):
+                return
+            servers = [parse_server(name, "https") for name in names]
+        except (Refused, ValueError):
+            return
+        self._servers, self._current = servers, servers.index(server) if server in servers else 0
+        context.save_servers(names)
+
+    def _add_servers(self, names: Sequence[str]) -> None:
+        """The known servers stay, because the file in a read-only folder is older than they are."""
+        self._failed_tries, known = 0, self._servers
+        if new := [server for name in names if (server := parse_server(name, "https")) not in known]:
+            self._servers, self._current = new + known, 0
 
     def _connection(self, scheme: str, host: str, port: int, timeout: float) -> http.client.HTTPConnection:
         if scheme == "https":
