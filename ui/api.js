@@ -1,29 +1,54 @@
 // Calls the API of the replica that served the page.
 
+import { decode } from "./route.js";
+
 export const TIMEOUT_MS = 15000;
 const TRIES = 8;
 /** How long reads wait for the revision of this page's last write. */
 const READ_OWN_WRITE_MS = 10000;
 const RARELY_MS = 10000;
 const TOKEN_KEY = "token";
+const FORWARDED_KEY = "forwarded";
+const SIGN_IN_PREFIX = "#sign-in=";
+const TOKEN_PATTERN = /^[!-~]+$/;
 
 let lastWrite = { revision: 0, at: -Infinity };
 
 export const session = {
-  token: storedToken(),
+  token: stored(TOKEN_KEY),
+  /** Whether `slotkeeper dashboard` passes this tab's requests on. */
+  isForwarded: stored(FORWARDED_KEY) !== "",
   /** @type {Api.Identity | null} */
   identity: null,
   /** @type {ApiError | null} the answer that demanded a sign-in */
   refusal: null,
 };
 
-function storedToken() {
+/** @param {string} key */
+function stored(key) {
   try {
-    return sessionStorage.getItem(TOKEN_KEY) ?? "";
+    return sessionStorage.getItem(key) ?? "";
   } catch {
     // A browser that blocks storage can still show a cluster without tokens.
     return "";
   }
+}
+
+/** Takes the token that `slotkeeper dashboard` puts into the address, and removes it there. Returns whether the page now has it. */
+export function takeTokenFromAddress() {
+  if (!location.hash.startsWith(SIGN_IN_PREFIX)) return false;
+  const token = decode(location.hash.slice(SIGN_IN_PREFIX.length));
+  history.replaceState(null, "", location.pathname);
+  // Elsewhere, a link from a stranger could make the user work under the stranger's token.
+  if (location.hostname !== "127.0.0.1" || !TOKEN_PATTERN.test(token)) return false;
+  Object.assign(session, { token, isForwarded: true });
+  try {
+    sessionStorage.setItem(TOKEN_KEY, token);
+    sessionStorage.setItem(FORWARDED_KEY, "true");
+  } catch {
+    // A browser that blocks storage stays signed in until a reload.
+  }
+  return true;
 }
 
 /**
@@ -31,7 +56,7 @@ function storedToken() {
  * @param {string} token
  */
 export async function signIn(token) {
-  if (!/^[!-~]+$/.test(token)) throw new Error("A token has only visible ASCII characters, and no blanks.");
+  if (!TOKEN_PATTERN.test(token)) throw new Error("A token has only visible ASCII characters, and no blanks.");
   await sendWith(token, "/v1/whoami", {});
   sessionStorage.setItem(TOKEN_KEY, token);
   location.reload();
@@ -42,6 +67,12 @@ export async function identify() {
   if (session.token) session.identity ??= await read("/v1/whoami").catch(() => null);
   return session.identity;
 }
+
+/**
+ * The owner of the jobs that a token creates.
+ * @param {Api.Identity} identity
+ */
+export const ownerOf = ({ user, name }) => user ?? name;
 
 /** The reload also drops everything that the page has read. */
 export function signOut() {

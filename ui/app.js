@@ -1,6 +1,6 @@
 // The frame of the dashboard: navigation, keys, and when the current view is loaded again.
 
-import { hasStatus, identify, messageOf, session, signIn, signOut, sleep } from "./api.js";
+import { hasStatus, identify, messageOf, session, signIn, signOut, sleep, takeTokenFromAddress } from "./api.js";
 import { byId, h, render } from "./dom.js";
 import { downloadNotice } from "./download.js";
 import { otherReplicas, watchReplica } from "./failover.js";
@@ -20,6 +20,7 @@ import { logs } from "./views/logs.js";
 import { pools } from "./views/pools.js";
 import { queues } from "./views/queues.js";
 import { taskManager } from "./views/task-manager.js";
+import { usage } from "./views/usage.js";
 import { empty, sentence } from "./widgets.js";
 
 /** After a load, the page rests this many times as long as the load took. A large or slow cluster is thus asked less often. */
@@ -37,6 +38,7 @@ const SECTIONS = [
   { name: "pools", title: "Pools", list: pools, icon: "M8 2l6 3-6 3-6-3zM2 8l6 3 6-3M2 11l6 3 6-3" },
   { name: "events", title: "Events", list: events, icon: "M1.5 8h3l2-5 3 10 2-5h3" },
   { name: "flink", title: "Flink", list: flinkList, item: flinkItem, icon: "M1.5 3.5h3L9 8h5.5M1.5 12.5h3L9 8M12 5.5L14.5 8 12 10.5" },
+  { name: "usage", title: "Usage", list: usage, icon: "M2 14h12M4 11.5V8M8 11.5v-9M12 11.5v-6" },
 ];
 
 /** @type {Section[]} They are reached from a job, so the sidebar leaves them out. */
@@ -168,6 +170,7 @@ function signInForm() {
   return h("form.card.sign-in", { onsubmit },
     h("h1", {}, "Sign in"),
     h("p", {}, "This cluster needs a token. An administrator makes one with ", h("code", {}, "slotkeeper tokens create"), "."),
+    h("p", {}, "After ", h("code", {}, "slotkeeper login"), ", ", h("code", {}, "slotkeeper dashboard"), " opens this page signed in."),
     h("label", {}, "Token", h("input", { name: "token", type: "password", autocomplete: "off", required: true, maxlength: 4096 })),
     signInError !== "" && h("p.notice.bad", { role: "alert" }, sentence(signInError)),
     h("button.primary", {}, "Sign in"));
@@ -207,6 +210,9 @@ function notices() {
   /** @type {(tone: string, title: string, ...text: Child[]) => Tree} */
   const notice = (tone, title, ...text) => h("p.notice", { class: tone }, h("strong", {}, title), text);
   const advice = ["The data may be old. ", elsewhere.length > 0 && ["Other servers:", elsewhere]];
+  if (status.contact === "unreachable" && session.isForwarded) {
+    return notice("bad", "No server answers.", advice, "Check that ", h("code", {}, "slotkeeper dashboard"), " still runs.");
+  }
   if (status.contact === "unreachable") return notice("bad", "This server does not answer.", advice);
   if (status.contact === "no_leader") return notice("warn", "This server has no contact with a leader.", advice);
   return [
@@ -242,13 +248,14 @@ addEventListener("download", () => {
   showFrame();
   showView();
 });
-addEventListener("hashchange", navigate);
+addEventListener("hashchange", () => (takeTokenFromAddress() ? location.reload() : navigate()));
 addEventListener("keydown", onKey);
 addEventListener("redraw", showView);
 addEventListener("refused", askForToken);
 addEventListener("resize", showView);
 addEventListener("written", () => Object.assign(page, { isUrgent: true }));
 matchMedia("(prefers-color-scheme: dark)").addEventListener("change", showView);
+takeTokenFromAddress();
 navigate();
 setInterval(loadIfDue, TICK_MS);
 keepSampling();

@@ -1,4 +1,4 @@
-// A plot of samples over time.
+// Plots of samples over time, and of amounts by day.
 
 import { h } from "./dom.js";
 import { clock, short } from "./format.js";
@@ -38,6 +38,22 @@ export function chart(title, unit, samples, series, topFixed) {
       h("div.y", {}, [top, top / 2, 0].map((value) => h("span", {}, short(value)))),
       h("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none", role: "img", "aria-label": `${title} over time` }, rules, lines),
       h("div.x", {}, h("span", {}, clock(end - span)), h("span", {}, clock(end)))));
+}
+
+/**
+ * A bar for each day.
+ * @param {string} title
+ * @param {[string, number][]} days at least one, oldest first
+ * @param {(value: number) => string} text
+ */
+export function dayChart(title, days, text) {
+  const top = roundUp(Math.max(...days.map(([, value]) => value)) || 1);
+  const bars = days.map(([day, value]) =>
+    h("span", { title: `${day}: ${text(value)}` }, value > 0 && h("i", { style: { height: `${(100 * value) / top}%` } })));
+  return h("div.plot", {},
+    h("div.y", {}, [top, top / 2, 0].map((value) => h("span", {}, short(value)))),
+    h("div.days", { role: "img", "aria-label": `${title} by day` }, bars),
+    h("div.x", {}, h("span", {}, days[0][0]), h("span", {}, days[days.length - 1][0])));
 }
 
 /**

@@ -65,7 +65,7 @@ async function download(name, pieces) {
  * @param {string} name
  * @param {Blob[]} parts
  */
-function save(name, parts) {
+export function save(name, parts) {
   // With this type, no browser shows a user's file as a page of this origin.
   const url = URL.createObjectURL(new Blob(parts, { type: "application/octet-stream" }));
   Object.assign(document.createElement("a"), { href: url, download: name }).click();

@@ -3,7 +3,7 @@
 // The API refuses calls from other origins, so the page cannot stay and call another replica. It loads the other replicas'
 // icons instead, which its policy allows, and opens the same view on the first that answers.
 
-import { read } from "./api.js";
+import { read, session } from "./api.js";
 
 /** A restart or a short network fault passes within this time. */
 const PATIENCE_MS = 3000;
@@ -26,6 +26,8 @@ export function otherReplicas() {
  * @param {boolean} hasAnswered
  */
 export async function watchReplica(hasAnswered) {
+  // `slotkeeper dashboard` finds a living server itself, and at a member's address the page would have no token.
+  if (session.isForwarded) return;
   if (hasAnswered) {
     lastAnswerAt = performance.now();
     if (addresses.length === 0) await learnAddresses();

@@ -56,7 +56,7 @@ interface Action {
 /** The members of the API's answers that the dashboard reads. */
 declare namespace Api {
   interface Problem { code: string; detail: string; retryable?: boolean; retry_after_ms?: number }
-  interface Identity { name: string; role: string }
+  interface Identity { name: string; role: string; user?: string }
   interface Amounts { slots?: number; cpu_cores?: number; extended_resources?: Record<string, number> }
   interface Overview {
     task_managers: Record<string, number>;
@@ -223,6 +223,13 @@ declare namespace Api {
   }
   interface SlotSize { cpu_cores: number; memory_bytes: number }
   interface UsageGroup { requirement: string | null; slots: number; granted: SlotSize; mean: SlotSize; highest: SlotSize; hint: SlotSize | null }
+  interface Usage { since: string; until: string; by: string; is_complete: boolean; rows: UsageRow[] }
+  interface UsageRow extends Record<"slot_hours" | "core_hours" | "gpu_hours" | "waits", number> {
+    key: string;
+    wait_mean_s: number | null;
+    wait_max_s: number | null;
+    cpu_used_share: number | null;
+  }
   interface Requirement {
     name: string;
     profile: Amounts | null;

@@ -1,6 +1,6 @@
 // The cluster at a glance: counts, plots, members and the latest events. A tenant gets its own jobs in place of the servers.
 
-import { identify, list, read } from "../api.js";
+import { identify, list, ownerOf, read } from "../api.js";
 import { chart } from "../chart.js";
 import { h } from "../dom.js";
 import { count, number } from "../format.js";
@@ -21,7 +21,7 @@ export const cluster = {
   showsStatus: true,
   load: async () => {
     const identity = await identify();
-    return identity?.role === "tenant" ? { name: identity.name, jobs: await list("/v1/jobs", { state: "running" }) } : read("/v1/cluster");
+    return identity?.role === "tenant" ? { name: ownerOf(identity), jobs: await list("/v1/jobs", { state: "running" }) } : read("/v1/cluster");
   },
   render: (data) => [
     "jobs" in data ? forTenant(data.name, data.jobs) : forOperator(data),
@@ -45,7 +45,7 @@ function forOperator({ cluster_id: id, leader_id: leader, term, feature_level: l
 }
 
 /**
- * @param {string} name of the token
+ * @param {string} name the owner of the token's jobs
  * @param {Api.Job[]} jobs those of the tenant's queues that have not been deleted
  */
 function forTenant(name, jobs) {

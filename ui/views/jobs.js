@@ -1,6 +1,6 @@
 // The list of jobs.
 
-import { list, path, rarely, send, session } from "../api.js";
+import { list, ownerOf, path, rarely, send, session } from "../api.js";
 import { h } from "../dom.js";
 import { flinkCluster } from "../flink.js";
 import { count, duration, number, profileText } from "../format.js";
@@ -20,15 +20,18 @@ const explained = rarely();
 /** @type {View<Api.Job[]>} */
 export const jobs = {
   pollMs: 10000,
-  reloadsOn: ["show"],
-  load: (route, onPartial) => list("/v1/jobs", FILTERS.get(route.query.get("show") ?? "") ?? { ended: "false" }, onPartial),
+  reloadsOn: ["show", "owner"],
+  load: ({ query }, onPartial) => {
+    const [state, owner] = [FILTERS.get(query.get("show") ?? "") ?? { ended: "false" }, query.get("owner")];
+    return list("/v1/jobs", owner ? { ...state, owner } : state, onPartial);
+  },
   render: (all, route) => {
     const [show, matches] = [route.query.get("show") ?? "", matcher(route)];
-    const [owner, me] = [route.query.get("owner") ?? "", session.identity?.name];
+    const [owner, me] = [route.query.get("owner") ?? "", session.identity && ownerOf(session.identity)];
     const found = all.filter((job) => matches(searchText(job)) && (!owner || job.owner === owner) && (show !== "waiting" || isWaiting(job))
       && (show !== "failed" || job.batch?.status === "failed"));
     found.sort((a, b) => b.slots_pending - a.slots_pending || b.slots_allocated - a.slots_allocated || created(b) - created(a));
-    const unfit = explained(`${show} ${all.some(isWaiting)}`, () => neverFitting(all));
+    const unfit = explained(`${show} ${owner} ${all.some(isWaiting)}`, () => neverFitting(all));
     const advice = all.length > 0 || show || owner ? "None matches the filter." : ["Create one with ", h("code", {}, "slotkeeper jobs put NAME"), "."];
     const widen = show !== "all" && [" ", h("a", { href: href("jobs", "", { q: route.query.get("q") ?? "", owner, show: "all" }) }, "Show ended jobs too")];
     return [

@@ -1,0 +1,99 @@
+"""Signing in through `slotkeeper dashboard`."""
+
+import re
+from pathlib import Path
+from urllib.parse import urljoin
+
+from dev_cluster import DevCluster, InvitedCluster, invited_cluster, secure_cluster
+from playwright.sync_api import Page, expect
+from test_dashboard import row
+
+
+def start_dashboard(cluster: InvitedCluster, person: str) -> str:
+    """Returns the URL that signs in."""
+    url = cluster.start("dashboard", person=person, BROWSER="true").stdout.readline().strip()
+    assert url.startswith("http://127.0.0.1:")
+    return url
+
+
+def tab_history(page: Page) -> list[str]:
+    return [entry["url"] for entry in page.context.new_cdp_session(page).send("Page.getNavigationHistory")["entries"]]
+
+
+def test_the_url_signs_in_once_and_mine_means_the_user(page: Page, tmp_path: Path) -> None:
+    with invited_cluster(tmp_path) as cluster:
+        cluster.add_user("alice", "lab").put_job("laptop")
+        cluster.add_user("bob", "lab").put_job("colleague")
+        # Her second token has another name.
+        body = {"name": "nightly", "role": "tenant", "queues": ["lab"], "user": "alice"}
+        token = cluster.client().request("POST", "/v1/tokens", body)["token"]
+        [file] = tmp_path.glob("alice/slotkeeper/contexts/*/token")
+        file.write_text(token)
+
+        url, names = start_dashboard(cluster, "alice"), page.locator("td:first-child > a[href^='#/jobs']")
+        page.goto(url)
+        expect(page.locator("#identity b")).to_have_text("nightly")
+        expect(page.locator("main")).to_contain_text("As alice sees it")
+        assert tab_history(page) == ["about:blank", urljoin(url, "/ui/")]
+        assert token not in url + page.content() + page.evaluate("JSON.stringify(localStorage) + document.cookie")
+        page.keyboard.press("4")
+        page.reload()
+        expect(names).to_have_count(2)
+        with page.expect_request(re.compile(r"/v1/jobs\?.*owner=alice")):
+            page.get_by_role("button", name="Mine").click()
+        expect(names).to_have_text(["laptop"])
+
+        second = page.context.new_page()
+        assert token not in second.request.get(url).text()
+        second.goto(url)
+        second.goto(urljoin(url, "/ui/"))
+        expect(second.get_by_label("Token")).to_be_visible()
+        page.get_by_role("button", name="Sign out").click()
+        expect(page.get_by_label("Token")).to_be_visible()
+
+
+def test_the_page_stays_signed_in_when_its_server_dies(page: Page, tmp_path: Path) -> None:
+    with invited_cluster(tmp_path) as cluster:
+        cluster.add_server()
+        cluster.add_server()
+        url, admin = start_dashboard(cluster, "admin"), cluster.client()
+        page.goto(url)
+        expect(row(page, "serves this page")).to_have_count(1)
+        cluster.servers[row(page, "serves this page").locator("code").inner_text()].kill()
+        admin.put_job("afterwards")
+        page.keyboard.press("4")
+        expect(row(page, "afterwards")).to_have_count(1)
+        assert page.url == urljoin(url, "/ui/#/jobs")
+
+
+def test_a_forwarded_page_does_not_offer_or_move_to_other_members(page: Page, cluster: DevCluster) -> None:
+    # At a member's own address, any other page would move.
+    server = cluster.servers[0]
+    page.route("**/v1/**", lambda route: route.continue_(headers={}))
+    page.clock.install()
+    page.goto(f"http://{server}/ui/#sign-in=token")
+    expect(page.locator("#identity")).to_be_visible()
+    page.reload()
+    expect(row(page, "voter")).to_have_count(3)
+    expect(page.locator("#contact")).to_contain_text("live")
+    page.route("**/metrics", lambda route: route.abort())
+    # The second failed sample begins only after the page has decided to stay.
+    for _ in range(3):
+        with page.expect_event("requestfailed", lambda request: request.url.endswith("/metrics")):
+            page.clock.fast_forward(10_000)
+    expect(page.locator("#notices")).to_contain_text("slotkeeper dashboard still runs")
+    expect(page.locator("#notices a")).to_have_count(0)
+    assert page.url == f"http://{server}/ui/"
+
+
+def test_a_token_in_the_address_counts_only_on_127_0_0_1(page: Page, tmp_path: Path) -> None:
+    with secure_cluster(tmp_path) as admin:
+        token, by_name = admin.tenant("team")["token"], admin.server.replace("127.0.0.1", "localhost")
+        for server, fragment in [(by_name, token), (admin.server, "")]:
+            page.goto(f"https://{server}/ui/#sign-in={fragment}")
+            expect(page.get_by_label("Token")).to_be_visible()
+            assert (page.url, page.evaluate("sessionStorage.length")) == (f"https://{server}/ui/", 0)
+        # Only the fragment changes, so the page is not loaded again by itself.
+        page.evaluate("text => { location.hash = `sign-in=${text}`; }", f"%{ord(token[0]):X}{token[1:]}")
+        expect(page.locator("#identity b")).to_have_text("team-token")
+        assert "sign-in" not in str(tab_history(page))
