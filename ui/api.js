@@ -1,15 +1,13 @@
 // Calls the API of the replica that served the page.
 
-import { decode } from "./route.js";
-
 export const TIMEOUT_MS = 15000;
 const TRIES = 8;
 /** How long reads wait for the revision of this page's last write. */
 const READ_OWN_WRITE_MS = 10000;
 const RARELY_MS = 10000;
+// `slotkeeper dashboard` also writes these two.
 const TOKEN_KEY = "token";
 const FORWARDED_KEY = "forwarded";
-const SIGN_IN_PREFIX = "#sign-in=";
 const TOKEN_PATTERN = /^[!-~]+$/;
 
 let lastWrite = { revision: 0, at: -Infinity };
@@ -32,23 +30,6 @@ function stored(key) {
     // A browser that blocks storage can still show a cluster without tokens.
     return "";
   }
-}
-
-/** Takes the token that `slotkeeper dashboard` puts into the address, and removes it there. Returns whether the page now has it. */
-export function takeTokenFromAddress() {
-  if (!location.hash.startsWith(SIGN_IN_PREFIX)) return false;
-  const token = decode(location.hash.slice(SIGN_IN_PREFIX.length));
-  history.replaceState(null, "", location.pathname);
-  // Elsewhere, a link from a stranger could make the user work under the stranger's token.
-  if (location.hostname !== "127.0.0.1" || !TOKEN_PATTERN.test(token)) return false;
-  Object.assign(session, { token, isForwarded: true });
-  try {
-    sessionStorage.setItem(TOKEN_KEY, token);
-    sessionStorage.setItem(FORWARDED_KEY, "true");
-  } catch {
-    // A browser that blocks storage stays signed in until a reload.
-  }
-  return true;
 }
 
 /**

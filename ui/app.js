@@ -1,6 +1,6 @@
 // The frame of the dashboard: navigation, keys, and when the current view is loaded again.
 
-import { hasStatus, identify, messageOf, session, signIn, signOut, sleep, takeTokenFromAddress } from "./api.js";
+import { hasStatus, identify, messageOf, session, signIn, signOut, sleep } from "./api.js";
 import { byId, h, render } from "./dom.js";
 import { downloadNotice } from "./download.js";
 import { otherReplicas, watchReplica } from "./failover.js";
@@ -248,14 +248,13 @@ addEventListener("download", () => {
   showFrame();
   showView();
 });
-addEventListener("hashchange", () => (takeTokenFromAddress() ? location.reload() : navigate()));
+addEventListener("hashchange", navigate);
 addEventListener("keydown", onKey);
 addEventListener("redraw", showView);
 addEventListener("refused", askForToken);
 addEventListener("resize", showView);
 addEventListener("written", () => Object.assign(page, { isUrgent: true }));
 matchMedia("(prefers-color-scheme: dark)").addEventListener("change", showView);
-takeTokenFromAddress();
 navigate();
 setInterval(loadIfDue, TICK_MS);
 keepSampling();

@@ -7,7 +7,7 @@ export function currentRoute() {
 }
 
 /** @param {string} text */
-export function decode(text) {
+function decode(text) {
   try {
     return decodeURIComponent(text);
   } catch {

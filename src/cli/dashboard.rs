@@ -107,9 +107,12 @@ fn sign_in_page(is_first: bool, client: &Client) -> String {
                 format!("%{byte:02X}")
             }
         };
-        let fragment = token
-            .map(|token| format!("#sign-in={}", token.expose().bytes().map(escaped).collect::<String>()));
-        ("200 OK", format!("<script>location.replace(\"/ui/{}\")</script>", fragment.unwrap_or_default()))
+        // In a URL, the token would stay in the browser's history.
+        let token: String = token.iter().flat_map(|token| token.expose().bytes()).map(escaped).collect();
+        let script = format!(
+            "sessionStorage.token = decodeURIComponent('{token}'); sessionStorage.forwarded = true; location.replace('/ui/')"
+        );
+        ("200 OK", format!("<script>{script}</script>"))
     } else {
         ("410 Gone", "This link has been used. Run <code>slotkeeper dashboard</code> again.".to_owned())
     };

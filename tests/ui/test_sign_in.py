@@ -4,7 +4,7 @@ import re
 from pathlib import Path
 from urllib.parse import urljoin
 
-from dev_cluster import DevCluster, InvitedCluster, invited_cluster, secure_cluster
+from dev_cluster import DevCluster, InvitedCluster, invited_cluster
 from playwright.sync_api import Page, expect
 from test_dashboard import row
 
@@ -69,11 +69,9 @@ def test_the_page_stays_signed_in_when_its_server_dies(page: Page, tmp_path: Pat
 def test_a_forwarded_page_does_not_offer_or_move_to_other_members(page: Page, cluster: DevCluster) -> None:
     # At a member's own address, any other page would move.
     server = cluster.servers[0]
-    page.route("**/v1/**", lambda route: route.continue_(headers={}))
     page.clock.install()
-    page.goto(f"http://{server}/ui/#sign-in=token")
-    expect(page.locator("#identity")).to_be_visible()
-    page.reload()
+    page.add_init_script("sessionStorage.forwarded = true")
+    page.goto(f"http://{server}/ui/")
     expect(row(page, "voter")).to_have_count(3)
     expect(page.locator("#contact")).to_contain_text("live")
     page.route("**/metrics", lambda route: route.abort())
@@ -84,16 +82,3 @@ def test_a_forwarded_page_does_not_offer_or_move_to_other_members(page: Page, cl
     expect(page.locator("#notices")).to_contain_text("slotkeeper dashboard still runs")
     expect(page.locator("#notices a")).to_have_count(0)
     assert page.url == f"http://{server}/ui/"
-
-
-def test_a_token_in_the_address_counts_only_on_127_0_0_1(page: Page, tmp_path: Path) -> None:
-    with secure_cluster(tmp_path) as admin:
-        token, by_name = admin.tenant("team")["token"], admin.server.replace("127.0.0.1", "localhost")
-        for server, fragment in [(by_name, token), (admin.server, "")]:
-            page.goto(f"https://{server}/ui/#sign-in={fragment}")
-            expect(page.get_by_label("Token")).to_be_visible()
-            assert (page.url, page.evaluate("sessionStorage.length")) == (f"https://{server}/ui/", 0)
-        # Only the fragment changes, so the page is not loaded again by itself.
-        page.evaluate("text => { location.hash = `sign-in=${text}`; }", f"%{ord(token[0]):X}{token[1:]}")
-        expect(page.locator("#identity b")).to_have_text("team-token")
-        assert "sign-in" not in str(tab_history(page))
