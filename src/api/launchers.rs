@@ -96,7 +96,9 @@ impl LauncherRule {
         } else if self.any_command && launch.args.first().map_or(launch.image().is_none(), String::is_empty) {
             "the job names no command".to_owned()
         } else if self.as_owner && !launch.env.contains_key(USER_VARIABLE) {
-            "it runs work as the job's owner, and the token that created the job has no `user`".to_owned()
+            "it runs work as the job's owner, and the token that created the job has no `user`; \
+             `slotkeeper invite user NAME` gives one, also with `--role admin`"
+                .to_owned()
         } else if !self.takes_paths && WorkFiles::of(&launch.env).has_paths() {
             "only one with `any_command` or `sh -c` takes `chdir`, `stdout` and `stderr`".to_owned()
         } else {

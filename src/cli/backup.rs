@@ -95,6 +95,9 @@ pub(super) fn restore(options: &RestoreOptions, printer: Printer) -> Result<(), 
     let (directory, api, peer) = (options.data_dir.display(), &options.api_addr, &options.peer_addr);
     printer
         .talk(&format!("next: run `slotkeeper server --data-dir {directory} --api-addr {api} --peer-addr {peer}` with your TLS and token options"));
+    printer.talk(
+        "a cluster from `--init` first needs its CA instead: see \"Restoring the CA\" in docs/security.md",
+    );
     Ok(())
 }
 

@@ -63,12 +63,14 @@ impl InvitationLine {
         format!("{text}/{}", checksum(&text))
     }
 
-    /// Ignores white space and surrounding quotes, which mail and chat programs add.
+    /// Ignores what mail and chat programs add: white space, quotes, and text after the checksum.
     pub(crate) fn parse(text: &str, wanted: InvitationKind) -> Result<Self, LineError> {
         let is_added =
-            |character: char| character.is_whitespace() || matches!(character, '\u{feff}' | '\u{200b}');
+            |character: char| character.is_whitespace() || matches!(character, '\u{feff}' | '\u{200b}' | '>');
         let text: String = text.chars().filter(|character| !is_added(*character)).take(BYTES_MAX).collect();
         let text = text.trim_matches(['"', '\'', '`', '\u{201c}', '\u{201d}']);
+        let end = text.match_indices('/').nth(4).map(|(slash, _)| slash + 1 + CHECKSUM_DIGITS);
+        let text = end.and_then(|end| text.get(..end)).unwrap_or(text);
         let fields: Vec<&str> = text.split('/').collect();
         let is_whole = fields.len() >= 6 && fields.last().is_some_and(|last| last.len() >= CHECKSUM_DIGITS);
         match text.strip_prefix(PREFIX) {
@@ -120,6 +122,7 @@ mod tests {
         let text = line().expose();
         let (start, end) = text.split_at(72);
         assert_eq!(parse(&format!("\u{feff} \"{start}\r\n  {end}\"\n")), Ok(line()));
+        assert_eq!(parse(&format!("> {start}\n> {end}.\ninvitation 12 works once")), Ok(line()));
         let for_worker = InvitationLine::parse(&text, InvitationKind::Worker);
         assert_eq!(for_worker, Err(LineError::OtherKind(InvitationKind::User)));
     }

@@ -155,13 +155,16 @@ pub(in crate::cli) async fn logout(verb: &Logout, context: &Context) -> Result<(
     let removed = listed(&all, name.clone());
     all.remove(&name).map_err(unwritable)?;
     context.printer.done(&removed, &format!("the context `{name}` is removed"));
+    if all.current_name().is_none() && !all.names().is_empty() {
+        context.printer.talk("no context is current now; `slotkeeper contexts use NAME` chooses one");
+    }
     Ok(())
 }
 
 /// A cluster that is gone must not keep its context from being removed.
 async fn revoke(context: &Context) -> Result<(), Failure> {
     let own = context.client.whoami().await;
-    if own.as_ref().is_ok_and(|own| own.role == Role::Admin) && std::io::stdin().is_terminal() {
+    if own.as_ref().is_ok_and(|own| own.role == Role::Admin) {
         context.confirm("This revokes an admin's token, which may be the last one. Log out?")?;
     }
     let revoked = match own {

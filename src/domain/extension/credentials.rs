@@ -130,7 +130,9 @@ pub(crate) enum Unaccepted {
     OtherRole,
     #[error("a living worker has the id `{0}`; choose another `--id`, or remove that worker if it is gone")]
     IdInUse(TaskManagerId),
-    #[error("the credentials of worker `{0}` have been revoked or replaced; it needs a new invitation")]
+    #[error(
+        "the credentials of worker `{0}` have been revoked or replaced, or lost in a restore; it needs a new invitation"
+    )]
     UnknownKey(TaskManagerId),
 }
 

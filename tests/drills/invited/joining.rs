@@ -147,6 +147,7 @@ fn a_context_applies_only_without_named_servers() {
     let left = site.json("admin", "contexts list");
     assert_eq!((left.as_array().unwrap().len(), &left[0]["current"]), (1, &false.into()));
     site.run("admin", &format!("contexts use {}", left[0]["name"].as_str().unwrap()));
+    site.assert_refused("admin", "logout", None, "--yes");
     assert_eq!((site.tokens_of("admin").len(), site.tokens_of("alice").len()), (1, 0));
 }
 
