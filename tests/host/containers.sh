@@ -8,7 +8,7 @@
 . ./deploy.sh
 
 # A real host loads it on demand.
-./busybox insmod overlay.ko || exit
+insmod modules/overlay.ko || exit
 
 BOX=(--launcher box --image 127.0.0.1:15000/base:1 --cpus 0.5 --mem 64M)
 

@@ -1,34 +1,14 @@
 # shellcheck shell=bash
 #
-# Sourced on the test host: the systemd steps of docs/deploying.md, for one server on loopback.
+# Sourced on the test host: the steps of docs/deploying.md with your own certificates, for one server on loopback.
 
-[[ $(</etc/hostname) == test-host ]] || { echo "run this through tests/host/run"; exit 100; }
-
-# await SECONDS COMMAND...
-await() {
-  local end=$((SECONDS + $1))
-  until "${@:2}" >await.log 2>&1; do
-    ((SECONDS < end)) || return 1
-    sleep 0.5
-  done
-}
+# shellcheck source=tests/host/lib.sh
+. ./lib.sh
 
 # agent_has JQ_CONDITION
 agent_has() { slotkeeper task-managers get worker-1 --output json | jq --exit-status "$1"; }
 
-wrong=0
-
-# check FUNCTION: its name says what must hold.
-check() {
-  if "$1" >last.log 2>&1; then
-    echo "right: $1"
-  else
-    echo "WRONG: $1"
-    tail -n 5 last.log
-    journalctl --output cat --lines 5 --unit slotkeeper-agent
-    wrong=$((wrong + 1))
-  fi
-}
+show_logs() { journalctl --output cat --lines 5 --unit slotkeeper-agent; }
 
 export SLOTKEEPER_SERVERS=https://127.0.0.1:7400 SLOTKEEPER_TIMEOUT=60s
 set -e

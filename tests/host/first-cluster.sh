@@ -1,0 +1,249 @@
+# shellcheck shell=bash
+# The scripts in single quotes run in slots, and `check` calls the functions.
+# shellcheck disable=SC2016,SC2317
+#
+# Runs on the test host: the commands of docs/first-cluster.md on five machines, with the people on the host itself.
+# The exit status is the number of wrong results.
+
+# shellcheck source=tests/host/lib.sh
+. ./lib.sh
+# shellcheck source=tests/host/machines.sh
+. ./machines.sh
+
+SERVERS=(server-{1,2,3})
+WORKERS=(worker-{1,2})
+AS_OWNER=(slotkeeper-setup worker --allow-commands --as-owner --shared /data)
+CONFIG=/etc/slotkeeper/agent/agent.toml
+
+show_logs() {
+  local machine
+  for machine in "${!init_of[@]}"; do
+    on "$machine" journalctl --quiet --output cat --lines 5 --identifier slotkeeper | sed "s/^/$machine: /"
+  done
+}
+
+# as PERSON COMMAND...: with nothing but that person's home.
+as() { runuser -u "$1" -- env --ignore-environment --chdir "/home/$1" "HOME=/home/$1" PATH=/usr/bin SLOTKEEPER_TIMEOUT=60s "${@:2}"; }
+
+# holds JQ_CONDITION ARGUMENT...
+holds() { as admin slotkeeper --output json "${@:2}" | jq --exit-status "$1"; }
+
+# refused TEXT COMMAND...: the command fails, and its output matches the text.
+refused() {
+  local output status=0
+  output=$("${@:2}" 2>&1) || status=$?
+  echo "$output"
+  ((status != 0)) && grep -qiE -- "$1" <<<"$output"
+}
+
+# commands HEADING: the lines with a prompt in that section of the page.
+commands() { sed -n "/^#\+ $1\$/,/^#/p" first-cluster.md | grep -E '^[a-z0-9-]+\$ '; }
+
+# follow HEADING: runs the section, and pastes the newest invitation. Each command's output is added to `printed`.
+follow() {
+  local lines line place way
+  mapfile -t lines < <(commands "$1")
+  ((${#lines[@]})) || return
+  : >printed
+  for line in "${lines[@]}"; do
+    echo "$SECONDS s: $line" >&3
+    place=${line%%\$*} way=as
+    [[ ! ${init_of[$place]:-} ]] || way=on
+    "$way" "$place" bash -c "${line#*\$ }" <pasted >output || return
+    if grep ^sk-invite- output >>invitations; then cp output pasted; fi
+    cat output >>printed
+    # The emulated host is too slow for the defaults.
+    [[ $line != 'admin$ slotkeeper login' ]] || as admin slotkeeper settings set heartbeat_interval=5s heartbeat_timeout=2m || return
+  done
+}
+
+prepare() {
+  local person machine number=0
+  prepare_host
+  groupadd research
+  for person in admin alice bob carol; do
+    useradd --create-home --groups research "$person"
+    install -d -o "$person" -g "$person" "/data/$person"
+  done
+  # Before the machines copy the host, so that the emulator translates one program, and not five.
+  dpkg --install slotkeeper_*-1_*.deb >await.log 2>&1
+  install -d -o slotkeeper /srv/store
+  # The emulated host is too slow for the default timeouts.
+  install -D -m 644 /dev/stdin /etc/systemd/system/slotkeeper-server.service.d/slow.conf <<<$'[Service]\nEnvironment=SLOTKEEPER_PROFILE=slow'
+  install -D -m 644 /dev/stdin /etc/systemd/system/slotkeeper-agent.service.d/slow.conf <<<$'[Service]\nEnvironment=SLOTKEEPER_TIMEOUT=60s'
+  for machine in "${SERVERS[@]}"; do start_machine "$machine" "10.0.0.$((++number))" --bind /srv/store; done
+  for machine in "${WORKERS[@]}"; do start_machine "$machine" "10.0.0.$((++number))" --bind /data --bind /home; done
+  : >pasted
+}
+
+is_whole() {
+  holds '[.members[] | select(.role == "voter")] | length == 3' members list &&
+    holds '[.[] | select(.state == "active" and .enforces_limits) | .address] | sort == ["10.0.0.4", "10.0.0.5"]' task-managers list
+}
+
+ten_commands_make_three_servers_two_workers_and_a_user() {
+  (($(commands 'Set it up' | wc -l) <= 10)) && follow 'Set it up' && await 120 is_whole
+}
+
+the_user_runs_a_job() { follow 'Run a job' && grep -x 'worker-[12]' printed && grep -x 'hello from task 2' printed; }
+
+no_machine_keeps_an_invitation() {
+  local machine
+  cut -d / -f 5 invitations >secrets
+  (($(grep -c . secrets) == 4)) || return
+  for machine in "${!init_of[@]}"; do
+    ! on "$machine" grep -rlFf - /etc/slotkeeper /etc/systemd /var/lib/slotkeeper{,-agent} /run/slotkeeper-setup <secrets 2>/dev/null | grep . &&
+      ! on "$machine" journalctl | grep -Ff secrets || return
+  done
+}
+
+the_next_steps_add_keep_for_and_a_store() {
+  follow 'Let work outlive an outage of the servers' && follow 'Add a store' && await 120 is_whole || return
+  as alice sh -ec 'mkdir project; head -c 2M /dev/urandom >project/big; slotkeeper run --dir project -- test -s big' &&
+    [[ $(find /srv/store -type f -size +10k) ]]
+}
+
+a_new_sandbox_is_refused_while_work_runs() {
+  as alice slotkeeper submit long --on worker-1 -- sleep 7777 && await 120 pgrep -fx 'sleep 7777' || return
+  refused 'stops all work' on worker-1 "${AS_OWNER[@]}" && on worker-1 slotkeeper-setup worker --allow-commands &&
+    pgrep -u "$(on worker-1 id -u slotkeeper-work)" -fx 'sleep 7777' || return
+  as alice slotkeeper jobs cancel long --yes && await 120 holds 'length == 0' allocations list
+}
+
+work_runs_as_its_owner() {
+  follow 'Run work as its owner' && as alice slotkeeper wait job mine --timeout 2m &&
+    [[ $(stat --format %U /data/alice/id.txt) == alice && $(</data/alice/id.txt) == alice ]]
+}
+
+a_second_person_of_the_queue_has_his_own_user_groups_and_home() {
+  as admin slotkeeper invite user bob --queue research | as bob slotkeeper login &&
+    as bob slotkeeper run --chdir /data/bob -- sh -c 'id -Gn >groups; touch ~/mine' || return
+  [[ $(stat --format %U /data/bob/groups /home/bob/mine | xargs) == 'bob bob' && $(</data/bob/groups) == 'bob research' ]]
+}
+
+one_person_cannot_write_the_files_of_the_other() {
+  refused 'Permission denied' as bob slotkeeper run -- sh -c 'echo bob >/data/alice/id.txt' &&
+    refused 'Permission denied' as alice slotkeeper run --chdir /data/bob -- touch new || return
+  as bob slotkeeper submit other --stdout /data/alice/id.txt -- echo bob &&
+    refused 'failed' as bob slotkeeper wait job other --timeout 2m && [[ $(</data/alice/id.txt) == alice ]]
+}
+
+each_person_lists_their_own_jobs() {
+  as bob slotkeeper jobs list --mine >printed && grep -w other printed && ! grep -w hello printed
+}
+
+# run_with_token NAME OPTION...: under a new token of the queue, work would create /data/open/NAME.
+run_with_token() {
+  as admin slotkeeper tokens create "$1" --role tenant --queue research "${@:2}" >"$1.token" || return
+  SLOTKEEPER_TOKEN_FILE=$1.token SLOTKEEPER_TLS_CA=/run/machines/server-1/root/var/lib/slotkeeper/tls/ca.pem SLOTKEEPER_TIMEOUT=60s \
+    slotkeeper --servers https://10.0.0.1:7400 run -- touch "/data/open/$1"
+}
+
+a_token_needs_a_user_who_is_a_person() {
+  install -d -m 1777 /data/open
+  run_with_token of-carol --user carol && refused 'user' run_with_token carol && refused 'root' run_with_token of-root --user root &&
+    refused 'system|uid|user id' run_with_token of-daemon --user daemon && [[ $(stat --format '%n %U' /data/open/*) == '/data/open/of-carol carol' ]]
+}
+
+the_copy_of_the_ca_is_private() {
+  follow 'Keep a copy of the CA' && [[ $(on server-1 stat --format %a slotkeeper-ca.tar) == 600 ]] &&
+    on server-1 tar -xOf slotkeeper-ca.tar ca-key.pem | grep -q 'PRIVATE KEY'
+}
+
+is_ready() { curl --silent --fail --cacert /run/machines/server-1/root/var/lib/slotkeeper/tls/ca.pem "https://10.0.0.${1#*-}:7400/readyz"; }
+
+each_unit_is_enabled_and_restarts_without_an_invitation() {
+  local machine
+  for machine in "${SERVERS[@]}"; do
+    on "$machine" systemctl is-enabled slotkeeper-server && on "$machine" systemctl restart slotkeeper-server &&
+      await 120 is_ready "$machine" || return
+  done
+  for machine in "${WORKERS[@]}"; do
+    on "$machine" systemctl is-enabled slotkeeper-agent && on "$machine" systemctl restart slotkeeper-{supervisor,agent} &&
+      on "$machine" systemctl reload slotkeeper-agent && as alice slotkeeper run --on "$machine" -- true || return
+  done
+  on server-1 test ! -e /var/lib/slotkeeper/admin.invite && await 120 is_whole
+}
+
+state_of() { on "$1" sh -c 'systemctl show --property MainPID "slotkeeper-*" | sort; md5sum /etc/slotkeeper/*/* /etc/systemd/system/slotkeeper-*/*'; }
+
+a_package_upgrade_and_the_same_command_change_nothing() {
+  state_of worker-1 >before
+  on worker-1 dpkg --force-unsafe-io --install /opt/test/slotkeeper_*-2_*.deb && on worker-1 "${AS_OWNER[@]}" &&
+    state_of worker-1 | diff before - && ! on worker-1 dpkg-query --showformat '${Conffiles}' --show slotkeeper | grep toml
+}
+
+an_edited_file_is_never_replaced() {
+  on worker-1 sh -c "echo 'labels = { zone = \"a\" }' >>$CONFIG; echo '# mine' >>/etc/slotkeeper/server/server.toml"
+  state_of worker-1 >before
+  on worker-1 "${AS_OWNER[@]}" && refused 'agent.toml was edited' on worker-1 slotkeeper-setup worker &&
+    refused 'server.toml was edited' on worker-1 slotkeeper-setup server --init && state_of worker-1 | diff before -
+}
+
+wrong_options_are_refused() {
+  refused 'paste it' on server-3 slotkeeper-setup worker sk-invite-1/worker/x &&
+    refused 'no invitation' on server-3 slotkeeper-setup worker &&
+    refused 'needs --allow-commands' on server-3 slotkeeper-setup worker --as-owner &&
+    refused 'not a folder' on server-3 slotkeeper-setup worker --shared /missing &&
+    refused 'cannot see' on server-3 slotkeeper-setup worker --shared /tmp &&
+    refused 'without a port' on server-3 slotkeeper-setup worker --address 10.0.0.3:7400 &&
+    refused 'cannot write' on server-3 slotkeeper-setup server --store /srv
+}
+
+# fails_to_join TEXT UNIT ARGUMENT...: on the machine with the other role. It leaves neither a unit nor the invitation.
+fails_to_join() {
+  local machine=server-3
+  [[ $2 == agent ]] || machine=worker-2
+  refused "$1" on "$machine" slotkeeper-setup "${@:3}" && [[ $(on "$machine" ls /run/slotkeeper-setup) == lock ]] &&
+    ! on "$machine" systemctl is-enabled "slotkeeper-$2" && on "$machine" systemctl is-active "slotkeeper-$2" | grep -xE 'inactive|failed'
+}
+
+a_bad_invitation_fails_with_the_programs_message() {
+  grep /server/ invitations | head -c 90 | fails_to_join 'cut off' server server &&
+    grep /worker/ invitations | head -c 90 | fails_to_join 'cut off' agent worker &&
+    grep /worker/ invitations | fails_to_join 'worker-1' agent worker --id worker-1
+}
+
+after_that_an_invitation_pasted_into_a_terminal_works() {
+  grep /worker/ invitations | on server-3 script --quiet --return --command 'slotkeeper-setup worker --id extra' /dev/null &&
+    holds '.state == "active"' task-managers get extra
+}
+
+init_on_a_member_founds_no_second_cluster() {
+  on server-2 slotkeeper-setup server --init --store /srv/store >printed && [[ ! -s printed ]] &&
+    as admin slotkeeper jobs get hello && await 120 holds '[.members[] | select(.lag == 0)] | length == 3' members list
+}
+
+a_second_init_replaces_an_invitation_that_was_lost() {
+  on worker-2 slotkeeper-setup server --init --address worker-2 >/dev/null && on worker-2 slotkeeper-setup server --init >printed &&
+    on worker-2 slotkeeper login <printed && on worker-2 slotkeeper members list | grep worker-2:7400
+}
+
+exec 3>&1
+set -e
+trap 'echo "failed: $BASH_COMMAND"; cat await.log; journalctl --output cat --lines 20' EXIT
+prepare
+set +e
+trap - EXIT
+
+check ten_commands_make_three_servers_two_workers_and_a_user
+((wrong == 0)) || exit "$wrong"
+check the_user_runs_a_job
+check no_machine_keeps_an_invitation
+check the_next_steps_add_keep_for_and_a_store
+check a_new_sandbox_is_refused_while_work_runs
+check work_runs_as_its_owner
+check a_second_person_of_the_queue_has_his_own_user_groups_and_home
+check one_person_cannot_write_the_files_of_the_other
+check each_person_lists_their_own_jobs
+check a_token_needs_a_user_who_is_a_person
+check the_copy_of_the_ca_is_private
+check each_unit_is_enabled_and_restarts_without_an_invitation
+check a_package_upgrade_and_the_same_command_change_nothing
+check an_edited_file_is_never_replaced
+check wrong_options_are_refused
+check a_bad_invitation_fails_with_the_programs_message
+check after_that_an_invitation_pasted_into_a_terminal_works
+check init_on_a_member_founds_no_second_cluster
+check a_second_init_replaces_an_invitation_that_was_lost
+exit "$wrong"

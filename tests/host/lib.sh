@@ -1,0 +1,28 @@
+# shellcheck shell=bash
+#
+# Sourced on the test host: waiting and judging.
+
+[[ $(</etc/hostname) == test-host ]] || { echo "run this through tests/host/run"; exit 100; }
+
+# await SECONDS COMMAND...
+await() {
+  local end=$((SECONDS + $1))
+  until "${@:2}" >await.log 2>&1; do
+    ((SECONDS < end)) || return 1
+    sleep 0.5
+  done
+}
+
+wrong=0
+
+# check FUNCTION: its name says what must hold. The test defines `show_logs`.
+check() {
+  if "$1" >last.log 2>&1; then
+    echo "right: $1 ($SECONDS s)"
+  else
+    echo "WRONG: $1"
+    tail -n 5 last.log
+    show_logs
+    wrong=$((wrong + 1))
+  fi
+}
