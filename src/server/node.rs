@@ -152,8 +152,7 @@ impl Node {
         extensions: Extensions,
     ) -> Result<Self, ServerError> {
         let Listeners { api, peer } = listeners;
-        let api_port = api.local_addr().map_err(unavailable)?.port();
-        let api_addr = config.api.advertised_on(api_port);
+        let api_addr = config.api.advertised_on(api.local_addr().map_err(unavailable)?.port());
         let peer_addr = config.peer.advertised_on(port_of(&peer.address().map_err(unavailable)?));
         let data_dir = open_data_dir(&config, &deps).await?;
         let (replica, metrics, place) = (Replica::new(), Metrics::new(), config.replace.map(Place::of));

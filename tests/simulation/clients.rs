@@ -260,7 +260,7 @@ impl Client {
             let details = JobDetailsPatch {
                 owner: Name::new(&self.name).ok(),
                 name,
-                is_owned_by_user: self.life % 4 == 0,
+                is_owned_by_user: self.life.is_multiple_of(4),
                 hides_env: false,
             };
             self.extend(|command| ExtendedCommand::WriteJob { command, details });

@@ -54,9 +54,7 @@ impl Launches {
         env.extend(work.rank_variables());
         env.extend(work.device_order());
         env.extend(launcher.env.clone().into_iter().chain(variables));
-        if let Some(servers) = env.get_mut("SLOTKEEPER_SERVERS") {
-            self.client.update_server_list(servers);
-        }
+        env.entry("SLOTKEEPER_SERVERS".to_owned()).and_modify(|list| self.client.update_server_list(list));
         env.extend(secrets::read(&launcher.env_files)?);
         env.extend(own.into_iter().map(|(name, value)| (name.to_owned(), value)));
         let denied_devices = self.gpus.restrict(work, &mut env);

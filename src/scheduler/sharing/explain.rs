@@ -306,8 +306,7 @@ impl Scheduler {
         };
         let is_occupied = matches!(cause, Cause::NoCapacity | Cause::QueueLimit);
         let obstacle = is_occupied.then(|| self.preemption_obstacle(inputs, demand, job)).flatten();
-        let is_behind_others = matches!(cause, Cause::NoCapacity | Cause::Reserved);
-        let past_use = is_behind_others.then(|| self.describe_past_use(state, &demand.job, job)).flatten();
+        let past = self.describe_past_use(state, &demand.job, job, cause);
         let finding = |part: &Part<'_>| {
             let plan = placer.plan(*part, AllocationMode::AllOrNothing, Explains::Refusals);
             let shown = Part { slots: if demand.is_elastic() { demand.slots } else { part.slots }, ..*part };
@@ -346,7 +345,7 @@ impl Scheduler {
             let pools = pools.filter(|_| !matches!(cause, Cause::QueueLimit | Cause::Backoff));
             let budget = verdict.is_none().then(|| OUT_OF_BUDGET.to_owned());
             let notes =
-                [Some(detail), budget, obstacle.clone(), past_use.clone(), pools, describe_avoided(job, now)];
+                [Some(detail), budget, obstacle.clone(), past.clone(), pools, describe_avoided(job, now)];
             (cause, notes.into_iter().flatten().collect::<Vec<_>>().join("; "), plan.reasons)
         };
         parts.iter().map(finding).collect()

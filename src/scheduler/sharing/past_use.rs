@@ -3,6 +3,7 @@
 
 use super::Scheduler;
 use crate::domain::{Amounts, Job, JobId, State};
+use crate::scheduler::Cause;
 
 /// The largest share of a resource of the fleet that `past` stands for, as a mean over the half-life.
 #[allow(clippy::cast_precision_loss, reason = "shares only rank")]
@@ -60,8 +61,15 @@ impl Scheduler {
     }
 
     /// How past use counts against a job, in words.
-    pub(super) fn describe_past_use(&self, state: &State, id: &JobId, job: &Job) -> Option<String> {
-        state.past_use_step()?;
+    pub(super) fn describe_past_use(
+        &self,
+        state: &State,
+        id: &JobId,
+        job: &Job,
+        cause: Cause,
+    ) -> Option<String> {
+        let is_behind_others = matches!(cause, Cause::NoCapacity | Cause::Reserved);
+        state.past_use_step().filter(|_| is_behind_others)?;
         let tree = &self.backlog.tree;
         let is_fair = tree.find(&job.queue).is_some_and(|leaf| tree.is_fair(leaf));
         let of_queues = state

@@ -100,7 +100,7 @@ fn build(random: &mut StdRng) -> World {
     for number in 0..random.random_range(2 - pools..=4 - pools) {
         world.join(&task_manager(&format!("tm-{number}")), &machine(random));
     }
-    if world.state.revision().0 % 2 == 0 {
+    if world.state.revision().0.is_multiple_of(2) {
         let command = Command::ChangeSettings(SettingsPatch::default());
         world.try_extended(ExtendedCommand::ChangeSettings { command, usage_half_life_ms: 20_000 }).unwrap();
     }
