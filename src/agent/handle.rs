@@ -22,6 +22,7 @@ use super::view::AgentView;
 use crate::api::Problem;
 use crate::api::devices::Device;
 use crate::api::ids::{Name, QueueName};
+use crate::api::launchers::{COMMAND_AGENT_LABEL, LABELS_MAX};
 use crate::api::task_managers::Registration;
 
 /// Messages that may wait for the loop; a task that finds it full waits.
@@ -250,6 +251,11 @@ fn offer_launchers(registration: &mut Registration, launches: &Launches) {
     registration.launcher_rules = launches.launcher_rules();
     registration.enforces_limits = (!registration.launchers.is_empty()).then_some(launches.enforces_limits);
     launches.gpus.report(registration);
+    let runs_commands = registration.launcher_rules.values().any(|rule| rule.any_command);
+    if runs_commands && registration.labels.len() < LABELS_MAX {
+        let label = Name::new(COMMAND_AGENT_LABEL).expect("the name is valid");
+        registration.labels.entry(label).or_insert_with(|| registration.task_manager_id.to_string());
+    }
 }
 
 async fn bind(config: &AgentConfig) -> Result<Option<ViewSocket>, AgentStartError> {

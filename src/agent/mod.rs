@@ -39,7 +39,9 @@ pub use hooks::{HookFailure, Hooks, NoHooks};
 #[cfg(fuzzing)]
 pub(crate) use launch::fuzzing;
 pub(crate) use launch::inherited::{raise_open_files, raise_open_files_for};
-pub(crate) use launch::{AMD_VISIBLE_GPUS, VISIBLE_GPUS, gpu_count};
+pub(crate) use launch::{
+    AMD_VISIBLE_GPUS, VISIBLE_GPUS, gpu_count, signal_named, until_answered, with_socket,
+};
 pub use launch::{LaunchConfig, LaunchSetupError, Launcher};
 pub(crate) use launch::{Launchers, Supervision, Supervisor, prepare_cgroups, spawn_supervisor};
 pub use view::{AgentState, AgentView, SlotState, SlotView};

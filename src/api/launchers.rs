@@ -3,19 +3,23 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::ids::Name;
+use super::ids::{Name, QueueName};
 use super::images::IMAGE_VARIABLE;
 use super::launch::Launch;
 use super::stop::{GRACE_VARIABLE, SIGNAL_VARIABLE};
 use super::units::DurationText;
 use super::work_files::{FILES_VARIABLE, RESERVED_PREFIX, WorkFiles};
-pub(crate) use crate::domain::limits::LABELS_MAX;
+pub(crate) use crate::domain::limits::{LABELS_MAX, LAUNCH_BYTES_MAX};
 pub(crate) use crate::domain::{LauncherRule, LauncherRules};
 
 pub(crate) const FLINK_VERSION_LABEL: &str = "flink.version";
 /// `true` on an agent whose launched work can open only the GPUs of its slot, and otherwise `false`.
 pub(crate) const GPUS_RESTRICTED_LABEL: &str = "gpu.restricted";
 
+/// The id of an agent with an `any_command` launcher. Jobs choose machines by it, and spread over them.
+pub(crate) const COMMAND_AGENT_LABEL: &str = "command.agent";
+/// With this variable, a launcher with `any_command` gives the process a token and the agent's servers.
+pub(crate) const TOKEN_VARIABLE: &str = "SLOTKEEPER_WANTS_TOKEN";
 /// The launcher that `--allow-commands` adds.
 pub(crate) const COMMAND_LAUNCHER: &str = "command";
 
@@ -124,6 +128,10 @@ pub(crate) struct LauncherOffers {
     /// Whether the fleet has its GPUs as an amount in profiles, and not as devices.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) counts_gpus: bool,
+    /// The queue of a job of the caller that names none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub(crate) default_queue: Option<QueueName>,
 }
 
 impl LauncherOffers {

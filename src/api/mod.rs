@@ -27,6 +27,7 @@ pub mod job_options;
 pub mod jobs;
 pub mod launch;
 pub(crate) mod launchers;
+pub(crate) mod listings;
 mod objects;
 pub mod output;
 pub mod overview;

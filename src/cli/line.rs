@@ -86,6 +86,7 @@ pub(super) enum Verb {
     Submit(Box<Submit>),
     Alloc(Box<Alloc>),
     Run(Box<Run>),
+    Slurm(super::slurm::Slurm),
     Logs(Logs),
     Cp(Cp),
     Exec(super::streams::exec::Exec),

@@ -61,6 +61,7 @@ mod run;
 mod server;
 mod settings;
 mod sim;
+mod slurm;
 mod status;
 mod streams;
 mod supervisor;
@@ -97,6 +98,9 @@ pub fn main() -> ExitCode {
 
 /// Like [`main`], with the caller's strategies (a `Registry`), or strategies and providers.
 pub fn main_with(extensions: impl Into<Extensions>) -> ExitCode {
+    if let Some(status) = slurm::run_if_named() {
+        return status;
+    }
     let line = match Line::try_parse().map_err(line::help::with_groups).map_err(line::slurm::with_tip) {
         Ok(line) => line,
         Err(error) => {
@@ -129,6 +133,7 @@ fn run(line: Line, extensions: Extensions) -> Result<ExitCode, Failure> {
         Verb::Sim(options) => return done(sim::run(&options, &extensions.strategies, printer)),
         Verb::Autoscale(verb) => return done(autoscale::run(&verb, &extensions.strategies, printer)),
         Verb::Supervisor(verb) => return done(supervisor::run(&verb, printer)),
+        Verb::Slurm(verb) => return slurm::run(&verb, line.global),
         Verb::Tls(verb) => return done(tls::run(&verb, printer)),
         Verb::Config(Config::Check(verb)) => return done(server::check_config(*verb, extensions, printer)),
         Verb::Restore(options) => return done(backup::restore(&options, printer)),
@@ -215,6 +220,7 @@ async fn dispatch(verb: &Verb, context: &Context) -> Result<ExitCode, Failure> {
         | Verb::Sim(_)
         | Verb::Autoscale(_)
         | Verb::Supervisor(_)
+        | Verb::Slurm(_)
         | Verb::Tls(_)
         | Verb::Config(_)
         | Verb::Restore(_)

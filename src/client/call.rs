@@ -244,6 +244,11 @@ impl Client {
         }
     }
 
+    /// The servers that it knows now, for `SLOTKEEPER_SERVERS`.
+    pub(crate) fn server_list(&self) -> String {
+        self.servers().addresses().join(",")
+    }
+
     pub(super) fn is_last_clone(&self) -> bool {
         Arc::strong_count(&self.shared) == 1
     }

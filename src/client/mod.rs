@@ -31,6 +31,7 @@ mod invitations;
 mod jobs;
 mod keys;
 mod launchers;
+mod listings;
 mod local_address;
 mod names;
 mod options;

@@ -41,7 +41,7 @@ const MATRIX: &str = "
     wo   POST /v1/task-managers/{id}/confirm; PUT /v1/task-managers/{id}/stuck-slots; POST /v1/task-managers/{id}/notice
     wo   POST /v1/task-managers/{id}/usage; POST /v1/task-managers/{id}/allocation-tokens
     vto  GET /v1/launchers; GET /v1/flink; GET /v1/flink/{name}; GET /flink/{name}/{rest}
-    vto  GET /v1/jobs/{job_id}/images
+    vto  GET /v1/jobs/{job_id}/images; GET /v1/batches; GET /v1/machines
     to   POST /v1/jobs/{job_id}/exec; POST /v1/jobs/{job_id}/port-forward
     wo   POST /v1/task-managers/{id}/pulls/{allocation_id}; POST /v1/task-managers/{id}/streams/{stream_id}
     vwo  GET /v1/task-managers/{id}/questions

@@ -11,6 +11,7 @@ use super::{Launches, locked};
 use crate::agent::work::Work;
 use crate::api::ProblemCode;
 use crate::api::ids::Name;
+use crate::api::launchers::TOKEN_VARIABLE;
 use crate::api::tokens::{CreateAllocationToken, Secret};
 use crate::client::ClientError;
 
@@ -19,7 +20,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// An outage of the servers or the store is no failed start. The agent drops this future when it stops the
 /// work.
-pub(super) async fn until_answered<T, Call: Future<Output = Result<T, ClientError>>>(
+pub(crate) async fn until_answered<T, Call: Future<Output = Result<T, ClientError>>>(
     call: impl Fn() -> Call,
 ) -> Result<T, ClientError> {
     loop {
@@ -42,6 +43,15 @@ impl Launches {
     ) -> Result<Plan, String> {
         let shared = match locked(&self.launchers).0.get(launcher) {
             Some((launcher, _)) if launcher.token => launcher.env.get(TOKEN_FILE).cloned(),
+            // Such a job could also pass its submitter's token, which lasts longer.
+            Some((launcher, _)) if launcher.any_command && plan.env.contains_key(TOKEN_VARIABLE) => {
+                plan.env.insert("SLOTKEEPER_SERVERS".to_owned(), self.client.server_list());
+                let authorities = self.client.credentials().authorities();
+                plan.env.extend(
+                    authorities.map(|own| ("SLOTKEEPER_TLS_CA_PEM".to_owned(), own.pem().to_owned())),
+                );
+                None
+            }
             _ => return Ok(plan),
         };
         if let Some(file) = shared

@@ -132,7 +132,7 @@ fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
 }
 
 /// Calls `open` with a path of the socket `name` in `dir` that is short enough for the system.
-pub(super) fn with_socket<T>(
+pub(crate) fn with_socket<T>(
     dir: &Path,
     name: &Path,
     open: impl FnOnce(PathBuf) -> io::Result<T>,

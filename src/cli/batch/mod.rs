@@ -71,7 +71,7 @@ fn blocked_text(batch: &Batch) -> Option<String> {
 }
 
 /// One line, which ends with the last line of the process's standard error.
-fn failure_text(failure: &FailedAttempt) -> String {
+pub(super) fn failure_text(failure: &FailedAttempt) -> String {
     let FailedAttempt { task, attempt, task_manager_id, exit, .. } = failure;
     let cause = exit
         .as_ref()

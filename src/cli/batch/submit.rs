@@ -21,7 +21,7 @@ use crate::cli::values::source::Source;
 use crate::cli::{input_dir, input_files, values};
 use crate::client::ClientError;
 
-const KEEP_FOR: DurationText = DurationText { ms: 600_000 };
+pub(in crate::cli) const KEEP_FOR: DurationText = DurationText { ms: 600_000 };
 
 /// Submit a command, a batch of tasks, or a gang for distributed training, and return at once
 #[derive(Debug, clap::Args)]
@@ -224,7 +224,7 @@ pub(in crate::cli) async fn run(submit: &Submit, context: &Context) -> Result<()
     Ok(())
 }
 
-async fn send(
+pub(in crate::cli) async fn send(
     id: &str,
     is_new: bool,
     (mut request, files): (BatchRequest, Vec<InputFile>),

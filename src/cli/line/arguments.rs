@@ -39,7 +39,7 @@ pub(super) fn with_rules(command: Command) -> Command {
     command.mut_args(argument_with_rules).mut_subcommands(describing).mut_subcommands(with_rules)
 }
 
-pub(super) fn argument_with_rules(mut argument: Arg) -> Arg {
+pub(in crate::cli) fn argument_with_rules(mut argument: Arg) -> Arg {
     if !argument.get_action().takes_values() {
         return argument;
     }

@@ -6,7 +6,7 @@ use clap::{Command, CommandFactory as _};
 use super::Line;
 
 const GROUPS: [(&str, &[&str]); 10] = [
-    ("Workload", &["flink", "submit", "run", "jobs", "logs", "cp", "wait", "launchers"]),
+    ("Workload", &["flink", "submit", "run", "slurm", "jobs", "logs", "cp", "wait", "launchers"]),
     ("Interactive", &["shell", "exec", "port-forward"]),
     ("Monitoring", &["status", "top", "events", "dashboard", "usage"]),
     ("Framework", &["alloc", "release", "allocations", "requirements", "elections"]),

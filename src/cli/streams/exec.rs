@@ -44,11 +44,11 @@ pub(in crate::cli) struct Exec {
 
 /// How this program takes part in a command.
 #[derive(Clone, Copy)]
-pub(super) struct Attachment {
-    pub(super) passes_input: bool,
-    pub(super) has_terminal: bool,
+pub(in crate::cli) struct Attachment {
+    pub(in crate::cli) passes_input: bool,
+    pub(in crate::cli) has_terminal: bool,
     /// Ends the command after this time without input and output.
-    pub(super) idle_timeout: Option<DurationText>,
+    pub(in crate::cli) idle_timeout: Option<DurationText>,
 }
 
 pub(in crate::cli) async fn run(verb: &Exec, context: &Context) -> Result<ExitCode, Failure> {
@@ -64,15 +64,15 @@ pub(in crate::cli) async fn run(verb: &Exec, context: &Context) -> Result<ExitCo
         has_terminal: *has_terminal,
         idle_timeout: None,
     };
-    attach(stream, attachment, context).await
+    attach(stream, attachment, context).await.map(ExitCode::from)
 }
 
 /// Only the agent's last frame gives a status of 0, and it comes after all output.
-pub(super) async fn attach(
+pub(in crate::cli) async fn attach(
     mut stream: Stream,
     attachment: Attachment,
     context: &Context,
-) -> Result<ExitCode, Failure> {
+) -> Result<u8, Failure> {
     let raw_mode = attachment.has_terminal.then(RawMode::enter);
     let active_at = Cell::new(Instant::now());
     let ended = tokio::select! {
@@ -95,7 +95,7 @@ pub(super) async fn attach(
         return Err(Failure::new(Exit::Unavailable, message));
     }
     problem.iter().for_each(|problem| context.printer.talk(problem));
-    Ok(status_of_process(end.code, end.signal).into())
+    Ok(status_of_process(end.code, end.signal))
 }
 
 fn by_signal(kind: SignalKind) -> StreamEnd {

@@ -3,4 +3,4 @@
 pub(super) mod exec;
 pub(super) mod port_forward;
 pub(super) mod shell;
-mod terminal;
+pub(super) mod terminal;

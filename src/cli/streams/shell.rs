@@ -100,7 +100,9 @@ pub(in crate::cli) async fn run(verb: &Shell, context: &Context) -> Result<ExitC
             .unwrap_or_default();
         context.printer.talk(&format!("job {job} ends with this shell{end}"));
         let has_terminal = std::io::stdin().is_terminal();
-        attach(stream, Attachment { passes_input: true, has_terminal, idle_timeout }, context).await
+        attach(stream, Attachment { passes_input: true, has_terminal, idle_timeout }, context)
+            .await
+            .map(ExitCode::from)
     };
     let status = tokio::select! {
         status = session.boxed_local() => status,

@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 use crate::api::streams::{DATA_BYTES_MAX, TERM_BYTES_MAX, Terminal};
 
 /// Without a terminal of its own, the usual 24 rows and 80 columns.
-pub(super) fn describe() -> Terminal {
+pub(in crate::cli) fn describe() -> Terminal {
     let size = tcgetwinsize(io::stdin()).or_else(|_| tcgetwinsize(io::stdout())).ok();
     let (rows, columns) =
         size.filter(|size| size.ws_row > 0).map_or((24, 80), |size| (size.ws_row, size.ws_col));

@@ -49,7 +49,11 @@ pub(crate) async fn list_launchers(
     let queues: Vec<_> = state.queues().keys().filter(is_wanted).collect();
     match named {
         Some(named) if queues.is_empty() => Err(Refusal::from(&Rejection::UnknownQueue(named))),
-        _ => Ok(Answer::read(state.revision(), offers(&state, &queues))),
+        _ => {
+            let body =
+                LauncherOffers { default_queue: Some(actor.default_queue()), ..offers(&state, &queues) };
+            Ok(Answer::read(state.revision(), body))
+        }
     }
 }
 
@@ -102,6 +106,7 @@ fn offers(state: &domain::State, queues: &[&QueueName]) -> LauncherOffers {
         flink_versions,
         any_command,
         counts_gpus: counts_gpus(state),
+        default_queue: None,
     }
 }
 

@@ -21,6 +21,7 @@ pub(crate) mod invitations;
 pub(crate) mod job_allocations;
 pub(crate) mod jobs;
 pub(crate) mod launchers;
+pub(crate) mod listings;
 pub(crate) mod long_polls;
 pub(crate) mod members;
 pub(crate) mod metrics;
@@ -66,6 +67,7 @@ pub(super) fn routes() -> impl Iterator<Item = Route> {
         job_allocations::routes(),
         jobs::routes(),
         launchers::routes(),
+        listings::routes(),
         members::routes(),
         metrics::routes(),
         output::routes(),

@@ -95,7 +95,8 @@ fn rule(owner: &str, member: &str) -> Option<Rule> {
         _ if ["_timeout", "_grace", "_retention", "_delay"].iter().any(|end| member.ends_with(end)) => {
             Rule::Duration
         }
-        "since" if in_path("/v1/usage") => Rule::Duration,
+        "since" if in_path("/v1/usage") || in_path("/v1/batches") => Rule::Duration,
+        "job_name" => Rule::Text(256),
         "job" if in_path("/v1/events") => Rule::Pattern(patterns::list(&patterns::name(""))),
         "kind" if in_path("/v1/events") => Rule::Pattern(patterns::list(&KINDS.join("|"))),
         "job_ids" => Rule::Name(""),

@@ -24,7 +24,7 @@ pub(crate) fn status(phase: BatchPhase) -> BatchStatus {
     }
 }
 
-pub(super) fn progress(batch: &BatchJob) -> BatchProgress {
+pub(crate) fn progress(batch: &BatchJob) -> BatchProgress {
     let (running, cancelled) = match batch.ended_at {
         None => (u32::try_from(batch.running.len()).unwrap_or(u32::MAX), 0),
         Some(_) => (0, batch.unfinished()),
@@ -88,7 +88,7 @@ pub(crate) fn blocked_by(state: &State, batch: &BatchJob) -> Option<BatchDepende
     None
 }
 
-fn array_text(array: &TaskArray) -> String {
+pub(crate) fn array_text(array: &TaskArray) -> String {
     let run = |(first, last, step): (u32, u32, u32)| match step {
         _ if first == last => first.to_string(),
         1 => format!("{first}-{last}"),

@@ -2,6 +2,7 @@
 
 mod joining;
 mod people;
+mod slurm;
 mod years;
 
 use std::collections::BTreeMap;

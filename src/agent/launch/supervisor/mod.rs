@@ -13,7 +13,7 @@ mod output;
 mod process;
 mod slot;
 pub(super) mod unpack;
-mod warnings;
+pub(super) mod warnings;
 mod watch;
 
 use std::collections::BTreeMap;

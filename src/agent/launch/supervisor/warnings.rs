@@ -39,7 +39,7 @@ pub(super) struct Warnings {
     owners_stop: Option<(Signal, Instant)>,
 }
 
-pub(super) fn signal_named(name: &str) -> Option<Signal> {
+pub(crate) fn signal_named(name: &str) -> Option<Signal> {
     Some(match name {
         "HUP" => Signal::HUP,
         "INT" => Signal::INT,

@@ -1,0 +1,293 @@
+//! Reads options as GNU's `getopt_long` does. Scripts rely on its abbreviations and on later options
+//! replacing earlier ones, also across directives, variables and the command line.
+
+use std::collections::BTreeSet;
+use std::str::FromStr;
+
+use super::{say, variable};
+use crate::cli::failure::Failure;
+use crate::cli::table::printable;
+
+/// The options of a command. Each text lists words such as `time,t=`: the name, a letter, and `=` for a value
+/// or `?` for an optional one. Further names follow `/`.
+pub(super) struct Grammar {
+    pub(super) supported: &'static [&'static str],
+    /// They do not change the result, and get a warning.
+    pub(super) ignored: &'static [&'static str],
+    pub(super) refused: &'static [&'static str],
+    /// Whether the first word that is no option begins a command.
+    pub(super) ends_at_command: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Support {
+    Supported,
+    Ignored,
+    Refused,
+}
+
+#[derive(Clone, Copy)]
+struct Known {
+    names: &'static str,
+    letter: Option<char>,
+    needs_value: bool,
+    takes_value: bool,
+    support: Support,
+}
+
+impl Known {
+    fn of(word: &'static str, support: Support) -> Self {
+        let bare = word.trim_end_matches(['=', '?']);
+        let (names, letter) = bare.split_once(',').unwrap_or((bare, ""));
+        let letter = letter.chars().next();
+        Self { names, letter, needs_value: word.ends_with('='), takes_value: bare != word, support }
+    }
+
+    fn name(self) -> &'static str {
+        self.names.split('/').next().unwrap_or_default()
+    }
+}
+
+/// The options in the order of their precedence, lowest first, and the other words.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Given {
+    values: Vec<(&'static str, String)>,
+    ignored: BTreeSet<&'static str>,
+    pub(super) words: Vec<String>,
+}
+
+impl Grammar {
+    fn known(&self) -> impl Iterator<Item = Known> {
+        let lists = [
+            (self.supported, Support::Supported),
+            (self.ignored, Support::Ignored),
+            (self.refused, Support::Refused),
+        ];
+        lists.into_iter().flat_map(|(lists, support)| {
+            lists.iter().flat_map(|list| list.split_whitespace()).map(move |word| Known::of(word, support))
+        })
+    }
+
+    #[cfg(test)]
+    pub(super) fn names(&self) -> impl Iterator<Item = &'static str> {
+        self.known().map(Known::name)
+    }
+
+    pub(super) fn describe(&self) -> String {
+        let section = |(title, support): (&str, Support)| {
+            let shown = |known: Known| {
+                let letter = known.letter.map(|letter| format!(", -{letter}")).unwrap_or_default();
+                format!("  --{}{letter}\n", known.name())
+            };
+            let lines: String = self.known().filter(|known| known.support == support).map(shown).collect();
+            if lines.is_empty() { lines } else { format!("{title}:\n{lines}") }
+        };
+        [("Options", Support::Supported), ("Ignored", Support::Ignored)].map(section).concat()
+    }
+
+    fn by_name(&self, name: &str) -> Result<Known, Failure> {
+        let exact = self.known().find(|known| known.names.split('/').any(|own| own == name));
+        let mut begun = self.known().filter(|known| known.names.split('/').any(|own| own.starts_with(name)));
+        match (exact, begun.next(), begun.next()) {
+            (Some(known), ..) | (None, Some(known), None) => Ok(known),
+            (None, Some(_), Some(_)) => Err(Failure::usage(format!("option '--{name}' is ambiguous"))),
+            (None, None, _) => Err(Failure::usage(format!("unrecognized option '--{}'", printable(name)))),
+        }
+    }
+
+    fn by_letter(&self, letter: char) -> Result<Known, Failure> {
+        let unknown = || Failure::usage(format!("unrecognized option '-{}'", letter.escape_debug()));
+        self.known().find(|known| known.letter == Some(letter)).ok_or_else(unknown)
+    }
+
+    pub(super) fn parse(&self, arguments: &[String]) -> Result<Given, Failure> {
+        let mut given = Given::default();
+        let mut rest = arguments.iter();
+        while let Some(word) = rest.next() {
+            if word == "--" {
+                break;
+            } else if let Some(long) = word.strip_prefix("--") {
+                let (name, value) =
+                    long.split_once('=').map_or((long, None), |(name, value)| (name, Some(value)));
+                given.add(self.by_name(name)?, value, &mut rest)?;
+            } else if word.len() > 1 && word.starts_with('-') {
+                self.parse_letters(&word[1..], &mut given, &mut rest)?;
+            } else {
+                given.words.push(word.clone());
+                if self.ends_at_command {
+                    break;
+                }
+            }
+        }
+        given.words.extend(rest.cloned());
+        Ok(given)
+    }
+
+    fn parse_letters(
+        &self,
+        letters: &str,
+        given: &mut Given,
+        rest: &mut std::slice::Iter<'_, String>,
+    ) -> Result<(), Failure> {
+        for (at, letter) in letters.char_indices() {
+            let known = self.by_letter(letter)?;
+            if known.takes_value {
+                let attached = Some(&letters[at + letter.len_utf8()..]).filter(|value| !value.is_empty());
+                return given.add(known, attached, rest);
+            }
+            given.add(known, None, rest)?;
+        }
+        Ok(())
+    }
+
+    /// Reads the variables `PREFIX_NAME`. `names` has words such as `TIMELIMIT=time`, or only the option.
+    pub(super) fn parse_variables(&self, prefix: &str, names: &str) -> Result<Given, Failure> {
+        let mut given = Given::default();
+        for word in names.split_whitespace() {
+            let (suffix, name) = word.split_once('=').unwrap_or((word, word));
+            let Some(value) = variable(&format!("{prefix}_{}", suffix.to_uppercase().replace('-', "_")))
+            else {
+                continue;
+            };
+            let known = self.by_name(name)?;
+            given.add(known, Some(value.as_str()).filter(|_| known.takes_value), &mut [].iter())?;
+        }
+        Ok(given)
+    }
+}
+
+impl Given {
+    fn add(
+        &mut self,
+        known: Known,
+        value: Option<&str>,
+        rest: &mut std::slice::Iter<'_, String>,
+    ) -> Result<(), Failure> {
+        let name = known.name();
+        if known.support == Support::Refused {
+            return Err(unsupported(&format!("--{name}")));
+        }
+        let value = match value {
+            Some(_) if !known.takes_value => {
+                return Err(Failure::usage(format!("option '--{name}' takes no value")));
+            }
+            None if known.needs_value => rest
+                .next()
+                .ok_or_else(|| Failure::usage(format!("option '--{name}' requires a value")))?
+                .as_str(),
+            value => value.unwrap_or_default(),
+        };
+        // Snakemake and Open MPI pass these on every call, and they ask for what happens anyway.
+        let is_quiet = name == "cpu-bind" && matches!(value, "q" | "quiet" | "no" | "none");
+        if known.support == Support::Ignored && !is_quiet {
+            self.ignored.insert(name);
+        }
+        self.values.push((name, value.to_owned()));
+        Ok(())
+    }
+
+    /// The options of both, with `later` taking precedence, and the words of `later`.
+    pub(super) fn then(mut self, later: Self) -> Self {
+        self.values.extend(later.values);
+        self.ignored.extend(later.ignored);
+        Self { words: later.words, ..self }
+    }
+
+    pub(super) fn warn_of_ignored(&self) {
+        if !self.ignored.is_empty() {
+            let names: Vec<_> = self.ignored.iter().map(|name| format!("--{name}")).collect();
+            say(&format!("warning: Slotkeeper ignores {}", names.join(", ")));
+        }
+    }
+
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.get(name).is_some()
+    }
+
+    pub(super) fn get(&self, name: &str) -> Option<&str> {
+        self.last_of(&[name]).map(|(_, value)| value)
+    }
+
+    /// Of options that exclude each other, the one that counts.
+    pub(super) fn last_of(&self, names: &[&str]) -> Option<(&'static str, &str)> {
+        self.values
+            .iter()
+            .rev()
+            .find(|(name, _)| names.contains(name))
+            .map(|(name, value)| (*name, value.as_str()))
+    }
+
+    /// The items of every occurrence of a list with commas.
+    pub(super) fn list(&self, name: &str) -> Vec<String> {
+        let lists = self.values.iter().filter(|(own, _)| *own == name);
+        lists.flat_map(|(_, list)| super::hostlist::split(list)).map(str::to_owned).collect()
+    }
+
+    pub(super) fn read<T>(
+        &self,
+        name: &str,
+        parse: impl Fn(&str) -> Option<T>,
+    ) -> Result<Option<T>, Failure> {
+        self.get(name).map(|text| parse(text).ok_or_else(|| invalid(name, text))).transpose()
+    }
+
+    pub(super) fn number<T: FromStr>(&self, name: &str) -> Result<Option<T>, Failure> {
+        self.read(name, |text| text.parse().ok())
+    }
+
+    /// A number from 1 to a million, so that products of two cannot overflow unnoticed.
+    pub(super) fn count(&self, name: &str) -> Result<Option<u32>, Failure> {
+        self.read(name, count)
+    }
+}
+
+pub(super) fn count(text: &str) -> Option<u32> {
+    text.parse().ok().filter(|count| (1..=1_000_000).contains(count))
+}
+
+pub(super) fn invalid(name: &str, value: &str) -> Failure {
+    Failure::usage(format!("invalid value \"{}\" for --{name}", printable(value)))
+}
+
+pub(super) fn unsupported(what: &str) -> Failure {
+    super::refused(format!("Slotkeeper does not support {}", printable(what)))
+        .with_hint("docs/slurm.md lists what works")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GRAMMAR: Grammar = Grammar {
+        supported: &["time,t= time-min= jobs/job,j= hold,H label,l kill,K?"],
+        ignored: &["mail-type="],
+        refused: &["begin,b="],
+        ends_at_command: true,
+    };
+
+    fn parse(line: &str) -> Result<Given, Failure> {
+        GRAMMAR.parse(&line.split(' ').map(str::to_owned).collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn letters_combine_names_abbreviate_and_the_command_keeps_its_options() {
+        let given = parse("-Hlt5 --time 7 --jo=1,2_[3,4] -j 9 -K --mail-t=END cmd -t 1").unwrap();
+        assert_eq!((given.get("time"), given.has("hold"), given.get("kill")), (Some("7"), true, Some("")));
+        assert_eq!(given.list("jobs"), ["1", "2_[3,4]", "9"]);
+        assert_eq!((given.words.join(" "), given.ignored.len()), ("cmd -t 1".to_owned(), 1));
+    }
+
+    #[test]
+    fn each_mistake_names_its_option() {
+        for (line, said) in [
+            ("--tim=1", "'--tim' is ambiguous"),
+            ("--nope", "unrecognized option '--nope'"),
+            ("-é", "unrecognized option '-é'"),
+            ("-t", "'--time' requires a value"),
+            ("--hold=1", "takes no value"),
+            ("-b now", "does not support --begin"),
+        ] {
+            assert!(parse(line).unwrap_err().message.contains(said), "{line}");
+        }
+    }
+}

@@ -1,0 +1,246 @@
+//! Slurm's commands, translated to batches (ADR 39). This module keeps no state.
+//!
+//! `submit` turns options into a batch. `node` is the first process of each of its slots, and runs the script.
+//! `step` is `srun`, which reaches those processes through `link`. `query` has the commands that list jobs.
+
+mod control;
+mod description;
+mod getopt;
+mod hostlist;
+mod link;
+mod node;
+mod protocol;
+mod query;
+mod step;
+mod submit;
+mod text;
+
+use std::ffi::OsString;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::sync::OnceLock;
+
+use clap::{Args as _, FromArgMatches as _};
+use futures::FutureExt as _;
+
+use super::context::{Context, GlobalOptions};
+use super::exit::Exit;
+use super::failure::Failure;
+use super::line::arguments::argument_with_rules;
+use super::printer::{Output, Printer};
+use super::table::printable;
+
+const COMMANDS: [&str; 8] = ["sbatch", "srun", "salloc", "squeue", "scancel", "sacct", "scontrol", "sinfo"];
+/// What runs in a job's slots. Running jobs and stored batches use these names.
+const SLOT_COMMANDS: [&str; 3] = ["node", "connect", "terminal"];
+/// The release whose behaviour these commands follow. Tools choose their options by it.
+const SLURM_VERSION: &str = "22.05.8";
+
+/// The name that begins each message.
+static COMMAND: OnceLock<String> = OnceLock::new();
+
+/// Run a command of Slurm, or install links with their names
+#[derive(Debug, clap::Args)]
+pub(super) struct Slurm {
+    /// `install DIR`, or one of sbatch, srun, salloc, squeue, scancel, sacct, scontrol and sinfo with its
+    /// arguments
+    #[arg(required = true, trailing_var_arg = true, value_name = "COMMAND")]
+    words: Vec<String>,
+}
+
+/// Runs a command of Slurm if the process was started as one. That skips the large grammar of `slotkeeper`.
+pub(super) fn run_if_named() -> Option<ExitCode> {
+    let words: Vec<OsString> = std::env::args_os().collect();
+    let is_known = |name: &&str| COMMANDS.contains(name) || SLOT_COMMANDS.contains(name);
+    let program = Path::new(words.first()?).file_name()?.to_str()?;
+    let (name, rest) = match words.get(2).and_then(|word| word.to_str()).filter(is_known) {
+        _ if COMMANDS.contains(&program) => (program, &words[1..]),
+        Some(name) if words[1] == "slurm" => (name, &words[3..]),
+        _ => return None,
+    };
+    let arguments: Result<Vec<_>, _> = rest.iter().map(|word| word.clone().into_string()).collect();
+    let arguments = arguments.map_err(|word| refused(format!("the argument {word:?} is not UTF-8")));
+    Some(run_command(name, arguments, &Cluster::default()))
+}
+
+pub(super) fn run(verb: &Slurm, global: GlobalOptions) -> Result<ExitCode, Failure> {
+    match verb.words.as_slice() {
+        [name, folder] if name == "install" => {
+            let links = link_commands(Path::new(folder));
+            links.map_err(|error| refused(format!("`{}`: {error}", printable(folder))))?;
+            printer().talk(&format!("{} are in `{folder}`; put it on your PATH", COMMANDS.join(", ")));
+            Ok(ExitCode::SUCCESS)
+        }
+        [name, arguments @ ..] if COMMANDS.contains(&name.as_str()) => {
+            let cluster = Cluster { options: Some(global), ..Cluster::default() };
+            Ok(run_command(name, Ok(arguments.to_vec()), &cluster))
+        }
+        _ => Err(Failure::usage(format!("the command is `install DIR`, or one of {}", COMMANDS.join(", ")))),
+    }
+}
+
+/// Replaces only links to a `slotkeeper`, so that it never removes a real Slurm.
+fn link_commands(folder: &Path) -> io::Result<()> {
+    let program = std::env::current_exe()?;
+    std::fs::create_dir_all(folder)?;
+    let is_ours =
+        |link: &Path| link.read_link().is_ok_and(|target| target.file_name() == program.file_name());
+    let links = COMMANDS.map(|name| folder.join(name));
+    if let Some(other) = links.iter().find(|link| link.symlink_metadata().is_ok() && !is_ours(link)) {
+        return Err(io::Error::other(format!("`{}` is another program", other.display())));
+    }
+    for link in links {
+        if is_ours(&link) {
+            std::fs::remove_file(&link)?;
+        }
+        std::os::unix::fs::symlink(&program, link)?;
+    }
+    Ok(())
+}
+
+fn run_command(name: &str, arguments: Result<Vec<String>, Failure>, cluster: &Cluster) -> ExitCode {
+    COMMAND.get_or_init(|| if COMMANDS.contains(&name) { name } else { "slotkeeper" }.to_owned());
+    let outcome = arguments.and_then(|arguments| {
+        // One thread, because these processes count against the job's limits.
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let outcome = tokio::task::LocalSet::new().block_on(&runtime, dispatch(name, &arguments, cluster));
+        // A read of standard input may never end.
+        runtime.shutdown_background();
+        outcome
+    });
+    outcome.unwrap_or_else(|failure| {
+        let causes: String = failure.causes.iter().map(|cause| format!(": {cause}")).collect();
+        say(&format!("error: {}{causes}", failure.message));
+        failure.hint.iter().for_each(|hint| say(&format!("hint: {hint}")));
+        let is_submission = matches!(name, "sbatch" | "srun" | "salloc");
+        ExitCode::from(if failure.exit == Exit::Usage && is_submission { 255 } else { 1 })
+    })
+}
+
+async fn dispatch(name: &str, arguments: &[String], cluster: &Cluster) -> Result<ExitCode, Failure> {
+    match arguments.first().map(String::as_str) {
+        Some("--version" | "-V") => {
+            return Ok(show(format!("slurm {SLURM_VERSION} (Slotkeeper {})\n", env!("CARGO_PKG_VERSION"))));
+        }
+        Some("--help" | "--usage") => return Ok(show(help(name))),
+        _ => {}
+    }
+    let command = match name {
+        "sbatch" => submit::sbatch::run(arguments, cluster).boxed_local(),
+        "salloc" => submit::interactive::salloc(arguments, cluster).boxed_local(),
+        "srun" => step::run(arguments, cluster).boxed_local(),
+        "squeue" => query::squeue::run(arguments, cluster).boxed_local(),
+        "sacct" => query::sacct::run(arguments, cluster).boxed_local(),
+        "sinfo" => query::sinfo::run(arguments, cluster).boxed_local(),
+        "scancel" => control::scancel(arguments, cluster).boxed_local(),
+        "scontrol" => control::scontrol(arguments, cluster).boxed_local(),
+        "node" => node::run(arguments, cluster).boxed_local(),
+        "connect" => link::connect_standard_streams().boxed_local(),
+        _ => return Err(node::tasks::become_terminal_task(arguments)),
+    };
+    let outcome = command.await;
+    // Scripts call `sbatch` in loops, so only the other commands spend a request on the list of servers.
+    let context = cluster.context.get().filter(|_| outcome.is_ok() && name != "sbatch");
+    if let Some((context, saved)) = context.and_then(|context| Some((context, context.saved.as_ref()?))) {
+        let _the_next_command_tries_again = saved.follow_once(&context.client).await;
+    }
+    outcome
+}
+
+fn grammar_of(name: &str) -> &'static getopt::Grammar {
+    match name {
+        "sbatch" => &submit::options::SBATCH,
+        "salloc" => &submit::options::SALLOC,
+        "srun" => &submit::options::SRUN,
+        "squeue" => &query::squeue::GRAMMAR,
+        "sacct" => &query::sacct::GRAMMAR,
+        "sinfo" => &query::sinfo::GRAMMAR,
+        "scancel" => &control::SCANCEL,
+        _ => &control::SCONTROL,
+    }
+}
+
+fn help(name: &str) -> String {
+    let listed = grammar_of(name).describe();
+    format!("{name}: Slurm's command, on Slotkeeper. docs/slurm.md has the differences.\n\n{listed}")
+}
+
+/// The connection, made at its first use. Most steps need none.
+#[derive(Default, Clone)]
+struct Cluster {
+    options: Option<GlobalOptions>,
+    context: std::rc::Rc<std::cell::OnceCell<Context>>,
+}
+
+impl Cluster {
+    fn context(&self) -> Result<&Context, Failure> {
+        if let Some(context) = self.context.get() {
+            return Ok(context);
+        }
+        let from_variables = || {
+            let command = GlobalOptions::augment_args(clap::Command::new("slotkeeper"));
+            let matches = command.mut_args(argument_with_rules).try_get_matches_from(["slotkeeper"])?;
+            GlobalOptions::from_arg_matches(&matches)
+        };
+        let options = self.options.clone().map_or_else(from_variables, Ok);
+        let context = Context::of_person(options.map_err(|error| refused(error.to_string()))?)?;
+        if let Some(saved) = context.saved.clone() {
+            tokio::spawn(saved.follow(context.client.clone()).boxed());
+        }
+        Ok(self.context.get_or_init(|| context))
+    }
+}
+
+fn refused(message: impl Into<String>) -> Failure {
+    Failure::new(Exit::Refused, message)
+}
+
+fn printer() -> Printer {
+    Printer::new(Output::Table)
+}
+
+fn say(text: &str) {
+    printer().talk(&format!("{}: {text}", COMMAND.get().map_or("slotkeeper", String::as_str)));
+}
+
+fn show(text: String) -> ExitCode {
+    printer().data(&(), |()| text);
+    ExitCode::SUCCESS
+}
+
+/// An empty variable counts as unset.
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+/// The folder of the `node` of this slot.
+fn node_folder() -> Option<PathBuf> {
+    Some(Path::new(&variable("SLOTKEEPER_SCRATCH_DIR")?).join("slurm"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_manual_names_every_option() {
+        let manual = include_str!("../../../docs/slurm.md");
+        let words: Vec<_> =
+            manual.split(|letter: char| !(letter.is_alphanumeric() || letter == '-')).collect();
+        let options = COMMANDS.iter().flat_map(|name| grammar_of(name).names());
+        let missing: Vec<_> = options.filter(|name| !words.contains(&format!("--{name}").as_str())).collect();
+        assert_eq!(missing, [""; 0]);
+    }
+
+    #[test]
+    fn installing_twice_works_and_never_replaces_another_program() {
+        let folder = tempfile::tempdir().unwrap();
+        link_commands(folder.path()).unwrap();
+        link_commands(folder.path()).unwrap();
+        std::fs::remove_file(folder.path().join("srun")).unwrap();
+        std::fs::write(folder.path().join("srun"), "real").unwrap();
+        assert!(link_commands(folder.path()).unwrap_err().to_string().contains("srun` is another program"));
+        assert_eq!(std::fs::read(folder.path().join("srun")).unwrap(), b"real");
+    }
+}

@@ -1,0 +1,188 @@
+//! The messages between a command and the `node` of a slot. The first one of a link says what it is for.
+//!
+//! A job can outlive an upgrade, so a variant keeps its name and its meaning.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde::{Deserialize, Serialize};
+
+use super::description::Variables;
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Message {
+    /// To the first node, from `srun` or `salloc`: the job ends with this link. The answer is `Job`.
+    Own,
+    Job(Variables),
+    /// Ends the node with this status. The answer is `Done`.
+    Finish(Status),
+    /// To the first node: keeps CPUs and GPUs for as long as the link lasts. The answer is `Reserved`.
+    Reserve(StepRequest),
+    Reserved(Step),
+    /// Starts the tasks of a step on this node. The node closes the link after their last output.
+    Start(Launch),
+    /// The file for `terminal` is written.
+    Ready,
+    Output {
+        task: u32,
+        is_stderr: bool,
+        data: Data,
+    },
+    Exited {
+        task: u32,
+        status: Status,
+    },
+    /// One `Input` may follow. So tasks that read nothing do not hold back a signal.
+    WantsInput,
+    /// Empty at the end.
+    Input(Data),
+    /// For the tasks of this link.
+    Signal(i32),
+    /// From `scancel`. The answer is `Done`.
+    SignalJob {
+        signal: i32,
+        scope: Scope,
+    },
+    Done,
+    Refused(String),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Scope {
+    Steps,
+    Script,
+    /// The script with its children, and so its steps.
+    Full,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Status {
+    Code(u8),
+    Signal(i32),
+}
+
+impl Status {
+    pub(super) const SUCCESS: Self = Self::Code(0);
+
+    /// As a shell gives it.
+    pub(super) fn code(self) -> u8 {
+        match self {
+            Self::Code(code) => code,
+            Self::Signal(signal) => crate::cli::exit::status_of_process(None, Some(signal)),
+        }
+    }
+}
+
+impl From<std::process::ExitStatus> for Status {
+    fn from(status: std::process::ExitStatus) -> Self {
+        let code = || Self::Code(crate::cli::exit::status_of_process(status.code(), None));
+        std::os::unix::process::ExitStatusExt::signal(&status).map_or_else(code, Self::Signal)
+    }
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub(super) struct Data(pub(super) Vec<u8>);
+
+impl From<Data> for String {
+    fn from(data: Data) -> Self {
+        STANDARD.encode(data.0)
+    }
+}
+
+impl TryFrom<String> for Data {
+    type Error = base64::DecodeError;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        STANDARD.decode(text).map(Self)
+    }
+}
+
+/// The options of `srun` that choose machines, CPUs and GPUs.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct StepRequest {
+    pub(super) nodes: Option<u32>,
+    pub(super) tasks: Option<u32>,
+    pub(super) tasks_per_node: Option<u32>,
+    pub(super) cpus_per_task: Option<u32>,
+    pub(super) gpus: Option<Gpus>,
+    pub(super) required: Vec<String>,
+    pub(super) excluded: Vec<String>,
+    /// The first of the job's machines that it may use.
+    pub(super) relative: usize,
+    pub(super) is_cyclic: bool,
+    /// Whether it shares CPUs with other steps.
+    pub(super) overlaps: bool,
+    /// Whether it may have more tasks than CPUs.
+    pub(super) overcommits: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Gpus {
+    Total(u32),
+    PerNode(u32),
+    PerTask(u32),
+}
+
+impl Gpus {
+    pub(super) fn on_node(self, nodes: u32, tasks_on_node: u32) -> u32 {
+        match self {
+            Self::Total(count) => count.div_ceil(nodes),
+            Self::PerNode(count) => count,
+            Self::PerTask(count) => count.saturating_mul(tasks_on_node),
+        }
+    }
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Step {
+    pub(super) id: u32,
+    pub(super) parts: Vec<Part>,
+    /// The `SLURM_*` variables of the job.
+    pub(super) job: Variables,
+}
+
+/// A machine of a job.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Machine {
+    /// The task of the batch that holds it.
+    pub(super) slot: u32,
+    pub(super) id: String,
+    /// The name by which the others reach it.
+    pub(super) host: String,
+}
+
+/// What a step has on one machine.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Part {
+    pub(super) machine: Machine,
+    pub(super) cpus: u32,
+    pub(super) tasks: Vec<Task>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Task {
+    pub(super) rank: u32,
+    /// Places among the GPUs of the slot. Without them it sees all.
+    pub(super) gpus: Option<Vec<u32>>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Launch {
+    pub(super) step: u32,
+    pub(super) command: Vec<String>,
+    pub(super) chdir: String,
+    pub(super) variables: Variables,
+    pub(super) tasks: Vec<Task>,
+    /// Whether `terminal` runs rank 0.
+    pub(super) has_terminal: bool,
+}
+
+/// `count` things over `places`, as evenly as possible and the larger shares first.
+pub(super) fn spread(count: u32, places: u32) -> Vec<u32> {
+    (0..places).map(|place| count / places + u32::from(place < count % places)).collect()
+}

@@ -1,0 +1,146 @@
+//! The options `--format` and `--Format` of `squeue` and `sinfo`.
+
+use super::super::getopt::{Given, unsupported};
+use crate::cli::failure::Failure;
+
+const WIDTH_MAX: usize = 4096;
+
+/// A letter of `--format`, the names of `--Format`, the title, and the field.
+pub(super) type Entry<F> = (char, &'static str, &'static str, F);
+
+struct Column<F> {
+    title: &'static str,
+    field: F,
+    /// 0 is as wide as the value.
+    width: usize,
+    is_right: bool,
+    /// Whether a longer value is cut at the width.
+    cuts: bool,
+    suffix: String,
+}
+
+pub(super) struct Format<F> {
+    prefix: String,
+    columns: Vec<Column<F>>,
+}
+
+/// Reads `.18` at the start of `text`, and returns the rest.
+fn size(text: &str) -> (bool, Option<usize>, &str) {
+    let digits = text.trim_start_matches(['.', '-']);
+    let rest = digits.trim_start_matches(|letter: char| letter.is_ascii_digit());
+    let width = digits[..digits.len() - rest.len()].parse().ok().map(|width: usize| width.min(WIDTH_MAX));
+    (text.starts_with('.'), width, rest)
+}
+
+impl<F: Copy> Format<F> {
+    pub(super) fn of(given: &Given, default: &str, entries: &[Entry<F>]) -> Result<Self, Failure> {
+        match given.last_of(&["format", "Format"]) {
+            Some(("Format", names)) => Self::of_names(names, entries),
+            other => Self::of_letters(other.map_or(default, |(_, letters)| letters), entries),
+        }
+    }
+
+    fn of_letters(text: &str, entries: &[Entry<F>]) -> Result<Self, Failure> {
+        let mut parts = text.split('%');
+        let mut format = Self { prefix: parts.next().unwrap_or_default().to_owned(), columns: Vec::new() };
+        while let Some(part) = parts.next() {
+            if part.is_empty() {
+                let before = format.columns.last_mut().map_or(&mut format.prefix, |last| &mut last.suffix);
+                *before += &format!("%{}", parts.next().unwrap_or_default());
+                continue;
+            }
+            let (is_right, width, rest) = size(part);
+            let entry =
+                entries.iter().find(|entry| entry.0 != ' ' && rest.starts_with(entry.0) && rest != "all");
+            let &(_, _, title, field) =
+                entry.ok_or_else(|| unsupported(&format!("the field %{}", rest.trim_end())))?;
+            format.columns.push(Column {
+                title,
+                field,
+                width: width.unwrap_or(0),
+                is_right,
+                cuts: true,
+                suffix: rest[1..].to_owned(),
+            });
+        }
+        Ok(format)
+    }
+
+    fn of_names(text: &str, entries: &[Entry<F>]) -> Result<Self, Failure> {
+        let column = |item: &str| {
+            let (name, layout) = item.split_once(':').unwrap_or((item, "20"));
+            let (is_right, width, suffix) = size(layout);
+            let entry =
+                entries.iter().find(|entry| entry.1.split(' ').any(|own| own.eq_ignore_ascii_case(name)));
+            let &(_, _, title, field) = entry.ok_or_else(|| unsupported(&format!("the field {name}")))?;
+            Ok(Column {
+                title,
+                field,
+                width: width.unwrap_or(0),
+                is_right,
+                cuts: true,
+                suffix: suffix.to_owned(),
+            })
+        };
+        let columns =
+            text.split(',').filter(|item| !item.is_empty()).map(column).collect::<Result<_, Failure>>()?;
+        Ok(Self { prefix: String::new(), columns })
+    }
+
+    pub(super) fn fields(&self) -> impl Iterator<Item = F> {
+        self.columns.iter().map(|column| column.field)
+    }
+
+    /// Widens the columns of a field, as `sinfo` does by itself.
+    pub(super) fn widen(&mut self, width_of: impl Fn(F) -> usize) {
+        self.columns.iter_mut().for_each(|column| column.width = column.width.max(width_of(column.field)));
+    }
+
+    pub(super) fn never_cut(&mut self, is_whole: impl Fn(F) -> bool) {
+        self.columns.iter_mut().for_each(|column| column.cuts = !is_whole(column.field));
+    }
+
+    pub(super) fn header(&self, given: &Given) -> String {
+        if given.has("noheader") {
+            String::new()
+        } else {
+            self.joined(|column| (column.title.to_owned(), true))
+        }
+    }
+
+    pub(super) fn line(&self, value_of: impl Fn(F) -> String) -> String {
+        self.joined(|column| (value_of(column.field), column.cuts))
+    }
+
+    fn joined(&self, text_of: impl Fn(&Column<F>) -> (String, bool)) -> String {
+        let mut line = self.prefix.clone();
+        for column @ Column { width, is_right, suffix, .. } in &self.columns {
+            let (text, cuts) = text_of(column);
+            let most = if cuts { *width } else { WIDTH_MAX };
+            line += &match (*width, is_right) {
+                (0, _) => text,
+                (width, true) => format!("{text:>width$.most$}"),
+                (width, false) => format!("{text:<width$.most$}"),
+            };
+            line += suffix;
+        }
+        line + "\n"
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_field_has_its_width_its_side_and_the_text_after_it() {
+        let entries = [('i', "JobID", "JOBID", "12345")];
+        let line = |format: Result<Format<&str>, Failure>| format.unwrap().line(str::to_owned);
+        assert_eq!(line(Format::of_letters("a%%%i,%.7i|%3i%%é", &entries)), "a%12345,  12345|123%é\n");
+        assert_eq!(
+            line(Format::of_names("jobid:.6|,JobID:,jobid", &entries)),
+            format!(" 12345|12345{:20}\n", "12345")
+        );
+        assert!(Format::of_letters("%é", &entries).is_err_and(|failure| failure.message.contains("%é")));
+    }
+}

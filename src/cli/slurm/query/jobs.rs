@@ -1,0 +1,335 @@
+//! Batches as the rows of Slurm: one for a job, for each started task of an array, and for its waiting tasks.
+
+use std::rc::Rc;
+
+use super::super::description::Description;
+use super::super::getopt::Given;
+use super::super::protocol::Machine;
+use super::super::text::{self, JobName};
+use super::super::{hostlist, refused};
+use crate::api::attempts::{Attempt, AttemptOutcome};
+use crate::api::batches::{BatchStatus, BatchTask};
+use crate::api::job_options::TaskIndexes;
+use crate::api::listings::ListedBatch;
+use crate::cli::context::Context;
+use crate::cli::failure::Failure;
+use crate::cli::table::printable;
+
+/// How long `squeue` and `scontrol` know a job after its end.
+pub(in crate::cli::slurm) const ENDED_SECONDS: u64 = 300;
+/// Longer than the cluster keeps any job.
+pub(in crate::cli::slurm) const ALWAYS_SECONDS: u64 = 3650 * 86_400;
+const IDS_PER_REQUEST: usize = 100;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::cli::slurm) enum State {
+    Pending,
+    Running,
+    /// It has ended, and its processes still stop. Only `squeue` shows that.
+    Completing,
+    Completed,
+    Failed,
+    Cancelled,
+    Timeout,
+    OutOfMemory,
+}
+
+/// The states of Slurm that no job has here. A filter may name them.
+const OTHER_STATES: &str = "BF BOOT_FAIL CF CONFIGURING DL DEADLINE NF NODE_FAIL PR PREEMPTED RQ \
+    REQUEUED RH REQUEUE_HOLD RS RESIZING RV REVOKED S SUSPENDED SE SPECIAL_EXIT ST STOPPED";
+
+impl State {
+    const ALL: [Self; 8] = [
+        Self::Pending,
+        Self::Running,
+        Self::Completing,
+        Self::Completed,
+        Self::Failed,
+        Self::Cancelled,
+        Self::Timeout,
+        Self::OutOfMemory,
+    ];
+
+    /// The short name and the long one.
+    pub(super) fn names(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Pending => ("PD", "PENDING"),
+            Self::Running => ("R", "RUNNING"),
+            Self::Completing => ("CG", "COMPLETING"),
+            Self::Completed => ("CD", "COMPLETED"),
+            Self::Failed => ("F", "FAILED"),
+            Self::Cancelled => ("CA", "CANCELLED"),
+            Self::Timeout => ("TO", "TIMEOUT"),
+            Self::OutOfMemory => ("OOM", "OUT_OF_MEMORY"),
+        }
+    }
+
+    pub(in crate::cli::slurm) fn has_ended(self) -> bool {
+        !matches!(self, Self::Pending | Self::Running | Self::Completing)
+    }
+
+    /// The states that an option names. `None` without that option.
+    pub(in crate::cli::slurm) fn of_option(
+        given: &Given,
+        option: &str,
+    ) -> Result<Option<Vec<Self>>, Failure> {
+        let mut states = Vec::new();
+        for name in given.list(option).iter().map(|name| name.to_uppercase()) {
+            let is_named = |state: &Self| [state.names().0, state.names().1, "ALL"].contains(&name.as_str());
+            if !Self::ALL.iter().any(is_named) && !OTHER_STATES.split(' ').any(|other| other == name) {
+                return Err(refused(format!("Invalid job state specified: {}", printable(&name))));
+            }
+            states.extend(Self::ALL.into_iter().filter(is_named));
+        }
+        Ok(given.has(option).then_some(states))
+    }
+}
+
+pub(in crate::cli::slurm) struct Job {
+    pub(in crate::cli::slurm) listed: ListedBatch,
+    /// `None` for a job that `slotkeeper submit` has made.
+    pub(in crate::cli::slurm) description: Option<Description>,
+}
+
+impl Job {
+    pub(in crate::cli::slurm) fn is_array(&self) -> bool {
+        let is_by_sbatch = self.description.as_ref().is_some_and(|own| own.is_array);
+        is_by_sbatch || self.listed.array.is_some() || (self.listed.progress.tasks > 1 && !self.listed.gang)
+    }
+
+    pub(super) fn user(&self) -> &str {
+        self.listed
+            .owner
+            .as_deref()
+            .or(self.description.as_ref().map(|own| own.user.as_str()))
+            .unwrap_or("unknown")
+    }
+}
+
+pub(in crate::cli::slurm) struct Row {
+    pub(in crate::cli::slurm) job: Rc<Job>,
+    /// One task, all members of a gang, or the tasks of an array that have not started.
+    pub(in crate::cli::slurm) tasks: Vec<u32>,
+    pub(in crate::cli::slurm) state: State,
+    /// For a gang, the attempt that has failed, or else that on the first machine.
+    pub(in crate::cli::slurm) attempt: Option<Attempt>,
+    pub(super) machines: Vec<String>,
+    pub(super) has_processes: bool,
+}
+
+/// The machines of the running or ended `tasks`, in the order of their nodes.
+pub(in crate::cli::slurm) fn machines_of(tasks: &[BatchTask]) -> Vec<Machine> {
+    let machine = |task: &BatchTask| {
+        let id = task
+            .last_attempt
+            .as_ref()
+            .filter(|_| task.status != BatchStatus::Waiting)?
+            .task_manager_id
+            .to_string();
+        Some(Machine { slot: task.index, host: id.clone(), id })
+    };
+    let mut machines: Vec<_> = tasks.iter().filter_map(machine).collect();
+    machines.sort_by_cached_key(|machine| hostlist::order(&machine.id));
+    machines
+}
+
+pub(in crate::cli::slurm) async fn first_slot(job: &str, context: &Context) -> Result<u32, Failure> {
+    let running = context.client.all_batch_tasks(job, Some(BatchStatus::Running)).await?;
+    machines_of(&running)
+        .first()
+        .map(|first| first.slot)
+        .ok_or_else(|| refused(format!("job {job} does not run")))
+}
+
+impl Row {
+    fn of(job: &Rc<Job>, tasks: &[BatchTask], status: BatchStatus) -> Self {
+        let machines = machines_of(tasks);
+        let attempts = || tasks.iter().filter_map(|task| task.last_attempt.as_ref());
+        let failed = attempts().filter(|own| own.outcome == AttemptOutcome::Failed);
+        let first = || attempts().find(|own| machines.first().is_some_and(|first| first.slot == own.task));
+        let attempt = failed.min_by_key(|own| own.ended_at.map(|end| end.unix_ms)).or_else(first);
+        let attempt = attempt.filter(|_| status != BatchStatus::Waiting).cloned();
+        let state = match (status, &attempt) {
+            (BatchStatus::Waiting, _) => State::Pending,
+            (BatchStatus::Running, _) => State::Running,
+            (BatchStatus::Succeeded, _) => State::Completed,
+            (BatchStatus::Cancelled, _) => State::Cancelled,
+            (_, Some(own)) if own.out_of_memory => State::OutOfMemory,
+            (_, Some(own)) if own.cause.as_deref() == Some("max_duration") => State::Timeout,
+            _ => State::Failed,
+        };
+        let machines = machines.into_iter().map(|machine| machine.id).collect();
+        Self {
+            job: Rc::clone(job),
+            tasks: tasks.iter().map(|task| task.index).collect(),
+            state,
+            attempt,
+            machines,
+            has_processes: attempts().any(|own| own.outcome == AttemptOutcome::Running),
+        }
+    }
+
+    fn unstarted(job: &Rc<Job>, tasks: Vec<u32>, state: State) -> Self {
+        Self { job: Rc::clone(job), tasks, state, attempt: None, machines: Vec::new(), has_processes: false }
+    }
+
+    /// The status and the signal. A failure is never `0:0`.
+    pub(in crate::cli::slurm) fn exit(&self) -> (i32, i32) {
+        let ended = self.attempt.as_ref().map(|own| (own.exit_code.unwrap_or(0), own.signal.unwrap_or(0)));
+        match self.state {
+            State::Failed => ended.filter(|exit| *exit != (0, 0)).unwrap_or((1, 0)),
+            State::OutOfMemory => (0, 125),
+            _ => (0, 0),
+        }
+    }
+
+    /// One row for each task of an array.
+    pub(in crate::cli::slurm) fn split(self) -> Vec<Self> {
+        if self.tasks.len() == 1 || !self.job.is_array() {
+            return vec![self];
+        }
+        self.tasks.iter().map(|task| Self::unstarted(&self.job, vec![*task], self.state)).collect()
+    }
+}
+
+#[derive(Debug, Clone, Default)]
+pub(in crate::cli::slurm) struct Users(Vec<String>);
+
+impl Users {
+    pub(in crate::cli::slurm) fn own() -> Self {
+        Self(vec![text::unix_user()])
+    }
+
+    /// Scripts pass `$USER` or `$UID` for the caller, whose token may have another name.
+    async fn owners(&self, context: &Context) -> Result<Vec<String>, Failure> {
+        let mut owners = self.0.clone();
+        let own = [text::unix_user(), rustix::process::getuid().as_raw().to_string()];
+        if let Some(named) = owners.iter_mut().find(|name| own.contains(name)) {
+            let token = context.client.whoami().await?;
+            *named =
+                if token.token_id.is_empty() { own[0].clone() } else { token.user.unwrap_or(token.name) };
+        }
+        Ok(owners)
+    }
+}
+
+/// The jobs that a command is about. An empty list does not restrict.
+#[derive(Debug, Clone, Default)]
+pub(in crate::cli::slurm) struct Selection {
+    pub(in crate::cli::slurm) ids: Vec<JobName>,
+    pub(in crate::cli::slurm) names: Vec<String>,
+    pub(in crate::cli::slurm) users: Users,
+    pub(in crate::cli::slurm) partitions: Vec<String>,
+    pub(in crate::cli::slurm) machines: Vec<String>,
+    /// Also the jobs that have ended at most so many seconds ago.
+    pub(in crate::cli::slurm) ended_seconds: Option<u64>,
+}
+
+pub(in crate::cli::slurm) fn job_names(ids: &[String]) -> Result<Vec<JobName>, Failure> {
+    let parse =
+        |id: &String| JobName::parse(id).ok_or_else(|| refused(format!("Invalid job id {}", printable(id))));
+    ids.iter().map(parse).collect()
+}
+
+impl Selection {
+    pub(in crate::cli::slurm) fn of_job(id: &str) -> Self {
+        Self {
+            ids: vec![JobName { job: id.to_owned(), tasks: None }],
+            ended_seconds: Some(ALWAYS_SECONDS),
+            ..Self::default()
+        }
+    }
+
+    /// From the options that the commands have in common.
+    pub(in crate::cli::slurm) fn of_options(given: &Given, ids: &[String]) -> Result<Self, Failure> {
+        Ok(Self {
+            ids: job_names(ids)?,
+            names: given.list("name"),
+            users: if given.has("me") { Users::own() } else { Users(given.list("user")) },
+            partitions: given.list("partition"),
+            machines: super::super::submit::size::hosts(given, "nodelist")?,
+            ended_seconds: None,
+        })
+    }
+
+    /// In the order of their numbers.
+    pub(in crate::cli::slurm) async fn jobs(&self, context: &Context) -> Result<Vec<Rc<Job>>, Failure> {
+        let owners = self.users.owners(context).await?;
+        let mut common: Vec<_> =
+            self.ended_seconds.iter().map(|seconds| ("since", format!("{seconds}s"))).collect();
+        if let [name] = &self.names[..] {
+            common.push(("job_name", name.clone()));
+        }
+        let mut ids: Vec<_> = self.ids.iter().map(|id| ("job_ids", id.job.clone())).collect();
+        ids.sort();
+        ids.dedup();
+        let mut all = if ids.is_empty() { context.client.all_batches(&common).await? } else { Vec::new() };
+        for some in ids.chunks(IDS_PER_REQUEST) {
+            all.extend(context.client.all_batches(&[&common, some].concat()).await?);
+        }
+        all.sort_by_cached_key(|listed| listed.job_id.as_str().parse::<u64>().ok());
+        let admits = |wanted: &[String], own: &str| wanted.is_empty() || wanted.iter().any(|one| one == own);
+        let jobs =
+            all.into_iter().map(|listed| Job { description: Description::of_command(&listed.args), listed });
+        let is_wanted = |job: &Job| {
+            admits(&self.names, job.listed.name.as_deref().unwrap_or_default())
+                && admits(&owners, job.user())
+                && admits(&self.partitions, job.listed.queue.as_str())
+        };
+        Ok(jobs.filter(is_wanted).map(Rc::new).collect())
+    }
+
+    pub(in crate::cli::slurm) async fn rows(&self, context: &Context) -> Result<Vec<Row>, Failure> {
+        let mut rows = Vec::new();
+        for job in self.jobs(context).await? {
+            let named = self.ids.iter().filter(|id| id.job == job.listed.job_id.as_str());
+            let is_wanted = |task: u32| {
+                self.ids.is_empty()
+                    || named.clone().any(|id| id.tasks.as_ref().is_none_or(|own| own.contains(&task)))
+            };
+            rows.extend(rows_of(&job, is_wanted, context).await?);
+        }
+        rows.retain(|row| {
+            self.machines.is_empty() || row.machines.iter().any(|own| self.machines.contains(own))
+        });
+        Ok(rows)
+    }
+}
+
+async fn rows_of(
+    job: &Rc<Job>,
+    is_wanted: impl Fn(u32) -> bool,
+    context: &Context,
+) -> Result<Vec<Row>, Failure> {
+    let ListedBatch { job_id, progress, array, tasks, .. } = &job.listed;
+    if progress.waiting == progress.tasks {
+        let named = array.as_ref().and_then(|array| TaskIndexes::parse(array).ok());
+        let mut all: Vec<_> =
+            named.map_or_else(|| (0..progress.tasks).collect(), |named| named.indexes.into_iter().collect());
+        all.retain(|task| is_wanted(*task));
+        return Ok(if all.is_empty() { Vec::new() } else { vec![Row::unstarted(job, all, State::Pending)] });
+    }
+    let mut tasks = if tasks.is_empty() {
+        context.client.all_batch_tasks(job_id.as_str(), None).await?
+    } else {
+        tasks.clone()
+    };
+    if !job.is_array() {
+        return Ok(vec![Row::of(job, &tasks, progress.status)]);
+    }
+    tasks.retain(|task| is_wanted(task.index));
+    let unstarted_state = |task: &BatchTask| match task.status {
+        BatchStatus::Waiting => Some(State::Pending),
+        BatchStatus::Cancelled if task.last_attempt.is_none() => Some(State::Cancelled),
+        _ => None,
+    };
+    let started = tasks.iter().filter(|task| unstarted_state(task).is_none());
+    let mut rows: Vec<_> =
+        started.map(|task| Row::of(job, std::slice::from_ref(task), task.status)).collect();
+    for state in [State::Cancelled, State::Pending] {
+        let own: Vec<_> =
+            tasks.iter().filter(|task| unstarted_state(task) == Some(state)).map(|task| task.index).collect();
+        rows.extend((!own.is_empty()).then(|| Row::unstarted(job, own, state)));
+    }
+    Ok(rows)
+}

@@ -1,0 +1,264 @@
+//! `sinfo`, and what `scontrol` shows of machines. A partition is a queue.
+
+use std::process::ExitCode;
+
+use super::super::getopt::{Given, Grammar};
+use super::super::submit::size::hosts;
+use super::super::{Cluster, hostlist, refused, show, text};
+use super::format::{Entry, Format};
+use crate::api::listings::Machine;
+use crate::cli::context::Context;
+use crate::cli::failure::Failure;
+use crate::cli::table::printable;
+
+pub(in crate::cli::slurm) const GRAMMAR: Grammar = Grammar {
+    supported: &["partition,p= nodes,n= states,t= Node,N long,l summarize,s noheader,h format,o= Format,O= \
+        all,a exact,e noconvert local clusters/cluster,M="],
+    ignored: &["sort,S= responding,r"],
+    refused: &["list-reasons,R reservation,T dead,d iterate,i= json yaml"],
+    ends_at_command: false,
+};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Field {
+    MarkedPartition,
+    Partition,
+    Count,
+    CountsByState,
+    State,
+    ShortState,
+    NodeList,
+    Host,
+    Cpus,
+    CpusByState,
+    Memory,
+    Gpus,
+    Fixed(&'static str),
+}
+
+const ENTRIES: [Entry<Field>; 18] = [
+    ('P', "Partition", "PARTITION", Field::MarkedPartition),
+    ('R', "PartitionName", "PARTITION", Field::Partition),
+    ('D', "Nodes", "NODES", Field::Count),
+    ('F', "NodeAIOT", "NODES(A/I/O/T)", Field::CountsByState),
+    ('T', "StateLong", "STATE", Field::State),
+    ('t', "StateCompact", "STATE", Field::ShortState),
+    ('N', "NodeList", "NODELIST", Field::NodeList),
+    ('n', "NodeHost", "HOSTNAMES", Field::Host),
+    ('c', "CPUs", "CPUS", Field::Cpus),
+    ('C', "CPUsState", "CPUS(A/I/O/T)", Field::CpusByState),
+    ('m', "Memory", "MEMORY", Field::Memory),
+    ('G', "Gres", "GRES", Field::Gpus),
+    ('a', "Available", "AVAIL", Field::Fixed("up")),
+    ('l', "Time", "TIMELIMIT", Field::Fixed("infinite")),
+    ('L', "DefaultTime", "DEFAULTTIME", Field::Fixed("n/a")),
+    ('f', "Features", "AVAIL_FEATURES", Field::Fixed("(null)")),
+    ('b', "features_act", "ACTIVE_FEATURES", Field::Fixed("(null)")),
+    ('V', "Cluster", "CLUSTER", Field::Fixed("slotkeeper")),
+];
+
+/// The machines of one line.
+#[derive(Clone)]
+struct Group {
+    partition: String,
+    is_default: bool,
+    machines: Vec<Machine>,
+}
+
+/// The short name and the long one. `~` marks machines that are started on demand.
+fn state(machine: &Machine) -> (&'static str, &'static str) {
+    match machine.state.as_str() {
+        "pool" => ("idle~", "idle~"),
+        "active" if machine.cpus_free >= machine.cpus => ("idle", "idle"),
+        "active" if machine.cpus_free == 0 => ("alloc", "allocated"),
+        "active" => ("mix", "mixed"),
+        "lost" => ("down*", "down*"),
+        _ if machine.cpus_free < machine.cpus => ("drng", "draining"),
+        _ => ("drain", "drained"),
+    }
+}
+
+impl Group {
+    /// Allocated, idle, other and all, of what `amounts` gives as the whole and its free part.
+    fn by_state(&self, amounts: impl Fn(&Machine) -> (u32, u32)) -> String {
+        let mut sums = [0_u64; 4];
+        for machine in &self.machines {
+            let (whole, free) = amounts(machine);
+            let free = if machine.state == "pool" { whole } else { free.min(whole) };
+            let unused = if ["active", "pool"].contains(&machine.state.as_str()) { 1 } else { 2 };
+            for (place, amount) in [(0, whole - free), (unused, free), (3, whole)] {
+                sums[place] += u64::from(amount) * u64::from(machine.count);
+            }
+        }
+        sums.map(|sum| sum.to_string()).join("/")
+    }
+
+    fn value(&self, field: Field) -> String {
+        let first = self.machines.first();
+        let of_first = |value: fn(&Machine) -> String| first.map_or("n/a".to_owned(), value);
+        match field {
+            Field::MarkedPartition if self.is_default => format!("{}*", self.partition),
+            Field::MarkedPartition | Field::Partition => self.partition.clone(),
+            Field::Count => self.machines.iter().map(|machine| machine.count).sum::<u32>().to_string(),
+            Field::CountsByState => self.by_state(|machine| (1, (machine.cpus_free >= machine.cpus).into())),
+            Field::CpusByState => self.by_state(|machine| (machine.cpus, machine.cpus_free)),
+            Field::State => of_first(|machine| state(machine).1.to_owned()),
+            Field::ShortState => of_first(|machine| state(machine).0.to_owned()),
+            Field::NodeList | Field::Host => hostlist::compress(
+                &self.machines.iter().map(|machine| machine.name.clone()).collect::<Vec<_>>(),
+            ),
+            Field::Cpus => first.map_or(0, |machine| machine.cpus).to_string(),
+            Field::Memory => first.map_or(0, |machine| machine.memory_bytes >> 20).to_string(),
+            Field::Gpus => first
+                .filter(|own| own.gpus > 0)
+                .map_or("(null)".to_owned(), |own| format!("gpu:{}", own.gpus)),
+            Field::Fixed(text) => text.to_owned(),
+        }
+    }
+
+    fn of_one(&self, machine: &Machine) -> Self {
+        Self {
+            partition: self.partition.clone(),
+            is_default: self.is_default,
+            machines: vec![machine.clone()],
+        }
+    }
+}
+
+async fn partitions(context: &Context) -> Result<Vec<Group>, Failure> {
+    let (mut fleet, offers) = tokio::try_join!(context.client.machines(), context.client.launchers(None))?;
+    fleet.items.sort_by_cached_key(|machine| hostlist::order(&machine.name));
+    let group = |queue: &crate::api::ids::QueueName| Group {
+        partition: queue.to_string(),
+        is_default: offers.default_queue.as_ref() == Some(queue),
+        machines: fleet.items.iter().filter(|machine| machine.queues.contains(queue)).cloned().collect(),
+    };
+    Ok(fleet.queues.iter().map(group).collect())
+}
+
+fn default_format(given: &Given) -> &'static str {
+    match (given.has("Node"), given.has("summarize"), given.has("long")) {
+        (true, _, true) => "%8N %.6D %.9P %.11T %4c %.6m %G",
+        (true, ..) => "%8N %.6D %.9P %6t",
+        (_, true, _) => "%9P %.5a %.10l %.16F %N",
+        (.., true) => "%9P %.5a %.10l %.6D %.11T %N",
+        _ => "%9P %.5a %.10l %.6D %.6t %N",
+    }
+}
+
+pub(in crate::cli::slurm) async fn run(arguments: &[String], cluster: &Cluster) -> Result<ExitCode, Failure> {
+    let given = GRAMMAR.parse_variables("SINFO", "format partition")?.then(GRAMMAR.parse(arguments)?);
+    let mut format = Format::of(&given, default_format(&given), &ENTRIES)?;
+    let names = hosts(&given, "nodes")?;
+    let states: Vec<_> = given.list("states").iter().map(|name| name.to_lowercase()).collect();
+    let is_wanted = |machine: &&Machine| {
+        let has_state = |name: &String| {
+            <[&str; 2]>::from(state(machine)).iter().any(|own| own.trim_end_matches(['*', '~']) == name)
+        };
+        (names.is_empty() || names.contains(&machine.name))
+            && (states.is_empty() || states.iter().any(has_state))
+    };
+    // Machines share a line if they differ only in the fields that add up.
+    let is_summed =
+        |field| matches!(field, Field::Count | Field::CountsByState | Field::CpusByState | Field::NodeList);
+    let keys: Vec<_> = format
+        .fields()
+        .filter(|field| !is_summed(*field))
+        .chain(given.has("Node").then_some(Field::Host))
+        .collect();
+    let mut groups: Vec<Group> = Vec::new();
+    let mut places = std::collections::BTreeMap::new();
+    let wanted = given.list("partition");
+    for whole in partitions(cluster.context()?)
+        .await?
+        .iter()
+        .filter(|own| wanted.is_empty() || wanted.contains(&own.partition))
+    {
+        let mut singles: Vec<_> =
+            whole.machines.iter().filter(is_wanted).map(|machine| whole.of_one(machine)).collect();
+        if singles.is_empty() && keys.contains(&Field::MarkedPartition) && !given.has("Node") {
+            singles.push(Group { machines: Vec::new(), ..whole.clone() });
+        }
+        for single in singles {
+            let key: Vec<_> = keys.iter().map(|field| single.value(*field)).collect();
+            let place = *places.entry(key).or_insert(groups.len());
+            match groups.get_mut(place) {
+                Some(group) => {
+                    let is_new =
+                        |machine: &Machine| group.machines.iter().all(|own| own.name != machine.name);
+                    let new: Vec<_> = single.machines.into_iter().filter(is_new).collect();
+                    group.machines.extend(new);
+                }
+                None => groups.push(single),
+            }
+        }
+    }
+    if given.last_of(&["format", "Format"]).is_none() {
+        let is_name =
+            |field| field == Field::MarkedPartition || (field == Field::NodeList && given.has("Node"));
+        format.widen(|field| {
+            groups.iter().filter(|_| is_name(field)).map(|group| group.value(field).len()).max().unwrap_or(0)
+        });
+    }
+    given.warn_of_ignored();
+    let mut text =
+        if given.has("long") && !given.has("noheader") { text::date_line() } else { String::new() };
+    text += &format.header(&given);
+    text.extend(groups.iter().map(|group| format.line(|field| group.value(field))));
+    Ok(show(text))
+}
+
+/// The lines of each partition for `scontrol show`.
+pub(in crate::cli::slurm) async fn partition_records(
+    name: Option<&str>,
+    context: &Context,
+) -> Result<Vec<Vec<String>>, Failure> {
+    let record = |group: &Group| {
+        let cpus: u64 = group.machines.iter().map(|own| u64::from(own.cpus) * u64::from(own.count)).sum();
+        vec![
+            format!("PartitionName={}", group.partition),
+            format!(
+                "Default={} DefaultTime=NONE MaxTime=UNLIMITED MaxNodes=UNLIMITED",
+                if group.is_default { "YES" } else { "NO" }
+            ),
+            format!("Nodes={}", group.value(Field::NodeList)),
+            format!("State=UP TotalCPUs={cpus} TotalNodes={}", group.value(Field::Count)),
+            "DefMemPerNode=UNLIMITED MaxMemPerNode=UNLIMITED".to_owned(),
+        ]
+    };
+    let all = partitions(context).await?;
+    found(
+        all.iter().filter(|group| name.is_none_or(|name| name == group.partition)).map(record).collect(),
+        name,
+    )
+}
+
+/// The same for each machine.
+pub(in crate::cli::slurm) async fn node_records(
+    list: Option<&str>,
+    context: &Context,
+) -> Result<Vec<Vec<String>>, Failure> {
+    let names = list.map(|list| hostlist::expand(list).unwrap_or_default());
+    let record = |machine: &Machine| {
+        let queues: Vec<_> = machine.queues.iter().map(ToString::to_string).collect();
+        vec![
+            format!("NodeName={}", machine.name),
+            format!("CPUAlloc={} CPUTot={}", machine.cpus.saturating_sub(machine.cpus_free), machine.cpus),
+            if machine.gpus > 0 { format!("Gres=gpu:{}", machine.gpus) } else { "Gres=(null)".to_owned() },
+            format!("RealMemory={}", machine.memory_bytes >> 20),
+            format!("State={}", state(machine).1.to_uppercase()),
+            format!("Partitions={}", queues.join(",")),
+        ]
+    };
+    let all = context.client.machines().await?.items;
+    let is_wanted =
+        |own: &&Machine| own.state != "pool" && names.as_ref().is_none_or(|names| names.contains(&own.name));
+    found(all.iter().filter(is_wanted).map(record).collect(), list)
+}
+
+fn found(records: Vec<Vec<String>>, name: Option<&str>) -> Result<Vec<Vec<String>>, Failure> {
+    match name.filter(|_| records.is_empty()) {
+        Some(name) => Err(refused(format!("{} not found", printable(name)))),
+        None => Ok(records),
+    }
+}

@@ -1,0 +1,177 @@
+//! `/v1/batches` and `/v1/machines`: what a listing of jobs or of machines needs, in few requests.
+
+use std::collections::BTreeSet;
+use std::ops::RangeBounds as _;
+
+use axum::extract::State;
+
+use crate::api::Page;
+use crate::api::job_options::GPU;
+use crate::api::listings::{ListedBatch, Machine, Machines};
+use crate::api::resources::Profile;
+use crate::api::units::DurationText;
+use crate::domain::{self, BatchJob, Device, JobId, KeptFor, LauncherRules, Name, Offer, QueueName};
+use crate::http::App;
+use crate::http::access::Actor;
+use crate::http::request::extract::QueryParameters;
+use crate::http::request::pagination::PageOf;
+use crate::http::response::error::Refusal;
+use crate::http::response::{Answer, attempts, batches, render};
+use crate::http::routes::routes;
+
+routes! {
+    list_batches: Read, Listing;
+    list_machines: Read, Listing;
+}
+
+const LISTED_TASKS_MAX: u32 = 100;
+
+/// Lists the jobs that have a batch, by default those whose tasks have not all ended and stopped.
+#[utoipa::path(get, path = "/v1/batches", tag = "Batches", params(
+        ("job_ids" = Option<Vec<String>>, Query, description = "Only these jobs; may be repeated"),
+        ("job_name" = Option<String>, Query, description = "Only with this name"),
+        ("owner" = Option<String>, Query, description = "Only of this owner"),
+        ("since" = Option<String>, Query, description = "Also those that have ended at most this long ago"),
+        ("limit" = Option<u32>, Query, description = "Items of a page, 1 to 1000, default 100"),
+        ("cursor" = Option<String>, Query, description = "`next_cursor` of the page before")),
+    responses((status = 200, body = Page<ListedBatch>)))]
+pub(crate) async fn list_batches(
+    State(app): State<App>,
+    actor: Actor,
+    mut query: QueryParameters,
+) -> Result<Answer<Page<ListedBatch>>, Refusal> {
+    let page = PageOf::<JobId>::take(&mut query)?;
+    let ids: Result<BTreeSet<_>, _> = query.take_all("job_ids").iter().map(|id| JobId::new(id)).collect();
+    let ids = ids.map_err(|error| Refusal::invalid("job_ids", error.to_string()))?;
+    let name = query.take::<String>("job_name")?;
+    let owner = super::jobs::take_owner(&mut query)?;
+    let since = query.take_with("since", DurationText::parse)?;
+    query.finish()?;
+    let state = app.state();
+    let named =
+        ids.iter().filter(|id| page.range().contains(*id)).filter_map(|id| Some((id, state.jobs().get(id)?)));
+    let all = ids.is_empty().then(|| state.jobs().range(page.range())).into_iter().flatten();
+    let visible = named.chain(all).filter(|(_, job)| actor.sees_queue(&state, &job.queue));
+    let body = page.fill(visible, |id, job| {
+        let is_recent = |end: domain::LogicalTime| {
+            since.is_some_and(|since| state.now().0.saturating_sub(end.0) <= since.ms)
+        };
+        let batch = job
+            .batch
+            .as_deref()
+            .filter(|batch| !batch.running.is_empty() || batch.ended_at.is_none_or(is_recent))?;
+        let details = state.job_details(id);
+        let has_name = name.is_none() || name.as_deref() == details.name.as_deref();
+        let listed = (has_name && (owner.is_none() || owner == details.owner))
+            .then(|| listed(&state, id, job, batch))?;
+        let weight = listed.tasks.len() + listed.args.iter().map(String::len).sum::<usize>() / 256;
+        Some((listed, weight))
+    });
+    Ok(Answer::read(state.revision(), body))
+}
+
+fn listed(state: &domain::State, id: &JobId, job: &domain::Job, batch: &BatchJob) -> ListedBatch {
+    let details = state.job_details(id);
+    let progress = batches::progress(batch);
+    let mut tasks = Vec::new();
+    if progress.waiting < progress.tasks && progress.tasks <= LISTED_TASKS_MAX {
+        tasks.extend(batch.tasks_from(0).map(|index| batches::batch_task(state, batch, index)));
+        attempts::add_newest(state, id, &mut tasks);
+    }
+    let requirement = &batch.spec.requirement;
+    let work = requirement.work.as_deref();
+    let profile = requirement.profile.as_ref().map(Profile::from).unwrap_or_default();
+    ListedBatch {
+        job_id: id.clone(),
+        name: details.name.map(|name| name.to_string()),
+        owner: details.owner.map(|owner| owner.to_string()),
+        queue: job.queue.clone(),
+        priority: job.priority,
+        progress,
+        parallel: batch.parallel(),
+        gang: batch.is_gang(),
+        array: batch.controls.options.array.as_ref().map(batches::array_text),
+        dependencies: batch.dependencies().map(batches::dependency).collect(),
+        args: work
+            .and_then(|work| work.launch.as_ref())
+            .map(|launch| launch.args.clone())
+            .unwrap_or_default(),
+        cpu_millis: profile.cpu_cores.millis,
+        memory_bytes: profile.task_heap_memory.bytes,
+        max_duration: work.and_then(|work| work.max_duration_ms).map(|ms| DurationText { ms }),
+        submitted_at: render::timestamp(batch.submitted_at),
+        ended_at: batch.ended_at.map(render::timestamp),
+        tasks,
+    }
+}
+
+/// The machines and pools on which the caller's queues may run any command.
+///
+/// A tenant sees them too, because its commands could tell it as much.
+#[utoipa::path(get, path = "/v1/machines", tag = "TaskManagers", responses((status = 200, body = Machines)))]
+pub(crate) async fn list_machines(
+    State(app): State<App>,
+    actor: Actor,
+    query: QueryParameters,
+) -> Result<Answer<Machines>, Refusal> {
+    query.finish()?;
+    // A copy, so that applying does not wait for a pass over the fleet.
+    let state = app.state().without_indexes();
+    let parents: BTreeSet<_> =
+        state.queues().values().filter_map(|queue| queue.policy.parent.as_ref()).collect();
+    let is_listed = |queue: &&QueueName| !parents.contains(queue) && actor.sees_queue(&state, queue);
+    let queues: Vec<_> = state.queues().keys().filter(is_listed).cloned().collect();
+    let admitted = |kept_for: &KeptFor, rules: Option<&LauncherRules>| {
+        let launchers: Vec<Option<&Name>> = match rules {
+            Some(rules) => {
+                rules.iter().filter(|(_, rule)| rule.any_command).map(|(name, _)| Some(name)).collect()
+            }
+            None => vec![None],
+        };
+        let admits =
+            |queue: &&QueueName| launchers.iter().any(|name| kept_for.admits(state.lineage(queue), *name));
+        queues.iter().filter(admits).cloned().collect::<Vec<_>>()
+    };
+    let of_machines = state.task_managers().iter().filter_map(|(id, known)| {
+        let queues = admitted(&known.status.capabilities.as_ref()?.kept_for, Some(state.launchers_of(id)?));
+        let state =
+            serde_json::to_value(render::task_manager_state(known.condition)).ok()?.as_str()?.to_owned();
+        let cpus_free = cores(&Profile::from(&known.free));
+        Some(Machine {
+            name: id.to_string(),
+            state,
+            count: 1,
+            cpus_free,
+            queues,
+            ..sized(&known.offer, known.status.devices())
+        })
+    });
+    let of_pools = state.pools().all().iter().filter(|(_, pool)| !pool.is_deleted).map(|(name, pool)| {
+        let template = &pool.config.template;
+        let queues = admitted(&pool.kept_for(template), state.launchers_of_pool(name));
+        let size = sized(&template.offer, &template.devices);
+        Machine { name: name.to_string(), state: "pool".to_owned(), count: pool.config.max, queues, ..size }
+    });
+    let items = of_machines.chain(of_pools).filter(|machine| !machine.queues.is_empty()).collect();
+    Ok(Answer::read(state.revision(), Machines { queues, items }))
+}
+
+fn cores(profile: &Profile) -> u32 {
+    u32::try_from(profile.cpu_cores.millis / 1000).unwrap_or(u32::MAX)
+}
+
+/// The size of the largest slot.
+fn sized(offer: &Offer, devices: &[Device]) -> Machine {
+    let (Offer::Static { slot_profile: profile, .. } | Offer::Dynamic { total: profile, .. }) = offer;
+    let profile = Profile::from(profile);
+    let counted =
+        profile.extended_resources.iter().find(|(name, _)| name.as_str() == GPU).map(|(_, count)| *count);
+    let named = devices.iter().filter(|device| device.kind.as_str() == GPU).count() as u64;
+    let gpus = u32::try_from(counted.unwrap_or(named)).unwrap_or(u32::MAX);
+    Machine {
+        cpus: cores(&profile),
+        memory_bytes: profile.task_heap_memory.bytes,
+        gpus,
+        ..Machine::default()
+    }
+}

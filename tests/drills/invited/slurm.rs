@@ -1,0 +1,44 @@
+//! Slurm's commands on two workers. `tests/slurm/run` compares them with real Slurm.
+
+use std::fs;
+
+use super::{Site, until};
+
+#[test]
+fn a_script_runs_once_and_its_step_on_both_workers_outlasts_the_leader() {
+    let mut site = Site::found("");
+    site.add_servers(&[2, 3]);
+    let invitation = site.run("admin", "invite worker");
+    site.start_worker("w1", Some(&invitation));
+    site.start_worker("w2", Some(&invitation));
+    site.add_user("alice");
+    let home = site.home("alice");
+    let task = "touch on$SLURM_PROCID; until [ -e go ]; do sleep 0.1; done; echo $SLURMD_NODENAME";
+    let script = format!("#!/bin/sh\n#SBATCH -N2 -o out\necho once\nsrun -l sh -c '{task}' | sort\nexit 3\n");
+    fs::write(home.join("job.sh"), script).unwrap();
+    assert_eq!(site.run("alice", "slurm sbatch job.sh"), "Submitted batch job 1");
+    until("both tasks run", || home.join("on0").exists() && home.join("on1").exists());
+    assert_eq!(site.run("alice", "slurm squeue -h --me -o '%i %P %t %N'"), "1 lab R w[1-2]");
+
+    site.kill("s1");
+    fs::write(home.join("go"), "").unwrap();
+    until("it has ended", || site.run("alice", "slurm sacct -XnP -o State,ExitCode") == "FAILED|3:0");
+    assert_eq!(fs::read_to_string(home.join("out")).unwrap(), "once\n0: w1\n1: w2\n");
+    assert_eq!(site.run("alice", "slurm srun -N2 echo both"), "both\nboth");
+    assert_eq!(site.run("alice", "slurm sacct -XnP -j 2 -o State"), "COMPLETED");
+}
+
+#[test]
+fn a_tenant_lists_only_its_own_batches_and_the_machines_that_run_its_commands() {
+    let mut site = Site::found("");
+    let invitation = site.run("admin", "invite worker");
+    site.start_worker("w1", Some(&invitation));
+    site.start("kept", &format!("{} --queue default", Site::agent_line("kept")), Some(&invitation));
+    site.add_user("alice");
+    until("both workers run", || site.run("admin", "slurm sinfo -h -p default -o %D") == "2");
+    assert_eq!(site.run("alice", "slurm sinfo -h -o '%P %N'"), "lab* w1");
+    site.run("admin", "slurm sbatch -H --wrap true");
+    site.run("alice", "slurm sbatch -H -a 1-3 --wrap true");
+    assert_eq!(site.run("alice", "slurm squeue -h -j 1,2 -o %i"), "2_[1-3]");
+    assert_eq!(site.run("admin", "slurm squeue -h -o %i"), "1\n2_[1-3]");
+}
