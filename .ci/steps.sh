@@ -220,6 +220,15 @@ step_training() {
   chaos/training
 }
 
+# Slurm's commands beside real Slurm, and with real clients.
+step_slurm() {
+  if [ "$(id -u)" != 0 ] || ! command -v micromamba >/dev/null || ! chaos/doctor --need netns; then
+    not_done SLURM "the tests of Slurm's commands need root, network namespaces and micromamba"
+    return
+  fi
+  tests/slurm/run
+}
+
 # Images and streams on real runtimes, a real registry and real Jupyter.
 step_images() {
   if [ "$(id -u)" != 0 ] || ! command -v micromamba >/dev/null || ! chaos/doctor --need netns; then

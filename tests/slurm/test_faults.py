@@ -1,0 +1,105 @@
+"""What real Slurm cannot show: leader changes, dead commands, other users, and refusals."""
+
+import os
+
+import pytest
+from lab import until
+
+COUNT = "touch $SLURM_PROCID; n=0; until [ -e stop ]; do echo $((n += 1)); sleep 0.01; done; echo $n >total-$SLURM_PROCID"
+
+
+def state(cluster, name):
+    return cluster.output(f"sacct -XnP --name {name} -o State")
+
+
+@pytest.mark.parametrize("line", ["srun -N2 -l sh count >out", "sbatch -QW -N2 -o out --wrap 'srun -l sh count'"])
+def test_a_step_loses_and_repeats_no_line_when_leaders_and_an_agent_die(cluster, line):
+    folder = cluster.new_folder()
+    (folder / "count").write_text(COUNT)
+    command = cluster.spawn(line, folder)
+    until("both tasks run", lambda: (folder / "0").exists() and (folder / "1").exists())
+    cluster.kill_leader()
+    cluster.agents["node2"].kill()
+    cluster.start_agent("node2")
+    cluster.kill_leader()
+    (folder / "stop").touch()
+    assert command.wait(120) == 0, command.stderr.read()
+    lines = (folder / "out").read_text().splitlines()
+    for rank in "01":
+        total = int((folder / f"total-{rank}").read_text())
+        assert [line for line in lines if line[0] == rank] == [f"{rank}: {n + 1}" for n in range(total)]
+
+
+@pytest.mark.parametrize("signal", [2, 9, 15])
+def test_the_job_of_a_stopped_srun_ends_and_has_not_completed(cluster, signal):
+    folder = cluster.new_folder()
+    command = cluster.spawn(f"exec srun -N2 -J stopped-{signal} sh -c 'touch on; exec sleep 600'", folder)
+    until("it runs", (folder / "on").exists)
+    os.kill(command.pid, signal)
+    assert command.wait(60) != 0
+    until("the job has failed", lambda: state(cluster, f"stopped-{signal}") == "FAILED")
+
+
+def test_srun_fails_if_its_job_is_cancelled_although_its_task_exits_with_0(cluster):
+    folder = cluster.new_folder()
+    command = cluster.spawn("srun -J cancelled sh -c 'trap \"exit 0\" TERM; touch on; sleep 600 & wait'", folder)
+    until("it runs", (folder / "on").exists)
+    cluster.output("scancel -n cancelled")
+    assert command.wait(60) != 0
+
+
+def test_a_job_beyond_its_memory_says_so(cluster):
+    assert cluster.run("sbatch -W -J hungry --mem=200M --wrap 'tail /dev/zero'").returncode == 1
+    assert state(cluster, "hungry") == "OUT_OF_MEMORY"
+
+
+def test_a_drained_job_gets_its_signal_and_runs_again_unless_it_may_not(cluster):
+    folder = cluster.new_folder()
+    script = 'trap "touch saved-$1" USR1; [ -e saved-$1 ] && exit; touch on-$1; while :; do sleep 1; done'
+    (folder / "job.sh").write_text(f"#!/bin/bash\n#SBATCH -w node1 --signal=B:USR1\n{script}\n")
+    cluster.output("sbatch -J again job.sh a; sbatch -J once --no-requeue job.sh b", folder=folder)
+    until("both run", lambda: (folder / "on-a").exists() and (folder / "on-b").exists())
+    cluster.admin("task-managers", "drain", "node1", "--deadline", "5s", "--yes")
+    until("both wait", lambda: cluster.output("squeue -h -n again,once -o %t").split() == ["PD", "PD"])
+    cluster.admin("task-managers", "uncordon", "node1")
+    until("both have ended", lambda: (state(cluster, "again"), state(cluster, "once")) == ("COMPLETED", "FAILED"))
+
+
+def test_a_teammate_sees_the_job_but_not_its_variables_and_cannot_touch_it(cluster):
+    folder = cluster.new_folder()
+    job = cluster.output("KEY=hunter2 sbatch --parsable --wrap 'touch on; sleep 600'", folder=folder)
+    until("it runs", (folder / "on").exists)
+    assert cluster.output(f"squeue -h -j {job} -o %u; squeue -h --me", user="bob") == "alice"
+    assert '"SLOTKEEPER_SLURM_VARIABLES": "<hidden>"' in cluster.output(f"slotkeeper requirements get {job} -o json", user="bob")
+    for line in [f"scancel {job}", f"scancel -s USR1 {job}", f"scontrol requeue {job}", f"srun --jobid {job} env"]:
+        ended = cluster.run(line, user="bob")
+        assert ended.returncode == 1 and "belongs to `alice`" in ended.stderr, ended
+    cluster.output(f"scancel {job}")
+
+
+@pytest.mark.parametrize(
+    ("options", "named"),
+    [
+        ("--begin=now+1hour", "--begin"),
+        ("--dependency=aftercorr:1", "aftercorr"),
+        ("--dependency=afterok:99999", "99999"),
+        ("--array=0-1 -N2", "--array"),
+        ("--nodes=3", "wants 3"),
+        ("-C 'a|b'", "--constraint"),
+        ("--gres=gpu:a100:1", "gpu.type"),
+    ],
+)
+def test_an_option_that_would_change_the_result_is_refused_by_name_and_leaves_no_job(cluster, options, named):
+    ended = cluster.run(f"sbatch -J refused {options} --wrap true")
+    assert ended.returncode == 1 and named in ended.stderr and not ended.stdout, ended
+    assert not cluster.output("squeue -h -n refused")
+
+
+def test_harmless_options_get_one_warning(cluster):
+    ended = cluster.run("sbatch --mail-type=ALL --mail-user=a -A physics --wrap true")
+    assert (ended.returncode, ended.stderr) == (0, "sbatch: warning: Slotkeeper ignores --account, --mail-type, --mail-user\n")
+
+
+def test_a_script_that_cannot_open_its_output_fails_with_the_cause(cluster):
+    shown = cluster.output("scontrol show job $(sbatch -W --parsable -o /etc/out --wrap true)")
+    assert "JobState=FAILED" in shown and "/etc/out`: Permission denied" in shown
