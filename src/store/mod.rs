@@ -57,6 +57,19 @@ pub(crate) struct Store {
     calls: Arc<Semaphore>,
 }
 
+/// An absolute path without `..`, which a key cannot have. The folder itself need not exist yet.
+fn without_parents(location: &Path) -> std::io::Result<std::path::PathBuf> {
+    let path = std::path::absolute(location)?;
+    match path.ancestors().find(|above| above.ends_with("..")) {
+        Some(above) => Ok(above
+            .canonicalize()?
+            .components()
+            .chain(path.components().skip(above.components().count()))
+            .collect()),
+        None => Ok(path),
+    }
+}
+
 impl Store {
     /// Takes `s3://BUCKET/PREFIX` or a folder. It touches neither.
     pub(crate) fn new(location: &Path) -> Result<Self, StoreError> {
@@ -71,7 +84,7 @@ impl Store {
             }
             Some(_) => return Err(StoreError("it is a folder, `s3://BUCKET/PREFIX` or `off`".to_owned())),
             None => {
-                let folder = std::path::absolute(location).map_err(|error| invalid(&error))?;
+                let folder = without_parents(location).map_err(|error| invalid(&error))?;
                 let prefix = Key::from_absolute_path(&folder).map_err(|error| invalid(&error))?;
                 let files = LocalFileSystem::new().with_fsync(true).with_automatic_cleanup(true);
                 (Arc::new(files), prefix, Some(folder))
@@ -233,6 +246,14 @@ mod tests {
         std::fs::rename(&folder, base.path().join("away")).unwrap();
         assert!(store.get("a/b@1").await.is_err() && keys().await.is_err());
         assert!(store.put("a/c", Bytes::new()).await.is_err() && !folder.exists());
+    }
+
+    #[test]
+    fn a_folder_may_be_named_through_a_parent() {
+        let base = tempfile::tempdir().unwrap();
+        std::fs::create_dir(base.path().join("a")).unwrap();
+        let store = Store::new(&base.path().join("a/../b/store")).unwrap();
+        assert_eq!(store.folder, Some(base.path().canonicalize().unwrap().join("b/store")));
     }
 
     #[tokio::test]
