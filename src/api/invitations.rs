@@ -66,11 +66,12 @@ pub(crate) struct CreateInvitation {
 pub(crate) struct InvitationDetails {
     /// Its public id.
     pub(crate) invitation_id: String,
-    /// Who may accept it.
-    pub(crate) kind: InvitationKind,
+    /// `server`, `worker` or `user`.
+    pub(crate) kind: String,
     /// The name of a person's token.
     pub(crate) name: Option<String>,
     /// The role of a person's token.
+    #[serde(default, deserialize_with = "super::tolerant::value_if_known")]
     pub(crate) role: Option<Role>,
     /// A tenant's queues.
     #[schema(value_type = Vec<String>)]

@@ -136,7 +136,7 @@ fn table(invitations: &[InvitationDetails]) -> String {
     for own in invitations {
         table.row([
             own.invitation_id.clone(),
-            own.kind.as_str().to_owned(),
+            own.kind.clone(),
             own.name.clone().unwrap_or_default(),
             own.role.map(Role::as_str).unwrap_or_default().to_owned(),
             own.queues.iter().map(QueueName::as_str).collect::<Vec<_>>().join(","),

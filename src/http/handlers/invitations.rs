@@ -244,7 +244,7 @@ fn shown(invitation: &Invitation, now: LogicalTime) -> InvitationDetails {
     };
     InvitationDetails {
         invitation_id: invitation.hash.id().to_string(),
-        kind,
+        kind: kind.as_str().to_owned(),
         name: person.map(|(name, _)| name.to_string()),
         role: person.map(|(_, access)| role_of(access)),
         queues,
