@@ -8,6 +8,9 @@ use super::batches::{BatchProgress, BatchTask};
 use super::ids::{JobId, QueueName};
 use super::units::{DurationText, Timestamp};
 
+/// The most jobs that one request for a list of batches names.
+pub(crate) const JOB_IDS_MAX: usize = 100;
+
 /// A TaskManager or a pool with a launcher that runs any command.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 pub(crate) struct Machine {
@@ -25,6 +28,8 @@ pub(crate) struct Machine {
     pub(crate) memory_bytes: u64,
     /// Its GPUs.
     pub(crate) gpus: u32,
+    /// Those of which no slot has a part.
+    pub(crate) gpus_free: u32,
     /// Those of the caller's queues that may use it.
     #[schema(value_type = Vec<String>)]
     pub(crate) queues: Vec<QueueName>,

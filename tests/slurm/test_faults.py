@@ -103,3 +103,7 @@ def test_harmless_options_get_one_warning(cluster):
 def test_a_script_that_cannot_open_its_output_fails_with_the_cause(cluster):
     shown = cluster.output("scontrol show job $(sbatch -W --parsable -o /etc/out --wrap true)")
     assert "JobState=FAILED" in shown and "/etc/out`: Permission denied" in shown
+
+
+def test_sinfo_shows_the_gpus_in_use(cluster):
+    assert cluster.output("srun -w node2 --gpus=1 sinfo -h -n node2 -O GresUsed") == "gpu:1"

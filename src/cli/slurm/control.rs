@@ -33,6 +33,7 @@ pub(super) const SCONTROL: Grammar = Grammar {
     ends_at_command: false,
 };
 
+const CANCELS_AT_ONCE: usize = 64;
 /// The lines of `scontrol show job`.
 const JOB_LINES: [&[(&str, Field)]; 13] = [
     &[("UserId", Field::User), ("Priority", Field::Priority)],
@@ -116,8 +117,9 @@ pub(super) async fn scancel(arguments: &[String], cluster: &Cluster) -> Result<E
         if is_whole(row) {
             return Ok(context.client.cancel_batch(id).await.map(drop)?);
         }
-        for task in &row.tasks {
-            context.client.cancel_task(id, *task).await?;
+        for some in row.tasks.chunks(CANCELS_AT_ONCE) {
+            futures::future::try_join_all(some.iter().map(|task| context.client.cancel_task(id, *task)))
+                .await?;
         }
         Ok(())
     };

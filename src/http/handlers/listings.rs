@@ -6,13 +6,15 @@ use std::ops::RangeBounds as _;
 use axum::extract::State;
 
 use crate::api::Page;
+use crate::api::devices::{DeviceAmount, DeviceStatus};
 use crate::api::job_options::GPU;
-use crate::api::listings::{ListedBatch, Machine, Machines};
+use crate::api::listings::{JOB_IDS_MAX, ListedBatch, Machine, Machines};
 use crate::api::resources::Profile;
 use crate::api::units::DurationText;
 use crate::domain::{self, BatchJob, Device, JobId, KeptFor, LauncherRules, Name, Offer, QueueName};
 use crate::http::App;
 use crate::http::access::Actor;
+use crate::http::request::convert::check_count;
 use crate::http::request::extract::QueryParameters;
 use crate::http::request::pagination::PageOf;
 use crate::http::response::error::Refusal;
@@ -43,6 +45,7 @@ pub(crate) async fn list_batches(
     let page = PageOf::<JobId>::take(&mut query)?;
     let ids: Result<BTreeSet<_>, _> = query.take_all("job_ids").iter().map(|id| JobId::new(id)).collect();
     let ids = ids.map_err(|error| Refusal::invalid("job_ids", error.to_string()))?;
+    check_count("job_ids", ids.len(), JOB_IDS_MAX)?;
     let name = query.take::<String>("job_name")?;
     let owner = super::jobs::take_owner(&mut query)?;
     let since = query.take_with("since", DurationText::parse)?;
@@ -136,12 +139,17 @@ pub(crate) async fn list_machines(
         let queues = admitted(&known.status.capabilities.as_ref()?.kept_for, Some(state.launchers_of(id)?));
         let state =
             serde_json::to_value(render::task_manager_state(known.condition)).ok()?.as_str()?.to_owned();
-        let cpus_free = cores(&Profile::from(&known.free));
+        let free = Profile::from(&known.free);
+        let cpus_free = cores(&free);
+        let is_free_gpu =
+            |device: &DeviceStatus| device.kind.as_str() == GPU && device.free == DeviceAmount::WHOLE;
+        let gpus_free = gpus(&free, render::devices(&known.status).into_iter().filter(is_free_gpu).count());
         Some(Machine {
             name: id.to_string(),
             state,
             count: 1,
             cpus_free,
+            gpus_free,
             queues,
             ..sized(&known.offer, known.status.devices())
         })
@@ -160,14 +168,17 @@ fn cores(profile: &Profile) -> u32 {
     u32::try_from(profile.cpu_cores.millis / 1000).unwrap_or(u32::MAX)
 }
 
+/// A machine has its GPUs as an amount in its profile, or as `devices`.
+fn gpus(profile: &Profile, devices: usize) -> u32 {
+    let counted = profile.extended_resources.iter().find(|(name, _)| name.as_str() == GPU);
+    u32::try_from(counted.map_or(devices as u64, |(_, count)| *count)).unwrap_or(u32::MAX)
+}
+
 /// The size of the largest slot.
 fn sized(offer: &Offer, devices: &[Device]) -> Machine {
     let (Offer::Static { slot_profile: profile, .. } | Offer::Dynamic { total: profile, .. }) = offer;
     let profile = Profile::from(profile);
-    let counted =
-        profile.extended_resources.iter().find(|(name, _)| name.as_str() == GPU).map(|(_, count)| *count);
-    let named = devices.iter().filter(|device| device.kind.as_str() == GPU).count() as u64;
-    let gpus = u32::try_from(counted.unwrap_or(named)).unwrap_or(u32::MAX);
+    let gpus = gpus(&profile, devices.iter().filter(|device| device.kind.as_str() == GPU).count());
     Machine {
         cpus: cores(&profile),
         memory_bytes: profile.task_heap_memory.bytes,

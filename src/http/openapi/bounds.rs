@@ -152,6 +152,7 @@ fn items_max(owner: &str, member: &str) -> Option<usize> {
     Some(match member {
         "labels" => limits::LABELS_MAX,
         "extended_resources" if matches!(owner, "Profile" | "Ceiling") => limits::EXTENDED_RESOURCES_MAX,
+        "job_ids" if owner.contains("/v1/batches") => crate::api::listings::JOB_IDS_MAX,
         "constraints" => limits::CONSTRAINTS_MAX,
         "session_ids" => limits::RESUMED_SESSIONS_MAX,
         "values" | "task_managers" if matches!(owner, "Constraint" | "Preference") => {

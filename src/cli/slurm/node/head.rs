@@ -80,6 +80,7 @@ impl Head {
             (&["SLURM_JOB_NUM_NODES", "SLURM_NNODES"], size.nodes.to_string()),
             (&["SLURM_TASKS_PER_NODE"], hostlist::repeated(&spread(size.tasks, size.nodes))),
             (&["SLURM_JOB_CPUS_PER_NODE"], hostlist::repeated(&vec![size.cpus_per_node; machines.len()])),
+            (&["SLURM_LAUNCH_NODE_IPADDR", "SLURM_SRUN_COMM_HOST"], hosts[0].clone()),
             (&["SLURM_CLUSTER_NAME"], "slotkeeper".to_owned()),
             (&["SLURM_JOB_USER"], text::unix_user()),
             (&["SLURM_JOB_UID"], rustix::process::getuid().as_raw().to_string()),
@@ -152,6 +153,7 @@ impl Head {
         ["SLURM_PROCID", "SLURM_LOCALID", "SLURM_NODEID", "SLURM_GTIDS"]
             .iter()
             .for_each(|name| variables.set(name, 0));
+        variables.set("ENVIRONMENT", "BATCH");
         variables.set("SLURM_TASK_PID", std::process::id());
         let variables = node.completed(&variables);
         let path_of =

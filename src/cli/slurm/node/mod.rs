@@ -36,6 +36,8 @@ use crate::cli::failure::Failure;
 
 /// The slot of the first node, for `srun`.
 pub(super) const FIRST_SLOT: &str = "SLOTKEEPER_SLURM_FIRST_SLOT";
+/// Tells `srun` that its SIGTERM came from the supervisor, which has sent one to the tasks too.
+pub(super) const STOPPING_FILE: &str = "stopping";
 /// What a gang gives its members. Here a member is a machine, and no rank.
 const RANK_VARIABLES: [&str; 7] =
     ["RANK", "NODE_RANK", "LOCAL_RANK", "WORLD_SIZE", "MASTER_ADDR", "MASTER_PORT", "PL_TRAINER_NUM_NODES"];
@@ -292,7 +294,11 @@ impl Node {
                 signal = signals.next() => signal,
                 status = script_end, if has_script => {
                     self.script.set(None);
-                    return Ok(status?.into());
+                    // The SIGTERM that has ended the script may not have reached this task yet.
+                    match tokio::time::timeout(Duration::from_millis(1), signals.next()).await {
+                        Ok(signal) => signal,
+                        Err(_) => return Ok(status?.into()),
+                    }
                 }
                 Some(status) = finishes.recv() => return Ok(status),
                 () = &mut warning_time, if warning.is_some() => Signal::URG,
@@ -302,6 +308,7 @@ impl Node {
             };
             if signal == Signal::TERM {
                 self.is_stopping.set(true);
+                let _the_tasks_then_get_it_twice = File::create(self.folder.join(STOPPING_FILE));
                 let Some((_, stderr)) = &mut script else { return Ok(Status::Signal(signal.as_raw())) };
                 let _the_cluster_records_it_too = stderr.write_all(self.stop_line(deadline).as_bytes());
             } else if signal != Signal::URG {

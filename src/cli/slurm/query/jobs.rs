@@ -10,7 +10,7 @@ use super::super::{hostlist, refused};
 use crate::api::attempts::{Attempt, AttemptOutcome};
 use crate::api::batches::{BatchStatus, BatchTask};
 use crate::api::job_options::TaskIndexes;
-use crate::api::listings::ListedBatch;
+use crate::api::listings::{JOB_IDS_MAX, ListedBatch};
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 use crate::cli::table::printable;
@@ -19,7 +19,6 @@ use crate::cli::table::printable;
 pub(in crate::cli::slurm) const ENDED_SECONDS: u64 = 300;
 /// Longer than the cluster keeps any job.
 pub(in crate::cli::slurm) const ALWAYS_SECONDS: u64 = 3650 * 86_400;
-const IDS_PER_REQUEST: usize = 100;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::cli::slurm) enum State {
@@ -264,7 +263,7 @@ impl Selection {
         ids.sort();
         ids.dedup();
         let mut all = if ids.is_empty() { context.client.all_batches(&common).await? } else { Vec::new() };
-        for some in ids.chunks(IDS_PER_REQUEST) {
+        for some in ids.chunks(JOB_IDS_MAX) {
             all.extend(context.client.all_batches(&[&common, some].concat()).await?);
         }
         all.sort_by_cached_key(|listed| listed.job_id.as_str().parse::<u64>().ok());

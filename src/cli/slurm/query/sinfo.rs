@@ -33,10 +33,11 @@ enum Field {
     CpusByState,
     Memory,
     Gpus,
+    GpusUsed,
     Fixed(&'static str),
 }
 
-const ENTRIES: [Entry<Field>; 18] = [
+const ENTRIES: [Entry<Field>; 22] = [
     ('P', "Partition", "PARTITION", Field::MarkedPartition),
     ('R', "PartitionName", "PARTITION", Field::Partition),
     ('D', "Nodes", "NODES", Field::Count),
@@ -49,6 +50,10 @@ const ENTRIES: [Entry<Field>; 18] = [
     ('C', "CPUsState", "CPUS(A/I/O/T)", Field::CpusByState),
     ('m', "Memory", "MEMORY", Field::Memory),
     ('G', "Gres", "GRES", Field::Gpus),
+    (' ', "GresUsed", "GRES_USED", Field::GpusUsed),
+    ('e', "FreeMem", "FREE_MEM", Field::Fixed("N/A")),
+    ('O', "CPUsLoad", "CPU_LOAD", Field::Fixed("N/A")),
+    ('E', "Reason", "REASON", Field::Fixed("N/A")),
     ('a', "Available", "AVAIL", Field::Fixed("up")),
     ('l', "Time", "TIMELIMIT", Field::Fixed("infinite")),
     ('L', "DefaultTime", "DEFAULTTIME", Field::Fixed("n/a")),
@@ -112,6 +117,11 @@ impl Group {
             Field::Gpus => first
                 .filter(|own| own.gpus > 0)
                 .map_or("(null)".to_owned(), |own| format!("gpu:{}", own.gpus)),
+            Field::GpusUsed => {
+                let used =
+                    first.filter(|own| own.state != "pool").map(|own| own.gpus.saturating_sub(own.gpus_free));
+                format!("gpu:{}", used.unwrap_or(0))
+            }
             Field::Fixed(text) => text.to_owned(),
         }
     }

@@ -5,6 +5,7 @@ mod relay;
 pub(super) mod variables;
 
 use std::process::ExitCode;
+use std::time::Duration;
 
 use futures::future::try_join_all;
 use rustix::process::Signal;
@@ -20,12 +21,13 @@ use super::submit::interactive::OwnedJob;
 use super::submit::options::SRUN;
 use super::submit::{size, working_directory};
 use super::text::JobName;
-use super::{Cluster, refused, variable};
+use super::{Cluster, refused, say, variable};
 use crate::api::streams::ExecRequest;
 use crate::cli::failure::Failure;
 use crate::cli::streams::exec::{Attachment, attach};
 use crate::cli::streams::terminal;
 
+const SILENT_WAIT: Duration = Duration::from_secs(20);
 /// The options that variables such as `SLURM_LABELIO` set.
 const VARIABLES: &str = "LABELIO=label UNBUFFEREDIO=unbuffered KILL_BAD_EXIT=kill-on-bad-exit overlap \
     overcommit distribution open-mode partition TIMELIMIT=time";
@@ -113,7 +115,13 @@ async fn run_step(
     cluster: &Cluster,
 ) -> Result<Status, Failure> {
     let mut reservation = Link::open(cluster, job, slot, Message::Reserve(request)).await?;
+    let tell = async {
+        tokio::time::sleep(SILENT_WAIT).await;
+        say(&format!("this step waits for other steps of job {job}; with --overlap it would not"));
+        std::future::pending().await
+    };
     let answer = tokio::select! {
+        never = tell => never,
         answer = reservation.answer() => answer?,
         signal = signals.next_stop() => return Ok(Status::Signal(signal.as_raw())),
     };

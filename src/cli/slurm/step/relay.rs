@@ -14,16 +14,18 @@ use tokio::time::Instant;
 use super::super::description::Variables;
 use super::super::getopt::Given;
 use super::super::link::Link;
+use super::super::node::STOPPING_FILE;
 use super::super::node::signals::{Signals, is_stop};
 use super::super::protocol::{Data, Message, Status, Step};
 use super::super::submit::working_directory;
-use super::super::{refused, say, text};
+use super::super::{node_folder, refused, say, text};
 use super::output::Output;
 use crate::cli::failure::Failure;
 
 pub(super) const CLOSE_WAIT: Duration = Duration::from_secs(2);
 /// The time between SIGTERM and SIGKILL when `srun` ends a step.
 const KILL_WAIT: Duration = Duration::from_secs(30);
+const STOP_NOTICE_WAIT: Duration = Duration::from_millis(500);
 const INPUT_BYTES: usize = 32 << 10;
 
 pub(super) struct Relay<'a> {
@@ -59,6 +61,14 @@ fn open_input(given: &Given) -> Result<Box<dyn AsyncRead + Unpin>, Failure> {
             ))
         }
     })
+}
+
+/// A second SIGTERM would interrupt a task that is saving its state.
+async fn is_job_stopping() -> bool {
+    let Some(folder) = node_folder() else { return false };
+    // The node got its signal at the same moment.
+    tokio::time::sleep(STOP_NOTICE_WAIT).await;
+    folder.join(STOPPING_FILE).exists()
 }
 
 impl<'a> Relay<'a> {
@@ -109,7 +119,9 @@ impl<'a> Relay<'a> {
                         return Ok(Status::Signal(signal.as_raw()));
                     }
                     self.is_stopping |= signal == Signal::INT;
-                    self.send(Message::Signal(signal.as_raw())).await;
+                    if signal != Signal::TERM || !is_job_stopping().await {
+                        self.send(Message::Signal(signal.as_raw())).await;
+                    }
                 }
                 () = stop_time, if self.stop_at.is_some() => self.stop("the time for its tasks is over").await,
             }
@@ -198,6 +210,9 @@ impl<'a> Relay<'a> {
             _ if self.problem.is_some() => {}
             Status::Code(code) => {
                 say(&format!("error: {machine}: task {task}: Exited with exit code {code}"))
+            }
+            Status::Signal(signal) if signal == Signal::TERM.as_raw() => {
+                say(&format!("error: {machine}: task {task}: Terminated"))
             }
             Status::Signal(signal) => {
                 say(&format!("error: {machine}: task {task}: Killed by signal {signal}"))

@@ -119,7 +119,10 @@ fn invalid_partition(name: &str) -> Failure {
 }
 
 fn new_job(given: &Given, default_name: &str) -> Result<NewJob, Failure> {
-    let queue = match given.get("partition") {
+    if given.get("begin").is_some_and(|time| time != "now") {
+        return Err(unsupported("--begin with another time than `now`"));
+    }
+    let queue = match given.get("partition").filter(|name| !name.is_empty()) {
         Some(several) if several.contains(',') => return Err(unsupported("several partitions for one job")),
         name => name.map(|name| QueueName::new(name).map_err(|_| invalid_partition(name))).transpose()?,
     };
@@ -278,7 +281,9 @@ fn constraints(given: &Given, nodes: u32) -> Result<Vec<Constraint>, Failure> {
     if let Some((_, Some(kind))) = size::gpus(given)? {
         constraints.push(label("gpu.type", LabelOperator::Equal, vec![kind])?);
     }
-    for feature in given.get("constraint").iter().flat_map(|all| all.split(['&', ','])) {
+    for feature in
+        given.get("constraint").iter().flat_map(|all| all.split(['&', ','])).filter(|own| !own.is_empty())
+    {
         constraints.push(match feature.split_once('=') {
             _ if feature.contains(['|', '[', '*', '(']) => {
                 return Err(unsupported("--constraint with `|`, `*` or brackets"));

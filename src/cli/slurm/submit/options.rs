@@ -8,14 +8,14 @@ use crate::cli::table::printable;
 const OF_A_JOB: &str = "job-name,J= partition,p= time,t= nodes,N= ntasks,n= ntasks-per-node/tasks-per-node= \
     cpus-per-task,c= cpus-per-gpu= mincpus= mem= mem-per-cpu= mem-per-gpu= gres= gpus,G= gpus-per-node= \
     gpus-per-task= exclusive? overcommit,O constraint,C= nodelist,w= exclude,x= dependency,d= hold,H nice? \
-    priority= signal= chdir/workdir,D= comment= wckey= quiet,Q verbose,v";
+    priority= begin,b= signal= chdir/workdir,D= comment= wckey= quiet,Q verbose,v";
 const OF_FILES: &str = "output,o= error,e= input,i= open-mode= export=";
 const IGNORED: &str = "account,A= qos,q= mail-type= mail-user= clusters/cluster,M= cpu-bind/cpu_bind= \
     mem-bind= gpu-bind= gpu-freq= cpu-freq= gres-flags= hint= threads-per-core= ntasks-per-core= \
     ntasks-per-socket= sockets-per-node= cores-per-socket= oversubscribe/share,s time-min= tmp= prefer= \
     kill-on-invalid-dep= no-kill,k? switches= contiguous spread-job use-min-nodes network= profile= acctg-freq= \
     propagate? wait-all-nodes= get-user-env? core-spec,S= thread-spec=";
-const REFUSED: &str = "begin,b= deadline= licenses,L= reservation= ntasks-per-gpu= gpus-per-socket= \
+const REFUSED: &str = "deadline= licenses,L= reservation= ntasks-per-gpu= gpus-per-socket= \
     extra-node-info,B= nodefile,F= bb= container= uid= gid= x11? reboot test-only";
 
 pub(in crate::cli::slurm) const SBATCH: Grammar = Grammar {
@@ -65,8 +65,10 @@ pub(super) fn directives(script: &[u8], command_line: &Given) -> Result<Given, F
             "the first line of a batch script must be `#!` and an interpreter, such as #!/bin/bash",
         ));
     }
-    if text.contains("\r\n") {
-        return Err(refused("the batch script has DOS line breaks (\\r\\n); `dos2unix` removes them"));
+    if text.contains("\r\n") || text.lines().take(1).any(|line| line.contains('\r')) {
+        return Err(refused(
+            "the batch script has DOS or Mac line breaks (\\r); `dos2unix` or `mac2unix` replaces them",
+        ));
     }
     let header = text.lines().take_while(|line| line.trim().is_empty() || line.trim_start().starts_with('#'));
     let mut words = Vec::new();
