@@ -31,6 +31,9 @@ pub(crate) struct ExecRequest {
     /// Gives the command a terminal.
     #[serde(default)]
     pub(crate) terminal: Option<Terminal>,
+    /// Whether it goes on while the task has its time to save. It gets the task's SIGTERM.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) outlasts_stop: bool,
 }
 
 /// A terminal.

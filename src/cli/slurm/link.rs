@@ -249,8 +249,12 @@ pub(super) fn slot_command(words: &str) -> Vec<String> {
 
 async fn connect_through(client: &Client, job: &str, slot: u32) -> Result<Connection, Obstacle> {
     // The stream has both outputs, and the node may not have begun.
-    let request =
-        ExecRequest { task: Some(slot), command: slot_command("connect 2>/dev/null"), terminal: None };
+    let request = ExecRequest {
+        outlasts_stop: true,
+        task: Some(slot),
+        command: slot_command("connect 2>/dev/null"),
+        terminal: None,
+    };
     let error = match client.exec(job, &request).await {
         Ok(mut stream) => {
             let (near, far) = tokio::io::duplex(64 << 10);
@@ -290,6 +294,8 @@ fn connect_here() -> io::Result<UnixStream> {
 
 /// `slotkeeper slurm connect`: the far end of a link through `exec`.
 pub(super) async fn connect_standard_streams() -> Result<ExitCode, Failure> {
+    // A stop signals every process of the slot, and the tasks still write while they save.
+    let _ignored = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
     let (mut source, mut sink) = connect_here()?.into_split();
     spawn_local(async move { tokio::io::copy(&mut tokio::io::stdin(), &mut sink).await });
     tokio::io::copy(&mut source, &mut tokio::io::stdout()).await?;

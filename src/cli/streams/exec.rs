@@ -54,6 +54,7 @@ pub(in crate::cli) struct Attachment {
 pub(in crate::cli) async fn run(verb: &Exec, context: &Context) -> Result<ExitCode, Failure> {
     let Exec { job, task, passes_input, has_terminal, command } = verb;
     let request = ExecRequest {
+        outlasts_stop: false,
         task: *task,
         command: command.clone(),
         terminal: has_terminal.then(terminal::describe),

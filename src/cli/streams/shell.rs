@@ -146,6 +146,7 @@ async fn open(
     let command =
         if verb.command.is_empty() { SHELL.map(str::to_owned).to_vec() } else { verb.command.clone() };
     let request = ExecRequest {
+        outlasts_stop: false,
         task: None,
         command,
         terminal: std::io::stdin().is_terminal().then(terminal::describe),

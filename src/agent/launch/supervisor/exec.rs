@@ -47,7 +47,8 @@ pub(super) struct Commands(Arc<Mutex<State>>);
 struct State {
     /// Only while its first process runs.
     slot: Option<Arc<Slot>>,
-    running: Vec<(Sender<Event>, JoinHandle<()>)>,
+    /// Each with whether it outlasts a stop.
+    running: Vec<(Sender<Event>, JoinHandle<()>, bool)>,
 }
 
 impl Commands {
@@ -55,13 +56,15 @@ impl Commands {
         locked(&self.0).slot = Some(Arc::new(slot));
     }
 
-    /// Ends all commands, and waits for that.
-    pub(super) fn close(&self) {
+    /// Ends the commands, and waits for that. With `is_in_grace`, those that outlast a stop go on.
+    pub(super) fn close(&self, is_in_grace: bool) {
         let State { running, .. } = std::mem::take(&mut *locked(&self.0));
-        for (events, _) in &running {
+        let (kept, running): (Vec<_>, Vec<_>) = running.into_iter().partition(|own| is_in_grace && own.2);
+        locked(&self.0).running = kept;
+        for (events, ..) in &running {
             let _it_has_ended = events.send(Event::Kill(StoppedBy::Cluster));
         }
-        running.into_iter().for_each(|(_, thread)| drop(thread.join()));
+        running.into_iter().for_each(|(_, thread, _)| drop(thread.join()));
     }
 
     /// Without a slot it closes the connection, which tells the agent.
@@ -69,9 +72,11 @@ impl Commands {
         let mut state = locked(&self.0);
         let Some(slot) = state.slot.clone() else { return Ok(()) };
         let (events, inbox) = mpsc::channel();
+        let outlasts_stop = request.outlasts_stop;
         let session = Session { slot, agent, request, events: events.clone(), inbox };
-        state.running.retain(|(_, thread)| !thread.is_finished());
-        state.running.push((events, thread::Builder::new().name("exec".to_owned()).spawn(|| session.run())?));
+        state.running.retain(|(_, thread, _)| !thread.is_finished());
+        let thread = thread::Builder::new().name("exec".to_owned()).spawn(|| session.run())?;
+        state.running.push((events, thread, outlasts_stop));
         Ok(())
     }
 }

@@ -45,8 +45,8 @@ impl Watch<'_> {
         self.details.stopped_by = warnings.cause(Instant::now());
         self.ending_signal = warnings.owners_stop(Instant::now());
         // A shell ignores SIGTERM, and would count as a process that the work has left behind.
-        self.commands.close();
-        match event {
+        self.commands.close(matches!(event, Event::Terminate(_)));
+        let may_have_left = match event {
             Event::Exited { is_success } if self.details.stopped_by.is_some() => {
                 match warnings.own_signal().filter(|_| !is_success) {
                     Some((signal, reaction)) => self.pass_on(signal, reaction),
@@ -62,7 +62,9 @@ impl Watch<'_> {
                 self.wait_for_stop(false, self.plan.stop_first)
             }
             other => self.note_kill(other),
-        }
+        };
+        self.commands.close(false);
+        may_have_left
     }
 
     fn note_stop(&mut self, cause: StoppedBy) {

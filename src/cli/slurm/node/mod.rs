@@ -55,6 +55,7 @@ struct Node {
     script: Cell<Option<Pid>>,
     /// The process group of each task, by step and rank.
     groups: RefCell<BTreeMap<(u32, u32), Pid>>,
+    /// The steps with tasks here, and on the first node all steps.
     steps: TaskTracker,
     is_stopping: Cell<bool>,
     is_owned: Cell<bool>,
@@ -218,7 +219,9 @@ impl Node {
             (Some(Message::Start(launch)), _) => {
                 self.steps.track_future(tasks::run(&self, launch, link)).await
             }
-            (Some(Message::Reserve(request)), Some(head)) => head.reserve(&self, &request, link).await,
+            (Some(Message::Reserve(request)), Some(head)) => {
+                self.steps.track_future(head.reserve(&self, &request, link)).await
+            }
             (Some(Message::Own), Some(head)) => {
                 self.is_owned.set(true);
                 link.send(Message::Job(head.job.clone())).await;

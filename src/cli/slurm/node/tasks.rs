@@ -88,17 +88,21 @@ pub(super) async fn run(node: &Node, mut launch: Launch, mut link: Link) {
         running.push(watch(node, &launch, task.rank, child, &link.outgoing));
     }
     let (chunks, to_write) = mpsc::unbounded_channel();
+    // At a stop the supervisor sends the signals, and gives the tasks their time to save.
+    let pass_on = |signal| {
+        if !node.is_stopping.get() {
+            node.signal_steps(Some(launch.step), signal);
+        }
+    };
     let obey = async {
         while let Some(message) = link.incoming.recv().await {
             match message {
                 Message::Input(Data(bytes)) => drop(chunks.send(bytes)),
-                // At a stop, the supervisor has sent it to every process already.
-                Message::Signal(signal) if signal == Signal::TERM.as_raw() && node.is_stopping.get() => {}
-                Message::Signal(signal) => node.signal_steps(Some(launch.step), signal),
+                Message::Signal(signal) => pass_on(signal),
                 _ => {}
             }
         }
-        node.signal_steps(Some(launch.step), Signal::KILL.as_raw());
+        pass_on(Signal::KILL.as_raw());
     };
     let beside = async {
         tokio::join!(obey, write_input(inputs, to_write, &link.outgoing));
@@ -165,6 +169,8 @@ async fn watch(
             Status::Code(error.raw_os_error().and_then(|number| number.try_into().ok()).unwrap_or(1))
         }
     };
+    // The SIGTERM that has ended the task may not have reached the node's main task yet.
+    tokio::time::sleep(Duration::from_millis(1)).await;
     // A task that has been told to stop has not done its work.
     let is_cut_short = status == Status::SUCCESS && node.is_stopping.get();
     let status = if is_cut_short { Status::Signal(Signal::TERM.as_raw()) } else { status };

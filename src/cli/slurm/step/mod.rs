@@ -160,6 +160,7 @@ async fn start_tasks(
     links[0].answer().await?;
     let context = cluster.context()?;
     let request = ExecRequest {
+        outlasts_stop: false,
         task: Some(step.parts[0].machine.slot),
         command: slot_command(&format!("terminal {}", step.id)),
         terminal: Some(terminal::describe()),
