@@ -344,9 +344,8 @@ impl Scheduler {
             };
             let pools = pools.filter(|_| !matches!(cause, Cause::QueueLimit | Cause::Backoff));
             let budget = verdict.is_none().then(|| OUT_OF_BUDGET.to_owned());
-            let notes =
-                [Some(detail), budget, obstacle.clone(), past.clone(), pools, describe_avoided(job, now)];
-            (cause, notes.into_iter().flatten().collect::<Vec<_>>().join("; "), plan.reasons)
+            let notes = [&Some(detail), &budget, &obstacle, &past, &pools, &describe_avoided(job, now)];
+            (cause, notes.into_iter().flatten().cloned().collect::<Vec<_>>().join("; "), plan.reasons)
         };
         parts.iter().map(finding).collect()
     }
