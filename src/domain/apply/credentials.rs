@@ -73,7 +73,7 @@ impl Transaction<'_> {
             return Ok(());
         }
         if let Acceptor::Worker(id, key) = acceptor {
-            // A machine that was installed anew takes the place of the earlier one.
+            // A reinstalled machine takes the place of the earlier one.
             if self.state.check_key(id, key).is_err() {
                 self.remove_invited_worker(id);
             }

@@ -80,7 +80,7 @@ impl Scheduler {
         }
     }
 
-    /// Computes the place of all demand anew.
+    /// Recomputes the place of all demand.
     pub(super) fn reorder(&mut self, state: &State) {
         self.backlog.rebuild(state);
         // The classes name leaves of the old tree.

@@ -115,7 +115,7 @@ fn a_worker_is_revoked_alone_and_keeps_its_id_while_it_lives() {
     site.assert_refused("w1", &Site::agent_line("w1"), Some(&invitation), "needs a new invitation");
     site.start_worker("w1", Some(&site.run("admin", "invite worker")));
 
-    // The machine is installed anew, and keeps its name.
+    // The reinstalled machine keeps its name.
     let earlier = site.tokens_of("w2");
     site.kill("w2");
     until("w2 is lost", || site.worker("w2")["state"] == "lost");

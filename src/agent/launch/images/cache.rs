@@ -152,7 +152,7 @@ impl Cache {
             |path: PathBuf| Some((path.metadata().ok()?.modified().ok()?, self.record(&path)?.bytes, path));
         let mut entries: Vec<_> = self.paths().filter_map(described).collect();
         entries.sort();
-        // The agent counts anew, because an operator may have emptied the cache.
+        // The agent counts again, because an operator may have emptied the cache.
         used.by_entries = entries.iter().map(|(_, bytes, _)| bytes).sum();
         for (_, bytes, path) in entries {
             if used.by_entries + used.by_drafts <= bytes_max {
