@@ -141,15 +141,17 @@ async fn a_tenant_in_a_nested_queue_follows_the_batch_chapter() {
     const CHAPTER: &str = include_str!("../../docs/batch.md");
     let mut secured = Secured::start().await;
     let ([red, blue], home) = (teams(&secured), tempfile::tempdir().unwrap());
-    let _agent =
-        agent(&secured, "tm", "total_profile = 'cpu=4'\n[launchers.command]\nany_command = true").await;
+    let config = "total_profile = 'cpu=4,heap=4GiB'\n[launchers.command]\nany_command = true";
+    let _agent = agent(&secured, "tm", config).await;
     let yaml = CHAPTER.split_once("```yaml\n").unwrap().1.split_once("```").unwrap().0;
     std::fs::write(home.path().join("job.yaml"), yaml).unwrap();
     let last = (
         "slotkeeper submit --spec job.yaml && slotkeeper logs squares-2 --task 19 --follow",
         "...\nsquaring 19",
     );
-    for (line, expected) in tutorial::steps_of(CHAPTER).into_iter().chain([last]) {
+    let steps = [tutorial::FIRST_JOB, CHAPTER].into_iter().flat_map(tutorial::steps_of);
+    // This test runs each command once, so it leaves out those that may need a retry.
+    for (line, expected) in steps.filter(|(line, _)| !tutorial::REPEATED.contains(line)).chain([last]) {
         if line.contains("wait job squares") {
             replace_leader(&mut secured).await;
         }
