@@ -145,8 +145,13 @@ a_token_needs_a_user_who_is_a_person() {
     refused 'system|uid|user id' run_with_token of-daemon --user daemon && [[ $(stat --format '%n %U' /data/open/*) == '/data/open/of-carol carol' ]]
 }
 
-the_copy_of_the_ca_is_private() {
-  follow 'Keep a copy of the CA' && [[ $(on server-1 stat --format %a slotkeeper-ca.tar) == 600 ]] &&
+a_team_gets_a_guarantee_and_a_worker_is_drained() {
+  follow 'Share it between teams' && follow 'Keep it running' && grep -w alice printed && await 120 is_whole
+}
+
+the_backup_is_whole_and_the_copy_of_the_ca_is_private() {
+  follow 'Back it up' && as admin slotkeeper inspect cluster.backup &&
+    [[ $(on server-1 stat --format %a slotkeeper-ca.tar) == 600 ]] &&
     on server-1 tar -xOf slotkeeper-ca.tar ca-key.pem | grep -q 'PRIVATE KEY'
 }
 
@@ -237,7 +242,8 @@ check a_second_person_of_the_queue_has_his_own_user_groups_and_home
 check one_person_cannot_write_the_files_of_the_other
 check each_person_lists_their_own_jobs
 check a_token_needs_a_user_who_is_a_person
-check the_copy_of_the_ca_is_private
+check a_team_gets_a_guarantee_and_a_worker_is_drained
+check the_backup_is_whole_and_the_copy_of_the_ca_is_private
 check each_unit_is_enabled_and_restarts_without_an_invitation
 check a_package_upgrade_and_the_same_command_change_nothing
 check an_edited_file_is_never_replaced
