@@ -65,7 +65,7 @@ class Paced(Applied):
 
 
 def test_the_autoscalers_decisions_hold_on_a_model(_sandbox: Sandbox, flink: Flink) -> None:
-    command = [*flink.java("io.slotkeeper.flink.SizingCheck"), os.environ.get("CI_SEED", "1")]
+    command = [*flink.java("io.slotkeeper.flink.scaling.SizingCheck"), os.environ.get("CI_SEED", "1")]
     subprocess.run(command, check=True, timeout=PATIENCE_SECONDS)
 
 

@@ -68,7 +68,8 @@ def wait_for_clean_up(app: Sums) -> None:
 
 
 def test_the_rules_on_state_hold_without_a_cluster(sandbox: Sandbox, flink: Flink) -> None:
-    subprocess.run([*flink.java("io.slotkeeper.flink.StateCheck"), sandbox.folder], check=True, timeout=PATIENCE_SECONDS)
+    command = [*flink.java("io.slotkeeper.flink.controller.StateCheck"), sandbox.folder]
+    subprocess.run(command, check=True, timeout=PATIENCE_SECONDS)
 
 
 def test_a_version_that_cannot_commit_ends_or_overrides_its_restore_is_rolled_back(sandbox: Sandbox, flink: Flink) -> None:

@@ -11,10 +11,13 @@ use super::{FlinkError, FlinkHome, jdk_program};
 /// The plug-in's file name in Flink's `lib/`.
 pub(super) const JAR: &str = "slotkeeper-flink.jar";
 
-/// Lists the build script and the classes of each source folder, as paths below `flink/` with their text.
+/// Lists the build script and the classes of each folder and package, as paths below `flink/` with their text.
 macro_rules! sources {
-    ($($folder:literal: $($class:literal)+;)+) => {
-        &[sources!(@file "build"), $($(sources!(@file "src/", $folder, "/io/slotkeeper/flink/", $class, ".java"),)+)+]
+    ($($folder:literal $package:literal: $($class:literal)+;)+) => {
+        &[
+            sources!(@file "build"),
+            $($(sources!(@file "src/", $folder, "/io/slotkeeper/flink/", $package, $class, ".java"),)+)+
+        ]
     };
     (@file $($part:literal),+) => {
         (concat!($($part),+), include_str!(concat!("../../../flink/", $($part),+)))
@@ -22,21 +25,31 @@ macro_rules! sources {
 }
 
 const SOURCES: &[(&str, &str)] = sources! {
-    "main": "Api" "ApiException" "ApplicationState" "Autoscaler" "Campaign" "CheckpointCounter"
-        "CheckpointStore" "ClusterStore" "Controller" "ControllerMain" "DeclaredJob" "Deployment" "Election"
-        "Evacuation" "FlinkRest" "HandleStore" "Inbox" "JobMetrics" "JobReport" "JvmOptions" "Launch"
-        "LeaderWatch" "Leadership" "Main" "Options" "Repair" "RestorePoint" "Rollout" "RunView" "Savepoints"
-        "ScalingRecord" "Sizing" "SlotkeeperHaServicesFactory" "Spares" "Specification" "StartGate"
-        "StatusReporter" "Stopwatch" "Storage" "Threads" "WorkerDriver" "WorkerDriverFactory" "WorkerJob";
-    "main": "Placement"
-        "Preload" "Program" "PythonRunner" "ShellWords" "Variables";
-    "main": "BorrowedState" "Cleanup" "Healing" "InitialSize" "Refusal" "RunCheck" "Saving" "Snapshot"
-        "SqlChange" "SqlStatement" "StateChoice" "Submission" "Trial";
-    "sql": "SqlRunner" "SqlVariables";
-    "2.x": "Dispatcher" "HaServices" "JobManagerMemory" "Plan";
-    "2.3": "ApplicationFailure" "HaServicesBase";
-    "2.0-2.2": "ApplicationFailure" "HaServicesBase";
-    "1.20": "Dispatcher" "HaServices" "JobManagerMemory" "Plan";
+    "main" "": "ApiException" "BorrowedState" "JvmOptions" "Main" "PythonRunner" "Refusal"
+        "SlotkeeperHaServicesFactory" "package-info";
+    "main" "client/": "Api" "DeclaredJob" "Election" "FlinkRest" "Inbox" "Stopwatch" "Threads" "package-info";
+    "main" "controller/": "ApplicationState" "Cleanup" "Controller" "ControllerMain" "Deployment" "Healing"
+        "RestorePoint" "Rollout" "RunCheck" "RunView" "Savepoints" "Saving" "Snapshot" "Specification"
+        "StartGate" "StateChoice" "Storage" "Submission" "Trial" "package-info";
+    "main" "ha/": "Campaign" "CheckpointCounter" "CheckpointStore" "ClusterStore" "HandleStore" "LeaderWatch"
+        "Leadership" "Repair" "package-info";
+    "main" "launch/": "Launch" "Options" "Preload" "Program" "ShellWords" "Variables" "package-info";
+    "main" "resourcemanager/": "Evacuation" "JobReport" "Placement" "Spares" "StatusReporter" "WorkerDriver"
+        "WorkerDriverFactory" "WorkerJob" "package-info";
+    "main" "scaling/": "Autoscaler" "InitialSize" "JobMetrics" "ScalingRecord" "Sizing" "package-info";
+    "main" "sql/": "SqlChange" "SqlStatement" "package-info";
+    "sql" "": "SqlRunner";
+    "sql" "sql/": "SqlVariables";
+    "2.x" "ha/": "HaServices" "Plan";
+    "2.x" "launch/": "JobManagerMemory";
+    "2.x" "resourcemanager/": "Dispatcher";
+    "2.3" "ha/": "HaServicesBase";
+    "2.3" "resourcemanager/": "ApplicationFailure";
+    "2.0-2.2" "ha/": "HaServicesBase";
+    "2.0-2.2" "resourcemanager/": "ApplicationFailure";
+    "1.20" "ha/": "HaServices" "Plan";
+    "1.20" "launch/": "JobManagerMemory";
+    "1.20" "resourcemanager/": "Dispatcher";
 };
 
 /// Returns the jar in `cache` for these sources and this Flink version, and builds it if it is missing.
@@ -97,9 +110,15 @@ mod tests {
     fn every_source_file_of_every_supported_release_is_inside_the_program() {
         let top = Path::new(env!("CARGO_MANIFEST_DIR")).join("flink");
         let mut on_disk = BTreeSet::from([top.join("build")]);
-        for folder in fs::read_dir(top.join("src")).unwrap() {
-            let files = fs::read_dir(folder.unwrap().path().join("io/slotkeeper/flink")).unwrap();
-            on_disk.extend(files.map(|file| file.unwrap().path()));
+        let mut folders = vec![top.join("src")];
+        while let Some(folder) = folders.pop() {
+            for path in fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
+                if path.is_dir() {
+                    folders.push(path);
+                } else {
+                    on_disk.insert(path);
+                }
+            }
         }
         assert_eq!(SOURCES.iter().map(|(name, _)| top.join(name)).collect::<BTreeSet<_>>(), on_disk);
     }

@@ -20,7 +20,7 @@ import org.apache.flink.runtime.state.filesystem.FileStateHandle;
  * canonical savepoint into them with a relative path, so that no job can start from them. After the
  * materialization it deletes the earlier files, also in the mode LEGACY.
  */
-final class BorrowedState {
+public final class BorrowedState {
     /** It has an absolute path, and Flink cannot delete it. */
     private static final class BorrowedFile extends FileStateHandle {
         private static final long serialVersionUID = 1L;
@@ -36,7 +36,7 @@ final class BorrowedState {
     private BorrowedState() {}
 
     /** Changes the savepoint's files in the state that a job is about to restore. */
-    static void protectSavepoint(CompletedCheckpoint restored) {
+    public static void protectSavepoint(CompletedCheckpoint restored) {
         for (OperatorState operator : restored.getOperatorStates().values()) {
             Map.copyOf(operator.getSubtaskStates()).forEach((index, subtask) -> {
                 List<KeyedStateHandle> handles = borrowed(List.copyOf(subtask.getManagedKeyedState()));
@@ -73,7 +73,7 @@ final class BorrowedState {
     }
 
     /** Has this checkpoint's id and no state. Flink spares all files up to one that it takes as restored. */
-    static CompletedCheckpoint markOf(CompletedCheckpoint first) {
+    public static CompletedCheckpoint markOf(CompletedCheckpoint first) {
         CompletedCheckpointStorageLocation location = new CompletedCheckpointStorageLocation() {
             private static final long serialVersionUID = 1L;
 

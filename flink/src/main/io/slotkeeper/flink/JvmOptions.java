@@ -1,5 +1,9 @@
 package io.slotkeeper.flink;
 
+import io.slotkeeper.flink.launch.JobManagerMemory;
+import io.slotkeeper.flink.launch.Launch;
+import io.slotkeeper.flink.launch.ShellWords;
+import io.slotkeeper.flink.launch.Variables;
 import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;

@@ -1,5 +1,9 @@
 package io.slotkeeper.flink;
 
+import io.slotkeeper.flink.controller.ControllerMain;
+import io.slotkeeper.flink.launch.Launch;
+import io.slotkeeper.flink.launch.Program;
+import io.slotkeeper.flink.resourcemanager.WorkerDriverFactory;
 import org.apache.flink.client.deployment.application.ApplicationClusterEntryPoint;
 import org.apache.flink.client.program.PackagedProgram;
 import org.apache.flink.configuration.Configuration;
@@ -48,12 +52,12 @@ public final class Main {
      * Hands the leadership over at once: the agent reports the exit, which ends the lease. A process that is released
      * has lost its token and cannot resign.
      */
-    static void stepDown(String reason) {
+    public static void stepDown(String reason) {
         LoggerFactory.getLogger(Main.class).info("Exiting, because {}.", reason);
         Runtime.getRuntime().halt(0);
     }
 
-    static void exitWith(Throwable error) {
+    public static void exitWith(Throwable error) {
         printCauses(error);
         System.exit(1);
     }

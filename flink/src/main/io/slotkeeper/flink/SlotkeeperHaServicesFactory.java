@@ -1,5 +1,9 @@
 package io.slotkeeper.flink;
 
+import io.slotkeeper.flink.client.Election;
+import io.slotkeeper.flink.ha.ClusterStore;
+import io.slotkeeper.flink.ha.HaServices;
+import io.slotkeeper.flink.ha.LeaderWatch;
 import java.util.concurrent.Executor;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.runtime.highavailability.ClientHighAvailabilityServices;

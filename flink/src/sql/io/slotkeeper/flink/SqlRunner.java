@@ -1,5 +1,7 @@
 package io.slotkeeper.flink;
 
+import io.slotkeeper.flink.sql.SqlStatement;
+import io.slotkeeper.flink.sql.SqlVariables;
 import java.io.IOException;
 import java.nio.charset.CharacterCodingException;
 import java.nio.file.Files;

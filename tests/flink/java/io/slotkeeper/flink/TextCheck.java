@@ -1,5 +1,8 @@
 package io.slotkeeper.flink;
 
+import io.slotkeeper.flink.launch.ShellWords;
+import io.slotkeeper.flink.sql.SqlStatement;
+import io.slotkeeper.flink.sql.SqlVariables;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.List;

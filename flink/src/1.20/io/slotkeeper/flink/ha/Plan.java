@@ -1,0 +1,41 @@
+package io.slotkeeper.flink.ha;
+
+import java.io.IOException;
+import org.apache.flink.configuration.Configuration;
+import org.apache.flink.runtime.jobgraph.JobGraph;
+import org.apache.flink.runtime.jobgraph.JobResourceRequirements;
+import org.apache.flink.runtime.jobgraph.JobType;
+import org.apache.flink.runtime.jobgraph.SavepointRestoreSettings;
+
+/** A job as a program submits it to Flink 1.20. */
+public final class Plan {
+    private final JobGraph plan;
+
+    Plan(JobGraph plan) {
+        this.plan = plan;
+    }
+
+    public Configuration configuration() {
+        return plan.getJobConfiguration();
+    }
+
+    public boolean isBatch() {
+        return plan.getJobType() == JobType.BATCH;
+    }
+
+    public SavepointRestoreSettings restore() {
+        return plan.getSavepointRestoreSettings();
+    }
+
+    public void restore(SavepointRestoreSettings settings) {
+        plan.setSavepointRestoreSettings(settings);
+    }
+
+    public JobGraph graph(ClassLoader userCode) {
+        return plan;
+    }
+
+    public void require(JobResourceRequirements requirements) throws IOException {
+        JobResourceRequirements.writeToJobGraph(plan, requirements);
+    }
+}

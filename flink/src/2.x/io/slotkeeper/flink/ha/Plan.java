@@ -1,0 +1,50 @@
+package io.slotkeeper.flink.ha;
+
+import java.io.IOException;
+import org.apache.flink.configuration.Configuration;
+import org.apache.flink.runtime.jobgraph.JobGraph;
+import org.apache.flink.runtime.jobgraph.JobResourceRequirements;
+import org.apache.flink.runtime.jobgraph.JobType;
+import org.apache.flink.runtime.jobgraph.SavepointRestoreSettings;
+import org.apache.flink.streaming.api.graph.ExecutionPlan;
+import org.apache.flink.streaming.api.graph.StreamGraph;
+import org.apache.flink.util.InstantiationUtil;
+
+/** A job as a program submits it to Flink 2. */
+public final class Plan {
+    private final ExecutionPlan plan;
+
+    Plan(ExecutionPlan plan) {
+        this.plan = plan;
+    }
+
+    public Configuration configuration() {
+        return plan.getJobConfiguration();
+    }
+
+    public boolean isBatch() {
+        return plan.getJobType() == JobType.BATCH;
+    }
+
+    public SavepointRestoreSettings restore() {
+        return plan.getSavepointRestoreSettings();
+    }
+
+    public void restore(SavepointRestoreSettings settings) {
+        plan.setSavepointRestoreSettings(settings);
+    }
+
+    /** The vertices that Flink will build. Building them changes a plan, so this uses a copy. */
+    public JobGraph graph(ClassLoader userCode) throws Exception {
+        if (plan instanceof JobGraph) {
+            return (JobGraph) plan;
+        }
+        StreamGraph copy = InstantiationUtil.clone((StreamGraph) plan, userCode);
+        copy.deserializeUserDefinedInstances(userCode, Runnable::run);
+        return copy.getJobGraph(userCode);
+    }
+
+    public void require(JobResourceRequirements requirements) throws IOException {
+        JobResourceRequirements.writeToExecutionPlan(plan, requirements);
+    }
+}

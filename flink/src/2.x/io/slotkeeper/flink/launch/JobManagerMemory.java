@@ -1,0 +1,14 @@
+package io.slotkeeper.flink.launch;
+
+import org.apache.flink.configuration.Configuration;
+import org.apache.flink.runtime.jobmanager.JobManagerProcessSpec;
+import org.apache.flink.runtime.jobmanager.JobManagerProcessUtils;
+
+/** How Flink 2 divides a JobManager's memory. */
+public final class JobManagerMemory {
+    private JobManagerMemory() {}
+
+    public static JobManagerProcessSpec of(Configuration configuration) {
+        return JobManagerProcessUtils.processSpecFromConfig(configuration);
+    }
+}

@@ -1,0 +1,427 @@
+package io.slotkeeper.flink.controller;
+
+import io.slotkeeper.flink.ApiException;
+import io.slotkeeper.flink.Refusal;
+import io.slotkeeper.flink.client.Api;
+import io.slotkeeper.flink.client.Stopwatch;
+import io.slotkeeper.flink.client.Threads;
+import io.slotkeeper.flink.controller.ApplicationState.Phase;
+import io.slotkeeper.flink.controller.ApplicationState.Run;
+import io.slotkeeper.flink.resourcemanager.JobReport;
+import java.io.IOException;
+import java.time.Duration;
+import java.util.Optional;
+import java.util.Set;
+import org.apache.flink.configuration.CoreOptions;
+import org.apache.flink.configuration.TaskManagerOptions;
+import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
+import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.node.MissingNode;
+
+/** The phases that replace one run by the next. Every step can be repeated. */
+final class Rollout {
+    /** After this time without room for both runs, the old one stops first. */
+    private static final Duration ROOM_WAIT = Duration.ofSeconds(10);
+    private static final int OLD_FOLDERS_MAX = 100;
+
+    private final Deployment deployment;
+    private final ApplicationState state;
+    private final RunCheck runCheck;
+    private final Saving saving;
+    private final StateChoice choice;
+    private final Healing healing;
+    private final Stopwatch sinceProgress = new Stopwatch();
+    private Trial trial;
+    private boolean hasAskedForRoom;
+
+    Rollout(Deployment deployment, Storage storage, StateChoice choice, Healing healing) {
+        this.deployment = deployment;
+        this.choice = choice;
+        this.healing = healing;
+        state = deployment.state;
+        runCheck = new RunCheck(deployment, storage);
+        saving = new Saving(deployment, storage);
+        trial = new Trial(deployment);
+    }
+
+    void begin(Run next) throws ApiException {
+        state.next = next;
+        try {
+            RunView view = runCheck.check(next);
+            next.isStrict = !runCheck.hasBeenStable(view.specification);
+            next.spareTaskManagers = state.run == null ? 0 : taskManagersFor(view, deployment.view(state.run));
+        } catch (Refusal refusal) {
+            abandon(refusal.getMessage());
+            return;
+        }
+        enter(state.run == null ? Phase.SWITCHING : Phase.PREPARING);
+    }
+
+    /**
+     * Suspends the application, so that its next start is of this run's version and from this run's state.
+     */
+    void postpone(Run next) throws ApiException {
+        state.pendingVersion = next.version;
+        try {
+            runCheck.check(next);
+        } catch (Refusal refusal) {
+            abandon(refusal.getMessage());
+            return;
+        }
+        suspend();
+    }
+
+    void suspend() throws ApiException {
+        state.endsAs = Phase.SUSPENDED;
+        state.restartAt = null;
+        stop();
+    }
+
+    /** Only {@code main()} knows the real parallelism. Flink corrects a wrong estimate. */
+    private static int taskManagersFor(RunView next, RunView old) throws ApiException {
+        int slots = next.configuration.get(CoreOptions.DEFAULT_PARALLELISM);
+        if (slots == old.configuration.get(CoreOptions.DEFAULT_PARALLELISM)) {
+            slots = old.taskManagers().size() * old.configuration.get(TaskManagerOptions.NUM_TASK_SLOTS);
+        }
+        return -Math.floorDiv(-slots, next.configuration.get(TaskManagerOptions.NUM_TASK_SLOTS));
+    }
+
+    /** {@code isReplaced} says that a later version waits. */
+    void step(boolean isReplaced) throws Exception {
+        switch (state.phase) {
+            case PREPARING:
+                prepare(deployment.view(state.next));
+                break;
+            case SAVING:
+                save(isReplaced);
+                break;
+            case SWITCHING:
+                switchRuns();
+                break;
+            default:
+                watchStart(deployment.view(state.run));
+        }
+    }
+
+    private void enter(Phase phase) throws ApiException {
+        hasAskedForRoom = false;
+        trial = new Trial(deployment);
+        sinceProgress.reset();
+        deployment.enter(phase);
+    }
+
+    /** Returns false if the servers refuse the next run's JobManagers. */
+    private boolean declare(Run beside) throws ApiException {
+        try {
+            deployment.keepOnly(beside, state.next);
+            return true;
+        } catch (ApiException error) {
+            if (!error.is("invalid_request", "forbidden") || state.next == null || state.run != beside) {
+                throw error;
+            }
+            abandon(error.getMessage());
+            return false;
+        }
+    }
+
+    private void prepare(RunView next) throws IOException {
+        if (!declare(state.run)) {
+            return;
+        }
+        Set<String> managers = next.jobManagers();
+        // A TaskManager must not take the room of its JobManager.
+        if (!managers.isEmpty()) {
+            next.requestSpares(state.next.spareTaskManagers);
+        }
+        Set<String> workers = next.taskManagers();
+        Set<String> ready = deployment.inbox.ready();
+        boolean haveStarted = ready.containsAll(managers) && ready.containsAll(workers);
+        boolean isComplete = !managers.isEmpty() && workers.size() >= state.next.spareTaskManagers;
+        JsonNode shortage = isComplete ? MissingNode.getInstance() : next.shortage();
+        String cause = shortage.path("cause").asText();
+        if (!haveStarted || cause.matches(RunView.ROOM_IS_COMING)) {
+            sinceProgress.reset();
+        }
+        Optional<String> exit = next.repeatedExit();
+        if (exit.isPresent()) {
+            abandon(exit.get());
+        } else if (workers.isEmpty() && cause.matches("never_fits|queue_stopped") && sinceProgress.exceeds(ROOM_WAIT)) {
+            abandon("its processes cannot be placed: " + shortage.path("detail").asText());
+        } else if (haveStarted && isComplete || sinceProgress.exceeds(ROOM_WAIT)) {
+            stop();
+        } else if (next.isOverdue(deployment.inPhase, 0)) {
+            abandon("its processes did not start within `start_timeout`. " + shortage.path("detail").asText(""));
+        }
+    }
+
+    /** Ends the current run, with a savepoint or checkpoint if its job can take one. */
+    private void stop() throws ApiException {
+        try {
+            enter(saving.begin());
+        } catch (Refusal refusal) {
+            abandon(refusal.getMessage());
+        }
+    }
+
+    private void save(boolean isReplaced) throws IOException {
+        try {
+            if (saving.step(isReplaced)) {
+                enter(Phase.SWITCHING);
+            }
+        } catch (Refusal refusal) {
+            abandon(refusal.getMessage());
+        }
+    }
+
+    private void switchRuns() throws Exception {
+        RunView next = state.next == null ? null : deployment.view(state.next);
+        if (state.run != null && !hasAskedForRoom) {
+            if (next != null) {
+                // These requests wait in line when the old TaskManagers end, so other work does not get ahead.
+                int old = deployment.view(state.run).taskManagers().size();
+                next.requestSpares(Math.min(state.next.spareTaskManagers, old));
+                Threads.pause(next.spares.waiting() > 0 ? Threads.RETRY_DELAY : Duration.ZERO);
+            }
+            hasAskedForRoom = true;
+            // Gives the leader time to step down. After its release, its lease would have to run out.
+            deployment.lockCluster();
+        }
+        // The next leader only takes over the spares that are granted before it wins.
+        if (!declare(null) || next != null && next.spares.waiting() > 0) {
+            return;
+        }
+        Optional<Long> lock = deployment.lockCluster();
+        if (lock.isEmpty()) {
+            return;
+        }
+        Optional<String> newest =
+                choice.settle(lock.get(), state.run == null ? next : deployment.view(state.run));
+        deployment.clearCluster(lock.get());
+        deployment.cluster.resign(lock.get(), Api.TIME_LIMIT);
+        if (state.run != null) {
+            leaveRun();
+        }
+        state.trigger = null;
+        state.hasState |= newest.isPresent();
+        if (next != null) {
+            start(next, newest);
+            return;
+        }
+        if (state.pendingVersion != 0) {
+            makeCurrent(state.pendingVersion, "pending");
+            state.pendingVersion = 0;
+        }
+        answer(state.endsAs);
+    }
+
+    private void leaveRun() throws ApiException {
+        if (state.run.version == state.givenVersion && deployment.hasOwnState()) {
+            state.givenVersion = 0;
+        }
+        state.keep(state.entry(state.run.version).from);
+        state.keep(state.run.from);
+        state.oldFolders.addAll(deployment.view(state.run).folders());
+        state.oldFolders.subList(0, Math.max(0, state.oldFolders.size() - OLD_FOLDERS_MAX)).clear();
+        if (state.entry(state.run.version).outcome.equals("deploying")) {
+            state.conclude(state.run.version, "superseded", null);
+        }
+        state.run = null;
+    }
+
+    private void makeCurrent(int version, String outcome) {
+        if (state.version != 0 && state.entry(state.version).outcome.equals("pending")) {
+            state.conclude(state.version, "superseded", null);
+        }
+        state.version = version;
+        state.conclude(version, outcome, null);
+    }
+
+    private void start(RunView next, Optional<String> newest) throws ApiException {
+        Run run = next.stored;
+        try {
+            choice.assign(next, newest);
+        } catch (Refusal refusal) {
+            abandon(refusal.getMessage());
+            return;
+        }
+        run.holdsCheckpoints = state.stableVersion != 0 && state.stableVersion != run.version;
+        if (run.version != state.stableVersion) {
+            state.entry(run.version).from = run.from;
+        }
+        state.run = run;
+        state.restartAt = null;
+        state.next = null;
+        makeCurrent(run.version, "deploying");
+        enter(Phase.STARTING);
+    }
+
+    private void watchStart(RunView run) throws ApiException {
+        deployment.keepOnly(state.run);
+        Optional<JsonNode> result = deployment.cluster.read("result", JsonNode.class);
+        Submission submission = run.submission();
+        try {
+            if (submission.isRefused) {
+                throw new Refusal(submission.difference);
+            } else if (result.isPresent()) {
+                endTrial(run, result.get());
+            } else if (trial.step(run)) {
+                trial.warnOfKeysWithoutEffect(run);
+                declareStable();
+            } else if (state.version == state.stableVersion) {
+                stopIfStalled(run);
+            }
+        } catch (Refusal refusal) {
+            rollBack(refusal.getMessage());
+        }
+    }
+
+    private void endTrial(RunView run, JsonNode result) throws ApiException, Refusal {
+        if (!result.path("status").asText().equals("SUCCEEDED")) {
+            throw new Refusal(causeOf(result));
+        }
+        // A source also returns after it has swallowed an error. From this state, a rollback repeats nothing.
+        if (state.replacesRunningState() && !hasStoppedWithSavepoint()
+                && choice.resumableState(run).isPresent()) {
+            throw new Refusal("its sources ended right after the start, while those of version "
+                    + state.stableVersion + " had not");
+        }
+        state.conclude(state.version, "stable", null);
+        state.recover();
+        stopIfEnded();
+    }
+
+    private void declareStable() throws ApiException {
+        state.version = state.run.version;
+        state.stableVersion = state.version;
+        state.givenVersion = 0;
+        state.run.holdsCheckpoints = false;
+        state.hasState |= state.run.hasCheckpoint;
+        state.conclude(state.version, "stable", null);
+        state.recover();
+        choice.confirm();
+        answer(Phase.RUNNING);
+    }
+
+    /** Makes a version the current one if no process has to change for it. Returns whether it has. */
+    boolean changeInPlace(int version) throws ApiException {
+        JsonNode wanted = deployment.specification(version).jobmanagers;
+        if (state.version == 0 || !state.entry(state.version).outcome.equals("stable")
+                || !deployment.specification(state.version).jobmanagers.equals(wanted)) {
+            return false;
+        }
+        if (state.run != null && !state.run.isAdopted) {
+            state.run.version = version;
+            state.keep(state.entry(state.version).from);
+            trial.warnOfKeysWithoutEffect(deployment.view(state.run));
+            declareStable();
+            return true;
+        }
+        if (version == state.version || state.phase != Phase.SUSPENDED && state.phase != Phase.FINISHED) {
+            return false;
+        }
+        state.version = version;
+        state.stableVersion = state.stableVersion == 0 ? 0 : version;
+        state.conclude(version, "stable", null);
+        answer(state.phase);
+        return true;
+    }
+
+    private void rollBack(String cause) throws ApiException {
+        state.fail("version " + state.version + " failed: ", cause);
+        if (state.version == state.stableVersion) {
+            if (state.run.dropsUnknownState) {
+                state.warn("if it cannot read the failed version's state, apply it with `--from "
+                        + state.stablePath + "`");
+            }
+            // This version has worked before, so the cause may be outside it. Flink keeps trying.
+            answer(Phase.RUNNING);
+            return;
+        }
+        state.conclude(state.version, state.stableVersion == 0 ? "failed" : "rolled_back", cause);
+        state.endsAs = Phase.FAILED;
+        if (state.stableVersion != 0) {
+            state.next = deployment.newRun(state.stableVersion);
+            state.next.spareTaskManagers = taskManagersFor(deployment.view(state.next), deployment.view(state.run));
+            // Its JobManager must wait in line before the failed one frees its room.
+            deployment.keepOnly(state.run, state.next);
+        }
+        enter(Phase.SWITCHING);
+    }
+
+    /** Gives up the request, and leaves the current run as it is. */
+    private void abandon(String cause) throws ApiException {
+        int version = state.next == null ? state.pendingVersion : state.next.version;
+        state.fail(version == 0 ? "" : "version " + version + " failed: ", cause);
+        if (version != 0) {
+            state.conclude(version, "failed", cause);
+        }
+        state.pendingVersion = 0;
+        state.next = null;
+        state.trigger = null;
+        if (state.version != 0 && (state.phase == Phase.SUSPENDED || state.phase == Phase.FINISHED)) {
+            answer(state.phase);
+        } else if (state.run == null) {
+            state.endsAs = Phase.FAILED;
+            enter(Phase.SWITCHING);
+        } else {
+            // A later failure of the running job has another cause.
+            state.firstFailure = null;
+            answer(state.run.version == state.stableVersion ? Phase.RUNNING : Phase.STARTING);
+            deployment.keepOnly(state.run);
+        }
+    }
+
+    /** Ends the run if Flink has ended the application, and returns whether it has. */
+    boolean stopIfEnded() throws ApiException {
+        Optional<JsonNode> result = deployment.cluster.read("result", JsonNode.class);
+        if (result.isEmpty()) {
+            return false;
+        }
+        String status = result.get().path("status").asText();
+        RunView run = deployment.view(state.run);
+        if (status.equals("CANCELED") || status.equals("SUCCEEDED") && hasStoppedWithSavepoint()) {
+            state.endsAs = Phase.SUSPENDED;
+            state.warning = "the job was stopped through Flink";
+        } else if (status.equals("SUCCEEDED")) {
+            state.endsAs = Phase.FINISHED;
+            choice.finish(run);
+        } else {
+            state.endsAs = Phase.FAILED;
+            state.fail("", causeOf(result.get()));
+            if (run.specification.heals) {
+                healing.schedule();
+            }
+        }
+        enter(Phase.SWITCHING);
+        return true;
+    }
+
+    /** Ends the run if its checkpoints have stalled, and returns whether it has. */
+    boolean stopIfStalled(RunView run) throws ApiException {
+        Optional<String> stall = healing.stall(run);
+        if (stall.isPresent()) {
+            state.endsAs = Phase.FAILED;
+            state.fail("", stall.get());
+            healing.schedule();
+            enter(Phase.SWITCHING);
+        }
+        return stall.isPresent();
+    }
+
+    private boolean hasStoppedWithSavepoint() throws ApiException {
+        return RestorePoint.read(deployment.cluster).filter(point -> point.isOf(state.run) && !point.claim)
+                .isPresent();
+    }
+
+    private String causeOf(JsonNode result) throws ApiException {
+        JsonNode status = deployment.cluster.read("status", JsonNode.class).orElse(MissingNode.getInstance());
+        JsonNode job = status.path("jobs").path(0);
+        String diagnostics = result.path("diagnostics").asText();
+        return JobReport.causeOf(job).filter(cause -> job.has("error")).orElse(
+                diagnostics.isEmpty() ? "it ended as " + result.path("status").asText() : JobReport.rootCause(diagnostics));
+    }
+
+    private void answer(Phase phase) throws ApiException {
+        state.answered = state.request;
+        enter(phase);
+    }
+}

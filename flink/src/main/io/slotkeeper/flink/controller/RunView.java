@@ -1,0 +1,240 @@
+package io.slotkeeper.flink.controller;
+
+import io.slotkeeper.flink.ApiException;
+import io.slotkeeper.flink.client.DeclaredJob;
+import io.slotkeeper.flink.client.Election;
+import io.slotkeeper.flink.client.FlinkRest;
+import io.slotkeeper.flink.client.Stopwatch;
+import io.slotkeeper.flink.ha.Campaign;
+import io.slotkeeper.flink.ha.ClusterStore;
+import io.slotkeeper.flink.ha.LeaderWatch;
+import io.slotkeeper.flink.launch.Launch;
+import io.slotkeeper.flink.launch.Options;
+import io.slotkeeper.flink.resourcemanager.JobReport;
+import io.slotkeeper.flink.resourcemanager.Spares;
+import io.slotkeeper.flink.resourcemanager.WorkerJob;
+import java.io.IOException;
+import java.time.Duration;
+import java.util.List;
+import java.util.Locale;
+import java.util.Map;
+import java.util.Objects;
+import java.util.Optional;
+import java.util.Set;
+import java.util.stream.Collectors;
+import org.apache.flink.configuration.CheckpointingOptions;
+import org.apache.flink.configuration.Configuration;
+import org.apache.flink.configuration.HighAvailabilityOptions;
+import org.apache.flink.configuration.StateBackendOptions;
+import org.apache.flink.runtime.highavailability.HighAvailabilityServicesUtils;
+import org.apache.flink.runtime.leaderelection.LeaderInformation;
+import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
+import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.node.MissingNode;
+
+/** What the controller sees of one run: its configuration, its processes, and the reports of its leader. */
+public final class RunView {
+    /** The causes of a wait that end by themselves. */
+    static final String ROOM_IS_COMING = "ready|backoff|waiting_for_workers|preempting";
+
+    private static final Duration PATIENCE_MIN = Duration.ofMinutes(1);
+    /** One exit or restart can be a machine's fault. */
+    private static final int EXITS_MAX = 2;
+    private static final int RESTARTS_MAX = 3;
+    /** The servers explain a request only while it waits, and not until it is repeated. */
+    private static final Duration BETWEEN_REQUESTS = Duration.ofSeconds(3);
+
+    public final ApplicationState.Run stored;
+    public final Specification specification;
+    public final Configuration configuration;
+    /** The options that the file gives. */
+    final Map<String, String> options;
+    final Spares spares;
+
+    private final WorkerJob workers;
+    private final DeclaredJob managers;
+    private final Election cluster;
+    private final Stopwatch steady = new Stopwatch();
+    private final Stopwatch sinceShortage = new Stopwatch();
+    private JsonNode lastShortage = MissingNode.getInstance();
+    private Set<String> seen = Set.of();
+    private int exits;
+    private String firstExit;
+    private long runningSince;
+
+    RunView(ApplicationState.Run stored, Specification specification) {
+        this.stored = stored;
+        this.specification = specification;
+        Launch launch = specification.launch(stored);
+        configuration = launch.configuration;
+        options = launch.options;
+        workers = new WorkerJob(launch, WorkerJob.NO_TERM);
+        spares = new Spares(workers, granted -> {});
+        managers = new DeclaredJob(configuration, DeclaredJob.JOBMANAGERS);
+        cluster = new Election(configuration);
+    }
+
+    Set<String> jobManagers() throws ApiException {
+        return own(managers.allocations());
+    }
+
+    Set<String> taskManagers() throws ApiException {
+        return own(workers.allocationsIfAny());
+    }
+
+    private Set<String> own(List<JsonNode> allocations) {
+        return allocations.stream().filter(workers::isOwn).map(WorkerJob::idOf).collect(Collectors.toSet());
+    }
+
+    void requestSpares(int count) throws ApiException {
+        spares.request(count - spares.waiting() - taskManagers().size());
+    }
+
+    /** The {@code cause} and {@code detail} of the wait for a JobManager, or else for a TaskManager. */
+    JsonNode shortage() throws ApiException {
+        for (JsonNode requirement : managers.declaration().path("requirements")) {
+            if (workers.isOwn(requirement) && requirement.path("granted").asInt() == 0) {
+                return requirement;
+            }
+        }
+        JsonNode cause = workers.explanation().path("causes").path(0);
+        if (cause.isObject()) {
+            lastShortage = cause;
+            sinceShortage.reset();
+        }
+        return sinceShortage.exceeds(BETWEEN_REQUESTS) ? MissingNode.getInstance() : lastShortage;
+    }
+
+    /** The current leader's {@link JobReport} of the job that has not ended, or a missing node. */
+    public JsonNode job() throws ApiException {
+        JsonNode status = cluster.read("status", JsonNode.class).orElse(MissingNode.getInstance());
+        if (status.path("term").asLong() == cluster.term()) {
+            for (JsonNode job : status.path("jobs")) {
+                if (!job.path("state").asText().matches("finished|canceled|failed")) {
+                    return job;
+                }
+            }
+        }
+        return MissingNode.getInstance();
+    }
+
+    public FlinkRest rest() throws IOException {
+        String key = LeaderWatch.PREFIX + ClusterStore.REST;
+        LeaderInformation leader = LeaderWatch.ofNewestTerm(cluster.list(key)).get(key);
+        // Another cluster may have the port of an earlier leader by now.
+        if (leader == null || Campaign.termOf(leader.getLeaderSessionID()) != cluster.term()) {
+            throw new IOException("no JobManager leads");
+        }
+        return new FlinkRest(configuration, leader.getLeaderAddress());
+    }
+
+    /** Asks Flink, because the plug-in of 0.2.0 reports no jobs. */
+    Optional<String> runningJobId() throws IOException {
+        for (JsonNode job : rest().get("/jobs").path("jobs")) {
+            if (job.path("status").asText().equals("RUNNING")) {
+                return Optional.of(job.path("id").asText());
+            }
+        }
+        return Optional.empty();
+    }
+
+    boolean pollCheckpoint(String trigger) throws IOException {
+        return rest().pollCheckpoint(jobId(), trigger);
+    }
+
+    Optional<String> pollSavepoint(Savepoints.Entry entry, boolean stopsJob) throws IOException {
+        String format = Objects.requireNonNullElse(entry.format, specification.savepointFormat);
+        return rest().pollSavepoint(jobId(), entry.id, entry.folder, format, stopsJob);
+    }
+
+    /** Flink's account of the last restore. It has no members if the job has restored nothing. */
+    JsonNode restored() throws IOException {
+        return rest().get("/jobs/" + jobId() + "/checkpoints").path("latest").path("restored");
+    }
+
+    /** Without members before the submission, and with a JobManager of 0.3.0. */
+    Submission submission() throws ApiException {
+        return cluster.read(Submission.KEY, Submission.class).orElseGet(Submission::new);
+    }
+
+    /** The state backend that the file or the installation names. */
+    String backend() {
+        return configuration.get(StateBackendOptions.STATE_BACKEND).toLowerCase(Locale.ROOT);
+    }
+
+    /** The format that a version asks for, if the running job can write it. ForSt has only its own. */
+    String savepointFormat(Specification wanted) throws ApiException {
+        String backend =
+                submission().options.getOrDefault(StateBackendOptions.STATE_BACKEND.key(), backend());
+        return backend.toLowerCase(Locale.ROOT).contains("forst") ? "native" : wanted.savepointFormat;
+    }
+
+    /** How long a request waits for a checkpoint or a savepoint. */
+    Duration patience() throws ApiException {
+        Duration usual = Duration.ofMillis(3 * job().path("checkpoint_duration_ms").asLong());
+        return usual.compareTo(PATIENCE_MIN) > 0 ? usual : PATIENCE_MIN;
+    }
+
+    /** {@code waitMs} is a further wait of the controller's own, which does not count against the run. */
+    boolean isOverdue(Stopwatch inPhase, long waitMs) {
+        return inPhase.exceeds(
+                Duration.ofMillis(specification.startTimeoutMs + specification.stableAfterMs + waitMs));
+    }
+
+    private String jobId() throws IOException {
+        JsonNode job = job();
+        return job.has("id")
+                ? job.get("id").asText()
+                : runningJobId().orElseThrow(() -> new IOException("the job does not run"));
+    }
+
+    String savepointDirectory() {
+        return configuration.getOptional(CheckpointingOptions.SAVEPOINT_DIRECTORY).orElseGet(() ->
+                configuration.get(HighAvailabilityOptions.HA_STORAGE_PATH) + "/savepoints/"
+                        + configuration.get(Options.CLUSTER));
+    }
+
+    /** The folders that only this run writes. Those of {@code flink up} may hold files of other jobs. */
+    List<String> folders() {
+        return stored.isAdopted ? List.of() : List.of(
+                configuration.get(CheckpointingOptions.CHECKPOINTS_DIRECTORY),
+                HighAvailabilityServicesUtils.getClusterHighAvailableStoragePath(configuration).toString(),
+                resultStore("job"),
+                resultStore("application"));
+    }
+
+    /** Flink's default folder for results of this kind, which Flink never removes. */
+    private String resultStore(String kind) {
+        return configuration.get(HighAvailabilityOptions.HA_STORAGE_PATH) + "/" + kind + "-result-store/"
+                + configuration.get(HighAvailabilityOptions.HA_CLUSTER_ID);
+    }
+
+    /** Whether all tasks have run without a restart for {@code stable_after}. */
+    boolean isSteady(JsonNode job) {
+        long since = job.path("running_since").asLong();
+        if (since != runningSince) {
+            runningSince = since;
+            steady.reset();
+        }
+        return since != 0 && steady.exceeds(Duration.ofMillis(specification.stableAfterMs));
+    }
+
+    static Optional<String> crashLoop(JsonNode job) {
+        return Optional.of("the job keeps restarting: " + JobReport.causeOf(job).orElse(""))
+                .filter(text -> job.path("restarts").asInt() >= RESTARTS_MAX);
+    }
+
+    /** Says why the run's processes keep exiting, if they do. It counts the exits between its calls. */
+    Optional<String> repeatedExit() throws ApiException {
+        Set<String> alive = jobManagers();
+        alive.addAll(taskManagers());
+        for (String id : seen) {
+            Optional<String> failure = alive.contains(id) ? Optional.empty() : workers.failureOf(id);
+            if (failure.isPresent()) {
+                exits++;
+                firstExit = Objects.requireNonNullElse(firstExit, failure.get());
+            }
+        }
+        seen = alive;
+        return exits >= EXITS_MAX ? Optional.of(firstExit) : Optional.empty();
+    }
+}

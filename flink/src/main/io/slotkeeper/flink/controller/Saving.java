@@ -1,0 +1,166 @@
+package io.slotkeeper.flink.controller;
+
+import io.slotkeeper.flink.ApiException;
+import io.slotkeeper.flink.Refusal;
+import io.slotkeeper.flink.client.FlinkRest;
+import io.slotkeeper.flink.client.Stopwatch;
+import io.slotkeeper.flink.controller.ApplicationState.Phase;
+import java.io.IOException;
+import java.time.Duration;
+import java.util.Optional;
+import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
+
+/** The phase {@code SAVING}: the running job takes its last checkpoint, or stops with a savepoint. */
+final class Saving {
+    private static final Logger LOG = LoggerFactory.getLogger(Saving.class);
+
+    private final Deployment deployment;
+    private final ApplicationState state;
+    private final Storage storage;
+    private final Stopwatch sinceAnswer = new Stopwatch();
+
+    Saving(Deployment deployment, Storage storage) {
+        this.deployment = deployment;
+        this.storage = storage;
+        state = deployment.state;
+    }
+
+    /** Returns the next phase. */
+    Phase begin() throws ApiException, Refusal {
+        state.trigger = FlinkRest.newTriggerId();
+        if (state.run == null || state.run.holdsCheckpoints) {
+            return Phase.SWITCHING;
+        }
+        RunView run = deployment.view(state.run);
+        RunView next = state.next == null ? run : deployment.view(state.next);
+        JsonNode job = run.job();
+        deployment.savepoints.poll(run, storage);
+        // Only a canonical savepoint can be read by another backend.
+        boolean changesBackend = needsState() && !run.backend().equals(next.backend());
+        if (state.next == null || next.specification.upgrade.equals("savepoint") || changesBackend) {
+            // The standby of `flink up` would not wait for the savepoint's outcome.
+            if (job.has("running_since") && !job.has("batch") && !state.run.isAdopted
+                    && !deployment.savepoints.isBusy()) {
+                beginSavepoint(run, changesBackend ? "canonical" : run.savepointFormat(next.specification));
+            } else {
+                state.warn("the job could take no savepoint, so its last checkpoint counts");
+            }
+        } else if (needsState() && state.next.version != state.version && job.has("unaligned")) {
+            state.warn("the job takes unaligned checkpoints, from which Flink supports no changed job graph "
+                    + "and no other Flink version; use `upgrade: savepoint` for those");
+        }
+        state.savingTerm = deployment.cluster.term();
+        sinceAnswer.reset();
+        return job.has("batch") ? Phase.SWITCHING : Phase.SAVING;
+    }
+
+    private void beginSavepoint(RunView run, String format) throws ApiException, Refusal {
+        try {
+            // After the stop, the job could not go on without this access.
+            storage.as(run.configuration).isRestorePoint(run.savepointDirectory());
+        } catch (IOException | IllegalArgumentException error) {
+            throw new Refusal(
+                    "the controller cannot read " + run.savepointDirectory() + ": " + error.getMessage());
+        }
+        String kind = state.next == null ? "suspend" : "upgrade";
+        deployment.savepoints.begin(state.trigger, kind, run, null, format);
+    }
+
+    /** Returns whether the run can end. {@code isReplaced} says that a later version waits. */
+    boolean step(boolean isReplaced) throws IOException, Refusal {
+        RunView run = deployment.view(state.run);
+        Optional<Savepoints.Entry> savepoint = deployment.savepoints.get(state.trigger);
+        if (deployment.cluster.term() != state.savingTerm || deployment.cluster.get("result").isPresent()) {
+            checkAge(run, "its JobManager has ended");
+            return true;
+        }
+        if (savepoint.isEmpty()) {
+            return takeCheckpoint(run, isReplaced);
+        }
+        // The later version may be the cure for a savepoint that does not end.
+        return stopWithSavepoint(run, savepoint.get())
+                || isReplaced && deployment.inPhase.exceeds(run.patience());
+    }
+
+    private boolean stopWithSavepoint(RunView run, Savepoints.Entry entry) throws IOException, Refusal {
+        Optional<String> path;
+        try {
+            path = run.pollSavepoint(entry, true);
+            sinceAnswer.reset();
+        } catch (ApiException error) {
+            throw error;
+        } catch (FlinkRest.OperationFailed error) {
+            // The savepoint can be complete, and its output committed, although the stop has failed.
+            path = storage.as(run.configuration).savepointIn(entry.folder);
+            if (path.isEmpty()) {
+                deployment.savepoints.end(entry, null, error.getMessage());
+                throw new Refusal("the savepoint failed: " + error.getMessage());
+            }
+        } catch (IOException unanswered) {
+            LOG.debug("Could not ask for the savepoint.", unanswered);
+            return sinceAnswer.exceeds(Savepoints.ANSWER_WAIT);
+        }
+        if (path.isPresent()) {
+            deployment.savepoints.end(entry, path.get(), null);
+        }
+        return path.isPresent();
+    }
+
+    private boolean takeCheckpoint(RunView run, boolean isReplaced) throws ApiException, Refusal {
+        String problem = null;
+        try {
+            if (!run.pollCheckpoint(state.trigger)) {
+                // The new version may be the cure for slow checkpoints. A savepoint has had its time already.
+                boolean isStuck = deployment.savepoints.isBusy();
+                if (!isStuck && !deployment.inPhase.exceeds(run.patience()) || !isReplaced && isTooOld(run)) {
+                    return false;
+                }
+                problem = isStuck
+                        ? "a savepoint does not end"
+                        : "it takes more than " + run.patience().toSeconds() + " s";
+            }
+        } catch (ApiException error) {
+            throw error;
+        } catch (IOException error) {
+            problem = String.valueOf(error.getMessage());
+        }
+        Optional<String> last = deployment.newestState();
+        if (needsState() && last.isPresent() && !Storage.isFile(last.get())) {
+            throw new Refusal("the job keeps its checkpoints in memory; use `upgrade: savepoint`");
+        }
+        if (needsState() && problem != null && last.isPresent()) {
+            checkAge(run, problem);
+            state.warn("the job took no new checkpoint, so its last one counts: " + problem);
+        } else if (needsState() && problem != null && (state.hasState || state.run.isAdopted)) {
+            throw new Refusal("the job took no checkpoint (" + problem + "), and " + Controller.STATE_LOST);
+        }
+        return true;
+    }
+
+    /** A job that may have stopped with a savepoint cannot go on, so only a checkpoint is refused. */
+    private void checkAge(RunView run, String problem) throws ApiException, Refusal {
+        if (deployment.savepoints.get(state.trigger).isEmpty() && isTooOld(run)) {
+            throw new Refusal("the job took no new checkpoint (" + problem
+                    + "), and its last one is older than `checkpoint_max_age`");
+        }
+    }
+
+    private boolean isTooOld(RunView run) throws ApiException {
+        long limitMs = state.next == null ? 0 : deployment.view(state.next).specification.checkpointMaxAgeMs;
+        Optional<String> last = limitMs == 0 || !needsState() ? Optional.empty() : deployment.newestState();
+        try {
+            return last.isPresent()
+                    && storage.as(run.configuration).ageOf(last.get())
+                            .compareTo(Duration.ofMillis(limitMs)) > 0;
+        } catch (IOException error) {
+            LOG.info("The age of the last checkpoint is unknown: {}", error.toString());
+            return true;
+        }
+    }
+
+    private boolean needsState() {
+        return state.next == null || !state.next.startsEmpty && state.next.from == null;
+    }
+}

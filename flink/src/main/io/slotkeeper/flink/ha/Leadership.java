@@ -1,0 +1,57 @@
+package io.slotkeeper.flink.ha;
+
+import java.time.Duration;
+
+/**
+ * One term of this JobManager. It outlasts its lease by {@code slotkeeper.keep-for} while no server answers.
+ *
+ * <p>Another JobManager may lead by then, so without a lease this one only lets its tasks run:
+ *
+ * <ul>
+ *   <li>A checkpoint needs a fenced write, so none completes and no sink commits.
+ *   <li>Restoring tasks and ending a job change files and transactions, which no term fences. Both ask
+ *       {@link #mayAct} first.
+ * </ul>
+ */
+public final class Leadership {
+    public final long term;
+
+    private final Duration keepFor;
+    private volatile long leaseEndNanos;
+    private volatile boolean isOver;
+
+    public Leadership(long term, long leaseEndNanos, Duration keepFor) {
+        this.term = term;
+        this.leaseEndNanos = leaseEndNanos;
+        this.keepFor = keepFor;
+    }
+
+    void renewUntil(long nanoTime) {
+        leaseEndNanos = nanoTime;
+    }
+
+    void end() {
+        isOver = true;
+    }
+
+    /** Once false, it stays false. */
+    public boolean lasts() {
+        return !endIfOverdue(keepFor);
+    }
+
+    /** Whether the lease holds. If not, the leadership ends, because Flink does not repeat a refused step. */
+    public boolean mayAct() {
+        return !endIfOverdue(Duration.ZERO);
+    }
+
+    Duration timeLeft() {
+        return keepFor.plusNanos(leaseEndNanos - System.nanoTime());
+    }
+
+    private boolean endIfOverdue(Duration allowance) {
+        if (System.nanoTime() - leaseEndNanos >= allowance.toNanos()) {
+            end();
+        }
+        return isOver;
+    }
+}

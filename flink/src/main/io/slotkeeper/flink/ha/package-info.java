@@ -1,0 +1,2 @@
+/** Flink's high-availability services: leadership, and the stores of job plans and checkpoints. */
+package io.slotkeeper.flink.ha;

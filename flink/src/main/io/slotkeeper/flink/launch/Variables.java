@@ -1,0 +1,119 @@
+package io.slotkeeper.flink.launch;
+
+import java.io.IOException;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.nio.file.attribute.PosixFilePermissions;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Map;
+import java.util.TreeMap;
+import java.util.stream.Collectors;
+import org.apache.flink.configuration.Configuration;
+import org.apache.flink.configuration.IllegalConfigurationException;
+import org.apache.flink.configuration.ResourceManagerOptions;
+
+/** The environment of a Flink process: the launcher's variables, and those that Flink's options add. */
+public final class Variables {
+    public static final String NAME = "[A-Za-z_][A-Za-z0-9_]*";
+
+    private static final String RESERVED = "SLOTKEEPER_.*|CLASSPATH|CUDA_VISIBLE_DEVICES";
+    private static final List<String> JVM_OPTIONS = List.of("JAVA_TOOL_OPTIONS", "JDK_JAVA_OPTIONS", "_JAVA_OPTIONS");
+    /** The options that Flink's scripts read for a variable that is not set. */
+    private static final Map<String, String> OPTIONS = Map.of(
+            "ROOT_LOG_LEVEL", "env.log.level",
+            "MAX_LOG_FILE_NUMBER", "env.log.max",
+            "HADOOP_CONF_DIR", "env.hadoop.conf.dir",
+            "YARN_CONF_DIR", "env.yarn.conf.dir",
+            "HBASE_CONF_DIR", "env.hbase.conf.dir");
+
+    private final Map<String, String> added = new TreeMap<>();
+    private final boolean isController;
+
+    public Variables(Launch launch) throws IOException {
+        Configuration configuration = launch.configuration;
+        isController = launch.role == Launch.Role.CONTROLLER;
+        added.putAll(given(configuration, launch.role == Launch.Role.TASKMANAGER
+                ? ResourceManagerOptions.CONTAINERIZED_TASK_MANAGER_ENV_PREFIX
+                : ResourceManagerOptions.CONTAINERIZED_MASTER_ENV_PREFIX));
+        OPTIONS.forEach((name, key) -> setDefault(name, configuration.getString(key, "")));
+        setDefault("FLINK_LOG_DIR", Launch.workingDirectory().toString());
+        setDefault("FLINK_LOG_PREFIX", Launch.workingDirectory().resolve("flink").toString());
+        setDefault("HOSTNAME", Files.readAllLines(Path.of("/proc/sys/kernel/hostname")).get(0));
+        findFolder("HADOOP_CONF_DIR", get("HADOOP_HOME"), "etc/hadoop");
+        findFolder("HADOOP_CONF_DIR", get("HADOOP_HOME"), "conf");
+        if (get("HADOOP_CLASSPATH").isEmpty()) {
+            findFolder("HADOOP_CONF_DIR", "/etc/hadoop", "conf");
+        }
+        findFolder("HBASE_CONF_DIR", get("HBASE_HOME"), "conf");
+        findFolder("HBASE_CONF_DIR", "/etc/hbase", "conf");
+        chooseJava(configuration.getString("env.java.home", ""));
+    }
+
+    /** Empty if the variable is not set. */
+    public String get(String name) {
+        return added.getOrDefault(name, System.getenv().getOrDefault(name, ""));
+    }
+
+    /** The text of the variables from which every JVM takes options. The controller does not get them. */
+    public String implicitJvmOptions() {
+        return JVM_OPTIONS.stream().map(this::get).collect(Collectors.joining(" "));
+    }
+
+    /** Writes the commands with which {@code flink/launch} sets the variables. */
+    public void write(Path file) throws IOException {
+        List<String> lines = new ArrayList<>();
+        added.forEach((name, value) -> lines.add("export " + name + "=" + ShellWords.quote(value)));
+        if (isController) {
+            lines.add("unset " + String.join(" ", JVM_OPTIONS));
+        }
+        // A value from `config.yaml` may be a secret.
+        Files.createFile(file, PosixFilePermissions.asFileAttribute(PosixFilePermissions.fromString("rw-------")));
+        Files.write(file, lines);
+    }
+
+    private Map<String, String> given(Configuration configuration, String prefix) {
+        Map<String, String> given = new TreeMap<>();
+        for (String key : configuration.keySet()) {
+            if (!key.startsWith(prefix)) {
+                continue;
+            }
+            String name = key.substring(prefix.length());
+            // The command line warns of the other names.
+            if (name.matches(NAME) && !name.matches(RESERVED)) {
+                given.put(name, configuration.getString(key, ""));
+            }
+        }
+        return given;
+    }
+
+    private void chooseJava(String home) {
+        if (home.isEmpty()) {
+            return;
+        }
+        if (Files.isExecutable(Path.of(home, "bin/java"))) {
+            added.put("JAVA_HOME", home);
+        } else {
+            refuse("env.java.home: `" + home + "` has no bin/java on this machine.");
+        }
+    }
+
+    /** The controller starts in spite of a bad option, because it reports the failure of the JobManager. */
+    private void refuse(String problem) {
+        if (!isController) {
+            throw new IllegalConfigurationException(problem);
+        }
+    }
+
+    private void findFolder(String name, String parent, String child) {
+        if (!parent.isEmpty() && Files.isDirectory(Path.of(parent, child))) {
+            setDefault(name, Path.of(parent, child).toString());
+        }
+    }
+
+    private void setDefault(String name, String value) {
+        if (get(name).isEmpty() && !value.isEmpty()) {
+            added.put(name, value);
+        }
+    }
+}

@@ -1,0 +1,278 @@
+package io.slotkeeper.flink.resourcemanager;
+
+import io.slotkeeper.flink.ApiException;
+import io.slotkeeper.flink.client.Api;
+import io.slotkeeper.flink.client.DeclaredJob;
+import io.slotkeeper.flink.client.Election;
+import io.slotkeeper.flink.client.Threads;
+import io.slotkeeper.flink.launch.Launch;
+import io.slotkeeper.flink.launch.Options;
+import java.io.IOException;
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.HashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.Optional;
+import java.util.Set;
+import java.util.TreeMap;
+import java.util.concurrent.atomic.AtomicInteger;
+import java.util.function.Consumer;
+import java.util.stream.Collectors;
+import org.apache.flink.configuration.Configuration;
+import org.apache.flink.configuration.ConfigurationUtils;
+import org.apache.flink.configuration.HighAvailabilityOptions;
+import org.apache.flink.runtime.clusterframework.TaskExecutorProcessSpec;
+import org.apache.flink.runtime.clusterframework.TaskExecutorProcessUtils;
+import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
+
+/**
+ * The Slotkeeper job {@code flink.NAME.taskmanagers}, as the leader of one term uses it. All calls block.
+ *
+ * <p>The term is the job's master id, so Slotkeeper refuses the requests and releases of an earlier leader. The job has
+ * a lease, so its TaskManagers are released when the cluster has no JobManager any more.
+ */
+public final class WorkerJob {
+    /** For the controller, which acts beside the job's master. */
+    public static final long NO_TERM = 0;
+
+    /** How long one request for a TaskManager waits in Slotkeeper's queue before it is repeated. */
+    private static final Duration WAIT = Duration.ofSeconds(20);
+    private static final int DIAGNOSTICS_CHARS_MAX = 4000;
+    private static final int STDERR_LINES = 3;
+    private static final int SIGKILL = 9;
+
+    final Duration lease;
+
+    private final Launch launch;
+    private final Configuration configuration;
+    private final Api api;
+    private final Election election;
+    private final long term;
+    private final String master;
+    private final String id;
+    private final String path;
+    private final AtomicInteger waits = new AtomicInteger();
+    private volatile Set<String> blockedAgents = Set.of();
+
+    public WorkerJob(Launch launch, long term) {
+        this.launch = launch;
+        this.term = term;
+        configuration = launch.configuration;
+        lease = Options.lease(configuration, Options.WORKER_LEASE);
+        api = new Api(configuration);
+        election = new Election(configuration);
+        master = term == NO_TERM ? null : "term-" + term;
+        id = Options.qualifiedName(configuration) + ".taskmanagers";
+        path = "/v1/jobs/" + id;
+    }
+
+    /** Creates the job or takes it over, with its allocations. */
+    void claim() throws ApiException {
+        // Putting a job is not fenced. This write fails first if the term is over.
+        election.putJson(term, "cluster", Map.of(
+                "id", configuration.get(HighAvailabilityOptions.HA_CLUSTER_ID),
+                "mode", Options.isApplication(configuration) ? "application" : "session",
+                "reports_status", true,
+                "version", configuration.get(Options.FLINK_VERSION)));
+        api.request("PUT", path)
+                .body(Map.of(
+                        "queue", configuration.get(Options.QUEUE),
+                        "priority", configuration.get(Options.PRIORITY),
+                        "job_master_id", master,
+                        "lease", Api.text(lease)))
+                .send();
+    }
+
+    /** Renews the job's lease. Claims the job again if it has expired, or if a delayed earlier leader took it. */
+    void heartbeat() throws ApiException {
+        try {
+            api.request("POST", path + "/heartbeat").body(Map.of("job_master_id", master)).withoutKey().send();
+        } catch (ApiException error) {
+            if (!error.is("unknown_job", "stale_job_master")) {
+                throw error;
+            }
+            claim();
+        }
+    }
+
+    /** Later requests avoid the nodes that Flink has blocked. A node's id is that of its agent. */
+    void avoid(Set<String> nodeIds) {
+        blockedAgents = Set.copyOf(nodeIds);
+    }
+
+    /** Returns the allocation of a new TaskManager, or fails with {@code insufficient_resources} after the wait. */
+    JsonNode allocate(TaskExecutorProcessSpec spec) throws ApiException {
+        return allocate(spec, Map.of(), WAIT);
+    }
+
+    /** Like {@code allocate}, for one of {@link Spares}. */
+    JsonNode allocateSpare(Duration wait) throws ApiException {
+        // A spare may wait for a long savepoint, and then registers with a leader that is still slow.
+        Map<String, String> options = Map.of(
+                Options.SPARE.key(), "true",
+                "taskmanager.registration.timeout", "1 h",
+                "cluster.registration.initial-timeout", "2 s");
+        return allocate(TaskExecutorProcessUtils.processSpecFromConfig(configuration), options, wait);
+    }
+
+    private JsonNode allocate(TaskExecutorProcessSpec spec, Map<String, String> further, Duration wait) throws ApiException {
+        Map<String, String> options = new TreeMap<>(launch.options);
+        options.putAll(further);
+        options.putAll(ConfigurationUtils.parseTmResourceDynamicConfigs(
+                TaskExecutorProcessUtils.generateDynamicConfigsStr(spec)));
+        List<String> arguments = new ArrayList<>(List.of(Launch.Role.TASKMANAGER.word()));
+        options.forEach((key, value) -> arguments.add(key + "=" + value));
+        List<Map<String, Object>> forms = new Placement(configuration).forms(spec, blockedAgents);
+        for (int index = 0; forms.size() > 1 && index < forms.size(); index++) {
+            try {
+                return allocate(arguments, forms.get(index), Duration.ZERO);
+            } catch (ApiException error) {
+                if (!error.is("insufficient_resources")) {
+                    throw error;
+                }
+            }
+        }
+        // A pool grows only for the form that it offers.
+        return allocate(arguments, forms.get(Math.floorMod(waits.getAndIncrement(), forms.size())), wait);
+    }
+
+    private JsonNode allocate(List<String> arguments, Map<String, Object> placement, Duration wait) throws ApiException {
+        Map<String, Object> body = new HashMap<>(Map.of(
+                "slots", 1,
+                "exclusive", configuration.get(Options.EXCLUSIVE),
+                "launch", Map.of("launcher", configuration.get(Options.LAUNCHER), "args", arguments),
+                "wait", Api.text(wait)));
+        body.putAll(placement);
+        body.put("job_master_id", master);
+        Map<String, Object> kept = new HashMap<>(body);
+        kept.put("on_disconnect", Map.of("keep_for", Api.text(Options.keepFor(configuration)), "replace", true));
+        try {
+            return allocate(kept, wait);
+        } catch (ApiException error) {
+            // Servers below feature level 3 refuse the member. Any other fault recurs in the second try.
+            if (!error.is("upgrade_not_finalized", "invalid_request")) {
+                throw error;
+            }
+            return allocate(body, wait);
+        }
+    }
+
+    private JsonNode allocate(Map<String, Object> body, Duration wait) throws ApiException {
+        return api.request("POST", path + "/allocations").body(body).waiting(wait).send().path("allocations").path(0);
+    }
+
+    public void release(Set<String> allocationIds) throws ApiException {
+        if (!allocationIds.isEmpty()) {
+            api.request("POST", path + "/release" + asMaster()).body(Map.of("allocation_ids", allocationIds)).send();
+        }
+    }
+
+    public JsonNode explanation() throws ApiException {
+        return api.request("GET", path + "/explain").sendUnless("unknown_job");
+    }
+
+    void delete() throws ApiException {
+        api.request("DELETE", path + asMaster()).sendUnless("unknown_job");
+    }
+
+    private String asMaster() {
+        return master == null ? "" : "?job_master_id=" + master;
+    }
+
+    public static String idOf(JsonNode allocation) {
+        return allocation.path("allocation_id").asText();
+    }
+
+    /** Whether an allocation or a requirement launches its process with this {@code KEY=VALUE}. */
+    public static boolean hasOption(JsonNode launched, String option) {
+        for (JsonNode argument : launched.path("launch").path("args")) {
+            if (argument.asText().equals(option)) {
+                return true;
+            }
+        }
+        return false;
+    }
+
+    /** During an upgrade, the jobs also hold the processes of another Flink cluster id. */
+    public boolean isOwn(JsonNode launched) {
+        boolean isManaged = configuration.get(Options.MANAGED) || hasOption(launched, Options.MANAGED.key() + "=true");
+        return !isManaged
+                || hasOption(launched, Launch.CLUSTER_ID + configuration.get(HighAvailabilityOptions.HA_CLUSTER_ID));
+    }
+
+    /** The job exists only once a JobManager has led. */
+    public List<JsonNode> allocationsIfAny() throws ApiException {
+        try {
+            return allocations().items;
+        } catch (ApiException error) {
+            if (error.is("unknown_job")) {
+                return List.of();
+            }
+            throw error;
+        }
+    }
+
+    /** Says why a process of the cluster has failed by itself. Empty if it was stopped, killed or lost. */
+    public Optional<String> failureOf(String allocationId) throws ApiException {
+        JsonNode ended = api.request("GET", "/v1/allocations/" + allocationId).sendUnless("unknown_allocation");
+        JsonNode exit = ended.path("exit");
+        boolean wasKilled = exit.path("signal").asInt() == SIGKILL && !exit.path("out_of_memory").asBoolean();
+        if (!ended.path("reason").asText().equals("start_failed") || wasKilled) {
+            return Optional.empty();
+        }
+        List<String> lines = exit.path("stderr_tail").asText().lines()
+                .filter(line -> !line.isBlank() && !line.matches("(WARNING: |\\s|SLF4J|Picked up ).*"))
+                .collect(Collectors.toList());
+        String said = String.join(" ", lines.subList(Math.max(0, lines.size() - STDERR_LINES), lines.size()));
+        return Optional.of(JobReport.rootCause(said.isEmpty() ? ended.path("reason_detail").asText() : said)
+                + " (on " + ended.path("task_manager_id").asText() + "; see `slotkeeper logs " + allocationId + "`)");
+    }
+
+    Api.Listing allocations() throws ApiException {
+        return api.request("GET", path + "/allocations?limit=1000").list();
+    }
+
+    /** Reports the id of each allocation that ends after a revision, for about the given duration. */
+    void followEnds(long revision, Duration duration, Consumer<String> consumer) throws IOException {
+        String query = "?kind=allocation_ended&job=" + id + "&after=" + revision;
+        api.follow("/v1/events" + query, duration, event -> {
+            if (event.hasNonNull("allocation_id")) {
+                consumer.accept(event.get("allocation_id").asText());
+            }
+        });
+    }
+
+    /** Says why an allocation ended, for Flink's log and exception history. */
+    String describeEnd(String allocationId) {
+        String text = "The Slotkeeper allocation " + allocationId + " ended";
+        try {
+            JsonNode ended = api.request("GET", "/v1/allocations/" + allocationId).within(Threads.RETRY_DELAY).send();
+            String reason = ended.path(ended.hasNonNull("cause") ? "cause" : "reason").asText();
+            return text + " on " + ended.path("task_manager_id").asText() + ": " + reason + " "
+                    + (ended.hasNonNull("exit") ? ended.get("exit") : ended.path("reason_detail").asText(""));
+        } catch (ApiException error) {
+            return text + ".";
+        }
+    }
+
+    /** Records the cluster's result, and ends both of its jobs. Slotkeeper then stops this process too. */
+    void endCluster(String status, String diagnostics) throws ApiException {
+        String text = diagnostics == null ? "" : diagnostics;
+        election.putJson(term, "result", Map.of(
+                "status", status, "diagnostics", text.substring(0, Math.min(text.length(), DIAGNOSTICS_CHARS_MAX))));
+        if (configuration.get(Options.MANAGED)) {
+            // The controller decides what follows.
+            return;
+        }
+        try {
+            delete();
+        } catch (ApiException error) {
+            // A cluster can end before its job was claimed. An earlier leader's job ends with its lease.
+            if (!error.is("stale_job_master")) {
+                throw error;
+            }
+        }
+        new DeclaredJob(configuration, DeclaredJob.JOBMANAGERS).delete();
+    }
+}
