@@ -38,6 +38,10 @@ def test_jvm_options_and_sql_are_split_and_bad_sql_names_its_line(sandbox: Sandb
     assert done.returncode == 0, done.stderr
 
 
+def test_classes_keep_the_names_that_other_processes_use(sandbox: Sandbox, flink: Flink) -> None:
+    subprocess.run(flink.java("io.slotkeeper.flink.NamesCheck"), check=True, timeout=PATIENCE_SECONDS)
+
+
 def jar_with(resource: str, path: Path) -> Path:
     path.parent.mkdir(parents=True)
     with zipfile.ZipFile(path, "w") as jar:
