@@ -11,7 +11,7 @@ mod tests;
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -209,7 +209,9 @@ fn enable_controllers(own: &Path) -> io::Result<PathBuf> {
 fn subtree(top: &Path) -> Vec<PathBuf> {
     let (mut dirs, mut next) = (vec![top.to_owned()], 0);
     while let Some(dir) = dirs.get(next) {
-        let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+        // A directory without children has two links. Listing its dozens of files costs much more.
+        let may_have_children = dir.metadata().is_ok_and(|found| found.nlink() != 2);
+        let entries = may_have_children.then(|| fs::read_dir(dir)).into_iter().flatten().flatten().flatten();
         let children = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
         dirs.extend(children.map(|entry| entry.path()));
         next += 1;
@@ -252,7 +254,13 @@ impl Cgroup {
         }
         self.limit_memory(memory_bytes(profile))?;
         self.deny(denied)?;
-        directories().map(|dir| File::create(dir.join("cgroup.procs"))).collect()
+        directories().map(|dir| self.open_entry(dir)).collect()
+    }
+
+    /// A new process has one thread. In v1, moving only that thread spares the kernel a global lock, which
+    /// takes milliseconds to get and stops every fork on the machine.
+    fn open_entry(&self, dir: &Path) -> io::Result<File> {
+        File::create(dir.join(if self.is_v2 { "cgroup.procs" } else { "tasks" }))
     }
 
     /// A cgroup within this one, which tells the processes of one command from the others. Returns it with
@@ -261,7 +269,7 @@ impl Cgroup {
         let memory = self.memory.join(name);
         fs::create_dir(&memory)?;
         let others = self.directories().skip(1).chain(self.devices.iter().filter(|dir| dir.exists()));
-        let entries = [&memory].into_iter().chain(others).map(|dir| File::create(dir.join("cgroup.procs")));
+        let entries = [&memory].into_iter().chain(others).map(|dir| self.open_entry(dir));
         let entries = entries.collect::<io::Result<_>>()?;
         Ok((
             Self { cpu: memory.clone(), memory, accounting: None, devices: None, is_v2: self.is_v2 },
@@ -323,18 +331,25 @@ impl Cgroup {
     /// The processor time so far, and the bytes in use without the inactive file cache. `None` once the
     /// cgroup is gone.
     pub(super) fn measure(&self) -> Option<(Duration, u64)> {
-        let (time, used, cache) = if self.is_v2 {
-            (
-                Duration::from_micros(counter(&self.cpu.join("cpu.stat"), "usage_usec ")?),
-                "memory.current",
-                "inactive_file ",
-            )
-        } else {
-            let file = self.accounting.as_ref().unwrap_or(&self.cpu).join("cpuacct.usage");
-            (Duration::from_nanos(counter(&file, "")?), "memory.usage_in_bytes", "total_inactive_file ")
+        let (used, cache) = match self.is_v2 {
+            true => ("memory.current", "inactive_file "),
+            false => ("memory.usage_in_bytes", "total_inactive_file "),
         };
         let cache = counter(&self.memory.join("memory.stat"), cache).unwrap_or(0);
-        Some((time, counter(&self.memory.join(used), "")?.saturating_sub(cache)))
+        Some((self.cpu_time()?, counter(&self.memory.join(used), "")?.saturating_sub(cache)))
+    }
+
+    pub(super) fn cpu_time(&self) -> Option<Duration> {
+        if self.is_v2 {
+            return counter(&self.cpu.join("cpu.stat"), "usage_usec ").map(Duration::from_micros);
+        }
+        counter(&self.accounting.as_ref().unwrap_or(&self.cpu).join("cpuacct.usage"), "")
+            .map(Duration::from_nanos)
+    }
+
+    /// With the file cache. In v2 it needs Linux 5.19.
+    pub(super) fn memory_peak_bytes(&self) -> Option<u64> {
+        counter(&self.memory.join(if self.is_v2 { "memory.peak" } else { "memory.max_usage_in_bytes" }), "")
     }
 
     /// The processes of this cgroup and of those that the work has created below it.

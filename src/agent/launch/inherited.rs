@@ -42,29 +42,39 @@ pub(crate) fn raise_open_files_for(slots: u32) {
 /// Gives `command` the first limit of open files, because programs that call `select` fail above 1,024. Steps
 /// that open a file before the program runs must be added earlier.
 pub(in crate::agent) fn restore_open_files(command: &mut Command) {
-    let Some(Rlimit { current, .. }) = FIRST_LIMIT.get().copied() else { return };
-    let restore = move || {
+    if FIRST_LIMIT.get().is_some() {
+        // SAFETY: between fork and exec the function only makes system calls.
+        unsafe { command.pre_exec(reset_open_files) };
+    }
+}
+
+/// The step of [`restore_open_files`]. Only makes system calls.
+pub(super) fn reset_open_files() -> io::Result<()> {
+    if let Some(&Rlimit { current, .. }) = FIRST_LIMIT.get() {
         // The hard limit may have been lowered from outside.
         let _ = setrlimit(Resource::Nofile, Rlimit { current, ..getrlimit(Resource::Nofile) });
-        Ok(())
-    };
-    // SAFETY: between fork and exec the closure only makes system calls.
-    unsafe { command.pre_exec(restore) };
+    }
+    Ok(())
 }
 
 /// Keeps this process's protection against the out-of-memory killer from `command`.
 pub(in crate::agent) fn drop_oom_protection(command: &mut Command) {
-    if !std::fs::read("/proc/self/oom_score_adj").is_ok_and(|score| score.starts_with(b"-")) {
-        return;
+    if has_oom_protection() {
+        // SAFETY: between fork and exec the function only makes system calls.
+        unsafe { command.pre_exec(reset_oom_score) };
     }
-    let reset = || -> io::Result<()> {
-        // A thread that acts as another user gives the files in `/proc/self` to root for a moment.
-        #[cfg(target_os = "linux")]
-        rustix::process::set_dumpable_behavior(rustix::process::DumpableBehavior::Dumpable)?;
-        let flags = OFlags::WRONLY | OFlags::CLOEXEC;
-        rustix::io::write(rustix::fs::open(c"/proc/self/oom_score_adj", flags, Mode::empty())?, b"0")?;
-        Ok(())
-    };
-    // SAFETY: between fork and exec the closure only makes system calls.
-    unsafe { command.pre_exec(reset) };
+}
+
+pub(super) fn has_oom_protection() -> bool {
+    std::fs::read("/proc/self/oom_score_adj").is_ok_and(|score| score.starts_with(b"-"))
+}
+
+/// The step of [`drop_oom_protection`]. Only makes system calls.
+pub(super) fn reset_oom_score() -> io::Result<()> {
+    // A thread that acts as another user gives the files in `/proc/self` to root for a moment.
+    #[cfg(target_os = "linux")]
+    rustix::process::set_dumpable_behavior(rustix::process::DumpableBehavior::Dumpable)?;
+    let flags = OFlags::WRONLY | OFlags::CLOEXEC;
+    rustix::io::write(rustix::fs::open(c"/proc/self/oom_score_adj", flags, Mode::empty())?, b"0")?;
+    Ok(())
 }

@@ -43,7 +43,9 @@ pub(super) struct Tree {
 
 impl Tree {
     pub(super) fn of_child(child: Pid, dir: &Path, cgroup: Option<Cgroup>) -> Self {
-        let leader = Stat::of(child.as_raw_pid()).map(|stat| stat.identity);
+        // Only the search without a cgroup needs it.
+        let leader =
+            cgroup.is_none().then(|| Stat::of(child.as_raw_pid())).flatten().map(|stat| stat.identity);
         Self { child: Some(child), ..Self::left_behind(leader, dir, cgroup) }
     }
 

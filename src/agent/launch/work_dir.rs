@@ -29,6 +29,7 @@ use std::io::{self, Write as _};
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 use std::time::{Duration, Instant, SystemTime};
 
 use serde::de::DeserializeOwned;
@@ -94,7 +95,10 @@ pub(super) struct Sessions {
 
 /// Differs after each start of the machine.
 pub(super) fn boot_id() -> Option<String> {
-    fs::read_to_string("/proc/sys/kernel/random/boot_id").ok().map(|id| id.trim().to_owned())
+    static ID: LazyLock<Option<String>> = LazyLock::new(|| {
+        fs::read_to_string("/proc/sys/kernel/random/boot_id").ok().map(|id| id.trim().to_owned())
+    });
+    ID.clone()
 }
 
 /// Closed to other users, which may pass through the directories.
@@ -109,8 +113,17 @@ fn change_mode(path: &Path, change: impl FnOnce(u32) -> u32) -> io::Result<()> {
 fn write(path: &Path, record: &impl Serialize) -> io::Result<File> {
     let draft = path.with_extension("new");
     let mut file = create(&draft)?;
-    file.write_all(&serde_json::to_vec(&Versioned { version: VERSION, record })?)?;
+    file.write_all(&encode(record)?)?;
     fs::rename(draft, path).map(|()| file)
+}
+
+/// For a record that does not exist yet. It needs no draft, because readers take a partial one for missing.
+fn write_first(path: &Path, record: &impl Serialize) -> io::Result<()> {
+    create(path)?.write_all(&encode(record)?)
+}
+
+fn encode(record: &impl Serialize) -> io::Result<Vec<u8>> {
+    Ok(serde_json::to_vec(&Versioned { version: VERSION, record })?)
 }
 
 /// `None` if the record is missing, or was cut short by a power failure.
@@ -267,12 +280,14 @@ impl AllocationDir {
         self.0.join(EXIT).exists()
     }
 
-    pub(super) fn create(&self, allocation: serde_json::Value) -> io::Result<()> {
+    /// The record of the processes comes before any of them, so that an agent finds whatever follows it.
+    pub(super) fn create(&self, allocation: serde_json::Value, processes: &Processes) -> io::Result<()> {
         // A restored cluster can grant an allocation that has ended here.
         self.remove()?;
         DirBuilder::new().recursive(true).mode(0o750).create(self.work())?;
         fs::create_dir(self.scratch())?;
-        write(&self.0.join(OPEN), &Opened { allocation }).map(drop)
+        write_first(&self.0.join(OPEN), &Opened { allocation })?;
+        write_first(&self.0.join(RUNNING), processes)
     }
 
     /// Gives `work`, `scratch` and `files` to `user` alone. No process of the work may have started.

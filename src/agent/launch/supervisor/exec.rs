@@ -147,7 +147,7 @@ impl Session {
         command.env(MARKER, id).envs(request.terminal.iter().map(|terminal| ("TERM", &terminal.term)));
         command.stdin(stdin).stdout(stdout).stderr(stderr);
         let pid = match slot.spawn(command, entries, request.terminal.is_some()) {
-            Ok(child) => Pid::from_child(&child),
+            Ok(pid) => pid,
             // A shell's status for a command that it cannot run.
             Err(problem) => return Ok(StreamEnd { code: Some(127), ..StreamEnd::failed(problem) }),
         };

@@ -5,7 +5,6 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 
 use rustix::fs::OFlags;
 
@@ -13,8 +12,9 @@ use super::slot::Slot;
 use crate::agent::launch::root_dir::RootDir;
 use crate::agent::launch::user::as_user;
 
-/// Checks where the process starts, and returns its standard output and standard error.
-pub(super) fn open(slot: &Slot) -> Result<[Stdio; 2], String> {
+/// Checks where the process starts, and returns the files that the job names for its standard output and
+/// standard error.
+pub(super) fn open(slot: &Slot) -> Result<[Option<File>; 2], String> {
     let root = slot.container.as_ref().map(|container| &container.root);
     let failed = |option: &str, path: &Path, error: io::Error| {
         let place = if root.is_some() { " in the container" } else { "" };
@@ -31,7 +31,7 @@ pub(super) fn open(slot: &Slot) -> Result<[Stdio; 2], String> {
         as_user(slot.user(), enter).map_err(|error| failed("chdir", chdir, error))?;
     }
     let stream = |stderr: bool, named: &Option<PathBuf>| {
-        let Some(path) = named.as_ref().map(|path| start.join(path)) else { return Ok(Stdio::piped()) };
+        let Some(path) = named.as_ref().map(|path| start.join(path)) else { return Ok(None) };
         let option = if stderr { "stderr" } else { "stdout" };
         let file =
             as_user(slot.user(), || append_to(root, &path)).map_err(|error| failed(option, &path, error))?;
@@ -41,7 +41,7 @@ pub(super) fn open(slot: &Slot) -> Result<[Stdio; 2], String> {
             File::options().write(true).create(true).truncate(true).mode(0o640).open(slot.dir.log(stderr));
         log.and_then(|mut log| io::Write::write_all(&mut log, note.as_bytes()))
             .map_err(|error| error.to_string())?;
-        Ok::<_, String>(file.into())
+        Ok::<_, String>(Some(file))
     };
     Ok([stream(false, &paths.stdout)?, stream(true, &paths.stderr)?])
 }

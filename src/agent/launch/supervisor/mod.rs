@@ -12,7 +12,10 @@ mod job_paths;
 mod output;
 mod process;
 mod slot;
+mod threads;
 pub(super) mod unpack;
+#[cfg(target_os = "linux")]
+mod vfork;
 pub(super) mod warnings;
 mod watch;
 
@@ -272,7 +275,7 @@ impl Supervisor {
             events: events.clone(),
             inbox,
         };
-        let spawned = thread::Builder::new().name("launch".to_owned()).spawn(|| job.run());
+        let spawned = threads::run(|| job.run());
         spawned.map_err(|error| End::NotStarted(format!("no thread for the process: {error}")))?;
         state
             .processes

@@ -1,10 +1,10 @@
 //! Copies the output of a launched process to rotated files, and keeps the end of its stderr.
 
-use std::io::{self, Read};
+use std::fs::File;
+use std::io::{self, PipeReader, Read as _};
+use std::os::fd::OwnedFd;
 use std::path::PathBuf;
-use std::process::Child;
 use std::sync::mpsc::{self, Receiver, Sender};
-use std::thread;
 use std::time::Duration;
 
 use crate::agent::launch::log_files::LogWriter;
@@ -17,6 +17,20 @@ const STDERR_TAIL_BYTES_MAX: usize = 2048;
 /// How long the pipes may stay open after the tree is gone. Only a process that escaped it keeps them open.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The ends at which the supervisor reads standard output and standard error, unless they go to files.
+pub(super) type Pipes = [Option<PipeReader>; 2];
+
+/// Also returns the standard input, output and error of the process.
+pub(super) fn open_pipes([stdout, stderr]: [Option<File>; 2]) -> io::Result<(Pipes, [OwnedFd; 3])> {
+    let open = |named: Option<File>| match named {
+        Some(file) => Ok((None, file.into())),
+        None => io::pipe().map(|(reader, writer)| (Some(reader), writer.into())),
+    };
+    let (from_stdout, stdout) = open(stdout)?;
+    let (from_stderr, stderr) = open(stderr)?;
+    Ok(([from_stdout, from_stderr], [File::open("/dev/null")?.into(), stdout, stderr]))
+}
+
 /// The two threads that copy a process's output.
 pub(super) struct Output {
     stderr: Tail,
@@ -26,17 +40,17 @@ pub(super) struct Output {
 
 impl Output {
     pub(super) fn capture(
-        child: &mut Child,
+        [from_stdout, from_stderr]: Pipes,
         dir: &AllocationDir,
         plan: &Plan,
         warn: impl Fn(String) + Clone + Send + 'static,
     ) -> io::Result<Self> {
         let (alive, copying) = mpsc::channel();
         let stderr = Tail::new(STDERR_TAIL_BYTES_MAX);
-        if let Some(pipe) = child.stdout.take() {
+        if let Some(pipe) = from_stdout {
             copy(pipe, dir.log(false), plan, None, alive.clone(), warn.clone())?;
         }
-        if let Some(pipe) = child.stderr.take() {
+        if let Some(pipe) = from_stderr {
             copy(pipe, dir.log(true), plan, Some(stderr.clone()), alive, warn)?;
         }
         Ok(Self { stderr, copying })
@@ -50,7 +64,7 @@ impl Output {
 }
 
 fn copy(
-    mut pipe: impl Read + Send + 'static,
+    mut pipe: PipeReader,
     path: PathBuf,
     plan: &Plan,
     tail: Option<Tail>,
@@ -77,5 +91,5 @@ fn copy(
             }
         }
     };
-    thread::Builder::new().name("launch-output".to_owned()).spawn(run).map(drop)
+    super::threads::run(run)
 }

@@ -4,16 +4,15 @@
 
 use std::io;
 use std::os::unix::process::ExitStatusExt as _;
-use std::process::{Child, ExitStatus, Stdio};
+use std::process::ExitStatus;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender};
-use std::thread;
 
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions};
 
 use super::Supervisor;
 use super::exec::Commands;
-use super::output::Output;
+use super::output::{Output, Pipes, open_pipes};
 use super::slot::Slot;
 use super::watch::Watch;
 use crate::agent::launch::cgroup::Cgroup;
@@ -71,15 +70,16 @@ impl Job {
     /// Runs the process to its end.
     fn supervise(&self) -> Result<(End, EndDetails), String> {
         let mut record = Processes { cgroup: self.cgroup.clone(), leader: None, boot_id: boot_id() };
-        let (slot, mut child) = self.spawn(&record)?;
-        let pid = Pid::from_child(&child);
+        let (slot, pid, pipes) = self.spawn(&record)?;
         let mut tree = Tree::of_child(pid, &self.dir.0, self.cgroup.clone());
         record.leader = tree.leader();
-        let watched = self.dir.mark_running(&record).and_then(|()| {
+        // A cgroup lists the processes without the first one's id, and replacing a file makes ext4 write it.
+        let recorded = if self.cgroup.is_some() { Ok(()) } else { self.dir.mark_running(&record) };
+        let watched = recorded.and_then(|()| {
             notify_on_exit(pid, self.events.clone())?;
             let (supervisor, id) = (self.supervisor.clone(), self.plan.id);
             let warn = move |text| supervisor.notify(Notice::Warning { id, text });
-            Output::capture(&mut child, &self.dir, &self.plan, warn)
+            Output::capture(pipes, &self.dir, &self.plan, warn)
         });
         let mut watch = Watch {
             plan: &self.plan,
@@ -107,9 +107,9 @@ impl Job {
         let reaped = reap(pid);
         let status = reaped.map(|reaped| reaped.status);
         details.memory_peak_bytes =
-            details.memory_peak_bytes.max(reaped.map_or(0, |own| own.resident_peak_bytes));
+            details.memory_peak_bytes.max(reaped.map_or(0, |own| self.peak_bytes(own)));
         // A cgroup also counts the processes that no parent has waited for.
-        let cpu_time = self.cgroup.as_ref().and_then(Cgroup::measure).map(|(time, _)| time);
+        let cpu_time = self.cgroup.as_ref().and_then(Cgroup::cpu_time);
         let cpu_time = cpu_time.max(reaped.map(|reaped| reaped.cpu_time));
         details.cpu_ms = cpu_time.and_then(|time| u64::try_from(time.as_millis()).ok());
         let output = watched.map_err(|error| format!("the process cannot be supervised: {error}"))?;
@@ -123,6 +123,17 @@ impl Job {
             None => End::Exited(exit),
         };
         Ok((end, details))
+    }
+
+    /// The kernel's peak of a process includes that of the supervisor, from the moment before its program ran.
+    fn peak_bytes(&self, reaped: Reaped) -> u64 {
+        // SAFETY: all zeros are a valid `rusage`.
+        let mut own: libc::rusage = unsafe { std::mem::zeroed() };
+        // SAFETY: the pointer is valid during the call.
+        unsafe { libc::getrusage(libc::RUSAGE_SELF, &raw mut own) };
+        let may_be_inherited = reaped.resident_peak_bytes <= resident_peak_bytes(&own);
+        let of_cgroup = self.cgroup.as_ref().filter(|_| may_be_inherited).and_then(Cgroup::memory_peak_bytes);
+        reaped.resident_peak_bytes.min(of_cgroup.unwrap_or(u64::MAX))
     }
 
     fn was_out_of_memory(&self) -> bool {
@@ -145,13 +156,12 @@ impl Job {
         Exit { code, signal, out_of_memory, stderr_tail }
     }
 
-    fn spawn(&self, record: &Processes) -> Result<(Slot, Child), String> {
+    fn spawn(&self, record: &Processes) -> Result<(Slot, Pid, Pipes), String> {
         let (slot, entries) = Slot::prepare(Arc::clone(&self.plan), self.dir.clone(), record)?;
-        let [stdout, stderr] = super::job_paths::open(&slot)?;
-        let mut command = slot.command(&self.plan.program, &self.plan.args);
-        command.stdin(Stdio::null()).stdout(stdout).stderr(stderr);
-        let child = slot.spawn(command, &entries, false)?;
-        Ok((slot, child))
+        let opened = open_pipes(super::job_paths::open(&slot)?);
+        let (pipes, stdio) = opened.map_err(|error| format!("no pipe for the process: {error}"))?;
+        let pid = slot.spawn_first(stdio, &entries)?;
+        Ok((slot, pid, pipes))
     }
 }
 
@@ -164,7 +174,7 @@ pub(super) fn notify_on_exit(pid: Pid, exits: Sender<Event>) -> io::Result<()> {
         let is_success = status.ok().flatten().is_some_and(|status| status.exit_status() == Some(0));
         let _ = exits.send(Event::Exited { is_success });
     };
-    thread::Builder::new().name("launch-wait".to_owned()).spawn(wait).map(drop)
+    super::threads::run(wait)
 }
 
 /// An ended process. The amounts include the children that it has waited for.
@@ -186,13 +196,17 @@ pub(super) fn reap(pid: Pid) -> Option<Reaped> {
             return None;
         }
     }
-    let unit_bytes = if cfg!(target_os = "macos") { 1 } else { 1024 };
     let micros = |time: libc::timeval| {
         u64::try_from(time.tv_sec).unwrap_or(0) * 1_000_000 + u64::try_from(time.tv_usec).unwrap_or(0)
     };
     Some(Reaped {
         status: ExitStatus::from_raw(status),
-        resident_peak_bytes: u64::try_from(usage.ru_maxrss).unwrap_or(0) * unit_bytes,
+        resident_peak_bytes: resident_peak_bytes(&usage),
         cpu_time: std::time::Duration::from_micros(micros(usage.ru_utime) + micros(usage.ru_stime)),
     })
+}
+
+fn resident_peak_bytes(usage: &libc::rusage) -> u64 {
+    let unit_bytes = if cfg!(target_os = "macos") { 1 } else { 1024 };
+    u64::try_from(usage.ru_maxrss).unwrap_or(0) * unit_bytes
 }

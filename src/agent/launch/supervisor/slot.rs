@@ -2,15 +2,17 @@
 //!
 //! The first process and each command of `exec` start through here, so they cannot differ.
 
-use std::ffi::CString;
+use std::collections::BTreeMap;
+use std::ffi::{CString, OsStr};
 use std::fs::{self, File};
 use std::io;
+use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
+use std::process::Command;
 use std::sync::Arc;
 
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal};
 
 use crate::agent::launch::account::is_usable_home;
 use crate::agent::launch::cgroup::{self, Cgroup};
@@ -21,6 +23,9 @@ use crate::agent::launch::tree::Tree;
 use crate::agent::launch::user::{self, User};
 use crate::agent::launch::work_dir::{AllocationDir, Processes};
 use crate::agent::launch::{inherited, kernel};
+
+/// Runs in a child before its program. It only makes system calls: it takes no lock and does not allocate.
+type Step = Box<dyn Fn() -> io::Result<()> + Send + Sync>;
 
 pub(super) struct Slot {
     pub(super) plan: Arc<Plan>,
@@ -55,8 +60,7 @@ impl Slot {
 
     fn create_files(&self, record: &Processes) -> Result<(), String> {
         let Self { plan, dir, .. } = self;
-        // The record comes first, so that an agent finds whatever follows it.
-        let created = dir.create(plan.allocation.clone()).and_then(|()| dir.mark_running(record));
+        let created = dir.create(plan.allocation.clone(), record);
         let of_container = plan.container.as_ref().map(|_| dir.container());
         let created = created.and_then(|()| of_container.iter().try_for_each(fs::create_dir));
         created.map_err(|error| format!("`{}` cannot be created: {error}", dir.0.display()))?;
@@ -107,16 +111,49 @@ impl Slot {
         self.plan.paths.chdir.iter().fold(self.dir.work(), |work, chdir| work.join(chdir))
     }
 
-    /// A command with the slot's variables.
-    pub(super) fn command(&self, program: &Path, args: &[String]) -> Command {
-        let mut command = Command::new(program);
-        command.args(args).env_clear().envs(&self.plan.env);
+    fn variables(&self) -> BTreeMap<&OsStr, &OsStr> {
         let home = match &self.container {
             Some(container) => container.home.as_ref(),
             None => self.plan.home.as_ref().filter(|home| is_usable_home(home, self.user())),
         };
-        command.envs(home.map(|home| ("HOME", home)));
+        let planned = self.plan.env.iter().map(|(name, value)| (OsStr::new(name), OsStr::new(value)));
+        planned.chain(home.map(|home| (OsStr::new("HOME"), home.as_os_str()))).collect()
+    }
+
+    /// A command with the slot's variables.
+    pub(super) fn command(&self, program: &Path, args: &[String]) -> Command {
+        let mut command = Command::new(program);
+        command.args(args).env_clear().envs(self.variables());
         command
+    }
+
+    /// Starts the process of the plan, with these as its standard input, output and error.
+    pub(super) fn spawn_first(&self, stdio: [OwnedFd; 3], entries: &[File]) -> Result<Pid, String> {
+        let Plan { program, args, .. } = &*self.plan;
+        #[cfg(target_os = "linux")]
+        if self.may_share_memory() {
+            let spawn = |enter: Step| {
+                let prepare = || enter().and_then(|()| inherited::reset_open_files());
+                // SAFETY: both steps only make system calls, and the user stays.
+                unsafe { super::vfork::spawn(program, args, &self.variables(), &stdio, &prepare) }
+            };
+            let spawned = self.entering(entries, &self.start()).and_then(spawn);
+            return spawned.map_err(|error| self.start_failure(program, &error));
+        }
+        let [stdin, stdout, stderr] = stdio;
+        let mut command = self.command(program, args);
+        command.stdin(stdin).stdout(stdout).stderr(stderr);
+        self.spawn(command, entries, false)
+    }
+
+    /// Whether the first process may use the supervisor's memory until its program runs. A command of `exec`
+    /// never may: the kernel would kill the supervisor with it, if the slot ran out of memory just then.
+    #[cfg(target_os = "linux")]
+    fn may_share_memory(&self) -> bool {
+        use rustix::process::{DumpableBehavior, dumpable_behavior};
+        // This attribute belongs to the memory, and the child may set it.
+        let is_dumpable = dumpable_behavior() == Ok(DumpableBehavior::Dumpable);
+        is_dumpable && self.user().is_none() && self.container.is_none()
     }
 
     /// Starts `command` in the slot. With `has_terminal`, its standard input is its controlling terminal.
@@ -125,7 +162,7 @@ impl Slot {
         mut command: Command,
         entries: &[File],
         has_terminal: bool,
-    ) -> Result<Child, String> {
+    ) -> Result<Pid, String> {
         let confined = self.confine(&mut command, entries, &self.start());
         if has_terminal {
             // SAFETY: between fork and exec the closure only makes one system call, on an open file.
@@ -135,23 +172,32 @@ impl Slot {
             unsafe { command.pre_exec(take) };
         }
         inherited::restore_open_files(&mut command);
-        confined.and_then(|()| command.spawn()).map_err(|error| {
-            let hint = match error.kind() {
-                io::ErrorKind::NotFound if self.container.is_some() => {
-                    "; the image lacks it, or its interpreter"
-                }
-                io::ErrorKind::PermissionDenied if self.user().is_some() => {
-                    "; its user must reach the program and `work_dir`"
-                }
-                _ => "",
-            };
-            format!("`{}` did not start: {error}{hint}", command.get_program().display())
-        })
+        let child = confined.and_then(|()| command.spawn());
+        let child = child.map_err(|error| self.start_failure(Path::new(command.get_program()), &error))?;
+        Ok(Pid::from_child(&child))
+    }
+
+    fn start_failure(&self, program: &Path, error: &io::Error) -> String {
+        let hint = match error.kind() {
+            io::ErrorKind::NotFound if self.container.is_some() => "; the image lacks it, or its interpreter",
+            io::ErrorKind::PermissionDenied if self.user().is_some() => {
+                "; its user must reach the program and `work_dir`"
+            }
+            _ => "",
+        };
+        format!("`{}` did not start: {error}{hint}", program.display())
+    }
+
+    fn confine(&self, command: &mut Command, entries: &[File], start: &Path) -> io::Result<()> {
+        let enter = self.entering(entries, start)?;
+        // SAFETY: the step only makes system calls.
+        unsafe { command.pre_exec(enter) };
+        Ok(())
     }
 
     /// Puts the process into its own session and its cgroups before it runs, so that no child of it can miss
     /// them. It enters `start` as the work's user, because that directory is closed to the supervisor.
-    fn confine(&self, command: &mut Command, entries: &[File], start: &Path) -> io::Result<()> {
+    fn entering(&self, entries: &[File], start: &Path) -> io::Result<Step> {
         let copies = |files: &[File]| files.iter().map(File::try_clone).collect::<io::Result<Vec<_>>>();
         let entries = copies(entries)?;
         let namespaces =
@@ -159,7 +205,11 @@ impl Slot {
         let start = CString::new(start.as_os_str().as_encoded_bytes())?;
         let become_user = self.user().map(user::becoming);
         let supervisor = rustix::process::getpid();
-        let enter = move || -> io::Result<()> {
+        let has_oom_protection = inherited::has_oom_protection();
+        Ok(Box::new(move || {
+            if has_oom_protection {
+                inherited::reset_oom_score()?;
+            }
             rustix::process::setsid()?;
             for entry in &entries {
                 rustix::io::write(entry, b"0")?;
@@ -174,11 +224,6 @@ impl Slot {
                 return Err(rustix::io::Errno::SRCH.into());
             }
             Ok(rustix::process::chdir(start.as_c_str())?)
-        };
-        inherited::drop_oom_protection(command);
-        // SAFETY: between fork and exec the closure only makes system calls. It takes no lock and does not
-        // allocate.
-        unsafe { command.pre_exec(enter) };
-        Ok(())
+        }))
     }
 }
