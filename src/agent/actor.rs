@@ -372,6 +372,7 @@ impl Actor {
                 registration: slots.registration(),
                 ends: slots.ends_beside(&report),
                 report,
+                is_starting: slots.is_starting(),
                 emptied: current.emptied
                     + u64::from(
                         (held.is_empty() && !current.held.is_empty())

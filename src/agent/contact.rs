@@ -23,6 +23,8 @@ const POLL_WAIT: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(250);
 /// The pause between registrations while another process has this TaskManager's id, before jitter.
 const DISPLACED_PAUSE: Duration = Duration::from_secs(10);
+/// How long a report waits for more news. Each report costs a synced write on every server.
+const GATHER_MAX: Duration = Duration::from_millis(10);
 
 /// What all three tasks need.
 #[derive(Clone)]
@@ -235,6 +237,9 @@ impl Contact {
             if self.registered(|position| position.has_news() || stuck.is_due(position)).await.is_err() {
                 return;
             }
+            let gathered =
+                self.position.wait_for(|position| !position.expects_more() || stuck.is_due(position));
+            let _ = tokio::time::timeout(GATHER_MAX, gathered).await;
             let position = self.position.borrow().clone();
             let Some(registration) = position.registration else { continue };
             let (epoch, report) = (registration.epoch, &position.report);

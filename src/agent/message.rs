@@ -54,6 +54,8 @@ pub(super) struct Position {
     pub(super) report: Report,
     /// The ends of tasks that go with `report`.
     pub(super) ends: Vec<ProcessEnd>,
+    /// Whether some work is still starting.
+    pub(super) is_starting: bool,
     /// What heartbeats name as held.
     pub(super) held: Vec<Uuid>,
     /// Grows whenever the cluster may be waiting for a shorter `held`.
@@ -69,5 +71,12 @@ pub(super) struct Position {
 impl Position {
     pub(super) fn has_news(&self) -> bool {
         !self.report.is_empty() || !self.ends.is_empty()
+    }
+
+    /// Whether more news is likely at once: other work is about to start, or has just started and may be short.
+    pub(super) fn expects_more(&self) -> bool {
+        let Report { failed, exited, .. } = &self.report;
+        let has_only_starts = failed.is_empty() && exited.is_empty() && self.ends.is_empty();
+        self.is_starting || has_only_starts
     }
 }

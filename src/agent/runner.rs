@@ -90,7 +90,10 @@ impl Runner {
                 // An error only means that the start was cancelled.
                 let _ = start.await;
             }
-            tokio::time::sleep(pause).await;
+            // Even a sleep of no length waits for the timer's next millisecond.
+            if !pause.is_zero() {
+                tokio::time::sleep(pause).await;
+            }
             let result = contained(hooks.stop(&work, reason)).await;
             if let Err(problem) = &result {
                 warn!(allocation = %id, problem, "work did not stop; the slot takes nothing new until it has");

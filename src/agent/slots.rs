@@ -296,6 +296,10 @@ impl Slots {
         self.is_detaching
     }
 
+    pub(super) fn is_starting(&self) -> bool {
+        self.slots.values().any(|slot| matches!(slot.phase, Phase::Starting(_)))
+    }
+
     /// The slots whose work must stop before the agent ends.
     pub(super) fn unfinished(&self) -> usize {
         let works = self.slots.values().filter_map(|slot| slot.phase.work());

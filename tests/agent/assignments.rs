@@ -110,3 +110,13 @@ async fn work_goes_on_when_a_later_server_sends_unknown_values_and_members() {
     assert_eq!(running(&agent.view()), 2);
     assert_eq!(stage.hooks.calls(), ["start 1", "start 2"]);
 }
+
+#[tokio::test]
+async fn a_start_that_does_not_end_holds_back_no_report() {
+    let stage = Stage::with(vec![]).await;
+    let _agent = stage.settled_agent().await;
+    stage.hooks.hang_start(1);
+    stage.assign(vec![allocation(1, 0), allocation(2, 1)]);
+    until("the other one is confirmed", || stage.confirmed().contains(&id(2))).await;
+    assert!(!stage.confirmed().contains(&id(1)));
+}
