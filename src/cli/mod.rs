@@ -79,7 +79,7 @@ mod watch;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
 
-use clap::{CommandFactory as _, Parser as _};
+use clap::{CommandFactory as _, FromArgMatches as _};
 use futures::FutureExt as _;
 
 use self::context::Context;
@@ -101,7 +101,12 @@ pub fn main_with(extensions: impl Into<Extensions>) -> ExitCode {
     if let Some(status) = slurm::run_if_named() {
         return status;
     }
-    let line = match Line::try_parse().map_err(line::help::with_groups).map_err(line::slurm::with_tip) {
+    // Building the grammar takes a third of a short command's time, so it is built once.
+    let mut grammar = Line::command();
+    let parsed = grammar
+        .try_get_matches_from_mut(std::env::args_os())
+        .and_then(|matches| Line::from_arg_matches(&matches).map_err(|error| error.format(&mut grammar)));
+    let line = match parsed.map_err(line::help::with_groups).map_err(line::slurm::with_tip) {
         Ok(line) => line,
         Err(error) => {
             Printer::new(Output::Table).parsed(&error);
@@ -110,7 +115,8 @@ pub fn main_with(extensions: impl Into<Extensions>) -> ExitCode {
         }
     };
     let printer = Printer::new(line.global.output);
-    line::arguments::warn_of_misspelled_variables(printer);
+    line::arguments::warn_of_misspelled_variables(&grammar, printer);
+    drop(grammar);
     // The message of the panic is on standard error already.
     let outcome = catch_unwind(AssertUnwindSafe(|| run(line, extensions.into()))).unwrap_or_else(|_| {
         Err(Failure::new(Exit::Bug, "this is a bug of slotkeeper; please report the message above"))

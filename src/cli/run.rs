@@ -28,7 +28,7 @@ use crate::server::signals::StopSignals;
 /// granted.
 const WAIT_STEP: Duration = Duration::from_secs(2);
 const UPLOAD_INTERVAL: Duration = Duration::from_secs(120);
-const POLL_PAUSE_MIN: Duration = Duration::from_millis(20);
+const POLL_PAUSE_MIN: Duration = Duration::from_millis(1);
 const POLL_PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// Run a process on the cluster, wait for it, and exit with its status
@@ -272,7 +272,7 @@ async fn wait_for_ends(
     let (mut pause, mut is_outage, mut has_released) = (POLL_PAUSE_MIN, false, false);
     while !open.is_empty() {
         tokio::time::sleep(pause).await;
-        pause = (pause + pause / 2).min(POLL_PAUSE_MAX);
+        pause = (pause + pause / 4).min(POLL_PAUSE_MAX);
         if run.fail_fast && !has_released && ended.iter().any(|end| status(end) != 0) {
             // After an error the next turn tries again.
             has_released =

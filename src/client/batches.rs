@@ -14,7 +14,7 @@ use crate::api::batches::{
 use crate::api::ids::JobId;
 use crate::api::relay::ANSWER_TIMEOUT;
 
-const POLL_PAUSE_MIN: Duration = Duration::from_millis(20);
+const POLL_PAUSE_MIN: Duration = Duration::from_millis(4);
 const POLL_PAUSE_MAX: Duration = Duration::from_millis(500);
 
 fn batch_of(job_id: &str) -> Result<Target, ClientError> {

@@ -11,9 +11,8 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use clap::builder::{PathBufValueParser, Resettable, TypedValueParser as _};
-use clap::{Arg, Command, CommandFactory as _};
+use clap::{Arg, Command};
 
-use super::Line;
 use crate::cli::printer::Printer;
 use crate::cli::values::is_one_edit_apart;
 use crate::server::values;
@@ -21,8 +20,8 @@ use crate::server::values;
 const PREFIX: &str = "SLOTKEEPER_";
 
 /// Warns of variables in the environment that were probably meant for this program.
-pub(in crate::cli) fn warn_of_misspelled_variables(printer: Printer) {
-    let known = variables(&Line::command());
+pub(in crate::cli) fn warn_of_misspelled_variables(grammar: &Command, printer: Printer) {
+    let known = variables(grammar);
     for name in std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()) {
         if let Some(meant) = misspelled(&name, &known) {
             printer.talk(&format!("warning: {name} is not read; did you mean {meant}?"));
@@ -36,7 +35,7 @@ pub(super) fn with_rules(command: Command) -> Command {
     let describing = |verb: Command| {
         if verb.get_name() == "get" && !has_describe { verb.visible_alias("describe") } else { verb }
     };
-    command.mut_args(argument_with_rules).mut_subcommands(describing).mut_subcommands(with_rules)
+    command.mut_args(argument_with_rules).mut_subcommands(|verb| with_rules(describing(verb)))
 }
 
 pub(in crate::cli) fn argument_with_rules(mut argument: Arg) -> Arg {
@@ -69,6 +68,9 @@ fn misspelled<'a>(name: &str, known: &'a BTreeSet<String>) -> Option<&'a String>
 
 #[cfg(test)]
 mod tests {
+    use clap::CommandFactory as _;
+
+    use super::super::Line;
     use super::*;
 
     #[test]

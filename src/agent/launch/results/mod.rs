@@ -32,8 +32,9 @@ use crate::api::ids::JobId;
 use crate::api::output::{LogPiece, Process};
 use crate::api::relay::{DeletedWork, Finding, Question, Topic};
 
-/// How often a question that waits for output looks at the log.
-const LOOK_INTERVAL: Duration = Duration::from_millis(40);
+/// The pause between two looks at the log grows between these, while a question waits for output.
+const LOOK_PAUSE_MIN: Duration = Duration::from_millis(2);
+const LOOK_PAUSE_MAX: Duration = Duration::from_millis(40);
 
 /// Clones share everything. The thread of the retention ends with the last one.
 #[derive(Clone)]
@@ -104,6 +105,7 @@ impl Results {
     pub(in crate::agent) async fn answer(mut self, mut question: Question) -> Finding {
         let deadline = Instant::now() + question.wait();
         let _ = self.is_loaded.wait_for(|is_loaded| *is_loaded).await.is_ok();
+        let mut pause = LOOK_PAUSE_MIN;
         loop {
             let (this, asked) = (self.clone(), question.clone());
             let looked = tokio::task::spawn_blocking(move || this.look(&asked)).await;
@@ -120,7 +122,8 @@ impl Results {
                 (Finding::Missing, _) => {}
                 _ => return finding,
             }
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(pause).await;
+            pause = (pause + pause / 2).min(LOOK_PAUSE_MAX);
         }
     }
 
