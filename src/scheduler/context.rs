@@ -142,6 +142,10 @@ impl<'a> PlacementContext<'a> {
         if let Some(only) = self.filter.only() {
             return self.slots_possible_on(only).min(allowed(only));
         }
+        // Most waiting demand fits nowhere, which is known without a look at each reserved TaskManager.
+        if self.avoided.with_repeats().next().is_some() && self.slots_possible_anywhere(1) == 0 {
+            return 0;
+        }
         let suitable = self.avoided.with_repeats().map(|id| (id, self.slots_possible_on(id)));
         let suitable: BTreeMap<_, _> = suitable.filter(|(_, slots)| *slots > 0).collect();
         let avoided = suitable.into_iter().map(|(id, slots)| slots.saturating_sub(allowed(id)));

@@ -11,12 +11,10 @@ use super::affinity::Affinity;
 use super::classes::{Classes, count};
 use super::demand::{Arrival, Demand, Kind, Progress, Status, Ticket};
 use super::past_use::owner_share;
+use super::ready_profiles::ReadyProfiles;
 use super::tree::{JobKey, Tree, dominant_share};
-use crate::domain::{Job, JobId, QueueName, RequirementName, ResourceProfile, State};
+use crate::domain::{Job, JobId, QueueName, RequirementName, State};
 use crate::scheduler::workload::Workload;
-
-/// Above this many ready profiles, checking each for room costs more than it saves.
-const PROFILES_CHECKED_MAX: usize = 64;
 
 #[derive(Debug, Clone, Default)]
 struct JobEntry {
@@ -25,13 +23,6 @@ struct JobEntry {
     /// The gang under `None`, and growth under its requirement's name.
     declared: BTreeMap<Option<RequirementName>, Ticket>,
     listed: Option<(usize, JobKey)>,
-}
-
-#[derive(Debug, Clone, Default)]
-struct ReadyProfile {
-    demands: usize,
-    /// The count of growths at which no slot of it fitted anywhere.
-    no_room_at: Option<u64>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -49,11 +40,10 @@ pub(super) struct Backlog {
     pub(super) waiting_count: usize,
     pub(super) infeasible: BTreeSet<Ticket>,
     broken_gangs: BTreeSet<Ticket>,
-    profiles: BTreeMap<Option<ResourceProfile>, ReadyProfile>,
+    pub(super) profiles: ReadyProfiles,
     /// The queues that a TaskManager or a launcher has been kept for since this leader began.
     kept_for: BTreeSet<QueueName>,
     last_ticket: u64,
-    growth: u64,
 }
 
 impl Backlog {
@@ -197,11 +187,7 @@ impl Backlog {
             Status::Ready => {
                 let entry = self.jobs.get_mut(&demand.job).expect("a demand's job has an entry");
                 put(&mut entry.ready, demand.arrival, is_present);
-                let profile = self.profiles.entry(demand.profile.clone()).or_default();
-                profile.demands = if is_present { profile.demands + 1 } else { profile.demands - 1 };
-                if profile.demands == 0 {
-                    self.profiles.remove(&demand.profile);
-                }
+                self.profiles.count(&demand.profile, is_present);
             }
         }
     }
@@ -293,11 +279,6 @@ impl Backlog {
         changed
     }
 
-    /// Capacity has grown, so every profile may have room.
-    pub(super) fn note_growth(&mut self) {
-        self.growth += 1;
-    }
-
     /// The fleet's totals have changed, and with them the shares of jobs in `fair` leaves.
     pub(super) fn update_shares(&mut self, state: &State) {
         // Past use has no share of an empty fleet, and gets one again.
@@ -307,18 +288,5 @@ impl Backlog {
         let shared: Vec<_> =
             self.jobs.iter().filter(|(_, entry)| has_share(entry)).map(|(job, _)| job.clone()).collect();
         shared.iter().for_each(|job| self.relist(state, job));
-    }
-
-    /// Whether a slot of some ready demand may fit somewhere. If not, a pass can end without trying any.
-    pub(super) fn may_fit(&mut self, state: &State) -> bool {
-        let capacity = state.indexes().capacity();
-        let has_room = |(profile, ready): (&Option<ResourceProfile>, &mut ReadyProfile)| {
-            let has_room =
-                ready.no_room_at != Some(self.growth) && capacity.slots_possible(profile.as_ref(), 1) > 0;
-            ready.no_room_at = (!has_room).then_some(self.growth);
-            has_room
-        };
-        !capacity.open().is_empty()
-            && (self.profiles.len() > PROFILES_CHECKED_MAX || self.profiles.iter_mut().any(has_room))
     }
 }

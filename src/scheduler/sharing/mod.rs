@@ -28,6 +28,7 @@ mod pass;
 mod past_use;
 mod preemption;
 mod provision;
+mod ready_profiles;
 mod reservation;
 mod restarts;
 mod retry;

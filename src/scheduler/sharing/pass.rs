@@ -88,7 +88,7 @@ impl Scheduler {
             if let Some(answer) = self.answer_at_once(inputs) {
                 return Some(answer);
             }
-            let Some(ticket) = self.next_to_try(state) else {
+            let Some(ticket) = self.next_to_try(inputs) else {
                 self.retries.unfinished = None;
                 if !self.retries.changes.is_empty() {
                     continue;
@@ -145,14 +145,14 @@ impl Scheduler {
         None
     }
 
-    fn next_to_try(&mut self, state: &State) -> Option<Ticket> {
+    fn next_to_try(&mut self, inputs: Inputs<'_>) -> Option<Ticket> {
         if self.backlog.tree.is_empty() {
             return None;
         }
         if let Some(claim) = self.ready_claim() {
             return Some(claim);
         }
-        if !self.preemptions.is_sweeping() && self.last_order.is_none() && !self.backlog.may_fit(state) {
+        if !self.preemptions.is_sweeping() && self.last_order.is_none() && !self.may_fit(inputs) {
             return self.finals.first().copied();
         }
         // Short work must not pass demand that is about to reserve.
@@ -160,7 +160,7 @@ impl Scheduler {
             !self.retries.heads.values().any(|affinity| {
                 self.holder_of(&super::reservation::Scope::Fleet(affinity.clone())).is_none()
             }) && self.reservations.iter().any(|reservation| reservation.start.is_some());
-        Some(self.backlog.tree.first(state, backfills)?.arrival.1)
+        Some(self.backlog.tree.first(inputs.state, backfills)?.arrival.1)
     }
 
     pub(super) fn placer<'a>(

@@ -74,7 +74,7 @@ impl Scheduler {
     /// Records a change. It is dropped if no demand waits.
     pub(super) fn note(&mut self, change: impl FnOnce(&mut Changes)) {
         self.last_refusal = None;
-        self.backlog.note_growth();
+        self.backlog.profiles.note_growth();
         if self.backlog.waiting_count > 0 {
             change(&mut self.retries.changes);
             self.preemptions.note_change();

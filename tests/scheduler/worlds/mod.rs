@@ -1,5 +1,6 @@
 //! The scheduler and the autoscaler together, where their features meet.
 
+mod backlogs;
 mod batches;
 mod claims;
 mod dependencies;
