@@ -21,6 +21,7 @@ use crate::leader::intent::{Request, SubmitError, WAIT_MAX_MS};
 use crate::leader::liveness;
 
 use crate::background;
+use crate::leader::scheduling::throttle::Throttle;
 use crate::leader::scheduling::wait_queue::{Attached, WaitQueue, Waiting};
 use crate::leader::session::{Session, Watchdog};
 use crate::scheduler::{Advice, Scheduler, Ticket};
@@ -34,6 +35,7 @@ pub(crate) struct BatchBuilder {
     pub(crate) session: Arc<Session>,
     pub(crate) speculation: Speculation,
     pub(crate) scheduler: Scheduler,
+    pub(crate) throttle: Throttle,
     pub(crate) waiting: WaitQueue,
     /// Requests that have begun to wait and were not yet checked against the limits, with their jobs and
     /// slots.
@@ -53,6 +55,7 @@ impl BatchBuilder {
             session,
             speculation,
             scheduler,
+            throttle: Throttle::default(),
             waiting: WaitQueue::default(),
             new_waits: Vec::new(),
             prune_at,
@@ -90,13 +93,14 @@ impl BatchBuilder {
         Some(date.saturating_duration_since(self.shared.deps.clock.now()))
     }
 
-    /// Decides one round.
+    /// Decides one round. `is_busy` says that earlier rounds wait for their results.
     ///
     /// # Errors
     /// The time for which the process stood still, if it did; nothing of the round may be proposed then.
     pub(crate) async fn decide_round(
         &mut self,
         inbox: &mut Inbox,
+        is_busy: bool,
         watchdog: &Watchdog,
     ) -> Result<Draft, Duration> {
         let options = &self.shared.options;
@@ -116,7 +120,7 @@ impl BatchBuilder {
             self.step(watchdog).await?;
         }
         self.note_start_failures(&draft);
-        self.place(&mut draft, watchdog).await?;
+        self.place(&mut draft, inbox, is_busy, watchdog).await?;
         self.ask_solver(&draft);
         self.shared.lacks_room_for_keys.store(!self.speculation.may_take_a_key(&draft), Ordering::Relaxed);
         Ok(draft)

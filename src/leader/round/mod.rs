@@ -102,7 +102,10 @@ impl SessionLoop {
             // If another round could be proposed, work remains only because of the batching delay.
             let pause =
                 (has_slot && self.deciding.has_work(inbox)).then(|| self.pace.pause().unwrap_or_default());
-            let is_inbox_empty = inbox.waiting() == 0;
+            if pause == Some(Duration::ZERO) && inbox.waiting() > 0 {
+                // The select below goes on at once, so other tasks have their turn here.
+                tokio::task::yield_now().await;
+            }
             let wake = tokio::select! {
                 biased;
                 () = stop.cancelled() => Wake::Over(SessionEnd::Stopping),
@@ -118,7 +121,7 @@ impl SessionLoop {
                 () = sleep(until_date), if has_slot && pause.is_none() => Wake::Arrival,
                 () = sleep(pause), if pause.is_some() => Wake::Arrival,
                 // Between two steps through a backlog, a new request must not wait for the timer.
-                () = inbox.arrival(), if has_slot && pause.is_none_or(|pause| pause.is_zero() && is_inbox_empty) => Wake::Arrival,
+                () = inbox.arrival(), if has_slot && pause.is_none_or(|pause| pause.is_zero()) => Wake::Arrival,
             };
             if let Err(end) = self.wake(wake, &mut proof) {
                 return end;
@@ -185,7 +188,9 @@ impl SessionLoop {
         self.renew_copy().await;
         while self.has_slot() && self.pace.pause().is_none() && self.deciding.has_work(inbox) {
             let started = self.shared.deps.clock.now();
-            let draft = self.deciding.decide_round(inbox, &self.watchdog).await.map_err(SessionEnd::Gap)?;
+            let is_busy = !self.proposed.is_empty();
+            let draft =
+                self.deciding.decide_round(inbox, is_busy, &self.watchdog).await.map_err(SessionEnd::Gap)?;
             match self.deciding.seal(draft) {
                 Ok(sealed) => self.propose(sealed, started),
                 Err(riders) => {

@@ -159,6 +159,10 @@ impl Draft {
         self.awaiting.push(Awaiting { source: Source::Given(outcome), reply_to });
     }
 
+    pub(crate) fn has_callers(&self) -> bool {
+        !self.awaiting.is_empty()
+    }
+
     /// What has changed in this round so far.
     pub(crate) fn events(&self) -> &[Event] {
         self.progress.as_ref().map_or(&[], RoundInProgress::events)

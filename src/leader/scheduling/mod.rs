@@ -3,4 +3,5 @@
 pub(crate) mod blocklist;
 pub(crate) mod pass;
 mod solving;
+pub(crate) mod throttle;
 pub(crate) mod wait_queue;

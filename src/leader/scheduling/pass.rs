@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use crate::domain::{Allocate, Command, JobId, KeyedCommand, Outcome, Rejection};
 use crate::leader::intent::SubmitError;
 use crate::leader::round::builder::BatchBuilder;
+use crate::leader::round::inbox::Inbox;
 use crate::leader::round::speculation::{Draft, Measured};
 use crate::leader::round::submission::{RETRY_AFTER_MS, ReplyChannel};
 use crate::leader::session::Watchdog;
@@ -17,60 +18,83 @@ use crate::scheduler::{Decision, Ticket};
 const LOOKS_PER_STEP: u32 = 8;
 /// How long and how often a round goes on trying; the next round continues.
 const PASS_MAX: Duration = Duration::from_millis(10);
-/// How long tries without a result may delay a round, if no request waits for them.
-const FRUITLESS_MAX: Duration = Duration::from_micros(100);
 const STEPS_MAX: usize = 2048;
 /// How often requests whose callers have gone are removed, so that they reserve nothing.
 pub(crate) const PRUNE_INTERVAL: Duration = Duration::from_millis(500);
 
 impl BatchBuilder {
-    /// Decides what the scheduler proposes.
-    pub(crate) async fn place(&mut self, draft: &mut Draft, watchdog: &Watchdog) -> Result<(), Duration> {
+    /// Decides what the scheduler proposes. `is_busy` says that earlier rounds wait for their results.
+    pub(crate) async fn place(
+        &mut self,
+        draft: &mut Draft,
+        inbox: &mut Inbox,
+        is_busy: bool,
+        watchdog: &Watchdog,
+    ) -> Result<(), Duration> {
         let began = self.shared.deps.clock.now();
         self.end_waits(began);
-        let (mut has_decided, mut fruitless_since) = (false, None);
+        let has_callers = is_busy || draft.has_callers() || self.scheduler.has_final_requests();
+        let turn = self.throttle.turn(began, has_callers);
+        let looks = if self.throttle.is_behind() { 1 } else { LOOKS_PER_STEP };
+        let mut has_decided = false;
+        let mut fruitless_since = None;
+        let mut longest_step = Duration::ZERO;
         for step in 0..STEPS_MAX {
             let step_began = self.shared.deps.clock.now();
-            if !draft.takes_a_command() || (step >= 2 && step_began >= began + PASS_MAX) {
+            let is_over = !draft.takes_a_command() || (step >= 2 && step_began >= began + PASS_MAX);
+            if is_over || (turn.is_none() && !self.scheduler.has_final_requests()) {
                 break;
             }
             let decision = {
                 let (failures, state) = (self.session.start_failures(), self.speculation.state());
-                self.scheduler.next(state, failures.avoidance(), draft.time(state), &mut { LOOKS_PER_STEP })
+                self.scheduler.next(state, failures.avoidance(), draft.time(state), &mut { looks })
             };
-            let had_room = match decision {
-                Some(Decision::Answer(ticket, answer)) => self.answer(draft, ticket, answer),
-                Some(Decision::Commands(job, commands)) => {
-                    self.decide_together(draft, &job, commands, has_decided)
-                }
-                Some(Decision::WouldPreempt(job, victims)) => {
-                    tracing::info!(%job, victims = victims.len(), first = ?victims.first(), "preemption is only observed; it would revoke slots");
-                    true
+            let now = self.shared.deps.clock.now();
+            longest_step = longest_step.max(now.saturating_duration_since(step_began));
+            match decision {
+                Some(decision) => {
+                    if !self.take(draft, decision, has_decided) {
+                        break;
+                    }
+                    has_decided = true;
+                    fruitless_since = None;
+                    self.step(watchdog).await?;
                 }
                 None if self.scheduler.has_work() => {
-                    let now = self.shared.deps.clock.now();
-                    if !self.scheduler.has_final_requests()
-                        && now >= *fruitless_since.get_or_insert(step_began) + FRUITLESS_MAX
-                    {
+                    let is_used_up =
+                        now >= *fruitless_since.get_or_insert(step_began) + turn.unwrap_or_default();
+                    let has_new_caller = !has_callers && inbox.waiting() > 0;
+                    let gives_way = self.throttle.is_behind() && has_new_caller;
+                    if (is_used_up || gives_way) && !self.scheduler.has_final_requests() {
+                        self.throttle
+                            .note_unfinished(now, (has_callers || has_new_caller).then_some(longest_step));
                         break;
                     }
                     tokio::task::yield_now().await;
                     watchdog.look()?;
-                    continue;
                 }
-                None if self.scheduler.is_paused() => break,
                 None => {
-                    self.limit_new_waits(draft);
+                    self.throttle.note_finished();
+                    if !self.scheduler.is_paused() {
+                        self.limit_new_waits(draft);
+                    }
                     break;
                 }
-            };
-            if !had_room {
-                break;
             }
-            (has_decided, fruitless_since) = (true, None);
-            self.step(watchdog).await?;
         }
         Ok(())
+    }
+
+    /// Returns false if this round has no room for the decision.
+    fn take(&mut self, draft: &mut Draft, decision: Decision, has_decided: bool) -> bool {
+        match decision {
+            Decision::Answer(ticket, answer) => self.answer(draft, ticket, answer),
+            Decision::Commands(job, commands) => self.decide_together(draft, &job, commands, has_decided),
+            Decision::WouldPreempt(job, victims) => {
+                tracing::info!(%job, victims = victims.len(), first = ?victims.first(), "preemption is only observed; it would revoke slots");
+                true
+            }
+        }
     }
 
     fn end_waits(&mut self, now: Instant) {
