@@ -81,6 +81,18 @@ impl<Holder: Ord + Hash + Clone> Leases<Holder> {
         self.leases.insert(holder.clone(), Lease { epoch, due, last_seen: None, is_judged: false });
     }
 
+    /// Replaces all leases. For a large fleet this is several times as fast as one start after another.
+    pub(crate) fn start_all<'a>(&mut self, holders: impl Iterator<Item = (&'a Holder, Epoch, Instant)>)
+    where
+        Holder: 'a,
+    {
+        let holders: Vec<_> = holders.collect();
+        let lease = |epoch, due| Lease { epoch, due, last_seen: None, is_judged: false };
+        self.by_due = holders.iter().map(|&(holder, _, due)| (due, holder.clone())).collect();
+        self.leases =
+            holders.into_iter().map(|(holder, epoch, due)| (holder.clone(), lease(epoch, due))).collect();
+    }
+
     /// A message of `holder` under `epoch` arrived at `arrived` and is good for `timeout` from there. Starts
     /// the lease if there is none of that epoch.
     pub(crate) fn renew(

@@ -149,16 +149,10 @@ impl LeaseTracker {
         let grace = Duration::from_millis(state.settings().lease_grace_ms);
         let promised = Duration::from_millis(state.promised_timeout_ms());
         let mut held = Held::new(timeout(state.settings()));
-        for (id, task_manager) in state.task_managers() {
-            if !task_manager.is_lost() {
-                held.task_managers.start(id, task_manager.epoch, now + promised + grace);
-            }
-        }
-        for (id, job) in state.jobs() {
-            if let Some(lease) = lease_of(job) {
-                held.jobs.start(id, job.epoch, now + lease + grace);
-            }
-        }
+        let living = state.task_managers().iter().filter(|(_, known)| !known.is_lost());
+        held.task_managers.start_all(living.map(|(id, known)| (id, known.epoch, now + promised + grace)));
+        let jobs = state.jobs().iter();
+        held.jobs.start_all(jobs.filter_map(|(id, job)| Some((id, job.epoch, now + lease_of(job)? + grace))));
         Self { replica, held: Mutex::new(held), reconciler: Mutex::default(), verdict_known: Notify::new() }
     }
 
