@@ -54,7 +54,9 @@ impl Transaction<'_> {
         // The answer is stored, so avoid spare capacity.
         let (mut released, mut unknown) = (Vec::with_capacity(allocations.len()), Vec::new());
         let mut seen = BTreeSet::new();
-        for allocation in allocations.iter().filter(|allocation| seen.insert(**allocation)) {
+        for allocation in
+            allocations.iter().filter(|allocation| allocations.len() == 1 || seen.insert(**allocation))
+        {
             if job.allocations.contains(allocation) {
                 held.push(*allocation);
                 released.push(*allocation);

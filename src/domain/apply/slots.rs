@@ -177,15 +177,18 @@ impl Transaction<'_> {
         ids: impl IntoIterator<Item = AllocationId>,
         reason: &EndReason,
     ) {
-        let ended: Vec<Ended> = ids.into_iter().map(|id| (id, self.take_out(id))).collect();
+        let ended: MostlyOne<Ended> = ids.into_iter().map(|id| (id, self.take_out(id))).collect();
         let is_same_line = |(_, left): &Ended, (_, right): &Ended| {
             left.job == right.job && left.requirement == right.requirement
         };
         ended.chunk_by(is_same_line).for_each(|ended| self.credit(ended));
         // Re-index each TaskManager only once, with its last freed slot.
         let mut later = BTreeSet::new();
-        let mut is_last: Vec<bool> =
-            ended.iter().rev().map(|(_, allocation)| later.insert(&allocation.task_manager)).collect();
+        let mut is_last: MostlyOne<bool> = ended
+            .iter()
+            .rev()
+            .map(|(_, allocation)| ended.len() == 1 || later.insert(&allocation.task_manager))
+            .collect();
         for (id, allocation) in &ended {
             let is_last = is_last.pop().expect("there is one for each");
             let is_drained = self.vacate(allocation, is_last);

@@ -17,6 +17,8 @@ use crate::collections::cow_map::CowMap;
 use crate::domain::{IdempotencyKey, LogicalTime, Outcome, Rejection, RequestKey};
 
 const PREFIX: &str = "slotkeeper-seq:";
+/// Room for most answers. A buffer that starts empty is moved six times on its way there.
+const USUAL_ANSWER_BYTES: usize = 512;
 
 impl IdempotencyKey {
     /// The text of key `number` in the sequence `name`.
@@ -96,8 +98,10 @@ impl Sequences {
 
     /// Stores an answer in place of the last one of its sequence.
     pub(super) fn remember(&mut self, (name, number): (&str, u64), remembered: &Remembered) {
-        let encoded = at_level(remembered.level, || codec::encode(remembered));
-        let encoded = Bytes::copy_from_slice(&encoded.expect("every answer has an encoded form"));
+        let mut encoded = Vec::with_capacity(USUAL_ANSWER_BYTES);
+        at_level(remembered.level, || codec::encode_onto(&mut encoded, remembered))
+            .expect("every answer has an encoded form");
+        let encoded = Bytes::copy_from_slice(&encoded);
         let last = LastAnswer { number, at: remembered.at, weight: remembered.weight(), encoded };
         self.weight = self.weight.saturating_add(last.weight);
         self.bytes = self.bytes.saturating_add(last.encoded.len());
