@@ -43,6 +43,8 @@ def test_the_guide_prints_what_it_shows(sandbox, flink):
     for command, shown in steps:
         step(command)
         shell = ["sh", "-c", f"exec 2>&1; {command}"]
-        done = subprocess.run(shell, cwd=top, env=variables, capture_output=True, text=True, timeout=PATIENCE_SECONDS, check=False)
+        done = subprocess.run(
+            shell, cwd=top, env=variables, capture_output=True, text=True, timeout=PATIENCE_SECONDS, check=False
+        )
         assert done.returncode == int(any(line.startswith("error:") for line in shown)), done.stdout
         assert all(is_printed(line, done.stdout) for line in shown), done.stdout
