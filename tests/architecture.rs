@@ -277,11 +277,15 @@ fn nothing_is_left_for_later_and_only_the_printer_prints() {
                 findings.push(format!("{}:{}: left over", source.path.display(), index + 1));
             }
         }
-        let prints =
-            source.path.starts_with("src") && !source.is_test() && !source.path.ends_with("cli/printer.rs");
+        let prints = source.path.starts_with("src")
+            && !source.is_test()
+            && !source.path.ends_with("cli/output/printer.rs");
         for (number, line) in source.code_lines().filter(|_| prints) {
             if ["println!(", "eprintln!(", "print!(", "eprint!("].iter().any(|print| line.contains(print)) {
-                findings.push(format!("{}:{number}: prints outside `cli/printer.rs`", source.path.display()));
+                findings.push(format!(
+                    "{}:{number}: prints outside `cli/output/printer.rs`",
+                    source.path.display()
+                ));
             }
             if line.contains(".unwrap()") {
                 findings.push(format!("{}:{number}: `unwrap` outside tests", source.path.display()));

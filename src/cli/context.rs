@@ -4,10 +4,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::failure::Failure;
-use super::printer::{Output, Printer};
 use crate::api::cluster::Cluster;
 use crate::api::ids::IdempotencyKey;
 use crate::api::units::DurationText;
+use crate::cli::output::printer::{Output, Printer};
 use crate::client::contexts::{Contexts, DEFAULT_SERVER};
 use crate::client::saved::SavedCluster;
 use crate::client::{Client, ClientDeps, ClientError, ClientOptions, Credentials};

@@ -6,11 +6,15 @@ use serde::de::DeserializeOwned;
 
 use super::exit::Exit;
 use super::failure::Failure;
-use super::queues::file::QueueFile;
+use super::flink;
+use super::values;
 use super::values::document::{self, Printed};
-use super::{agent_file, amounts, batch, flink, values};
 use crate::api::pools::PoolSpec;
 use crate::api::requirements::RequirementSpec;
+use crate::cli::agent::file;
+use crate::cli::capacity::queues::file::QueueFile;
+use crate::cli::output::amounts;
+use crate::cli::workload::batch;
 use crate::server::text_file;
 
 /// A profile or a ceiling. The form that tables print must give the same amounts.
@@ -33,7 +37,7 @@ pub fn is_placement_option(text: &str) -> bool {
 }
 
 pub fn is_agent_file(path: &Path) -> bool {
-    text_file::read(path).is_ok_and(|text| agent_file::is_valid(&text))
+    text_file::read(path).is_ok_and(|text| file::is_valid(&text))
 }
 
 pub fn is_batch_file(path: &Path) -> bool {

@@ -4,41 +4,41 @@ pub(super) mod arguments;
 pub(super) mod help;
 pub(super) mod slurm;
 
-use super::agent_options::AgentVerb;
-use super::alloc::Alloc;
-use super::allocation_queries::Allocations;
-use super::autoscale::Autoscale;
-use super::backup::{Backup, Inspect};
-use super::batch::submit::Submit;
 use super::bench::BenchOptions;
 use super::context::GlobalOptions;
-use super::cp::Cp;
-use super::defrag::Defrag;
-use super::elections::Elections;
-use super::events::Events;
-use super::finalize_upgrade::FinalizeUpgrade;
 use super::flink::Flink;
-use super::invitations::login::{ContextsVerb, Login, Logout};
-use super::invitations::{Invitations, Invite};
-use super::jobs::Jobs;
-use super::logs::Logs;
-use super::members::Members;
-use super::pools::{Pools, Workers};
-use super::queues::Queues;
-use super::release::Release;
-use super::requirements::Requirements;
-use super::run::Run;
-use super::server::{Config, DevVerb, ServerVerb};
-use super::settings::Settings;
-use super::sim::Sim;
-use super::status::Status;
-use super::supervisor::SupervisorVerb;
-use super::task_managers::TaskManagers;
-use super::tls::Tls;
-use super::tokens::Tokens;
-use super::top::Top;
-use super::transfer_leadership::TransferLeadership;
-use super::wait::Wait;
+use crate::cli::access::invitations::login::{ContextsVerb, Login, Logout};
+use crate::cli::access::invitations::{Invitations, Invite};
+use crate::cli::access::tls::Tls;
+use crate::cli::access::tokens::Tokens;
+use crate::cli::agent::options::AgentVerb;
+use crate::cli::agent::supervisor::SupervisorVerb;
+use crate::cli::capacity::defrag::Defrag;
+use crate::cli::capacity::pools::{Pools, Workers};
+use crate::cli::capacity::queues::Queues;
+use crate::cli::capacity::task_managers::TaskManagers;
+use crate::cli::cluster::backup::{Backup, Inspect};
+use crate::cli::cluster::finalize_upgrade::FinalizeUpgrade;
+use crate::cli::cluster::members::Members;
+use crate::cli::cluster::server::{Config, DevVerb, ServerVerb};
+use crate::cli::cluster::settings::Settings;
+use crate::cli::cluster::transfer_leadership::TransferLeadership;
+use crate::cli::framework::alloc::Alloc;
+use crate::cli::framework::allocation_queries::Allocations;
+use crate::cli::framework::elections::Elections;
+use crate::cli::framework::release::Release;
+use crate::cli::framework::requirements::Requirements;
+use crate::cli::monitoring::events::Events;
+use crate::cli::monitoring::status::Status;
+use crate::cli::monitoring::top::Top;
+use crate::cli::planning::autoscale::Autoscale;
+use crate::cli::planning::sim::Sim;
+use crate::cli::workload::batch::submit::Submit;
+use crate::cli::workload::cp::Cp;
+use crate::cli::workload::jobs::Jobs;
+use crate::cli::workload::logs::Logs;
+use crate::cli::workload::run::Run;
+use crate::cli::workload::wait::Wait;
 use crate::server::backup::RestoreOptions;
 use crate::server::recover::RecoverOptions;
 
@@ -69,15 +69,15 @@ pub(super) enum Verb {
     Supervisor(SupervisorVerb),
     Status(Status),
     Top(Top),
-    Dashboard(super::dashboard::Dashboard),
-    Usage(super::usage::Usage),
+    Dashboard(crate::cli::monitoring::dashboard::Dashboard),
+    Usage(crate::cli::monitoring::usage::Usage),
     /// Show TaskManagers and take them out of service
     #[command(alias = "tm")]
     TaskManagers {
         #[command(subcommand)]
         verb: TaskManagers,
     },
-    Launchers(super::launchers::ListLaunchers),
+    Launchers(crate::cli::workload::launchers::ListLaunchers),
     /// Create, show and end jobs
     Jobs {
         #[command(subcommand)]
@@ -89,9 +89,9 @@ pub(super) enum Verb {
     Slurm(super::slurm::Slurm),
     Logs(Logs),
     Cp(Cp),
-    Exec(super::streams::exec::Exec),
-    Shell(Box<super::streams::shell::Shell>),
-    PortForward(super::streams::port_forward::PortForward),
+    Exec(crate::cli::workload::streams::exec::Exec),
+    Shell(Box<crate::cli::workload::streams::shell::Shell>),
+    PortForward(crate::cli::workload::streams::port_forward::PortForward),
     /// Show current and ended allocations
     Allocations {
         #[command(subcommand)]

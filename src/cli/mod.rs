@@ -1,80 +1,32 @@
-//! Command-line interface, with one file per subcommand.
+//! Command-line interface, with one file per subcommand, in folders by subject.
 //!
-//! - Data goes to standard output and diagnostics to standard error, both only through `printer`.
+//! - Data goes to standard output and diagnostics to standard error, both only through `output::printer`.
 //! - Exit statuses: 0 success, 1 refused, 2 usage, 3 unavailable or outcome unknown, 70 a bug.
 //! - Destructive commands ask for confirmation.
 //!
 //! `line` defines the grammar, `context` what each subcommand receives, and `failure` its errors.
 //! `docs/cli.md` is the reference.
 
+mod access;
 mod agent;
-mod agent_ca;
-mod agent_file;
-mod agent_options;
-mod agent_reload;
-mod alloc;
-mod allocation_queries;
-mod allocations;
-mod amounts;
-mod autoscale;
-mod backup;
-mod batch;
 mod bench;
-mod columns;
-mod confirm;
+mod capacity;
+mod cluster;
 mod context;
-mod cp;
-mod dashboard;
-mod defrag;
-mod devices;
-mod doubts;
-mod elections;
-mod events;
 mod exit;
 mod failure;
-mod finalize_upgrade;
 mod flink;
+mod framework;
 #[cfg(fuzzing)]
 pub(crate) mod fuzzing;
-mod init_process;
-mod input_dir;
-mod input_files;
-mod invitations;
-mod job_options;
-mod jobs;
-mod launch_options;
-mod launchers;
 mod line;
-mod logs;
-mod members;
-mod new_job;
-mod overcommit;
-mod pools;
+mod monitoring;
+mod output;
+mod planning;
 mod prefix;
-mod printer;
-mod pulls;
-mod queues;
-mod recover;
-mod release;
-mod requirements;
-mod run;
-mod server;
-mod settings;
-mod sim;
 mod slurm;
-mod status;
-mod streams;
-mod supervisor;
-mod table;
-mod task_managers;
-mod tls;
-mod tokens;
-mod top;
-mod transfer_leadership;
-mod usage;
 mod values;
-mod wait;
-mod watch;
+mod workload;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
@@ -82,12 +34,12 @@ use std::process::ExitCode;
 use clap::{CommandFactory as _, FromArgMatches as _};
 use futures::FutureExt as _;
 
+use self::cluster::server::Config;
 use self::context::Context;
 use self::exit::Exit;
 use self::failure::Failure;
 use self::line::{Line, Verb};
-use self::printer::{Output, Printer};
-use self::server::Config;
+use self::output::printer::{Output, Printer};
 use crate::server::Extensions;
 use crate::telemetry::log;
 
@@ -134,16 +86,22 @@ fn run(line: Line, extensions: Extensions) -> Result<ExitCode, Failure> {
     let done = |result: Result<(), Failure>| result.map(|()| Exit::Done.into());
     let line = match line.verb {
         // These commands set up their own runtime and logging.
-        Verb::Server(options) => return Ok(server::run_server(*options, extensions, &printer)),
-        Verb::Dev(dev) if dev.request.is_none() => return Ok(server::run_dev(*dev, extensions, &printer)),
-        Verb::Sim(options) => return done(sim::run(&options, &extensions.strategies, printer)),
-        Verb::Autoscale(verb) => return done(autoscale::run(&verb, &extensions.strategies, printer)),
-        Verb::Supervisor(verb) => return done(supervisor::run(&verb, printer)),
+        Verb::Server(options) => return Ok(cluster::server::run_server(*options, extensions, &printer)),
+        Verb::Dev(dev) if dev.request.is_none() => {
+            return Ok(cluster::server::run_dev(*dev, extensions, &printer));
+        }
+        Verb::Sim(options) => return done(planning::sim::run(&options, &extensions.strategies, printer)),
+        Verb::Autoscale(verb) => {
+            return done(planning::autoscale::run(&verb, &extensions.strategies, printer));
+        }
+        Verb::Supervisor(verb) => return done(agent::supervisor::run(&verb, printer)),
         Verb::Slurm(verb) => return slurm::run(&verb, line.global),
-        Verb::Tls(verb) => return done(tls::run(&verb, printer)),
-        Verb::Config(Config::Check(verb)) => return done(server::check_config(*verb, extensions, printer)),
-        Verb::Restore(options) => return done(backup::restore(&options, printer)),
-        Verb::Inspect(options) => return done(backup::inspect(&options, printer)),
+        Verb::Tls(verb) => return done(access::tls::run(&verb, printer)),
+        Verb::Config(Config::Check(verb)) => {
+            return done(cluster::server::check_config(*verb, extensions, printer));
+        }
+        Verb::Restore(options) => return done(cluster::backup::restore(&options, printer)),
+        Verb::Inspect(options) => return done(cluster::backup::inspect(&options, printer)),
         Verb::Completion { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Line::command(), "slotkeeper", &mut script);
@@ -180,47 +138,49 @@ fn run(line: Line, extensions: Extensions) -> Result<ExitCode, Failure> {
 
 async fn dispatch(verb: &Verb, context: &Context) -> Result<ExitCode, Failure> {
     match verb {
-        Verb::Status(status) => status::run(status, context).await?,
-        Verb::TaskManagers { verb } => task_managers::run(verb, context).await?,
-        Verb::Launchers(verb) => launchers::run(verb, context).await?,
-        Verb::Jobs { verb } => jobs::run(verb, context).await?,
-        Verb::Submit(options) => batch::submit::run(options, context).await?,
-        Verb::Alloc(alloc) => alloc::run(alloc, context).await?,
-        Verb::Run(options) => return run::run(options, context).await,
-        Verb::Exec(verb) => return streams::exec::run(verb, context).await,
-        Verb::Shell(verb) => return streams::shell::run(verb, context).await,
-        Verb::PortForward(verb) => streams::port_forward::run(verb, context).await?,
-        Verb::Allocations { verb } => allocation_queries::run(verb, context).await?,
-        Verb::Logs(verb) => logs::run(verb, context).await?,
-        Verb::Cp(verb) => cp::run(verb, context).await?,
-        Verb::Release(release) => release::run(release, context).await?,
-        Verb::Requirements { verb } => requirements::run(verb, context).await?,
-        Verb::Defrag(options) => defrag::run(options, context).await?,
-        Verb::Events(options) => events::run(options, context).await?,
-        Verb::Wait { object } => wait::run(object, context).await?,
+        Verb::Status(status) => monitoring::status::run(status, context).await?,
+        Verb::TaskManagers { verb } => capacity::task_managers::run(verb, context).await?,
+        Verb::Launchers(verb) => workload::launchers::run(verb, context).await?,
+        Verb::Jobs { verb } => workload::jobs::run(verb, context).await?,
+        Verb::Submit(options) => workload::batch::submit::run(options, context).await?,
+        Verb::Alloc(alloc) => framework::alloc::run(alloc, context).await?,
+        Verb::Run(options) => return workload::run::run(options, context).await,
+        Verb::Exec(verb) => return workload::streams::exec::run(verb, context).await,
+        Verb::Shell(verb) => return workload::streams::shell::run(verb, context).await,
+        Verb::PortForward(verb) => workload::streams::port_forward::run(verb, context).await?,
+        Verb::Allocations { verb } => framework::allocation_queries::run(verb, context).await?,
+        Verb::Logs(verb) => workload::logs::run(verb, context).await?,
+        Verb::Cp(verb) => workload::cp::run(verb, context).await?,
+        Verb::Release(release) => framework::release::run(release, context).await?,
+        Verb::Requirements { verb } => framework::requirements::run(verb, context).await?,
+        Verb::Defrag(options) => capacity::defrag::run(options, context).await?,
+        Verb::Events(options) => monitoring::events::run(options, context).await?,
+        Verb::Wait { object } => workload::wait::run(object, context).await?,
         Verb::Flink { verb } => flink::run(verb, context).await?,
-        Verb::Queues { verb } => queues::run(verb, context).await?,
-        Verb::Pools { verb } => pools::run(verb, context).await?,
-        Verb::Workers { verb } => pools::run_workers(verb, context).await?,
-        Verb::Elections { verb } => elections::run(verb, context).await?,
-        Verb::Settings { verb } => settings::run(verb, context).await?,
-        Verb::Members { verb } => members::run(verb, context).await?,
-        Verb::TransferLeadership(transfer) => transfer_leadership::run(transfer, context).await?,
-        Verb::FinalizeUpgrade(_) => finalize_upgrade::run(context).await?,
+        Verb::Queues { verb } => capacity::queues::run(verb, context).await?,
+        Verb::Pools { verb } => capacity::pools::run(verb, context).await?,
+        Verb::Workers { verb } => capacity::pools::run_workers(verb, context).await?,
+        Verb::Elections { verb } => framework::elections::run(verb, context).await?,
+        Verb::Settings { verb } => cluster::settings::run(verb, context).await?,
+        Verb::Members { verb } => cluster::members::run(verb, context).await?,
+        Verb::TransferLeadership(transfer) => cluster::transfer_leadership::run(transfer, context).await?,
+        Verb::FinalizeUpgrade(_) => cluster::finalize_upgrade::run(context).await?,
         Verb::Agent(agent) => return agent::run(agent, context).await,
-        Verb::Tokens(verb) => tokens::run(verb, context).await?,
-        Verb::Invite(verb) => invitations::invite(verb, context).await?,
-        Verb::Invitations(verb) => invitations::run(verb, context).await?,
-        Verb::Login(verb) => invitations::login::login(verb, context).await?,
-        Verb::Logout(verb) => invitations::login::logout(verb, context).await?,
-        Verb::Contexts(verb) => invitations::login::run(verb, context)?,
-        Verb::Dashboard(verb) => dashboard::run(verb, context).await?,
-        Verb::Usage(verb) => usage::run(verb, context).await?,
-        Verb::Backup(options) => backup::run(options, context).await?,
-        Verb::Top(options) => top::run(options, context).await?,
-        Verb::Recover(options) => recover::run(options, context).await?,
+        Verb::Tokens(verb) => access::tokens::run(verb, context).await?,
+        Verb::Invite(verb) => access::invitations::invite(verb, context).await?,
+        Verb::Invitations(verb) => access::invitations::run(verb, context).await?,
+        Verb::Login(verb) => access::invitations::login::login(verb, context).await?,
+        Verb::Logout(verb) => access::invitations::login::logout(verb, context).await?,
+        Verb::Contexts(verb) => access::invitations::login::run(verb, context)?,
+        Verb::Dashboard(verb) => monitoring::dashboard::run(verb, context).await?,
+        Verb::Usage(verb) => monitoring::usage::run(verb, context).await?,
+        Verb::Backup(options) => cluster::backup::run(options, context).await?,
+        Verb::Top(options) => monitoring::top::run(options, context).await?,
+        Verb::Recover(options) => cluster::recover::run(options, context).await?,
         Verb::Bench(options) => bench::run(options, context).await?,
-        Verb::Dev(dev) if let Some(request) = dev.request => server::control_dev(request, context).await?,
+        Verb::Dev(dev) if let Some(request) = dev.request => {
+            cluster::server::control_dev(request, context).await?
+        }
         Verb::Server(_)
         | Verb::Dev(_)
         | Verb::Sim(_)

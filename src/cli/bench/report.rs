@@ -13,7 +13,7 @@ use super::hardware::Hardware;
 use super::options::BenchOptions;
 use super::tally::{Operation, Tally};
 use crate::api::ProblemCode;
-use crate::cli::table::{Details, Table};
+use crate::cli::output::table::{Details, Table};
 
 /// Codes that say that the run has used something up, and what that means for its figures.
 const WARNINGS: [(ProblemCode, &str); 2] = [

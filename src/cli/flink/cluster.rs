@@ -12,7 +12,7 @@ use crate::api::jobs::{Job, JobState};
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
-use crate::cli::table::printable;
+use crate::cli::output::table::printable;
 use crate::client::{Client, ClientError};
 
 /// The value of Flink's `high-availability.type`.

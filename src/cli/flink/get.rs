@@ -5,8 +5,8 @@ use crate::api::flink::{FlinkSavepoint, FlinkScaling, FlinkVersion};
 use crate::api::units::Timestamp;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
-use crate::cli::table::{Details, Table, printable};
-use crate::cli::watch::{self, WatchOption};
+use crate::cli::output::table::{Details, Table, printable};
+use crate::cli::output::watch::{self, WatchOption};
 use crate::client::normalized_address;
 
 #[derive(Debug, clap::Args)]

@@ -6,8 +6,8 @@ use super::cluster::{Cluster, ClusterName};
 use crate::api::jobs::JobState;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
-use crate::cli::table::Table;
-use crate::cli::watch::{self, WatchOption};
+use crate::cli::output::table::Table;
+use crate::cli::output::watch::{self, WatchOption};
 use crate::client::JobFilter;
 
 /// List the Flink clusters, with each one's web UI, jobs and exceptions

@@ -3,7 +3,7 @@
 use super::cluster::{Cluster, ClusterName};
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
-use crate::cli::logs;
+use crate::cli::workload::logs;
 
 /// Print the log of a Flink cluster's JobManagers, or of its other processes
 #[derive(Debug, clap::Args)]

@@ -13,7 +13,7 @@ use crate::api::flink::FlinkRestorePoint;
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
-use crate::cli::table::printable;
+use crate::cli::output::table::printable;
 use crate::client::Client;
 
 const LEASE: Duration = Duration::from_secs(30);

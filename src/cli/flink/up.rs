@@ -20,7 +20,7 @@ use crate::api::units::DurationText;
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
-use crate::cli::table::Details;
+use crate::cli::output::table::Details;
 use crate::client::{Client, ClientError};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use clap::builder::{PathBufValueParser, Resettable, TypedValueParser as _};
 use clap::{Arg, Command};
 
-use crate::cli::printer::Printer;
+use crate::cli::output::printer::Printer;
 use crate::cli::values::is_one_edit_apart;
 use crate::server::values;
 

@@ -14,7 +14,7 @@ use super::{Cluster, SLURM_VERSION, hostlist, refused, say, show, text, variable
 use crate::api::batch_controls::BatchPatch;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
-use crate::cli::table::printable;
+use crate::cli::output::table::printable;
 
 pub(super) const SCANCEL: Grammar = Grammar {
     supported: &[
@@ -268,9 +268,9 @@ async fn job_records(id: Option<&str>, context: &Context) -> Result<Vec<Vec<Stri
                 .iter()
                 .rev()
                 .find(|failure| row.tasks.contains(&failure.task) && !failure.interrupted);
-            lines.extend(
-                own.map(|failure| format!("SystemComment={}", crate::cli::batch::failure_text(failure))),
-            );
+            lines.extend(own.map(|failure| {
+                format!("SystemComment={}", crate::cli::workload::batch::failure_text(failure))
+            }));
         }
         records.push(lines);
     }

@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use super::{say, variable};
 use crate::cli::failure::Failure;
-use crate::cli::table::printable;
+use crate::cli::output::table::printable;
 
 /// The options of a command. Each text lists words such as `time,t=`: the name, a letter, and `=` for a value
 /// or `?` for an optional one. Further names follow `/`.

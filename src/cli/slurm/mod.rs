@@ -28,8 +28,8 @@ use super::context::{Context, GlobalOptions};
 use super::exit::Exit;
 use super::failure::Failure;
 use super::line::arguments::argument_with_rules;
-use super::printer::{Output, Printer};
-use super::table::printable;
+use crate::cli::output::printer::{Output, Printer};
+use crate::cli::output::table::printable;
 
 const COMMANDS: [&str; 8] = ["sbatch", "srun", "salloc", "squeue", "scancel", "sacct", "scontrol", "sinfo"];
 /// What runs in a job's slots. Running jobs and stored batches use these names.

@@ -5,7 +5,7 @@ use std::sync::Once;
 use serde_json::Value;
 
 use super::MEMBERS;
-use crate::cli::printer::{Output, Printer};
+use crate::cli::output::printer::{Output, Printer};
 
 /// No process runs with less, so a smaller number was not meant as bytes.
 const PLAUSIBLE_BYTES_MIN: u64 = 1 << 20;

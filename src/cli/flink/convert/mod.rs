@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 use super::tree::Tree;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
-use crate::cli::table::printable;
+use crate::cli::output::table::printable;
 use crate::cli::values::document;
 use crate::server::text_file;
 

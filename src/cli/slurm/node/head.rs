@@ -19,7 +19,7 @@ use super::layout::{Room, Shape};
 use crate::agent::VISIBLE_GPUS;
 use crate::api::allocations::Allocation;
 use crate::cli::failure::Failure;
-use crate::cli::table::printable;
+use crate::cli::output::table::printable;
 
 const LOOKUP_TIME_MAX: Duration = Duration::from_secs(3);
 

@@ -6,7 +6,7 @@ use super::super::description::{Description, Variables};
 use super::super::node::head::file_name;
 use super::super::{hostlist, text};
 use super::jobs::{Row, State};
-use crate::cli::table::printable;
+use crate::cli::output::table::printable;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::cli::slurm) enum Field {

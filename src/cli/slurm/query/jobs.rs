@@ -13,7 +13,7 @@ use crate::api::job_options::TaskIndexes;
 use crate::api::listings::{JOB_IDS_MAX, ListedBatch};
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
-use crate::cli::table::printable;
+use crate::cli::output::table::printable;
 
 /// How long `squeue` and `scontrol` know a job after its end.
 pub(in crate::cli::slurm) const ENDED_SECONDS: u64 = 300;

@@ -9,7 +9,7 @@ use super::format::{Entry, Format};
 use crate::api::listings::Machine;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
-use crate::cli::table::printable;
+use crate::cli::output::table::printable;
 
 pub(in crate::cli::slurm) const GRAMMAR: Grammar = Grammar {
     supported: &["partition,p= nodes,n= states,t= Node,N long,l summarize,s noheader,h format,o= Format,O= \

@@ -24,8 +24,8 @@ use super::text::JobName;
 use super::{Cluster, refused, say, variable};
 use crate::api::streams::ExecRequest;
 use crate::cli::failure::Failure;
-use crate::cli::streams::exec::{Attachment, attach};
-use crate::cli::streams::terminal;
+use crate::cli::workload::streams::exec::{Attachment, attach};
+use crate::cli::workload::streams::terminal;
 
 const SILENT_WAIT: Duration = Duration::from_secs(20);
 /// The options that variables such as `SLURM_LABELIO` set.

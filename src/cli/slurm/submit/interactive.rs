@@ -85,7 +85,7 @@ async fn until_running(
         match context.client.batch(id).await {
             Ok(batch) if batch.progress.status == BatchStatus::Running => break,
             Ok(batch) if batch.progress.status.is_final() || batch.blocked_by.is_some() => {
-                let cause = batch.failures.last().map(crate::cli::batch::failure_text);
+                let cause = batch.failures.last().map(crate::cli::workload::batch::failure_text);
                 let cause =
                     cause.or(batch.blocked_by.map(|other| format!("it depends on {}", other.describe())));
                 return Err(refused(format!(

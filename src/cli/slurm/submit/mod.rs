@@ -23,11 +23,11 @@ use crate::api::launch::{Launch, OnDisconnect};
 use crate::api::launchers::{COMMAND_AGENT_LABEL, LAUNCH_BYTES_MAX, TOKEN_VARIABLE};
 use crate::api::stop::StopSignal;
 use crate::api::units::{CpuCores, DurationText};
-use crate::cli::batch::submit::{KEEP_FOR, send};
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
-use crate::cli::new_job::NewJob;
-use crate::cli::table::printable;
+use crate::cli::output::table::printable;
+use crate::cli::workload::batch::submit::{KEEP_FOR, send};
+use crate::cli::workload::new_job::NewJob;
 
 /// What the supervisor sends a node at the notice of a preemption or a drain. The node times the warning
 /// before a time limit itself, because in Slurm a job may still succeed after that.

@@ -13,7 +13,7 @@ use super::{Script, submit};
 use crate::api::batches::{INPUT_BYTES_MAX, InputFile};
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
-use crate::cli::table::printable;
+use crate::cli::output::table::printable;
 
 pub(in crate::cli::slurm) async fn run(arguments: &[String], cluster: &Cluster) -> Result<ExitCode, Failure> {
     let command_line = SBATCH.parse(arguments)?;

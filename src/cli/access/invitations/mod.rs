@@ -1,0 +1,170 @@
+//! `slotkeeper invite` and `invitations`. `login` and `worker` accept what they make.
+
+pub(in crate::cli) mod login;
+pub(in crate::cli) mod worker;
+
+use crate::api::ProblemCode;
+use crate::api::ids::{Name, QueueName};
+use crate::api::invitations::{CreateInvitation, InvitationDetails, InvitationKind, InvitationLine};
+use crate::api::queues::QueueSpec;
+use crate::api::tokens::Role;
+use crate::api::units::DurationText;
+use crate::cli::context::Context;
+use crate::cli::exit::Exit;
+use crate::cli::failure::Failure;
+use crate::cli::output::table::Table;
+use crate::client::{ClientError, ConnectError};
+
+/// Print an invitation: one line with which a machine or a person joins
+#[derive(Debug, clap::Args)]
+pub(in crate::cli) struct Invite {
+    #[command(subcommand)]
+    invitee: Invitee,
+    /// How long it works [default: 24h]
+    #[arg(long, global = true, value_name = "DURATION", value_parser = DurationText::parse)]
+    ttl: Option<DurationText>,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Invitee {
+    /// For any number of `slotkeeper server`; it gives all rights in the cluster
+    Server,
+    /// For any number of `slotkeeper agent`
+    #[command(alias = "agent")]
+    Worker,
+    /// For one `slotkeeper login`
+    User {
+        /// The owner of the person's jobs; with `as_owner`, also the Unix user
+        #[arg(value_parser = Name::new)]
+        name: Name,
+        /// A queue, with the queues below it; repeatable. A missing one is created
+        #[arg(long = "queue", value_name = "QUEUE", value_delimiter = ',', required_unless_present = "role")]
+        queues: Vec<QueueName>,
+        /// viewer, tenant, operator or admin [default: tenant]
+        #[arg(long, value_parser = super::tokens::role)]
+        role: Option<Role>,
+    },
+}
+
+#[derive(Debug, clap::Subcommand)]
+pub(in crate::cli) enum Invitations {
+    /// List invitations, without their secrets
+    List,
+    /// End an invitation; those who have joined with it stay
+    Revoke {
+        /// The invitation's id, or at least four digits of its start
+        #[arg(value_name = "INVITATION_ID")]
+        id: String,
+    },
+}
+
+pub(in crate::cli) async fn invite(verb: &Invite, context: &Context) -> Result<(), Failure> {
+    let (kind, user, role, queues) = match &verb.invitee {
+        Invitee::Server => (InvitationKind::Server, None, None, Vec::new()),
+        Invitee::Worker => (InvitationKind::Worker, None, None, Vec::new()),
+        Invitee::User { name, queues, role } => {
+            (InvitationKind::User, Some(name.clone()), *role, queues.clone())
+        }
+    };
+    let request = CreateInvitation {
+        kind,
+        user,
+        role,
+        queues,
+        ttl: verb.ttl,
+        secret: Some(InvitationLine::new_secret()),
+    };
+    let created = context.client.invite(&request).await?;
+    for queue in &request.queues {
+        match context.client.queue(queue.as_str()).await {
+            Err(error) if error.code() == Some(ProblemCode::UnknownQueue) => {
+                let client = context.client_of(context.servers.clone())?;
+                client.replace_queue(queue.as_str(), &QueueSpec::default(), false).await?;
+                context.printer.talk(&format!("queue `{queue}` is created, without limits"));
+            }
+            found => drop(found?),
+        }
+    }
+    context.printer.data(&created, |created| format!("{}\n", created.invitation));
+    let InvitationDetails { invitation_id, expires_at, .. } = &created.details;
+    let uses = if kind == InvitationKind::User { "once" } else { "for any number of machines" };
+    context
+        .printer
+        .talk(&format!("invitation {invitation_id} works {uses}, until {expires_at}; keep it secret"));
+    let is_second_server = InvitationLine::parse(&created.invitation, InvitationKind::Server)
+        .is_ok_and(|line| line.servers.len() == 1);
+    if is_second_server && context.client.store().await.is_ok_and(|store| store.used_bytes > 0) {
+        context.printer.talk(
+            "warning: a lone server's default store ends when a second one joins, and with it the folders and \
+             results of jobs; unless the option `store` is set, first move it as docs/store.md says",
+        );
+    }
+    Ok(())
+}
+
+pub(in crate::cli) async fn run(verb: &Invitations, context: &Context) -> Result<(), Failure> {
+    let mut all = context.client.all_invitations().await?;
+    all.sort_by_key(|invitation| invitation.created_at.unix_ms);
+    match verb {
+        Invitations::List => context.printer.list(&all, table),
+        Invitations::Revoke { id } => {
+            let id = id_of(id, &all)?;
+            let revoked = context.client.revoke_invitation(&id).await?;
+            context.printer.done(&revoked, &format!("invitation {id} is revoked"));
+        }
+    }
+    Ok(())
+}
+
+/// `given` may also be the whole line, so no error repeats it.
+fn id_of(given: &str, all: &[InvitationDetails]) -> Result<String, Failure> {
+    let kinds = [InvitationKind::Server, InvitationKind::Worker, InvitationKind::User];
+    let line = kinds.into_iter().find_map(|kind| InvitationLine::parse(given, kind).ok());
+    let start = line.map_or_else(|| given.trim().to_ascii_lowercase(), |line| line.secret.token_id());
+    let mut ids =
+        all.iter().map(|known| &known.invitation_id).filter(|id| start.len() >= 4 && id.starts_with(&start));
+    let only = ids.next().filter(|_| ids.next().is_none()).cloned();
+    only.ok_or_else(|| {
+        Failure::new(Exit::Refused, "that is not the start of exactly one invitation's id")
+            .with_hint("`slotkeeper invitations list` shows the ids; give at least four digits")
+    })
+}
+
+fn table(invitations: &[InvitationDetails]) -> String {
+    let mut table =
+        Table::new(&["INVITATION ID", "KIND", "NAME", "ROLE", "QUEUES", "STATUS", "USES", "EXPIRES"]);
+    for own in invitations {
+        table.row([
+            own.invitation_id.clone(),
+            own.kind.clone(),
+            own.name.clone().unwrap_or_default(),
+            own.role.map(Role::as_str).unwrap_or_default().to_owned(),
+            own.queues.iter().map(QueueName::as_str).collect::<Vec<_>>().join(","),
+            own.status.clone(),
+            own.uses.to_string(),
+            own.expires_at.to_string(),
+        ]);
+    }
+    table.render()
+}
+
+/// Why an invitation gave nothing. `refused` is the exit status of a refusal.
+fn not_accepted(error: ConnectError, refused: Exit) -> Failure {
+    match error {
+        ConnectError::Cluster(ClientError::Refused(problem))
+            if problem.code == ProblemCode::Unauthenticated =>
+        {
+            Failure::new(refused, problem.detail)
+                .with_hint("an admin makes a new one with `slotkeeper invite`")
+        }
+        ConnectError::Cluster(ClientError::Refused(problem)) => Failure::new(refused, problem.detail),
+        ConnectError::Cluster(error) => Failure::from(error).with_hint(
+            "the servers that the invitation names must be running, and this machine's clock must be right",
+        ),
+        other => Failure::usage(other.to_string()),
+    }
+}
+
+fn unwritable(error: std::io::Error) -> Failure {
+    Failure::new(Exit::Unavailable, error.to_string())
+}

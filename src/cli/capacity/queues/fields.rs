@@ -1,0 +1,184 @@
+//! The configuration of a queue: its options in `put` and `set`, and its text in `get` and `apply`.
+
+use crate::api::ids::{QueueName, StrategyName};
+use crate::api::queues::{Queue, QueueOrdering, QueueSpec, QueueState};
+use crate::api::resources::Ceiling;
+use crate::cli::output::amounts::limits;
+use crate::cli::values;
+
+/// A count, or `None` for no limit.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct CountLimit(pub(super) Option<u64>);
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct PriorityLimit(pub(super) Option<i32>);
+
+fn priority_limit(text: &str) -> Result<PriorityLimit, &'static str> {
+    let number = Some(text.trim()).filter(|text| !text.eq_ignore_ascii_case("none"));
+    number.map(str::parse).transpose().map(PriorityLimit).map_err(|_| "expected a whole number or `none`")
+}
+
+/// The options that `put` and `set` share.
+#[derive(Debug, clap::Args)]
+#[group(id = "fields", multiple = true)]
+pub(super) struct Fields {
+    /// The hard ceiling, for example `slots=10,cpu=4`, or `none`
+    #[arg(long, value_name = "LIMITS", value_parser = values::ceiling)]
+    pub(super) maximum: Option<Ceiling>,
+    /// Whether it takes new grants: running or stopped
+    #[arg(long, value_parser = state)]
+    pub(super) state: Option<QueueState>,
+    /// The parent queue
+    #[arg(long, value_name = "QUEUE")]
+    pub(super) parent: Option<QueueName>,
+    /// Its share among its siblings
+    #[arg(long, value_name = "NUMBER")]
+    pub(super) weight: Option<u32>,
+    /// What it gets before any sibling that has reached its own guarantee, or `none`
+    #[arg(long, value_name = "LIMITS", value_parser = values::ceiling)]
+    pub(super) guaranteed: Option<Ceiling>,
+    /// How much it may use above its guarantee; `none` is no limit
+    #[arg(long, value_name = "LIMITS", value_parser = values::ceiling)]
+    pub(super) borrowing_limit: Option<Ceiling>,
+    /// How much of its unused guarantee other queues may use; `none` is no limit
+    #[arg(long, value_name = "LIMITS", value_parser = values::ceiling)]
+    pub(super) lending_limit: Option<Ceiling>,
+    /// The order of its jobs within a priority: fifo or fair
+    #[arg(long, value_parser = ordering)]
+    pub(super) ordering: Option<QueueOrdering>,
+    /// Jobs that may hold slots at once; `none` is no limit
+    #[arg(long, value_name = "COUNT", value_parser = count_limit)]
+    pub(super) running_jobs_max: Option<CountLimit>,
+    /// Slots that its jobs may wait for; `none` is no limit
+    #[arg(long, value_name = "COUNT", value_parser = count_limit)]
+    pub(super) pending_max: Option<CountLimit>,
+    /// The highest priority that its jobs may be given; `none` is no limit
+    #[arg(long, value_name = "PRIORITY", allow_negative_numbers = true, value_parser = priority_limit)]
+    pub(super) priority_max: Option<PriorityLimit>,
+    /// The strategy for its jobs; `none` is the parent's, or that of the settings
+    #[arg(long, value_name = "NAME")]
+    strategy: Option<StrategyName>,
+}
+
+impl Fields {
+    /// The strategy, if the option is given.
+    pub(super) fn strategy(&self) -> Option<Option<StrategyName>> {
+        self.strategy.clone().map(|name| Some(name).filter(|name| !matches!(name.as_str(), "none" | "-")))
+    }
+
+    /// A whole configuration, with defaults for the missing options.
+    pub(super) fn spec(&self) -> QueueSpec {
+        QueueSpec {
+            maximum: self.maximum.clone(),
+            state: self.state.unwrap_or_default(),
+            parent: self.parent.clone(),
+            weight: self.weight,
+            guaranteed: self.guaranteed.clone(),
+            borrowing_limit: self.borrowing_limit.clone(),
+            lending_limit: self.lending_limit.clone(),
+            ordering: self.ordering,
+            running_jobs_max: self.running_jobs_max.and_then(|limit| limit.0),
+            pending_max: self.pending_max.and_then(|limit| limit.0),
+            priority_max: self.priority_max.and_then(|limit| limit.0),
+            strategy: self.strategy().flatten(),
+        }
+    }
+}
+
+pub(super) fn spec_of(queue: &Queue) -> QueueSpec {
+    QueueSpec {
+        maximum: Some(queue.maximum.clone()),
+        state: queue.state,
+        parent: queue.parent.clone(),
+        weight: Some(queue.weight),
+        guaranteed: Some(queue.guaranteed.clone()),
+        borrowing_limit: Some(queue.borrowing_limit.clone()),
+        lending_limit: Some(queue.lending_limit.clone()),
+        ordering: Some(queue.ordering),
+        running_jobs_max: queue.running_jobs_max,
+        pending_max: queue.pending_max,
+        priority_max: queue.priority_max,
+        strategy: queue.strategy.clone(),
+    }
+}
+
+/// One field that differs between two configurations.
+#[derive(Debug, serde::Serialize)]
+pub(super) struct Difference {
+    pub(super) field: &'static str,
+    pub(super) before: String,
+    pub(super) after: String,
+}
+
+pub(super) fn differences(before: &QueueSpec, after: &QueueSpec) -> impl Iterator<Item = Difference> + use<> {
+    let pairs = texts(before).into_iter().zip(texts(after));
+    pairs.filter(|(old, new)| old != new).map(|((field, before), (_, after))| Difference {
+        field,
+        before,
+        after,
+    })
+}
+
+/// The fields that are not at their defaults, other than `state` and `maximum`.
+pub(super) fn sharing_policy(queue: &Queue) -> impl Iterator<Item = (&'static str, String)> + use<> {
+    differences(&QueueSpec::default(), &spec_of(queue))
+        .filter(|difference| !matches!(difference.field, "state" | "maximum"))
+        .map(|difference| (difference.field, difference.after))
+}
+
+fn texts(spec: &QueueSpec) -> [(&'static str, String); 12] {
+    let amount = |given: &Option<Ceiling>| limits(&given.clone().unwrap_or_default());
+    let count = |given: Option<u64>| given.map_or("-".to_owned(), |count| count.to_string());
+    [
+        ("state", state_text(spec.state).to_owned()),
+        ("parent", spec.parent.as_ref().map_or("-".to_owned(), QueueName::to_string)),
+        ("weight", spec.weight.unwrap_or(1).to_string()),
+        ("guaranteed", amount(&spec.guaranteed)),
+        ("maximum", amount(&spec.maximum)),
+        ("borrowing_limit", amount(&spec.borrowing_limit)),
+        ("lending_limit", amount(&spec.lending_limit)),
+        ("ordering", ordering_text(spec.ordering.unwrap_or_default()).to_owned()),
+        ("running_jobs_max", count(spec.running_jobs_max)),
+        ("pending_max", count(spec.pending_max)),
+        ("priority_max", spec.priority_max.map_or_else(|| count(None), |max| max.to_string())),
+        ("strategy", spec.strategy.as_ref().map_or("-".to_owned(), StrategyName::to_string)),
+    ]
+}
+
+fn count_limit(text: &str) -> Result<CountLimit, String> {
+    match text.trim() {
+        "none" | "-" => Ok(CountLimit(None)),
+        count => count
+            .parse()
+            .map(|count| CountLimit(Some(count)))
+            .map_err(|_| "a limit is a whole number or `none`".to_owned()),
+    }
+}
+
+fn state(text: &str) -> Result<QueueState, String> {
+    let named = [QueueState::Running, QueueState::Stopped]
+        .into_iter()
+        .find(|state| state_text(*state).eq_ignore_ascii_case(text));
+    named.ok_or_else(|| "a state is running or stopped".to_owned())
+}
+
+pub(super) fn state_text(state: QueueState) -> &'static str {
+    match state {
+        QueueState::Running => "running",
+        QueueState::Stopped => "stopped",
+    }
+}
+
+fn ordering(text: &str) -> Result<QueueOrdering, String> {
+    let named = [QueueOrdering::Fifo, QueueOrdering::Fair]
+        .into_iter()
+        .find(|ordering| ordering_text(*ordering).eq_ignore_ascii_case(text));
+    named.ok_or_else(|| "an ordering is fifo or fair".to_owned())
+}
+
+fn ordering_text(ordering: QueueOrdering) -> &'static str {
+    match ordering {
+        QueueOrdering::Fifo => "fifo",
+        QueueOrdering::Fair => "fair",
+    }
+}

@@ -1,0 +1,132 @@
+//! `slotkeeper backup`, `restore` and `inspect`.
+
+use std::fs::File;
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use indicatif::HumanBytes;
+
+use crate::cli::context::Context;
+use crate::cli::exit::Exit;
+use crate::cli::failure::Failure;
+use crate::cli::output::printer::{Printer, spinner};
+use crate::cli::output::table::Details;
+use crate::server::backup::{self, BackupError, Contents, RestoreOptions};
+
+/// Write a consistent, checksummed backup of a running cluster
+#[derive(Debug, clap::Args)]
+pub(in crate::cli) struct Backup {
+    /// File to write; an existing one is replaced only by a whole, verified backup
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+}
+
+/// Verify a backup, or the data directory of a stopped server, and show what it holds
+#[derive(Debug, clap::Args)]
+pub(in crate::cli) struct Inspect {
+    /// Backup file or data directory
+    #[arg(value_name = "PATH")]
+    path: PathBuf,
+}
+
+impl From<BackupError> for Failure {
+    fn from(error: BackupError) -> Self {
+        let is_usage = matches!(error, BackupError::Usage(_) | BackupError::Unreadable { .. });
+        Self::new(if is_usage { Exit::Usage } else { Exit::Refused }, error.to_string())
+    }
+}
+
+pub(in crate::cli) async fn run(Backup { file }: &Backup, context: &Context) -> Result<(), Failure> {
+    if file.as_os_str() == "-" || (file.exists() && !file.is_file()) {
+        return Err(Failure::usage(format!("`{}` is not a regular file", file.display())));
+    }
+    if file.exists() {
+        context.confirm(&format!("Replace {}?", file.display()))?;
+    }
+    let partial = file.with_added_extension(format!("{:08x}.partial", rand::random::<u32>()));
+    let written = tokio::select! {
+        written = download(&partial, file, context) => written,
+        _ = tokio::signal::ctrl_c() => Err(Failure::new(Exit::Unavailable, "interrupted; no backup was written")),
+    };
+    // After a success the file has its final name already.
+    let _ = std::fs::remove_file(&partial);
+    context.printer.data(&written?, details);
+    Ok(())
+}
+
+async fn download(partial: &Path, path: &Path, context: &Context) -> Result<Contents, Failure> {
+    let failed =
+        |error: std::io::Error| Failure::new(Exit::Unavailable, format!("{}: {error}", path.display()));
+    let mut file = File::options().write(true).create_new(true).mode(0o600).open(partial).map_err(failed)?;
+    let (progress, mut bytes) = (spinner("downloading"), 0);
+    let mut stream = context.client.backup().await?;
+    while let Some(piece) = stream.next().await? {
+        file.write_all(&piece).map_err(failed)?;
+        bytes += piece.len() as u64;
+        progress.set_message(format!("downloading: {}", HumanBytes(bytes)));
+    }
+    progress.set_message("verifying");
+    file.sync_all().map_err(failed)?;
+    let contents = backup::verify(partial)?;
+    std::fs::rename(partial, path).map_err(failed)?;
+    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    File::open(folder).and_then(|folder| folder.sync_all()).map_err(failed)?;
+    Ok(contents)
+}
+
+pub(in crate::cli) fn restore(options: &RestoreOptions, printer: Printer) -> Result<(), Failure> {
+    let progress = spinner("restoring");
+    let contents = backup::restore(options)?;
+    drop(progress);
+    printer.data(&contents, details);
+    if contents.counts.get("pools").is_some_and(|count| *count > 0) {
+        printer.talk(
+            "note: the pools are paused; run `slotkeeper pools resume` once the old cluster is gone for good",
+        );
+    }
+    if !contents.open_batches.is_empty() {
+        printer.talk(&format!(
+            "warning: tasks of these batches that have run since the backup run again, \
+             unless you cancel them before the agents return: {}",
+            contents.open_batches.join(", ")
+        ));
+    }
+    let (directory, api, peer) = (options.data_dir.display(), &options.api_addr, &options.peer_addr);
+    printer
+        .talk(&format!("next: run `slotkeeper server --data-dir {directory} --api-addr {api} --peer-addr {peer}` with your TLS and token options"));
+    printer.talk(
+        "a cluster from `--init` first needs its CA instead: see \"Restoring the CA\" in docs/security.md",
+    );
+    Ok(())
+}
+
+pub(in crate::cli) fn inspect(Inspect { path }: &Inspect, printer: Printer) -> Result<(), Failure> {
+    let progress = spinner("reading");
+    let contents = backup::inspect(path)?;
+    drop(progress);
+    printer.data(&contents, details);
+    contents.problems.first().map_or(Ok(()), |problem| Err(Failure::new(Exit::Refused, problem)))
+}
+
+fn details(contents: &Contents) -> String {
+    let server = contents.server.as_ref();
+    let voters = server.map(|server| {
+        server.voters.iter().map(|(id, address)| format!("{id}={address}")).collect::<Vec<_>>()
+    });
+    let details = Details::default()
+        .with_some("cluster", contents.cluster_id.as_ref())
+        .with_some("node", server.map(|server| server.node_id))
+        .with_some("voters", voters.map(|voters| voters.join(" ")))
+        .with_some("last log index", server.map(|server| server.last_log_index))
+        .with("revision", contents.revision)
+        .with("written at", contents.written_at)
+        .with("feature level", contents.feature_level)
+        .with("restore epoch", contents.restore_epoch)
+        .with("last fencing token", contents.last_fencing_token);
+    contents
+        .counts
+        .iter()
+        .fold(details, |details, (name, count)| details.with(&name.replace('_', " "), count))
+        .render()
+}

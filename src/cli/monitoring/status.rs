@@ -1,0 +1,198 @@
+//! `slotkeeper status`: a cluster summary, also used as the container health check.
+//!
+//! - It exits with 0 only if the cluster has a leader and the answering server is ready, and with 3
+//!   otherwise.
+//! - Without a leader it shows that server's applied state and says so.
+//! - It takes at most four seconds by default.
+
+use std::time::Duration;
+
+use serde::Serialize;
+use tokio::time::Instant;
+
+use crate::api::cluster::{Cluster, Member, Readiness};
+use crate::api::overview::OverviewView;
+use crate::cli::cluster::members::list::members_table;
+use crate::cli::context::Context;
+use crate::cli::exit::Exit;
+use crate::cli::failure::Failure;
+use crate::cli::output::table::{Details, Table};
+use crate::cli::output::watch::{self, WatchOption};
+use crate::client::{Client, ClientError};
+
+/// The limit of all requests together, so that a health check ends before its caller's timeout.
+const TIME_LIMIT: Duration = Duration::from_secs(3);
+/// Longer than a server waits for a leader to appear, and short enough for the next server when one is
+/// frozen.
+const TRY_LIMIT: Duration = Duration::from_millis(1_300);
+
+/// Show a summary of the cluster; exit with 0 only if it has a leader and the answering server is ready
+#[derive(Debug, clap::Args)]
+pub(in crate::cli) struct Status {
+    /// Check only that the first server is ready
+    #[arg(long)]
+    local: bool,
+    #[command(flatten)]
+    watch: WatchOption,
+}
+
+#[derive(Serialize)]
+struct Shown {
+    /// `None` if the server did not answer the readiness request.
+    ready: Option<Readiness>,
+    cluster: Cluster,
+    /// `None` if the server has not heard from a leader since it started.
+    overview: Option<OverviewView>,
+}
+
+pub(in crate::cli) async fn run(status: &Status, context: &Context) -> Result<(), Failure> {
+    if status.local {
+        return watch::show(context, status.watch, local).await;
+    }
+    watch::show(context, status.watch, cluster).await
+}
+
+async fn local(context: Context) -> Result<(), Failure> {
+    let first = context.servers.first().cloned().into_iter().collect();
+    let client = context.client_of(first)?;
+    let ready = within(&client, TIME_LIMIT.min(context.deadline)).readiness().await?;
+    context.printer.data(&ready, |ready| readiness(ready).render());
+    ready_or_failure(&ready)
+}
+
+async fn cluster(context: Context) -> Result<(), Failure> {
+    let shown = match look(&context.client, TIME_LIMIT.min(context.deadline)).await {
+        Ok(shown) => shown,
+        Err(error) => return stale(&context, error).await,
+    };
+    show(&context, &shown);
+    if shown.cluster.leader_id.is_none() {
+        return Err(Failure::new(Exit::Unavailable, "the cluster has no leader"));
+    }
+    shown.ready.as_ref().map_or(Ok(()), ready_or_failure)
+}
+
+fn within(client: &Client, limit: Duration) -> Client {
+    client.with_limits(limit, TRY_LIMIT)
+}
+
+/// A client with the short time limits of `status`.
+pub(in crate::cli) fn client_for_a_look(context: &Context) -> Client {
+    within(&context.client, TIME_LIMIT.min(context.deadline))
+}
+
+/// Fetches everything that is shown. The requests share `limit`.
+async fn look(client: &Client, limit: Duration) -> Result<Shown, ClientError> {
+    let until = Instant::now() + limit;
+    let rest = || within(client, until.saturating_duration_since(Instant::now()));
+    let cluster = rest().cluster().await?;
+    let overview = rest().overview_view().await?;
+    let ready = rest().readiness().await?;
+    Ok(Shown { ready: Some(ready), cluster, overview: Some(overview) })
+}
+
+/// One server's own view. If it has heard no leader since it started, it knows only the members.
+async fn look_without_leader(client: Client) -> Result<Shown, ClientError> {
+    let (cluster, ready, overview) =
+        tokio::join!(client.cluster(), client.readiness(), client.overview_view());
+    Ok(Shown { ready: ready.ok(), cluster: cluster?, overview: overview.ok() })
+}
+
+/// Shows a server's applied state because no leader answered, and still fails with `error`.
+async fn stale(context: &Context, error: ClientError) -> Result<(), Failure> {
+    if let Some(shown) = context.stale(look_without_leader, |shown| &shown.cluster).await {
+        context
+            .printer
+            .talk("status: there is no leader to ask; this is what one server knows, perhaps from long ago");
+        show(context, &shown);
+    }
+    Err(error.into())
+}
+
+fn show(context: &Context, shown: &Shown) {
+    context.printer.data(shown, |shown| {
+        let members = format!(
+            "{}\n{}",
+            head(&shown.cluster, shown.ready.as_ref()).render(),
+            members_table(&shown.cluster).render()
+        );
+        let state = match &shown.overview {
+            Some(overview) => format!("{members}\n{}{}", counts(overview).render(), alarms(overview)),
+            None => members,
+        };
+        state + &upgrade_notice(&shown.cluster)
+    });
+}
+
+fn ready_or_failure(ready: &Readiness) -> Result<(), Failure> {
+    if ready.ready {
+        return Ok(());
+    }
+    let mut failure = Failure::new(Exit::Unavailable, format!("node {} is not ready", ready.node_id));
+    failure.causes.clone_from(&ready.reasons);
+    Err(failure)
+}
+
+fn readiness(ready: &Readiness) -> Details {
+    Details::default()
+        .with("node", ready.node_id)
+        .with("ready", if ready.ready { "yes" } else { "no" })
+        .with_some("reasons", (!ready.reasons.is_empty()).then(|| ready.reasons.join(", ")))
+        .with("leader", ready.leader_id.map_or("none".to_owned(), |leader| leader.to_string()))
+        .with("revision", ready.revision)
+}
+
+fn head(cluster: &Cluster, ready: Option<&Readiness>) -> Details {
+    let leader = cluster.leader_id.map(|leader| {
+        let member = cluster.members.iter().find(|member| member.node_id == leader);
+        member.map_or(leader.to_string(), |member| format!("{leader} at {}", member.api_addr))
+    });
+    Details::default()
+        .with_some("cluster", cluster.cluster_id)
+        .with("leader", leader.unwrap_or_else(|| "none".to_owned()))
+        .with("term", cluster.term)
+        .with_some("revision", ready.map(|ready| ready.revision))
+}
+
+/// A notice while some member supports more than the cluster's feature level.
+fn upgrade_notice(cluster: &Cluster) -> String {
+    let level = cluster.feature_level;
+    let newest = cluster.members.iter().filter_map(|member| member.feature_level_max).max();
+    match cluster.finalizable_level() {
+        Some(next) => format!(
+            "\nThe cluster is at feature level {level}, and every member supports {next}: run `slotkeeper finalize-upgrade`.\n"
+        ),
+        None if newest > Some(level) => {
+            let behind = cluster.members.iter().filter(|member| member.feature_level_max < newest);
+            let cause = |member: &Member| match &member.release {
+                Some(release) => format!("member {} runs {release}", member.node_id),
+                None => format!("member {} does not answer", member.node_id),
+            };
+            let causes: Vec<String> = behind.map(cause).collect();
+            format!("\nThe cluster stays at feature level {level}: {}.\n", causes.join(", "))
+        }
+        None => String::new(),
+    }
+}
+
+fn alarms(overview: &OverviewView) -> String {
+    let lines = overview.alarms.iter().map(|alarm| format!("\nALARM {}: {}\n", alarm.code, alarm.detail));
+    lines.collect()
+}
+
+fn counts(overview: &OverviewView) -> Table {
+    let mut table =
+        Table::new(&["TASK MANAGERS", "ACTIVE", "LOST", "SLOTS", "FREE", "ALLOCATED", "JOBS", "PENDING"]);
+    let task_managers = &overview.task_managers;
+    table.row([
+        task_managers.total,
+        task_managers.active,
+        task_managers.lost,
+        overview.slots_total,
+        overview.slots_free,
+        overview.slots_allocated,
+        overview.active_jobs(),
+        overview.pending_slots,
+    ]);
+    table
+}

@@ -1,0 +1,215 @@
+//! The file that `submit --spec` reads: the members of a batch, its job and its input files.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use serde::Deserialize;
+
+use super::submit::{Submission, empty_request};
+use crate::api::allocations::Preference;
+use crate::api::batches::BatchRequest;
+use crate::api::constraints::Constraint;
+use crate::api::devices::{DeviceAmount, DeviceRequest};
+use crate::api::ids::{JobId, Name, QueueName, StrategyName};
+use crate::api::images::{IMAGE_VARIABLE, ImageName};
+use crate::api::job_options::{Memory, TaskIndexes, TimeLimit};
+use crate::api::launch::OnDisconnect;
+use crate::api::units::{CpuCores, DurationText};
+use crate::cli::failure::Failure;
+use crate::cli::values::{TypedProfile, document};
+use crate::cli::workload::job_options::Command;
+use crate::cli::workload::new_job::NewJob;
+use crate::server::values;
+
+/// It repeats the members of `BatchRequest`, because errors in a flattened struct have no line.
+/// Lists and objects are options, because YAML reads a key without items as null.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct File {
+    name: Option<JobId>,
+    queue: Option<QueueName>,
+    priority: Option<i32>,
+    files: Option<Vec<PathBuf>>,
+    #[serde(default)]
+    private_env: bool,
+    dir: Option<PathBuf>,
+    launch: Option<crate::api::Object<LaunchKeys>>,
+    command: Option<Vec<String>>,
+    image: Option<String>,
+    env: Option<Variables>,
+    #[serde(default = "crate::api::batches::one")]
+    tasks: u32,
+    parallel: Option<u32>,
+    #[serde(default)]
+    retries: u32,
+    #[serde(default)]
+    gang: bool,
+    profile: Option<TypedProfile>,
+    constraints: Option<Constraints>,
+    prefer: Option<Preference>,
+    strategy: Option<StrategyName>,
+    #[serde(default)]
+    exclusive: bool,
+    max_duration: Option<DurationText>,
+    devices: Option<Devices>,
+    on_disconnect: Option<OnDisconnect>,
+    stop_grace: Option<DurationText>,
+    signal: Option<crate::api::stop::StopSignal>,
+    cpus: Option<CpuCores>,
+    mem: Option<Memory>,
+    gpus: Option<DeviceAmount>,
+    time: Option<TimeLimit>,
+    array: Option<TaskIndexes>,
+    after: Option<Vec<JobId>>,
+    after_any: Option<Vec<JobId>>,
+    after_failure: Option<Vec<JobId>>,
+    #[serde(default)]
+    hold: bool,
+    max_failures: Option<u32>,
+    #[serde(alias = "result")]
+    results: Option<Vec<String>>,
+    chdir: Option<String>,
+    stdout: Option<String>,
+    stderr: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct LaunchKeys {
+    launcher: Name,
+    args: Option<Vec<String>>,
+    env: Option<Variables>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(transparent)]
+struct Constraints(#[serde(deserialize_with = "crate::api::constraints::list")] Vec<Constraint>);
+
+#[derive(Default, Deserialize)]
+#[serde(transparent)]
+struct Devices(#[serde(deserialize_with = "crate::api::unique_map")] DeviceRequest);
+
+#[derive(Default, Deserialize)]
+#[serde(transparent)]
+struct Variables(#[serde(deserialize_with = "crate::api::unique_map")] BTreeMap<String, String>);
+
+/// A relative path starts at the file's folder.
+fn input_path(folder: &Path, given: PathBuf) -> Result<PathBuf, String> {
+    let beside = folder.join(&given);
+    if beside.exists() { Ok(beside) } else { values::path(given).map(|path| folder.join(path)) }
+}
+
+pub(super) fn read(path: &Path) -> Result<Submission, Failure> {
+    let (file, source) = document::read_with_source::<File>(path)?;
+    let folder = path.parent().unwrap_or(Path::new(""));
+    let files = file.files.into_iter().flatten().map(|given| input_path(folder, given));
+    let files = files.collect::<Result<_, _>>().map_err(|problem| source.invalid("files", &problem))?;
+    let dir = file.dir.map(|given| input_path(folder, given)).transpose();
+    let dir = dir.map_err(|problem| source.invalid("dir", &problem))?;
+    let image = file.image.as_deref().map(ImageName::normalized).transpose();
+    let image = image.map_err(|problem| source.invalid("image", &problem))?;
+    // An image has a command of its own.
+    let words = file.command.or_else(|| (image.is_some() && file.launch.is_none()).then(Vec::new));
+    let mut command = match (file.launch, words, file.env) {
+        (Some(crate::api::Object(LaunchKeys { launcher, args, env })), None, None) => Command {
+            launcher: Some(launcher),
+            words: args.unwrap_or_default(),
+            env: env.unwrap_or_default().0,
+        },
+        (None, Some(words), env) => Command { launcher: None, words, env: env.unwrap_or_default().0 },
+        _ => {
+            return Err(
+                source.invalid("launch", "the file has either `launch`, or `command` and perhaps `env`")
+            );
+        }
+    };
+    command.env.extend(image.map(|image| (IMAGE_VARIABLE.to_owned(), image)));
+    let request = BatchRequest {
+        tasks: file.tasks,
+        parallel: file.parallel,
+        retries: file.retries,
+        gang: file.gang,
+        profile: file.profile.map(|typed| typed.0),
+        constraints: file.constraints.unwrap_or_default().0,
+        prefer: file.prefer.unwrap_or_default(),
+        strategy: file.strategy,
+        exclusive: file.exclusive,
+        max_duration: file.max_duration,
+        devices: file.devices.unwrap_or_default().0,
+        on_disconnect: file.on_disconnect,
+        stop_grace: file.stop_grace,
+        signal: file.signal,
+        cpus: file.cpus,
+        mem: file.mem,
+        gpus: file.gpus,
+        time: file.time,
+        array: file.array,
+        hold: file.hold,
+        max_failures: file.max_failures,
+        chdir: file.chdir,
+        stdout: file.stdout,
+        stderr: file.stderr,
+        after: file.after.unwrap_or_default(),
+        after_any: file.after_any.unwrap_or_default(),
+        after_failure: file.after_failure.unwrap_or_default(),
+        results: file.results.unwrap_or_default(),
+        ..empty_request()
+    };
+    Ok(Submission {
+        id: file.name,
+        job: NewJob { queue: file.queue, priority: file.priority, name: None, private_env: file.private_env },
+        dir,
+        files,
+        command,
+        request,
+        source,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read_text(text: &str) -> Result<Submission, String> {
+        let folder = tempfile::tempdir().unwrap();
+        std::fs::write(folder.path().join("job.yaml"), text).unwrap();
+        read(&folder.path().join("job.yaml")).map_err(|failure| failure.message)
+    }
+
+    #[test]
+    fn a_profile_has_the_spellings_of_the_flag() {
+        let meant = crate::cli::values::profile("cpu=4,heap=8GiB,gpu=1").ok();
+        for profile in [
+            "{cpu: 4, heap: 8G, gpu: 1}",
+            "cpu=4,mem=8G,gpu=1",
+            "{cpus: 4, memory: 8Gi, extended_resources: {gpu: 1}}",
+            "{cpu_cores: 4000m, task_heap_memory: 8589934592, extended_resources: {gpu: 1}}",
+        ] {
+            let read = read_text(&format!("launch: {{launcher: sh}}\nprofile: {profile}")).unwrap();
+            assert_eq!(read.request.profile, meant, "{profile}");
+        }
+    }
+
+    #[test]
+    fn a_key_without_items_is_empty_and_a_path_may_start_at_home() {
+        let empty =
+            "files:\nconstraints:\ndevices:\nprefer:\nprofile:\nlaunch:\n  launcher: sh\n  args:\n  env:\n";
+        assert_eq!(read_text(empty).unwrap().request, read_text("launch: {launcher: sh}").unwrap().request);
+        let at_home = read_text("launch: {launcher: sh}\nfiles: [~/x]").unwrap();
+        assert_eq!(at_home.files, [std::env::home_dir().unwrap().join("x")]);
+    }
+
+    #[test]
+    fn a_mistake_is_refused_with_its_cause() {
+        for (line, cause) in [
+            ("profile: {mem: 8000}", "add a unit"),
+            ("profile: {heap: 1G, memory: 2G}", "comes twice"),
+            ("profile: {heep: 1G}", "misspelling"),
+            ("tasks:\u{a0}2", "line 2 has a no-break"),
+            ("files: [$HOME/x]", "only a shell expands"),
+        ] {
+            let problem = read_text(&format!("launch: {{launcher: sh}}\n{line}\n")).err().unwrap();
+            assert!(problem.contains("line 2") && problem.contains(cause), "{line}: {problem}");
+        }
+    }
+}

@@ -1,0 +1,284 @@
+//! `slotkeeper submit`: stores a batch in the cluster, and returns.
+
+use std::path::PathBuf;
+
+use super::summary;
+use crate::api::batches::{Batch, BatchRequest, InputFile};
+use crate::api::ids::{JobId, Name};
+use crate::api::job_options::TaskIndexes;
+use crate::api::launch::{Launch, OnDisconnect};
+use crate::api::launchers::COMMAND_LAUNCHER;
+use crate::api::resources::Profile;
+use crate::api::units::DurationText;
+use crate::cli::context::Context;
+use crate::cli::exit::Exit;
+use crate::cli::failure::Failure;
+use crate::cli::framework::alloc::Rules;
+use crate::cli::values;
+use crate::cli::values::source::Source;
+use crate::cli::workload::input_dir;
+use crate::cli::workload::input_files;
+use crate::cli::workload::job_options::{Command, JobOptions, LAUNCHER_HELP};
+use crate::cli::workload::launch_options::{LaunchOptions, StopOptions};
+use crate::cli::workload::new_job::NewJob;
+use crate::client::ClientError;
+
+pub(in crate::cli) const KEEP_FOR: DurationText = DurationText { ms: 600_000 };
+
+/// Submit a command, a batch of tasks, or a gang for distributed training, and return at once
+#[derive(Debug, clap::Args)]
+#[command(mut_arg("keep_for", |keep_for| keep_for.help("Keep a task this long beyond the lease of an agent that cannot reach the servers [default: 10m]")))]
+#[command(mut_arg("launcher", |launcher| launcher.help(LAUNCHER_HELP)))]
+pub(in crate::cli) struct Submit {
+    /// Job id; the job is created unless it is running [default: `name` in the file, or else the cluster's next
+    /// number, which is printed]
+    #[arg(value_name = "JOB")]
+    job: Option<JobId>,
+    /// Read the batch from a YAML or JSON file; `-` is standard input
+    #[arg(long, short = 'f', value_name = "FILE", conflicts_with_all = ["LaunchOptions", "Rules", "profile"])]
+    spec: Option<PathBuf>,
+    /// Number of tasks, up to 100,000 [default: 1]
+    #[arg(long, value_name = "COUNT", allow_negative_numbers = true, conflicts_with = "array")]
+    tasks: Option<u32>,
+    /// One task for each of these indexes, for example `0-99,200`; `0-99:5` steps, and `0-99%4` runs four at a time
+    #[arg(long, value_name = "INDEXES", value_parser = TaskIndexes::parse)]
+    array: Option<TaskIndexes>,
+    /// The most tasks that run at a time [default: as many as fit, up to 10,000]
+    #[arg(long, value_name = "COUNT", allow_negative_numbers = true)]
+    parallel: Option<u32>,
+    /// Start all tasks together, each with a rank; when one fails, all stop
+    #[arg(long)]
+    gang: bool,
+    /// How often a failed task, or a failed gang, runs again [default: 0]
+    #[arg(long, value_name = "COUNT", allow_negative_numbers = true)]
+    retries: Option<u32>,
+    /// Stop the batch when so many tasks have failed
+    #[arg(long, value_name = "COUNT", allow_negative_numbers = true)]
+    max_failures: Option<u32>,
+    /// Start only after this job has succeeded; may be repeated
+    #[arg(long, value_name = "JOB", value_delimiter = ',')]
+    after: Vec<JobId>,
+    /// Start only after this job has ended in any way; may be repeated
+    #[arg(long, value_name = "JOB", value_delimiter = ',')]
+    after_any: Vec<JobId>,
+    /// Start only after this job has failed; may be repeated
+    #[arg(long, value_name = "JOB", value_delimiter = ',')]
+    after_failure: Vec<JobId>,
+    /// Start only after `jobs resume`
+    #[arg(long)]
+    hold: bool,
+    /// Resources of each task, for example `cpu=1,heap=1GiB` [default: the default slot]
+    #[arg(long, value_name = "PROFILE", value_parser = values::profile)]
+    profile: Option<Profile>,
+    #[command(flatten)]
+    new_job: NewJob,
+    #[command(flatten)]
+    options: JobOptions,
+    /// Keep these files of each task in the store, for example `model.pt` or `'out/*.csv'`; may be repeated
+    #[arg(long = "result", value_name = "GLOB")]
+    results: Vec<String>,
+    /// Append standard output to this file of the machine; `%j` is the job, and `%a` the task
+    #[arg(long, value_name = "PATTERN")]
+    stdout: Option<String>,
+    /// The same for standard error
+    #[arg(long, value_name = "PATTERN")]
+    stderr: Option<String>,
+    #[command(flatten)]
+    process: LaunchOptions,
+    #[command(flatten)]
+    stop: StopOptions,
+    #[command(flatten)]
+    rules: Rules,
+}
+
+pub(super) struct Submission {
+    pub(super) id: Option<JobId>,
+    pub(super) job: NewJob,
+    pub(super) dir: Option<PathBuf>,
+    pub(super) files: Vec<PathBuf>,
+    /// It becomes the `launch` of the request.
+    pub(super) command: Command,
+    pub(super) request: BatchRequest,
+    pub(super) source: Source,
+}
+
+/// A request whose `launch` is still to be set.
+pub(super) fn empty_request() -> BatchRequest {
+    let launcher = Name::new(COMMAND_LAUNCHER).expect("the name is valid");
+    BatchRequest::new(Launch { launcher, args: Vec::new(), env: Default::default() })
+}
+
+fn replace<T: Clone>(value: &mut Option<T>, flag: &Option<T>) {
+    *value = flag.clone().or(value.take());
+}
+
+impl Submit {
+    /// Flags take precedence over the file, and add to its lists.
+    fn submission(&self) -> Result<Submission, Failure> {
+        let mut given = self.spec.as_deref().map_or_else(|| self.without_file(), super::file::read)?;
+        let Submission { id, job, dir, files, request, .. } = &mut given;
+        replace(id, &self.job);
+        replace(&mut job.queue, &self.new_job.queue);
+        replace(&mut job.priority, &self.new_job.priority);
+        job.name.clone_from(&self.new_job.name);
+        job.private_env |= self.new_job.private_env;
+        replace(dir, &self.options.dir);
+        files.extend_from_slice(&self.options.files);
+        if self.tasks.is_some() || self.array.is_some() {
+            request.tasks = self.tasks.unwrap_or(1);
+            request.array.clone_from(&self.array);
+        }
+        request.retries = self.retries.unwrap_or(request.retries);
+        request.gang |= self.gang;
+        request.hold |= self.hold;
+        replace(&mut request.parallel, &self.parallel);
+        replace(&mut request.max_failures, &self.max_failures);
+        replace(&mut request.stop_grace, &self.stop.stop_grace);
+        replace(&mut request.signal, &self.stop.signal);
+        replace(&mut request.cpus, &self.options.cpus);
+        replace(&mut request.mem, &self.options.mem);
+        replace(&mut request.gpus, &self.options.gpus);
+        replace(&mut request.time, &self.options.time);
+        replace(&mut request.chdir, &self.options.chdir);
+        replace(&mut request.stdout, &self.stdout);
+        replace(&mut request.stderr, &self.stderr);
+        request.results.extend_from_slice(&self.results);
+        request.after.extend_from_slice(&self.after);
+        request.after_any.extend_from_slice(&self.after_any);
+        request.after_failure.extend_from_slice(&self.after_failure);
+        request.on_disconnect.get_or_insert(OnDisconnect::new(KEEP_FOR, false));
+        Ok(given)
+    }
+
+    fn without_file(&self) -> Result<Submission, Failure> {
+        let process = &self.process;
+        let request = BatchRequest {
+            profile: self.profile.clone(),
+            constraints: self.rules.constraints(),
+            prefer: self.rules.preference()?,
+            strategy: self.rules.strategy(),
+            exclusive: process.exclusive,
+            max_duration: process.max_duration,
+            devices: process.devices()?,
+            on_disconnect: process.on_disconnect(),
+            ..empty_request()
+        };
+        Ok(Submission {
+            id: None,
+            job: NewJob::default(),
+            dir: None,
+            files: Vec::new(),
+            command: Command {
+                launcher: process.launcher.clone(),
+                words: process.args.clone(),
+                env: process.env()?,
+            },
+            request,
+            source: Source::default(),
+        })
+    }
+}
+
+pub(in crate::cli) async fn run(submit: &Submit, context: &Context) -> Result<(), Failure> {
+    let Submission { id: named, job, dir, files, command, mut request, source } = submit.submission()?;
+    let mut files = input_files::read(&files)?;
+    let needs_queue = command.launcher.is_none() || dir.is_some();
+    let queue = job.queue_of(named.as_ref().filter(|_| needs_queue), context).await;
+    request.launch = command.launch(queue.as_ref(), context).await?;
+    crate::cli::workload::doubts::warn(&request.launch, &files, context.printer);
+    if let Some(folder) = &dir {
+        request.dir_id =
+            input_dir::send(folder, (&request.launch, &mut files), queue.as_ref(), context).await?;
+    }
+    let (id, is_new) = match &named {
+        Some(id) => (id.clone(), job.create(id, None, context).await?),
+        None => (job.create_numbered(context).await?, true),
+    };
+    let id = id.as_str();
+    // With a key, this repeats a submission whose outcome was not known.
+    if !is_new
+        && context.idempotency_key.is_none()
+        && let Ok(earlier) = context.client.batch(id).await
+        && earlier.progress.status.is_final()
+    {
+        let hint = format!(
+            "choose another id or none, run its failed tasks again with `slotkeeper jobs retry {id}`, or delete \
+             the job and its results: `slotkeeper jobs delete {id}`"
+        );
+        return Err(
+            Failure::new(Exit::Refused, format!("the id is in use; {}", summary(&earlier))).with_hint(hint)
+        );
+    }
+    let batch = send(id, is_new, (request, files), context).await.map_err(|error| {
+        let is_unknown = named.is_none() && matches!(error, ClientError::OutcomeUnknown { .. });
+        let failure = source.failure(error, Failure::from);
+        if is_unknown {
+            failure.with_hint(format!("`slotkeeper jobs get {id}` shows whether it has a batch"))
+        } else {
+            failure
+        }
+    })?;
+    if named.is_none() && context.printer.is_for_people() {
+        context.printer.line(&id, |id| (*id).to_owned());
+    }
+    context.printer.done(&batch, &format!("job {id} is submitted; `slotkeeper wait job {id}` waits for it"));
+    warn(&batch, &job, context).await;
+    Ok(())
+}
+
+pub(in crate::cli) async fn send(
+    id: &str,
+    is_new: bool,
+    (mut request, files): (BatchRequest, Vec<InputFile>),
+    context: &Context,
+) -> Result<Batch, ClientError> {
+    let client = &context.client;
+    let submitted = async {
+        if !files.is_empty() {
+            request.files_id = Some(client.upload_inputs(id, files).await?);
+        }
+        client.submit_batch(id, &request).await
+    };
+    let submitted = submitted.await;
+    // An empty job would keep its queue and priority from the corrected command.
+    if is_new
+        && context.idempotency_key.is_none()
+        && matches!(submitted, Err(ClientError::Refused(_)))
+        && client
+            .job(id)
+            .await
+            .is_ok_and(|job| job.batch.is_none() && job.slots_allocated + job.slots_pending == 0)
+    {
+        let _ = client.delete_job(id).await;
+    }
+    submitted
+}
+
+async fn warn(batch: &Batch, job: &NewJob, context: &Context) {
+    if let Some(text) = super::blocked_text(batch) {
+        context.printer.talk(&format!("warning: {text}"));
+    }
+    let (store, offers, ()) = tokio::join!(
+        context.client.store(),
+        context.client.launchers(job.queue.as_ref()),
+        super::warn_if_never_fits(batch.job_id.as_str(), context)
+    );
+    // The scheduler has no opinion on a batch that does not ask for slots yet.
+    if let (Ok(offers), Some(launch), Some(_)) = (&offers, &batch.launch, &batch.progress.waits_for)
+        && offers.pools == 0
+        && offers.items.iter().all(|offer| offer.name != launch.launcher)
+    {
+        context
+            .printer
+            .talk(&format!("warning: no agent has the launcher `{}` for this queue", launch.launcher));
+    }
+    if store.is_ok_and(|store| !store.configured) {
+        if offers.is_ok_and(|offers| offers.pools > 0) {
+            context.printer.talk("note: a worker of a pool loses its logs and files when it stops; write results to shared storage, or give the servers the option `store`");
+        } else if !batch.results.is_empty() {
+            context
+                .printer
+                .talk("warning: the servers have no option `store`, so the results stay on the machines");
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! `slotkeeper jobs tasks`.
+
+use crate::api::attempts::{Attempt, AttemptOutcome};
+use crate::api::batches::{BatchStatus, BatchTask};
+use crate::api::units::DurationText;
+use crate::cli::context::Context;
+use crate::cli::failure::Failure;
+use crate::cli::output::table::Table;
+
+/// List the tasks of a batch, each with its newest attempt
+#[derive(Debug, clap::Args)]
+pub(in crate::cli) struct Tasks {
+    /// Job id
+    #[arg(value_name = "JOB")]
+    id: String,
+    /// Filter by the status of the task: waiting, running, succeeded, failed or cancelled
+    #[arg(long, value_parser = BatchStatus::parse)]
+    status: Option<BatchStatus>,
+    /// List all attempts of these tasks
+    #[arg(long)]
+    attempts: bool,
+}
+
+const HEADER: [&str; 10] = [
+    "TASK",
+    "STATUS",
+    "ATTEMPT",
+    "TASK MANAGER",
+    "CAUSE",
+    "STARTED",
+    "DURATION",
+    "EXIT",
+    "MEMORY",
+    "ALLOCATION",
+];
+
+pub(in crate::cli) async fn run(verb: &Tasks, context: &Context) -> Result<(), Failure> {
+    let tasks = context.client.all_batch_tasks(&verb.id, verb.status).await?;
+    if verb.attempts {
+        let mut attempts = context.client.all_batch_attempts(&verb.id, None).await?;
+        attempts.extend(tasks.iter().filter_map(|task| task.last_attempt.clone()));
+        attempts.retain(|attempt| tasks.binary_search_by_key(&attempt.task, |task| task.index).is_ok());
+        // The sort is stable, so an attempt that has ended meanwhile keeps its record.
+        attempts.sort_by_key(|attempt| (attempt.task, attempt.attempt));
+        attempts.dedup_by_key(|attempt| (attempt.task, attempt.attempt));
+        context.printer.list(&attempts, |attempts| {
+            let mut table = Table::new(&HEADER);
+            attempts.iter().for_each(|attempt| table.row(cells(attempt, attempt.outcome.as_str(), None)));
+            table.render()
+        });
+    } else {
+        context.printer.list(&tasks, |tasks| {
+            let mut table = Table::new(&HEADER);
+            tasks.iter().for_each(|task| table.row(task_cells(task)));
+            table.render()
+        });
+    }
+    if let Some(text) = super::dropped_text(&context.client.batch(&verb.id).await?) {
+        context.printer.talk(&format!("note: {text}"));
+    }
+    Ok(())
+}
+
+fn cell(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}
+
+fn task_cells(task: &BatchTask) -> Vec<String> {
+    if let Some(attempt) = &task.last_attempt {
+        return cells(attempt, task.status.as_str(), task.cause.as_deref());
+    }
+    let mut cells = vec![
+        task.index.to_string(),
+        task.status.as_str().to_owned(),
+        cell(task.attempt),
+        cell(task.task_manager_id.as_ref()),
+        cell(task.cause.as_ref()),
+    ];
+    cells.resize(HEADER.len(), "-".to_owned());
+    cells
+}
+
+fn cells(attempt: &Attempt, status: &str, cause: Option<&str>) -> Vec<String> {
+    let own_cause = match attempt.outcome {
+        _ if attempt.out_of_memory => Some("out of memory"),
+        AttemptOutcome::Succeeded => attempt.left_processes.then_some("left processes were killed"),
+        _ => attempt.cause.as_deref(),
+    };
+    let duration = attempt.ended_at.map(|end| {
+        let ms = end.unix_ms.saturating_sub(attempt.started_at.unix_ms);
+        DurationText { ms: if ms < 1000 { ms } else { ms / 1000 * 1000 } }
+    });
+    let exit = attempt
+        .exit_code
+        .map(|code| code.to_string())
+        .or(attempt.signal.map(|signal| format!("signal {signal}")));
+    vec![
+        attempt.task.to_string(),
+        if attempt.pulling { "pulling" } else { status }.to_owned(),
+        attempt.attempt.to_string(),
+        attempt.task_manager_id.to_string(),
+        cell(cause.or(own_cause)),
+        attempt.started_at.to_string(),
+        cell(duration),
+        cell(exit),
+        cell(attempt.memory_peak_bytes.map(|bytes| format!("{}MiB", bytes.div_ceil(1 << 20)))),
+        attempt.allocation_id.to_string(),
+    ]
+}

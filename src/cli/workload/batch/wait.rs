@@ -1,0 +1,119 @@
+//! `slotkeeper wait job` for a batch.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use super::{counts, failure_text, summary};
+use crate::api::batches::{Batch, BatchStatus};
+use crate::cli::context::Context;
+use crate::cli::exit::Exit;
+use crate::cli::failure::Failure;
+use crate::cli::output::allocations::stderr_text;
+use crate::cli::output::printer::progress_bar;
+
+const FAILURES_SHOWN: usize = 5;
+
+/// Returns a batch that has succeeded, with its summary. With `is_alone`, programs also get any other.
+pub(in crate::cli) async fn run(
+    id: &str,
+    (began, is_alone): (Instant, bool),
+    context: &Context,
+) -> Result<(Batch, String), Failure> {
+    let first = context.client.batch(id).await?;
+    if first.progress.waits_for.as_deref() == Some("hold") {
+        context.printer.talk(&format!("note: {}", summary(&first)));
+    } else if first.progress.status == BatchStatus::Waiting {
+        super::warn_if_never_fits(id, context).await;
+    }
+    let (bar, mut last) = (progress_bar(), summary(&first));
+    let mut told = Vec::new();
+    let mut avoided = BTreeSet::new();
+    let ended = context.client.wait_for_batch(id, |batch| {
+        for lost in batch.unreachable.iter().filter(|lost| !told.contains(*lost)).cloned().collect::<Vec<_>>()
+        {
+            bar.suspend(|| context.printer.talk(&format!("note: {}", super::unreachable_text(&lost))));
+            told.push(lost);
+        }
+        // The batch may now wait beside an idle machine.
+        let is_held_up = batch.progress.status == BatchStatus::Waiting && batch.progress.succeeded == 0;
+        for machine in batch.avoided.iter().filter(|_| is_held_up).map(|machine| &machine.task_manager_id) {
+            let failure = batch.failures.iter().find(|failure| failure.task_manager_id == *machine);
+            if let Some(failure) = failure.filter(|_| avoided.insert(machine.clone())) {
+                let note =
+                    format!("note: the batch waits for another machine after {}", failure_text(failure));
+                bar.suspend(|| context.printer.talk(&note));
+            }
+        }
+        bar.set_length(batch.progress.tasks.into());
+        bar.set_position((batch.progress.succeeded + batch.progress.failed).into());
+        bar.set_message(counts(&batch.progress));
+        last = summary(batch);
+    });
+    let with_image = first.launch.as_ref().and_then(|launch| launch.image()).map(|_| id);
+    let tell = |line: &str| bar.suspend(|| context.printer.talk(&format!("note: {line}")));
+    let ended = crate::cli::workload::pulls::beside(with_image, context, tell, ended);
+    let ended = match context.timeout {
+        Some(limit) if !first.progress.status.is_final() => {
+            let left = Duration::from_millis(limit.ms).saturating_sub(began.elapsed());
+            tokio::time::timeout(left, ended).await.map_err(|_| limit)
+        }
+        _ => Ok(ended.await),
+    };
+    bar.finish_and_clear();
+    let batch = ended.map_err(|limit| {
+        Failure::new(Exit::Refused, format!("after {limit}, {last}"))
+            .with_hint(format!("`slotkeeper jobs describe {id}` shows what runs and what waits"))
+    })??;
+    if let Some(text) = super::left_processes_text(&batch) {
+        context.printer.talk(&format!("warning: {text}; see `slotkeeper jobs tasks {id}`"));
+    }
+    for gap in crate::cli::workload::logs::gaps::of_results(&batch, context).await {
+        context.printer.talk(&format!("warning: {gap}"));
+    }
+    let sentence = summary(&batch);
+    if batch.progress.status == BatchStatus::Succeeded {
+        return Ok((batch, sentence));
+    }
+    if is_alone && !context.printer.is_for_people() {
+        context.printer.done(&batch, &sentence);
+    }
+    match super::blocked_text(&batch) {
+        Some(text) => Err(Failure::new(Exit::Refused, text)),
+        None => Err(failure(&batch, context).await),
+    }
+}
+
+async fn failure(batch: &Batch, context: &Context) -> Failure {
+    let (id, mut failure) = (batch.job_id.as_str(), Failure::new(Exit::Refused, summary(batch)));
+    // Other tasks with a failed attempt may have succeeded since.
+    let failed = context.client.all_batch_tasks(id, Some(BatchStatus::Failed)).await.unwrap_or_default();
+    let last_attempt = |task| {
+        let own = batch.failures.iter().filter(|ended| batch.gang || ended.task == task);
+        own.map(|ended| ended.attempt).max()
+    };
+    let shown: Vec<_> = (batch.failures.iter())
+        .filter(|ended| failed.binary_search_by_key(&ended.task, |task| task.index).is_ok())
+        .filter(|ended| Some(ended.attempt) == last_attempt(ended.task))
+        .take(FAILURES_SHOWN)
+        .collect();
+    failure.causes.extend(shown.iter().copied().map(failure_text));
+    // The cause of a task that was interrupted too often is not that of its last attempt.
+    let given_up =
+        failed.iter().find(|task| shown.iter().any(|ended| ended.interrupted && ended.task == task.index));
+    let unexplained = given_up.or(failed.first().filter(|_| shown.is_empty()));
+    failure.causes.extend(
+        unexplained
+            .and_then(|task| Some(stderr_text(&format!("task {}: {}", task.index, task.cause.as_ref()?)))),
+    );
+    if !batch.gang && failed.len() > shown.len().max(1) {
+        failure.causes.push(format!("and {} more tasks", failed.len() - shown.len().max(1)));
+    }
+    if let Some(limit) =
+        batch.max_failures.filter(|limit| batch.progress.failed >= *limit && batch.progress.cancelled > 0)
+    {
+        failure.causes.push(format!("the other tasks were cancelled because of `--max-failures {limit}`"));
+    }
+    let task = shown.iter().find(|ended| ended.cause != "start_failed").map(|ended| ended.task);
+    failure.hint = task.map(|task| format!("see `slotkeeper jobs tasks {id} --status failed` and `slotkeeper logs {id} --task {task} --stderr`; `slotkeeper jobs retry {id}` runs the failed tasks again"));
+    failure
+}

@@ -1,0 +1,184 @@
+//! Copies a file or a directory of one process, piece by piece.
+
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _};
+use indicatif::{HumanBytes, ProgressBar};
+
+use crate::api::ProblemCode;
+use crate::api::output::{FILE_PIECE_BYTES, FileEntry, FileKind};
+use crate::cli::context::Context;
+use crate::cli::exit::Exit;
+use crate::cli::failure::Failure;
+use crate::cli::workload::logs::choice;
+use crate::client::{ClientError, ProcessReader};
+
+/// Pieces that are under way together.
+const WINDOW: usize = 3;
+/// Files of one piece that are under way together.
+const SMALL_FILES: usize = 8;
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+const PASSING: [ProblemCode; 2] = [ProblemCode::AgentUnreachable, ProblemCode::StoreUnavailable];
+
+pub(super) struct Copier<'a> {
+    pub(super) reader: ProcessReader,
+    pub(super) context: &'a Context,
+    pub(super) progress: ProgressBar,
+    /// Set when a directory has come from the store, which has only its results.
+    pub(super) has_only_results: &'a std::cell::Cell<bool>,
+}
+
+/// A file that is removed unless it has got its final name.
+struct Draft(PathBuf);
+
+impl Drop for Draft {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(&self.0);
+    }
+}
+
+fn not_written(path: &Path, error: &io::Error) -> Failure {
+    Failure::new(Exit::Refused, format!("{path:?} cannot be written: {error}"))
+}
+
+impl Copier<'_> {
+    /// Returns the numbers of files and bytes.
+    pub(super) async fn all(&self, path: &str, local: &Path) -> Result<(u64, u64), Failure> {
+        let listing = self.patiently(|| self.reader.files(path, None)).await?;
+        let top = listing.file;
+        if top.kind == FileKind::Other {
+            return Err(Failure::new(Exit::Refused, format!("{path:?} is neither a file nor a directory")));
+        }
+        let is_into = local.is_dir() || local.as_os_str().as_encoded_bytes().ends_with(b"/");
+        if is_into {
+            fs::create_dir_all(local).map_err(|error| not_written(local, &error))?;
+        }
+        let name = Path::new(path).file_name().filter(|_| is_into && !path.ends_with("/."));
+        let local = name.map_or_else(|| local.to_owned(), |name| local.join(name));
+        if !listing.content.is_empty() {
+            return Ok((1, self.file(path, &local, &top, Some(listing.content.into())).await?));
+        }
+        let (mut open, mut files, mut bytes) = (vec![(path.to_owned(), local, top)], 0, 0);
+        let mut small = Vec::new();
+        while let Some((path, local, entry)) = open.pop() {
+            match entry.kind {
+                FileKind::File if entry.size < FILE_PIECE_BYTES => small.push((path, local, entry)),
+                FileKind::File => {
+                    bytes += self.file(&path, &local, &entry, None).await?;
+                    files += 1;
+                }
+                FileKind::Directory => {
+                    fs::create_dir_all(&local).map_err(|error| not_written(&local, &error))?;
+                    for entry in self.entries(&path).await? {
+                        let inner = Path::new(&path).join(&entry.name).display().to_string();
+                        open.push((inner, local.join(&entry.name), entry));
+                    }
+                }
+                FileKind::Other => {
+                    let warning = format!(
+                        "warning: skipped {path:?}: a link, a special file, or a name that is not UTF-8"
+                    );
+                    self.progress.suspend(|| self.context.printer.talk(&warning));
+                }
+            }
+        }
+        let copies = small.iter().map(|(path, local, entry)| self.file(path, local, entry, None));
+        let sizes: Vec<u64> =
+            futures::stream::iter(copies).buffer_unordered(SMALL_FILES).try_collect().await?;
+        Ok((files + sizes.len() as u64, bytes + sizes.iter().sum::<u64>()))
+    }
+
+    async fn entries(&self, path: &str) -> Result<Vec<FileEntry>, Failure> {
+        let (mut entries, mut cursor) = (Vec::new(), None::<String>);
+        loop {
+            let page = self.patiently(|| self.reader.files(path, cursor.as_deref())).await?;
+            // The names come from another machine, and must not lead out of the local directory.
+            let is_path =
+                |entry: &&FileEntry| Path::new(&entry.name).file_name() != Some(entry.name.as_ref());
+            if let Some(entry) = page.items.iter().find(is_path) {
+                return Err(Failure::new(
+                    Exit::Refused,
+                    format!("the agent lists {:?}, which is no file name", entry.name),
+                ));
+            }
+            self.has_only_results.update(|earlier| earlier || page.only_results);
+            entries.extend(page.items);
+            cursor = page.next_cursor;
+            if cursor.is_none() {
+                return Ok(entries);
+            }
+        }
+    }
+
+    /// `content` has come with the listing.
+    async fn file(
+        &self,
+        path: &str,
+        local: &Path,
+        entry: &FileEntry,
+        content: Option<Bytes>,
+    ) -> Result<u64, Failure> {
+        let failed = |error| not_written(local, &error);
+        // A name such as `/dev/stdout` is written through, never replaced.
+        let is_replaced = !local.symlink_metadata().is_ok_and(|found| !found.is_file());
+        let draft =
+            is_replaced.then(|| Draft(local.with_file_name(format!(".slotkeeper-{}", uuid::Uuid::new_v4()))));
+        let mode = if entry.executable { 0o777 } else { 0o666 };
+        let target = draft.as_ref().map_or(local, |draft| &draft.0);
+        let mut file = File::options()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(mode)
+            .open(target)
+            .map_err(failed)?;
+        // A small file is read in one step, so it may have changed since it was listed.
+        let count = entry.size / FILE_PIECE_BYTES + 1;
+        let version = (count > 1).then_some(entry.version);
+        let piece = async |number: u64| match &content {
+            Some(content) => Ok(content.clone()),
+            None => {
+                self.patiently(move || self.reader.content(path, number * FILE_PIECE_BYTES, version)).await
+            }
+        };
+        let (mut pieces, mut bytes) = (futures::stream::iter(0..count).map(&piece).buffered(WINDOW), 0);
+        while let Some(piece) = pieces.try_next().await? {
+            file.write_all(&piece).map_err(failed)?;
+            bytes += piece.len() as u64;
+            self.progress.set_message(format!(
+                "{path:?}: {} of {}",
+                HumanBytes(bytes),
+                HumanBytes(entry.size)
+            ));
+        }
+        if bytes == count * FILE_PIECE_BYTES {
+            return Err(Failure::new(Exit::Refused, format!("{path:?} has changed during the copy")));
+        }
+        draft.iter().try_for_each(|draft| fs::rename(&draft.0, local)).map_err(failed)?;
+        Ok(bytes)
+    }
+
+    /// Repeats a call while the agent or the store is unreachable, for `--timeout`.
+    async fn patiently<T, Call: Future<Output = Result<T, ClientError>>>(
+        &self,
+        call: impl Fn() -> Call,
+    ) -> Result<T, Failure> {
+        let deadline = Instant::now() + self.context.deadline;
+        loop {
+            match call().await {
+                Err(error)
+                    if error.code().is_some_and(|code| PASSING.contains(&code))
+                        && Instant::now() < deadline =>
+                {
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                }
+                answer => return answer.map_err(choice::failure),
+            }
+        }
+    }
+}

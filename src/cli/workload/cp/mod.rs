@@ -1,0 +1,121 @@
+//! `slotkeeper cp`: copies a file or a directory out of the working directory of a launched process.
+
+mod all_tasks;
+mod copier;
+
+use std::cell::Cell;
+use std::path::PathBuf;
+
+use indicatif::HumanBytes;
+
+use self::copier::Copier;
+use super::logs::choice::{self, Subject};
+use crate::api::allocations::AllocationDetails;
+use crate::api::output::Process;
+use crate::cli::context::Context;
+use crate::cli::exit::Exit;
+use crate::cli::failure::Failure;
+use crate::cli::output::printer::spinner;
+use crate::client::ProcessReader;
+use crate::server::signals::StopSignals;
+
+/// Copy a file or a directory out of the working directory of a launched process
+#[derive(Debug, clap::Args)]
+pub(in crate::cli) struct Cp {
+    /// A job or an allocation, and a path in its working directory; `JOB:.` is all of it
+    #[arg(value_name = "JOB:PATH", value_parser = source)]
+    source: (String, String),
+    /// The name of the copy, or an existing directory to copy into
+    #[arg(value_name = "LOCAL")]
+    local: PathBuf,
+    /// The task [default: the first task, or the newest process of work without tasks]
+    #[arg(long, value_name = "N", allow_negative_numbers = true)]
+    task: Option<u32>,
+    /// Copy from each task of a batch, into `LOCAL/TASK/`
+    #[arg(long, conflicts_with = "task")]
+    all_tasks: bool,
+}
+
+fn source(text: &str) -> Result<(String, String), &'static str> {
+    let parts = text.split_once(':').filter(|(job, _)| !job.is_empty());
+    let (job, path) =
+        parts.ok_or("the source is JOB:PATH, such as `train:model.pt`; `cp` copies only out of a job")?;
+    Ok((job.to_owned(), path.to_owned()))
+}
+
+pub(in crate::cli) async fn run(verb: &Cp, context: &Context) -> Result<(), Failure> {
+    let has_only_results = &Cell::new(false);
+    let copy = async {
+        if verb.all_tasks {
+            return all_tasks::copy(verb, has_only_results, context).await;
+        }
+        let reader = find(verb, context).await?;
+        Copier { reader, context, progress: spinner("copying"), has_only_results }
+            .all(&verb.source.1, &verb.local)
+            .await
+    };
+    let mut signals = StopSignals::listen()
+        .map_err(|error| Failure::new(Exit::Unavailable, format!("signals cannot be received: {error}")))?;
+    let (files, bytes) = tokio::select! {
+        copied = copy => copied?,
+        _ = signals.next() => return Err(Failure::new(Exit::Refused, "interrupted: the copy is not complete")),
+    };
+    if has_only_results.get() {
+        context.printer.talk(
+            "warning: a machine no longer has the directory, so only the files of `--result` are copied",
+        );
+        if let Ok(batch) = context.client.batch(&verb.source.0).await {
+            for gap in super::logs::gaps::of_results(&batch, context).await {
+                context.printer.talk(&format!("warning: {gap}"));
+            }
+        }
+    }
+    let sentence =
+        format!("copied {files} {}, {}", if files == 1 { "file" } else { "files" }, HumanBytes(bytes));
+    context.printer.done(&serde_json::json!({"files": files, "bytes": bytes}), &sentence);
+    Ok(())
+}
+
+async fn find(verb: &Cp, context: &Context) -> Result<ProcessReader, Failure> {
+    let job = &verb.source.0;
+    let listed = match choice::find(job, verb.task, context).await? {
+        Subject::Allocation(reader) => return Ok(reader),
+        Subject::Job(listed) => listed,
+    };
+    let mut task = verb.task.or_else(|| listed.items.last()?.task.map(|_| 0));
+    if verb.task.is_none() && listed.items.last().and_then(|last| last.task).is_some_and(|last| last.batch) {
+        let array = context.client.batch(job).await?.array.unwrap_or_default();
+        task = array.split([',', '-']).next().and_then(|first| first.parse().ok()).or(task);
+    }
+    let process =
+        choice::newest(&listed.items, task).pop().ok_or_else(|| choice::nothing(job, task, &listed))?;
+    choice::check_is_last(job, process, &listed, context).await?;
+    if let Some(first) = process.task.filter(|first| verb.task.is_none() && first.count > 1) {
+        context.printer.talk(&format!(
+            "this is task {} of {}; `--task` chooses another, and `--all-tasks` all",
+            first.index, first.count
+        ));
+    }
+    if let Some(doubt) = unfinished(job, process, context).await {
+        context.printer.talk(&format!("warning: {doubt}, so its files may be incomplete"));
+    }
+    if let Some(failure) = choice::unreachable(&listed.unreachable) {
+        context.printer.talk(&format!("warning: {}; a later attempt may be there", failure.message));
+    }
+    Ok(context.client.process(job, process.allocation_id, &process.task_manager_id))
+}
+
+/// Why the files of `process` may not be the result of its task.
+async fn unfinished(job: &str, process: &Process, context: &Context) -> Option<&'static str> {
+    let id = process.allocation_id;
+    let has_failed = match context.client.allocation(&id.to_string()).await {
+        Ok(AllocationDetails::Living(_)) => return Some("the process still runs"),
+        Ok(AllocationDetails::Ended(end)) => end.exit.is_none_or(|exit| exit.code != Some(0)),
+        // The cluster forgets old allocations, but not the result of a task.
+        Err(_) => {
+            let task = process.task.filter(|task| task.batch)?;
+            !context.client.has_task_succeeded(job, task.index).await.ok()?
+        }
+    };
+    has_failed.then_some("the process has not succeeded")
+}

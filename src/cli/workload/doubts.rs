@@ -1,0 +1,111 @@
+//! Warns of work that is valid, and probably does not do what was meant.
+
+use std::path::Path;
+
+use crate::api::batches::InputFile;
+use crate::api::launch::{Launch, SHELLS};
+use crate::cli::output::printer::Printer;
+use crate::cli::output::table::printable;
+
+const SCRIPT_EXTENSIONS: [&str; 4] = ["sh", "bash", "sbatch", "slurm"];
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+
+pub(in crate::cli) fn warn(launch: &Launch, files: &[InputFile], printer: Printer) {
+    if let Some(doubt) = of_command(launch) {
+        printer.talk(&format!("warning: {}", printable(&doubt)));
+    }
+    warn_of_files(launch, files, printer);
+}
+
+pub(in crate::cli) fn warn_of_files(launch: &Launch, files: &[InputFile], printer: Printer) {
+    for doubt in files.iter().filter_map(|file| of_file(file, launch)) {
+        printer.talk(&format!("warning: {}", printable(&doubt)));
+    }
+}
+
+/// Only the agent knows a launcher's command, so the name stands for it.
+fn is_shell(launch: &Launch) -> bool {
+    launch.launcher.as_str().split(['-', '_', '.']).any(|part| part == "shell" || SHELLS.contains(&part))
+}
+
+fn of_command(launch: &Launch) -> Option<String> {
+    if launch.args.iter().any(|word| word.ends_with('\r') || (is_shell(launch) && word.contains("\r\n"))) {
+        return Some(
+            "the command has a carriage return, as from a file with Windows line ends (CR LF)".to_owned(),
+        );
+    }
+    // The agent joins the words if the first is a single one.
+    launch
+        .script_that_ignores_arguments()
+        .filter(|script| is_shell(launch) && script.contains(char::is_whitespace))?;
+    Some(format!(
+        "`sh -c` runs only the first argument, which does not read `{}`; \
+         put the whole command in one pair of quotes",
+        launch.args[1..].join(" ")
+    ))
+}
+
+fn of_file(file: &InputFile, launch: &Launch) -> Option<String> {
+    let path = &file.path;
+    let text = file.content.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&file.content);
+    let words: Vec<&str> = launch.args.iter().flat_map(|argument| argument.split_whitespace()).collect();
+    let names_it = |word: &str| word.trim_start_matches("./") == path;
+    let is_script = text.starts_with(b"#!")
+        || Path::new(path)
+            .extension()
+            .is_some_and(|found| SCRIPT_EXTENSIONS.iter().any(|known| found == *known))
+        || words.first().is_some_and(|word| is_shell(launch) && names_it(word))
+        || words.windows(2).any(|pair| SHELLS.contains(&pair[0]) && names_it(pair[1]));
+    // A script can have an archive after its text.
+    let mut lines = text.split_inclusive(|byte| *byte == b'\n').take_while(|line| !line.contains(&0));
+    if !is_script {
+        None
+    } else if lines.any(|line| line.ends_with(b"\r\n")) {
+        Some(format!(
+            "the script `{path}` has Windows line ends (CR LF), which a shell and `#!` misread; \
+             `dos2unix` converts it"
+        ))
+    } else {
+        (text.len() < file.content.len())
+            .then(|| format!("the script `{path}` starts with a byte-order mark; `dos2unix` removes it"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::ids::Name;
+
+    fn launch(launcher: &str, words: &[&str]) -> Launch {
+        let args = words.iter().map(|word| (*word).to_owned()).collect();
+        Launch { launcher: Name::new(launcher).unwrap(), args, env: Default::default() }
+    }
+
+    #[test]
+    fn windows_line_ends_matter_in_scripts_and_not_in_data() {
+        for (path, content, is_doubted) in [
+            ("train.py", "#!/usr/bin/env python3\r\n", true),
+            ("lib/job.sh", "echo\n\r\n", true),
+            ("job", "echo\r\n", true),
+            ("job.sh", "\u{feff}#!/bin/sh\n", true),
+            ("job.sh", "#!/bin/sh\n\0\r\n", false),
+            ("data.csv", "a,b\r\n", false),
+        ] {
+            let doubt = of_file(&InputFile::new(path, content), &launch("sh", &["bash job data.csv"]));
+            assert_eq!(doubt.is_some(), is_doubted, "{path}: {content:?}");
+        }
+    }
+
+    #[test]
+    fn words_that_a_shell_would_drop_are_named() {
+        assert!(
+            of_command(&launch("sh", &["python3 t.py", "--epochs", "3"])).unwrap().contains("`--epochs 3`")
+        );
+        assert!(of_command(&launch("python", &["t.py", "3\r"])).unwrap().contains("CR LF"));
+        for meant in
+            [launch("sh", &["ls $0", "a"]), launch("sh", &["ls", "a"]), launch("echo", &["a b", "c"])]
+        {
+            assert_eq!(of_command(&meant), None);
+        }
+    }
+}

@@ -1,0 +1,184 @@
+//! Sends the folder of `--dir` to the store, or without one as input files.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use indicatif::HumanBytes;
+
+use super::doubts;
+use super::input_files;
+use crate::api::batches::{INPUT_BYTES_MAX, INPUT_FILES_MAX, InputFile};
+use crate::api::ids::QueueName;
+use crate::api::launch::Launch;
+use crate::api::store::{ContentId, DIR_CHUNKS_MAX};
+use crate::cli::context::Context;
+use crate::cli::failure::Failure;
+use crate::cli::output::printer::{Printer, progress_bar};
+use crate::cli::output::table::printable;
+use crate::client::dir::LocalDir;
+
+/// A warning names so many paths, and counts the others.
+const NAMED_MAX: usize = 3;
+
+/// Returns the `dir_id`. Without a store it adds the folder to `files`.
+pub(in crate::cli) async fn send(
+    folder: &Path,
+    (launch, files): (&Launch, &mut Vec<InputFile>),
+    queue: Option<&QueueName>,
+    context: &Context,
+) -> Result<Option<String>, Failure> {
+    let listed_at = SystemTime::now();
+    let dir = LocalDir::list(folder).map_err(|error| Failure::usage(format!("`--dir`: {error}")))?;
+    let has_store = context.client.store().await?.configured;
+    warn(&dir, (launch, files), has_store, context.printer);
+    if !has_store {
+        return add_as_files(&dir, files).map(|()| None);
+    }
+    let memo = dir.fingerprint(listed_at).and_then(|fingerprint| Memo::of(&dir.top, fingerprint));
+    if let Some(chunk_ids) = memo.as_ref().and_then(Memo::read)
+        && let Ok(stored) = context.client.put_dir(chunk_ids, queue).await
+    {
+        return Ok(Some(stored.dir_id.to_string()));
+    }
+    let bytes = dir.bytes();
+    let bar = progress_bar();
+    bar.set_length(bytes);
+    let on_progress = |count| {
+        bar.inc(count);
+        bar.set_message(format!(
+            "sending {} of {}",
+            HumanBytes(bar.position().min(bytes)),
+            HumanBytes(bytes)
+        ));
+    };
+    let stored = context.client.upload_listed(Arc::new(dir), queue, &on_progress).await;
+    bar.finish_and_clear();
+    let stored = stored?;
+    memo.iter().for_each(|memo| memo.write(&stored.chunk_ids));
+    Ok(Some(stored.dir_id.to_string()))
+}
+
+fn add_as_files(dir: &LocalDir, files: &mut Vec<InputFile>) -> Result<(), Failure> {
+    if dir.bytes() > INPUT_BYTES_MAX as u64 || dir.entries.len() > INPUT_FILES_MAX {
+        let size = format!("{} in {} files", HumanBytes(dir.bytes()), dir.entries.len());
+        let limit = format!("without a store, a folder has at most 1 MiB in {INPUT_FILES_MAX} files");
+        return Err(Failure::usage(format!("`--dir` has {size}, and {limit}")).with_hint(
+            "give all servers the option `store`: a folder that they share, or `s3://BUCKET/PREFIX`",
+        ));
+    }
+    let named: Vec<PathBuf> = files.iter().map(|file| PathBuf::from(&file.path)).collect();
+    for (number, entry) in dir.entries.iter().enumerate().filter(|(_, entry)| !named.contains(&entry.path)) {
+        let has_entries = dir.entries.get(number + 1).is_some_and(|next| next.path.starts_with(&entry.path));
+        if !entry.metadata.is_dir() {
+            input_files::add(&dir.top.join(&entry.path), &entry.path, files)?;
+        } else if !has_entries {
+            files.push(InputFile::new(entry.path.join(".keep").display().to_string(), []));
+        }
+    }
+    Ok(())
+}
+
+fn warn(dir: &LocalDir, (launch, files): (&Launch, &[InputFile]), has_store: bool, printer: Printer) {
+    let tell = |what: &str, paths: Vec<&Path>| {
+        let named: Vec<_> =
+            paths.iter().take(NAMED_MAX).map(|path| format!("`{}`", path.display())).collect();
+        let more = paths.len().checked_sub(NAMED_MAX + 1).map(|more| format!(" and {} more", more + 1));
+        if !named.is_empty() {
+            printer.talk(&printable(&format!(
+                "warning: {what}: {}{}",
+                named.join(", "),
+                more.unwrap_or_default()
+            )));
+        }
+    };
+    tell("`--dir` leaves out sockets, pipes and devices", dir.skipped.iter().map(PathBuf::as_path).collect());
+    let links =
+        dir.entries.iter().filter(|entry| entry.metadata.is_symlink()).map(|entry| entry.path.as_path());
+    let leads_out = |path: &&Path| {
+        let link = dir.top.join(path);
+        fs::read_link(&link).is_ok_and(|target| target.is_absolute())
+            || link.canonicalize().is_ok_and(|target| !target.starts_with(&dir.top))
+    };
+    let of_links = if has_store {
+        "`--dir` sends links without the targets that are outside it"
+    } else {
+        "without a store, `--dir` sends copies of what these links name outside it"
+    };
+    tell(of_links, links.clone().filter(leads_out).collect());
+    let sent: BTreeSet<&Path> = dir.entries.iter().map(|entry| entry.path.as_path()).collect();
+    let is_broken = |path: &&Path| {
+        let Ok(target) = dir.top.join(path).canonicalize() else { return false };
+        target.strip_prefix(&dir.top).is_ok_and(|inside| inside != Path::new("") && !sent.contains(inside))
+    };
+    tell(
+        "an ignore file keeps the targets of these links from being sent",
+        links.filter(is_broken).collect(),
+    );
+    let tracked = tracked_and_ignored(&dir.top);
+    let left_out = tracked.iter().map(PathBuf::as_path).filter(|path| !sent.contains(path));
+    tell("git tracks files that `.gitignore` keeps from being sent", left_out.collect());
+    let words = launch.args.iter().flat_map(|argument| argument.split([' ', '\t', '\n', '=']));
+    let words = words.map(|word| Path::new(word.trim_start_matches("./")));
+    let is_plain = |word: &&Path| word.components().all(|part| matches!(part, Component::Normal(_)));
+    let (sent, ignored): (Vec<_>, Vec<_>) =
+        (words.filter(is_plain).filter(|word| dir.top.join(word).is_file()))
+            .filter(|word| !files.iter().any(|file| Path::new(&file.path) == *word))
+            .partition(|word| {
+                dir.entries
+                    .iter()
+                    .any(|entry| word.ancestors().any(|part| part == entry.path && !entry.metadata.is_dir()))
+            });
+    tell("the command names what an ignore file keeps from being sent", ignored);
+    let small = sent
+        .into_iter()
+        .filter(|path| dir.top.join(path).metadata().is_ok_and(|found| found.len() < 1 << 20));
+    let scripts =
+        small.filter_map(|path| Some(InputFile::new(path.to_str()?, fs::read(dir.top.join(path)).ok()?)));
+    doubts::warn_of_files(launch, &scripts.collect::<Vec<_>>(), printer);
+}
+
+/// Empty without git or a repository.
+fn tracked_and_ignored(top: &Path) -> Vec<PathBuf> {
+    let mut git = std::process::Command::new("git");
+    git.args(["-c", "core.fsmonitor=false", "ls-files", "-z", "--cached", "--ignored"]);
+    git.arg("--exclude-per-directory=.gitignore").current_dir(top);
+    let listed = git.output().map(|output| output.stdout).unwrap_or_default();
+    let listed = String::from_utf8_lossy(&listed);
+    listed.split_terminator('\0').map(PathBuf::from).filter(|path| top.join(path).exists()).collect()
+}
+
+/// The chunks of a folder's last upload, so that an unchanged folder is not read again.
+struct Memo {
+    path: PathBuf,
+    fingerprint: String,
+}
+
+impl Memo {
+    fn of(top: &Path, fingerprint: blake3::Hash) -> Option<Self> {
+        let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from).filter(|dir| dir.is_absolute());
+        let cache = cache.or_else(|| Some(std::env::home_dir()?.join(".cache")))?;
+        let name = blake3::hash(top.as_os_str().as_encoded_bytes()).to_hex();
+        Some(Self {
+            path: cache.join("slotkeeper/dirs").join(name.as_str()),
+            fingerprint: fingerprint.to_string(),
+        })
+    }
+
+    fn read(&self) -> Option<Vec<ContentId>> {
+        let (fingerprint, chunk_ids): (String, Vec<_>) =
+            serde_json::from_slice(&fs::read(&self.path).ok()?).ok()?;
+        (fingerprint == self.fingerprint && chunk_ids.len() <= DIR_CHUNKS_MAX).then_some(chunk_ids)
+    }
+
+    /// A failure only costs the next submission some time.
+    fn write(&self, chunk_ids: &[ContentId]) {
+        let text = serde_json::to_vec(&(&self.fingerprint, chunk_ids)).expect("ids are plain data");
+        let draft = self.path.with_extension(std::process::id().to_string());
+        let _ = fs::create_dir_all(self.path.parent().unwrap_or(&self.path))
+            .and_then(|()| fs::write(&draft, text))
+            .and_then(|()| fs::rename(&draft, &self.path));
+    }
+}

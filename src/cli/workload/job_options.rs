@@ -1,0 +1,113 @@
+//! The options that `submit`, `run` and `shell` share, and their steps before they ask for slots.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use crate::api::allocations::SlotRequest;
+use crate::api::batches::InputFile;
+use crate::api::devices::DeviceAmount;
+use crate::api::ids::{Name, QueueName};
+use crate::api::job_options::{Memory, SlotOptions, SlotTerms, TimeLimit};
+use crate::api::launch::Launch;
+use crate::api::units::CpuCores;
+use crate::cli::context::Context;
+use crate::cli::exit::Exit;
+use crate::cli::failure::Failure;
+
+pub(in crate::cli) const LAUNCHER_HELP: &str =
+    "Launcher of the agent [default: the one that runs any command]";
+
+/// What each process gets.
+#[derive(Debug, Clone, Default, clap::Args)]
+#[command(next_help_heading = "Each task")]
+pub(in crate::cli) struct JobOptions {
+    /// Cores [default: the default slot, or 1 with `--mem`]
+    #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = CpuCores::parse)]
+    pub(in crate::cli) cpus: Option<CpuCores>,
+    /// Memory, for example `8G`
+    #[arg(long, value_name = "SIZE", value_parser = Memory::parse)]
+    pub(in crate::cli) mem: Option<Memory>,
+    /// GPUs, or below 1 a share of one
+    #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = DeviceAmount::parse)]
+    pub(in crate::cli) gpus: Option<DeviceAmount>,
+    /// Time limit, for example `2h` or `1:30:00`; a plain number is minutes
+    #[arg(long, value_name = "TIME", value_parser = TimeLimit::parse)]
+    pub(in crate::cli) time: Option<TimeLimit>,
+    /// Start in a copy of this folder, without `.git` and what `.gitignore` or `.slotkeeperignore` names; up
+    /// to 512 MiB
+    #[arg(long, value_name = "FOLDER")]
+    pub(in crate::cli) dir: Option<PathBuf>,
+    /// Put this file or directory into each working directory; may be repeated, up to 1 MiB together
+    #[arg(long = "file", value_name = "PATH")]
+    pub(in crate::cli) files: Vec<PathBuf>,
+    /// Start in this directory of the machine, as on a shared file system, or in this folder of `--dir`
+    #[arg(long, value_name = "DIR")]
+    pub(in crate::cli) chdir: Option<String>,
+}
+
+impl JobOptions {
+    fn slot(&self) -> SlotOptions {
+        SlotOptions { cpus: self.cpus, mem: self.mem, gpus: self.gpus, time: self.time }
+    }
+
+    /// Adds these options and `command` to a request for slots. Also returns the input files that it lacks.
+    pub(in crate::cli) async fn complete(
+        &self,
+        mut request: SlotRequest,
+        command: Command,
+        queue: Option<&QueueName>,
+        context: &Context,
+    ) -> Result<(SlotRequest, Vec<InputFile>), Failure> {
+        let mut files = super::input_files::read(&self.files)?;
+        let launch = command.launch(queue, context).await?;
+        let counts_gpus = self.gpus.is_some() && context.client.launchers(queue).await?.counts_gpus;
+        let SlotRequest { profile, devices, max_duration, .. } = &mut request;
+        let added = self.slot().add_to(SlotTerms { profile, devices, max_duration }, counts_gpus);
+        added.map_err(|(option, problem)| Failure::usage(format!("`--{option}`: {problem}")))?;
+        super::doubts::warn(&launch, &files, context.printer);
+        if let Some(folder) = &self.dir {
+            request.dir_id = super::input_dir::send(folder, (&launch, &mut files), queue, context).await?;
+        }
+        request.chdir.clone_from(&self.chdir);
+        request.launch = Some(launch);
+        Ok((request, files))
+    }
+}
+
+/// A process whose launcher may still have to be found.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(in crate::cli) struct Command {
+    pub(in crate::cli) launcher: Option<Name>,
+    pub(in crate::cli) words: Vec<String>,
+    pub(in crate::cli) env: BTreeMap<String, String>,
+}
+
+impl Command {
+    pub(in crate::cli) async fn launch(
+        self,
+        queue: Option<&QueueName>,
+        context: &Context,
+    ) -> Result<Launch, Failure> {
+        let Self { launcher, words, env } = self;
+        if let Some(launcher) = launcher {
+            return Ok(Launch { launcher, args: words, env });
+        }
+        if words.is_empty() && !env.contains_key(crate::api::images::IMAGE_VARIABLE) {
+            return Err(Failure::usage("the job needs a command after `--`, or `--launcher NAME`"));
+        }
+        // A program's path may have a space in it.
+        if let [program] = words.as_slice()
+            && program.contains(char::is_whitespace)
+            && !std::path::Path::new(program).exists()
+        {
+            let hint = "give each word as an argument of its own, or write `-- sh -c 'COMMAND'`";
+            return Err(Failure::usage("the command runs without a shell, and this one is a single word")
+                .with_hint(hint));
+        }
+        let launcher = context.client.launchers(queue).await?.command_launcher().map_err(|problem| {
+            Failure::new(Exit::Refused, problem)
+                .with_hint("`slotkeeper launchers` lists those for `--launcher NAME`")
+        })?;
+        Ok(Launch { launcher, args: words, env })
+    }
+}

@@ -1,0 +1,50 @@
+//! `slotkeeper jobs list`.
+
+use super::selection::Filter;
+use super::state_text;
+use crate::api::jobs::JobView;
+use crate::cli::context::Context;
+use crate::cli::failure::Failure;
+use crate::cli::output::table::Table;
+use crate::cli::output::watch::{self, WatchOption};
+
+/// List jobs
+#[derive(Debug, clap::Args)]
+pub(in crate::cli) struct List {
+    #[command(flatten)]
+    filter: Filter,
+    #[command(flatten)]
+    watch: WatchOption,
+}
+
+pub(super) async fn run(list: &List, context: &Context) -> Result<(), Failure> {
+    watch::show(context, list.watch, |context| async move {
+        let jobs = list.filter.jobs(&context).await?;
+        context.printer.list(&jobs, |jobs| table(jobs).render());
+        Ok(())
+    })
+    .await
+}
+
+fn table(jobs: &[JobView]) -> Table {
+    let mut header = vec!["JOB", "STATE", "QUEUE", "PRIORITY", "SLOTS", "PENDING", "CREATED"];
+    if jobs.iter().any(|job| job.owner.is_some() || job.name.is_some()) {
+        header.extend(["OWNER", "NAME"]);
+    }
+    let mut table = Table::new(&header);
+    for job in jobs {
+        let cells = [
+            job.job_id.to_string(),
+            state_text(job).to_owned(),
+            job.queue.to_string(),
+            job.priority.to_string(),
+            job.slots_allocated.to_string(),
+            job.slots_pending.to_string(),
+            job.created_at.to_string(),
+            job.owner.clone().unwrap_or_default(),
+            job.name.clone().unwrap_or_default(),
+        ];
+        table.row(&cells[..header.len()]);
+    }
+    table
+}

@@ -1,0 +1,119 @@
+//! Creates the job of `alloc`, `run` and `submit`.
+
+use crate::api::ProblemCode;
+use crate::api::ids::{JobId, JobMasterId, QueueName};
+use crate::api::jobs::{JobSpec, JobState};
+use crate::cli::context::Context;
+use crate::cli::exit::Exit;
+use crate::cli::failure::Failure;
+use crate::client::Client;
+
+/// What a job is created with.
+#[derive(Debug, Clone, Default, clap::Args)]
+pub(in crate::cli) struct NewJob {
+    /// Queue of the job [default: the only queue of a tenant, or else `default`]
+    #[arg(long, value_name = "QUEUE")]
+    pub(in crate::cli) queue: Option<QueueName>,
+    /// Priority of the job; higher goes first [default: 0]
+    #[arg(long, value_name = "NUMBER", allow_negative_numbers = true)]
+    pub(in crate::cli) priority: Option<i32>,
+    /// Name of the job, for people; it need not be unique
+    #[arg(long, value_name = "NAME")]
+    pub(in crate::cli) name: Option<String>,
+    /// Show the values of the job's variables only to you and to operators
+    #[arg(long)]
+    pub(in crate::cli) private_env: bool,
+}
+
+impl NewJob {
+    /// The queue that the job has or is going to have, unless that is the caller's default.
+    pub(in crate::cli) async fn queue_of(&self, id: Option<&JobId>, context: &Context) -> Option<QueueName> {
+        if self.queue.is_some() {
+            return self.queue.clone();
+        }
+        let job = match id {
+            Some(id) => {
+                context.client.job(id.as_str()).await.ok().filter(|job| job.state == JobState::Running)
+            }
+            None => None,
+        };
+        job.map(|job| job.queue)
+    }
+
+    /// Creates the job under the cluster's next number.
+    pub(in crate::cli) async fn create_numbered(&self, context: &Context) -> Result<JobId, Failure> {
+        let id =
+            keyed_client("number", context).next_job_number().await.map_err(|error| match error.code() {
+                Some(ProblemCode::NotFound | ProblemCode::UpgradeNotFinalized) => {
+                    Failure::usage("the job needs an id, because only a cluster of release 0.4 gives numbers")
+                }
+                _ => error.into(),
+            })?;
+        // With a key, the job may be that of the first try.
+        if !self.create(&id, None, context).await? && context.idempotency_key.is_none() {
+            return Err(Failure::new(
+                Exit::Refused,
+                format!("another job has just taken the id {id}; try again"),
+            ));
+        }
+        Ok(id)
+    }
+
+    /// Returns false if the job is running already. It then stays as it is.
+    pub(in crate::cli) async fn create(
+        &self,
+        id: &JobId,
+        job_master_id: Option<JobMasterId>,
+        context: &Context,
+    ) -> Result<bool, Failure> {
+        match context.client.job_view(id.as_str()).await {
+            Ok(job) if job.state == JobState::Running => {
+                if self.private_env && context.idempotency_key.is_none() {
+                    let message = format!("job `{id}` exists, and `--private-env` is for a new one");
+                    return Err(Failure::new(Exit::Refused, message).with_hint("choose another id"));
+                }
+                let has_other_name = self.name.is_some() && self.name != job.name;
+                if !has_other_name
+                    && self.queue.iter().all(|queue| *queue == job.queue)
+                    && self.priority.is_none_or(|priority| priority == job.priority)
+                {
+                    return Ok(false);
+                }
+                let message = match &job.name {
+                    Some(name) if has_other_name => format!("job `{id}` exists, with the name `{name}`"),
+                    None if has_other_name => format!("job `{id}` exists, without a name"),
+                    _ => {
+                        format!("job `{id}` exists, in queue `{}` with priority {}", job.queue, job.priority)
+                    }
+                };
+                return Err(Failure::new(Exit::Refused, message)
+                    .with_hint("choose another id, or change the job with `slotkeeper jobs set`"));
+            }
+            Err(error) if error.code() != Some(ProblemCode::UnknownJob) => return Err(error.into()),
+            _ => {}
+        }
+        let job = JobSpec {
+            queue: self.queue.clone(),
+            priority: self.priority.unwrap_or(0),
+            job_master_id,
+            lease: None,
+            name: self.name.clone().map(Some),
+            private_env: self.private_env,
+        };
+        keyed_client("job", context)
+            .put_job_view(id.as_str(), &job)
+            .await
+            .map_err(Failure::of_what_stands)?;
+        Ok(true)
+    }
+}
+
+/// The last request uses `--idempotency-key`, so each earlier `step` gets a key that is derived from it.
+fn keyed_client(step: &str, context: &Context) -> Client {
+    match &context.idempotency_key {
+        Some(key) => {
+            context.client.with_idempotency_key(&format!("{}-{step}", key.get(..120).unwrap_or(key)))
+        }
+        None => context.client.clone(),
+    }
+}

@@ -1,0 +1,346 @@
+//! `slotkeeper run`: starts a process in each of some slots, waits, and exits with their status.
+
+use std::collections::BTreeSet;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use super::job_options::{Command, JobOptions, LAUNCHER_HELP};
+use super::launch_options::{LaunchOptions, StopOptions};
+use super::new_job::NewJob;
+use crate::api::allocations::{Allocation, AllocationDetails, EndedAllocation, Release, SlotRequest};
+use crate::api::attempts::LEFT_PROCESSES;
+use crate::api::batches::InputFile;
+use crate::api::ids::{AllocationId, JobId};
+use crate::api::reasons::RefusalReasonCount;
+use crate::api::resources::Profile;
+use crate::api::units::DurationText;
+use crate::api::{Problem, ProblemCode};
+use crate::cli::context::Context;
+use crate::cli::exit::{Exit, status_of_process};
+use crate::cli::failure::Failure;
+use crate::cli::framework::alloc::Rules;
+use crate::cli::output::allocations::{end_reason, exit_text, reasons_text, stderr_text};
+use crate::cli::values;
+use crate::client::{Client, ClientError};
+use crate::server::signals::StopSignals;
+
+/// The longest wait of one request. Ctrl-C lets the request finish, because an abandoned one might still be
+/// granted.
+const WAIT_STEP: Duration = Duration::from_secs(2);
+const UPLOAD_INTERVAL: Duration = Duration::from_secs(120);
+const POLL_PAUSE_MIN: Duration = Duration::from_millis(1);
+const POLL_PAUSE_MAX: Duration = Duration::from_millis(500);
+
+/// Run a process on the cluster, wait for it, and exit with its status
+#[derive(Debug, clap::Args)]
+#[command(mut_arg("launcher", |launcher| launcher.help(LAUNCHER_HELP)))]
+pub(in crate::cli) struct Run {
+    /// Job id; the job is created unless it is running [default: a job that ends with this command, and
+    /// `--follow`]
+    #[arg(value_name = "JOB")]
+    job: Option<JobId>,
+    /// Number of slots, each with one process
+    #[arg(long, default_value_t = 1, value_name = "COUNT", allow_negative_numbers = true, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    slots: u32,
+    /// Resources of each slot, for example `cpu=1,heap=1GiB` [default: the default slot]
+    #[arg(long, value_name = "PROFILE", value_parser = values::profile)]
+    profile: Option<Profile>,
+    /// How long to wait for slots
+    #[arg(long, value_name = "DURATION", value_parser = DurationText::parse, default_value = "60s")]
+    wait: DurationText,
+    /// Stop the other processes when one fails
+    #[arg(long)]
+    fail_fast: bool,
+    #[command(flatten)]
+    new_job: NewJob,
+    /// Print the output of the processes while they run
+    #[arg(long)]
+    follow: bool,
+    #[command(flatten)]
+    options: JobOptions,
+    #[command(flatten)]
+    process: LaunchOptions,
+    #[command(flatten)]
+    stop: StopOptions,
+    #[command(flatten)]
+    rules: Rules,
+}
+
+/// The request for slots, and the input files that it still lacks.
+async fn request(run: &Run, context: &Context) -> Result<(SlotRequest, Vec<InputFile>), Failure> {
+    let command = Command {
+        launcher: run.process.launcher.clone(),
+        words: run.process.args.clone(),
+        env: run.process.env()?,
+    };
+    let request = SlotRequest {
+        ranks: true,
+        slots: run.slots,
+        profile: run.profile.clone(),
+        constraints: run.rules.constraints(),
+        prefer: run.rules.preference()?,
+        strategy: run.rules.strategy(),
+        exclusive: run.process.exclusive,
+        max_duration: run.process.max_duration,
+        on_disconnect: run.process.on_disconnect(),
+        devices: run.process.devices()?,
+        stop_grace: run.stop.stop_grace,
+        signal: run.stop.signal.clone(),
+        ..SlotRequest::default()
+    };
+    let needs_queue = command.launcher.is_none() || run.options.dir.is_some();
+    let queue = run.new_job.queue_of(run.job.as_ref().filter(|_| needs_queue), context).await;
+    run.options.complete(request, command, queue.as_ref(), context).await
+}
+
+pub(in crate::cli) async fn run(run: &Run, context: &Context) -> Result<ExitCode, Failure> {
+    if context.idempotency_key.is_some() {
+        return Err(Failure::usage("`run` sends several requests, so it takes no `--idempotency-key`"));
+    }
+    let (request, files) = request(run, context).await?;
+    let Some(job) = &run.job else {
+        let job = run.new_job.create_numbered(context).await?;
+        let status = run_in(&job, run, (request, files), context).await;
+        // The user has not seen the number, and would not delete the job.
+        let _ = context.client.delete_job(job.as_str()).await;
+        return status;
+    };
+    run.new_job.create(job, None, context).await?;
+    if let Some(image) = request.launch.as_ref().and_then(|launch| launch.image()) {
+        super::pulls::note_resolved(job.as_str(), Some(image), context).await;
+    }
+    run_in(job, run, (request, files), context).await
+}
+
+async fn run_in(
+    job: &JobId,
+    run: &Run,
+    (mut request, files): (SlotRequest, Vec<InputFile>),
+    context: &Context,
+) -> Result<ExitCode, Failure> {
+    if !files.is_empty() {
+        request.files_id = Some(context.client.upload_inputs(job.as_str(), files.clone()).await?);
+    }
+    let mut signals = StopSignals::listen()
+        .map_err(|error| Failure::new(Exit::Unavailable, format!("signals cannot be received: {error}")))?;
+    let mut signal = std::pin::pin!(futures::future::maybe_done(signals.next()));
+    let is_stopped = || futures::FutureExt::now_or_never(signal.as_mut()).is_some();
+    let with_image = request.launch.as_ref().and_then(|launch| launch.image()).map(|_| job.as_str());
+    let granted = tokio::select! {
+        granted = allocate(job, run.wait, request, context, is_stopped) => granted?,
+        never = keep_uploaded(job, &files, &context.client), if !files.is_empty() => match never {},
+    };
+    let ids: Vec<AllocationId> = granted.iter().map(|allocation| allocation.allocation_id).collect();
+    if !ids.is_empty() {
+        let ends = super::logs::beside(
+            run.follow || run.job.is_none(),
+            &granted,
+            context,
+            super::pulls::beside(
+                with_image,
+                context,
+                |line| context.printer.talk(line),
+                wait_for_ends(job, run, &ids, context),
+            ),
+        );
+        tokio::select! {
+            ended = ends => return Ok(finish(&ended?, context)),
+            () = signal.as_mut() => {}
+        }
+        context.client.release(job.as_str(), &Release { allocation_ids: ids }).await?;
+        context.printer.talk("interrupted: the slots are released, and the agents stop the processes");
+    }
+    let number = match signal.take_output() {
+        Some("SIGHUP") => 1,
+        Some("SIGTERM") => 15,
+        _ => 2,
+    };
+    Ok(ExitCode::from(status_of_process(None, Some(number))))
+}
+
+/// The servers drop an upload that no work has named for 10 minutes.
+pub(in crate::cli) async fn keep_uploaded(
+    job: &JobId,
+    files: &[InputFile],
+    client: &Client,
+) -> std::convert::Infallible {
+    loop {
+        tokio::time::sleep(UPLOAD_INTERVAL).await;
+        // The request for slots reports an outage, or files that are gone.
+        let _ = client.upload_inputs(job.as_str(), files.to_vec()).await;
+    }
+}
+
+/// Leaves out a member that a cluster of release 0.2 has refused. Returns whether there was one.
+fn drop_new_member(request: &mut SlotRequest, problem: &Problem) -> bool {
+    let names = |member| problem.to_string().contains(member);
+    let is_old_level = problem.code == ProblemCode::UpgradeNotFinalized;
+    (names("waiting_since_revision") && request.waiting_since_revision.take().is_some())
+        || ((is_old_level || names("`ranks`")) && std::mem::take(&mut request.ranks))
+}
+
+/// Gets all slots, or none if `is_stopped` says so first.
+pub(in crate::cli) async fn allocate(
+    job: &JobId,
+    wait: DurationText,
+    mut request: SlotRequest,
+    context: &Context,
+    mut is_stopped: impl FnMut() -> bool,
+) -> Result<Vec<Allocation>, Failure> {
+    let (began, patience) = (Instant::now(), Duration::from_millis(wait.ms));
+    let mut client = context.client.clone();
+    while !is_stopped() {
+        let asked = Instant::now();
+        let problem = match client.request_slots(job.as_str(), &request).await {
+            Ok(granted) => {
+                for slot in &granted.allocations {
+                    context
+                        .printer
+                        .talk(&format!("{} runs on `{}`", slot.allocation_id, slot.task_manager_id));
+                }
+                return Ok(granted.allocations);
+            }
+            Err(ClientError::Refused(problem)) if problem.reasons.is_some() => problem,
+            Err(ClientError::Refused(problem)) if drop_new_member(&mut request, &problem) => continue,
+            // The wait outlasts an outage. The key keeps a repeated request from being granted twice.
+            Err(error @ (ClientError::OutcomeUnknown { .. } | ClientError::Unavailable { .. })) => {
+                if began.elapsed() >= patience || is_stopped() {
+                    return Err(Failure::from(error)
+                        .with_hint("`slotkeeper allocations list` shows whether the job has got slots"));
+                }
+                if let ClientError::OutcomeUnknown { key, .. } = &error {
+                    client = client.with_idempotency_key(key);
+                }
+                context.printer.talk(&format!("still waiting: {error}"));
+                tokio::time::sleep(POLL_PAUSE_MAX).await;
+                continue;
+            }
+            Err(error) => return Err(error.into()),
+        };
+        client = context.client.clone();
+        let reasons = problem.reasons.as_deref().unwrap_or_default();
+        let left = patience.saturating_sub(began.elapsed());
+        if let Some(hint) = never_fits(reasons, context).await {
+            return Err(Failure::from(ClientError::Refused(problem)).with_hint(hint));
+        }
+        if left.is_zero() {
+            return Err(Failure::from(ClientError::Refused(problem)).with_hint("`--wait 10min` waits longer"));
+        }
+        if request.wait.ms == 0 {
+            request.waiting_since_revision = Some(context.client.observed_revision());
+            context.printer.talk(&format!("waiting for slots: {problem} {}", reasons_text(reasons)));
+        }
+        // A refusal that comes early must not make this a busy loop.
+        tokio::time::sleep(Duration::from_millis(request.wait.ms).saturating_sub(asked.elapsed())).await;
+        request.wait = left.clamp(Duration::from_millis(1), WAIT_STEP).into();
+    }
+    Ok(Vec::new())
+}
+
+/// The hint for a request that no wait can help: no TaskManager could take a slot, and no pool could add one.
+async fn never_fits(reasons: &[RefusalReasonCount], context: &Context) -> Option<&'static str> {
+    let is_final = |counted: &RefusalReasonCount| {
+        matches!(counted.reason.as_str(), "no_launcher" | "too_small" | "kept_for_queues")
+    };
+    if reasons.is_empty() || !reasons.iter().all(is_final) || may_have_pools(context).await {
+        return None;
+    }
+    Some(if reasons.iter().any(|counted| counted.reason == "too_small") {
+        "no TaskManager with this launcher is large enough, even when it is empty"
+    } else {
+        "no TaskManager has this launcher for the job's queue; see `slotkeeper launchers`"
+    })
+}
+
+async fn may_have_pools(context: &Context) -> bool {
+    match context.client.all_pools().await {
+        Err(error) if error.code() == Some(ProblemCode::Forbidden) => {
+            !context.client.launchers(None).await.is_ok_and(|offers| offers.pools == 0)
+        }
+        pools => pools.is_ok_and(|pools| !pools.is_empty()),
+    }
+}
+
+/// Waits until all of `ids` have ended, also across an outage of the cluster.
+async fn wait_for_ends(
+    job: &JobId,
+    run: &Run,
+    ids: &[AllocationId],
+    context: &Context,
+) -> Result<Vec<EndedAllocation>, Failure> {
+    let (mut open, mut ended) = (ids.to_vec(), Vec::new());
+    let (mut pause, mut is_outage, mut has_released) = (POLL_PAUSE_MIN, false, false);
+    while !open.is_empty() {
+        tokio::time::sleep(pause).await;
+        pause = (pause + pause / 4).min(POLL_PAUSE_MAX);
+        if run.fail_fast && !has_released && ended.iter().any(|end| status(end) != 0) {
+            // After an error the next turn tries again.
+            has_released =
+                context.client.release(job.as_str(), &Release { allocation_ids: open.clone() }).await.is_ok();
+        }
+        match newly_ended(job, &open, &context.client).await.map_err(Failure::from) {
+            Ok(found) => {
+                is_outage = false;
+                open.retain(|id| found.iter().all(|end| end.allocation_id != *id));
+                found.iter().for_each(|end| tell_failure(end, context));
+                ended.extend(found);
+            }
+            Err(failure) if failure.exit != Exit::Unavailable => return Err(failure),
+            Err(failure) if !is_outage => {
+                is_outage = true;
+                context.printer.talk(&format!("{}; still waiting", failure.message));
+            }
+            Err(_) => {}
+        }
+    }
+    Ok(ended)
+}
+
+async fn newly_ended(
+    job: &JobId,
+    open: &[AllocationId],
+    client: &Client,
+) -> Result<Vec<EndedAllocation>, ClientError> {
+    let mut living = BTreeSet::new();
+    if open.len() > 1 {
+        // One list saves a request for each living allocation. If the job has ended, all are asked for.
+        let listed = client.all_allocations_of_job(job.as_str()).await.unwrap_or_default();
+        living.extend(listed.iter().map(|allocation| allocation.allocation_id));
+    }
+    let mut ended = Vec::new();
+    for id in open.iter().filter(|id| !living.contains(*id)) {
+        if let AllocationDetails::Ended(end) = client.allocation(&id.to_string()).await? {
+            ended.push(end);
+        }
+    }
+    Ok(ended)
+}
+
+fn status(end: &EndedAllocation) -> u8 {
+    end.exit.as_ref().map_or(Exit::Refused.status(), |exit| status_of_process(exit.code, exit.signal))
+}
+
+fn tell_failure(end: &EndedAllocation, context: &Context) {
+    let place = format!("{} on `{}`", end.allocation_id, end.task_manager_id);
+    if status(end) == 0 {
+        if end.exit.as_ref().is_some_and(|exit| exit.stderr_tail.ends_with(LEFT_PROCESSES)) {
+            context.printer.talk(&format!("warning: {place} {}", super::batch::LEFT_BEHIND));
+        }
+        return;
+    }
+    let text = match (&end.exit, &end.reason_detail) {
+        (Some(exit), _) => format!("{place} ended with {}\n{}", exit_text(exit), exit.stderr_tail),
+        (None, Some(detail)) => format!("{place} ended: {}: {detail}", end_reason(end)),
+        (None, None) => format!("{place} ended: {}", end_reason(end)),
+    };
+    context.printer.talk(stderr_text(&text).trim_end());
+}
+
+/// The status of the first process that failed, or 0.
+fn finish(ended: &[EndedAllocation], context: &Context) -> ExitCode {
+    let failures: Vec<u8> = ended.iter().map(status).filter(|status| *status != 0).collect();
+    context
+        .printer
+        .done(&ended, &format!("{} of {} processes succeeded", ended.len() - failures.len(), ended.len()));
+    ExitCode::from(failures.first().copied().unwrap_or(0))
+}

@@ -1,0 +1,176 @@
+//! `slotkeeper shell`: a new job with one slot, and a terminal in it.
+//!
+//! The slot's first process only waits. The job has a lease, so it also ends if this program is killed.
+
+use std::convert::Infallible;
+use std::io::IsTerminal as _;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use futures::FutureExt as _;
+
+use super::exec::{Attachment, attach};
+use super::terminal;
+use crate::api::allocations::{AllocationDetails, AllocationState, SlotRequest};
+use crate::api::batches::InputFile;
+use crate::api::ids::{AllocationId, JobId, JobMasterId, Name};
+use crate::api::images::{IMAGE_VARIABLE, ImageName};
+use crate::api::jobs::{JobHeartbeat, JobSpec};
+use crate::api::streams::ExecRequest;
+use crate::api::units::DurationText;
+use crate::cli::context::Context;
+use crate::cli::exit::Exit;
+use crate::cli::failure::Failure;
+use crate::cli::framework::alloc::Rules;
+use crate::cli::output::allocations::{end_reason, stderr_text};
+use crate::cli::workload::job_options::{Command, JobOptions, LAUNCHER_HELP};
+use crate::cli::workload::new_job::NewJob;
+use crate::cli::workload::pulls;
+use crate::cli::workload::run::{allocate, keep_uploaded};
+use crate::client::stream::Stream;
+use crate::server::signals::StopSignals;
+
+const LEASE: DurationText = DurationText { ms: 60_000 };
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
+const POLL_PAUSE_MAX: Duration = Duration::from_millis(500);
+const FIRST_PROCESS: [&str; 2] = ["sleep", "2147483647"];
+const SHELL: [&str; 3] = ["sh", "-c", "if command -v bash >/dev/null; then exec bash; fi; exec sh"];
+
+/// Open a shell in a new slot, which ends with it
+#[derive(Debug, clap::Args)]
+pub(in crate::cli) struct Shell {
+    /// Open it in a container of this image
+    #[arg(long, value_name = "IMAGE", value_parser = ImageName::normalized)]
+    image: Option<String>,
+    #[arg(long, value_name = "NAME", value_parser = Name::new, help = LAUNCHER_HELP)]
+    launcher: Option<Name>,
+    /// End after this time without input and output; 0s is never
+    #[arg(long, value_name = "DURATION", value_parser = DurationText::parse, default_value = "1h")]
+    idle_timeout: DurationText,
+    /// How long to wait for the slot
+    #[arg(long, value_name = "DURATION", value_parser = DurationText::parse, default_value = "10m")]
+    wait: DurationText,
+    /// Another shell, with its arguments [default: bash, or else sh]
+    #[arg(last = true, value_name = "COMMAND")]
+    command: Vec<String>,
+    #[command(flatten)]
+    new_job: NewJob,
+    #[command(flatten)]
+    options: JobOptions,
+    #[command(flatten)]
+    rules: Rules,
+}
+
+pub(in crate::cli) async fn run(verb: &Shell, context: &Context) -> Result<ExitCode, Failure> {
+    let NewJob { queue, priority, name, private_env } = verb.new_job.clone();
+    let master = JobMasterId::new(&format!("shell-{:016x}", rand::random::<u64>())).expect("the id is valid");
+    let env = verb.image.iter().map(|image| (IMAGE_VARIABLE.to_owned(), image.clone())).collect();
+    let command =
+        Command { launcher: verb.launcher.clone(), words: FIRST_PROCESS.map(str::to_owned).to_vec(), env };
+    let request = SlotRequest {
+        job_master_id: Some(master.clone()),
+        constraints: verb.rules.constraints(),
+        prefer: verb.rules.preference()?,
+        strategy: verb.rules.strategy(),
+        ranks: true,
+        ..SlotRequest::new(1)
+    };
+    let (request, files) = verb.options.complete(request, command, queue.as_ref(), context).await?;
+    let mut signals = StopSignals::listen()
+        .map_err(|error| Failure::new(Exit::Unavailable, format!("signals cannot be received: {error}")))?;
+    let job = context.client.next_job_number().await?;
+    let name = Some(name.or_else(|| Some("shell".to_owned())));
+    let spec = JobSpec {
+        queue,
+        priority: priority.unwrap_or(0),
+        job_master_id: Some(master.clone()),
+        lease: Some(LEASE),
+        name,
+        private_env,
+    };
+    context.client.put_job_view(job.as_str(), &spec).await?;
+    let session = async {
+        let stream = tokio::select! {
+            stream = open(verb, &job, (request, files), context) => stream?,
+            _ = signals.next() => return Ok(ExitCode::from(130)),
+        };
+        let idle_timeout = Some(verb.idle_timeout).filter(|timeout| timeout.ms > 0);
+        let end = idle_timeout
+            .map(|timeout| format!(", or after {timeout} without input and output"))
+            .unwrap_or_default();
+        context.printer.talk(&format!("job {job} ends with this shell{end}"));
+        let has_terminal = std::io::stdin().is_terminal();
+        attach(stream, Attachment { passes_input: true, has_terminal, idle_timeout }, context)
+            .await
+            .map(ExitCode::from)
+    };
+    let status = tokio::select! {
+        status = session.boxed_local() => status,
+        never = keep_lease(&job, master, context) => match never {},
+    };
+    let _the_lease_ends_it = context.client.delete_job(job.as_str()).await;
+    status
+}
+
+async fn keep_lease(job: &JobId, job_master_id: JobMasterId, context: &Context) -> Infallible {
+    let heartbeat = JobHeartbeat { job_master_id };
+    loop {
+        tokio::time::sleep(HEARTBEAT_INTERVAL).await;
+        let _the_stream_reports_an_end = context.client.job_heartbeat(job.as_str(), &heartbeat).await;
+    }
+}
+
+async fn open(
+    verb: &Shell,
+    job: &JobId,
+    (mut request, files): (SlotRequest, Vec<InputFile>),
+    context: &Context,
+) -> Result<Stream, Failure> {
+    if !files.is_empty() {
+        request.files_id = Some(context.client.upload_inputs(job.as_str(), files.clone()).await?);
+    }
+    let granted = tokio::select! {
+        granted = allocate(job, verb.wait, request, context, || false) => granted?,
+        never = keep_uploaded(job, &files, &context.client), if !files.is_empty() => match never {},
+    };
+    for slot in &granted {
+        let with_image = verb.image.as_ref().map(|_| job.as_str());
+        pulls::beside(
+            with_image,
+            context,
+            |line| context.printer.talk(line),
+            until_started(slot.allocation_id, context),
+        )
+        .await?;
+    }
+    let command =
+        if verb.command.is_empty() { SHELL.map(str::to_owned).to_vec() } else { verb.command.clone() };
+    let request = ExecRequest {
+        outlasts_stop: false,
+        task: None,
+        command,
+        terminal: std::io::stdin().is_terminal().then(terminal::describe),
+    };
+    Ok(context.client.exec(job.as_str(), &request).await?)
+}
+
+async fn until_started(id: AllocationId, context: &Context) -> Result<(), Failure> {
+    let mut pause = Duration::from_millis(10);
+    loop {
+        match context.client.allocation(&id.to_string()).await? {
+            AllocationDetails::Living(slot) if slot.state == AllocationState::Active => return Ok(()),
+            AllocationDetails::Living(_) => tokio::time::sleep(pause).await,
+            AllocationDetails::Ended(end) => {
+                let cause =
+                    end.exit.as_ref().map(|exit| exit.stderr_tail.clone()).or(end.reason_detail.clone());
+                let message =
+                    format!("the slot has ended: {}: {}", end_reason(&end), cause.unwrap_or_default());
+                let hint = "`shell` needs a launcher with `any_command`, and `sh` and `sleep` in its image";
+                let failure = Failure::new(Exit::Refused, stderr_text(message.trim_end()));
+                let is_about_image = message.contains(crate::api::images::UNUSABLE_IMAGE);
+                return Err(if is_about_image { failure } else { failure.with_hint(hint) });
+            }
+        }
+        pause = (pause * 2).min(POLL_PAUSE_MAX);
+    }
+}
