@@ -62,7 +62,8 @@ impl Backlog {
 
     /// Returns whether the TaskManager names a new queue, which changes affinities.
     pub(super) fn note_kept_for(&mut self, task_manager: &crate::domain::TaskManager) -> bool {
-        let (known, capabilities) = (self.kept_for.len(), task_manager.status.capabilities.iter());
+        let known = self.kept_for.len();
+        let capabilities = task_manager.status.capabilities.iter();
         self.kept_for.extend(capabilities.flat_map(|own| own.kept_for.sets()).flatten().cloned());
         self.kept_for.len() > known
     }
@@ -109,7 +110,8 @@ impl Backlog {
     pub(super) fn insert(&mut self, state: &State, mut demand: Demand) -> Ticket {
         self.learn(state, &demand);
         self.last_ticket += 1;
-        let (ticket, job) = (Ticket(self.last_ticket), demand.job.clone());
+        let ticket = Ticket(self.last_ticket);
+        let job = demand.job.clone();
         demand.arrival.1 = ticket;
         self.jobs.entry(job.clone()).or_default().all.insert(ticket);
         self.demands.insert(ticket, Box::new(demand.with_needs(state, &self.kept_for)));
@@ -251,7 +253,8 @@ impl Backlog {
         let wanted = job.map(|job| Demand::declared_by(id, job)).unwrap_or_default();
         let mut before =
             self.jobs.get_mut(id).map(|entry| std::mem::take(&mut entry.declared)).unwrap_or_default();
-        let (mut declared, mut changed) = (BTreeMap::new(), Vec::new());
+        let mut declared = BTreeMap::new();
+        let mut changed = Vec::new();
         for mut demand in wanted {
             let name = if let Kind::Growth(name) = &demand.kind { Some(name.clone()) } else { None };
             let Some(ticket) = before.remove(&name) else {

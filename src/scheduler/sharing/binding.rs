@@ -37,7 +37,8 @@ impl Scheduler {
         let is_claimant = self.claim_of(demand.ticket()).is_some_and(|claim| claim.basis != Basis::Workers);
         let mut binding = Binding { has_own_quota: is_claimant, ..Binding::default() };
         let delay_ms = state.settings().scheduling.reservation_delay_ms;
-        let (keeper, place) = (keeper_of(state, demand, job), self.backlog.place(state, demand));
+        let keeper = keeper_of(state, demand, job);
+        let place = self.backlog.place(state, demand);
         let mut own_slots = None;
         let is_passable = |queue| keeper.is_some_and(|keeper| !state.is_within_queue(queue, keeper));
         for (index, reservation) in self.reservations.iter().enumerate() {
@@ -81,11 +82,11 @@ impl Scheduler {
         }
         // A queue takes reserved slots for what it does not lend only if it finds no other room.
         let yields = |index: &usize| is_passable(&self.reservations[*index].queue);
-        if binding.fleet.iter().any(yields)
-            && !self
-                .placer(inputs, &self.quota(state, job, &binding), &self.reserved(&binding))
-                .fits(&demand.parts(state, job, 1))
-        {
+        let has_other_room = || {
+            let quota = self.quota(state, job, &binding);
+            self.placer(inputs, &quota, &self.reserved(&binding)).fits(&demand.parts(state, job, 1))
+        };
+        if binding.fleet.iter().any(yields) && !has_other_room() {
             binding.fleet.retain(|index| !yields(index));
             binding.uses_kept = true;
         }
@@ -111,7 +112,8 @@ impl Scheduler {
             }
         };
         for limit in state.headrooms(job) {
-            let (is_lending, resource) = (limit.kind == LimitKind::Lending, &limit.resource);
+            let is_lending = limit.kind == LimitKind::Lending;
+            let resource = &limit.resource;
             let within = reserved()
                 .filter(|(known, _)| is_lending || state.is_within_queue(&known.queue, limit.queue));
             let left = within.map(|(_, cost)| cost.amount(resource)).fold(limit.left, u64::saturating_sub);

@@ -3,6 +3,8 @@
 //! A reservation without a known start lasts for `reservation_timeout`, and then pauses for as long. Each
 //! further one lasts twice as long as the last, so that large demand succeeds in the end.
 
+use std::sync::Arc;
+
 use super::binding::Binding;
 use super::claims::Basis;
 use super::demand::{Demand, Status, Ticket};
@@ -26,6 +28,15 @@ const RESERVATIONS_MAX: usize = 16;
 /// The longest reservation is 2 to this power times the timeout.
 const DOUBLINGS_MAX: u32 = 10;
 
+/// The fleet with no slot taken. Demand that does not fit even there is infeasible, and reserves nothing.
+#[derive(Debug, Clone, Default)]
+pub(super) struct EmptyFleet {
+    /// Built at the first need.
+    pub(super) capacity: Option<Arc<Capacity>>,
+    /// Grows whenever that capacity or the queues may have changed.
+    pub(super) version: u64,
+}
+
 pub(super) fn insert_empty(fleet: &mut Capacity, id: &TaskManagerId, task_manager: &TaskManager) {
     fleet.insert(id, task_manager);
     fleet.assume(id, EquivalenceClass::emptied);
@@ -34,7 +45,8 @@ pub(super) fn insert_empty(fleet: &mut Capacity, id: &TaskManagerId, task_manage
 impl Scheduler {
     /// The most that the job's queue can ever get, as the quota of a queue that holds nothing.
     pub(super) fn empty_quota(&self, state: &State, job: &Job, fleet: &Capacity) -> Queue {
-        let (tree, mut quota) = (&self.backlog.tree, Queue::default());
+        let tree = &self.backlog.tree;
+        let mut quota = Queue::default();
         let mut limit = |top, resource: Resource, room| {
             let left = tree.left_by_lenders(&job.queue, top, &resource, room);
             quota.maximum.set(&resource, quota.maximum.get(&resource).map_or(left, |known| known.min(left)));
@@ -71,7 +83,7 @@ impl Scheduler {
     }
 
     pub(super) fn build_empty_fleet(&mut self, state: &State) {
-        self.empty_fleet.get_or_insert_with(|| {
+        self.empty_fleet.capacity.get_or_insert_with(|| {
             let mut fleet = Capacity::default();
             state
                 .task_managers()
@@ -90,7 +102,7 @@ impl Scheduler {
             let quota = self.empty_quota(state, job, capacity);
             Placer { capacity, ..self.placer(inputs, &quota, &[]) }.verdict(&parts) != Some(false)
         };
-        let fleet = self.empty_fleet.as_deref().expect("the caller has built it");
+        let fleet = self.empty_fleet.capacity.as_deref().expect("the caller has built it");
         let with_pools = || {
             let mut fleet = fleet.clone();
             for supply in Supply::for_parts(state, now, &parts) {
@@ -117,10 +129,8 @@ impl Scheduler {
         // A gang with members on a draining TaskManager can restart another one, and yet be too large for the
         // rest.
         let is_restarting = restarts_at.is_some() && self.claim_of(ticket).is_some();
-        if !is_restarting
-            && demand.progress.feasible_in != Some(self.fleet_version)
-            && !self.is_feasible(inputs, &demand, job)
-        {
+        let is_known_to_fit = demand.progress.feasible_in == Some(self.empty_fleet.version);
+        if !is_restarting && !is_known_to_fit && !self.is_feasible(inputs, &demand, job) {
             if self.claim_of(ticket).is_some_and(|claim| claim.has_victims()) {
                 self.preemptions.note_served(&demand.job);
             }
@@ -129,8 +139,8 @@ impl Scheduler {
             restarts_at.or(demand.absent_until).into_iter().for_each(|until| self.timers.set(ticket, until));
             return None;
         }
-        let is_new =
-            !is_restarting && self.backlog.progress(ticket).feasible_in.replace(self.fleet_version).is_none();
+        let is_new = !is_restarting
+            && self.backlog.progress(ticket).feasible_in.replace(self.empty_fleet.version).is_none();
 
         let delay = restarts_at.or(demand.absent_until);
         delay.into_iter().for_each(|until| self.timers.set(ticket, until));
@@ -149,13 +159,13 @@ impl Scheduler {
             }
             _ => delay.is_some() && binding.quota.is_none(),
         };
+        let keeps_slots = matches!(held, Some(Scope::Slots(_)));
+        let may_reserve_slots = is_due_to_start && held.is_none();
+        let may_claim_workers = basis.is_none_or(|basis| basis == Basis::Workers);
         let has_slots = !yields
-            && (matches!(held, Some(Scope::Slots(_)))
-                || (is_due_to_start
-                    && held.is_none()
-                    && self.reserve_own_slots(inputs, &demand, job, binding))
-                || (basis.is_none_or(|basis| basis == Basis::Workers)
-                    && self.claim_workers(inputs, &demand, job, binding).is_some()));
+            && (keeps_slots
+                || (may_reserve_slots && self.reserve_own_slots(inputs, &demand, job, binding))
+                || (may_claim_workers && self.claim_workers(inputs, &demand, job, binding).is_some()));
         if basis.is_some() && !has_slots {
             // It is tried again in its ordinary place.
             self.end_claim(state, ticket);
@@ -186,7 +196,8 @@ impl Scheduler {
         binding: &Binding,
         is_new: bool,
     ) -> bool {
-        let (Inputs { state, now, .. }, ticket) = (inputs, demand.ticket());
+        let Inputs { state, now, .. } = inputs;
+        let ticket = demand.ticket();
         if now < demand.progress.paused_until {
             self.timers.set(ticket, demand.progress.paused_until);
             return false;
@@ -202,7 +213,8 @@ impl Scheduler {
             }
             _ => return false,
         };
-        let (is_fleet, rival) = (matches!(scope, Scope::Fleet(_)), self.holder_of(&scope));
+        let is_fleet = matches!(scope, Scope::Fleet(_));
+        let rival = self.holder_of(&scope);
         let is_free = match rival {
             // Only new demand takes a reservation over. Ranks shift as demand is set aside, so it could recur
             // without end.
@@ -216,7 +228,8 @@ impl Scheduler {
             return is_fleet;
         }
         let (mut reserved, start) = if is_fleet {
-            let (no_quota, earlier) = (Queue::default(), self.reserved(binding));
+            let no_quota = Queue::default();
+            let earlier = self.reserved(binding);
             let placer = Placer { search_steps: 0, ..self.placer(inputs, &no_quota, &earlier) };
             // Default slots can exceed a quota that `tightest_limit` takes to hold.
             if placer.fits(&parts) {

@@ -4,6 +4,7 @@
 //! claims from the state.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
 use super::Scheduler;
 use super::binding::Binding;
@@ -80,6 +81,15 @@ impl Claim {
     }
 }
 
+/// The workers that pools have requested, and that have not registered yet.
+#[derive(Debug, Clone)]
+pub(super) struct StartingWorkers {
+    /// See [`last_order`]. Demand that began later cannot have caused any of them.
+    pub(super) last_order: Option<LogicalTime>,
+    /// The present state with all of them. Built at the first need after a change.
+    pub(super) forecast: Option<Arc<Forecast>>,
+}
+
 /// When the newest starting worker was requested. Pools that have failed may never deliver, and do not count.
 pub(super) fn last_order(state: &State) -> Option<LogicalTime> {
     let pools = state.pools();
@@ -124,7 +134,7 @@ impl Scheduler {
         let gangs = self.backlog.iter().filter(|demand| {
             !demand.is_elastic()
                 && demand.slots > 1
-                && Some(demand.since) <= self.last_order
+                && Some(demand.since) <= self.starting.last_order
                 && self.claim_of(demand.ticket()).is_none()
         });
         let claim = |demand: &Demand| Claim::new(demand.ticket(), Basis::Workers, 1, Vec::new());
@@ -163,11 +173,15 @@ impl Scheduler {
         job: &Job,
         binding: &Binding,
     ) -> bool {
-        let (state, claim) = (inputs.state, self.claim_of(demand.ticket()));
+        let state = inputs.state;
+        let claim = self.claim_of(demand.ticket());
         let parts =
             claim.map_or_else(|| demand.parts(state, job, 1), |claim| claim.parts(state, demand, job));
-        let (mut capacity, mut earlier) = (Cow::Borrowed(state.indexes().capacity()), self.reserved(binding));
-        let (mut vacated, mut start) = (Reserved::new(), None);
+        let mut capacity = Cow::Borrowed(state.indexes().capacity());
+        let mut earlier = self.reserved(binding);
+        let mut vacated = Reserved::new();
+        let mut start = None;
+        // Plan as if the victims had ended, both in the capacity and in what earlier reservations leave.
         let victims = victims_for(state, &demand.job).filter(|_| claim.is_some_and(Claim::has_victims));
         for victim in victims.filter_map(|id| state.allocations().get(&id)) {
             let id = &victim.task_manager;
@@ -178,6 +192,7 @@ impl Scheduler {
             start = start.max(victim.deadline());
         }
         earlier.push(&vacated);
+        // Victims still count against the quota until they end.
         let quota =
             if start.is_some() { Cow::Owned(Queue::default()) } else { self.quota(state, job, binding) };
         let placer = Placer { capacity: &capacity, ..self.placer(inputs, &quota, &earlier) };
@@ -218,29 +233,29 @@ impl Scheduler {
         job: &Job,
         binding: &Binding,
     ) -> Option<()> {
-        let (Inputs { state, now, .. }, ticket) = (inputs, demand.ticket());
+        let Inputs { state, now, .. } = inputs;
+        let ticket = demand.ticket();
         let others =
             self.claims.iter().filter(|claim| claim.basis == Basis::Workers && claim.ticket != ticket);
-        if Some(demand.since) > self.last_order
-            || binding.quota.is_some()
-            || others.count() >= WORKER_CLAIMS_MAX
-        {
+        let may_have_ordered = Some(demand.since) <= self.starting.last_order;
+        if !may_have_ordered || binding.quota.is_some() || others.count() >= WORKER_CLAIMS_MAX {
             return None;
         }
-        if self.with_starting.is_none() {
+        if self.starting.forecast.is_none() {
             let mut future = Forecast::of(state);
             for supply in Supply::all(state, now, &self.wanted_launchers(state)) {
                 if !supply.starting.is_empty() && supply.pool.failures == 0 {
                     supply.resize(future.capacity_mut(), 0, supply.count);
                 }
             }
-            self.with_starting = Some(future.into());
+            self.starting.forecast = Some(future.into());
         }
-        let future = self.with_starting.as_deref()?;
+        let future = self.starting.forecast.as_deref()?;
         let parts = self
             .claim_of(ticket)
             .map_or_else(|| demand.parts(state, job, 1), |claim| claim.parts(state, demand, job));
-        let (quota, earlier) = (self.quota(future, job, binding), self.reserved(binding));
+        let quota = self.quota(future, job, binding);
+        let earlier = self.reserved(binding);
         let placer = Placer { packs: true, ..self.placer(inputs, &quota, &earlier).on(future) };
         let placed = placer.place_all(&parts)?;
         // With a lending limit, the workers may only add what other queues keep.

@@ -107,24 +107,24 @@ impl Demand {
     pub(super) fn declared_by(id: &JobId, job: &Job) -> Vec<Self> {
         let mut gang: Option<Self> = None;
         let mut growth = Vec::new();
-        let is_whole = job.requirements.values().all(|line| line.below_minimum() == 0);
-        for (name, line) in job.requirements.iter().filter(|(_, line)| line.pending() > 0) {
+        let is_whole = job.requirements.values().all(|required| required.below_minimum() == 0);
+        for (name, required) in job.requirements.iter().filter(|(_, required)| required.pending() > 0) {
             let demand = |kind, slots| Self {
                 job: id.clone(),
                 kind,
-                arrival: (line.pending_in, Ticket::default()),
-                since: line.pending_since,
+                arrival: (required.pending_in, Ticket::default()),
+                since: required.pending_since,
                 slots,
-                profile: line.requirement.profile.clone(),
-                duration_ms: line.requirement.work.as_ref().and_then(|work| work.max_duration_ms),
+                profile: required.requirement.profile.clone(),
+                duration_ms: required.requirement.work.as_ref().and_then(|work| work.max_duration_ms),
                 needs: None,
                 is_continued: false,
                 absent_until: None,
                 status: Status::Ready,
                 progress: Progress::default(),
             };
-            if line.below_minimum() > 0 {
-                let part = demand(Kind::Gang, line.below_minimum());
+            if required.below_minimum() > 0 {
+                let part = demand(Kind::Gang, required.below_minimum());
                 gang = Some(match gang {
                     None => part,
                     Some(gang) => Self {
@@ -138,8 +138,8 @@ impl Demand {
                         ..gang
                     },
                 });
-            } else if is_whole || line.requirement.min == 0 {
-                growth.push(demand(Kind::Growth(name.clone()), line.pending()));
+            } else if is_whole || required.requirement.min == 0 {
+                growth.push(demand(Kind::Growth(name.clone()), required.pending()));
             }
         }
         // A gang that has lost a slot goes first within its priority: its other slots are idle meanwhile.
@@ -172,13 +172,13 @@ impl Demand {
     }
 
     /// The requirements that it serves, in the order of its parts.
-    pub(super) fn lines<'a>(
+    pub(super) fn requirements<'a>(
         &'a self,
         job: &'a Job,
     ) -> impl Iterator<Item = &'a crate::domain::RequirementState> {
-        job.requirements.values().filter(|line| match &self.kind {
-            Kind::Gang => line.below_minimum() > 0,
-            Kind::Growth(name) => *name == line.requirement.name,
+        job.requirements.values().filter(|required| match &self.kind {
+            Kind::Gang => required.below_minimum() > 0,
+            Kind::Growth(name) => *name == required.requirement.name,
             Kind::Request(_) => false,
         })
     }
@@ -193,14 +193,21 @@ impl Demand {
         match &self.kind {
             Kind::Request(request) => vec![request.part(state, job)],
             Kind::Growth(name) => {
-                let line = job.requirements.get(name);
-                line.map(|line| Part::of_requirement(state, &self.job, line, self.slots.min(growth_max)))
+                let required = job.requirements.get(name);
+                required
+                    .map(|required| {
+                        Part::of_requirement(state, &self.job, required, self.slots.min(growth_max))
+                    })
                     .into_iter()
                     .collect()
             }
             Kind::Gang => {
-                let short = job.requirements.values().filter(|line| line.below_minimum() > 0);
-                short.map(|line| Part::of_requirement(state, &self.job, line, line.below_minimum())).collect()
+                let short = job.requirements.values().filter(|required| required.below_minimum() > 0);
+                short
+                    .map(|required| {
+                        Part::of_requirement(state, &self.job, required, required.below_minimum())
+                    })
+                    .collect()
             }
         }
     }
@@ -208,16 +215,20 @@ impl Demand {
     /// What must fit into an empty fleet for the demand's next grant: its slots, and those that it holds
     /// already.
     pub(super) fn whole_parts<'a>(&'a self, state: &'a State, job: &'a Job) -> Vec<Part<'a>> {
-        let whole = |line, slots| Part { held: None, ..Part::of_requirement(state, &self.job, line, slots) };
+        let whole =
+            |required, slots| Part { held: None, ..Part::of_requirement(state, &self.job, required, slots) };
         match &self.kind {
             Kind::Request(request) => vec![Part { held: None, ..request.part(state, job) }],
             Kind::Growth(name) => {
-                let line = job.requirements.get(name);
-                line.map(|line| whole(line, line.held() - line.surge() + 1)).into_iter().collect()
+                let required = job.requirements.get(name);
+                required
+                    .map(|required| whole(required, required.held() - required.surge() + 1))
+                    .into_iter()
+                    .collect()
             }
             Kind::Gang => {
-                let members = job.requirements.values().filter(|line| line.requirement.min > 0);
-                members.map(|line| whole(line, line.requirement.min)).collect()
+                let members = job.requirements.values().filter(|required| required.requirement.min > 0);
+                members.map(|required| whole(required, required.requirement.min)).collect()
             }
         }
     }
@@ -225,8 +236,8 @@ impl Demand {
 
 /// The allocations of the requirements that have a minimum.
 pub(super) fn gang_slots(job: &Job) -> impl Iterator<Item = crate::domain::AllocationId> {
-    let members = job.requirements.values().filter(|line| line.requirement.min > 0);
-    members.flat_map(|line| line.granted.iter().copied())
+    let members = job.requirements.values().filter(|required| required.requirement.min > 0);
+    members.flat_map(|required| required.granted.iter().copied())
 }
 
 /// Whether the job's gang has notice as a whole.

@@ -66,11 +66,11 @@ impl Scheduler {
         }
         self.follow_decay(state);
         if events.iter().any(|event| matches!(event, Event::Pool(_))) {
-            self.last_order = last_order(state);
+            self.starting.last_order = last_order(state);
         }
         let mut last_job = None;
         for event in events {
-            self.with_starting = None;
+            self.starting.forecast = None;
             if let Event::AllocationGranted { job, .. } | Event::AllocationEnded { job, .. } = event
                 && last_job.replace(job) != Some(job)
             {
@@ -93,7 +93,7 @@ impl Scheduler {
     fn follow(&mut self, state: &State, event: &Event) {
         match event {
             Event::AllocationGranted { id, job, task_manager, .. } => {
-                self.free_indexes.note_change(task_manager);
+                self.requests.free_indexes.note_change(task_manager);
                 if self.restarts.has(job) {
                     let name = state.allocations().get(id).and_then(|slot| slot.requirement.as_ref());
                     self.restarts.note_grant(job, name, state.now());
@@ -182,11 +182,12 @@ impl Scheduler {
             EndReason::Exited { exit, requirement: Some(name) } => {
                 // A batch has its own backoff, for each task.
                 let job = job().filter(|job| job.batch.is_none());
-                let Some(line) = job.and_then(|job| job.requirements.get(name)) else { return };
+                let Some(required) = job.and_then(|job| job.requirements.get(name)) else { return };
                 let is_crash_loop = self.restarts.note_exit(id, Some(name), at);
-                let newest = line.granted.iter().next_back().and_then(|slot| state.allocations().get(slot));
-                let is_missing = line.pending() > 0
-                    && line.pending_in <= revision
+                let newest =
+                    required.granted.iter().next_back().and_then(|slot| state.allocations().get(slot));
+                let is_missing = required.pending() > 0
+                    && required.pending_in <= revision
                     && newest.is_none_or(|slot| slot.granted_in <= revision);
                 let Some(ticket) = self.backlog.of_requirement(id, name).filter(|_| is_missing) else {
                     return;
@@ -205,7 +206,7 @@ impl Scheduler {
     fn end_restart_claims_of_gang(&mut self, state: &State, id: &JobId) {
         let Some(job) = state.jobs().get(id) else { return };
         let is_of_gang = |demand: &&Demand| {
-            let has_minimum = demand.lines(job).any(|line| line.requirement.min > 0);
+            let has_minimum = demand.requirements(job).any(|required| required.requirement.min > 0);
             demand.kind == Kind::Gang || (has_minimum && is_gang_revoked(state, job))
         };
         let is_restart =
@@ -241,7 +242,7 @@ impl Scheduler {
     }
 
     fn follow_use(&mut self, state: &State, id: &JobId) {
-        self.last_refusal = None;
+        self.requests.last_refusal = None;
         let Some(job) = state.jobs().get(id) else { return };
         if let Some(leaf) = self.backlog.tree.find(&job.queue) {
             self.backlog.tree.touch(leaf);
@@ -275,7 +276,7 @@ impl Scheduler {
 
     /// A job's priority, queue or master has changed, or it has ended.
     fn follow_job(&mut self, state: &State, id: &JobId) {
-        self.last_refusal = None;
+        self.requests.last_refusal = None;
         if state.jobs().get(id).is_none_or(|job| !job.is_running()) {
             self.restarts.forget(id);
         }
@@ -291,9 +292,9 @@ impl Scheduler {
             self.backlog.progress(ticket).feasible_in = None;
             absent_until.into_iter().for_each(|until| self.timers.set(ticket, until));
             if is_valid {
-                self.invalid.remove(&ticket)
+                self.requests.invalid.remove(&ticket)
             } else {
-                self.invalid.insert(ticket)
+                self.requests.invalid.insert(ticket)
             };
         }
     }
@@ -307,7 +308,7 @@ impl Scheduler {
                 self.follow_requirements(state, &pending.job, true);
             }
         }
-        if let Some(fleet) = self.empty_fleet.as_mut().map(Arc::make_mut) {
+        if let Some(fleet) = self.empty_fleet.capacity.as_mut().map(Arc::make_mut) {
             match known {
                 Some(task_manager) => blocked::insert_empty(fleet, id, task_manager),
                 None => fleet.remove(id),

@@ -151,14 +151,14 @@ impl Scheduler {
             .backlog
             .iter()
             .filter(|other| other.needs.as_ref().is_none_or(|needs| needs.queue == job.queue));
-        let mut line: Vec<_> = in_leaf
+        let mut required: Vec<_> = in_leaf
             .filter_map(|other| self.backlog.place(state, other))
             .filter(|(own, _)| Some(*own) == leaf)
             .collect();
-        line.sort();
+        required.sort();
         for demand in &demands {
             let place = self.backlog.place(state, demand);
-            let position = u32::try_from(line.partition_point(|other| Some(other) < place.as_ref()) + 1)
+            let position = u32::try_from(required.partition_point(|other| Some(other) < place.as_ref()) + 1)
                 .unwrap_or(u32::MAX);
             let mut add =
                 |requirement: Option<&RequirementName>, slots: u32, (cause, detail, reasons): Finding| {
@@ -180,11 +180,13 @@ impl Scheduler {
                     add(Some(name), demand.slots, findings.next().expect("growth has one part"))
                 }
                 Kind::Gang => {
-                    for (name, line) in job.requirements.iter().filter(|(_, line)| line.requirement.min > 0) {
-                        if line.below_minimum() > 0 {
+                    for (name, required) in
+                        job.requirements.iter().filter(|(_, required)| required.requirement.min > 0)
+                    {
+                        if required.below_minimum() > 0 {
                             add(
                                 Some(name),
-                                line.below_minimum(),
+                                required.below_minimum(),
                                 findings.next().expect("each short requirement is a part"),
                             );
                         }
@@ -192,7 +194,7 @@ impl Scheduler {
                             "slots above a minimum wait until the job has all its minimums".to_owned();
                         add(
                             Some(name),
-                            line.pending() - line.below_minimum(),
+                            required.pending() - required.below_minimum(),
                             (Cause::Gang, detail, Vec::new()),
                         );
                     }
@@ -280,14 +282,17 @@ impl Scheduler {
         let Inputs { state, now, .. } = inputs;
         let binding = self.binding(inputs, demand, job);
         let parts = demand.parts(state, job, 1);
-        let (quota, reserved) = (self.quota(state, job, &binding), self.reserved(&binding));
-        let (placer, no_quota, no_blocks) =
-            (self.placer(inputs, &quota, &reserved), Queue::default(), Blocklist::default());
-        let (common, verdict) = (self.common_cause(inputs, demand, job), placer.verdict(&parts));
+        let quota = self.quota(state, job, &binding);
+        let reserved = self.reserved(&binding);
+        let placer = self.placer(inputs, &quota, &reserved);
+        let no_quota = Queue::default();
+        let no_blocks = Blocklist::default();
+        let common = self.common_cause(inputs, demand, job);
+        let verdict = placer.verdict(&parts);
         let unblocked = Inputs { blocklist: &no_blocks, ..inputs };
         let has_room = |inputs| self.placer(inputs, &no_quota, &[]).fits_in(state, &parts);
         let limit = exceeded_limit(state, job, &parts);
-        let is_growing = demand.is_elastic() && demand.lines(job).all(|line| line.held() > 0);
+        let is_growing = demand.is_elastic() && demand.requirements(job).all(|required| required.held() > 0);
         let cause = match &common {
             Some((cause, _)) => *cause,
             None if verdict == Some(true) && binding.quota.is_none() => Cause::Ready,
@@ -310,8 +315,8 @@ impl Scheduler {
         let finding = |part: &Part<'_>| {
             let plan = placer.plan(*part, AllocationMode::AllOrNothing, Explains::Refusals);
             let shown = Part { slots: if demand.is_elastic() { demand.slots } else { part.slots }, ..*part };
-            let (detail, pools) =
-                (describe(&placer, job, &shown, &plan.reasons), describe_pools(state, *part, now));
+            let detail = describe(&placer, job, &shown, &plan.reasons);
+            let pools = describe_pools(state, *part, now);
             let together =
                 |when| format!("the job's minimums, {} slots, do not fit together {when}", demand.slots);
             let (cause, detail) = match (cause, &common, &limit) {
@@ -351,21 +356,24 @@ impl Scheduler {
     }
 
     fn exceeds_empty_quota(&self, state: &State, job: &Job, parts: &[Part<'_>]) -> bool {
-        let quota =
-            self.empty_quota(state, job, self.empty_fleet.as_deref().expect("the caller has built it"));
+        let quota = self.empty_quota(
+            state,
+            job,
+            self.empty_fleet.capacity.as_deref().expect("the caller has built it"),
+        );
         quota.maximum.iter().any(|(resource, ceiling)| ceiling < least_cost(parts, &resource))
     }
 
     /// `None` if the part alone fits the empty fleet.
     fn never_fits(&self, inputs: Inputs<'_>, job: &Job, part: &Part<'_>) -> Option<String> {
-        let capacity = self.empty_fleet.as_deref().expect("the caller has built it");
+        let capacity = self.empty_fleet.capacity.as_deref().expect("the caller has built it");
         let quota = self.empty_quota(inputs.state, job, capacity);
         let placer = Placer { capacity, ..self.placer(inputs, &quota, &[]) };
         let is_declared = job
             .requirements
             .values()
-            .find(|line| part.held.is_some_and(|held| std::ptr::eq(held, &raw const line.granted)));
-        let held = is_declared.map_or(0, |line| line.held() - line.surge());
+            .find(|required| part.held.is_some_and(|held| std::ptr::eq(held, &raw const required.granted)));
+        let held = is_declared.map_or(0, |required| required.held() - required.surge());
         let whole = Part { held: None, slots: part.slots + held, ..*part };
         let plan = placer.plan(whole, AllocationMode::AllOrNothing, Explains::Refusals);
         (plan.missing > 0)

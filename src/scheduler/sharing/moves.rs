@@ -41,12 +41,12 @@ impl Moves {
     }
 }
 
-fn may_move(line: &RequirementState) -> bool {
-    line.migrate().is_some() || line.moves != Default::default()
+fn may_move(required: &RequirementState) -> bool {
+    required.migrate().is_some() || required.moves != Default::default()
 }
 
 /// Whether a slot is to move, and its deadline.
-fn must_move(state: &State, line: &RequirementState, id: AllocationId) -> Option<LogicalTime> {
+fn must_move(state: &State, required: &RequirementState, id: AllocationId) -> Option<LogicalTime> {
     let slot = state.allocations().get(&id).filter(|slot| slot.lingering.is_none())?;
     let never = LogicalTime(u64::MAX);
     let drain = match state.task_managers().get(&slot.task_manager)?.condition {
@@ -54,18 +54,20 @@ fn must_move(state: &State, line: &RequirementState, id: AllocationId) -> Option
         _ => None,
     };
     let evicted = drain.into_iter().chain(slot.revocation.as_ref().map(|notice| notice.at)).min();
-    evicted.filter(|_| line.migrate().is_some()).or_else(|| line.moves.planned.get(&id).map(|_| never))
+    evicted
+        .filter(|_| required.migrate().is_some())
+        .or_else(|| required.moves.planned.get(&id).map(|_| never))
 }
 
 /// The slots whose moves begin now, the earliest deadline first.
-fn to_begin(state: &State, line: &RequirementState) -> Vec<AllocationId> {
-    let most = line.migrate().map_or(limits::MOVES_PARALLEL_MAX, |terms| terms.max_parallel);
-    let left = (most as usize).saturating_sub(line.moves.under_way.len());
-    if left == 0 || line.moves.under_way.iter().any(|moving| moving.has_failed) {
+fn to_begin(state: &State, required: &RequirementState) -> Vec<AllocationId> {
+    let most = required.migrate().map_or(limits::MOVES_PARALLEL_MAX, |terms| terms.max_parallel);
+    let left = (most as usize).saturating_sub(required.moves.under_way.len());
+    if left == 0 || required.moves.under_way.iter().any(|moving| moving.has_failed) {
         return Vec::new();
     }
-    let due = line.granted.iter().filter_map(|id| Some((must_move(state, line, *id)?, *id)));
-    let mut due: Vec<_> = due.filter(|(_, id)| !line.is_moving(*id)).collect();
+    let due = required.granted.iter().filter_map(|id| Some((must_move(state, required, *id)?, *id)));
+    let mut due: Vec<_> = due.filter(|(_, id)| !required.is_moving(*id)).collect();
     due.sort_unstable();
     due.into_iter().take(left).map(|(_, id)| id).collect()
 }
@@ -84,16 +86,17 @@ impl Scheduler {
     pub(super) fn next_move(&mut self, inputs: Inputs<'_>) -> Option<Decision> {
         let Inputs { state, now, .. } = inputs;
         while let Some(job) = self.moves.due.pop_due(now) {
-            let lines = || {
+            let requirements = || {
                 state
                     .jobs()
                     .get(&job)
                     .into_iter()
                     .flat_map(|job| job.requirements.values())
-                    .filter(|line| may_move(line))
+                    .filter(|required| may_move(required))
             };
-            let (known, mut steps) = (self.moves.under_way.remove(&job).unwrap_or_default(), Vec::new());
-            let moves = || lines().flat_map(|line| &line.moves.under_way);
+            let known = self.moves.under_way.remove(&job).unwrap_or_default();
+            let mut steps = Vec::new();
+            let moves = || requirements().flat_map(|required| &required.moves.under_way);
             let runs = |id: &AllocationId| {
                 state
                     .allocations()
@@ -105,21 +108,21 @@ impl Scheduler {
                 .filter(runs)
                 .map(|id| (id, known.get(&id).copied().unwrap_or(now)))
                 .collect();
-            for line in lines() {
+            for required in requirements() {
                 let mut add = |old, step| {
                     steps.push(Command::Move(MoveCommand {
                         job: job.clone(),
-                        requirement: line.requirement.name.clone(),
+                        requirement: required.requirement.name.clone(),
                         old,
                         step,
                     }))
                 };
-                for moving in &line.moves.under_way {
-                    self.step_of(inputs, &job, line, moving, &running)
+                for moving in &required.moves.under_way {
+                    self.step_of(inputs, &job, required, moving, &running)
                         .into_iter()
                         .for_each(|step| add(moving.old, step));
                 }
-                to_begin(state, line).into_iter().for_each(|old| add(old, MoveStep::Begin));
+                to_begin(state, required).into_iter().for_each(|old| add(old, MoveStep::Begin));
             }
             if moves().next().is_some() {
                 self.moves.under_way.insert(job.clone(), running);
@@ -136,7 +139,7 @@ impl Scheduler {
         &mut self,
         inputs: Inputs<'_>,
         job: &JobId,
-        line: &RequirementState,
+        required: &RequirementState,
         moving: &SlotMove,
         running: &Running,
     ) -> Option<MoveStep> {
@@ -144,8 +147,8 @@ impl Scheduler {
         let old = state.allocations().get(&moving.old);
         if let Some(replacement) = moving.replacement {
             let ready_at =
-                running.get(&replacement)?.after(line.migrate().map_or(0, |terms| terms.ready_after_ms));
-            let ends_at = |id| must_move(state, line, id).unwrap_or(LogicalTime(u64::MAX));
+                running.get(&replacement)?.after(required.migrate().map_or(0, |terms| terms.ready_after_ms));
+            let ends_at = |id| must_move(state, required, id).unwrap_or(LogicalTime(u64::MAX));
             return match old {
                 _ if now < ready_at => {
                     self.moves.due.set(job.clone(), ready_at);
@@ -159,20 +162,21 @@ impl Scheduler {
         }
         match old {
             Some(_) if moving.is_stopping => return None,
-            Some(_) if must_move(state, line, moving.old).is_none() => {
-                return (line.pending() > 0).then_some(MoveStep::End);
+            Some(_) if must_move(state, required, moving.old).is_none() => {
+                return (required.pending() > 0).then_some(MoveStep::End);
             }
-            Some(_) if line.migrate().is_none() => return Some(MoveStep::StopOld),
+            Some(_) if required.migrate().is_none() => return Some(MoveStep::StopOld),
             // A victim waits in line like any other demand.
             Some(slot) if slot.revocation.is_some() => return None,
-            _ if moving.has_failed || line.unreplaced().next() != Some(moving) => return None,
+            _ if moving.has_failed || required.unreplaced().next() != Some(moving) => return None,
             _ => self.moves.due.set(job.clone(), now.after(RETRY_MS)),
         }
         let ticket = self
             .backlog
-            .of_requirement(job, &line.requirement.name)
+            .of_requirement(job, &required.requirement.name)
             .filter(|ticket| self.claim_of(*ticket).is_none())?;
-        let (no_quota, part) = (Queue::default(), [Part::of_requirement(state, job, line, 1)]);
+        let no_quota = Queue::default();
+        let part = [Part::of_requirement(state, job, required, 1)];
         let claimed = self.claimed_room();
         let placer = self.placer(inputs, &no_quota, &claimed);
         if placer.fits_in(state, &part) {
@@ -181,17 +185,18 @@ impl Scheduler {
             return None;
         }
         if old.is_none()
-            || line.moves.under_way.iter().any(SlotMove::stops_first)
+            || required.moves.under_way.iter().any(SlotMove::stops_first)
             || self.pools_can_serve(inputs, &part, &claimed, false)
         {
             return None;
         }
-        let (mut future, mut others) = (Forecast::of(state), line.granted.clone());
+        let mut future = Forecast::of(state);
+        let mut others = required.granted.clone();
         assume_ended(&mut future, [moving.old]);
         others.remove(&moving.old);
         // A move that is ahead will leave room for this one.
         let is_alone =
-            line.moves.under_way.iter().all(|other| other.replacement.is_none() || other.is_stopping);
+            required.moves.under_way.iter().all(|other| other.replacement.is_none() || other.is_stopping);
         (is_alone && placer.fits_in(&future, &[Part { held: Some(&others), ..part[0] }]))
             .then_some(MoveStep::StopOld)
     }

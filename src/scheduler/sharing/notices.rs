@@ -56,7 +56,7 @@ fn units_of(state: &State, asker: &JobId) -> Vec<Unit> {
             .requirement
             .as_ref()
             .and_then(|name| job.requirements.get(name))
-            .is_some_and(|line| line.requirement.min > 0);
+            .is_some_and(|required| required.requirement.min > 0);
         let goes_whole =
             is_member && *gangs.entry(&slot.job).or_insert_with(|| gang_slots(job).all(is_ending));
         units
@@ -132,7 +132,9 @@ impl Scheduler {
         claim: &Claim,
         units: &mut Vec<Unit>,
     ) -> Option<(u32, Vec<AllocationId>)> {
-        let (state, no_quota, demand) = (inputs.state, Queue::default(), self.backlog.get(claim.ticket)?);
+        let state = inputs.state;
+        let no_quota = Queue::default();
+        let demand = self.backlog.get(claim.ticket)?;
         if claim.has_victims() && askers.remove(&demand.job) {
             assume_ended(future, victims_for(state, &demand.job));
         }

@@ -25,26 +25,26 @@ const BACKLOG_MAX: usize = 2_000;
 
 /// Slots that are granted under one name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Line {
+enum DemandKey {
     Request(Ticket),
     Requirement(JobId, RequirementName),
 }
 
 /// The TaskManager of each slot, by request or requirement.
-type Places = BTreeMap<Line, Vec<TaskManagerId>>;
+type Places = BTreeMap<DemandKey, Vec<TaskManagerId>>;
 
 /// The answer to a [`Question`].
 #[derive(Debug, Clone, Default)]
 pub struct Advice {
     question: u64,
     /// For each request or requirement: the slots that it held at the question, and where its next ones go.
-    lines: BTreeMap<Line, (usize, Vec<TaskManagerId>)>,
+    requirements: BTreeMap<DemandKey, (usize, Vec<TaskManagerId>)>,
 }
 
 impl Advice {
     /// Whether the solver has placed more than the heuristic would.
     pub fn improves(&self) -> bool {
-        !self.lines.is_empty()
+        !self.requirements.is_empty()
     }
 }
 
@@ -99,24 +99,24 @@ impl Advising {
         let Phase::Following { advice, .. } = &self.phase else { return None };
         let declared = |name: &RequirementName| {
             (
-                Line::Requirement(demand.job.clone(), name.clone()),
-                job.requirements.get(name).map_or(0, |line| line.granted.len()),
+                DemandKey::Requirement(demand.job.clone(), name.clone()),
+                job.requirements.get(name).map_or(0, |required| required.granted.len()),
             )
         };
-        let lines: Vec<_> = match &demand.kind {
-            Kind::Request(_) => vec![(Line::Request(demand.arrival.1), 0)],
+        let requirements: Vec<_> = match &demand.kind {
+            Kind::Request(_) => vec![(DemandKey::Request(demand.arrival.1), 0)],
             Kind::Growth(name) => vec![declared(name)],
             Kind::Gang => {
-                let short = job.requirements.iter().filter(|(_, line)| line.below_minimum() > 0);
+                let short = job.requirements.iter().filter(|(_, required)| required.below_minimum() > 0);
                 short.map(|(name, _)| declared(name)).collect()
             }
         };
-        let advised = |((line, held), part): (&(Line, usize), &Part<'a>)| {
-            let (held_then, places) = advice.lines.get(line)?;
+        let advised = |((key, held), part): (&(DemandKey, usize), &Part<'a>)| {
+            let (held_then, places) = advice.requirements.get(key)?;
             let advice = places.get(held.checked_sub(*held_then)?..).filter(|rest| !rest.is_empty())?;
             Some(Part { advice, ..*part })
         };
-        lines.iter().zip(parts).map(advised).collect()
+        requirements.iter().zip(parts).map(advised).collect()
     }
 }
 
@@ -165,7 +165,7 @@ impl Scheduler {
 
     /// Whether the pass waits for advice before it tries `ticket`.
     pub(super) fn pauses_at(&mut self, Inputs { state, now, .. }: Inputs<'_>, ticket: Ticket) -> bool {
-        let may_wait = self.finals.is_empty() && self.claims.is_empty();
+        let may_wait = self.requests.finals.is_empty() && self.claims.is_empty();
         let starts = may_wait
             && matches!(self.advising.phase, Phase::Ready(from) if now >= from)
             && (2..=BACKLOG_MAX).contains(&self.backlog.len())

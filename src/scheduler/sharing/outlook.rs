@@ -90,13 +90,15 @@ fn unmet_parts(state: &State, demand: &Demand, job: &Job) -> Vec<UnmetPart> {
             demand.parts(state, job, u32::MAX).into_iter().map(|part| unmet(part, 0)).collect()
         }
         Kind::Gang => {
-            let lines =
-                job.requirements.values().filter(|line| line.requirement.min > 0 && line.pending() > 0);
-            lines
-                .map(|line| {
+            let requirements = job
+                .requirements
+                .values()
+                .filter(|required| required.requirement.min > 0 && required.pending() > 0);
+            requirements
+                .map(|required| {
                     unmet(
-                        Part::of_requirement(state, &demand.job, line, line.pending()),
-                        line.below_minimum(),
+                        Part::of_requirement(state, &demand.job, required, required.pending()),
+                        required.below_minimum(),
                     )
                 })
                 .collect()
@@ -108,7 +110,8 @@ impl Scheduler {
     /// What the autoscaler decides on.
     pub fn outlook(&self, state: &State, blocklist: &Blocklist, now: LogicalTime) -> Outlook {
         let waiting = self.backlog.iter().filter(|demand| {
-            !self.finals.contains(&demand.arrival.1) && !self.invalid.contains(&demand.arrival.1)
+            !self.requests.finals.contains(&demand.arrival.1)
+                && !self.requests.invalid.contains(&demand.arrival.1)
         });
         let mut waiting: Vec<_> = waiting
             .filter_map(|demand| {
@@ -116,12 +119,13 @@ impl Scheduler {
             })
             .collect();
         waiting.sort_by_key(|(demand, job)| (Reverse(job.priority), demand.arrival));
-        let (mut counts, mut demand) = (BTreeMap::new(), Vec::new());
+        let mut counts = BTreeMap::new();
+        let mut demand = Vec::new();
         let mut tickets: Vec<_> = self
             .claims
             .iter()
             .map(|claim| claim.ticket)
-            .filter(|ticket| !self.invalid.contains(ticket))
+            .filter(|ticket| !self.requests.invalid.contains(ticket))
             .collect();
         for (own, job) in waiting {
             let count = counts.entry(&job.queue).or_insert(0);
@@ -149,7 +153,9 @@ impl Scheduler {
         let scheduler = Box::new(if tickets.is_empty() {
             Self::new(self.registry.clone(), &State::new())
         } else {
-            Self { empty_fleet: None, ..self.clone() }
+            let mut copy = self.clone();
+            copy.empty_fleet.capacity = None;
+            copy
         });
         Outlook {
             state: state.without_indexes(),

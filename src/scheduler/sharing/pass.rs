@@ -60,11 +60,9 @@ impl Scheduler {
         let inputs = Inputs { state, blocklist, now };
         self.follow_decay(state);
         while let Some(ticket) = self.timers.pop_due(now) {
-            if self
-                .backlog
-                .get(ticket)
-                .is_some_and(|demand| demand.absent_until.is_some_and(|until| until <= now))
-            {
+            let absent_until = self.backlog.get(ticket).and_then(|demand| demand.absent_until);
+            let is_abandoned = absent_until.is_some_and(|until| until <= now);
+            if is_abandoned {
                 self.remove_request(state, ticket);
             } else {
                 self.reconsider(state, ticket);
@@ -74,7 +72,7 @@ impl Scheduler {
                 }
             }
         }
-        if let Some(ticket) = self.invalid.first()
+        if let Some(ticket) = self.requests.invalid.first()
             && let Some(Demand { kind: Kind::Request(request), .. }) = self.backlog.get(*ticket)
         {
             return Some(Decision::Answer(*ticket, request.decided(Plan::default(), None)));
@@ -117,7 +115,7 @@ impl Scheduler {
     fn answer_at_once(&mut self, inputs: Inputs<'_>) -> Option<Decision> {
         let state = inputs.state;
         while self.backlog.ready_count > READY_EXAMINED_MAX {
-            let ticket = self.new_finals.pop_first()?;
+            let ticket = self.requests.new_finals.pop_first()?;
             let demand = self.backlog.get(ticket)?.clone();
             let (Kind::Request(request), Some(job)) = (&demand.kind, state.jobs().get(&demand.job)) else {
                 continue;
@@ -127,7 +125,7 @@ impl Scheduler {
                     || self.backlog.ready_queues.keys().any(|queue| state.is_within_queue(queue, limit.queue))
             });
             let binding = self.binding(inputs, &demand, job);
-            self.free_indexes.update(state.indexes().capacity(), &request.rules.constraints);
+            self.requests.free_indexes.update(state.indexes().capacity(), &request.rules.constraints);
             let answer = self.answer(inputs, request, job, &binding);
             let is_contested = |Placement { task_manager: id, .. }: &Placement| {
                 let entry = state.indexes().capacity().seat(id);
@@ -152,14 +150,16 @@ impl Scheduler {
         if let Some(claim) = self.ready_claim() {
             return Some(claim);
         }
-        if !self.preemptions.is_sweeping() && self.last_order.is_none() && !self.may_fit(inputs) {
-            return self.finals.first().copied();
+        // Demand without room must still be tried if it can revoke slots, or claim a starting worker.
+        let needs_free_room = !self.preemptions.is_sweeping() && self.starting.last_order.is_none();
+        if needs_free_room && !self.may_fit(inputs) {
+            return self.requests.finals.first().copied();
         }
         // Short work must not pass demand that is about to reserve.
+        let mut scopes = self.retries.heads.values().cloned().map(super::reservation::Scope::Fleet);
+        let is_about_to_reserve = scopes.any(|scope| self.holder_of(&scope).is_none());
         let backfills =
-            !self.retries.heads.values().any(|affinity| {
-                self.holder_of(&super::reservation::Scope::Fleet(affinity.clone())).is_none()
-            }) && self.reservations.iter().any(|reservation| reservation.start.is_some());
+            !is_about_to_reserve && self.reservations.iter().any(|reservation| reservation.start.is_some());
         Some(self.backlog.tree.first(inputs.state, backfills)?.arrival.1)
     }
 
@@ -205,9 +205,10 @@ impl Scheduler {
         };
         let demand = self.backlog.get(ticket).expect("it was just found");
         let decision = match &demand.kind {
-            Kind::Request(request) if self.finals.contains(&ticket) => {
-                self.free_indexes.update(state.indexes().capacity(), &request.rules.constraints);
+            Kind::Request(request) if self.requests.finals.contains(&ticket) => {
+                self.requests.free_indexes.update(state.indexes().capacity(), &request.rules.constraints);
                 let known = self
+                    .requests
                     .last_refusal
                     .as_ref()
                     .filter(|(refused, _)| refused == request && self.reservations.is_empty());
@@ -216,10 +217,10 @@ impl Scheduler {
                     |(_, answer)| answer.clone(),
                 );
                 if answer.placements.is_empty() {
-                    self.free_indexes.note_refusal(state, &request.rules.constraints);
+                    self.requests.free_indexes.note_refusal(state, &request.rules.constraints);
                 }
                 if answer.placements.is_empty() && known.is_none() && self.reservations.is_empty() {
-                    self.last_refusal = Some((request.clone(), answer.clone()));
+                    self.requests.last_refusal = Some((request.clone(), answer.clone()));
                 }
                 Some(Decision::Answer(ticket, answer))
             }
@@ -237,7 +238,9 @@ impl Scheduler {
 
     /// All slots of a waiting request or a gang, or the next slots of a growing requirement.
     fn grant(&self, inputs: Inputs<'_>, demand: &Demand, job: &Job, binding: &Binding) -> Option<Decision> {
-        let (state, tree, claim) = (inputs.state, &self.backlog.tree, self.claim_of(demand.ticket()));
+        let state = inputs.state;
+        let tree = &self.backlog.tree;
+        let claim = self.claim_of(demand.ticket());
         let leaf = tree.find(&job.queue)?;
         let has_equals = tree.is_fair(leaf) && self.retries.classes.contains_key(&demand.ticket());
         // Each slot moves the demand back in the order, maybe behind a reservation that it passes now.
@@ -251,8 +254,10 @@ impl Scheduler {
             None if has_equals || passes_reservation || tree.is_contested(leaf) => 1,
             None => GROWTH_BATCH_MAX,
         };
-        let targets =
-            demand.lines(job).flat_map(|line| line.unreplaced()).filter_map(|moving| moving.to.as_ref());
+        let targets = demand
+            .requirements(job)
+            .flat_map(|required| required.unreplaced())
+            .filter_map(|moving| moving.to.as_ref());
         let near: Vec<_> = targets.chain(claim.into_iter().flat_map(|claim| &claim.near)).cloned().collect();
         let mut parts = demand.parts(state, job, batch.min(GROWTH_BATCH_MAX));
         parts.iter_mut().for_each(|part| part.near = &near);
@@ -268,7 +273,8 @@ impl Scheduler {
         parts: &[Part<'_>],
         binding: &Binding,
     ) -> Option<Decision> {
-        let (quota, reserved) = (self.quota(inputs.state, job, binding), self.reserved(binding));
+        let quota = self.quota(inputs.state, job, binding);
+        let reserved = self.reserved(binding);
         let placer = self.placer(inputs, &quota, &reserved);
         let mut placed =
             placer.cheapest(parts, demand.is_elastic(), placer.place(parts, demand.is_elastic())?);
@@ -276,12 +282,12 @@ impl Scheduler {
             let plan = Plan { placements: placed.pop()?.1, ..Plan::default() };
             return Some(Decision::Answer(demand.ticket(), request.decided(plan, None)));
         }
-        let lines: Vec<_> = demand.lines(job).collect();
+        let requirements: Vec<_> = demand.requirements(job).collect();
         let fulfil = |(index, placements): (usize, _)| {
             Command::Fulfil(Fulfil {
                 job: demand.job.clone(),
                 version: job.requirements_version,
-                requirement: lines[index].requirement.name.clone(),
+                requirement: requirements[index].requirement.name.clone(),
                 placements,
             })
         };
@@ -305,7 +311,7 @@ impl Scheduler {
         let reserved = self.reserved(binding);
         let placer = self.placer(inputs, &quota, &reserved);
         let part = request.part(state, job);
-        let summary = self.free_indexes.summary(&part);
+        let summary = self.requests.free_indexes.summary(&part);
         let part = Part { summary: summary.as_deref(), ..part };
         let mut plan = placer.plan(part, request.mode, Explains::Refusals);
         if plan.missing == 0 && !state.pools().workers().is_empty() {

@@ -1,9 +1,25 @@
 //! The setting `usage_half_life`: past use adds to the share by which queues and the jobs of a `fair` leaf
 //! are ordered. It has no part in guarantees or preemption.
 
+use std::collections::BTreeMap;
+
 use super::Scheduler;
-use crate::domain::{Amounts, Job, JobId, State};
+use crate::domain::{Amounts, Job, JobId, LogicalTime, Payer, State};
 use crate::scheduler::Cause;
+
+/// What the order is based on. When the state differs from it, demand is ordered again.
+#[derive(Debug, Clone)]
+pub(super) struct PastUse {
+    /// The half-life, and when the present step of the decay began.
+    step: Option<(u64, LogicalTime)>,
+    of_owners: BTreeMap<Payer, Amounts>,
+}
+
+impl PastUse {
+    pub(super) fn of(state: &State) -> Self {
+        Self { step: state.past_use_step(), of_owners: BTreeMap::new() }
+    }
+}
 
 /// The largest share of a resource of the fleet that `past` stands for, as a mean over the half-life.
 #[allow(clippy::cast_precision_loss, reason = "shares only rank")]
@@ -21,17 +37,17 @@ pub(super) fn past_share(state: &State, past: Amounts) -> f64 {
 /// heavy user would starve, while that user's small jobs keep the share high.
 pub(super) fn owner_share(state: &State, id: &JobId, job: &Job) -> f64 {
     let Some((half_life_ms, step_began)) = state.past_use_step() else { return 0.0 };
-    let mut lines = job.requirements.values().filter(|line| line.pending() > 0);
-    let is_overdue =
-        job.usage.slots == 0 && lines.any(|line| line.pending_since.after(half_life_ms) <= step_began);
+    let mut requirements = job.requirements.values().filter(|required| required.pending() > 0);
+    let is_overdue = job.usage.slots == 0
+        && requirements.any(|required| required.pending_since.after(half_life_ms) <= step_began);
     if is_overdue { 0.0 } else { past_share(state, state.past_use(&state.payer_of(id, &job.queue))) }
 }
 
 impl Scheduler {
     /// Orders all demand again after a step of the decay, or a change of the setting.
     pub(super) fn follow_decay(&mut self, state: &State) {
-        if std::mem::replace(&mut self.past_use_step, state.past_use_step()) != self.past_use_step {
-            self.owners_past.clear();
+        if std::mem::replace(&mut self.past_use.step, state.past_use_step()) != self.past_use.step {
+            self.past_use.of_owners.clear();
             self.reorder(state);
         }
     }
@@ -44,7 +60,7 @@ impl Scheduler {
         }
         let payer = state.payer_of(id, &job.queue);
         let past = state.past_use(&payer);
-        if self.owners_past.insert(payer.clone(), past) == Some(past) {
+        if self.past_use.of_owners.insert(payer.clone(), past) == Some(past) {
             return;
         }
         let is_own =

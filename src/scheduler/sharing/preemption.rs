@@ -95,9 +95,9 @@ impl Preemptions {
         if state.settings().scheduling.preemption == Preemption::Off {
             return false;
         }
-        if now < demand.progress.searches_at
-            || self.allowed(state, now).is_some_and(|allowed| allowed < demand.progress.victims_needed.max(1))
-        {
+        let needed = demand.progress.victims_needed.max(1);
+        let is_pausing = now < demand.progress.searches_at;
+        if is_pausing || self.allowed(state, now).is_some_and(|allowed| allowed < needed) {
             self.is_due = true;
             return false;
         }
@@ -126,14 +126,17 @@ impl Scheduler {
         if let Some(withdrawal) = self.review_notices(inputs) {
             return Some(withdrawal);
         }
-        let (own, backlog) = (&mut self.preemptions, &self.backlog);
+        let own = &mut self.preemptions;
+        let backlog = &self.backlog;
         own.reported.retain(|job, _| backlog.of_job(job).next().is_some());
         // Notices are reviewed several times before they take effect.
         let spacing_ms = (backlog.waiting_count as u64 / 2)
             .min(SECOND_MS.max(state.settings().scheduling.preemption_grace_ms / 4))
             .max(SWEEP_SPACING_MS);
-        (own.is_due, own.next_sweep, own.is_sweeping, own.holders) =
-            (!own.unclaimed.is_empty(), now.after(spacing_ms), searches, None);
+        own.is_due = !own.unclaimed.is_empty();
+        own.next_sweep = now.after(spacing_ms);
+        own.is_sweeping = searches;
+        own.holders = None;
         let blocked = backlog.iter().filter(|demand| searches && demand.status == Status::Blocked);
         let askers: Vec<_> = blocked
             .filter(|demand| demand.is_broken_gang() || own.may_search(state, &backlog.tree, demand, now))
@@ -150,8 +153,10 @@ impl Scheduler {
         demand: &Demand,
         looks: &mut u32,
     ) -> Option<Decision> {
-        let (Inputs { state, now, .. }, ticket) = (inputs, demand.ticket());
-        let (job, settings) = (state.jobs().get(&demand.job)?, &state.settings().scheduling);
+        let Inputs { state, now, .. } = inputs;
+        let ticket = demand.ticket();
+        let job = state.jobs().get(&demand.job)?;
+        let settings = &state.settings().scheduling;
         // Notices name only the job, so one demand of it has some at a time.
         let has_other_notices = || {
             victims_for(state, &demand.job).next().is_some()
@@ -218,7 +223,8 @@ impl Scheduler {
         cause: RevocationCause,
         grace_ms: u64,
     ) -> Decision {
-        let (Found { victims: allocations, slots, mut near }, for_job) = (found, demand.job.clone());
+        let Found { victims: allocations, slots, mut near } = found;
+        let for_job = demand.job.clone();
         // Victims elsewhere free quota, and their ends must wake the claim too.
         near.extend(super::notices::hosts_of(
             state,
@@ -248,7 +254,8 @@ impl Scheduler {
             .holders
             .as_ref()
             .map_or_else(|| std::borrow::Cow::Owned(victims::holders(state)), std::borrow::Cow::Borrowed);
-        let (no_quota, workers) = (Queue::default(), self.claimed_workers(demand.ticket()));
+        let no_quota = Queue::default();
+        let workers = self.claimed_workers(demand.ticket());
         let future = self.after_claims(inputs, demand.ticket());
         let search =
             Search::new(self.placer(inputs, &no_quota, &workers), &self.backlog.tree, job, future, reclaim);
@@ -290,7 +297,8 @@ impl Scheduler {
             return None;
         }
         gangs.sort();
-        let (no_quota, future) = (Queue::default(), self.after_claims(inputs, demand.ticket()));
+        let no_quota = Queue::default();
+        let future = self.after_claims(inputs, demand.ticket());
         let search =
             Search::new(self.placer(inputs, &no_quota, &[]), &self.backlog.tree, job, future, Reclaim::Any);
         search.dissolve(gangs.into_iter().map(|(_, slots)| slots).collect(), &demand.parts(state, job, 0))

@@ -92,7 +92,8 @@ impl<'a> Provision<'a> {
     fn place(&mut self, placer: &Placer<'_>, parts: &[Part<'_>], is_elastic: bool) -> Option<Placed> {
         let place = |future: &Forecast| Placer { packs: true, ..*placer }.place_in(future, parts, is_elastic);
         let served = |placed: &Option<Placed>| placed.as_ref().map_or(0, slot_count);
-        let (present, before) = (place(&self.future), self.counts.clone());
+        let present = place(&self.future);
+        let before = self.counts.clone();
         if served(&present) < parts.iter().map(|part| part.slots).sum() {
             self.assume_useful_workers(parts);
         }
@@ -107,8 +108,8 @@ impl<'a> Provision<'a> {
         let mut dearest_first: Vec<_> = (0..before.len()).collect();
         dearest_first.sort_by_key(|index| Reverse((slot_price(&self.supplies[*index]), *index)));
         for index in dearest_first {
-            let (mut least, mut enough) =
-                (before[index], if most > served(&present) { self.counts[index] } else { before[index] });
+            let mut least = before[index];
+            let mut enough = if most > served(&present) { self.counts[index] } else { before[index] };
             while least < enough {
                 let middle = least.midpoint(enough);
                 self.resize(index, middle);
@@ -152,10 +153,15 @@ impl<'a> Provision<'a> {
         let growing = job
             .requirements
             .values()
-            .filter(|line| line.requirement.min > 0 && line.pending() > line.below_minimum());
-        for line in growing.filter(|_| demand.kind == Kind::Gang) {
-            let part = Part::of_requirement(state, &demand.job, line, line.pending() - line.below_minimum());
-            let own = demand.lines(job).position(|short| std::ptr::eq(short, line));
+            .filter(|required| required.requirement.min > 0 && required.pending() > required.below_minimum());
+        for required in growing.filter(|_| demand.kind == Kind::Gang) {
+            let part = Part::of_requirement(
+                state,
+                &demand.job,
+                required,
+                required.pending() - required.below_minimum(),
+            );
+            let own = demand.requirements(job).position(|short| std::ptr::eq(short, required));
             let assumed = placed
                 .iter()
                 .find(|(index, _)| Some(*index) == own)
@@ -172,15 +178,15 @@ impl<'a> Provision<'a> {
         &mut self,
         placer: &Placer<'_>,
         state: &'a State,
-        (job, line): (&'a JobId, &'a RequirementState),
+        (job, required): (&'a JobId, &'a RequirementState),
         mut slots: Vec<AllocationId>,
         now: LogicalTime,
     ) {
         self.end(slots.iter().copied());
-        slots.retain(|id| line.moves.under_way.iter().all(|moving| moving.old != *id));
+        slots.retain(|id| required.moves.under_way.iter().all(|moving| moving.old != *id));
         let count = u32::try_from(slots.len()).unwrap_or(0);
-        let part = [Part { replaces: true, ..Part::of_requirement(state, job, line, count) }];
-        let is_elastic = line.migrate().is_some() || line.held() - count >= line.requirement.min;
+        let part = [Part { replaces: true, ..Part::of_requirement(state, job, required, count) }];
+        let is_elastic = required.migrate().is_some() || required.held() - count >= required.requirement.min;
         if count > 0
             && let Some(placed) = self.place(placer, &part, is_elastic)
         {
@@ -202,7 +208,8 @@ impl<'a> Provision<'a> {
         if self.counts == before {
             return false;
         }
-        let (future, reclaim) = (self.future.clone(), self.future.settings().scheduling.reclaim);
+        let future = self.future.clone();
+        let reclaim = self.future.settings().scheduling.reclaim;
         before.into_iter().enumerate().for_each(|(index, count)| self.resize(index, count));
         let mut search = Search::new(*placer, &scheduler.backlog.tree, job, future, reclaim);
         search.taken.extend(&self.ended);
@@ -227,8 +234,8 @@ fn leaving(state: &State) -> BTreeMap<(&JobId, &RequirementName), Vec<Allocation
     for (id, has_deadline) in ending {
         if let Some(slot) = state.allocations().get(&id)
             && let Some(name) = &slot.requirement
-            && let Some(line) = state.jobs().get(&slot.job).and_then(|job| job.requirements.get(name))
-            && (has_deadline || line.migrate().is_some())
+            && let Some(required) = state.jobs().get(&slot.job).and_then(|job| job.requirements.get(name))
+            && (has_deadline || required.migrate().is_some())
         {
             leaving.entry((&slot.job, name)).or_default().push(id);
         }
@@ -244,8 +251,12 @@ impl Outlook {
         backed_off: impl Fn(&JobId) -> bool,
         postponed: impl Fn(&JobId) -> bool,
     ) -> Option<Provision<'_>> {
-        let (scheduler, state, now) = (&self.scheduler, self.present.as_deref()?, self.now);
-        let (leaving, no_quota, no_blocks) = (leaving(state), Queue::default(), Blocklist::default());
+        let scheduler = &self.scheduler;
+        let state = self.present.as_deref()?;
+        let now = self.now;
+        let leaving = leaving(state);
+        let no_quota = Queue::default();
+        let no_blocks = Blocklist::default();
 
         let line_of = |(job, name): (&JobId, &RequirementName)| state.jobs().get(job)?.requirements.get(name);
         let mut launchers = scheduler.wanted_launchers(state);
@@ -261,8 +272,9 @@ impl Outlook {
             blocklist: if backed_off(job) { &no_blocks } else { &self.blocklist },
         };
         let preempts = state.settings().scheduling.preemption == Preemption::On;
-        let (mut served, mut searches, holders) =
-            (BTreeSet::new(), 0, std::cell::LazyCell::new(|| victims::holders(state)));
+        let mut served = BTreeSet::new();
+        let mut searches = 0;
+        let holders = std::cell::LazyCell::new(|| victims::holders(state));
         // Ranks are computed on demand, so the bindings need a copy.
         let mut ranks = (!scheduler.reservations.is_empty()).then(|| scheduler.clone());
         let demands = self.tickets.iter().filter_map(|ticket| scheduler.backlog.get(*ticket));
@@ -277,14 +289,14 @@ impl Outlook {
             }
             binding.fleet.retain(|index| !served.contains(&scheduler.reservations[*index].holder));
             // A move that its limits do not allow stops its old slot first.
-            for line in demand.lines(job) {
+            for required in demand.requirements(job) {
                 provision.end(
                     leaving
-                        .get(&(&demand.job, &line.requirement.name))
+                        .get(&(&demand.job, &required.requirement.name))
                         .into_iter()
                         .flatten()
                         .copied()
-                        .filter(|id| line.unreplaced().any(|moving| moving.old == *id)),
+                        .filter(|id| required.unreplaced().any(|moving| moving.old == *id)),
                 );
             }
             let reserved = scheduler.reserved(&binding);

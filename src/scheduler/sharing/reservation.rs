@@ -51,7 +51,8 @@ pub(super) enum Scope {
 
 /// Reserves exactly the slots of `placed`, and returns their cost too.
 pub(super) fn reserve_slots(placer: &Placer<'_>, parts: &[Part<'_>], placed: &Placed) -> (Reserved, Usage) {
-    let (mut reserved, mut cost) = (Reserved::new(), Usage::default());
+    let mut reserved = Reserved::new();
+    let mut cost = Usage::default();
     for (index, placements) in placed {
         for (id, slots) in by_task_manager(placements) {
             let spare = reserved.get(id).or_else(|| spare_of(placer.reserved, id)).map(Option::as_ref);

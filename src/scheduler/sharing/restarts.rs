@@ -65,7 +65,7 @@ impl Restarts {
 
     fn of<'a>(&'a self, demand: &'a Demand, job: &'a Job) -> impl Iterator<Item = &'a Exits> {
         self.0.get(&demand.job).into_iter().flat_map(|own| {
-            demand.lines(job).filter_map(|line| own.get(&Some(line.requirement.name.clone())))
+            demand.requirements(job).filter_map(|required| own.get(&Some(required.requirement.name.clone())))
         })
     }
 

@@ -73,7 +73,7 @@ fn entries<'a>(
 impl Scheduler {
     /// Records a change. It is dropped if no demand waits.
     pub(super) fn note(&mut self, change: impl FnOnce(&mut Changes)) {
-        self.last_refusal = None;
+        self.requests.last_refusal = None;
         self.backlog.profiles.note_growth();
         if self.backlog.waiting_count > 0 {
             change(&mut self.retries.changes);
@@ -83,7 +83,7 @@ impl Scheduler {
     }
 
     pub(super) fn note_task_manager(&mut self, state: &State, id: &TaskManagerId) {
-        self.free_indexes.note_change(id);
+        self.requests.free_indexes.note_change(id);
         self.note(|changes| changes.freed.extend([id.clone()]));
         // Claims are not delayed with the other changes.
         let touched: Vec<_> =
@@ -162,7 +162,8 @@ impl Scheduler {
     ) -> Option<()> {
         let Inputs { state, now, blocklist } = inputs;
         let demand = self.backlog.get(ticket)?;
-        let (job, (leaf, place)) = (state.jobs().get(&demand.job)?, self.backlog.place(state, demand)?);
+        let job = state.jobs().get(&demand.job)?;
+        let (leaf, place) = self.backlog.place(state, demand)?;
         let parts = demand.parts(state, job, 1);
         let part = *parts.first()?;
         let is_special = is_special
@@ -179,7 +180,8 @@ impl Scheduler {
             is_running: job.usage.slots > 0,
             only: is_special.then_some(ticket),
         };
-        let (id, slots) = ((demand.needs.as_ref()?.affinity.clone(), Arc::new(key)), part.slots);
+        let id = (demand.needs.as_ref()?.affinity.clone(), Arc::new(key));
+        let slots = part.slots;
         let most = self.backlog.blocked.get(&id).map_or(slots, |class| class.most_slots().max(slots));
         let room = self.placer(inputs, &Queue::default(), &[]).context(part).slots_possible(most);
         let is_limited = !state.headrooms(job).is_empty() && (room > 0 || !may_reserve);
@@ -213,9 +215,8 @@ impl Scheduler {
             smaller.into_iter().for_each(|next| self.wake_for_class(state, next));
             short.into_iter().for_each(|next| self.wake(state, next));
         }
-        if self.retries.heads.contains_key(&ticket)
-            && self.backlog.blocked.get(&id).is_some_and(|class| class.obstacle.may_reserve)
-        {
+        let is_head = self.retries.heads.contains_key(&ticket);
+        if is_head && self.backlog.blocked.get(&id).is_some_and(|class| class.obstacle.may_reserve) {
             self.retries.heads.remove(&ticket);
         }
         self.pass_on(state, ticket);
@@ -223,6 +224,7 @@ impl Scheduler {
     }
 
     pub(super) fn take_in_changes(&mut self, state: &State, now: LogicalTime) {
+        // A pass that has made as many tries as there are demands counts as finished.
         let since = match self.retries.unfinished {
             Some((since, tries)) if tries < self.backlog.len() => since,
             _ => now,
@@ -242,7 +244,8 @@ impl Scheduler {
     }
 
     fn end_outdated_reservations(&mut self, state: &State) {
-        let (changes, tree) = (&self.retries.changes, &self.backlog.tree);
+        let changes = &self.retries.changes;
+        let tree = &self.backlog.tree;
         let freed = entries(state, &changes.freed);
         let is_outdated = |known: &&Reservation| {
             changes.is_all
@@ -267,7 +270,7 @@ impl Scheduler {
 
     /// Wakes the demand whose feasibility or share the fleet decides, or all demand.
     fn follow_fleet(&mut self, state: &State, changes: &Changes) {
-        self.fleet_version += 1;
+        self.empty_fleet.version += 1;
         let changed = entries(state, &changes.freed);
         let is_anywhere = changes.is_all || state.has_lenders() || changed.len() < changes.freed.len();
         let may_help = |ticket: &&Ticket| {
@@ -291,8 +294,11 @@ impl Scheduler {
     }
 
     fn wake_classes(&mut self, state: &State, changes: &Changes) {
-        let (freed, unreserved) = (entries(state, &changes.freed), entries(state, &changes.unreserved));
-        let (tree, blocked, mut woken) = (&self.backlog.tree, &mut self.backlog.blocked, Vec::new());
+        let freed = entries(state, &changes.freed);
+        let unreserved = entries(state, &changes.unreserved);
+        let tree = &self.backlog.tree;
+        let blocked = &mut self.backlog.blocked;
+        let mut woken = Vec::new();
         let is_lent = state.has_lenders() && !(changes.freed.is_empty() && changes.queues.is_empty());
         let is_related = |leaf: &usize| changes.queues.contains(&tree.top(*leaf));
         let concerns_queues = is_lent || blocked.by_leaf.keys().any(is_related);
@@ -313,10 +319,9 @@ impl Scheduler {
                 };
                 class.obstacle.room = class.obstacle.room.saturating_add(gain);
                 let has_quota = class.obstacle.is_limited && (is_lent || is_related(&key.leaf));
-                if has_quota
-                    || (class.has_up_to(class.obstacle.room)
-                        && (gain > 0 || is_unreserved || is_related(&key.leaf)))
-                {
+                // A lower use of its queue can put the class ahead of a reservation that has bound it.
+                let has_gained = gain > 0 || is_unreserved || is_related(&key.leaf);
+                if has_quota || (has_gained && class.has_up_to(class.obstacle.room)) {
                     woken.extend(class.first().map(|first| first.arrival.1));
                 }
             }

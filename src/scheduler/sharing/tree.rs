@@ -273,7 +273,8 @@ impl Tree {
         while index != ROOT {
             let node = &mut self.nodes[index];
             node.is_stale = true;
-            let (parent, is_active) = (node.parent, node.is_active());
+            let parent = node.parent;
+            let is_active = node.is_active();
             if activity_changed {
                 self.current = None;
                 let active = &mut self.nodes[parent].active;

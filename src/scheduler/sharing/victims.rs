@@ -119,6 +119,7 @@ impl<'a> Search<'a> {
         elastic_max: Option<usize>,
     ) -> Option<Found> {
         let mut parts = parts.to_vec();
+        // The part with the fewest places goes first. If that order fails, the opposite one is tried.
         parts.sort_by_key(|part| {
             Reverse((part.is_exclusive(), part.devices(), part.profile, part.rules.constraints.len()))
         });
@@ -137,21 +138,24 @@ impl<'a> Search<'a> {
         parts: &[Part<'a>],
         elastic_max: Option<usize>,
     ) -> Option<Found> {
-        let (mut working, mut left) = (self.future.clone(), parts.to_vec());
+        let mut working = self.future.clone();
+        let mut left = parts.to_vec();
         for (index, part) in parts.iter().enumerate() {
             let mut assumed = Vec::new();
             while left[index].slots > 0 {
                 left[index].slots -= 1;
+                // A gang needs quota for its later slots too. Whole workers have no cost that is known ahead.
                 let is_whole =
                     elastic_max.is_none() && !parts.iter().any(|part| part.charging.takes_workers());
-                let (rest, had_victims) =
-                    (if is_whole { least_usage(&left) } else { Usage::default() }, !self.units.is_empty());
+                let rest = if is_whole { least_usage(&left) } else { Usage::default() };
+                let had_victims = !self.units.is_empty();
                 let placed = self.add_slot(
                     holders,
                     &mut working,
                     Part { slots: 1, assumed: &assumed, ..*part },
                     &rest,
                 );
+                // The first slot of growth may take any number of victims, or it could never get room.
                 let is_over = elastic_max
                     .is_some_and(|max| had_victims && self.units.iter().map(Vec::len).sum::<usize>() > max);
                 match placed.filter(|_| !is_over) {
@@ -191,6 +195,7 @@ impl<'a> Search<'a> {
                 assume_granted(working, &[part], &placed);
                 return placed.pop()?.1.pop();
             }
+            // If it fits without its quota, a limit is in the way; otherwise room is lacking.
             let has_room = packer.on(working).place_all(&[part]);
             let units = [false, true].into_iter().find_map(|takes_partly_borrowed| {
                 let step = Step { holders, working, part, rest: rest.clone(), takes_partly_borrowed };
@@ -288,10 +293,10 @@ impl<'a> Search<'a> {
         if !self.may_take_from(job) || !stays(&id) || allocation.lingering.is_some() {
             return None;
         }
-        let line = allocation.requirement.as_ref().and_then(|name| job.requirements.get(name));
-        let is_needed = line.is_some_and(|line| {
-            let min = usize::try_from(line.requirement.min).unwrap_or(usize::MAX);
-            min > 0 && line.granted.iter().filter(|id| stays(id)).nth(min).is_none()
+        let required = allocation.requirement.as_ref().and_then(|name| job.requirements.get(name));
+        let is_needed = required.is_some_and(|required| {
+            let min = usize::try_from(required.requirement.min).unwrap_or(usize::MAX);
+            min > 0 && required.granted.iter().filter(|id| stays(id)).nth(min).is_none()
         });
         let unit: Unit = if is_needed { gang_slots(job).filter(stays).collect() } else { vec![id] };
 
@@ -302,7 +307,9 @@ impl<'a> Search<'a> {
 
     /// What `queue` gets back for the end of these allocations.
     fn refund(&self, queue: &QueueName, ended: &[AllocationId]) -> Usage {
-        let (state, mut sum, mut emptied) = (self.placer.state, Usage::default(), BTreeSet::new());
+        let state = self.placer.state;
+        let mut sum = Usage::default();
+        let mut emptied = BTreeSet::new();
         for (slot, _) in ended
             .iter()
             .map(|id| held(state, *id))
@@ -324,7 +331,8 @@ impl<'a> Search<'a> {
 
     /// The victims on the TaskManager where one slot costs the least.
     fn for_room(&self, step: &Step<'_>) -> Option<Vec<Unit>> {
-        let (capacity, least) = (step.working.indexes().capacity(), least_usage(&[step.part]));
+        let capacity = step.working.indexes().capacity();
+        let least = least_usage(&[step.part]);
         let context = self.placer.on(step.working).context(step.part);
         // What the slot lacks depends on the TaskManager. The borrowers of the scarcest resource come first.
         let is_sized = step.part.profile.is_some() && !step.part.is_exclusive();
@@ -349,7 +357,8 @@ impl<'a> Search<'a> {
         if step.takes_partly_borrowed && leaves.len() == 1 {
             return None;
         }
-        let (mut seen, mut found) = (BTreeSet::new(), Vec::new());
+        let mut seen = BTreeSet::new();
+        let mut found = Vec::new();
         for id in leaves.iter().flat_map(|leaf| self.candidates(step.holders, leaf)).take(CANDIDATES_MAX) {
             let host = &self.placer.state.allocations().get(&id)?.task_manager;
             let Some(entry) = seen.insert(host).then(|| capacity.seat(host)).flatten() else { continue };
@@ -369,7 +378,8 @@ impl<'a> Search<'a> {
 
     /// The cheapest victims that make room for one slot on one TaskManager.
     fn clear(&self, step: &Step<'_>, id: &TaskManagerId) -> Option<(Cost, Vec<Unit>)> {
-        let (state, part) = (self.placer.state, &step.part);
+        let state = self.placer.state;
+        let part = &step.part;
         let shape = &step.working.indexes().capacity().seat(id)?.shape;
         let cost = part.cost_on(&Some(shape.emptied()).filter(|empty| part.fits(empty) > 0)?, 1)?;
         let shortage = self.shortage(step, &cost, lacking_on(shape, part, &cost));

@@ -12,7 +12,8 @@ const JOBS: u64 = 400;
 /// Ends the oldest slot until none is left. Returns the jobs in the order of their grants, and the tries.
 fn drain(seed: u64, has_waited: bool, memory_of: impl Fn(u64) -> u64) -> (Vec<JobId>, u32) {
     let mut random = StdRng::seed_from_u64(seed);
-    let mut world = fleet(&[8, 8]);
+    // With a second TaskManager, the free memory would decide where a slot goes.
+    let mut world = fleet(&[16]);
     for number in 0..JOBS {
         let cores = [1, 1, 2, 4][random.random_range(0..4)];
         let profile = Some(profile(cores * 1_000, memory_of(number)));

@@ -7,7 +7,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Advice, Line, Phase, Places};
+use super::{Advice, DemandKey, Phase, Places};
 use crate::domain::{Command, Job, KeyedCommand, LogicalTime, Placement, QueueName, State, TaskManagerId};
 use crate::scheduler::blocklist::Blocklist;
 use crate::scheduler::filter::Part;
@@ -35,7 +35,7 @@ pub struct Question {
 
 /// All that one request or requirement lacks.
 struct Want<'a> {
-    line: Line,
+    key: DemandKey,
     part: Part<'a>,
     /// The minimums of one demand are granted together.
     min: u32,
@@ -79,21 +79,21 @@ impl Question {
         let advice = self.advice(self.solve(&waiting, &before, solver)?);
         let after = self.rehearse(Some(advice.clone()))?;
         let keeps_all =
-            before.iter().all(|(line, had)| after.get(line).is_some_and(|has| has.len() >= had.len()));
+            before.iter().all(|(key, had)| after.get(key).is_some_and(|has| has.len() >= had.len()));
         let slots = |places: &Places| places.values().map(Vec::len).sum::<usize>();
         (keeps_all && slots(&after) > slots(&before)).then_some(advice)
     }
 
     fn advice(&self, places: Places) -> Advice {
-        let held = |line: &Line| match line {
-            Line::Request(_) => None,
-            Line::Requirement(job, name) => {
+        let held = |key: &DemandKey| match key {
+            DemandKey::Request(_) => None,
+            DemandKey::Requirement(job, name) => {
                 Some(self.state.jobs().get(job)?.requirements.get(name)?.granted.len())
             }
         };
-        let lines =
-            places.into_iter().map(|(line, places)| (line.clone(), (held(&line).unwrap_or(0), places)));
-        Advice { question: self.number, lines: lines.collect() }
+        let requirements =
+            places.into_iter().map(|(key, places)| (key.clone(), (held(&key).unwrap_or(0), places)));
+        Advice { question: self.number, requirements: requirements.collect() }
     }
 
     /// What the pass grants; `None` if it takes too long, or does anything else.
@@ -103,17 +103,14 @@ impl Question {
             scheduler.advising.phase = Phase::Following { advice, paused_ms: None, since: self.now };
         }
         let (mut granted, mut looks) = (Places::new(), LOOKS_MAX);
-        let mut note = |line, placements: &[Placement]| {
-            granted
-                .entry(line)
-                .or_default()
-                .extend(placements.iter().map(|place| place.task_manager.clone()));
+        let mut note = |key, placements: &[Placement]| {
+            granted.entry(key).or_default().extend(placements.iter().map(|place| place.task_manager.clone()));
         };
         while let Some(decision) = scheduler.next(&state, &self.blocklist, self.now, &mut looks) {
             let commands = match decision {
                 Decision::Answer(ticket, answer) => {
                     scheduler.withdraw(&state, ticket);
-                    note(Line::Request(ticket), &answer.placements);
+                    note(DemandKey::Request(ticket), &answer.placements);
                     vec![Command::Allocate(answer)]
                 }
                 Decision::Commands(_, commands) => commands,
@@ -124,7 +121,7 @@ impl Question {
                 match &command {
                     Command::Fulfil(fulfil) => {
                         note(
-                            Line::Requirement(fulfil.job.clone(), fulfil.requirement.clone()),
+                            DemandKey::Requirement(fulfil.job.clone(), fulfil.requirement.clone()),
                             &fulfil.placements,
                         );
                     }
@@ -212,9 +209,9 @@ impl Question {
         }
         packing.close();
         for class in 0..packing.classes.len() {
-            let lines = unknowns.iter().filter(|unknown| unknown.class == class);
+            let of_class = unknowns.iter().filter(|unknown| unknown.class == class);
             let mut terms = packing.net_arrivals(class);
-            terms.extend(lines.map(|unknown| (unknown.variable, -1)));
+            terms.extend(of_class.map(|unknown| (unknown.variable, -1)));
             packing.programme.exactly(terms, 0);
         }
         self.add_quota_rows(&mut packing, &unknowns);
@@ -224,7 +221,7 @@ impl Question {
         let mut places = before.clone();
         for Unknown { want, class, variable, .. } in unknowns {
             places.insert(
-                want.line.clone(),
+                want.key.clone(),
                 targets[class].by_ref().take(values[variable] as usize).cloned().collect(),
             );
         }
@@ -273,18 +270,18 @@ impl Question {
 /// The parts of a demand. A gang includes the growth that follows it.
 fn wants<'a>(state: &'a State, demand: &'a Demand, job: &'a Job, before: &'a Places) -> Vec<Want<'a>> {
     let want =
-        |line: Line, part, min| Want { had: before.get(&line).map_or(&[], Vec::as_slice), line, part, min };
+        |key: DemandKey, part, min| Want { had: before.get(&key).map_or(&[], Vec::as_slice), key, part, min };
     if let Kind::Request(request) = &demand.kind {
-        return vec![want(Line::Request(demand.arrival.1), request.part(state, job), request.slots)];
+        return vec![want(DemandKey::Request(demand.arrival.1), request.part(state, job), request.slots)];
     }
-    let lines = job.requirements.iter().filter(|(name, line)| match &demand.kind {
+    let requirements = job.requirements.iter().filter(|(name, required)| match &demand.kind {
         Kind::Growth(own) => own == *name,
-        _ => line.requirement.min > 0 && line.pending() > 0,
+        _ => required.requirement.min > 0 && required.pending() > 0,
     });
-    lines
-        .map(|(name, line)| {
-            let part = Part::of_requirement(state, &demand.job, line, line.pending());
-            want(Line::Requirement(demand.job.clone(), name.clone()), part, line.below_minimum())
+    requirements
+        .map(|(name, required)| {
+            let part = Part::of_requirement(state, &demand.job, required, required.pending());
+            want(DemandKey::Requirement(demand.job.clone(), name.clone()), part, required.below_minimum())
         })
         .collect()
 }
