@@ -2,17 +2,17 @@
 //!
 //! - The pass uses the time in which no caller waits, one try at a time.
 //! - After it has delayed a caller, it pauses for twice as long as its longest try.
-//! - If callers never cease, it still gets a turn a few milliseconds after its pause.
+//! - If callers never cease, it gets a turn every few milliseconds, which is as long as its wait.
 
 use std::time::{Duration, Instant};
 
 /// How long tries without a result may delay a round, if no request waits for them.
 const FRUITLESS_MAX: Duration = Duration::from_micros(100);
-/// The length of a turn while no caller waits, and while callers never cease.
+/// The length of a turn while no caller waits.
 const IDLE_TURN: Duration = Duration::from_millis(1);
-const BUSY_TURN: Duration = Duration::from_micros(500);
+const BUSY_TURN_MAX: Duration = Duration::from_millis(5);
 /// How long the pass waits for a moment without callers.
-const PATIENCE: Duration = Duration::from_millis(4);
+const PATIENCE: Duration = Duration::from_millis(3);
 const PAUSE_PER_TRY: u32 = 2;
 /// A try in which the process stood still must not stop the pass for long.
 const PAUSE_MAX: Duration = Duration::from_millis(200);
@@ -32,7 +32,10 @@ impl Throttle {
     pub(super) fn turn(&self, now: Instant, has_callers: bool) -> Option<Duration> {
         match self.resumes_at {
             None => Some(FRUITLESS_MAX),
-            Some(at) if has_callers => (now >= at + PATIENCE).then_some(BUSY_TURN),
+            Some(at) if has_callers => {
+                let waited = now.saturating_duration_since(at);
+                (waited >= PATIENCE).then_some(waited.min(BUSY_TURN_MAX))
+            }
             Some(at) => (now >= at).then_some(IDLE_TURN),
         }
     }
