@@ -73,7 +73,7 @@ impl Position {
         !self.report.is_empty() || !self.ends.is_empty()
     }
 
-    /// Whether more news is likely at once: other work is about to start, or has just started and may be short.
+    /// Whether more news is likely at once: work is about to start, or has just started and may be short.
     pub(super) fn expects_more(&self) -> bool {
         let Report { failed, exited, .. } = &self.report;
         let has_only_starts = failed.is_empty() && exited.is_empty() && self.ends.is_empty();

@@ -11,7 +11,7 @@ use super::{FlinkError, FlinkHome, jdk_program};
 /// The plug-in's file name in Flink's `lib/`.
 pub(super) const JAR: &str = "slotkeeper-flink.jar";
 
-/// Lists the build script and the classes of each folder and package, as paths below `flink/` with their text.
+/// Lists the build script and the classes of each package, as paths below `flink/` with their text.
 macro_rules! sources {
     ($($folder:literal $package:literal: $($class:literal)+;)+) => {
         &[

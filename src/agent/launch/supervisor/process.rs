@@ -125,7 +125,7 @@ impl Job {
         Ok((end, details))
     }
 
-    /// The kernel's peak of a process includes that of the supervisor, from the moment before its program ran.
+    /// The kernel's peak of a process includes the supervisor's, from the moment before its program ran.
     fn peak_bytes(&self, reaped: Reaped) -> u64 {
         // SAFETY: all zeros are a valid `rusage`.
         let mut own: libc::rusage = unsafe { std::mem::zeroed() };

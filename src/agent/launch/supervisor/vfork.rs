@@ -1,7 +1,7 @@
 //! Starts a program without copying the supervisor's address space, as `posix_spawn` does.
 //!
-//! `std::process::Command` uses `fork` as soon as it has a step before `exec`. The copied page tables, and the
-//! page faults in all other threads afterwards, then cost more than a short task does.
+//! `std::process::Command` uses `fork` as soon as it has a step before `exec`. The copied page tables, and
+//! the page faults in all other threads afterwards, then cost more than a short task does.
 
 use std::collections::BTreeMap;
 use std::ffi::{CString, OsStr, c_char, c_int, c_void};
