@@ -1,11 +1,12 @@
 """Measures batch jobs, logs and results.
 
-  rate     --tasks of /bin/true, from the submission to the last result, under xargs, Slotkeeper and Nomad's raw_exec
+  rate     --tasks of /bin/true on --slots, from `submit` to the end of `wait`; xargs and HyperQueue take turns with it
+  nomad    a batch of 300 such tasks with one server, beside Nomad's raw_exec with one server
   scale    ten times as many tasks against --tasks, each on a new cluster
   follow   from a printed line to the output of `logs --follow`
   copy     how much the peak resident memory of any process grows during `cp`; for `cp` itself, above a copy of one byte
 
-The first two have one server, and one agent with room for --slots tasks. The others have three servers and ask a follower.
+Except in `nomad`, there are three servers and one agent. `follow` and `copy` ask a follower.
 All data is below TMPDIR. The exit status is 1 if a task fails, a line is lost, or the copy differs or causes an election.
 """
 
@@ -20,13 +21,14 @@ import time
 from argparse import Namespace
 from collections.abc import Iterator
 from contextlib import contextmanager
-from functools import cache
 from pathlib import Path
 
-from beside_nomad import TRUE, Nomad, Slotkeeper, enter_namespaces, prepared, processes, read, running, wait_for
+import short_tasks
+from beside_nomad import Nomad, Slotkeeper, enter_namespaces, prepared, processes, read, running, wait_for
 from cluster import ENVIRONMENT, PROGRAM, Cluster, between, cluster, parser, run
 
-TASKS, SLOTS, LINES, MIB = 1000, 16, 100, 1024
+TASKS, SLOTS, LINES, MIB = 2000, 16, 100, 1024
+ROUNDS, NOMAD_TASKS = 3, 300
 # Prints the time at random intervals, which cannot keep in step with a poll. It begins once the reader is there.
 CLOCK = """
 import os, random, sys, time
@@ -53,7 +55,6 @@ def report(name: str, tasks: int, began: float) -> float:
     return seconds
 
 
-@cache
 def batch_seconds(kind: type[Slotkeeper | Nomad], tasks: int, slots: int) -> float:
     with prepared(kind) as (system, log), running(system.server, log):
         wait_for("the server", system.serves)
@@ -66,16 +67,28 @@ def batch_seconds(kind: type[Slotkeeper | Nomad], tasks: int, slots: int) -> flo
 
 
 def rate(options: Namespace) -> None:
-    began = time.monotonic()
-    subprocess.run(["xargs", "-n1", f"-P{options.slots}", TRUE], input=b"x\n" * options.tasks, check=True)
-    report(f"xargs -P{options.slots}", options.tasks, began)
-    ours, theirs = (batch_seconds(kind, options.tasks, options.slots) for kind in (Slotkeeper, Nomad))
+    systems = [short_tasks.slotkeeper, short_tasks.hyperqueue, short_tasks.xargs]
+    rates: dict[str, list[float]] = {system.__name__: [] for system in systems}
+    for _ in range(options.rounds):
+        for system in systems:
+            # The disk would otherwise still write for the last turn.
+            os.sync()
+            rates[system.__name__].append(options.tasks / system(options.tasks, options.slots))
+        systems.reverse()
+    ours = statistics.median(rates["slotkeeper"])
+    for name, turns in rates.items():
+        median, each = statistics.median(turns), ", ".join(f"{turn:.0f}" for turn in turns)
+        print(f"  {name}: {median:.0f} tasks a second ({each}); Slotkeeper has {ours / median:.2f} times that")
+
+
+def nomad(options: Namespace) -> None:
+    ours, theirs = (batch_seconds(kind, NOMAD_TASKS, options.slots) for kind in (Slotkeeper, Nomad))
     print(f"  {theirs / ours:.1f} times Nomad's rate")
 
 
 def scale(options: Namespace) -> None:
-    few, many = (batch_seconds(Slotkeeper, factor * options.tasks, options.slots) for factor in (1, 10))
-    print(f"  ten times the tasks take {many / few:.1f} times as long")
+    few, many = (short_tasks.slotkeeper(factor * options.tasks, options.slots) for factor in (1, 10))
+    print(f"  ten times the tasks take {many / few:.1f} times as long: {many:.1f} s against {few:.1f} s")
 
 
 @contextmanager
@@ -143,11 +156,12 @@ def copy(options: Namespace) -> None:
 
 
 def main() -> None:
-    parts = {part.__name__: part for part in (rate, scale, follow, copy)}
+    parts = {part.__name__: part for part in (rate, nomad, scale, follow, copy)}
     line = parser(__doc__)
     line.add_argument("--parts", nargs="+", choices=parts, default=list(parts), help="what to measure (all)")
     line.add_argument("--tasks", type=between(1, 10_000), default=TASKS, help=f"for rate and scale ({TASKS})")
-    line.add_argument("--slots", type=between(1, 100), default=SLOTS, help=f"for rate and scale ({SLOTS})")
+    line.add_argument("--rounds", type=between(1, 20), default=ROUNDS, help=f"for rate ({ROUNDS})")
+    line.add_argument("--slots", type=between(1, 100), default=SLOTS, help=f"for rate, nomad and scale ({SLOTS})")
     line.add_argument("--lines", type=between(1, 10_000), default=LINES, help=f"for follow ({LINES})")
     line.add_argument("--mib", type=between(1, 8192), default=MIB, help=f"for copy ({MIB})")
     options = line.parse_args()

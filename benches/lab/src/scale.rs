@@ -25,6 +25,7 @@ const ANSWERED: &str = "slotkeeper_http_express_total";
 const BEFORE_SECONDS: u32 = 5;
 /// The polling interval for the snapshot index.
 const LOOK_PAUSE: Duration = Duration::from_millis(250);
+const KILLS: usize = 3;
 /// Slots of each TaskManager.
 const TASK_MANAGER_SLOTS: u32 = 16;
 /// How long a replica or a learner may take.
@@ -72,6 +73,7 @@ impl Scale {
         let large = self.load(&cluster, "filled").await?;
         println!("rate of the filled cluster against the small one: {:.2}", large / small);
         self.restart(&mut cluster).await?;
+        self.fail_over(&mut cluster).await?;
         self.learn(&mut cluster).await?;
         if let Some((bytes, took_ms)) = last_snapshot(&cluster.log_of(cluster.leader().await?)?) {
             println!("the leader's last snapshot: {} MiB, written in {took_ms} ms", bytes >> 20);
@@ -157,6 +159,16 @@ impl Scale {
         }
         let took = begin.elapsed().as_secs_f64();
         println!("restart of a follower until it is ready: {took:.2} s");
+        Ok(())
+    }
+
+    /// Kills the leader under the load of 16 clients, and starts it again.
+    async fn fail_over(&self, cluster: &mut Slotkeeper) -> Result<(), Failed> {
+        let mut gaps = Vec::new();
+        for _ in 0..KILLS {
+            gaps.push(format!("{:.0}", cluster.fail_over(&self.load_args("16", "3s")).await?.longest_gap_ms));
+        }
+        println!("kill -9 of the leader, longest time without a success: {} ms", gaps.join(", "));
         Ok(())
     }
 
