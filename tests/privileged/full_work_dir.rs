@@ -22,13 +22,22 @@ fn output_that_a_full_disk_has_refused_is_named() {
 
 #[test]
 fn the_oldest_results_make_room_for_new_ones() {
-    let site = Site::new("isolation = 'off'\nmin_free_disk = '3MiB'");
+    fill_the_disk(&["--store", "off"], "min_free_disk");
+}
+
+#[test]
+fn a_task_waits_for_room_while_earlier_ones_go_to_the_store() {
+    fill_the_disk(&[], "no longer serves it");
+}
+
+fn fill_the_disk(options: &[&str], cause: &str) {
+    let site = Site::with_options("isolation = 'off'\nmin_free_disk = '3MiB'", options);
     let _agent = agent_with_8_mib(&site);
     let script = "head -c 1M /dev/zero >result";
     site.ask(&["submit", "job", "--launcher", "sh", "--tasks", "12", "--", script]);
     assert_eq!(site.ask(&["wait", "job", "job", "--for", "completed"])["succeeded"], 12);
     let copy =
         |task| outcome(site.cli(&["cp", "job:result", site.path("copy").to_str().unwrap(), "--task", task]));
-    until("the eighth result is removed", || copy("7").1.contains("min_free_disk"));
+    until("the eighth result is removed", || copy("7").1.contains(cause));
     assert_eq!([copy("0").0, copy("8").0, copy("11").0], [Some(1), Some(0), Some(0)]);
 }

@@ -319,6 +319,7 @@ impl Launches {
     }
 
     async fn launch(&self, work: &Work, launch: Launch) -> Result<(), HookFailure> {
+        self.results.wait_for_room().await;
         let identity = self.identity_of(&launch).await.map_err(HookFailure)?;
         // The cache keeps the layers while this lives. Boxed, so that other work needs no memory for a pull.
         let image = Box::pin(self.image_of(work, &launch, &identity)).await.map_err(HookFailure)?;

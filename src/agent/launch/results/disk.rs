@@ -52,6 +52,10 @@ impl Disk {
         self.is_exhausted.store(is_exhausted, Ordering::Relaxed);
     }
 
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.is_exhausted.load(Ordering::Relaxed)
+    }
+
     /// A disk that does not tell its size lacks nothing.
     pub(super) fn room(&self) -> Room {
         let found = rustix::fs::statvfs(&self.work_dir).ok().filter(|found| found.f_blocks > 0);
@@ -70,7 +74,7 @@ impl Disk {
         let path = self.work_dir.display();
         let room = self.room();
         let is_short = room.is_short();
-        if is_short && self.is_exhausted.load(Ordering::Relaxed) {
+        if is_short && self.is_exhausted() {
             let shortage = if room.lacks_inodes() {
                 format!("only {} free inodes", room.inodes)
             } else {

@@ -35,6 +35,9 @@ use crate::api::relay::{DeletedWork, Finding, Question, Topic};
 /// The pause between two looks at the log grows between these, while a question waits for output.
 const LOOK_PAUSE_MIN: Duration = Duration::from_millis(2);
 const LOOK_PAUSE_MAX: Duration = Duration::from_millis(40);
+/// How long a start waits for the removal of old results, and how often it looks.
+const ROOM_WAIT_MAX: Duration = Duration::from_secs(5);
+const ROOM_PAUSE: Duration = Duration::from_millis(10);
 
 /// Clones share everything. The thread of the retention ends with the last one.
 #[derive(Clone)]
@@ -80,6 +83,15 @@ impl Results {
 
     pub(super) fn is_short_of_space(&self) -> bool {
         self.disk.room().is_short()
+    }
+
+    /// Backpressure: short tasks can fill a disk faster than their results are stored and removed.
+    pub(super) async fn wait_for_room(&self) {
+        let deadline = Instant::now() + ROOM_WAIT_MAX;
+        let may_gain_room = || !self.disk.is_exhausted() || self.uploads.are_under_way();
+        while self.is_short_of_space() && may_gain_room() && Instant::now() < deadline {
+            tokio::time::sleep(ROOM_PAUSE).await;
+        }
     }
 
     pub(super) fn starting(&self, work: &Work) {

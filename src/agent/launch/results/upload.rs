@@ -55,6 +55,11 @@ impl Uploads {
         Some(state.has_store)
     }
 
+    pub(super) fn are_under_way(&self) -> bool {
+        let state = locked(&self.state);
+        !state.waiting.is_empty() && !state.is_failing
+    }
+
     fn count(&self) -> usize {
         locked(&self.state).waiting.values().map(VecDeque::len).sum()
     }
