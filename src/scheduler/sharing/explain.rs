@@ -319,6 +319,7 @@ impl Scheduler {
             let pools = describe_pools(state, *part, now);
             let together =
                 |when| format!("the job's minimums, {} slots, do not fit together {when}", demand.slots);
+            let never = || together("even on the empty fleet");
             let (cause, detail) = match (cause, &common, &limit) {
                 (_, Some(common), _) => return (common.0, common.1.clone(), plan.reasons),
                 (Cause::Ready, ..) => {
@@ -336,14 +337,10 @@ impl Scheduler {
                 (Cause::NeverFits, _, Some(limit)) if self.exceeds_empty_quota(state, job, &parts) => {
                     (cause, limit.clone())
                 }
-                (Cause::NeverFits, ..) if plan.missing == 0 => {
-                    (Cause::Gang, together("even on the empty fleet"))
+                (Cause::NeverFits, ..) if plan.missing == 0 => (Cause::Gang, never()),
+                (Cause::NeverFits, ..) => {
+                    (cause, self.never_fits(unblocked, job, &shown).unwrap_or_else(never))
                 }
-                (Cause::NeverFits, ..) => (
-                    cause,
-                    self.never_fits(unblocked, job, &shown)
-                        .unwrap_or_else(|| together("even on the empty fleet")),
-                ),
                 _ if plan.missing == 0 => (Cause::Gang, together("now")),
                 _ => (cause, detail),
             };

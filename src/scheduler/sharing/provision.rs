@@ -258,10 +258,11 @@ impl Outlook {
         let no_quota = Queue::default();
         let no_blocks = Blocklist::default();
 
-        let line_of = |(job, name): (&JobId, &RequirementName)| state.jobs().get(job)?.requirements.get(name);
+        let required_by =
+            |(job, name): (&JobId, &RequirementName)| state.jobs().get(job)?.requirements.get(name);
         let mut launchers = scheduler.wanted_launchers(state);
         launchers.extend(leaving.keys().filter_map(|key| {
-            Some(line_of(*key)?.requirement.work.as_ref()?.launch.as_ref()?.launcher.clone())
+            Some(required_by(*key)?.requirement.work.as_ref()?.launch.as_ref()?.launcher.clone())
         }));
         let mut supplies = Supply::all(state, now, &launchers);
         supplies.retain(|supply| !supply.starting.is_empty() || now >= supply.pool.retry_at);
@@ -290,25 +291,17 @@ impl Outlook {
             binding.fleet.retain(|index| !served.contains(&scheduler.reservations[*index].holder));
             // A move that its limits do not allow stops its old slot first.
             for required in demand.requirements(job) {
-                provision.end(
-                    leaving
-                        .get(&(&demand.job, &required.requirement.name))
-                        .into_iter()
-                        .flatten()
-                        .copied()
-                        .filter(|id| required.unreplaced().any(|moving| moving.old == *id)),
-                );
+                let old = leaving.get(&(&demand.job, &required.requirement.name)).into_iter().flatten();
+                provision
+                    .end(old.copied().filter(|id| required.unreplaced().any(|moving| moving.old == *id)));
             }
             let reserved = scheduler.reserved(&binding);
             let placer = scheduler.placer(inputs(&demand.job), &no_quota, &reserved);
             let near = scheduler.claim_of(demand.ticket()).map_or(&[][..], |claim| &claim.near);
             let mut is_served = provision.serve(&placer, state, demand, job, near);
-            if !is_served
-                && preempts
-                && searches < SEARCHES_MAX
-                && scheduler.restarts.preempts_again_at(demand, job, now).is_none()
-                && victims::is_promising(state, &scheduler.backlog.tree, &holders, job)
-            {
+            let may_preempt = preempts && scheduler.restarts.preempts_again_at(demand, job, now).is_none();
+            let may_search = !is_served && may_preempt && searches < SEARCHES_MAX;
+            if may_search && victims::is_promising(state, &scheduler.backlog.tree, &holders, job) {
                 searches += 1;
                 let placer = Placer { reserved: &[], ..placer };
                 is_served =
@@ -321,7 +314,7 @@ impl Outlook {
             provision.replace(
                 &scheduler.placer(inputs(key.0), &no_quota, &[]),
                 state,
-                (key.0, line_of(key)?),
+                (key.0, required_by(key)?),
                 slots,
                 now,
             );
