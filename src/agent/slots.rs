@@ -327,14 +327,6 @@ impl Slots {
         if self.registration.is_none() {
             return Report::default();
         }
-        let running = self.slots.values().filter_map(|slot| match &slot.phase {
-            Phase::Running(work) => Some(work),
-            _ => None,
-        });
-        let started = running
-            .filter_map(|work| self.desired.get(&work.allocation_id))
-            .filter(|work| !work.confirmed && !self.acknowledged.started.contains(&work.allocation_id))
-            .map(|work| work.allocation_id);
         // Work reported as failed or stopped may run elsewhere at once, but a start that timed out may have
         // left processes running.
         let occupying = self.occupying();
@@ -344,10 +336,21 @@ impl Slots {
             .exited
             .iter()
             .filter(|(id, _)| !self.acknowledged.exited.contains_key(id) && !occupying.contains(id));
+        let exited: BTreeMap<_, _> = exited.take(EXITS_MAX).map(|(id, exit)| (*id, exit.clone())).collect();
+        let running = self.slots.values().filter_map(|slot| match &slot.phase {
+            Phase::Running(work) => Some(&work.allocation_id),
+            _ => None,
+        });
+        // A short process has ended before its start is reported, and the cluster must learn of both.
+        let started = running
+            .chain(exited.keys())
+            .filter_map(|id| self.desired.get(id))
+            .filter(|work| !work.confirmed && !self.acknowledged.started.contains(&work.allocation_id))
+            .map(|work| work.allocation_id);
         Report {
             started: started.collect(),
             failed: failed.map(|(id, why)| (*id, why.clone())).collect(),
-            exited: exited.take(EXITS_MAX).map(|(id, exit)| (*id, exit.clone())).collect(),
+            exited,
         }
     }
 

@@ -132,3 +132,18 @@ fn an_unusable_user_or_secret_stops_the_agent_with_the_cause() {
         assert!(status == Some(2) && message.contains(cause), "{key}: {message}");
     }
 }
+
+#[test]
+fn a_short_success_between_failed_starts_keeps_the_machine_open() {
+    let site = Site::new(KEYS);
+    let _agent = site.agent(&[]);
+    let run = |options: &[&str]| {
+        outcome(site.cli(&[&["run", "--launcher", "sh"], options, &["--", "true"]].concat()))
+    };
+    for _ in 0..5 {
+        let (status, said) = run(&["--chdir", "/missing"]);
+        assert!(status == Some(1) && said.contains("`chdir`"), "{said}");
+        let (status, said) = run(&["--wait", "0s"]);
+        assert_eq!(status, Some(0), "{said}");
+    }
+}

@@ -281,6 +281,7 @@ fn an_exit_is_held_until_its_report_is_taken_and_never_restarted() {
     assert_eq!(slots.start_finished(id(1), Ok(())), [], "the exit may overtake the end of the start");
     assert_eq!(slots.stop_finished(id(1), Ok(())), []);
     assert_eq!(slots.report().exited[&id(1)], exit);
+    assert!(slots.report().started.contains(&id(1)), "its start was never reported");
     assert_eq!(slots.accounted_for(), [id(1)]);
     slots.reported(1, slots.report());
     assert!(slots.report().is_empty() && slots.accounted_for().is_empty());

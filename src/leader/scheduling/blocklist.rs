@@ -124,9 +124,12 @@ impl StartFailures {
                     }
                 }
                 Event::AllocationActive { id } => {
-                    if let Some(allocation) = state.allocations().get(id) {
-                        self.started(&allocation.task_manager);
-                        self.first_failures.remove(&allocation.job);
+                    let living = state.allocations().get(id).map(|slot| (&slot.task_manager, &slot.job));
+                    // A short process ends in the same round.
+                    let ended = || state.ended_allocation(*id).map(|slot| (&slot.task_manager, &slot.job));
+                    if let Some((task_manager, job)) = living.or_else(ended) {
+                        self.started(task_manager);
+                        self.first_failures.remove(job);
                     }
                 }
                 Event::TaskManagerRegistered { id, .. } | Event::TaskManagerRemoved { id } => {
