@@ -69,6 +69,8 @@ fn a_process_that_exceeds_its_memory_is_reported_as_out_of_memory() {
     let profile = ["--profile", "cpu=1,heap=32MiB"];
     let (status, said) = outcome(site.run(&profile, "exec dd if=/dev/zero of=/dev/null bs=128M count=1"));
     assert!(status == Some(137) && said.contains("out of memory"), "{said}");
+    let (status, said) = outcome(site.run(&["--profile", "cpu=1,heap=16KiB"], "true"));
+    assert!(status == Some(137) && said.contains("out of memory"), "{said}");
     let (status, said) = outcome(site.run(&profile, "kill -9 $$"));
     assert!(status == Some(137) && !said.contains("out of memory"), "{said}");
 }

@@ -24,6 +24,10 @@ use crate::agent::launch::user::{self, User};
 use crate::agent::launch::work_dir::{AllocationDir, Processes};
 use crate::agent::launch::{inherited, kernel};
 
+/// Below this limit, the arguments and the first pages of a program may not fit.
+#[cfg(target_os = "linux")]
+const SHARED_MEMORY_LIMIT_MIN: u64 = 4 << 20;
+
 /// Runs in a child before its program. It only makes system calls: it takes no lock and does not allocate.
 type Step = Box<dyn Fn() -> io::Result<()> + Send + Sync>;
 
@@ -153,7 +157,9 @@ impl Slot {
         use rustix::process::{DumpableBehavior, dumpable_behavior};
         // This attribute belongs to the memory, and the child may set it.
         let is_dumpable = dumpable_behavior() == Ok(DumpableBehavior::Dumpable);
-        is_dumpable && self.user().is_none() && self.container.is_none()
+        // The kernel kills no such child. It would refuse the program, with an error that hides the cause.
+        let has_tiny_limit = (1..SHARED_MEMORY_LIMIT_MIN).contains(&cgroup::memory_bytes(&self.plan.profile));
+        is_dumpable && !has_tiny_limit && self.user().is_none() && self.container.is_none()
     }
 
     /// Starts `command` in the slot. With `has_terminal`, its standard input is its controlling terminal.
