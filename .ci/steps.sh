@@ -293,6 +293,13 @@ step_failover() {
   "$CHAOS_BIN" failover-time --runs "$KILLED_CLUSTERS" --signal kill-all --all-within 5s
 }
 
+# Callgrind's counts of a release build against benches/instructions.json. Other load would change how work is batched.
+step_instructions() {
+  install_missing valgrind:valgrind
+  cargo build --locked --release
+  SLOTKEEPER_BIN="$BUILT/release/slotkeeper" benches/instructions
+}
+
 step_build-planted() { chaos/planted-bugs --build; }
 
 # The simulations must find known bugs. The seeds are fixed, because not every range of seeds finds every bug.
