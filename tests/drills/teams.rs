@@ -150,8 +150,7 @@ async fn a_tenant_in_a_nested_queue_follows_the_batch_chapter() {
         "...\nsquaring 19",
     );
     let steps = [tutorial::FIRST_JOB, CHAPTER].into_iter().flat_map(tutorial::steps_of);
-    // This test runs each command once, so it leaves out those that may need a retry.
-    for (line, expected) in steps.filter(|(line, _)| !tutorial::REPEATED.contains(line)).chain([last]) {
+    for (line, expected) in steps.chain([last]) {
         if line.contains("wait job squares") {
             replace_leader(&mut secured).await;
         }

@@ -15,7 +15,7 @@ fn with_job() -> (Site, Owned) {
     let agent = site.agent(&[]);
     site.submit("job", "", "echo kept >note; echo $$ >$OUT; until [ -e done ]; do sleep 0.1; done");
     site.lines(1);
-    until("the task runs", || site.shell("sk exec job -- true").0 == Some(0));
+    site.prints("sk exec job -- true");
     (site, agent)
 }
 
@@ -58,6 +58,26 @@ fn a_command_has_the_slots_files_and_its_bytes_and_status_arrive_through_each_se
     assert_eq!(site.prints("yes | sk exec job -i -- head -n 1; sk exec job -- yes | head -n 1"), "y\ny");
     assert_eq!(site.prints("sk exec job -t -- sh -c 'stty size; echo done' </dev/null"), "24 80\r\ndone");
     site.refuses("sk exec job --task 1 -- true", "task 1 of job `job` has no running process");
+}
+
+#[test]
+fn exec_waits_for_a_task_that_may_start_and_names_input_that_it_does_not_pass_on() {
+    let (site, _agent) = with_job();
+    site.submit("held", "--hold", "sleep 600");
+    site.refuses("sk exec held --timeout 1s -- true", "has no running process yet");
+    assert_eq!(site.prints("sk jobs resume held >/dev/null && sk exec held -- echo in"), "in");
+    let (status, printed, said) = site.shell("echo data >input; sk exec job -- cat <input");
+    assert!(status == Some(0) && printed.is_empty() && said.contains("only with `-i`"), "{said}");
+}
+
+#[test]
+fn run_names_input_that_it_does_not_pass_on_and_shell_its_time_limit() {
+    let site = site(&[]);
+    let _agent = site.commands_agent("w");
+    let (status, _, said) = site.shell("echo data >input; sk run -- cat <input");
+    assert!(status == Some(0) && said.contains("gets no standard input"), "{said}");
+    let (status, _, said) = site.shell("sk shell --time 4s -- sleep 600");
+    assert!(status == Some(3) && said.contains("its time limit was 4s"), "{said}");
 }
 
 #[test]

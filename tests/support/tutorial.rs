@@ -4,10 +4,8 @@ pub const TUTORIAL: &str = include_str!("../../docs/tutorial.md");
 pub const FIRST_JOB: &str = include_str!("../../docs/first-job.md");
 /// Within a line it matches any text. As a whole line it allows further lines.
 const WILDCARD: &str = "...";
-/// Read-only commands that the test retries, because it can run them before a replica has caught up or a
-/// task has started.
-pub const REPEATED: [&str; 3] =
-    ["slotkeeper status", "slotkeeper members list", "slotkeeper exec slow -- ls"];
+/// Read-only commands that the test retries, because it can run them before a replica has caught up.
+pub const REPEATED: [&str; 2] = ["slotkeeper status", "slotkeeper members list"];
 
 /// The commands, each with the output below it.
 pub fn steps() -> Vec<(&'static str, &'static str)> {

@@ -98,6 +98,9 @@ pub(in crate::cli) async fn run(run: &Run, context: &Context) -> Result<ExitCode
         return Err(Failure::usage("`run` sends several requests, so it takes no `--idempotency-key`"));
     }
     let (request, files) = request(run, context).await?;
+    if super::streams::terminal::has_unread_input() {
+        context.printer.talk("warning: the command gets no standard input; send data with `--file`");
+    }
     let Some(job) = &run.job else {
         let job = run.new_job.create_numbered(context).await?;
         let status = run_in(&job, run, (request, files), context).await;

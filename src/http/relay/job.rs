@@ -2,14 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use crate::api::ProblemCode;
 use crate::api::work_files::WorkFiles;
+use crate::api::{Problem, ProblemCode};
 use crate::domain::allocation::{Allocation, AllocationPhase, EndedAllocation};
 use crate::domain::job::{Job, JobEnd, JobPhase};
 use crate::domain::{
     AllocationId, AttemptCause, BatchPhase, JobId, Rejection, State, TaskManagerId, WorkSpec,
 };
 use crate::http::response::error::Refusal;
+
+const START_RETRY_MS: u64 = 250;
 
 pub(crate) struct JobWork<'a> {
     state: &'a State,
@@ -60,16 +62,20 @@ impl<'a> JobWork<'a> {
         let mut meant = numbered.iter().filter(|(number, ..)| task.is_none_or(|task| task == *number));
         let subject = task
             .map_or_else(|| format!("job `{}`", self.id), |task| format!("task {task} of job `{}`", self.id));
+        let not_yet = |problem: &str| {
+            let problem = Problem::new(ProblemCode::StreamRefused, format!("{subject} {problem}"));
+            Err(Problem { retryable: true, ..problem.with_retry_after_ms(START_RETRY_MS) }.into())
+        };
         let problem = match (meant.next(), meant.next()) {
             (Some((_, id, held)), None) if held.phase == AllocationPhase::Active => {
                 return Ok((*id, held.task_manager.clone()));
             }
             (Some((_, _, held)), None) if held.is_pulling() => "still waits for its image".to_owned(),
-            (Some(_), None) => "is still starting".to_owned(),
+            (Some(_), None) => return not_yet("is still starting"),
             (Some((first, ..)), Some(_)) => {
                 format!("has {} running tasks; name one, as in `--task {first}`", numbered.len())
             }
-            (None, _) if self.may_start(task) => "has no running process yet".to_owned(),
+            (None, _) if self.may_start(task) => return not_yet("has no running process yet"),
             (None, _) => "has no running process".to_owned(),
         };
         Err(Refusal::new(ProblemCode::StreamRefused, format!("{subject} {problem}")))

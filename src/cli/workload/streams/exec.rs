@@ -17,6 +17,7 @@ use crate::cli::context::Context;
 use crate::cli::exit::{Exit, status_of_process};
 use crate::cli::failure::Failure;
 use crate::cli::output::table::printable;
+use crate::client::ClientError;
 use crate::client::stream::{Receiver, Sender, Stream};
 use crate::server::signals::StopSignals;
 
@@ -59,13 +60,29 @@ pub(in crate::cli) async fn run(verb: &Exec, context: &Context) -> Result<ExitCo
         command: command.clone(),
         terminal: has_terminal.then(terminal::describe),
     };
-    let stream = context.client.exec(job.as_str(), &request).await?;
+    let stream = open(job, &request, context).await?;
     let attachment = Attachment {
         passes_input: *passes_input || *has_terminal,
         has_terminal: *has_terminal,
         idle_timeout: None,
     };
+    if !attachment.passes_input && terminal::has_unread_input() {
+        context.printer.talk("note: the command gets standard input only with `-i`");
+    }
     attach(stream, attachment, context).await.map(ExitCode::from)
+}
+
+/// Waits for a task that is about to start, for at most `--timeout`.
+async fn open(job: &JobId, request: &ExecRequest, context: &Context) -> Result<Stream, ClientError> {
+    let deadline = Instant::now() + context.deadline;
+    loop {
+        let opened = context.client.exec(job.as_str(), request).await;
+        let Err(ClientError::Refused(problem)) = &opened else { return opened };
+        let Some(pause_ms) = problem.retry_after_ms.filter(|_| Instant::now() < deadline) else {
+            return opened;
+        };
+        tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+    }
 }
 
 /// Only the agent's last frame gives a status of 0, and it comes after all output.

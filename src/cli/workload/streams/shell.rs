@@ -5,7 +5,7 @@
 use std::convert::Infallible;
 use std::io::IsTerminal as _;
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
 
@@ -33,6 +33,8 @@ use crate::server::signals::StopSignals;
 const LEASE: DurationText = DurationText { ms: 60_000 };
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 const POLL_PAUSE_MAX: Duration = Duration::from_millis(500);
+/// The time limit begins with the slot, at most this long before the shell opens.
+const OPENING_MAX: Duration = Duration::from_secs(5);
 const FIRST_PROCESS: [&str; 2] = ["sleep", "2147483647"];
 const SHELL: [&str; 3] = ["sh", "-c", "if command -v bash >/dev/null; then exec bash; fi; exec sh"];
 
@@ -94,15 +96,17 @@ pub(in crate::cli) async fn run(verb: &Shell, context: &Context) -> Result<ExitC
             stream = open(verb, &job, (request, files), context) => stream?,
             _ = signals.next() => return Ok(ExitCode::from(130)),
         };
+        let opened_at = Instant::now();
         let idle_timeout = Some(verb.idle_timeout).filter(|timeout| timeout.ms > 0);
         let end = idle_timeout
             .map(|timeout| format!(", or after {timeout} without input and output"))
             .unwrap_or_default();
         context.printer.talk(&format!("job {job} ends with this shell{end}"));
         let has_terminal = std::io::stdin().is_terminal();
-        attach(stream, Attachment { passes_input: true, has_terminal, idle_timeout }, context)
-            .await
-            .map(ExitCode::from)
+        match attach(stream, Attachment { passes_input: true, has_terminal, idle_timeout }, context).await {
+            Err(failure) => Err(with_time_limit(failure, verb, opened_at)),
+            ended => ended.map(ExitCode::from),
+        }
     };
     let status = tokio::select! {
         status = session.boxed_local() => status,
@@ -110,6 +114,14 @@ pub(in crate::cli) async fn run(verb: &Shell, context: &Context) -> Result<ExitC
     };
     let _the_lease_ends_it = context.client.delete_job(job.as_str()).await;
     status
+}
+
+fn with_time_limit(failure: Failure, verb: &Shell, opened_at: Instant) -> Failure {
+    let is_over = |limit: &DurationText| opened_at.elapsed() + OPENING_MAX >= Duration::from_millis(limit.ms);
+    match verb.options.time.map(|time| time.0).filter(is_over) {
+        Some(limit) => failure.with_hint(format!("its time limit was {limit}; see `--time`")),
+        None => failure,
+    }
 }
 
 async fn keep_lease(job: &JobId, job_master_id: JobMasterId, context: &Context) -> Infallible {

@@ -17,6 +17,11 @@ pub(in crate::cli) fn describe() -> Terminal {
     Terminal { rows, columns, term: term.unwrap_or_else(|| "xterm".to_owned()) }
 }
 
+/// Whether a pipe or a file has data for this program.
+pub(in crate::cli) fn has_unread_input() -> bool {
+    !io::stdin().is_terminal() && rustix::io::ioctl_fionread(io::stdin()).is_ok_and(|bytes| bytes > 0)
+}
+
 /// While it lives, each key goes on as it is, also Ctrl-C.
 pub(super) struct RawMode(Termios);
 
