@@ -31,8 +31,8 @@ impl BatchDependency {
             Some(BatchStatus::Failed) => "has failed",
             Some(_) => "was cancelled",
         };
-        let is_deleted = self.state == "impossible" && self.status != Some(BatchStatus::Succeeded);
-        format!("job {}, which {end}{}", self.job_id, if is_deleted { " and is deleted" } else { "" })
+        let is_final = self.state == "impossible" && self.status != Some(BatchStatus::Succeeded);
+        format!("job {}, which {end}{}", self.job_id, if is_final { " and cannot run again" } else { "" })
     }
 }
 

@@ -84,11 +84,14 @@ fn a_batch_whose_condition_can_never_hold_is_cancelled() {
     world.try_submit("bad", 1, BatchOptions::default()).unwrap();
     world.try_submit("alarm", 1, after("good", AwaitedEnd::Failure)).unwrap();
     world.try_submit("report", 1, after("bad", AwaitedEnd::Success)).unwrap();
+    world.try_submit("mail", 1, after("report", AwaitedEnd::Success)).unwrap();
+    world.try_submit("last", 1, after("mail", AwaitedEnd::Failure)).unwrap();
     world.try_submit("held", 1, BatchOptions { hold: true, ..after("good", AwaitedEnd::Success) }).unwrap();
     assert_eq!(world.run_tasks(&["bad/0"]), ["good/0", "bad/0"]);
     world.run(Command::DeleteJob { id: job("bad") });
     world.run(Command::DeleteJob { id: job("good") });
-    for id in ["alarm", "report"] {
+    world.try_submit("late", 1, after("report", AwaitedEnd::Success)).unwrap();
+    for id in ["alarm", "report", "mail", "last", "late"] {
         assert_eq!(world.batch_of(id).phase(), BatchPhase::Cancelled);
         assert!(world.control(id, BatchControl::Retry(None)).is_err());
     }

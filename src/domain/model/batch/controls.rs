@@ -47,7 +47,8 @@ pub enum AwaitedEnd {
 pub(crate) struct KnownEnd {
     /// `None` until its batch has ended and all its processes have stopped.
     pub(crate) phase: Option<BatchPhase>,
-    pub(crate) is_deleted: bool,
+    /// No retry can change the phase: the job is deleted, or its own condition can never hold.
+    pub(crate) is_final: bool,
 }
 
 /// Whether a [`Dependency`] holds.
@@ -68,7 +69,7 @@ impl Dependency {
             | (AwaitedEnd::Success, Some(BatchPhase::Succeeded))
             | (AwaitedEnd::Failure, Some(BatchPhase::Failed)) => DependencyState::Met,
             (_, Some(BatchPhase::Succeeded)) => DependencyState::Impossible,
-            _ if known.is_deleted => DependencyState::Impossible,
+            _ if known.is_final => DependencyState::Impossible,
             _ => DependencyState::Blocked,
         }
     }
@@ -138,7 +139,7 @@ impl BatchJob {
     pub(crate) fn followed_jobs(&self) -> impl Iterator<Item = &JobId> {
         let follows = !self.has_started() && !self.is_deleted();
         let all = self.dependencies().take(if follows { usize::MAX } else { 0 });
-        all.filter(|(_, known)| !known.is_deleted).map(|(dependency, _)| &dependency.job)
+        all.filter(|(_, known)| !known.is_final).map(|(dependency, _)| &dependency.job)
     }
 
     fn is_deleted(&self) -> bool {
@@ -148,7 +149,8 @@ impl BatchJob {
     /// What the batches that depend on it should know.
     pub(crate) fn end_for_dependents(&self) -> KnownEnd {
         let is_over = self.ended_at.is_some() && self.running.is_empty();
-        KnownEnd { phase: is_over.then(|| self.phase()), is_deleted: self.is_deleted() }
+        let is_final = self.is_deleted() || self.impossible_dependency().is_some();
+        KnownEnd { phase: is_over.then(|| self.phase()), is_final }
     }
 
     /// Takes in the state of a job that it depends on, and ends if it can never start.
