@@ -2,7 +2,7 @@
 
 pub(super) mod arguments;
 pub(super) mod help;
-pub(super) mod slurm;
+pub(super) mod tips;
 
 use super::bench::BenchOptions;
 use super::context::GlobalOptions;

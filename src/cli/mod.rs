@@ -58,7 +58,7 @@ pub fn main_with(extensions: impl Into<Extensions>) -> ExitCode {
     let parsed = grammar
         .try_get_matches_from_mut(std::env::args_os())
         .and_then(|matches| Line::from_arg_matches(&matches).map_err(|error| error.format(&mut grammar)));
-    let line = match parsed.map_err(line::help::with_groups).map_err(line::slurm::with_tip) {
+    let line = match parsed.map_err(line::help::with_groups).map_err(line::tips::with_tip) {
         Ok(line) => line,
         Err(error) => {
             Printer::new(Output::Table).parsed(&error);

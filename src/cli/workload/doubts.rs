@@ -58,8 +58,13 @@ fn of_file(file: &InputFile, launch: &Launch) -> Option<String> {
         || words.windows(2).any(|pair| SHELLS.contains(&pair[0]) && names_it(pair[1]));
     // A script can have an archive after its text.
     let mut lines = text.split_inclusive(|byte| *byte == b'\n').take_while(|line| !line.contains(&0));
+    let has_directives = lines.clone().any(|line| line.starts_with(b"#SBATCH"));
     if !is_script {
         None
+    } else if has_directives && words.iter().any(|word| names_it(word)) {
+        Some(format!(
+            "the `#SBATCH` lines of `{path}` have no effect here; `slotkeeper slurm sbatch` reads them"
+        ))
     } else if lines.any(|line| line.ends_with(b"\r\n")) {
         Some(format!(
             "the script `{path}` has Windows line ends (CR LF), which a shell and `#!` misread; \
@@ -82,13 +87,15 @@ mod tests {
     }
 
     #[test]
-    fn windows_line_ends_matter_in_scripts_and_not_in_data() {
+    fn windows_line_ends_and_directives_matter_in_scripts_and_not_in_data() {
         for (path, content, is_doubted) in [
             ("train.py", "#!/usr/bin/env python3\r\n", true),
             ("lib/job.sh", "echo\n\r\n", true),
             ("job", "echo\r\n", true),
             ("job.sh", "\u{feff}#!/bin/sh\n", true),
             ("job.sh", "#!/bin/sh\n\0\r\n", false),
+            ("job", "#!/bin/sh\n#SBATCH --array=1-3\n", true),
+            ("later.sh", "#!/bin/sh\n#SBATCH --array=1-3\n", false),
             ("data.csv", "a,b\r\n", false),
         ] {
             let doubt = of_file(&InputFile::new(path, content), &launch("sh", &["bash job data.csv"]));
