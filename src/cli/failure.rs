@@ -89,7 +89,8 @@ fn unavailable_hint(last: &TryFailure) -> &'static str {
         }
         TryFailure::Problem { .. } => "try again later, or give it more time with `--timeout`",
         TryFailure::Connect { problem, .. } if problem.contains("certificate") => {
-            "`--tls-ca` names the CA, and the certificate must be valid for the host in `--servers`"
+            "`--tls-ca` names the CA, and the certificate must be valid for the host in `--servers`; \
+             if the cluster has a new CA, log in again"
         }
         TryFailure::Connect { problem, .. } if problem.contains("corrupt message") => {
             "this server may not use TLS; try `http://`"

@@ -18,7 +18,7 @@ pub(crate) fn configuration(
     let invitations = &extensions.invitations;
     let has_ca = super::own_ca::OwnCa::in_data_dir(&config.data_dir).exists();
     if let Some(Err(problem)) = invitation.as_ref().filter(|_| !has_ca && !invitations.init) {
-        return Err(ConfigError::Option { option: "the invitation", problem: problem.clone() });
+        return Err(super::invited::unusable_invitation(problem));
     }
     if security.tls_cert.is_none() && (has_ca || invitations.init || invitation.is_some()) {
         security.auth.get_or_insert(crate::http::AuthMode::Required);

@@ -78,6 +78,14 @@ pub(crate) fn given_invitation(file: Option<&Path>, kind: InvitationKind) -> Giv
     Some(text.and_then(|text| InvitationLine::parse(&text, kind).map_err(|error| error.to_string())))
 }
 
+/// The error names its subject, so `problem` does not repeat it.
+pub(super) fn unusable_invitation(problem: &str) -> ConfigError {
+    refused(
+        "the invitation",
+        problem.strip_prefix("the invitation ").map_or(problem.to_owned(), |rest| format!("it {rest}")),
+    )
+}
+
 fn is_loopback(address: &str) -> bool {
     let host = host_and_port(address).map_or("", |(host, _)| host).trim_matches(['[', ']']);
     host.parse::<std::net::IpAddr>().map_or(host == "localhost", |address| address.is_loopback())
@@ -239,7 +247,7 @@ async fn accept(
     ca: &OwnCa,
     config: &ServerConfig,
 ) -> Result<(), ServerError> {
-    let line = invitation.map_err(|problem| refused("the invitation", problem))?;
+    let line = invitation.map_err(|problem| unusable_invitation(&problem))?;
     let own = [("--api-addr", &config.api.advertise), ("--peer-addr", &config.peer.advertise)];
     let is_remote = !line.servers.iter().any(|server| is_loopback(server));
     if let Some((option, address)) = own.into_iter().find(|(_, address)| is_remote && is_loopback(address)) {

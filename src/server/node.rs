@@ -107,7 +107,7 @@ pub struct Node {
     serving: JoinHandle<()>,
     stop_deadline: Duration,
     /// Background checks, aborted when the node is dropped.
-    _watching: JoinSet<()>,
+    watching: JoinSet<()>,
     autoscaling: JoinSet<()>,
     _cut_off: CutOff,
 }
@@ -215,7 +215,7 @@ impl Node {
             stopping,
             serving,
             stop_deadline: config.stop_deadline,
-            _watching: watching,
+            watching,
             autoscaling,
             _cut_off: cut_off,
         })
@@ -273,6 +273,11 @@ impl Node {
         if tokio::time::timeout(deadline, self.stop_in_order()).await.is_err() {
             tracing::warn!(?deadline, "shutdown took too long; its remaining steps are skipped");
         }
+    }
+
+    /// For a cluster that ends as a whole, where a warning of the lost quorum would mislead.
+    pub(super) fn stop_watching(&mut self) {
+        self.watching.abort_all();
     }
 
     async fn stop_in_order(self) {

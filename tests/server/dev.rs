@@ -42,8 +42,10 @@ pub fn ask(servers: &str, arguments: &[&str]) -> Value {
 }
 
 pub fn end(mut dev: Running) {
+    let said_before = dev.said().len();
     dev.signal(Signal::INT);
     assert_eq!(dev.status(), Some(0));
+    assert!(!dev.said()[said_before..].contains("lost contact"), "{}", dev.said());
 }
 
 #[test]

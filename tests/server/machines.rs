@@ -58,6 +58,7 @@ fn an_agent_that_fails_a_check_gets_no_work_and_says_why_until_it_passes() {
     let _agent = site.agent(&[]);
     assert!(site.must("status").contains("exit status: 4: no GPU answers"));
     assert_eq!((machine(&site, "w")["health"].as_str(), site.attempts("job").len()), (Some("unhealthy"), 0));
+    assert!(site.shell("sk task-managers uncordon w").2.contains("still keeps away from it"));
     fs::write(site.path("sound"), "").unwrap();
     assert_eq!(site.wait("job").0, Some(0));
     fs::remove_file(site.path("key")).unwrap();

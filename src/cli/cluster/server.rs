@@ -127,12 +127,17 @@ pub(in crate::cli) fn check_config(
 /// Runs a development cluster.
 pub(in crate::cli) fn run_dev(mut verb: DevVerb, mut extensions: Extensions, printer: &Printer) -> ExitCode {
     extensions.store = verb.store;
+    let first_command = match (&verb.flink_home, verb.allow_commands) {
+        (Some(_), _) => Some("flink up demo"),
+        (None, true) => Some("run -- echo hello"),
+        (None, false) => None,
+    };
     verb.launchers.extend(verb.allow_commands.then(crate::cli::workload::launchers::for_any_command));
     let flink_home = verb.flink_home.as_deref();
     let port = verb.options.port;
     let ready = |cluster: &DevCluster| {
         warn_of_other_port(cluster, port, printer);
-        announce(cluster, flink_home.is_some(), printer);
+        announce(cluster, first_command, printer);
     };
     ended(dev::run_with(verb.options, flink_home, &verb.launchers, extensions, ready), printer)
 }
@@ -172,7 +177,7 @@ fn warn_of_other_port(cluster: &DevCluster, port: u16, printer: &Printer) {
     }
 }
 
-fn announce(cluster: &DevCluster, has_flink: bool, printer: &Printer) {
+fn announce(cluster: &DevCluster, first_command: Option<&str>, printer: &Printer) {
     let servers: Vec<&str> = cluster.servers.iter().map(|server| server.api_addr.as_str()).collect();
     let data_dir = cluster.data_dir.display().to_string();
     let ready = Ready { servers, task_managers: &cluster.task_managers, data_dir };
@@ -180,7 +185,7 @@ fn announce(cluster: &DevCluster, has_flink: bool, printer: &Printer) {
     printer.data(&ready, |ready| {
         let first = ready.servers.first().copied().unwrap_or_default();
         let slotkeeper = format!("{} --servers {}", own_name(), ready.servers.join(","));
-        let flink = if has_flink { format!("{slotkeeper} flink up demo\n  ") } else { String::new() };
+        let work = first_command.map(|command| format!("{slotkeeper} {command}\n  ")).unwrap_or_default();
         format!(
             "servers        {servers}\n\
              TaskManagers   {task_managers}\n\
@@ -188,7 +193,7 @@ fn announce(cluster: &DevCluster, has_flink: bool, printer: &Printer) {
              dashboard      http://{first}/ui/\n\
              \n\
              Try, in another terminal and the same folder:\n  \
-             {flink}{slotkeeper} status\n  \
+             {work}{slotkeeper} status\n  \
              {slotkeeper} jobs put demo && {slotkeeper} alloc demo --slots 3\n  \
              {slotkeeper} dev kill leader && {slotkeeper} dev restart\n  \
              curl -s http://{first}/v1/task-managers\n\

@@ -73,7 +73,8 @@ impl Replicas {
     }
 
     /// Stops the running servers in order.
-    pub(super) async fn stop(self) {
+    pub(super) async fn stop(mut self) {
+        self.servers.iter_mut().filter_map(|server| server.node.as_mut()).for_each(Node::stop_watching);
         join_all(self.servers.into_iter().filter_map(|server| server.node).map(Node::stop)).await;
     }
 

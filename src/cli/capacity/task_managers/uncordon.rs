@@ -3,6 +3,7 @@
 use super::changed;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
+use crate::cli::output::table::printable;
 
 /// Allow new grants on a TaskManager again; also cancels a drain
 #[derive(Debug, clap::Args)]
@@ -15,5 +16,10 @@ pub(in crate::cli) struct Uncordon {
 pub(super) async fn run(uncordon: &Uncordon, context: &Context) -> Result<(), Failure> {
     let answer = context.client.uncordon_task_manager(&uncordon.id).await?;
     changed(context, &answer, "takes new slots again");
+    if let Some(problem) =
+        context.client.task_manager_view(&uncordon.id).await.ok().and_then(|view| view.problem)
+    {
+        context.printer.talk(&format!("warning: work still keeps away from it: {}", printable(&problem)));
+    }
     Ok(())
 }
