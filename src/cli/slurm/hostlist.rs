@@ -1,6 +1,8 @@
 //! Slurm's lists of machines, such as `gpu[08-10],login`.
 
 const NAMES_MAX: usize = 100_000;
+/// For all names together, counted again at each pair of brackets.
+const BYTES_MAX: usize = 4 << 20;
 
 /// Splits at the commas outside brackets.
 pub(super) fn split(list: &str) -> impl Iterator<Item = &str> {
@@ -15,6 +17,11 @@ pub(super) fn split(list: &str) -> impl Iterator<Item = &str> {
 /// `None` if the list is malformed or too long.
 pub(super) fn expand(list: &str) -> Option<Vec<String>> {
     let mut all = Vec::new();
+    let mut bytes_left = BYTES_MAX;
+    let mut counted = |name: String| {
+        bytes_left = bytes_left.checked_sub(name.len())?;
+        Some(name)
+    };
     for item in list.split_whitespace().flat_map(split) {
         let mut names = vec![String::new()];
         let mut rest = item;
@@ -22,10 +29,10 @@ pub(super) fn expand(list: &str) -> Option<Vec<String>> {
             let (ranges, after) = inside.split_once(']')?;
             let numbers = numbers(ranges).filter(|numbers| numbers.len() * names.len() <= NAMES_MAX)?;
             let longer = |name| numbers.iter().map(move |number| format!("{name}{prefix}{number}"));
-            names = names.iter().flat_map(longer).collect();
+            names = names.iter().flat_map(longer).map(&mut counted).collect::<Option<_>>()?;
             rest = after;
         }
-        all.extend(names.into_iter().map(|name| name + rest));
+        all.extend(names.into_iter().map(|name| counted(name + rest)).collect::<Option<Vec<_>>>()?);
         if all.len() > NAMES_MAX {
             return None;
         }
@@ -98,7 +105,8 @@ mod tests {
             assert_eq!(compress(&expand(list).unwrap()), list);
         }
         assert_eq!(expand("r[1-2]n[1,3]x").unwrap(), ["r1n1x", "r1n3x", "r2n1x", "r2n3x"]);
-        for bad in ["n[1", "n[2-1]", "n[]", "n[0-99999999999]", "a[0-999]b[0-999]"] {
+        let long = format!("n[0-99999]{}", "x".repeat(1000));
+        for bad in ["n[1", "n[2-1]", "n[]", "n[0-99999999999]", "a[0-999]b[0-999]", &long] {
             assert_eq!(expand(bad), None, "{bad}");
         }
         assert_eq!(repeated(&[2, 2, 2, 1]), "2(x3),1");
