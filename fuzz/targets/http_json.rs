@@ -23,7 +23,7 @@ use slotkeeper::api::tokens::{Bootstrap, CreateToken};
 use slotkeeper::api::usage::UsageReport;
 use slotkeeper::http::read_body;
 
-/// One reader for each request that has a body. The target `protocols` has those with private types.
+/// One reader for each request that has a body. The target `protocols` has the others.
 const READERS: [fn(&[u8]); 30] = [
     reads::<SlotRequest>,
     reads::<Release>,

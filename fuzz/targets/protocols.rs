@@ -1,5 +1,6 @@
-//! Fuzzes the supervisor's messages and records, the transfer of logs and files, the event stream and the
-//! fast path. A message is rejected or survives a round trip, and a stream is the same in any chunks.
+//! Fuzzes the supervisor's messages and records, the transfer of logs and files, the streams of events and
+//! of `exec`, and the fast path. A message is rejected or survives a round trip, and a stream is the same in
+//! any chunks.
 //!
 //! The first byte selects the parser.
 #![no_main]
@@ -28,6 +29,7 @@ fn is_accepted(parser: u8, bytes: &[u8]) -> bool {
         }
         b'r' => fuzzing::in_empty_directory(|dir| fuzzing::is_work_record(dir, bytes)),
         b's' => fuzzing::is_supervisor_message(bytes),
+        b'x' => fuzzing::is_frame_stream(bytes),
         _ => false,
     }
 }

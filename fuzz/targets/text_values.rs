@@ -1,5 +1,5 @@
-//! Fuzzes units, selectors, option values, ids and keys. Each is rejected, or is in its range and survives a
-//! round trip.
+//! Fuzzes units, selectors, option values, ids, keys, images and invitations. Each is rejected, or is in its
+//! range and survives a round trip.
 //!
 //! The first byte selects the parser.
 #![no_main]
@@ -12,6 +12,8 @@ use serde::de::DeserializeOwned;
 use slotkeeper::api::constraints::{Constraint, LabelOperator, selector};
 use slotkeeper::api::devices::DeviceAmount;
 use slotkeeper::api::events::EventStart;
+use slotkeeper::api::job_options::{Memory, TimeLimit};
+use slotkeeper::api::stop::StopSignal;
 use slotkeeper::api::tokens::Secret;
 use slotkeeper::api::units::{CpuCores, DurationText, MemorySize, Timestamp};
 use slotkeeper::domain::IdempotencyKey;
@@ -37,6 +39,12 @@ fn is_accepted(parser: u8, bytes: &[u8]) -> bool {
         b's' => is_selector(text),
         b't' => text.parse::<Secret>().inspect(assert_exact_in_json).is_ok(),
         b'w' => fuzzing::is_json::<Timestamp>(bytes),
+        b'F' => fuzzing::is_file_pattern(text),
+        b'I' => fuzzing::is_image(text),
+        b'M' => Memory::parse(text).inspect(assert_exact_in_json).is_ok(),
+        b'S' => StopSignal::parse(text).inspect(assert_exact_in_json).is_ok(),
+        b'T' => TimeLimit::parse(text).inspect(assert_exact_in_json).is_ok(),
+        b'V' => fuzzing::is_invitation(text) | fuzzing::is_invitation_without_checksum(text),
         _ => false,
     }
 }

@@ -7,6 +7,7 @@ use serde::de::DeserializeOwned;
 use super::exit::Exit;
 use super::failure::Failure;
 use super::flink;
+pub use super::slurm::fuzzing::*;
 use super::values;
 use super::values::document::{self, Printed};
 use crate::api::pools::PoolSpec;

@@ -5,6 +5,8 @@
 
 mod control;
 mod description;
+#[cfg(fuzzing)]
+pub(super) mod fuzzing;
 mod getopt;
 mod hostlist;
 mod link;

@@ -125,6 +125,12 @@ fn line(given: &Given, cells: impl Iterator<Item = (String, i32)>) -> String {
     }
 }
 
+/// A line whose values are all `value`.
+#[cfg(fuzzing)]
+pub(in crate::cli::slurm) fn lines(given: &Given, value: &str) -> Result<String, Failure> {
+    Ok(line(given, columns(given)?.into_iter().map(|(_, width, _)| (value.to_owned(), width))))
+}
+
 pub(in crate::cli::slurm) async fn run(arguments: &[String], cluster: &Cluster) -> Result<ExitCode, Failure> {
     let command_line = GRAMMAR.parse(arguments)?;
     let variables = if command_line.has("format") { "" } else { "format" };

@@ -66,6 +66,16 @@ const ENTRIES: [Entry<Field>; 39] = [
     (' ', "StdErr", "STDERR", Field::Stderr),
 ];
 
+/// The header, and a line whose values are all `value`.
+#[cfg(fuzzing)]
+pub(in crate::cli::slurm) fn lines(
+    given: &super::super::getopt::Given,
+    value: &str,
+) -> Result<String, Failure> {
+    let format = Format::of(given, SHORT, &ENTRIES)?;
+    Ok(format.header(given) + &format.line(|_| value.to_owned()))
+}
+
 pub(in crate::cli::slurm) async fn run(arguments: &[String], cluster: &Cluster) -> Result<ExitCode, Failure> {
     let variables =
         GRAMMAR.parse_variables("SQUEUE", "format FORMAT2=Format partition sort states USERS=user")?;

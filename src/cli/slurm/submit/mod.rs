@@ -261,6 +261,30 @@ fn request(given: &Given, size: &Size, launch: Launch) -> Result<BatchRequest, F
     })
 }
 
+/// All that a submission does with its options, without a cluster.
+#[cfg(fuzzing)]
+pub(super) fn offline_request(given: &Given) -> Result<BatchRequest, Failure> {
+    let machine = crate::api::listings::Machine {
+        cpus: 8,
+        gpus: 2,
+        memory_bytes: 16 << 30,
+        count: 4,
+        ..Default::default()
+    };
+    let size = Size::of(given, &[machine])?;
+    new_job(given, "fuzz")?;
+    variables(given, &size, "fuzz", true)?;
+    let description = describe(given, &size, Some(&Script::default()))?;
+    let args = description.command()?;
+    assert_eq!(Description::of_command(&args), Some(description));
+    assert!(size.nodes > 0 && size.tasks >= size.nodes && size.cpus > 0, "{size:?}");
+    request(
+        given,
+        &size,
+        Launch { launcher: Name::new("command").expect("the name is valid"), args, env: BTreeMap::new() },
+    )
+}
+
 fn constraints(given: &Given, nodes: u32) -> Result<Vec<Constraint>, Failure> {
     let key = |name: &str| Name::new(name).map_err(|_| invalid("constraint", name));
     let label =

@@ -55,7 +55,7 @@ pub(super) const SBATCH_VARIABLES: &str =
     "ARRAY_INX=array output error input open-mode export no-requeue wait";
 
 /// Checks a script, and reads its directives. They end at its first command.
-pub(super) fn directives(script: &[u8], command_line: &Given) -> Result<Given, Failure> {
+pub(in crate::cli::slurm) fn directives(script: &[u8], command_line: &Given) -> Result<Given, Failure> {
     let text = String::from_utf8_lossy(script);
     if text.trim().is_empty() {
         return Err(refused("the batch script is empty"));
