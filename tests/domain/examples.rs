@@ -13,7 +13,7 @@ use slotkeeper::codec;
 use slotkeeper::domain::*;
 use uuid::Uuid;
 
-use super::{elections, examples_2, examples_3, rules_extension};
+use super::{elections, examples_2, examples_3, rules_credentials, rules_extension};
 use crate::support::*;
 use crate::{pools, tokens};
 
@@ -147,14 +147,29 @@ pub fn all() -> Vec<Example> {
     );
     // These types occur only inside fields and variants of level 2, so they carry no mark of their own.
     examples[older..].iter_mut().for_each(|example| example.level = example.level.max(FeatureLevel::TWO));
-    let older = examples.len();
+    examples.extend(of_level_4());
+    examples
+}
+
+fn of_level_4() -> Vec<Example> {
+    use slotkeeper::testing::BatchControl::{CancelTask, Hold, Resume, Retry, SetParallel};
+    use slotkeeper::testing::StoppedBy::{
+        Agent, Cluster, Crash, Lease, Notice, Supervisor, SupervisorLoss, TimeLimit,
+    };
+    use slotkeeper::testing::{AwaitedEnd, Operation};
+
+    let mut examples = Vec::new();
     add(&mut examples, "ExtendedCommand", rules_extension::examples());
+    add(&mut examples, "Operation", vec![Operation::from(rules_extension::examples().remove(0))]);
+    add(&mut examples, "CredentialCommand", rules_credentials::examples());
+    add(&mut examples, "BatchControl", vec![Hold, Resume, Retry(None), CancelTask(3), SetParallel(4)]);
+    add(&mut examples, "AwaitedEnd", vec![AwaitedEnd::Success, AwaitedEnd::Any, AwaitedEnd::Failure]);
     add(
         &mut examples,
-        "Operation",
-        vec![slotkeeper::testing::Operation::from(rules_extension::examples().remove(0))],
+        "StoppedBy",
+        vec![Cluster, TimeLimit, Notice, Agent, Lease, Supervisor, SupervisorLoss, Crash],
     );
-    examples[older..].iter_mut().for_each(|example| example.level = FeatureLevel::FOUR);
+    examples.iter_mut().for_each(|example| example.level = FeatureLevel::FOUR);
     examples
 }
 

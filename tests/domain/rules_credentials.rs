@@ -29,13 +29,30 @@ fn renew(key: &str, token: &str) -> CredentialCommand {
     CredentialCommand::Renew(task_manager("tm"), hash(key), new(token, 1_000))
 }
 
-fn inviting(invitee: Invitee) -> Follower {
-    let follower = Follower::at(FeatureLevel::FOUR);
+fn invite(invitee: Invitee) -> CredentialCommand {
     let (created_at, expires_at) = (LogicalTime(0), LogicalTime(END_MS));
     let invitation =
         Invitation { hash: hash("secret"), invitee, created_at, expires_at, uses: 0, is_revoked: false };
-    follower.take(CredentialCommand::Invite(invitation.into()));
+    CredentialCommand::Invite(invitation.into())
+}
+
+fn inviting(invitee: Invitee) -> Follower {
+    let follower = Follower::at(FeatureLevel::FOUR);
+    follower.take(invite(invitee));
     follower
+}
+
+/// Each variant of the command, its invitee and its acceptor, for the golden file.
+pub fn examples() -> Vec<CredentialCommand> {
+    let alice = Name::new("alice").unwrap();
+    let person = Invitee::Person { name: alice.clone(), is_user: true, access: Access::Viewer };
+    let acceptors = [Acceptor::Server(Name::new("server").unwrap()), worker("key"), Acceptor::Person];
+    let mut commands = Vec::from([Invitee::Server, Invitee::Worker, person].map(invite));
+    commands.extend(acceptors.map(|acceptor| accept("secret", acceptor, "token", 5)));
+    commands.push(CredentialCommand::CreateToken(crate::tokens::token(1, Access::Viewer), alice));
+    commands.push(CredentialCommand::RevokeInvitation(hash("secret").id()));
+    commands.push(renew("key", "token"));
+    commands
 }
 
 impl Follower {

@@ -196,4 +196,27 @@ mod tests {
         let entry = (u64::MAX, record(crate::domain::limits::TASKS_MAX));
         assert!(bincode::serde::encode_to_vec(entry, bincode::config::standard()).unwrap().len() <= 64);
     }
+
+    /// The golden files cannot name these private types. A variant is stored as its position.
+    #[test]
+    fn the_variants_of_level_4_keep_their_positions() {
+        fn names<T: serde::de::DeserializeOwned + std::fmt::Debug>(count: u8) -> String {
+            let decode = |position| {
+                bincode::serde::decode_from_slice::<T, _>(&[position, 0], bincode::config::standard())
+            };
+            (0..count)
+                .map(|position| format!("{:?}", decode(position).unwrap().0))
+                .collect::<Vec<_>>()
+                .join(" ")
+        }
+        assert_eq!(names::<AttemptOutcome>(3), "Succeeded Failed Interrupted");
+        assert_eq!(names::<ProcessExit>(3), "Unknown Code(0) Signal(0)");
+        assert_eq!(names::<crate::domain::StopNotice>(2), "Drain Preemption");
+        assert_eq!(
+            names::<AttemptCause>(17),
+            "Exited MaxDuration StartFailed GangStopped Preempted Drained Released Cancelled TaskManagerLost \
+             TaskManagerLeft TaskManagerRestarted TaskManagerFenced NotHeld ConfirmTimeout SlotStuck \
+             SupervisorStopped SupervisorLost"
+        );
+    }
 }
