@@ -3,8 +3,11 @@
 import collections
 import contextlib
 import json
+import math
 import os
+import time
 from collections.abc import Container
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from fleet import wait_for
@@ -13,12 +16,25 @@ from hosts import AGENTS, Hosts, processes
 BY_THE_OWNER = ("released", "job_finished", "requirement_lowered")
 
 
+@dataclass
+class Fault:
+    name: str
+    machine: str
+    start: float = field(default_factory=time.time)
+    end: float = math.inf
+
+
+def is_research(job: str) -> bool:
+    return not job.startswith(("flink.", "reclaim-"))
+
+
 class Audit:
     def __init__(self, hosts: Hosts) -> None:
         self.hosts, self.file, self.checked = hosts, hosts.folder / "events.json", 0
         self.causes: collections.Counter[str] = collections.Counter()
         self.cgroups: set[Path] = set()
         self.violations: list[str] = []
+        self.faults: list[Fault] = []
         # One command follows the events through all faults.
         with self.file.open("w") as output:
             hosts.sandbox.start("events", hosts.command("--output", "json", "events", "--follow"), stdout=output)
@@ -29,29 +45,31 @@ class Audit:
             print(f"    violation: {violation}", flush=True)
             self.violations.append(violation)
 
+    def faults_on(self, machine: str, start: float, end: float) -> set[str]:
+        return {fault.name for fault in self.faults if fault.machine == machine and fault.start <= end and start <= fault.end}
+
     def events(self, kind: str) -> list[dict]:
         assert self.hosts.sandbox.processes["events"].poll() is None, "`events --follow` has ended"
         return [event for event in map(json.loads, self.file.read_text().split("\n")[:-1]) if event["kind"] == kind]
 
-    def check_ends(self, disturbed: Container[str], drained: Container[str], is_long_outage: bool = False) -> None:
+    def check_ends(self, disturbed: Container[str], drained: Container[str], may_restart: bool, is_long_outage: bool) -> None:
         """Judges the allocations that have ended since the last call."""
         ended = self.events("allocation_ended")[self.checked :]
         self.checked += len(ended)
         for event in ended:
             cause, place, job = event.get("cause", event["reason"]), event["task_manager_id"], event["job_id"]
             self.causes[cause] += 1
-            is_research = job.startswith(("batch", "gang"))
-            if cause == "exited":
-                # A rank or a Flink process may exit because another one is gone.
-                is_explained = event["reason"] == "released" or not job.startswith("batch")
+            if cause in ("exited", "start_failed"):
+                # `Records` judges each attempt of a task.
+                is_explained = is_research(job) or may_restart
             elif cause in ("preempted", "gang_stopped"):
-                is_explained = is_research
+                is_explained = is_research(job)
             elif cause in ("drain_deadline", "moved"):
                 is_explained = place in drained
             elif cause.startswith("task_manager_"):
-                is_explained = place in disturbed or (is_long_outage and is_research)
+                is_explained = place in disturbed or (is_long_outage and is_research(job))
             else:
-                is_explained = cause in BY_THE_OWNER and not is_research
+                is_explained = cause in BY_THE_OWNER and not is_research(job)
             self.expect(is_explained, f"no fault explains {event}")
 
     def note_cgroups(self) -> None:
@@ -62,28 +80,28 @@ class Audit:
                     if "/slotkeeper-" in path:
                         self.cgroups.add(Path(f"/sys/fs/cgroup/{controller}{path}"))
 
-    def leftovers(self, kept_starts: int) -> dict[str, list]:
+    def leftovers(self) -> dict[str, list]:
         hosts, folder, granted = self.hosts, self.hosts.folder, self.events("allocation_granted")
         ends = collections.Counter(event["allocation_id"] for event in self.events("allocation_ended"))
-        tasks = [event for event in granted if event["job_id"].startswith(("batch", "gang"))]
+        tasks = [event for event in granted if is_research(event["job_id"])]
         task_folders = (folder / event["task_manager_id"] / event["allocation_id"] for event in tasks)
         found = {name: hosts.api(f"/v1/{name}")["items"] for name in ("allocations", "workers", "elections")} | {
             "grants without exactly one end": [event for event in granted if ends[event["allocation_id"]] != 1],
             "tokens of workers": [token for token in hosts.api("/v1/tokens")["items"] if "pool" in token["name"]],
             "launched processes": list(hosts.sandbox.launched()),
             "directories of deleted batches": [path for path in task_folders if path.exists()],
+            "stored results": [path for path in folder.glob("store/jobs/**/*") if path.is_file()],
             "scratch directories": list(folder.glob("agent-*/*/scratch")),
             "directories of workers": [path for path in folder.glob("pool/*/*") if path.is_dir()],
-            "directories of surplus Flink starts": list({path.name for path in folder.glob("storage/**/app-*")})[kept_starts:],
             "cgroups": [path for path in self.cgroups if path.exists()],
         }
         return {kind: items for kind, items in found.items() if items}
 
-    def check_leftovers(self, kept_starts: int) -> None:
+    def check_leftovers(self) -> None:
         try:
-            wait_for("the clean-up", lambda: not self.leftovers(kept_starts), 120, 2)
+            wait_for("the clean-up", lambda: not self.leftovers(), 120, 2)
         except TimeoutError:
-            raise AssertionError(f"left over: {self.leftovers(kept_starts)}") from None
+            raise AssertionError(f"left over: {self.leftovers()}") from None
         sandbox = self.hosts.sandbox
         for name in reversed(sandbox.processes):
             sandbox.stop(name)
@@ -91,3 +109,5 @@ class Audit:
                 assert sandbox.processes[name].returncode == 0, f"{name} did not stop cleanly"
                 assert "panicked" not in (sandbox.folder / f"{name}.log").read_text(), f"{name} has panicked"
         wait_for("every process to end", lambda: {int(process.name) for process in processes()} == {1, os.getpid()}, 30)
+        hosts = self.hosts
+        hosts.unmount(hosts.store, *(hosts.folder / name for name in AGENTS))

@@ -6,15 +6,20 @@ import random
 import re
 import signal
 import subprocess
+import threading
 
+from audit import Audit, Fault
 from fleet import wait_for
-from hosts import AGENTS, SERVERS, Hosts
+from hosts import AGENTS, DISK_BYTES, SERVERS, Hosts
 from network import HUB
-from work import Streams
+from research import Research
+from streams import Streams
 
-# A round has one of each list. An operation needs the servers, so it comes first.
+# A round has one of each list. The first two need the servers, so they come first.
 OPERATIONS = (None, "upgrade", "upgrade_by_savepoint", "bad_release", "drain", "notice")
+WORK_FAULTS = (None, "bad_machine", "full_disk", "store_away", "registry_away")
 MACHINE_FAULTS = (None, "kill_agent", "pause_agent", "cut_agent", "kill_machine", "pause_machine", "cut_machine", "kill_worker")
+MACHINE_FAULTS += ("stop_supervisor", "pause_supervisor")
 SERVER_FAULTS = (None, None, "kill_leader", "pause_leader", "cut_leader", "kill_servers")
 
 
@@ -25,16 +30,25 @@ def send(pids: list[int], number: int) -> None:
 
 
 class Faults:
-    def __init__(self, hosts: Hosts, streams: Streams, rng: random.Random) -> None:
-        self.hosts, self.streams, self.repairs = hosts, streams, contextlib.ExitStack()
+    def __init__(self, hosts: Hosts, audit: Audit, streams: Streams, research: Research, rng: random.Random) -> None:
+        self.hosts, self.audit, self.streams, self.research = hosts, audit, streams, research
+        # A server that starts without its store would begin a new one, so `first_repairs` come before the others.
+        self.repairs, self.first_repairs = contextlib.ExitStack(), contextlib.ExitStack()
         self.leader = f"server-{hosts.leader()}"
         self.workers = wait_for("a worker of the pool", hosts.workers, 120, 1)
         self.worker = rng.choice(sorted(self.workers))
         # An agent with Flink processes is hit more often.
         agents = [*AGENTS, *sorted(name for name in streams.places() * 2 if name in AGENTS)]
-        self.agent, self.to_drain = rng.choice(agents), rng.choice(agents)
+        self.agent, self.to_drain, self.to_break = (rng.choice(agents) for _ in range(3))
         self.drained: set[str] = set()
         self.disturbed: set[str] = set()
+
+    def inject(self, name: str) -> None:
+        targets = {"drain": self.to_drain, "notice": self.worker, "kill_worker": self.worker}
+        targets |= dict.fromkeys(("bad_machine", "full_disk"), self.to_break)
+        if machine := targets.get(name, self.agent if name in MACHINE_FAULTS else None):
+            self.audit.faults.append(Fault(name, machine))
+        getattr(self, name)()
 
     def upgrade(self) -> None:
         self.streams.release("last_state")
@@ -56,6 +70,52 @@ class Faults:
         self.drained.add(self.worker)
         self.hosts.cli("task-managers", "notice", self.worker, "--deadline", "30s")
         self.repairs.callback(self.wait_for_removal)
+
+    def bad_machine(self) -> None:
+        """Each task that starts there fails at once."""
+        mark = self.hosts.shared / f"{self.to_break}.bad"
+        mark.touch()
+        self.repairs.callback(self.hosts.cli, "task-managers", "uncordon", self.to_break)
+        self.first_repairs.callback(mark.unlink)
+
+    def full_disk(self) -> None:
+        """Also takes each block that the agent frees."""
+        file, is_over = self.hosts.folder / self.to_break / "filler", threading.Event()
+
+        def fill() -> None:
+            with file.open("wb") as filler:
+                while not is_over.wait(0.1):
+                    # A failed call keeps the blocks that it has got.
+                    with contextlib.suppress(OSError):
+                        os.posix_fallocate(filler.fileno(), 0, DISK_BYTES)
+
+        self.disturbed.add(self.to_break)
+        filler = threading.Thread(target=fill, daemon=True)
+        filler.start()
+        for repair in (file.unlink, filler.join, is_over.set):
+            self.first_repairs.callback(repair)
+        wait_for("a full disk", lambda: os.statvfs(file).f_bavail < 256, 60)
+
+    def store_away(self) -> None:
+        """A pipeline starts whose folder no agent has."""
+        job = self.research.submit_pipeline("--hold")
+        self.hosts.unmount(self.hosts.store)
+        self.first_repairs.callback(self.hosts.mount_store)
+        self.research.tenant.cli("jobs", "resume", job)
+
+    def registry_away(self) -> None:
+        """A job starts whose image no agent has."""
+        job = self.research.submit_image("--hold")
+        self.hosts.registry.stop()
+        self.first_repairs.callback(self.hosts.registry.start)
+        self.research.tenant.cli("jobs", "resume", job)
+
+    def stop_supervisor(self) -> None:
+        self.disturbed.add(self.agent)
+        send([self.hosts.supervisor_of(self.agent)], signal.SIGTERM)
+
+    def pause_supervisor(self) -> None:
+        self.pause(self.agent, [self.hosts.supervisor_of(self.agent)])
 
     def kill_agent(self) -> None:
         self.kill(self.agent)

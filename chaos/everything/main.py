@@ -1,4 +1,4 @@
-"""Two tenants run a Flink application, gangs and batches on a full, secured fleet, under random faults."""
+"""A team's week: Flink, pipelines, images, Slurm arrays, gangs and batches on a full fleet, under random faults."""
 
 import argparse
 import os
@@ -12,10 +12,11 @@ from typing import Optional
 
 from audit import Audit
 from clusters import Flink, step
-from faults import MACHINE_FAULTS, OPERATIONS, SERVER_FAULTS, Faults
+from faults import MACHINE_FAULTS, OPERATIONS, SERVER_FAULTS, WORK_FAULTS, Faults
 from fleet import Sandbox
-from hosts import HEARTBEAT_TIMEOUT_SECONDS, Hosts
-from work import KEEP_SECONDS, Research, Streams
+from hosts import HEARTBEAT_TIMEOUT_SECONDS, SERVERS, Hosts
+from research import KEEP_SECONDS, Research
+from streams import Streams
 
 # A fault ends within the lease, within `keep_for`, or after the cluster has placed the work again.
 SHORT, MEDIUM, LONG = 4, HEARTBEAT_TIMEOUT_SECONDS + 7, HEARTBEAT_TIMEOUT_SECONDS + KEEP_SECONDS * 5 // 4 + 10
@@ -33,55 +34,65 @@ class Scenario:
         self.hosts, self.rng = Hosts(sandbox, flink), random.Random(seed)
         self.audit = Audit(self.hosts)
         # The application starts on a full fleet.
-        self.research = Research(self.hosts)
+        self.research = Research(self.hosts, self.audit)
         self.streams = Streams(self.hosts, flink)
         self.execution = self.streams.wait_for_progress()
 
-    def run_round(self, operation: Optional[str], on_machine: Optional[str], on_servers: Optional[str], seconds: int) -> None:
+    def run_round(self, names: tuple[Optional[str], ...], seconds: int) -> None:
         # The choice of targets depends on the placement, and must not shift the later rounds of the seed.
-        faults = Faults(self.hosts, self.streams, random.Random(self.rng.random()))
-        if on_machine == "pause_machine":
+        faults = Faults(self.hosts, self.audit, self.streams, self.research, random.Random(self.rng.random()))
+        if "pause_machine" in names or "pause_supervisor" in names:
             # A paused supervisor cannot enforce `keep_for`.
             seconds = min(seconds, MEDIUM)
         self.audit.note_cgroups()
         places = set(self.streams.places())
         # These pauses are the timing of the faults, and wait for no condition.
-        for name, pause in ((operation, self.rng.uniform(0, 20)), (on_machine, self.rng.uniform(0, 2)), (on_servers, 0)):
+        for name, pause in zip(names, (self.rng.uniform(0, 20), self.rng.uniform(0, 10), self.rng.uniform(0, 2), 0)):
             if name:
-                getattr(faults, name)()
+                faults.inject(name)
                 step(name)
                 time.sleep(pause)
         step(f"for {seconds} s: disturbed {sorted(faults.disturbed)}, drained {sorted(faults.drained)}")
         time.sleep(seconds)
+        faults.first_repairs.close()
         faults.repairs.close()
-        may_restart = self.streams.released_name or places & (faults.disturbed | faults.drained)
+        may_restart = bool(self.streams.released_name or places & (faults.disturbed | faults.drained))
 
         self.hosts.wait_until_whole()
+        for fault in self.audit.faults:
+            fault.end = min(fault.end, time.time())
         self.research.submit_more()
         before, self.execution = self.execution, self.streams.wait_for_progress()
         self.audit.expect(may_restart or before == self.execution, "the Flink job restarted without a fault on its machines")
         self.streams.check_guarantee()
         self.research.check_guarantee()
-        self.audit.check_ends(faults.disturbed, faults.drained, on_servers == "kill_servers" and seconds == LONG)
+        self.audit.check_ends(faults.disturbed, faults.drained, may_restart, "kill_servers" in names and seconds == LONG)
 
     def run(self, minutes: int) -> str:
-        lists = (OPERATIONS, MACHINE_FAULTS, SERVER_FAULTS, (SHORT, MEDIUM, MEDIUM, LONG))
+        lists = (OPERATIONS, WORK_FAULTS, MACHINE_FAULTS, SERVER_FAULTS, (SHORT, MEDIUM, MEDIUM, LONG))
         plans = zip(*(shuffled(choices, self.rng) for choices in lists))
         rounds, end = 0, time.monotonic() + 60 * minutes
         while time.monotonic() < end or rounds < max(map(len, lists)):
             rounds += 1
             print(f"round {rounds} at {time.strftime('%H:%M:%S')}", flush=True)
-            self.run_round(*next(plans))
+            *names, seconds = next(plans)
+            self.run_round(tuple(names), seconds)
         step("all work runs to its end")
         self.research.finish()
+        self.audit.check_ends((), (), may_restart=False, is_long_outage=False)
         self.streams.finish()
-        self.audit.check_ends((), ())
-        self.audit.check_leftovers(self.streams.kept_starts)
+        self.audit.check_ends((), (), may_restart=True, is_long_outage=False)
+        self.audit.check_leftovers()
         assert not self.audit.violations, self.audit.violations
         if not self.audit.causes["preempted"] or not self.streams.outcomes["stable"]:
             raise RuntimeError("the run had no preemption or no successful upgrade")
+        if len(self.hosts.certificates) < len(SERVERS) * rounds // 2:
+            raise RuntimeError("the servers have not renewed their certificates")
         counts = {"jobs": self.research.submitted, "releases": self.streams.outcomes, "ends": self.audit.causes}
-        return f"{rounds} rounds; " + "; ".join(f"{name} {dict(count)}" for name, count in counts.items())
+        counts["attempts"] = self.research.records.counts
+        return f"{rounds} rounds; {len(self.hosts.certificates)} certificates; " + "; ".join(
+            f"{name} {dict(count)}" for name, count in counts.items()
+        )
 
 
 def main() -> int:

@@ -85,9 +85,10 @@ def pack(folder, archive):
 class Registry:
     """With `is_private`, it has TLS and a password."""
 
-    def __init__(self, sandbox, is_private=False, name="registry"):
+    def __init__(self, sandbox, is_private=False, name="registry", address="127.0.0.1"):
         self.sandbox, self.name, self.folder = sandbox, name, sandbox.folder / name
-        self.host = f"127.0.0.1:{free_ports(1)[0]}"
+        self.address = address
+        self.host = f"{address}:{free_ports(1)[0]}"
         self.storage, self.ca, self.auth_file = (self.folder / part for part in ("storage", "ca.pem", "auth.json"))
         self.url, self.opener = f"http://{self.host}", make_opener()
         self.folder.mkdir()
@@ -98,7 +99,7 @@ class Registry:
         self.start()
 
     def secure(self, config):
-        for words in (["ca"], ["cert", "server", "--host", "127.0.0.1"]):
+        for words in (["ca"], ["cert", "server", "--host", self.address]):
             subprocess.run([PROGRAM, "tls", *words, "--dir", self.folder], check=True, capture_output=True)
         subprocess.run(["htpasswd", "-Bbc", self.folder / "users", USER, PASSWORD], check=True, capture_output=True)
         config["http"]["tls"] = {"certificate": f"{self.folder}/server.pem", "key": f"{self.folder}/server-key.pem"}
@@ -111,7 +112,7 @@ class Registry:
 
     def start(self):
         self.sandbox.start(self.name, ["docker-registry", "serve", self.folder / "config.yml"])
-        address = ("127.0.0.1", int(self.host.split(":")[1]))
+        address = (self.address, int(self.host.split(":")[1]))
         wait_for("the registry", lambda: socket.create_connection(address).close() is None)
 
     def stop(self):
