@@ -75,7 +75,9 @@ class Faults:
         """Each task that starts there fails at once."""
         mark = self.hosts.shared / f"{self.to_break}.bad"
         mark.touch()
-        self.repairs.callback(self.hosts.cli, "task-managers", "uncordon", self.to_break)
+        # This ends a quarantine, and would also end a drain.
+        if self.to_break not in self.drained:
+            self.repairs.callback(self.hosts.cli, "task-managers", "uncordon", self.to_break)
         self.first_repairs.callback(mark.unlink)
 
     def full_disk(self) -> None:

@@ -13,6 +13,8 @@ from audit import Audit
 from hosts import Person
 
 BOOTED_AT = time.time() - time.clock_gettime(time.CLOCK_BOOTTIME)
+# The cluster's time stands still during an outage of the servers, and then catches up.
+LAG_SECONDS_MAX = 60
 
 
 @dataclass
@@ -47,7 +49,10 @@ class Records:
         return sorted(self.reader.cli("jobs", "tasks", job, "--attempts"), key=lambda attempt: attempt["attempt"])
 
     def faults_during(self, attempt: dict) -> set[str]:
+        record = self.of(attempt)
         start, end = (datetime.fromisoformat(attempt[key]).timestamp() for key in ("started_at", "ended_at"))
+        start = record.time_of(0) if record.lines else start
+        end = max(end, record.time_of(-1)) if record.end else end + LAG_SECONDS_MAX
         return self.audit.faults_on(attempt["task_manager_id"], start, end)
 
     def check_statuses(self, job: str, batch: dict, attempts: list[dict]) -> None:
