@@ -165,7 +165,7 @@ fn others(rig: &Rig) -> Vec<tokio::task::JoinHandle<()>> {
     let change = |number| {
         let leader = rig.leader.clone();
         tokio::spawn(async move {
-            for priority in 0.. {
+            for priority in 0..100_000 {
                 let put = Intent::Command(put_job(&format!("other-{number}"), priority % 9, None));
                 if leader.submit(Submission::unkeyed(put)).await.is_err() {
                     break;
@@ -207,7 +207,11 @@ async fn a_declaration_behind_thousands_that_can_not_be_served_has_a_turn_too() 
     let others = others(&rig);
     rig.job("job", 0).await;
     rig.leader.submit(declare("job", 1, &[("line", 1, 1)])).await.unwrap();
-    rig.until("the last line is served", |state| holds(state, "job") == 1).await;
+    // The pass gets only a share of the time, so the limit is the others' number of changes, not a deadline.
+    while holds(&rig.replica.read(), "job") == 0 {
+        assert!(!others.iter().any(tokio::task::JoinHandle::is_finished), "the last line starves");
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
     others.iter().for_each(tokio::task::JoinHandle::abort);
 }
 
