@@ -39,10 +39,14 @@ impl StartRules {
             held.retain(|job| self.held.contains(job));
             cancelled.retain(|task| self.cancelled.contains(task));
         }
+        // Slots that a job has asked for directly are no part of its batch.
+        let tasks =
+            after.allocations().values().filter(|slot| slot.task.is_some() && slot.requirement.is_some());
+        let running: BTreeSet<_> = tasks.map(|slot| &slot.job).collect();
         for (id, job) in after.jobs() {
             let Some(batch) = &job.batch else { continue };
             let has_ended = !matches!(batch.phase(), BatchPhase::Waiting | BatchPhase::Running);
-            self.ends.insert(id.clone(), (has_ended && job.usage.slots == 0).then(|| batch.phase()));
+            self.ends.insert(id.clone(), (has_ended && !running.contains(id)).then(|| batch.phase()));
         }
         for event in events {
             let Event::AllocationGranted { id, job, .. } = event else { continue };
