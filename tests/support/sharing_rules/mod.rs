@@ -423,7 +423,8 @@ impl Rules {
         };
         let with_all = gain(None);
         // It may also need what the victims of an earlier asker leave over.
-        if with_all == 0 && state.indexes().revoked().iter().any(|(asker, _)| asker != id) {
+        let least: u64 = job.requirements.values().map(|line| u64::from(line.below_minimum())).sum();
+        if with_all < least.max(1) && state.indexes().revoked().iter().any(|(asker, _)| asker != id) {
             return self.saw(Case::SkippedVictims);
         }
         for spared in 0..units.len() {
