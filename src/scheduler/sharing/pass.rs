@@ -243,11 +243,11 @@ impl Scheduler {
         let claim = self.claim_of(demand.ticket());
         let leaf = tree.find(&job.queue)?;
         let has_equals = tree.is_fair(leaf) && self.retries.classes.contains_key(&demand.ticket());
-        // Each slot moves the demand back in the order, maybe behind a reservation that it passes now.
-        let passes_reservation = self.reservations.iter().enumerate().any(|(index, known)| {
-            let is_rival = known.queue != job.queue || tree.is_fair(leaf);
-            is_rival && known.holder != demand.ticket() && !binding.fleet.contains(&index)
-        });
+        // Each slot moves the demand back in the order: maybe behind a reservation that it passes now, or
+        // behind the demand that this reservation blocks.
+        let mut reservations = self.reservations.iter().enumerate();
+        let passes_reservation = reservations
+            .any(|(index, known)| known.holder != demand.ticket() && !binding.fleet.contains(&index));
         let batch = match claim {
             _ if binding.uses_kept || !demand.is_elastic() => 1,
             Some(claim) => claim.slots,

@@ -38,6 +38,18 @@ fn blocked_demand_reserves_against_its_own_priority_after_the_delay() {
 }
 
 #[test]
+fn growth_that_passes_a_reservation_of_its_own_queue_still_shares_with_other_queues() {
+    let mut cluster = Cluster::new(&[8], &["a", "b"]);
+    cluster.start("small", "b", 0, &[up_to(2)]);
+    cluster.start("gang", "a", 0, &[gang(8)]);
+    cluster.wait(5);
+    cluster.start("rival", "b", 0, &[up_to(6)]);
+    assert_eq!(cluster.held(["rival"]), [0]);
+    cluster.start("urgent", "a", 1, &[up_to(6)]);
+    assert_eq!(cluster.held(["urgent", "rival"]), [4, 2]);
+}
+
+#[test]
 fn demand_that_a_maximum_blocks_reserves_the_quota_but_not_the_fleet() {
     let mut cluster = blocked_gang(&[9], &["q maximum=4", "other"], 1);
     cluster.start("other", "other", 0, &[up_to(5)]);
