@@ -6,6 +6,7 @@ use super::Scheduler;
 use super::claims::Basis;
 use super::demand::{Demand, Ticket};
 use super::pass::Inputs;
+use super::preemption::victims_for;
 use super::reservation::Scope;
 use crate::domain::quota::LimitKind;
 use crate::domain::{Job, Queue, QueueName, Resource, State};
@@ -35,7 +36,9 @@ impl Scheduler {
     pub(super) fn binding(&mut self, inputs: Inputs<'_>, demand: &Demand, job: &Job) -> Binding {
         let Inputs { state, now, .. } = inputs;
         let is_claimant = self.claim_of(demand.ticket()).is_some_and(|claim| claim.basis != Basis::Workers);
-        let mut binding = Binding { has_own_quota: is_claimant, ..Binding::default() };
+        // Until its victims have ended, the free quota may be that of another claim.
+        let has_own_quota = is_claimant && victims_for(state, &demand.job).next().is_none();
+        let mut binding = Binding { has_own_quota, ..Binding::default() };
         let delay_ms = state.settings().scheduling.reservation_delay_ms;
         let keeper = keeper_of(state, demand, job);
         let place = self.backlog.place(state, demand);

@@ -262,6 +262,20 @@ fn two_askers_do_not_preempt_for_the_same_quota() {
 }
 
 #[test]
+fn a_second_asker_does_not_take_free_quota_that_the_first_has_claimed() {
+    let mut cluster = Cluster::new(&[4, 4], &["q maximum=4"]);
+    cluster.preempt(Preemption::On, 10);
+    cluster.start("low", "q", 0, &[up_to(3)]);
+    cluster.start("first", "q", 2, &[gang(3)]);
+    cluster.wait(1);
+    cluster.start("second", "q", 1, &[gang(1)]);
+    cluster.wait(1);
+    assert_eq!((cluster.held(["first", "second"]), cluster.noticed(["low"])), ([0, 0], [3]));
+    cluster.wait(11);
+    assert_eq!((cluster.held(["low", "first", "second"]), cluster.victims.len()), ([0, 3, 1], 3));
+}
+
+#[test]
 fn a_new_scheduler_keeps_the_notices_and_their_deadline() {
     let mut cluster = borrowed(Preemption::On);
     cluster.restart_scheduler();
