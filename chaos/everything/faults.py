@@ -103,14 +103,14 @@ class Faults:
         job = self.research.submit_pipeline("--hold")
         self.hosts.unmount(self.hosts.store)
         self.first_repairs.callback(self.hosts.mount_store)
-        self.research.tenant.cli("jobs", "resume", job)
+        self.research.resume_without_input(job)
 
     def registry_away(self) -> None:
         """A job starts whose image no agent has."""
         job = self.research.submit_image("--hold")
         self.hosts.registry.stop()
         self.first_repairs.callback(self.hosts.registry.start)
-        self.research.tenant.cli("jobs", "resume", job)
+        self.research.resume_without_input(job)
 
     def stop_supervisor(self) -> None:
         self.disturbed.add(self.agent)

@@ -107,7 +107,9 @@ class Records:
         recorded = self.of(attempt).lines
         # A kill can come between the output of a line, its record, and the supervisor's read.
         is_cut_by_kill = attempt["outcome"] == "interrupted" and attempt["exit_code"] is None and len({*log} ^ {*recorded}) <= 1
-        is_named_gap = bool(warnings) and self.may_lack_output(attempt)
+        # A full disk can cut the last line.
+        has_only_recorded = len(log) <= len(recorded) and all(any(known.startswith(line) for known in recorded) for line in log)
+        is_named_gap = has_only_recorded and bool(warnings) and self.may_lack_output(attempt)
         self.counts["logs with a named gap"] += log != recorded and is_named_gap
         agrees = log == recorded or is_cut_by_kill or is_named_gap
         self.audit.expect(agrees, f"the log {log} of {attempt} is not its record {recorded}; `logs` says: {warnings}")

@@ -98,6 +98,11 @@ class Research:
         options = ("--array", "0-5%2", "--image", image, "--file", folder / "task.sh", *options)
         return self.submit(Job("image", input_hash), *options, *self.task("/input"))
 
+    def resume_without_input(self, job: str) -> None:
+        """Returns once a task has a slot, so that it meets the outage of its store or registry."""
+        self.tenant.cli("jobs", "resume", job)
+        wait_for(f"a slot for {job}", lambda: self.tenant.api(f"/v1/jobs/{job}/allocations")["items"], 120, 1)
+
     def submit_array(self) -> None:
         folder, _ = self.new_folder(1000)
         directives = f"#SBATCH --array=10-20:2%2 --mem=128M --nice=-1\n#SBATCH --chdir={folder} --open-mode=append\n"
