@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 use slotkeeper::domain::{
-    AllocationId, AllocationPhase, Capabilities, Command, EndReason, Epoch, Event, FencingToken, JobId,
-    JobWrite, Offer, Placement, PoolCommand, Reply, RequirementName, State, TaskManagerId,
-    TaskManagerSession, WorkerReport,
+    AllocationId, AllocationPhase, Capabilities, Command, EndReason, Epoch, Event, FeatureLevel,
+    FencingToken, JobId, JobWrite, Offer, Placement, PoolCommand, Reply, RequirementName, State,
+    TaskManagerId, TaskManagerSession, WorkerReport,
 };
 
 use crate::support::cluster;
@@ -115,7 +115,7 @@ impl Model {
                 };
                 let (its_own, others): (Vec<_>, Vec<_>) = asked.into_iter().partition(was_its_own);
                 prop_assert_eq!((released, unknown), (&its_own, &others));
-                self.end(|id, _| its_own.contains(id));
+                self.release(before, &its_own);
             }
             (Command::Allocate(request), Reply::Allocated { allocations, missing, .. }) => {
                 let granted = self.grant(&request.job, None, &request.placements);
@@ -196,6 +196,19 @@ impl Model {
             _ => {}
         }
         Ok(())
+    }
+
+    /// From level 4 on, a released task keeps its slot until its process has stopped.
+    fn release(&mut self, before: &State, released: &[AllocationId]) {
+        let lingers = |id: &AllocationId| {
+            let slot = before.allocations().get(id);
+            let is_task = slot.is_some_and(|slot| slot.task.is_some() && slot.requirement.is_some());
+            before.feature_level() >= FeatureLevel::FOUR && is_task && is_sole_copy(before, id)
+        };
+        self.end(|id, _| released.contains(id) && !lingers(id));
+        for (_, held) in self.held.iter_mut().filter(|(id, _)| released.contains(id)) {
+            held.is_stopping = true;
+        }
     }
 
     /// A new registration keeps the allocations that its process knows of, and the launches that still wait.
