@@ -15,7 +15,7 @@ use super::tree::Tree;
 use crate::domain::capacity::Availability;
 use crate::domain::quota::LimitKind;
 use crate::domain::{
-    Allocation, AllocationId, Forecast, Job, JobId, Placement, QueueName, Reclaim, Resource, State,
+    Allocation, AllocationId, Epoch, Forecast, Job, JobId, Placement, QueueName, Reclaim, Resource, State,
     TaskManagerId, Usage, limits,
 };
 use crate::scheduler::filter::Part;
@@ -27,6 +27,8 @@ const CANDIDATES_MAX: usize = 20_000;
 const ALTERNATIVES_MAX: usize = 16;
 /// The budget of each exact search among victims.
 const SEARCH_STEPS: u32 = 2_000;
+/// How often a failed search starts again, each time without one more job's slots.
+const RESTARTS_MAX: usize = 3;
 
 /// The jobs that hold slots, by leaf: the lowest priority first, then the newest.
 pub(super) type Holders = BTreeMap<QueueName, Vec<(i32, JobId)>>;
@@ -88,6 +90,9 @@ pub(super) struct Search<'a> {
     units: Vec<Unit>,
     /// The allocations that have ended in `future`.
     pub(super) taken: BTreeSet<AllocationId>,
+    /// The job of the first victim that was only partly borrowed.
+    partly_borrowed_by: Option<Epoch>,
+    spared_jobs: Vec<Epoch>,
 }
 
 impl<'a> Search<'a> {
@@ -108,12 +113,14 @@ impl<'a> Search<'a> {
             future,
             units: Vec::new(),
             taken,
+            partly_borrowed_by: None,
+            spared_jobs: Vec::new(),
         }
     }
 
     /// With `elastic_max`, fewer slots of the one part will do, and the search ends at that many victims.
     pub(super) fn preempt(
-        self,
+        mut self,
         holders: &Holders,
         parts: &[Part<'a>],
         elastic_max: Option<usize>,
@@ -129,11 +136,19 @@ impl<'a> Search<'a> {
             }
             parts.reverse();
         }
-        self.in_order(holders, &parts, elastic_max)
+        for _ in 0..=RESTARTS_MAX {
+            let mut search = self.clone();
+            if let Some(found) = search.in_order(holders, &parts, elastic_max) {
+                return Some(found);
+            }
+            // A partly borrowed victim is the last that its queues give. Another one may free more.
+            self.spared_jobs.push(search.partly_borrowed_by?);
+        }
+        None
     }
 
     fn in_order(
-        mut self,
+        &mut self,
         holders: &Holders,
         parts: &[Part<'a>],
         elastic_max: Option<usize>,
@@ -197,13 +212,21 @@ impl<'a> Search<'a> {
             }
             // If it fits without its quota, a limit is in the way; otherwise room is lacking.
             let has_room = packer.on(working).place_all(&[part]);
-            let units = [false, true].into_iter().find_map(|takes_partly_borrowed| {
+            let search = |takes_partly_borrowed| {
                 let step = Step { holders, working, part, rest: rest.clone(), takes_partly_borrowed };
                 match has_room.as_ref().and_then(|placed| hosts(placed).next()) {
                     Some(id) => Some(vec![self.for_quota(&step, id)?]),
                     None => self.for_room(&step),
                 }
-            })?;
+            };
+            let units = if let Some(units) = search(false) {
+                units
+            } else {
+                let units = search(true)?;
+                let (_, job) = held(self.placer.state, *units.last()?.first()?);
+                self.partly_borrowed_by.get_or_insert(job.epoch);
+                units
+            };
             units.into_iter().for_each(|unit| self.take(working, unit));
         }
     }
@@ -269,9 +292,9 @@ impl<'a> Search<'a> {
     }
 
     fn may_take_from(&self, job: &Job) -> bool {
-        job.priority < self.job.priority
-            || (job.queue != self.job.queue
-                && (job.priority == self.job.priority || self.reclaim == Reclaim::Any))
+        let may_reclaim = job.queue != self.job.queue
+            && (job.priority == self.job.priority || self.reclaim == Reclaim::Any);
+        (job.priority < self.job.priority || may_reclaim) && !self.spared_jobs.contains(&job.epoch)
     }
 
     /// Whether an allocation is neither a victim nor stopping already.
@@ -429,7 +452,7 @@ impl<'a> Search<'a> {
     }
 
     /// Leaves out every victim that `parts` do not need. `None` if they do not fit, or need no victim.
-    fn smallest(mut self, parts: &[Part<'a>]) -> Option<Found> {
+    fn smallest(&mut self, parts: &[Part<'a>]) -> Option<Found> {
         if self.units.is_empty() || !self.placer.fits_in(&self.future, parts) {
             return None;
         }

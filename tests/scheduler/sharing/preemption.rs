@@ -276,6 +276,17 @@ fn a_second_asker_does_not_take_free_quota_that_the_first_has_claimed() {
 }
 
 #[test]
+fn a_partly_borrowed_slot_that_is_too_small_does_not_shield_a_larger_one() {
+    let queues = ["team", "a parent=team guaranteed=1", "b parent=team guaranteed=2", "owner guaranteed=3"];
+    let mut cluster = without_grace(&[5], &queues);
+    cluster.start("small", "a", 0, &[gang(1).of(2, 0)]);
+    cluster.start("large", "b", 0, &[gang(1).of(3, 0)]);
+    cluster.start("owner", "owner", 0, &[gang(3)]);
+    cluster.wait(2);
+    assert_eq!(cluster.held(["small", "large", "owner"]), [1, 0, 3]);
+}
+
+#[test]
 fn a_new_scheduler_keeps_the_notices_and_their_deadline() {
     let mut cluster = borrowed(Preemption::On);
     cluster.restart_scheduler();
