@@ -88,7 +88,7 @@ fn unavailable_hint(last: &TryFailure) -> &'static str {
             "a leader needs a majority of the servers: are they running, and do they reach each other?"
         }
         TryFailure::Problem { .. } => "try again later, or give it more time with `--timeout`",
-        TryFailure::Connect { problem, .. } if problem.contains("certificate") => {
+        _ if last.is_about_certificate() => {
             "`--tls-ca` names the CA, and the certificate must be valid for the host in `--servers`; \
              if the cluster has a new CA, log in again"
         }

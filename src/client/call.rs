@@ -290,6 +290,7 @@ struct Tries<'client> {
     may_be_done: bool,
     /// The last problem that a server named.
     named: Option<Failure>,
+    bad_certificate: Option<Failure>,
     /// When the try that is under way began.
     began_at: Instant,
     /// A try that would have less time than this is not begun.
@@ -312,6 +313,7 @@ impl<'client> Tries<'client> {
             failed_servers: 0,
             may_be_done: false,
             named: None,
+            bad_certificate: None,
             began_at: now,
             time_least: TRY_TIME_LEAST,
         }
@@ -351,6 +353,8 @@ impl<'client> Tries<'client> {
         let others_left = self.failed_servers < self.client.servers().count();
         if trouble.failure.code().is_some() {
             self.named = Some(trouble.failure.clone());
+        } else if trouble.failure.is_about_certificate() {
+            self.bad_certificate = Some(trouble.failure.clone());
         }
         let pause = if trouble.server_failed && others_left {
             Duration::ZERO
@@ -361,13 +365,35 @@ impl<'client> Tries<'client> {
         if enough_time { Ok(pause) } else { Err(self.given_up(trouble.failure)) }
     }
 
-    /// A problem that a server named says more than a server that cannot be reached, whichever came last.
+    /// A problem that a server named, or else a bad certificate, says more than a server that is down or a
+    /// try that the deadline cut short.
     fn given_up(&mut self, last: Failure) -> ClientError {
         let tries = self.made;
-        let last = if last.code().is_some() { last } else { self.named.take().unwrap_or(last) };
+        let last = self.named.take().or(self.bad_certificate.take()).unwrap_or(last);
         match self.key.take() {
             Some(key) if self.may_be_done => ClientError::OutcomeUnknown { key, tries, last },
             _ => ClientError::Unavailable { tries, last },
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::request::Target;
+    use super::*;
+
+    #[test]
+    fn a_later_timeout_does_not_hide_a_bad_certificate() {
+        let options = ClientOptions::new(["http://a:1"]).with_deadline(Duration::from_secs(3_600));
+        let client = Client::new(options, ClientDeps::new(Instant::now, || 0)).unwrap();
+        let mut tries =
+            Tries::new(&client, &Request::new(Method::Get, Target::new(&["jobs"]).unwrap()), None);
+        let trouble =
+            |failure| Trouble { failure, retry_after: None, may_be_done: false, server_failed: true };
+        let problem = "invalid peer certificate: UnknownIssuer".to_owned();
+        tries.pause_after(trouble(Failure::Connect { server: "a".to_owned(), problem }), 0).unwrap();
+        tries.ends_at = client.now();
+        let error = tries.pause_after(trouble(Failure::Timeout { server: "b".to_owned() }), 0).unwrap_err();
+        assert!(error.cause().contains("UnknownIssuer"), "{error:?}");
     }
 }

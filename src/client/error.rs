@@ -118,4 +118,9 @@ impl Failure {
             _ => None,
         }
     }
+
+    /// Whether a server was reached, and its certificate was not accepted.
+    pub(crate) fn is_about_certificate(&self) -> bool {
+        matches!(self, Self::Connect { problem, .. } if problem.contains("certificate"))
+    }
 }

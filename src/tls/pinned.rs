@@ -38,7 +38,7 @@ impl ServerCertVerifier for Pinned {
         let ca =
             intermediates.iter().find(|certificate| fingerprint(certificate) == self.0).ok_or_else(|| {
                 Error::General(
-                    "its CA does not have the invitation's fingerprint, so the secret was not sent"
+                    "its CA's certificate lacks the invitation's fingerprint, so the secret was not sent"
                         .to_owned(),
                 )
             })?;
