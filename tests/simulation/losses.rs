@@ -9,6 +9,8 @@ use slotkeeper::domain::{SessionNumber, Settings, State, TaskManagerId};
 
 /// Fewer silent TaskManagers are never taken for a mass loss.
 const MASS_LOSS_MIN: usize = 3;
+/// For so long after the refusal of its replacement, a TaskManager does not count as silent.
+const REPLACEMENT_COUNTS_MS: u64 = 15_000;
 
 /// The longest delay from the commit of a leader's session to the start of its leases.
 const BEGIN_MS: u64 = 50;
@@ -53,6 +55,8 @@ pub struct Losses {
     rate_max: usize,
     /// When TaskManagers last registered.
     registered: BTreeMap<TaskManagerId, u64>,
+    /// When their replacements were last refused in this session.
+    replaced: BTreeMap<TaskManagerId, u64>,
     /// The earliest possible decision time of each expiry in this session.
     verdicts: VecDeque<u64>,
 }
@@ -71,6 +75,7 @@ impl Losses {
             self.first_lease_ms = state.promised_timeout_ms() + settings.lease_grace_ms;
             self.first_due_at_ms = now_ms + BEGIN_MS + self.slow(self.first_lease_ms);
             self.verdicts.clear();
+            self.replaced.clear();
         }
         self.rate_max = self.rate_max.max(rate);
         if self.timeouts.last().is_none_or(|(_, timeout_ms)| *timeout_ms != settings.heartbeat_timeout_ms) {
@@ -102,6 +107,10 @@ impl Losses {
         self.registered.insert(id, now_ms);
     }
 
+    pub fn replaced(&mut self, now_ms: u64, id: TaskManagerId) {
+        self.replaced.insert(id, now_ms);
+    }
+
     /// Checks the committed expiry of a TaskManager whose lease lasted until `deadline_ms`. `heard_at_ms`
     /// returns the latest possible arrival of a TaskManager's last message.
     pub fn check(
@@ -131,7 +140,10 @@ impl Losses {
         self.verdicts.push_back(fell_at_ms);
         let ahead_ms = self.fast(loss.settings.heartbeat_interval_ms * 3 / 2);
         let is_silent = |id: &&TaskManagerId| self.due_at_ms(id, heard_at_ms(id)) <= fell_at_ms + ahead_ms;
-        let silent = loss.tracked.iter().filter(is_silent).count();
+        let is_replaced = |id: &TaskManagerId| {
+            self.replaced.get(id).is_some_and(|at_ms| fell_at_ms <= at_ms + self.slow(REPLACEMENT_COUNTS_MS))
+        };
+        let silent = loss.tracked.iter().filter(is_silent).filter(|id| !is_replaced(id)).count();
         let share_percent = silent * 100 / loss.tracked.len().max(1);
         assert!(
             silent < MASS_LOSS_MIN || share_percent <= loss.settings.mass_loss_share_percent as usize,

@@ -23,6 +23,8 @@ pub enum Fate {
     Lost(Box<Loss>),
     /// Its lease began anew.
     Registered(TaskManagerId),
+    /// Another process with its id was refused, until the present registration has expired.
+    Replaced(TaskManagerId),
     /// The cluster has ended an allocation of which no second copy may run.
     Replaceable(TaskManagerId, AllocationId),
 }
@@ -88,6 +90,12 @@ impl Oracle {
             self.answered(step.key.as_ref().map(|key| &key.key), outcome);
             self.check_details(&step.operation, outcome);
             self.check_digest(&step.operation, outcome, &previous);
+            if let Some(Command::RegisterTaskManager { id, .. }) = step.operation.released()
+                && let Err(Rejection::TaskManagerIdInUse(_) | Rejection::WorkMayStillRun(_)) =
+                    &*outcome.result
+            {
+                self.fates.push(Fate::Replaced(id.clone()));
+            }
         }
         let operations =
             record.round().into_iter().flat_map(|round| &round.steps).map(|step| &step.operation);

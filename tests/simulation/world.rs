@@ -156,6 +156,7 @@ impl World {
         for fate in self.oracle.take_fates() {
             match fate {
                 Fate::Registered(id) => self.losses.registered(self.now_ms, id),
+                Fate::Replaced(id) => self.losses.replaced(self.now_ms, id),
                 Fate::Replaceable(id, allocation) => {
                     find(&id).expect("it once registered").check_stopped(
                         self.now_ms,
