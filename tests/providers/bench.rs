@@ -76,6 +76,12 @@ impl Bench {
         self.provider().list(&self.cluster).await.unwrap()
     }
 
+    /// The list once no worker is terminating. Kubernetes lists a stopped pod until it has ended.
+    pub async fn settled_list(&self) -> BTreeMap<String, InstanceState> {
+        let terminating = InstanceState::Blocked("it is terminating".to_owned());
+        until(async || self.list().await, |listed| listed.values().all(|state| *state != terminating)).await
+    }
+
     /// Waits until the worker is listed as failed, and returns the cause.
     pub async fn failure(&self, worker: &WorkerSpec) -> String {
         let cause = async || match self.list().await.remove(&worker.worker_id) {
@@ -90,7 +96,7 @@ impl Bench {
         for id in self.list().await.keys() {
             provider.stop(&self.cluster, id).await.unwrap();
         }
-        assert_eq!(self.list().await, BTreeMap::new());
+        assert_eq!(self.settled_list().await, BTreeMap::new());
     }
 }
 

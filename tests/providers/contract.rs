@@ -60,7 +60,7 @@ pub async fn repeated_and_concurrent_stops_end_only_the_named_worker(bench: &Ben
     join_all((0..4).map(|_| stop())).await;
     stop().await;
 
-    assert_eq!(Vec::from_iter(bench.list().await.keys()), [&kept.worker_id]);
+    assert_eq!(Vec::from_iter(bench.settled_list().await.keys()), [&kept.worker_id]);
     until(async || bench.events(&stopped), |events| events.iter().any(|event| event == "stopped")).await;
     assert_eq!(bench.events(&kept), [STARTED]);
 }
