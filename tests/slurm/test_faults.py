@@ -48,6 +48,18 @@ def test_srun_fails_if_its_job_is_cancelled_although_its_task_exits_with_0(clust
     assert command.wait(60) != 0
 
 
+@pytest.mark.parametrize("command", ["scontrol requeue", "scancel"])
+def test_a_command_that_stops_its_own_job_succeeds_although_the_signal_comes_before_the_answer(cluster, command):
+    folder = cluster.new_folder()
+    slowly = "strace -f -o /dev/null -e inject=recvfrom:delay_enter=300ms"
+    script = f'[ -e status ] && exit; trap "touch stopped" TERM; {slowly} {command} $SLURM_JOB_ID; echo $? >status'
+    (folder / "job.sh").write_text(f"#!/bin/bash\n{script}\n")
+    cluster.run("sbatch -QW job.sh", folder=folder)
+    until("the command has ended", lambda: (folder / "status").exists() and (folder / "status").read_text())
+    assert (folder / "stopped").exists()
+    assert (folder / "status").read_text() == "0\n"
+
+
 def test_a_job_beyond_its_memory_says_so(cluster):
     assert cluster.run("sbatch -W -J hungry --mem=200M --wrap 'tail /dev/zero'").returncode == 1
     assert state(cluster, "hungry") == "OUT_OF_MEMORY"

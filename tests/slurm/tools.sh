@@ -7,7 +7,7 @@
 # shellcheck source=tests/python/environment.sh
 . tests/python/environment.sh
 
-install_missing ip:iproute2 unshare:util-linux nsenter:util-linux
+install_missing ip:iproute2 unshare:util-linux nsenter:util-linux strace:strace
 export SLURM_TEST_TOOLS=$tools
 export PYTHONPATH="$PYTHONPATH:$PWD/tests/slurm"
 

@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use rustix::process::Signal;
+use tokio::signal::unix::SignalKind;
 
 use super::getopt::{Grammar, unsupported};
 use super::link::Link;
@@ -75,6 +76,17 @@ async fn for_each(rows: &[Row], act: impl AsyncFn(&Row) -> Result<(), Failure>) 
     status
 }
 
+/// A job that stops itself gets SIGTERM in every process, at times before this one has its answer. The
+/// caller would then see a failure, and the remaining rows would be skipped.
+fn ignore_sigterm_if_own_job_is_among(rows: &[Row]) -> Result<(), Failure> {
+    let own_job = variable("SLOTKEEPER_JOB_ID");
+    if rows.iter().any(|row| own_job.as_deref() == Some(row.job.listed.job_id.as_str())) {
+        // The handler stays installed until the process ends.
+        drop(tokio::signal::unix::signal(SignalKind::terminate())?);
+    }
+    Ok(())
+}
+
 pub(super) async fn scancel(arguments: &[String], cluster: &Cluster) -> Result<ExitCode, Failure> {
     let given = SCANCEL.parse(arguments)?;
     if given.words.iter().any(|id| id.contains('.')) {
@@ -99,6 +111,7 @@ pub(super) async fn scancel(arguments: &[String], cluster: &Cluster) -> Result<E
     rows.retain(|row| {
         !row.state.has_ended() && states.as_ref().is_none_or(|states| states.contains(&row.state))
     });
+    ignore_sigterm_if_own_job_is_among(&rows)?;
     if let Some(signal) = signal.filter(|signal| *signal != Signal::KILL || scope == Scope::Script) {
         rows.retain(|row| row.state == State::Running);
         return Ok(for_each(&rows, async |row| send_signal(row, signal, scope, cluster).await).await);
@@ -154,6 +167,7 @@ pub(super) async fn scontrol(arguments: &[String], cluster: &Cluster) -> Result<
     let context = cluster.context()?;
     let mut rows = named_rows(&ids_in(rest), ALWAYS_SECONDS, context).await?;
     if verb == "requeue" {
+        ignore_sigterm_if_own_job_is_among(&rows)?;
         return Ok(for_each(&rows, async |row| requeue(row, context).await).await);
     }
     if job_names(&ids_in(rest))?.iter().any(|id| id.tasks.is_some()) {
