@@ -35,6 +35,8 @@ def results(request, cluster, slurm):
 def seen(ended):
     # Slotkeeper does not record who has cancelled a job.
     text = re.sub(r"CANCELLED by \d+", "CANCELLED", ended.stdout)
+    # Slurm writes this into the output if its SIGCONT finds that the script has just ended.
+    text = re.sub(r"slurmstepd-\w+: error: _handle_signal_container: failed signal 18 .* No such process\n", "", text)
     return re.sub(r"(?<![0-9a-f])[789]\d\d(?![0-9a-f])", "JOB", text) + f"status {ended.returncode}"
 
 
