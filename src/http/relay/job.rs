@@ -70,7 +70,7 @@ impl<'a> JobWork<'a> {
             (Some((_, id, held)), None) if held.phase == AllocationPhase::Active => {
                 return Ok((*id, held.task_manager.clone()));
             }
-            (Some((_, _, held)), None) if held.is_pulling() => "still waits for its image".to_owned(),
+            (Some((_, _, held)), None) if held.is_pulling() => return not_yet("still waits for its image"),
             (Some(_), None) => return not_yet("is still starting"),
             (Some((first, ..)), Some(_)) => {
                 format!("has {} running tasks; name one, as in `--task {first}`", numbered.len())
