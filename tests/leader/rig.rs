@@ -27,6 +27,8 @@ pub struct Rig {
     pub clock: Arc<ManualClock>,
     pub replica: Replica,
     pub metrics: Metrics,
+    /// The rounds of the rig's own set-up.
+    own_rounds: usize,
 }
 
 pub fn options() -> LeaderOptions {
@@ -48,7 +50,9 @@ impl Rig {
     pub async fn with(options: LeaderOptions) -> Self {
         let rig = Self::following(options, Arc::new(SystemClock));
         rig.serve(1).await;
-        rig
+        // The TaskManagers of these tests send no heartbeats, and must not be lost on a slow machine.
+        rig.patch(SettingsPatch { heartbeat_timeout_ms: Some(3_600_000), ..Default::default() }).await;
+        Self { own_rounds: rig.rounds().len(), ..rig }
     }
 
     /// A leader that serves, on a clock that the test moves.
@@ -70,7 +74,7 @@ impl Rig {
             metrics: metrics.clone(),
         };
         let (leader, _task) = Leader::start(deps, options);
-        Self { leader, log, clock: Arc::new(ManualClock::new(0)), replica, metrics }
+        Self { leader, log, clock: Arc::new(ManualClock::new(0)), replica, metrics, own_rounds: 0 }
     }
 
     pub async fn serve(&self, term: u64) {
@@ -116,7 +120,7 @@ impl Rig {
         eventually(what, || holds(&self.replica.read())).await;
     }
 
-    /// The commands of every round that was proposed.
+    /// The commands of every round that was proposed after the set-up.
     pub fn rounds(&self) -> Vec<Vec<Command>> {
         let records = self.log.proposed().into_iter();
         records
@@ -127,6 +131,7 @@ impl Rig {
                 }
                 Record::Begin(_) | Record::Found { .. } => None,
             })
+            .skip(self.own_rounds)
             .collect()
     }
 
