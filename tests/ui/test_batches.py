@@ -61,9 +61,14 @@ def test_the_largest_batch_shows_its_real_use_and_filters_all_tasks(page, cluste
     epoch = cluster.register("tm-1", 1, launchers=["sh"])
     cluster.submit("sweep", "sh", tasks=100_000)
     [slot] = wait_for("a slot", lambda: cluster.allocations("sweep"))
-    cluster.report_usage(slot, epoch, cpu_cores=0.5, memory_bytes=3 << 20)
     visit(page, cluster.members("follower")[0]["api_addr"], "jobs/sweep?status=running")
-    expect(card(page, "Real use")).to_contain_text("0.5 cores · 3 MiB")
+
+    def shows_use():
+        # A new leader knows no report, so agents repeat theirs.
+        cluster.report_usage(slot, epoch, cpu_cores=0.5, memory_bytes=3 << 20)
+        return card(page, "Real use").filter(has_text="0.5 cores · 3 MiB").is_visible()
+
+    wait_for("the real use", shows_use)
     cells = ["0", "running", "1", "tm-1", DATE, DURATION, NONE, NONE, NONE, "Logs Files", "Cancel"]
     expect(card(page, "Tasks").get_by_role("cell")).to_have_text(cells)
     expect(page.get_by_role("link", name="Next page")).to_have_count(0)
