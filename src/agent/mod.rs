@@ -43,6 +43,8 @@ pub(crate) use launch::{
     AMD_VISIBLE_GPUS, VISIBLE_GPUS, gpu_count, signal_named, until_answered, with_socket,
 };
 pub use launch::{LaunchConfig, LaunchSetupError, Launcher};
-pub(crate) use launch::{Launchers, Supervision, Supervisor, prepare_cgroups, spawn_supervisor};
+pub(crate) use launch::{
+    Launchers, Supervision, Supervisor, has_had_agent, prepare_cgroups, spawn_supervisor,
+};
 pub use view::{AgentState, AgentView, SlotState, SlotView};
 pub use work::{StopReason, Work};

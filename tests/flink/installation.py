@@ -7,6 +7,7 @@ import shutil
 import subprocess
 import sys
 import zipfile
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from unittest import mock
 
@@ -104,6 +105,61 @@ def test_an_installation_keeps_its_variables_jars_jvm_options_and_gpus(sandbox: 
 
     step("a missing Java is named")
     app.fail("has no bin/java", config={"env.java.home": folder / "absent"})
+
+
+def gated_jdk(folder: Path) -> Path:
+    """A JDK whose compiler waits for the file `gate`, and fails if that has any text."""
+    programs, real = folder / "jdk/bin", Path(shutil.which("javac")).resolve().parent
+    programs.mkdir(parents=True)
+    for name in ("java", "jar"):
+        (programs / name).symlink_to(real / name)
+    (programs / "javac").write_text(f"""#!/bin/sh
+[ "$1" != -version ] || exit 0
+cd "{folder}"
+for _ in $(seq {PATIENCE_SECONDS * 2}); do [ -e gate ] || sleep 1; done
+if [ -s gate ]; then cat gate >&2; exit 1; fi
+exec "{real}/javac" "$@"
+""")
+    (programs / "javac").chmod(0o755)
+    return programs.parent
+
+
+def test_a_restarted_agent_adopts_its_work_before_it_compiles_a_new_plug_in(sandbox: Sandbox, flink: Flink) -> None:
+    folder, fleet = sandbox.folder, patient_fleet(sandbox, flink, agents=0, servers=1)
+    fleet.flink_home = flink.download
+    fleet.start_agent("agent", ["--total-profile", PROFILE, "--on-exit", "keep"])
+    storage, gate, jdk = ["--storage-dir", folder / "storage"], folder / "gate", gated_jdk(folder)
+    Launched(fleet, "first").up(*storage)
+    adopted = sandbox.launched()
+
+    def restart() -> None:
+        with mock.patch.dict(os.environ, JAVA_HOME=str(jdk)):
+            fleet.restart_agent("agent")
+
+    step("the agent registers while the compiler has not ended")
+    # A new release finds no jar of its own sources.
+    (jar,) = (folder / "agent").glob("*.jar")
+    jar.rename(jar.with_name("earlier.jar"))
+    restart()
+    assert sandbox.launched() == adopted
+
+    step("a new process reports a failed build")
+    (folder / "draft").write_text("the compiler is broken")
+    (folder / "draft").rename(gate)
+    failed = fleet.run(*Launched(fleet, "failing").up_arguments(*storage))
+    assert failed.returncode == 1 and "the compiler is broken" in failed.stderr, failed.stderr
+
+    step("a new process waits for the build of the next agent")
+    gate.unlink()
+    restart()
+    second = Launched(fleet, "second")
+    with ThreadPoolExecutor() as threads:
+        started = threads.submit(second.up, *storage)
+        (waiting,) = wait_for("its JobManager", second.jobmanagers)
+        wait_for("its message", lambda: "waiting for the agent" in fleet.run("logs", waiting, "--all-streams").stdout)
+        gate.touch()
+        started.result()
+    assert set(second.jobmanagers()) == {waiting} and adopted.items() <= sandbox.launched().items()
 
 
 def test_a_blocked_agent_gets_no_taskmanager_and_gpus_may_be_a_count(sandbox: Sandbox, flink: Flink) -> None:

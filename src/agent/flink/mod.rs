@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs, io};
 
+pub(crate) use self::plugin::PluginBuild;
 use super::Launcher;
 use crate::api::ids::Name;
 use crate::api::resources::Profile;
@@ -121,6 +122,7 @@ impl FlinkHome {
     /// If there is no compiler or the directory cannot be written.
     pub fn install_plugin(&self) -> Result<PathBuf, FlinkError> {
         let jar = self.path.join("lib").join(plugin::JAR);
+        plugin::check_compiler()?;
         plugin::build(&self.path, &jar)?;
         Ok(jar)
     }
@@ -132,8 +134,19 @@ impl FlinkHome {
     /// # Errors
     /// If the plug-in cannot be built.
     pub fn launcher(&self, cache: &Path, host: &str, servers: &[String]) -> Result<Launcher, FlinkError> {
+        self.launcher_with(PluginBuild::Blocking, cache, host, servers)
+    }
+
+    pub(crate) fn launcher_with(
+        &self,
+        build: PluginBuild,
+        cache: &Path,
+        host: &str,
+        servers: &[String],
+    ) -> Result<Launcher, FlinkError> {
         let installed = self.path.join("lib").join(plugin::JAR);
-        let jar = if installed.exists() { installed } else { plugin::cached(self, &absolute(cache)?)? };
+        let jar =
+            if installed.exists() { installed } else { plugin::cached(self, &absolute(cache)?, build)? };
         let mut launcher = Launcher::new(["sh", "-c", include_str!("../../../flink/launch"), "flink-launch"]);
         let inherited = INHERITED.iter().copied().filter_map(|name| Some((name, env::var(name).ok()?)));
         let own = [

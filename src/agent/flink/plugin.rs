@@ -2,9 +2,14 @@
 //!
 //! The plug-in uses Flink's internal interfaces, so it is compiled against the installation that will run it.
 
-use std::fs;
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::{Mutex, PoisonError};
+
+use tracing::{error, info};
 
 use super::{FlinkError, FlinkHome, jdk_program};
 
@@ -52,28 +57,78 @@ const SOURCES: &[(&str, &str)] = sources! {
     "1.20" "resourcemanager/": "Dispatcher";
 };
 
+/// When an agent builds a missing plug-in.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PluginBuild {
+    /// Before it goes on, so that a failed build stops it.
+    Blocking,
+    /// While it registers, because the work that it adopts cannot wait. `flink/launch` waits for the jar.
+    Background,
+}
+
 /// Returns the jar in `cache` for these sources and this Flink version, and builds it if it is missing.
-pub(super) fn cached(home: &FlinkHome, cache: &Path) -> Result<PathBuf, FlinkError> {
+pub(super) fn cached(home: &FlinkHome, cache: &Path, when: PluginBuild) -> Result<PathBuf, FlinkError> {
     let mut hasher = blake3::Hasher::new();
     for (_, text) in SOURCES {
         hasher.update(text.as_bytes());
     }
     let jar = cache.join(format!("slotkeeper-flink-{}-{:.16}.jar", home.version, hasher.finalize().to_hex()));
-    if !jar.exists() {
-        build(&home.path, &jar)?;
-        // Flink may run as another user.
-        let readable = std::os::unix::fs::PermissionsExt::from_mode(0o644);
-        fs::set_permissions(&jar, readable).map_err(|error| FlinkError::Io { path: jar.clone(), error })?;
+    if jar.exists() {
+        return Ok(jar);
+    }
+    check_compiler()?;
+    match when {
+        PluginBuild::Blocking => build_once(&home.path, &jar)?,
+        PluginBuild::Background => build_in_background(home.path.clone(), jar.clone()),
     }
     Ok(jar)
 }
 
+/// Leaves the cause of a failure in `JAR.error`, which `flink/launch` prints.
+fn build_in_background(home: PathBuf, jar: PathBuf) {
+    let report = jar.with_extension("jar.error");
+    // An earlier agent's failure would end the processes that wait for this build.
+    let _ = fs::remove_file(&report);
+    info!("building the Flink plug-in; new Flink processes wait for it");
+    std::thread::spawn(move || {
+        let Err(problem) = build_once(&home, &jar) else { return };
+        error!(%problem, "no new Flink process can start on this agent");
+        let draft = draft_of(&report);
+        // The log has the cause, and the script's wait is bounded.
+        let _ = fs::write(&draft, format!("{problem}\n")).and_then(|()| publish(&draft, &report));
+    });
+}
+
+fn build_once(home: &Path, jar: &Path) -> Result<(), FlinkError> {
+    // A reload may come during a background build.
+    static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
+    let _guard = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+    if jar.exists() {
+        return Ok(());
+    }
+    let draft = draft_of(jar);
+    build(home, &draft)?;
+    publish(&draft, jar).map_err(|error| FlinkError::Io { path: jar.to_owned(), error })
+}
+
+fn draft_of(path: &Path) -> PathBuf {
+    path.with_extension(format!("new-{}", std::process::id()))
+}
+
+/// Makes the file readable before it appears, because Flink may run as another user.
+fn publish(draft: &Path, path: &Path) -> io::Result<()> {
+    fs::set_permissions(draft, Permissions::from_mode(0o644))?;
+    fs::rename(draft, path)
+}
+
+pub(super) fn check_compiler() -> Result<(), FlinkError> {
+    let javac = jdk_program("javac");
+    let runs = Command::new(&javac).arg("-version").output().is_ok_and(|output| output.status.success());
+    if runs { Ok(()) } else { Err(FlinkError::NoCompiler(javac)) }
+}
+
 /// Unpacks the sources beside `jar`, runs `flink/build`, and removes them again.
 pub(super) fn build(home: &Path, jar: &Path) -> Result<(), FlinkError> {
-    let javac = jdk_program("javac");
-    if !Command::new(&javac).arg("-version").output().is_ok_and(|output| output.status.success()) {
-        return Err(FlinkError::NoCompiler(javac));
-    }
     let folder = jar.with_extension(format!("sources-{}", std::process::id()));
     let built = unpack(&folder).and_then(|()| run_script(&folder.join("build"), home, jar));
     // A folder that stays behind does no harm, and the build's own error matters more.

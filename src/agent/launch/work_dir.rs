@@ -158,6 +158,11 @@ pub(crate) fn with_socket<T>(
     open(Path::new("/proc/self/fd").join(dir.as_raw_fd().to_string()).join(name))
 }
 
+/// Whether an agent has used the work directory `path`, and so may have left work running.
+pub(crate) fn has_had_agent(path: &Path) -> bool {
+    path.join(SESSIONS).exists()
+}
+
 /// A work directory, by its canonical path.
 #[derive(Debug, Clone)]
 pub(super) struct WorkDir(pub(super) PathBuf);

@@ -23,9 +23,10 @@ use super::context::Context;
 use super::exit::Exit;
 use super::failure::Failure;
 use super::line::Verb;
+use crate::agent::flink::PluginBuild;
 use crate::agent::{
     Agent, AgentConfig, AgentEnd, CommandHooks, Hooks, LaunchConfig, LaunchSetupError, Launcher, Launchers,
-    NoHooks, Supervision, Surroundings, new_session_id,
+    NoHooks, Supervision, Surroundings, has_had_agent, new_session_id,
 };
 use crate::api::ids::{Name, TaskManagerId, TaskManagerSession};
 use crate::api::invitations::InvitationKind;
@@ -64,11 +65,13 @@ pub(super) fn read_file(path: &Path) -> Result<(AgentVerb, BTreeMap<Name, Launch
     Ok((*verb, launchers, Context::new(line.global)?))
 }
 
-/// What the agent registers, and how it launches processes. Blocks while the Flink plug-in is built.
+/// What the agent registers, and how it launches processes. Blocks while the Flink plug-in is built, unless
+/// the agent `is_starting` and may have work to adopt.
 pub(super) fn offer(
     verb: &AgentVerb,
     mut launchers: BTreeMap<Name, Launcher>,
     context: &Context,
+    is_starting: bool,
 ) -> Result<(RegisterTaskManager, Option<LaunchConfig>), Failure> {
     let mut registration = registration(verb, context.saved.is_some())?;
     if verb.as_owner && !verb.allow_commands {
@@ -92,8 +95,10 @@ pub(super) fn offer(
         let address = verb.address.clone().or_else(|| Some(host_name()?.to_string()));
         let address =
             address.ok_or_else(|| Failure::usage("`--flink-home` needs `--address` on this host"))?;
+        let may_adopt = is_starting && has_had_agent(&launch.work_dir);
         super::flink::offer(
             (home, verb.flink_token_file.as_deref()),
+            if may_adopt { PluginBuild::Background } else { PluginBuild::Blocking },
             &address,
             context,
             &mut registration,
@@ -151,7 +156,7 @@ async fn serve(
     log::init(verb.log_format, &verb.log).map_err(|error| Failure::usage(error.to_string()))?;
     let hooks = hooks(verb, &registration(verb, false)?).await?;
     let (context, _maintaining) = &joined(verb, context).await?;
-    let (registration, launch) = offer(verb, launchers, context)?;
+    let (registration, launch) = offer(verb, launchers, context, !verb.check)?;
     let mut devices = devices::all(&verb.devices)?;
     let offers_machine =
         context.saved.is_some() && verb.total_profile.is_none() && verb.slot_profile.is_none();

@@ -59,7 +59,7 @@ impl Reload {
         let (verb, launchers, context) = agent::read_file(path)?;
         let context = if self.context.saved.is_some() { self.context.clone() } else { context };
         let (registration, launch) =
-            tokio::task::block_in_place(|| agent::offer(&verb, launchers, &context))?;
+            tokio::task::block_in_place(|| agent::offer(&verb, launchers, &context, false))?;
         let launchers = launch.map(|launch| launch.launchers).unwrap_or_default();
         if !self.has_work_dir && !launchers.is_empty() {
             return Err(Failure::usage("the first launcher needs a restart of the agent"));

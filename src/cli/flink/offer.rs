@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::agent::flink::{self, FlinkHome, LAUNCHER};
+use crate::agent::flink::{self, FlinkHome, LAUNCHER, PluginBuild};
 use crate::agent::{LaunchConfig, Launcher};
 use crate::api::task_managers::RegisterTaskManager;
 use crate::cli::context::Context;
@@ -11,6 +11,7 @@ use crate::client::read_token;
 
 pub(in crate::cli) fn offer(
     (flink_home, token_file): (&Path, Option<&Path>),
+    build: PluginBuild,
     address: &str,
     context: &Context,
     registration: &mut RegisterTaskManager,
@@ -22,7 +23,8 @@ pub(in crate::cli) fn offer(
         )));
     }
     let home = FlinkHome::open(flink_home)?;
-    let mut launcher = home.launcher(&launch.work_dir, flink::host_of(address), &context.servers)?;
+    let mut launcher =
+        home.launcher_with(build, &launch.work_dir, flink::host_of(address), &context.servers)?;
     if let Some(path) = token_file {
         read_token(path).map_err(|error| Failure::usage(error.to_string()))?;
         let path = std::path::absolute(path).map_err(|error| Failure::usage(error.to_string()))?;
