@@ -10,7 +10,7 @@ use slotkeeper::domain::{
     IdempotencyKey, JobId, LogicalTime, Outcome, Rejection, Reply, Revision, State, StateHash, TaskManagerId,
 };
 use slotkeeper::replica::Replica;
-use slotkeeper::testing::{self, ExtendedCommand, Operation, Round};
+use slotkeeper::testing::{self, BatchControl, BatchPhase, ExtendedCommand, Operation, Round};
 
 use crate::losses::Loss;
 use crate::sharing_rules::Rules;
@@ -41,8 +41,10 @@ pub struct Oracle {
     fates: Vec<Fate>,
     /// The state's clock after the first record.
     began_at: Option<LogicalTime>,
-    /// The tasks outside gangs whose exit with status 0 is in the log.
+    /// The tasks outside gangs whose exit with status 0 is in the log, and was not after a cancellation.
     succeeded: BTreeSet<(JobId, u32)>,
+    /// The allocations whose task a user has cancelled.
+    cancelled: BTreeSet<AllocationId>,
     pub rules: Rules,
     starts: StartRules,
     pub records: u64,
@@ -61,6 +63,7 @@ impl Oracle {
             fates: Vec::new(),
             began_at: None,
             succeeded: BTreeSet::new(),
+            cancelled: BTreeSet::new(),
             rules: Rules::default(),
             starts: StartRules::default(),
             records: 0,
@@ -90,6 +93,7 @@ impl Oracle {
             self.answered(step.key.as_ref().map(|key| &key.key), outcome);
             self.check_details(&step.operation, outcome);
             self.check_digest(&step.operation, outcome, &previous);
+            self.note_cancellation(&step.operation, outcome, &previous);
             if let Some(Command::RegisterTaskManager { id, .. }) = step.operation.released()
                 && let Err(Rejection::TaskManagerIdInUse(_) | Rejection::WorkMayStillRun(_)) =
                     &*outcome.result
@@ -226,17 +230,40 @@ impl Oracle {
         }
     }
 
+    fn note_cancellation(&mut self, operation: &Operation, outcome: &Outcome, before: &State) {
+        let Operation::Extended(command) = operation else { return };
+        let ExtendedCommand::ControlBatch { job, control: BatchControl::CancelTask(index) } = &**command
+        else {
+            return;
+        };
+        if outcome.result.is_err() || outcome.replayed {
+            return;
+        }
+        let named = Some((job.clone(), *index));
+        for state in [before, &self.state] {
+            self.cancelled.extend(state.allocations().keys().filter(|id| task_of(state, id) == named));
+        }
+    }
+
+    /// Whether a user or the end of its batch has cancelled a task. A retry then runs it again.
+    fn is_cancelled(&self, id: &AllocationId, (job, index): &(JobId, u32), before: &State) -> bool {
+        let has_ended_without_it = |state: &State| {
+            state.jobs().get(job).and_then(|job| job.batch.as_ref()).is_some_and(|batch| {
+                matches!(batch.phase(), BatchPhase::Failed | BatchPhase::Cancelled)
+                    && batch.phase_of(*index) == BatchPhase::Cancelled
+            })
+        };
+        self.cancelled.contains(id) || has_ended_without_it(before) || has_ended_without_it(&self.state)
+    }
+
     /// C6: a task whose success is in the log gets no further allocation.
     fn follow_tasks(&mut self, event: &Event, before: &State) {
-        let task = |state: &State, id| {
-            let slot = state.allocations().get(id)?;
-            Some((slot.job.clone(), slot.task.as_ref().filter(|task| task.master.is_none())?.index))
-        };
         match event {
             Event::AllocationEnded { id, reason: EndReason::Exited { exit, .. }, .. }
                 if exit.code == Some(0) =>
             {
-                self.succeeded.extend(task(before, id));
+                let task = task_of(before, id).filter(|task| !self.is_cancelled(id, task, before));
+                self.succeeded.extend(task);
                 tally::saw(Effect::TaskSucceeded);
             }
             Event::AllocationEnded { reason: EndReason::GangStopped(_), .. } => {
@@ -244,7 +271,7 @@ impl Oracle {
             }
             Event::AllocationGranted { id, .. } => {
                 assert_eq!(
-                    task(&self.state, id).filter(|task| self.succeeded.contains(task)),
+                    task_of(&self.state, id).filter(|task| self.succeeded.contains(task)),
                     None,
                     "C6: it runs again"
                 );
@@ -352,4 +379,10 @@ fn tally_shared_devices(before: &State, after: &State, id: slotkeeper::domain::A
     let shared =
         granted.devices().iter().filter(|share| (1..1000).contains(&known.status.device_room.free_at(share)));
     shared.for_each(|_| tally::saw(Effect::SharedDevice));
+}
+
+/// The job and the index of an allocation's task, unless that is in a gang.
+fn task_of(state: &State, id: &AllocationId) -> Option<(JobId, u32)> {
+    let slot = state.allocations().get(id)?;
+    Some((slot.job.clone(), slot.task.as_ref().filter(|task| task.master.is_none())?.index))
 }
