@@ -37,9 +37,9 @@ impl StopSignal {
         let name = signal_name(name).ok().filter(|_| text.len() <= SIGNAL_BYTES_MAX);
         let name =
             name.ok_or_else(|| format!("the signal is one of {}, as in `USR1@90s`", SIGNALS.join(", ")))?;
-        let lead = match lead.map(|lead| (lead, lead.parse::<u32>())) {
+        let lead = match lead.map(|lead| (lead, lead.parse::<u64>())) {
             None => LEAD_DEFAULT,
-            Some((_, Ok(seconds))) => DurationText { ms: u64::from(seconds) * 1000 },
+            Some((_, Ok(seconds))) => DurationText::parse(&format!("{seconds}s"))?,
             Some((lead, Err(_))) => DurationText::parse(lead)?,
         };
         Ok(Self { name, lead })
@@ -113,5 +113,6 @@ mod tests {
         assert_eq!(StopSignal::parse("TERM").unwrap().lead.ms, 60_000);
         assert!(StopSignal::parse("KILL@1s").unwrap_err().contains("USR1"));
         assert!(StopSignal::parse("USR1@soon").is_err());
+        assert!(StopSignal::parse("USR1@1009640095").unwrap_err().contains("3650d"));
     }
 }
