@@ -19,6 +19,7 @@ mod membership;
 mod pools;
 mod sharing;
 mod tokens;
+mod usage;
 
 /// A broken invariant.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -257,7 +258,7 @@ const LATER_INVARIANTS: &[Invariant] = &[
         number: 32,
         name: "records agree with their batches",
         description: "Only a batch has records of attempts, within the cluster's budget. A succeeded attempt has exited by itself with status 0, and its task never runs again.",
-        check: Check::State(extension::records_agree_with_their_batches),
+        check: Check::State(batches::records_agree_with_their_batches),
     },
     Invariant {
         number: 33,
@@ -269,13 +270,13 @@ const LATER_INVARIANTS: &[Invariant] = &[
         number: 34,
         name: "credentials agree with their tokens",
         description: "A user ends with its token, and a worker's key with any of its revoked tokens. A person's invitation is used at most once.",
-        check: Check::State(extension::credentials_agree_with_their_tokens),
+        check: Check::State(tokens::credentials_agree_with_their_tokens),
     },
     Invariant {
         number: 35,
         name: "accounts are the charges",
         description: "Each owner's account in a queue is charged what that owner's jobs hold there. The record of use is within its limit.",
-        check: Check::State(extension::accounts_are_the_charges),
+        check: Check::State(usage::accounts_are_the_charges),
     },
 ];
 

@@ -8,7 +8,7 @@
 //!
 //! `model` has the entities, `state` holds them, `log` has commands and outcomes, and `apply` executes the
 //! commands. `indexes` and `capacity` are derived data. `check`, `limits` and `invariants` state the rules.
-//! `extension` has all that level 4 and later levels add to the state and the log.
+//! `extension` has the containers through which level 4 and later levels extend the state and the log.
 
 #![deny(
     clippy::float_arithmetic,
@@ -63,16 +63,8 @@ pub use command::{
 pub use constraint::{Constraint, LabelOperator, Labels, PlacementRules, Preference};
 pub use devices::{Device, DeviceDemand, DeviceRoom, DeviceShare};
 pub use event::Event;
-pub(crate) use extension::attempts::{AttemptOutcome, AttemptRecord, JobAttempts, ProcessExit};
-pub(crate) use extension::command::{ExtendedCommand, JobDetailsPatch};
-pub(crate) use extension::credentials::{
-    Acceptor, CredentialCommand, Invitation, Invitee, NewToken, Unaccepted,
-};
-pub(crate) use extension::launchers::{ImageRule, LauncherRule, LauncherRules};
-pub(crate) use extension::machines::MachineHealth;
+pub(crate) use extension::command::{ExtendedCommand, ExtendedReply, JobDetailsPatch};
 pub(crate) use extension::record::{LogRecord, Operation, Round, Step};
-pub(crate) use extension::state::JobDetails;
-pub(crate) use extension::usage::{Amounts, DAY_MS, DayUse, HALF_LIFE_RANGE, Payer};
 pub(crate) use forecast::Forecast;
 pub use ids::{
     AllocationId, ClusterId, Epoch, FencingToken, Generation, IdempotencyKey, JobId, JobMasterId,
@@ -91,6 +83,7 @@ pub use log::election::{
 pub use log::pool::{PoolCommand, PoolEvent, WorkerReport};
 pub(crate) use log::token::AllocationToken;
 pub use log::token::{TokenCommand, TokenEvent, TokenRejection};
+pub(crate) use model::attempt::history::{AttemptOutcome, AttemptRecord, JobAttempts, ProcessExit};
 pub(crate) use model::attempt::{AttemptCause, ProcessEnd, StopNotice, StoppedBy, Verdict};
 pub(crate) use model::batch::array::TaskArray;
 pub(crate) use model::batch::controls::{
@@ -100,14 +93,19 @@ pub(crate) use model::batch::{
     AttemptResult, BatchAction, BatchCommand, BatchJob, BatchPhase, BatchSpec, EndedAttempt,
 };
 pub use model::cordons::{KeptCordon, KeptCordons};
+pub(crate) use model::credentials::{Acceptor, CredentialCommand, Invitation, Invitee, NewToken, Unaccepted};
 pub(crate) use model::disconnect::{Lingering, OnDisconnect, Resumption, Stopping};
+pub(crate) use model::job_details::JobDetails;
 pub(crate) use model::kept_for::KeptFor;
+pub(crate) use model::launchers::{ImageRule, LauncherRule, LauncherRules};
+pub(crate) use model::machine_health::MachineHealth;
 pub(crate) use model::moves::{Migrate, MoveCommand, MoveStep, Moves, SlotMove};
 pub use model::resource_kind::{Resource, ResourceSum};
 pub(crate) use model::scheduling_settings::Reclaim;
 pub use model::scheduling_settings::{Preemption, SchedulingPatch, SchedulingSettings};
 pub use model::taken_slots::TakenSlots;
 pub(crate) use model::task::{Endpoint, FilesId, InputFile, Task, Upload};
+pub(crate) use model::usage::{Amounts, DAY_MS, DayUse, HALF_LIFE_RANGE, Payer};
 pub use model::work::{Exit, Launch, WorkSpec};
 pub use model::worker_status::{Capabilities, Health, StuckSlot, WorkerStatus};
 pub use outcome::{
@@ -135,19 +133,19 @@ pub use self::{
 
 pub(crate) mod testing {
     pub use super::extension::command::{ExtendedCommand, JobDetailsPatch};
-    pub use super::extension::credentials::{Acceptor, CredentialCommand, Invitation, Invitee, NewToken};
-    pub use super::extension::launchers::{ImageRule, LauncherRule};
     pub use super::extension::record::{LogRecord, Operation, Round, Step};
-    pub use super::extension::state::JobDetails;
-    pub use super::extension::usage::Amounts;
     pub use super::log::token::AllocationToken;
     pub use super::model::attempt::{ProcessEnd, StoppedBy};
     pub use super::model::batch::array::TaskArray;
     pub use super::model::batch::controls::{AwaitedEnd, BatchControl, BatchOptions, Dependency};
     pub use super::model::batch::{BatchAction, BatchCommand, BatchJob, BatchPhase, BatchSpec};
+    pub use super::model::credentials::{Acceptor, CredentialCommand, Invitation, Invitee, NewToken};
     pub use super::model::disconnect::{Lingering, OnDisconnect, Resumption, Stopping};
+    pub use super::model::job_details::JobDetails;
     pub use super::model::kept_for::KeptFor;
+    pub use super::model::launchers::{ImageRule, LauncherRule};
     pub use super::model::moves::{Migrate, MoveCommand, MoveStep};
     pub use super::model::scheduling_settings::Reclaim;
     pub use super::model::task::{Endpoint, FilesId, InputFile, Task};
+    pub use super::model::usage::Amounts;
 }

@@ -28,6 +28,7 @@ mod rules_extension;
 mod rules_feature_level;
 mod rules_health;
 mod rules_idempotency;
+mod rules_job_details;
 mod rules_jobs;
 mod rules_key_sequences;
 mod rules_queue_tree;

@@ -6,19 +6,34 @@
 
 use super::Transaction;
 use super::shape::{check_length, invalid};
-use crate::domain::extension::attempts::ATTEMPT_RECORDS_MAX;
+use crate::domain::model::attempt::history::ATTEMPT_RECORDS_MAX;
 use crate::domain::model::batch::results::AttemptSummary;
 use crate::domain::{
     Allocation, AllocationId, AttemptCause, AttemptOutcome, AttemptRecord, AttemptResult, Command, Condition,
-    EndReason, EndedAttempt, FeatureLevel, JobId, ProcessEnd, ProcessExit, Rejection, Reply, StopNotice,
-    StoppedBy, TaskManagerId, Verdict, limits,
+    EndReason, EndedAttempt, FeatureLevel, JobId, LogicalTime, ProcessEnd, ProcessExit, Rejection, Reply,
+    StopNotice, StoppedBy, TaskManagerId, Verdict, limits,
 };
 
 /// How many of a job's newest records are searched for one that a late report completes.
 const SEARCHED_RECORDS_MAX: usize = 20_000;
 
+/// What a command knows about the end of a task beyond its `EndReason`, which is a released type.
+#[derive(Clone, Copy, Default)]
+pub(super) struct TaskEnd<'a> {
+    /// The exact cause, if the task ends for this reason. An earlier eviction can give it another reason.
+    pub(super) cause: Option<(&'a EndReason, AttemptCause)>,
+    /// Until when the process may still run.
+    pub(super) may_run_until: Option<LogicalTime>,
+}
+
 impl Transaction<'_> {
-    pub(super) fn note_task_end(&mut self, id: AllocationId, allocation: &Allocation, reason: &EndReason) {
+    pub(super) fn note_task_end(
+        &mut self,
+        id: AllocationId,
+        allocation: &Allocation,
+        reason: &EndReason,
+        end: TaskEnd<'_>,
+    ) {
         let Some(task) = allocation.batch_task() else { return };
         // A process that fails during its eviction is not at fault.
         let evicted = allocation.stopping().filter(|stopping| {
@@ -34,25 +49,24 @@ impl Transaction<'_> {
             task_manager: allocation.task_manager.clone(),
             reason: reason.clone(),
             at: self.state.now,
-            verdict: is_judged.then(|| self.judge(allocation, reason)),
+            verdict: is_judged.then(|| self.judge(allocation, reason, end)),
         };
         let job = &allocation.job;
         self.record_attempt(allocation, &ended);
         if is_judged && ended.result() == Some(AttemptResult::Succeeded) {
             self.note_success_on(&allocation.task_manager, job);
         }
-        let may_run_until = self.details.may_run_until;
-        let summary = self.change_batch(job, |batch| batch.end_task(ended, may_run_until));
+        let summary = self.change_batch(job, |batch| batch.end_task(ended, end.may_run_until));
         if let Some(AttemptSummary { outcome, blamed }) = summary.filter(|_| is_judged) {
             self.settle_outcomes(job, task.attempt, outcome);
             blamed.iter().for_each(|machine| self.blame(machine, job));
         }
     }
 
-    fn judge(&self, allocation: &Allocation, reason: &EndReason) -> Verdict {
+    fn judge(&self, allocation: &Allocation, reason: &EndReason, end: TaskEnd<'_>) -> Verdict {
         let (job, machine) = (&allocation.job, &allocation.task_manager);
-        let cause = match &self.details.cause {
-            Some((of_reason, cause)) if of_reason == reason => *cause,
+        let cause = match end.cause {
+            Some((of_reason, cause)) if of_reason == reason => cause,
             // An operator has removed a lost TaskManager.
             _ if *reason == EndReason::TaskManagerLeft && allocation.unreachable_until().is_some() => {
                 AttemptCause::TaskManagerLost
@@ -153,11 +167,10 @@ impl Transaction<'_> {
         // First, because the released members of the report have only the nearest reason.
         for end in ends {
             if let Some((reason, cause)) = self.reason_of_stop(id, end) {
-                self.details.cause = Some((reason.clone(), cause));
-                self.end_stopped(end.allocation, reason);
+                let task_end = TaskEnd { cause: Some((&reason, cause)), may_run_until: None };
+                self.end_stopped_with(end.allocation, reason.clone(), task_end);
             }
         }
-        self.details.cause = None;
         let reply = self.execute(command)?;
         for end in ends {
             if self.held_by(id, end.allocation).is_some_and(|held| held.stopping().is_some()) {

@@ -16,15 +16,15 @@ impl Transaction<'_> {
     pub(super) fn batch_command(
         &mut self,
         BatchCommand { job: id, action }: &BatchCommand,
+        options: &Arc<BatchOptions>,
     ) -> Result<Reply, Rejection> {
         let (job, now) = (self.job_of(id, None)?, self.state.now);
-        let options = self.details.options.clone().unwrap_or_default();
         match (action, &job.batch) {
             (BatchAction::Upload(files), _) => self.upload(id, files)?,
             (BatchAction::Submit(spec), Some(batch))
-                if batch.spec == *spec && batch.controls.options == options => {}
+                if batch.spec == *spec && batch.controls.options == *options => {}
             (BatchAction::Submit(spec), None) if job.requirements.is_empty() => {
-                self.submit_batch(id, spec, &options)?
+                self.submit_batch(id, spec, options)?
             }
             (BatchAction::Submit(_), _) => return Err(Rejection::BatchConflict(id.clone())),
             (BatchAction::Cancel, None) => {

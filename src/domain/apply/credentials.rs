@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::Transaction;
 use super::shape::{check_room, invalid};
-use crate::domain::extension::credentials::{INVITATIONS_MAX, InvitedWorker, MACHINE_TOKENS_MAX};
+use crate::domain::model::credentials::{INVITATIONS_MAX, InvitedWorker, MACHINE_TOKENS_MAX};
 use crate::domain::token::{Access, Token, TokenHash, TokenId};
 use crate::domain::{
     Acceptor, CredentialCommand, Invitation, Invitee, Name, NewToken, Rejection, Reply, TaskManagerId,

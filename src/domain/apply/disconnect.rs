@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::Transaction;
-use super::task_managers::Registration;
+use super::attempts::TaskEnd;
+use super::registration::Registration;
 use crate::domain::capacity::Availability;
 use crate::domain::devices::position_of;
 use crate::domain::{
@@ -114,12 +115,17 @@ impl Transaction<'_> {
 
     /// Ends an allocation whose work has stopped, for the reason of its eviction if there was one.
     pub(super) fn end_stopped(&mut self, id: AllocationId, otherwise: EndReason) {
+        self.end_stopped_with(id, otherwise, TaskEnd::default());
+    }
+
+    pub(super) fn end_stopped_with(&mut self, id: AllocationId, otherwise: EndReason, task_end: TaskEnd<'_>) {
         let evicted_for = self.allocation(id).stopping().map(|stopping| stopping.reason.clone());
         // The loss of this member may be what made the others fail.
         let is_overruled = |reason: &EndReason| {
             matches!(reason, EndReason::GangStopped(_)) && otherwise != EndReason::NotHeld
         };
-        self.end_allocation(id, evicted_for.filter(|reason| !is_overruled(reason)).unwrap_or(otherwise));
+        let reason = evicted_for.filter(|reason| !is_overruled(reason)).unwrap_or(otherwise);
+        self.end_allocations_with([id], &reason, task_end);
     }
 
     /// Ends the allocations of a TaskManager that has just been lost, or marks them as unreachable.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use super::Transaction;
 use crate::domain::RefusalReason;
-use crate::domain::extension::machines::{BLAMES_MIN, Blame};
+use crate::domain::model::machine_health::{BLAMES_MIN, Blame};
 use crate::domain::{
     BatchJob, Condition, JobId, LogicalTime, MachineHealth, QueueName, TaskManager, TaskManagerId, WorkSpec,
 };
@@ -178,10 +178,14 @@ impl Transaction<'_> {
 
     /// Takes what an agent says of itself. A new process also ends a quarantine, because it may follow a
     /// repair.
-    pub(super) fn note_registered_health(&mut self, machine: &TaskManagerId, is_new_session: bool) {
+    pub(super) fn note_registered_health(
+        &mut self,
+        machine: &TaskManagerId,
+        is_new_session: bool,
+        problem: Option<Arc<str>>,
+    ) {
         let known = self.state.machine_health(machine).filter(|_| !is_new_session);
-        let health =
-            MachineHealth { problem: self.details.problem.clone(), ..known.cloned().unwrap_or_default() };
+        let health = MachineHealth { problem, ..known.cloned().unwrap_or_default() };
         self.set_machine_health(machine, health);
     }
 

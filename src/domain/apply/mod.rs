@@ -20,6 +20,7 @@ mod expiry;
 mod extension;
 mod health;
 mod inputs;
+mod job_details;
 mod jobs;
 mod machines;
 mod moves;
@@ -28,6 +29,7 @@ mod placing;
 mod pools;
 mod queues;
 mod ranks;
+mod registration;
 mod requirements;
 mod revocations;
 mod sessions;
@@ -41,8 +43,8 @@ mod usage;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-pub(crate) use self::extension::check_job_name;
 pub(crate) use self::inputs::check_files;
+pub(crate) use self::job_details::check_job_name;
 pub use self::shape::{check_demand, check_devices};
 pub(crate) use self::usage::check_half_life;
 use super::allocation::{FailedWork, FailureCause};
@@ -55,7 +57,7 @@ use super::limits;
 use super::outcome::{Applied, ChainHash, Outcome, Rejection, Reply};
 use super::queue::QueueConfig;
 use super::state::State;
-use super::{AttemptCause, EndReason, LogRecord, Operation, Round, Step};
+use super::{LogRecord, Operation, Round, Step};
 use crate::codec::{FeatureLevel, at_level};
 
 /// A round between `State::begin_round` and `State::end_round`.
@@ -90,22 +92,6 @@ struct Transaction<'a> {
     changed_batches: BTreeSet<JobId>,
     /// The jobs whose allocations have got or lost a notice.
     changed_notices: BTreeSet<JobId>,
-    details: Details,
-}
-
-/// What the rules of level 4 know beyond the arguments of the released code that they call.
-#[derive(Default)]
-struct Details {
-    /// The problem of the TaskManager that registers.
-    problem: Option<Arc<str>>,
-    /// What the launchers of the TaskManager that registers allow.
-    launchers: Option<Arc<super::LauncherRules>>,
-    /// The options of the batch that is submitted.
-    options: Option<Arc<super::BatchOptions>>,
-    /// The exact cause of the attempts that end for this reason.
-    cause: Option<(EndReason, AttemptCause)>,
-    /// Until when the processes of the ending allocations may still run.
-    may_run_until: Option<LogicalTime>,
 }
 
 impl State {
@@ -246,7 +232,6 @@ impl State {
             events,
             changed_batches: BTreeSet::new(),
             changed_notices: BTreeSet::new(),
-            details: Details::default(),
         };
         let result = match operation {
             Operation::Released(command) => transaction.execute(command),
@@ -270,12 +255,7 @@ const FORGOTTEN_PER_KEY_MAX: usize = 2;
 impl Transaction<'_> {
     fn execute(&mut self, command: &Command) -> Result<Reply, Rejection> {
         match command {
-            Command::RegisterTaskManager { id, session, address, offer, labels, capabilities, resumes } => {
-                let resumes = resumes.as_deref();
-                let registration =
-                    task_managers::Registration { session, address, offer, labels, capabilities, resumes };
-                self.register_task_manager(id, registration)
-            }
+            Command::RegisterTaskManager { .. } => self.register_task_manager(command, None, None),
             Command::DeregisterTaskManager { id } => self.remove_task_manager(id),
             Command::ExpireTaskManager { id, epoch } => self.expire_task_manager(id, *epoch),
             Command::Cordon { id } => self.cordon(id),
@@ -315,7 +295,7 @@ impl Transaction<'_> {
             Command::Election(command) => self.election(command),
             Command::Pool(command) => self.pool_command(command),
             Command::Token(command) => self.token_command(command),
-            Command::Batch(command) => self.batch_command(command),
+            Command::Batch(command) => self.batch_command(command, &Arc::default()),
             Command::Move(command) => self.move_slot(command),
             Command::WithdrawNotices(allocations) => self.withdraw_notices(allocations),
             Command::RaiseFeatureLevel { level, .. } => self.raise_feature_level(*level),

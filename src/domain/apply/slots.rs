@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::Transaction;
+use super::attempts::TaskEnd;
 use super::placing::{MostlyOne, PlannedPlace, PlannedSlot, PlannedSlots};
 use crate::collections::cow_map::CowMap;
 use crate::domain::allocation::{Allocation, AllocationPhase, EndReason, EndedAllocation};
@@ -177,6 +178,16 @@ impl Transaction<'_> {
         ids: impl IntoIterator<Item = AllocationId>,
         reason: &EndReason,
     ) {
+        self.end_allocations_with(ids, reason, TaskEnd::default());
+    }
+
+    /// As [`Self::end_allocations`], with what the caller knows about the tasks among them.
+    pub(super) fn end_allocations_with(
+        &mut self,
+        ids: impl IntoIterator<Item = AllocationId>,
+        reason: &EndReason,
+        task_end: TaskEnd<'_>,
+    ) {
         let ended: MostlyOne<Ended> = ids.into_iter().map(|id| (id, self.take_out(id))).collect();
         let is_same_line = |(_, left): &Ended, (_, right): &Ended| {
             left.job == right.job && left.requirement == right.requirement
@@ -193,7 +204,7 @@ impl Transaction<'_> {
             let is_last = is_last.pop().expect("there is one for each");
             let is_drained = self.vacate(allocation, is_last);
             self.tell_end(*id, allocation, reason);
-            self.note_task_end(*id, allocation, reason);
+            self.note_task_end(*id, allocation, reason, task_end);
             self.end_bound_leases(*id, matches!(reason, EndReason::Exited { .. }));
             if is_drained && *reason != EndReason::TaskManagerLeft {
                 self.set_condition(&allocation.task_manager, Condition::Drained);

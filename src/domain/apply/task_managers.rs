@@ -1,12 +1,11 @@
-//! Applies TaskManager commands: registration, loss, cordon, drain and confirmation.
+//! Applies TaskManager commands: removal, loss, cordon, drain and confirmation.
 //!
-//! - Each registration is one epoch with a fixed offer.
-//! - A restarted process inherits only the slots that it resumes (`disconnect`).
-//! - An operator's cordon or drain survives restart and loss.
+//! An operator's cordon or drain survives restart and loss.
 
 use std::sync::Arc;
 
 use super::Transaction;
+use super::attempts::TaskEnd;
 use super::disconnect::Adopted;
 use super::health::inherited_status;
 use super::shape::{check_devices, check_labels, check_length, check_offer, check_room, cut_reason, invalid};
@@ -21,206 +20,7 @@ use crate::domain::outcome::{Rejection, Reply};
 use crate::domain::task_manager::{Condition, Offer, TaskManager};
 use crate::domain::{Capabilities, Exit, Health, MachineHealth, Resumption, WorkerStatus};
 
-/// What a TaskManager says of itself when it registers.
-pub(super) struct Registration<'a> {
-    pub(super) session: &'a TaskManagerSession,
-    pub(super) address: &'a Arc<str>,
-    pub(super) offer: &'a Offer,
-    pub(super) labels: &'a Labels,
-    pub(super) capabilities: &'a Capabilities,
-    pub(super) resumes: Option<&'a Resumption>,
-}
-
-impl Registration<'_> {
-    fn check(&self) -> Result<(), Rejection> {
-        check_length("address", self.address.len(), limits::ADDRESS_BYTES_MAX)?;
-        check_length(
-            "host",
-            self.capabilities.host.as_deref().map_or(0, str::len),
-            limits::ADDRESS_BYTES_MAX,
-        )?;
-        check_labels("labels", self.labels)?;
-        check_offer(self.offer)?;
-        check_length("launchers", self.capabilities.launchers.len(), limits::LAUNCHERS_MAX)?;
-        check_length("stop_graces", self.capabilities.stop_graces_ms.len(), limits::LAUNCHERS_MAX)?;
-        check_devices("devices", &self.capabilities.devices)?;
-        if let Some(Resumption { sessions, allocations }) = self.resumes {
-            check_length("resumes.session_ids", sessions.len(), limits::RESUMED_SESSIONS_MAX)?;
-            check_length("resumes.allocation_ids", allocations.len(), limits::ALLOCATIONS_PER_REQUEST_MAX)?;
-        }
-        Ok(())
-    }
-
-    /// The capabilities as the record keeps them.
-    fn stored_capabilities(&self) -> Option<Arc<Capabilities>> {
-        let capabilities = Capabilities { devices: Vec::new(), host: None, ..self.capabilities.clone() };
-        (capabilities != Capabilities::default()).then(|| Arc::new(capabilities))
-    }
-}
-
 impl Transaction<'_> {
-    pub(super) fn register_task_manager(
-        &mut self,
-        id: &TaskManagerId,
-        registration: Registration<'_>,
-    ) -> Result<Reply, Rejection> {
-        registration.check()?;
-        self.check_worker_may_register(id)?;
-        let capabilities = &self.with_queues_of_pool(id, registration.capabilities)?;
-        let registration = Registration { capabilities, ..registration };
-        let is_new_session =
-            self.state.task_managers.get(id).is_none_or(|known| known.session != *registration.session);
-        let created = match self.state.task_managers.get(id) {
-            Some(known) if known.session == *registration.session && !known.is_lost() => {
-                if known.offer != *registration.offer {
-                    return Err(invalid(
-                        "slots",
-                        "what a TaskManager offers can not change within one session_id",
-                    ));
-                }
-                if known.status.devices() != registration.capabilities.devices {
-                    return Err(invalid(
-                        "devices",
-                        "the devices of a TaskManager can not change within one session_id",
-                    ));
-                }
-                self.describe(id, &registration);
-                false
-            }
-            // A restarted agent has a new session, so a displaced session that returns is a second living
-            // agent.
-            Some(known) if !known.is_lost() && known.status.displaced.contains(registration.session) => {
-                return Err(Rejection::TaskManagerIdInUse(id.clone()));
-            }
-            Some(known) => {
-                let adopted = self.adoptable(id, known, &registration)?;
-                let held: Vec<_> = known.slots.allocations().copied().collect();
-                let mut status = WorkerStatus::default();
-                if self.state.feature_level() >= FeatureLevel::TWO {
-                    let is_new_session = known.session != *registration.session;
-                    status = inherited_status(
-                        known,
-                        is_new_session,
-                        held.len() > adopted.slots.len(),
-                        self.state.now,
-                    );
-                    status.owner = known.status.owner.clone().filter(|_| !adopted.slots.is_empty());
-                    status.whole_charge =
-                        known.status.whole_charge.clone().filter(|_| status.owner.is_some());
-                }
-                self.hand_over(held, &adopted);
-                self.admit(id, &registration, status, adopted);
-                true
-            }
-            None => {
-                check_room("TaskManagers", self.state.task_managers.len(), limits::TASK_MANAGERS_MAX)?;
-                self.admit(id, &registration, WorkerStatus::default(), Adopted::nothing(&registration));
-                true
-            }
-        };
-        self.note_registered_health(id, is_new_session);
-        self.note_registered_launchers(id);
-        self.note_worker_registered(id, registration.capabilities);
-        let record = self.state.task_managers.get(id).expect("it has just registered");
-        let (epoch, generation) = (record.epoch, record.generation);
-        Ok(Reply::TaskManagerRegistered { created, epoch, generation, allocations: self.state.assigned(id) })
-    }
-
-    /// Checks the queues that a TaskManager names, and adds those of its pool and its launchers' images.
-    fn with_queues_of_pool(
-        &self,
-        id: &TaskManagerId,
-        given: &Capabilities,
-    ) -> Result<Capabilities, Rejection> {
-        check_length("launcher_queues", given.kept_for.launchers.len(), limits::LAUNCHERS_MAX)?;
-        given
-            .kept_for
-            .sets()
-            .try_for_each(|set| check_length("queues", set.len(), limits::KEPT_QUEUES_MAX))?;
-        let (mut capabilities, worker) = (given.clone(), self.state.pools().workers().get(id));
-        capabilities.kept_for.pool = worker.map(|worker| worker.template.queues.clone()).unwrap_or_default();
-        let rules = self.details.launchers.iter().flat_map(|rules| rules.iter());
-        let with_images = rules.filter_map(|(name, rule)| Some((name.clone(), rule.usable_images()?)));
-        capabilities.kept_for.images = with_images.collect();
-        Ok(capabilities)
-    }
-
-    /// Takes over address and labels of the same registration, and from level 3 on its launchers.
-    fn describe(&mut self, id: &TaskManagerId, registration: &Registration<'_>) {
-        let capabilities = registration.stored_capabilities();
-        let takes_capabilities = self.state.feature_level() >= FeatureLevel::THREE;
-        let record = self.state.task_managers.get_mut(id).expect("it is registered");
-        let has_new_capabilities = takes_capabilities && record.status.capabilities != capabilities;
-        if record.address == *registration.address
-            && record.labels == *registration.labels
-            && !has_new_capabilities
-            && record.status.host == registration.capabilities.host
-        {
-            return;
-        }
-        let record = Arc::make_mut(record);
-        record.address = registration.address.clone();
-        record.labels = registration.labels.clone();
-        record.status.host.clone_from(&registration.capabilities.host);
-        if has_new_capabilities {
-            (record.status.capabilities, record.registered_in) = (capabilities, self.revision);
-        }
-        self.state.indexes.capacity.update(id, record);
-        self.events.push(Event::TaskManagerChanged { id: id.clone(), condition: record.condition });
-    }
-
-    /// Begins a new registration of a TaskManager that holds only what is `adopted`.
-    fn admit(
-        &mut self,
-        id: &TaskManagerId,
-        registration: &Registration<'_>,
-        mut status: WorkerStatus,
-        adopted: Adopted,
-    ) {
-        let devices = &registration.capabilities.devices;
-        status.capabilities = registration.stored_capabilities();
-        status.device_room = adopted.device_room;
-        status.host.clone_from(&registration.capabilities.host);
-        status.devices = (!devices.is_empty()).then(|| devices.as_slice().into());
-        let epoch = self.state.counters.epoch.next();
-        self.state.counters.epoch = epoch;
-        let known = self.state.task_managers.get(id).cloned();
-        let condition = match &known {
-            None => {
-                self.state.level_2.kept_cordons.remove(id).map_or(Condition::Active, |kept| kept.condition)
-            }
-            Some(known) if known.is_lost() => match known.returns_as {
-                Some(Condition::Drained) if !adopted.slots.is_empty() => {
-                    Condition::Draining { deadline: known.status.drain_deadline }
-                }
-                condition => condition.unwrap_or(Condition::Active),
-            },
-            Some(known) => known.condition,
-        };
-        let record = TaskManager {
-            session: registration.session.clone(),
-            epoch,
-            address: registration.address.clone(),
-            offer: registration.offer.clone(),
-            labels: registration.labels.clone(),
-            condition,
-            returns_as: None,
-            generation: self.generation(),
-            slots: adopted.slots,
-            free: adopted.free,
-            registered_at: self.state.now,
-            registered_in: self.revision,
-            status,
-        };
-        match known {
-            None => self.state.indexes.add_task_manager(id, &record),
-            Some(known) => self.state.indexes.replace_task_manager(id, &known, &record),
-        }
-        self.state.task_managers.insert(id.clone(), Arc::new(record));
-        self.events.push(Event::TaskManagerRegistered { id: id.clone(), epoch });
-        self.finish_drain(id);
-    }
-
     /// An operator removes a TaskManager. Its tasks start again when an agent that still answers has stopped
     /// them. For a silent one, the operator vouches.
     pub(super) fn remove_task_manager(&mut self, id: &TaskManagerId) -> Result<Reply, Rejection> {
@@ -230,13 +30,17 @@ impl Transaction<'_> {
         let graces = known.slots.allocations().filter(is_sole_copy);
         let grace_ms = graces.filter_map(|held| self.state.stop_grace_ms(known, *held)).max();
         let noticed_at = self.state.now.after_at_least(self.state.settings.heartbeat_timeout_ms);
-        self.details.may_run_until = grace_ms.filter(|_| answers).map(|ms| noticed_at.after_at_least(ms));
-        self.deregister_task_manager(id)
+        let may_run_until = if answers { grace_ms.map(|ms| noticed_at.after_at_least(ms)) } else { None };
+        self.deregister_task_manager(id, may_run_until)
     }
 
-    fn deregister_task_manager(&mut self, id: &TaskManagerId) -> Result<Reply, Rejection> {
+    fn deregister_task_manager(
+        &mut self,
+        id: &TaskManagerId,
+        may_run_until: Option<LogicalTime>,
+    ) -> Result<Reply, Rejection> {
         let held: Vec<_> = self.task_manager(id)?.slots.allocations().copied().collect();
-        self.end_allocations(held, &EndReason::TaskManagerLeft);
+        self.end_allocations_with(held, &EndReason::TaskManagerLeft, TaskEnd { cause: None, may_run_until });
         self.forget_task_manager(id);
         Ok(Reply::Done)
     }
@@ -248,7 +52,7 @@ impl Transaction<'_> {
         epoch: Epoch,
     ) -> Result<Reply, Rejection> {
         self.registered(id, epoch)?;
-        self.deregister_task_manager(id)
+        self.deregister_task_manager(id, None)
     }
 
     /// Removes a TaskManager that holds nothing. From level 2 on, its cordon or drain is kept.

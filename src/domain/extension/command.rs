@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::domain::{
     AllocationId, BatchControl, BatchOptions, Command, CredentialCommand, JobId, LauncherRules, Name,
-    ProcessEnd,
+    ProcessEnd, Reply,
 };
 
 /// A command of feature level 4 or later.
@@ -49,7 +49,7 @@ pub enum ExtendedCommand {
         /// The change.
         control: BatchControl,
     },
-    /// Takes the next number that no job has as its id. The reply is the nearest released one, `NodeId`.
+    /// Takes the next number that no job has as its id.
     NextJobNumber,
     /// Fixes the digest of an allocation's image for its whole job, unless the job has one.
     PinImage {
@@ -96,4 +96,28 @@ pub struct JobDetailsPatch {
     pub hides_env: bool,
     /// The name, or its removal.
     pub name: Option<Option<Arc<str>>>,
+}
+
+/// An answer that the released `Reply` has no variant for. It is stored and hashed as a `Reply` of the same
+/// shape.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ExtendedReply {
+    JobNumber(u64),
+    ImagePinned,
+}
+
+impl ExtendedReply {
+    /// Reads the reply to `NextJobNumber`.
+    pub(crate) fn job_number(reply: &Reply) -> Option<u64> {
+        if let Reply::NodeId(number) = reply { Some(*number) } else { None }
+    }
+}
+
+impl From<ExtendedReply> for Reply {
+    fn from(reply: ExtendedReply) -> Self {
+        match reply {
+            ExtendedReply::JobNumber(number) => Self::NodeId(number),
+            ExtendedReply::ImagePinned => Self::Confirmed { active: 0, failed: 0, unknown: 0 },
+        }
+    }
 }

@@ -1,8 +1,11 @@
 //! The invariants of batches.
 
 use super::{Checked, Finding, require};
+use crate::domain::model::attempt::history::ATTEMPT_RECORDS_MAX;
 use crate::domain::model::batch::count;
-use crate::domain::{BatchJob, BatchPhase, DependencyState, Job, JobId, State};
+use crate::domain::{
+    AttemptCause, AttemptOutcome, BatchJob, BatchPhase, DependencyState, Job, JobId, ProcessExit, State,
+};
 
 pub(super) fn tasks_finish_once(previous: &State, state: &Checked<'_>) -> Finding {
     for (id, job) in state.each(&state.jobs) {
@@ -81,4 +84,31 @@ fn holds_its_tasks(state: &State, job: &Job, batch: &BatchJob) -> bool {
             let open = batch.open.get(&batch.unit_of(*index));
             task.zip(open).is_some_and(|(task, open)| (task.index, task.attempt) == (*index, open.attempts))
         })
+}
+
+pub(super) fn records_agree_with_their_batches(state: &Checked<'_>) -> Finding {
+    let history = &state.extension.attempts;
+    let mut count = 0;
+    for (id, own) in state.each(&history.by_job) {
+        let batch = state.jobs.get(id).and_then(|job| job.batch.as_ref());
+        let batch = batch.ok_or_else(|| format!("job {id} has left its attempts"))?;
+        count += u64::try_from(own.records.len()).unwrap_or(u64::MAX);
+        let oldest = own.records.keys().next();
+        require(oldest.is_none_or(|number| history.oldest.contains(&(*number, id.clone()))), || {
+            format!("the oldest attempt of job {id} is not listed")
+        })?;
+        for record in
+            state.each(own.records.values()).filter(|record| record.outcome == AttemptOutcome::Succeeded)
+        {
+            let is_own_exit = (record.cause, record.exit) == (AttemptCause::Exited, ProcessExit::Code(0));
+            // A member of a gang waits for the others.
+            let is_done = batch.is_gang() || batch.phase_of(record.task) == BatchPhase::Succeeded;
+            require(is_own_exit && is_done, || {
+                format!("task {} of job {id} has a false success", record.task)
+            })?;
+        }
+    }
+    require(count == history.count && count <= ATTEMPT_RECORDS_MAX, || {
+        format!("{count} attempts are miscounted")
+    })
 }

@@ -1,6 +1,8 @@
-//! The invariant of tokens.
+//! The invariants of tokens and invitations.
 
 use super::{Checked, Finding, require};
+use crate::domain::Invitee;
+use crate::domain::model::credentials::{INVITATIONS_MAX, MACHINE_TOKENS_MAX};
 use crate::domain::token::{Access, OWNED_ELECTIONS_MAX, TOKENS_MAX};
 
 pub(super) fn tokens_are_consistent(state: &Checked<'_>) -> Finding {
@@ -35,4 +37,25 @@ pub(super) fn rights_end_with_their_subjects(state: &Checked<'_>) -> Finding {
     require(tokens.of_work.len() == tokens.of_allocations.len(), || {
         "a token has outlived its allocation".to_owned()
     })
+}
+
+pub(super) fn credentials_agree_with_their_tokens(state: &Checked<'_>) -> Finding {
+    let credentials = &state.extension.credentials;
+    let tokens = state.tokens().all();
+    for (id, _) in state.each(&credentials.users) {
+        require(tokens.contains_key(id), || format!("token {id} has left its user"))?;
+    }
+    for (id, worker) in state.each(&credentials.workers) {
+        let is_own =
+            |token| tokens.get(token).is_some_and(|token| token.access == Access::Worker(id.clone()));
+        let has_tokens = (1..=MACHINE_TOKENS_MAX).contains(&worker.tokens.len());
+        require(has_tokens && worker.tokens.iter().all(is_own), || {
+            format!("the key of {id} has outlived a token")
+        })?;
+    }
+    for (id, invitation) in state.each(&credentials.invitations) {
+        let is_reused = invitation.uses > 1 && matches!(invitation.invitee, Invitee::Person { .. });
+        require(!is_reused, || format!("invitation {id} has let two people in"))?;
+    }
+    require(credentials.invitations.len() <= INVITATIONS_MAX, || "there are too many invitations".to_owned())
 }

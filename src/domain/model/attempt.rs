@@ -1,5 +1,7 @@
 //! What the end of an attempt means: its cause, its outcome, and what it costs the task.
 
+pub(in crate::domain) mod history;
+
 use serde::{Deserialize, Serialize};
 
 use super::allocation::{EndReason, RevocationCause};

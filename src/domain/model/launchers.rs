@@ -1,10 +1,11 @@
 //! What the launchers of agents allow, so that work which none could run is refused at its submission.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::domain::Name;
+use crate::domain::{Name, PoolName, State, TaskManagerId};
 
 /// By the name of the launcher. An agent before release 0.4 states none.
 pub type LauncherRules = BTreeMap<Name, LauncherRule>;
@@ -68,5 +69,15 @@ impl ImageRule {
                 .strip_prefix(pattern)
                 .is_some_and(|rest| rest.is_empty() || rest.starts_with([':', '@'])),
         })
+    }
+}
+
+impl State {
+    pub(crate) fn launchers_of(&self, id: &TaskManagerId) -> Option<&LauncherRules> {
+        self.extension.launchers.get(id).map(Arc::as_ref)
+    }
+
+    pub(crate) fn launchers_of_pool(&self, name: &PoolName) -> Option<&LauncherRules> {
+        self.extension.pool_launchers.get(name).map(Arc::as_ref)
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::domain::{JobId, LogicalTime, QueueName};
+use crate::domain::{JobId, LogicalTime, QueueName, State, TaskManagerId};
 
 /// So many jobs must blame a TaskManager, without a success of their queues there, before it is quarantined.
 pub(crate) const BLAMES_MIN: usize = 3;
@@ -41,5 +41,16 @@ impl MachineHealth {
         let queues = self.blames.iter().map(|blame| &blame.queue);
         let blames_of = |queue: &QueueName| self.blames.iter().filter(|blame| blame.queue == *queue).count();
         queues.filter(|queue| blames_of(queue) >= BLAMES_MIN).collect()
+    }
+}
+
+impl State {
+    pub(crate) fn machine_health(&self, id: &TaskManagerId) -> Option<&MachineHealth> {
+        self.extension.machines.get(id).map(Arc::as_ref)
+    }
+
+    /// The TaskManagers that fail a check or are blamed.
+    pub(crate) fn doubtful_machines(&self) -> impl Iterator<Item = (&TaskManagerId, &MachineHealth)> {
+        self.extension.machines.iter().map(|(id, health)| (id, &**health))
     }
 }

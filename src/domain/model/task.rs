@@ -6,6 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::ids::LogicalTime;
+use crate::domain::{Job, QueueName, State};
 
 /// The part that one allocation has in a batch or in a ranked request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,5 +76,18 @@ impl Upload {
     pub(crate) fn bytes_of(files: &[InputFile]) -> usize {
         const OVERHEAD_BYTES: usize = 128;
         files.iter().map(|file| file.path.len() + file.content.len() + OVERHEAD_BYTES).sum()
+    }
+}
+
+impl State {
+    /// The files of one upload of `job`.
+    pub(crate) fn input_files<'a>(&'a self, job: &'a Job, id: FilesId) -> Option<&'a [InputFile]> {
+        let upload = job.uploads.get(&id)?;
+        Some(if upload.is_shared() { self.extension.inputs.get(&id)? } else { &upload.files })
+    }
+
+    /// Whether these files already count against the limits of `queue`.
+    pub(crate) fn has_input_files(&self, queue: &QueueName, id: FilesId) -> bool {
+        self.indexes.input_users.get(&id).is_some_and(|queues| queues.contains_key(queue))
     }
 }

@@ -12,7 +12,7 @@ use crate::api::units::DurationText;
 use crate::domain::apply::check_job_name;
 use crate::domain::{Command, JobId, Name, QueueName, Rejection, Reply};
 use crate::domain::{
-    ExtendedCommand, FeatureLevel, JobDetailsPatch, JobPatch, JobWrite, Operation, RequestKey,
+    ExtendedCommand, ExtendedReply, FeatureLevel, JobDetailsPatch, JobPatch, JobWrite, Operation, RequestKey,
 };
 use crate::http::App;
 use crate::http::access::Actor;
@@ -92,7 +92,7 @@ pub(crate) async fn next_job_number(
     JsonBody(Nothing {}): JsonBody<Nothing>,
 ) -> Result<Answer<JobNumber>, Refusal> {
     let written = app.submit_request(key, Request::Apply(ExtendedCommand::NextJobNumber.into())).await?;
-    let Reply::NodeId(number) = written.reply else {
+    let Some(number) = ExtendedReply::job_number(&written.reply) else {
         return Err(crate::http::app::unexpected(&written.reply));
     };
     let job_id = JobId::new(&number.to_string()).expect("a number is a valid id");

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::collections::cow_map::CowMap;
 use crate::collections::cow_set::CowSet;
-use crate::domain::{AllocationId, AttemptCause, JobId, LogicalTime, TaskManagerId};
+use crate::domain::{AllocationId, AttemptCause, JobId, LogicalTime, State, TaskManagerId};
 
 /// The most records that the cluster keeps. Beyond it, the oldest are dropped.
 pub(crate) const ATTEMPT_RECORDS_MAX: u64 = 2_000_000;
@@ -148,6 +148,12 @@ impl AttemptHistory {
         if let Some(oldest) = own.oldest() {
             self.oldest.remove(&(oldest, job.clone()));
         }
+    }
+}
+
+impl State {
+    pub(crate) fn attempts_of(&self, id: &JobId) -> Option<&JobAttempts> {
+        self.extension.attempts.by_job.get(id).map(Arc::as_ref)
     }
 }
 
