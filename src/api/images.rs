@@ -4,12 +4,9 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::ids::{AllocationId, TaskManagerId};
-use super::launch::Launch;
 pub(crate) use crate::domain::ImageRule;
 pub(crate) use crate::domain::limits::IMAGE_BYTES_MAX;
 
-/// The variable in which a launch carries its image.
-pub(crate) const IMAGE_VARIABLE: &str = crate::domain::Launch::IMAGE;
 pub(crate) const UNUSABLE_IMAGE: &str = crate::domain::Launch::UNUSABLE_IMAGE;
 pub(crate) const PULL_DETAIL_BYTES_MAX: usize = 1024;
 pub(crate) const PULLS_LISTED_MAX: usize = 100;
@@ -121,12 +118,6 @@ pub(crate) fn normalized_pattern(text: &str) -> Result<String, String> {
         ));
     }
     Ok(format!("{registry}/{rest}"))
-}
-
-impl Launch {
-    pub(crate) fn image(&self) -> Option<&str> {
-        self.env.get(IMAGE_VARIABLE).map(String::as_str)
-    }
 }
 
 /// What an agent says of the pull for one allocation.

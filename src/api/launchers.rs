@@ -4,13 +4,11 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::ids::{Name, QueueName};
-use super::images::IMAGE_VARIABLE;
 use super::launch::Launch;
-use super::stop::{GRACE_VARIABLE, SIGNAL_VARIABLE};
+use super::launch_terms::is_always_allowed;
 use super::units::DurationText;
-use super::work_files::{FILES_VARIABLE, RESERVED_PREFIX, WorkFiles};
 pub(crate) use crate::domain::limits::{LABELS_MAX, LAUNCH_BYTES_MAX};
-pub(crate) use crate::domain::{LauncherRule, LauncherRules};
+pub(crate) use crate::domain::{LauncherRule, LauncherRules, is_variable_name};
 
 pub(crate) const FLINK_VERSION_LABEL: &str = "flink.version";
 /// `true` on an agent whose launched work can open only the GPUs of its slot, and otherwise `false`.
@@ -18,13 +16,8 @@ pub(crate) const GPUS_RESTRICTED_LABEL: &str = "gpu.restricted";
 
 /// The id of an agent with an `any_command` launcher. Jobs choose machines by it, and spread over them.
 pub(crate) const COMMAND_AGENT_LABEL: &str = "command.agent";
-/// With this variable, a launcher with `any_command` gives the process a token and the agent's servers.
-pub(crate) const TOKEN_VARIABLE: &str = "SLOTKEEPER_WANTS_TOKEN";
 /// The launcher that `--allow-commands` adds.
 pub(crate) const COMMAND_LAUNCHER: &str = "command";
-
-/// The variable in which servers name the user for `as_owner`. No release lets a job set a name with `=`.
-pub(crate) const USER_VARIABLE: &str = "slotkeeper:as=owner";
 
 /// What every agent sets for a task.
 pub(crate) const AGENT_VARIABLES: [&str; 12] = [
@@ -42,68 +35,43 @@ pub(crate) const AGENT_VARIABLES: [&str; 12] = [
     "SLOTKEEPER_ATTEMPT",
 ];
 
-/// Whether the variable carries an option of the job to the agent.
-fn is_term(variable: &str) -> bool {
-    [GRACE_VARIABLE, SIGNAL_VARIABLE, FILES_VARIABLE, IMAGE_VARIABLE, USER_VARIABLE].contains(&variable)
-}
-
 pub(crate) fn is_set_by_cluster(variable: &str) -> bool {
-    is_term(variable) || AGENT_VARIABLES.contains(&variable)
+    is_always_allowed(variable) || AGENT_VARIABLES.contains(&variable)
 }
 
-pub(crate) fn is_variable_name(text: &str) -> bool {
-    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte))
-}
-
-impl LauncherRule {
-    pub(crate) fn allows(&self, name: &str) -> bool {
-        let matches = |pattern: &String| match pattern.strip_suffix('*') {
-            Some(prefix) => name.starts_with(prefix),
-            None => name == pattern,
-        };
-        if self.any_command {
-            return !name.starts_with(RESERVED_PREFIX);
-        }
-        is_variable_name(name) && self.env_allowed.iter().any(matches)
-    }
-
-    pub(crate) fn refusal_of_image(&self, image: Option<&str>) -> Option<String> {
-        match (image, &self.no_containers) {
-            (None, _) => self.images.is_required.then(|| "it runs only work with an image".to_owned()),
-            (Some(_), _) if self.images.patterns.is_empty() => Some("it has no `images`".to_owned()),
-            (Some(name), _) if !self.images.admits(image) => {
-                Some(format!("`{name}` is not among its `images`: {}", self.images.patterns.join(", ")))
-            }
-            (Some(_), Some(cause)) => Some(format!("its machine runs no containers: {cause}")),
-            (Some(_), None) => None,
-        }
-    }
-
-    /// Why the launcher refuses `launch`. The leader tells a fault of the job by the first words.
-    pub(crate) fn refusal(&self, launch: &Launch) -> Option<String> {
-        let name = &launch.launcher;
-        for variable in launch.env.keys().filter(|variable| !is_term(variable)) {
-            if self.env_reserved.contains(variable) {
+impl Launch {
+    /// Why the launcher refuses this launch. The leader tells a fault of the job by the first words.
+    pub(crate) fn refusal_by(&self, rule: &LauncherRule) -> Option<String> {
+        let name = &self.launcher;
+        for variable in self.env.keys().filter(|variable| !is_always_allowed(variable)) {
+            if rule.env_reserved.contains(variable) {
                 return Some(format!("the variable `{variable}` is set by the agent"));
             }
-            if !self.allows(variable) {
+            if !rule.allows(variable) {
                 return Some(format!(
                     "the variable `{variable}` is not in `env_allowed` of launcher `{name}`"
                 ));
             }
         }
-        let longest = DurationText { ms: self.stop_grace_max_ms };
-        let problem = if let Some(wanted) = launch.stop_grace().filter(|wanted| wanted.ms > longest.ms) {
+
+        let terms = self.terms();
+        let files = match terms.files() {
+            Ok(files) => files,
+            Err(error) => return Some(format!("launcher `{name}`: {error}")),
+        };
+
+        let longest = DurationText { ms: rule.stop_grace_max_ms };
+        let problem = if let Some(wanted) = terms.stop_grace().filter(|wanted| wanted.ms > longest.ms) {
             format!("a `stop_grace` of {wanted} is above its `stop_grace_max` of {longest}")
-        } else if let Some(problem) = self.refusal_of_image(launch.image()) {
+        } else if let Some(problem) = rule.refusal_of_image(terms.image()) {
             problem
-        } else if self.any_command && launch.args.first().map_or(launch.image().is_none(), String::is_empty) {
+        } else if rule.any_command && self.args.first().map_or(terms.image().is_none(), String::is_empty) {
             "the job names no command".to_owned()
-        } else if self.as_owner && !launch.env.contains_key(USER_VARIABLE) {
+        } else if rule.as_owner && terms.user().is_none() {
             "it runs work as the job's owner, and the token that created the job has no `user`; \
              `slotkeeper invite user NAME` gives one, also with `--role admin`"
                 .to_owned()
-        } else if !self.takes_paths && WorkFiles::of(&launch.env).has_paths() {
+        } else if !rule.takes_paths && files.has_paths() {
             "only one with `any_command` or `sh -c` takes `chdir`, `stdout` and `stderr`".to_owned()
         } else {
             return None;

@@ -26,6 +26,7 @@ pub(crate) mod invitations;
 pub mod job_options;
 pub mod jobs;
 pub mod launch;
+pub(crate) mod launch_terms;
 pub(crate) mod launchers;
 pub(crate) mod listings;
 mod objects;

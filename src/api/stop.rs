@@ -5,12 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::launch::Launch;
 use super::units::DurationText;
-
-/// The variables in which a launch carries these terms. An agent that does not know them refuses the work.
-pub(crate) const GRACE_VARIABLE: &str = crate::domain::Launch::STOP_GRACE_MS;
-pub(crate) const SIGNAL_VARIABLE: &str = "SLOTKEEPER_STOP_SIGNAL";
 
 pub(crate) const SIGNAL_BYTES_MAX: usize = 64;
 const SIGNALS: [&str; 9] = ["HUP", "INT", "QUIT", "USR1", "USR2", "ALRM", "TERM", "URG", "XCPU"];
@@ -74,16 +69,6 @@ impl TryFrom<String> for StopSignal {
 impl From<StopSignal> for String {
     fn from(signal: StopSignal) -> Self {
         signal.to_string()
-    }
-}
-
-impl Launch {
-    pub(crate) fn stop_grace(&self) -> Option<DurationText> {
-        self.env.get(GRACE_VARIABLE)?.parse().ok().map(|ms| DurationText { ms })
-    }
-
-    pub(crate) fn stop_signal(&self) -> Option<StopSignal> {
-        StopSignal::parse(self.env.get(SIGNAL_VARIABLE)?).ok()
     }
 }
 

@@ -10,13 +10,9 @@ use super::job_options::BadOption;
 use super::output::PATH_BYTES_MAX;
 use super::store::ContentId;
 
-/// The start of the variables that only servers put into a launch. No launcher of an earlier agent allows a
-/// name with a colon, so such an agent refuses work that it would misread.
-pub(crate) const RESERVED_PREFIX: &str = "slotkeeper:";
-pub(crate) const FILES_VARIABLE: &str = "slotkeeper:files";
 pub(crate) const RESULT_PATTERNS_MAX: usize = 64;
 
-/// A launch carries it as JSON in [`FILES_VARIABLE`].
+/// The folder, results and paths of launched work. A launch carries it as JSON.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct WorkFiles {
@@ -40,10 +36,6 @@ pub(crate) struct StoredDir {
 }
 
 impl WorkFiles {
-    pub(crate) fn of(env: &std::collections::BTreeMap<String, String>) -> Self {
-        env.get(FILES_VARIABLE).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
-    }
-
     /// Whether the job names places outside its working directory.
     pub(crate) fn has_paths(&self) -> bool {
         self.chdir.is_some() || self.stdout.is_some() || self.stderr.is_some()

@@ -97,7 +97,7 @@ pub(crate) use model::credentials::{Acceptor, CredentialCommand, Invitation, Inv
 pub(crate) use model::disconnect::{Lingering, OnDisconnect, Resumption, Stopping};
 pub(crate) use model::job_details::JobDetails;
 pub(crate) use model::kept_for::KeptFor;
-pub(crate) use model::launchers::{ImageRule, LauncherRule, LauncherRules};
+pub(crate) use model::launchers::{ImageRule, LauncherRule, LauncherRules, is_variable_name};
 pub(crate) use model::machine_health::MachineHealth;
 pub(crate) use model::moves::{Migrate, MoveCommand, MoveStep, Moves, SlotMove};
 pub use model::resource_kind::{Resource, ResourceSum};

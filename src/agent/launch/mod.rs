@@ -329,7 +329,7 @@ impl Launches {
             .extend(self.inputs.of(work, &self.client, &self.task_manager_id).await.map_err(HookFailure)?);
         // The cache keeps the chunks while this lives.
         let mut chunks = None;
-        if let Some(dir) = WorkFiles::of(&launch.env).dir {
+        if let Some(dir) = launch.terms().files().map_err(|error| HookFailure(error.to_string()))?.dir {
             let fetched = self.dir_cache.fetch(work, dir.id, &self.client, &self.task_manager_id).await;
             plan.dir_chunks = chunks.insert(fetched.map_err(HookFailure)?).paths();
         }

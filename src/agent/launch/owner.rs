@@ -4,7 +4,6 @@ use super::account::Account;
 use super::user::{User, ids};
 use super::{Launches, locked};
 use crate::api::launch::Launch;
-use crate::api::launchers::USER_VARIABLE;
 
 /// Distributions give people the ids from here on.
 const UID_MIN: u32 = 1_000;
@@ -44,8 +43,8 @@ impl Launches {
             if !launcher.as_owner {
                 return Ok(resolved.identity.clone());
             }
-            let lacks_user = || launcher.rule().refusal(launch).unwrap_or_default();
-            launch.env.get(USER_VARIABLE).cloned().ok_or_else(lacks_user)?
+            let lacks_user = || launch.refusal_by(&launcher.rule()).unwrap_or_default();
+            launch.terms().user().ok_or_else(lacks_user)?.to_owned()
         };
         let found = tokio::task::spawn_blocking(move || Identity::of_person(&name)).await;
         let found = found.map_err(|error| error.to_string())?;

@@ -11,10 +11,9 @@ use super::owner::Identity;
 use super::protocol::{JobPaths, Plan};
 use super::{Launcher, Launches, Resolved, arguments, locked, secrets, tree};
 use crate::agent::work::{GPU, Work};
-use crate::api::images::{IMAGE_VARIABLE, UNUSABLE_IMAGE};
+use crate::api::images::UNUSABLE_IMAGE;
 use crate::api::launch::Launch;
-use crate::api::launchers::USER_VARIABLE;
-use crate::api::work_files::{FILES_VARIABLE, WorkFiles, output_path};
+use crate::api::work_files::{WorkFiles, output_path};
 
 /// The variable that names a directory which is removed when the process has ended.
 const SCRATCH: &str = "SLOTKEEPER_SCRATCH_DIR";
@@ -45,6 +44,7 @@ impl Launches {
         let deadline = time_left.and_then(|left| SystemTime::UNIX_EPOCH.elapsed().ok()?.checked_add(left));
         own.extend(deadline.map(|deadline| ("SLOTKEEPER_DEADLINE", deadline.as_secs().to_string())));
         let variables = job_variables(launcher, launch, &own)?;
+        let files = launch.terms().files().map_err(|error| error.to_string())?;
         let path = if image.is_some() { IMAGE_PATH.to_owned() } else { launcher.path() };
         let mut env = BTreeMap::from([("PATH".to_owned(), path)]);
         env.extend(["USER", "LOGNAME"].map(|variable| (variable.to_owned(), account.name.clone())));
@@ -70,7 +70,7 @@ impl Launches {
             program,
             args,
             dir_chunks: Vec::new(),
-            paths: job_paths(work, launch)?,
+            paths: job_paths(work, &files)?,
             container: None,
             env,
             files: Vec::new(),
@@ -80,10 +80,11 @@ impl Launches {
             denied_devices,
             profile: work.profile.clone(),
             stop_grace: launch
+                .terms()
                 .stop_grace()
                 .map_or(launcher.stop_grace, |grace| Duration::from_millis(grace.ms)),
             stop_first: launcher.stop_first,
-            signal: launch.stop_signal(),
+            signal: launch.terms().stop_signal(),
             time_left,
             is_task: work.task().is_some(),
             home: account.home.clone().filter(|_| !has_own_home),
@@ -92,7 +93,7 @@ impl Launches {
             output_files_kept: self.config.output_files_kept,
         };
         if let Some(image) = image {
-            choose_start(&mut plan, launcher, &image.defaults, uses_work_dir(work, launch))?;
+            choose_start(&mut plan, launcher, &image.defaults, uses_work_dir(work, &files))?;
             let sets_home = variables_of(&image.defaults).any(|(name, _)| name == "HOME");
             let home_of =
                 (!has_own_home && !sets_home).then(|| image.defaults.user.clone().unwrap_or_default());
@@ -167,9 +168,9 @@ fn choose_command(plan: &mut Plan, launcher: &Launcher, image: &Defaults) -> Res
     Ok(image.working_dir.as_ref().filter(|dir| !dir.is_empty()).map(|dir| Path::new("/").join(dir)))
 }
 
-fn uses_work_dir(work: &Work, launch: &Launch) -> bool {
+fn uses_work_dir(work: &Work, files: &WorkFiles) -> bool {
     let has_upload = work.task().is_some_and(|task| task.files_id.is_some());
-    WorkFiles::of(&launch.env).uses_work_dir(has_upload)
+    files.uses_work_dir(has_upload)
 }
 
 /// In the image's own directory, a command would miss the job's uploads, and its results would be lost.
@@ -204,17 +205,15 @@ fn job_variables(
     launch.env.retain(|variable, value| !own.iter().any(|own| own.0 == variable && own.1 == *value));
     let mut rule = launcher.rule();
     rule.env_reserved.extend(own.iter().map(|(name, _)| (*name).to_owned()));
-    if let Some(problem) = rule.refusal(&launch) {
+    if let Some(problem) = launch.refusal_by(&rule) {
         return Err(problem);
     }
-    launch.env.remove(FILES_VARIABLE);
-    launch.env.remove(IMAGE_VARIABLE);
-    launch.env.remove(USER_VARIABLE);
+    launch.terms_mut().remove_reserved();
     Ok(launch.env)
 }
 
-fn job_paths(work: &Work, launch: &Launch) -> Result<JobPaths, String> {
-    let WorkFiles { chdir, stdout, stderr, .. } = WorkFiles::of(&launch.env);
+fn job_paths(work: &Work, files: &WorkFiles) -> Result<JobPaths, String> {
+    let WorkFiles { chdir, stdout, stderr, .. } = files.clone();
     let filled = |pattern: Option<String>| {
         let task = || work.task().map_or(0, |task| task.index);
         pattern.map(|pattern| output_path(&pattern, &work.job_id, task()).map(PathBuf::from)).transpose()

@@ -11,7 +11,7 @@ use super::{Launches, locked};
 use crate::agent::work::Work;
 use crate::api::ProblemCode;
 use crate::api::ids::Name;
-use crate::api::launchers::TOKEN_VARIABLE;
+use crate::api::launch_terms::LaunchTerms;
 use crate::api::tokens::{CreateAllocationToken, Secret};
 use crate::client::ClientError;
 
@@ -44,7 +44,7 @@ impl Launches {
         let shared = match locked(&self.launchers).0.get(launcher) {
             Some((launcher, _)) if launcher.token => launcher.env.get(TOKEN_FILE).cloned(),
             // Such a job could also pass its submitter's token, which lasts longer.
-            Some((launcher, _)) if launcher.any_command && plan.env.contains_key(TOKEN_VARIABLE) => {
+            Some((launcher, _)) if launcher.any_command && LaunchTerms(&plan.env).wants_token() => {
                 plan.env.insert("SLOTKEEPER_SERVERS".to_owned(), self.client.server_list());
                 let authorities = self.client.credentials().authorities();
                 plan.env.extend(

@@ -9,6 +9,7 @@ use crate::api::devices::DeviceAmount;
 use crate::api::ids::{Name, QueueName};
 use crate::api::job_options::{Memory, SlotOptions, SlotTerms, TimeLimit};
 use crate::api::launch::Launch;
+use crate::api::launch_terms::LaunchTerms;
 use crate::api::units::CpuCores;
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
@@ -92,7 +93,7 @@ impl Command {
         if let Some(launcher) = launcher {
             return Ok(Launch { launcher, args: words, env });
         }
-        if words.is_empty() && !env.contains_key(crate::api::images::IMAGE_VARIABLE) {
+        if words.is_empty() && LaunchTerms(&env).image().is_none() {
             return Err(Failure::usage("the job needs a command after `--`, or `--launcher NAME`"));
         }
         // A program's path may have a space in it.

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use crate::api::devices::{DeviceAmount, DeviceRequest};
 use crate::api::ids::Name;
-use crate::api::images::{IMAGE_VARIABLE, ImageName};
+use crate::api::images::ImageName;
 use crate::api::launch::{Launch, OnDisconnect};
+use crate::api::launch_terms::LaunchTerms;
 use crate::api::stop::StopSignal;
 use crate::api::units::DurationText;
 use crate::cli::capacity::devices;
@@ -80,7 +81,8 @@ impl LaunchOptions {
 
     /// The variables of the launch, which also carry its image.
     pub(in crate::cli) fn env(&self) -> Result<BTreeMap<String, String>, Failure> {
-        let mut env = BTreeMap::from_iter(self.image.clone().map(|image| (IMAGE_VARIABLE.to_owned(), image)));
+        let mut env = BTreeMap::new();
+        LaunchTerms(&mut env).add_image(self.image.clone());
         for (name, value) in &self.env {
             if env.insert(name.clone(), value.clone()).is_some() {
                 return Err(Failure::usage(format!("`--env {name}` is given twice")));

@@ -109,7 +109,7 @@ pub(in crate::cli) async fn run(run: &Run, context: &Context) -> Result<ExitCode
         return status;
     };
     run.new_job.create(job, None, context).await?;
-    if let Some(image) = request.launch.as_ref().and_then(|launch| launch.image()) {
+    if let Some(image) = request.launch.as_ref().and_then(|launch| launch.terms().image()) {
         super::pulls::note_resolved(job.as_str(), Some(image), context).await;
     }
     run_in(job, run, (request, files), context).await
@@ -128,7 +128,7 @@ async fn run_in(
         .map_err(|error| Failure::new(Exit::Unavailable, format!("signals cannot be received: {error}")))?;
     let mut signal = std::pin::pin!(futures::future::maybe_done(signals.next()));
     let is_stopped = || futures::FutureExt::now_or_never(signal.as_mut()).is_some();
-    let with_image = request.launch.as_ref().and_then(|launch| launch.image()).map(|_| job.as_str());
+    let with_image = request.launch.as_ref().and_then(|launch| launch.terms().image()).map(|_| job.as_str());
     let granted = tokio::select! {
         granted = allocate(job, run.wait, request, context, is_stopped) => granted?,
         never = keep_uploaded(job, &files, &context.client), if !files.is_empty() => match never {},

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::domain::{Name, PoolName, State, TaskManagerId};
+use crate::domain::{Launch, Name, PoolName, State, TaskManagerId};
 
 /// By the name of the launcher. An agent before release 0.4 states none.
 pub type LauncherRules = BTreeMap<Name, LauncherRule>;
@@ -32,7 +32,34 @@ pub struct LauncherRule {
     pub as_owner: bool,
 }
 
+pub(crate) fn is_variable_name(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte))
+}
+
 impl LauncherRule {
+    pub(crate) fn allows(&self, name: &str) -> bool {
+        let matches = |pattern: &String| match pattern.strip_suffix('*') {
+            Some(prefix) => name.starts_with(prefix),
+            None => name == pattern,
+        };
+        if self.any_command {
+            return !name.starts_with(Launch::RESERVED_PREFIX);
+        }
+        is_variable_name(name) && self.env_allowed.iter().any(matches)
+    }
+
+    pub(crate) fn refusal_of_image(&self, image: Option<&str>) -> Option<String> {
+        match (image, &self.no_containers) {
+            (None, _) => self.images.is_required.then(|| "it runs only work with an image".to_owned()),
+            (Some(_), _) if self.images.patterns.is_empty() => Some("it has no `images`".to_owned()),
+            (Some(name), _) if !self.images.admits(image) => {
+                Some(format!("`{name}` is not among its `images`: {}", self.images.patterns.join(", ")))
+            }
+            (Some(_), Some(cause)) => Some(format!("its machine runs no containers: {cause}")),
+            (Some(_), None) => None,
+        }
+    }
+
     pub(crate) fn bytes(&self) -> usize {
         let texts = self.env_allowed.iter().chain(&self.env_reserved).chain(&self.images.patterns);
         texts.chain(&self.no_containers).map(|text| text.len() + 1).sum()

@@ -58,6 +58,8 @@ pub struct Launch {
 }
 
 impl Launch {
+    /// Begins the names of the variables that a job cannot give to its process.
+    pub(crate) const RESERVED_PREFIX: &'static str = "slotkeeper:";
     /// The variable with the job's own grace. An agent that does not know it refuses the work.
     pub(crate) const STOP_GRACE_MS: &'static str = "SLOTKEEPER_STOP_GRACE_MS";
     /// The variable with the full name of the image. No earlier agent allows a name with a colon.

@@ -146,7 +146,7 @@ pub(super) fn refusal_by_all(
     queue: &QueueName,
     mut launch: Launch,
 ) -> Option<String> {
-    launch.env.extend(render::user_variable(state, job));
+    render::add_user(state, job, &mut launch);
     if let Some(variable) = AGENT_VARIABLES.iter().find(|name| launch.env.contains_key(**name)) {
         return Some(format!("the variable `{variable}` is set by the agent"));
     }
@@ -155,7 +155,7 @@ pub(super) fn refusal_by_all(
     for (_, rule) in
         rules(state, &queues).filter(|(name, _)| name.is_none_or(|name| *name == launch.launcher))
     {
-        refusal = Some(rule?.refusal(&launch)?);
+        refusal = Some(launch.refusal_by(rule?)?);
     }
     refusal
 }

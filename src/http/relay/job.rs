@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::api::launch_terms::LaunchTerms;
 use crate::api::work_files::WorkFiles;
 use crate::api::{Problem, ProblemCode};
 use crate::domain::allocation::{Allocation, AllocationPhase, EndedAllocation};
@@ -101,7 +102,9 @@ impl<'a> JobWork<'a> {
     pub(crate) fn names_results(&self) -> bool {
         let work = self.job.batch.as_ref().and_then(|batch| batch.spec.requirement.work.as_deref());
         let launch = work.and_then(|work| work.launch.as_ref());
-        launch.is_some_and(|launch| !WorkFiles::of(&launch.env).results.is_empty())
+        launch.is_some_and(|launch| {
+            LaunchTerms(&launch.env).files().is_ok_and(|files| !files.results.is_empty())
+        })
     }
 
     /// Outside a batch, the ended allocations with a fencing token above `after`, with their TaskManagers.

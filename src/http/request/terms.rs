@@ -5,12 +5,13 @@ use std::sync::Arc;
 use super::convert::check_count;
 use super::devices;
 use crate::api::devices::DeviceRequest;
-use crate::api::images::{IMAGE_VARIABLE, ImageName};
+use crate::api::images::ImageName;
 use crate::api::launch::{Launch, OnDisconnect};
+use crate::api::launch_terms::{LaunchTerms, RESERVED_PREFIX};
 use crate::api::requirements::Migrate;
-use crate::api::stop::{GRACE_VARIABLE, SIGNAL_VARIABLE, StopSignal};
+use crate::api::stop::StopSignal;
 use crate::api::units::DurationText;
-use crate::api::work_files::{FILES_VARIABLE, RESERVED_PREFIX, WorkFiles};
+use crate::api::work_files::WorkFiles;
 use crate::domain::{self, FeatureLevel, Rejection, WorkSpec, limits};
 use crate::http::response::error::Refusal;
 
@@ -19,11 +20,7 @@ const STOP_GRACE_MAX_MS: u64 = 86_400_000;
 /// Refuses a grace, a signal, paths or an image at a level that would misjudge such work.
 pub(crate) fn check_level(work: Option<&WorkSpec>, current: FeatureLevel) -> Result<(), Refusal> {
     let launch = work.and_then(|work| work.launch.as_ref());
-    let has_terms = launch.is_some_and(|launch| {
-        [GRACE_VARIABLE, SIGNAL_VARIABLE, FILES_VARIABLE, IMAGE_VARIABLE]
-            .iter()
-            .any(|name| launch.env.contains_key(*name))
-    });
+    let has_terms = launch.is_some_and(|launch| LaunchTerms(&launch.env).needs_level_4());
     if has_terms && current < FeatureLevel::FOUR {
         return Err(Refusal::from(&Rejection::UpgradeNotFinalized { needed: FeatureLevel::FOUR, current }));
     }
@@ -60,7 +57,7 @@ impl Terms {
             if grace.ms > STOP_GRACE_MAX_MS {
                 return Err(Refusal::invalid("stop_grace", "at most 24h"));
             }
-            launch.env.insert(GRACE_VARIABLE.to_owned(), grace.ms.to_string());
+            launch.terms_mut().set_stop_grace(grace);
         }
         if let Some(signal) = &self.signal {
             if self.max_duration.is_some_and(|limit| signal.lead.ms >= limit.ms) {
@@ -68,14 +65,13 @@ impl Terms {
                     format!("it would come {} before the time limit, which is before the start", signal.lead);
                 return Err(Refusal::invalid("signal", problem));
             }
-            launch.env.insert(SIGNAL_VARIABLE.to_owned(), signal.to_string());
+            launch.terms_mut().set_stop_signal(signal);
         }
         Ok(())
     }
 
     fn add_files_variable(&mut self, within: &str) -> Result<(), Refusal> {
-        let mut variables = self.launch.iter().flat_map(|launch| launch.env.keys());
-        if variables.any(|name| name.starts_with(RESERVED_PREFIX) && name != IMAGE_VARIABLE) {
+        if self.launch.as_ref().is_some_and(|launch| launch.terms().has_reserved_variable()) {
             let problem = format!("only servers set a variable that begins with `{RESERVED_PREFIX}`");
             return Err(Refusal::invalid(format!("{within}launch.env"), problem));
         }
@@ -88,20 +84,19 @@ impl Terms {
         let Some(launch) = &mut self.launch else {
             return Err(Refusal::invalid("launch", "only a launched process has a working directory"));
         };
-        let files = serde_json::to_string(&self.work_files).expect("paths are plain data");
-        launch.env.insert(FILES_VARIABLE.to_owned(), files);
+        launch.terms_mut().set_files(&self.work_files);
         Ok(())
     }
 
     /// A launch from an answer has the variable already, and can be sent again.
     fn add_image_variable(&mut self, within: &str) -> Result<(), Refusal> {
         let refuse = |problem: &str| Refusal::invalid(format!("{within}image"), problem);
-        let Some(image) = self.image.as_deref().or_else(|| self.launch.as_ref()?.image()) else {
+        let Some(image) = self.image.as_deref().or_else(|| self.launch.as_ref()?.terms().image()) else {
             return Ok(());
         };
         let image = ImageName::normalized(image).map_err(|problem| refuse(&problem))?;
         let launch = self.launch.as_mut().ok_or_else(|| refuse("only a launched process has an image"))?;
-        launch.env.insert(IMAGE_VARIABLE.to_owned(), image);
+        launch.terms_mut().add_image(Some(image));
         Ok(())
     }
 

@@ -8,7 +8,7 @@ use crate::api::batches::{
     AvoidedMachine, Batch, BatchProgress, BatchStatus, BatchTask, FailedAttempt, Task, UnreachableMachine,
 };
 use crate::api::units::DurationText;
-use crate::api::work_files::{FILES_VARIABLE, WorkFiles};
+use crate::api::work_files::WorkFiles;
 use crate::domain::{
     AttemptResult, AwaitedEnd, BatchJob, BatchPhase, Dependency, DependencyState, EndedAttempt, Grant, JobId,
     KnownEnd, State, TaskArray,
@@ -111,8 +111,8 @@ pub(crate) fn batch(state: &State, id: &JobId, batch: &BatchJob) -> Batch {
     });
     let attempts = state.attempts_of(id);
     let mut launch = render::launch(batch.spec.requirement.work.as_deref());
-    let files = launch.as_ref().map(|launch| WorkFiles::of(&launch.env)).unwrap_or_default();
-    launch.iter_mut().for_each(|launch| drop(launch.env.remove(FILES_VARIABLE)));
+    // Unreadable files stay visible in `env`.
+    let files = launch.as_mut().and_then(|launch| launch.terms_mut().take_files().ok()).unwrap_or_default();
     Batch {
         job_id: id.clone(),
         progress: progress(batch),

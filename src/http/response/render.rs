@@ -101,9 +101,10 @@ pub(crate) fn allocations(grants: &[Grant]) -> Vec<Allocation> {
 }
 
 /// Names the user that owns a job to a launcher with `as_owner`.
-pub(crate) fn user_variable(state: &domain::State, job: &JobId) -> Option<(String, String)> {
-    let user = state.owner_of(job).filter(|owner| owner.is_user)?;
-    Some((crate::api::launchers::USER_VARIABLE.to_owned(), user.name.to_string()))
+pub(crate) fn add_user(state: &domain::State, job: &JobId, launch: &mut Launch) {
+    if let Some(user) = state.owner_of(job).filter(|owner| owner.is_user) {
+        launch.terms_mut().set_user(user.name.as_str());
+    }
 }
 
 /// What a TaskManager should hold, with the notices of its tasks.
@@ -117,7 +118,7 @@ pub(crate) fn assignments(state: &domain::State, grants: &[Grant]) -> Vec<Alloca
             let rule =
                 state.launchers_of(&allocation.task_manager_id).and_then(|rules| rules.get(&launch.launcher));
             if rule.is_some_and(|rule| rule.as_owner) {
-                launch.env.extend(user_variable(state, &allocation.job_id));
+                add_user(state, &allocation.job_id, launch);
             }
         }
         let Some(task) = &mut allocation.task else { continue };

@@ -6,6 +6,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use super::accounts::Payer;
 use super::{OpenStore, chunk_key};
 use crate::api::ProblemCode;
+use crate::api::launch_terms::LaunchTerms;
 use crate::api::store::{ContentId, DIR_CHUNKS_MAX, DIR_STREAM_BYTES_MAX, Dir};
 use crate::api::work_files::{StoredDir, WorkFiles};
 use crate::domain::{JobId, QueueName, Rejection, WorkSpec};
@@ -23,7 +24,8 @@ pub(super) fn key_of(dir: &StoredDir) -> String {
 }
 
 pub(crate) fn of_work(work: Option<&WorkSpec>) -> Option<StoredDir> {
-    WorkFiles::of(&work?.launch.as_ref()?.env).dir
+    // Agents refuse work with unreadable files, so it needs no folder.
+    LaunchTerms(&work?.launch.as_ref()?.env).files().ok()?.dir
 }
 
 /// The folder that a request of `job` names, if the job's queue has it.

@@ -92,7 +92,7 @@ impl Launches {
         launch: &Launch,
         identity: &Identity,
     ) -> Result<Option<Image>, String> {
-        let Some(name) = launch.image() else { return Ok(None) };
+        let Some(name) = launch.terms().image() else { return Ok(None) };
         let pull = self.prepare_pull(launch, identity, ImageName::parse(name)?)?;
         let image = tokio::select! {
             biased;
@@ -121,7 +121,7 @@ impl Launches {
     ) -> Result<Pull<'_>, String> {
         let launchers = locked(&self.launchers);
         let (launcher, _) = launchers.get(&launch.launcher)?;
-        if let Some(problem) = self.rule_of(launcher).refusal_of_image(launch.image()) {
+        if let Some(problem) = self.rule_of(launcher).refusal_of_image(launch.terms().image()) {
             return Err(format!("launcher `{}`: {problem}", launch.launcher));
         }
         if identity.user.is_some() {

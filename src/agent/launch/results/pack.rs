@@ -9,6 +9,7 @@ use super::files;
 use crate::agent::launch::log_files;
 use crate::agent::launch::user::as_owner;
 use crate::agent::launch::work_dir::{AllocationDir, UNPACKED_NANOSECONDS};
+use crate::api::launch_terms::{LaunchTerms, UnreadableFiles};
 use crate::api::output::{FileKind, Process};
 use crate::api::store::{CHUNK_BYTES_MAX, ProcessRecord, Span, StoredLog, StoredResult};
 use crate::api::work_files::{ResultPattern, WorkFiles};
@@ -35,7 +36,10 @@ pub(super) fn write(
             stderr: write_log(stream, &dir.log(true))?,
             files: BTreeMap::new(),
         };
-        let patterns = patterns_of(&dir, &process);
+        let patterns = patterns_of(&dir, &process).unwrap_or_else(|error| {
+            problems.push(error.to_string());
+            Vec::new()
+        });
         if !patterns.is_empty() {
             let work = dir.work();
             record.files = as_owner(&work, || write_results(stream, &work, &patterns, &mut problems))?;
@@ -54,13 +58,13 @@ pub(super) fn write(
 }
 
 /// Those of `--result`, and the output files that would otherwise end with the machine.
-fn patterns_of(dir: &AllocationDir, process: &Process) -> Vec<String> {
+fn patterns_of(dir: &AllocationDir, process: &Process) -> Result<Vec<String>, UnreadableFiles> {
     let allocation = dir.allocation().unwrap_or_default();
     let env = serde_json::from_value(allocation["launch"]["env"].clone()).unwrap_or_default();
-    let files = WorkFiles::of(&env);
+    let files = LaunchTerms(&env).files()?;
     let job = allocation["job_id"].as_str().unwrap_or_default();
     let own = files.own_output_files(job, process.task.map_or(0, |task| task.index));
-    [files.results, own].concat()
+    Ok([files.results, own].concat())
 }
 
 /// As many problems as fit, and the number of the others.

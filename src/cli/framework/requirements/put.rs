@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer};
 
 use super::show;
 use crate::api::ids::{JobId, JobMasterId, RequirementName, RequirementVersion};
-use crate::api::images::{IMAGE_VARIABLE, ImageName};
+use crate::api::images::ImageName;
 use crate::api::requirements::{self, Migrate, RequirementSpec, Requirements};
 use crate::api::resources::Profile;
 use crate::api::units::DurationText;
@@ -165,9 +165,9 @@ fn confirm_loss(context: &Context, stands: &Requirements, next: &[RequirementSpe
         let Some(new) = next.iter().find(|new| new.name == held.name) else { continue };
         let mut launch = new.launch.clone();
         let image = new.image.as_deref().and_then(|image| ImageName::normalized(image).ok());
-        launch.iter_mut().for_each(|launch| {
-            launch.env.extend(image.clone().map(|image| (IMAGE_VARIABLE.to_owned(), image)))
-        });
+        if let Some(launch) = &mut launch {
+            launch.terms_mut().add_image(image);
+        }
         if launch != held.launch {
             context.confirm(&format!(
                 "`{}` gets another launcher, arguments or variables. End its {} slots?",

@@ -31,7 +31,7 @@ use super::query::jobs::machines_of;
 use super::{Cluster, link_commands, node_folder, refused, text, variable};
 use crate::agent::{VISIBLE_GPUS, until_answered};
 use crate::api::attempts::AttemptOutcome;
-use crate::api::launchers::TOKEN_VARIABLE;
+use crate::api::launch_terms::is_token_request;
 use crate::cli::failure::Failure;
 
 /// The slot of the first node, for `srun`.
@@ -134,7 +134,7 @@ impl Node {
 
         let mut own = Variables(std::env::vars_os().collect());
         own.retain(|name| {
-            !RANK_VARIABLES.contains(&name) && ![PACKED_VARIABLES, TOKEN_VARIABLE].contains(&name)
+            !RANK_VARIABLES.contains(&name) && name != PACKED_VARIABLES && !is_token_request(name)
         });
         if number(THREADS) == Some(description.cpus_per_node.into()) {
             own.set(

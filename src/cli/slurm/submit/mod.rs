@@ -20,7 +20,7 @@ use crate::api::devices::DeviceAmount;
 use crate::api::ids::{JobId, Name, QueueName};
 use crate::api::job_options::{Memory, TaskIndexes, TimeLimit};
 use crate::api::launch::{Launch, OnDisconnect};
-use crate::api::launchers::{COMMAND_AGENT_LABEL, LAUNCH_BYTES_MAX, TOKEN_VARIABLE};
+use crate::api::launchers::{COMMAND_AGENT_LABEL, LAUNCH_BYTES_MAX};
 use crate::api::stop::StopSignal;
 use crate::api::units::{CpuCores, DurationText};
 use crate::cli::context::Context;
@@ -74,14 +74,12 @@ async fn submit(
     let mut variables = variables(given, &size, job.name.as_deref().unwrap_or_default(), script.is_some())?;
     variables.set("SLURM_JOB_PARTITION", queue);
     let Script { arguments, files, .. } = script.unwrap_or_default();
-    let launch = Launch {
+    let mut launch = Launch {
         launcher: offers.command_launcher().map_err(refused)?,
         args: [description.command()?, arguments].concat(),
-        env: BTreeMap::from([
-            (PACKED_VARIABLES.to_owned(), variables.into()),
-            (TOKEN_VARIABLE.to_owned(), "1".to_owned()),
-        ]),
+        env: BTreeMap::from([(PACKED_VARIABLES.to_owned(), variables.into())]),
     };
+    launch.terms_mut().request_token();
     if launch.env.values().map(String::len).sum::<usize>() > LAUNCH_BYTES_MAX {
         return Err(refused("your variables take more than 64 KiB when compressed")
             .with_hint("name some with --export"));

@@ -11,9 +11,10 @@ use crate::api::batches::BatchRequest;
 use crate::api::constraints::Constraint;
 use crate::api::devices::{DeviceAmount, DeviceRequest};
 use crate::api::ids::{JobId, Name, QueueName, StrategyName};
-use crate::api::images::{IMAGE_VARIABLE, ImageName};
+use crate::api::images::ImageName;
 use crate::api::job_options::{Memory, TaskIndexes, TimeLimit};
 use crate::api::launch::OnDisconnect;
+use crate::api::launch_terms::LaunchTerms;
 use crate::api::units::{CpuCores, DurationText};
 use crate::cli::failure::Failure;
 use crate::cli::values::{TypedProfile, document};
@@ -123,7 +124,7 @@ pub(super) fn read(path: &Path) -> Result<Submission, Failure> {
             );
         }
     };
-    command.env.extend(image.map(|image| (IMAGE_VARIABLE.to_owned(), image)));
+    LaunchTerms(&mut command.env).add_image(image);
     let request = BatchRequest {
         tasks: file.tasks,
         parallel: file.parallel,

@@ -49,7 +49,7 @@ pub(in crate::cli) async fn run(
         bar.set_message(counts(&batch.progress));
         last = summary(batch);
     });
-    let with_image = first.launch.as_ref().and_then(|launch| launch.image()).map(|_| id);
+    let with_image = first.launch.as_ref().and_then(|launch| launch.terms().image()).map(|_| id);
     let tell = |line: &str| bar.suspend(|| context.printer.talk(&format!("note: {line}")));
     let ended = crate::cli::workload::pulls::beside(with_image, context, tell, ended);
     let ended = match context.timeout {

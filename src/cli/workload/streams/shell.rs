@@ -2,6 +2,7 @@
 //!
 //! The slot's first process only waits. The job has a lease, so it also ends if this program is killed.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io::IsTerminal as _;
 use std::process::ExitCode;
@@ -14,8 +15,9 @@ use super::terminal;
 use crate::api::allocations::{AllocationDetails, AllocationState, SlotRequest};
 use crate::api::batches::InputFile;
 use crate::api::ids::{AllocationId, JobId, JobMasterId, Name};
-use crate::api::images::{IMAGE_VARIABLE, ImageName};
+use crate::api::images::ImageName;
 use crate::api::jobs::{JobHeartbeat, JobSpec};
+use crate::api::launch_terms::LaunchTerms;
 use crate::api::streams::ExecRequest;
 use crate::api::units::DurationText;
 use crate::cli::context::Context;
@@ -66,7 +68,8 @@ pub(in crate::cli) struct Shell {
 pub(in crate::cli) async fn run(verb: &Shell, context: &Context) -> Result<ExitCode, Failure> {
     let NewJob { queue, priority, name, private_env } = verb.new_job.clone();
     let master = JobMasterId::new(&format!("shell-{:016x}", rand::random::<u64>())).expect("the id is valid");
-    let env = verb.image.iter().map(|image| (IMAGE_VARIABLE.to_owned(), image.clone())).collect();
+    let mut env = BTreeMap::new();
+    LaunchTerms(&mut env).add_image(verb.image.clone());
     let command =
         Command { launcher: verb.launcher.clone(), words: FIRST_PROCESS.map(str::to_owned).to_vec(), env };
     let request = SlotRequest {

@@ -1,0 +1,183 @@
+//! The options of launched work that travel as variables of its launch (ADR 41).
+
+use std::collections::BTreeMap;
+
+use super::launch::Launch;
+use super::stop::StopSignal;
+use super::units::DurationText;
+use super::work_files::WorkFiles;
+use crate::domain;
+
+/// No launcher of an agent before 0.4 allows a name with a colon, so such an agent refuses work that it would
+/// misread.
+pub(crate) const RESERVED_PREFIX: &str = domain::Launch::RESERVED_PREFIX;
+
+const IMAGE: &str = domain::Launch::IMAGE;
+/// No release lets a job set a name with `=`.
+const USER: &str = "slotkeeper:as=owner";
+const FILES: &str = "slotkeeper:files";
+const STOP_GRACE: &str = domain::Launch::STOP_GRACE_MS;
+const STOP_SIGNAL: &str = "SLOTKEEPER_STOP_SIGNAL";
+const WANTS_TOKEN: &str = "SLOTKEEPER_WANTS_TOKEN";
+
+type Variables = BTreeMap<String, String>;
+
+/// Reads the terms in the variables of a launch. With a mutable reference, it also writes them.
+pub(crate) struct LaunchTerms<V>(pub(crate) V);
+
+/// The launch names its files in a form that this release cannot read.
+#[derive(Debug, thiserror::Error)]
+#[error("the variable `{FILES}` cannot be read: {0}")]
+pub(crate) struct UnreadableFiles(serde_json::Error);
+
+impl<'a> LaunchTerms<&'a Variables> {
+    pub(crate) fn image(&self) -> Option<&'a str> {
+        self.0.get(IMAGE).map(String::as_str)
+    }
+
+    /// The Unix user for a launcher with `as_owner`.
+    pub(crate) fn user(&self) -> Option<&'a str> {
+        self.0.get(USER).map(String::as_str)
+    }
+
+    pub(crate) fn files(&self) -> Result<WorkFiles, UnreadableFiles> {
+        let Some(text) = self.0.get(FILES) else { return Ok(WorkFiles::default()) };
+        serde_json::from_str(text).map_err(UnreadableFiles)
+    }
+
+    /// A job may set this variable itself. Any text but a number is then an ordinary variable, as it is for the
+    /// state machine.
+    pub(crate) fn stop_grace(&self) -> Option<DurationText> {
+        self.0.get(STOP_GRACE)?.parse().ok().map(|ms| DurationText { ms })
+    }
+
+    /// A job may set this variable itself. Any text but a signal is then an ordinary variable.
+    pub(crate) fn stop_signal(&self) -> Option<StopSignal> {
+        StopSignal::parse(self.0.get(STOP_SIGNAL)?).ok()
+    }
+
+    /// Whether a launcher with `any_command` should give the process a token and the agent's servers.
+    pub(crate) fn wants_token(&self) -> bool {
+        self.0.contains_key(WANTS_TOKEN)
+    }
+
+    /// Whether a lower feature level would misjudge the work.
+    pub(crate) fn needs_level_4(&self) -> bool {
+        [STOP_GRACE, STOP_SIGNAL, FILES, IMAGE].iter().any(|name| self.0.contains_key(*name))
+    }
+
+    /// Whether it has a variable that only servers may set.
+    pub(crate) fn has_reserved_variable(&self) -> bool {
+        self.0.keys().any(|name| name.starts_with(RESERVED_PREFIX) && name != IMAGE)
+    }
+}
+
+impl LaunchTerms<&mut Variables> {
+    /// `None` changes nothing.
+    pub(crate) fn add_image(self, image: Option<String>) {
+        if let Some(image) = image {
+            self.0.insert(IMAGE.to_owned(), image);
+        }
+    }
+
+    pub(crate) fn set_user(self, user: &str) {
+        self.0.insert(USER.to_owned(), user.to_owned());
+    }
+
+    pub(crate) fn set_files(self, files: &WorkFiles) {
+        self.0.insert(FILES.to_owned(), serde_json::to_string(files).expect("paths are plain data"));
+    }
+
+    pub(crate) fn set_stop_grace(self, grace: DurationText) {
+        self.0.insert(STOP_GRACE.to_owned(), grace.ms.to_string());
+    }
+
+    pub(crate) fn set_stop_signal(self, signal: &StopSignal) {
+        self.0.insert(STOP_SIGNAL.to_owned(), signal.to_string());
+    }
+
+    pub(crate) fn request_token(self) {
+        self.0.insert(WANTS_TOKEN.to_owned(), "1".to_owned());
+    }
+
+    /// Removes the files and returns them. An unreadable variable stays.
+    pub(crate) fn take_files(self) -> Result<WorkFiles, UnreadableFiles> {
+        let files = LaunchTerms(&*self.0).files()?;
+        self.0.remove(FILES);
+        Ok(files)
+    }
+
+    /// Removes the terms that the launched process does not get.
+    pub(crate) fn remove_reserved(self) {
+        for name in [FILES, IMAGE, USER] {
+            self.0.remove(name);
+        }
+    }
+}
+
+/// Whether every launcher takes the variable, whatever its `env_allowed` says.
+pub(super) fn is_always_allowed(variable: &str) -> bool {
+    [STOP_GRACE, STOP_SIGNAL, FILES, IMAGE, USER].contains(&variable)
+}
+
+pub(crate) fn is_token_request(variable: &str) -> bool {
+    variable == WANTS_TOKEN
+}
+
+impl Launch {
+    pub(crate) fn terms(&self) -> LaunchTerms<&Variables> {
+        LaunchTerms(&self.env)
+    }
+
+    pub(crate) fn terms_mut(&mut self) -> LaunchTerms<&mut Variables> {
+        LaunchTerms(&mut self.env)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::domain::LauncherRule;
+
+    fn launch() -> Launch {
+        Launch { launcher: "any".parse().unwrap(), args: vec!["true".to_owned()], env: Variables::new() }
+    }
+
+    #[test]
+    fn the_terms_have_the_variables_of_release_0_4() {
+        let files = WorkFiles { results: vec!["*.csv".to_owned()], ..WorkFiles::default() };
+        let signal = StopSignal::parse("USR1@5s").unwrap();
+        let mut launch = launch();
+        launch.terms_mut().add_image(Some("a.example/b:1".to_owned()));
+        launch.terms_mut().set_user("ada");
+        launch.terms_mut().set_files(&files);
+        launch.terms_mut().set_stop_grace(DurationText { ms: 1500 });
+        launch.terms_mut().set_stop_signal(&signal);
+        launch.terms_mut().request_token();
+
+        let released = serde_json::json!({
+            "slotkeeper:image": "a.example/b:1",
+            "slotkeeper:as=owner": "ada",
+            "slotkeeper:files": r#"{"results":["*.csv"]}"#,
+            "SLOTKEEPER_STOP_GRACE_MS": "1500",
+            "SLOTKEEPER_STOP_SIGNAL": "USR1@5s",
+            "SLOTKEEPER_WANTS_TOKEN": "1",
+        });
+        assert_eq!(serde_json::json!(launch.env), released);
+
+        let terms = launch.terms();
+        assert_eq!((terms.image(), terms.user()), (Some("a.example/b:1"), Some("ada")));
+        assert_eq!((terms.files().unwrap(), terms.wants_token()), (files, true));
+        assert_eq!((terms.stop_grace().unwrap().ms, terms.stop_signal()), (1500, Some(signal)));
+    }
+
+    #[test]
+    fn work_with_unreadable_files_is_refused_and_not_run_without_them() {
+        let rule = LauncherRule { any_command: true, takes_paths: true, ..LauncherRule::default() };
+        let mut launch = launch();
+        assert_eq!(launch.refusal_by(&rule), None);
+
+        launch.env.insert(FILES.to_owned(), r#"{"results": 1}"#.to_owned());
+        assert!(launch.refusal_by(&rule).unwrap().contains("`slotkeeper:files` cannot be read"));
+    }
+}
