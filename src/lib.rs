@@ -45,6 +45,7 @@ pub mod server;
 #[cfg(not(fuzzing))]
 #[doc(hidden)]
 pub mod sim;
+mod slurm;
 #[doc(hidden)]
 pub mod solver;
 #[doc(hidden)]
@@ -52,6 +53,7 @@ pub mod storage;
 mod store;
 #[doc(hidden)]
 pub mod telemetry;
+mod terminal;
 #[doc(hidden)]
 pub mod testing;
 pub mod tls;

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 const MODULES: [(&str, &[&str]); 25] = [
     ("dns", &[]),
     ("files", &[]),
-    ("store", &[]),
+    ("store", &["api", "clock", "domain", "replica"]),
     ("tls", &[]),
     ("collections", &["codec"]),
     ("domain", &["codec", "collections"]),
@@ -21,7 +21,7 @@ const MODULES: [(&str, &[&str]); 25] = [
     ("clock", &[]),
     ("background", &["clock"]),
     ("telemetry", &[]),
-    ("api", &["domain"]),
+    ("api", &["domain", "scheduler"]),
     ("storage", &["codec"]),
     ("replica", &["domain", "codec"]),
     (
@@ -36,7 +36,7 @@ const MODULES: [(&str, &[&str]); 25] = [
     ("client", &["api", "dns", "files", "tls"]),
     ("provider", &["files"]),
     ("agent", &["api", "client", "clock", "files", "tls"]),
-    ("sim", &["domain", "scheduler", "solver", "autoscaler", "api", "http"]),
+    ("sim", &["domain", "scheduler", "solver", "autoscaler", "api"]),
     ("cli", &["api", "client", "agent", "server", "scheduler", "sim", "clock", "files", "telemetry", "tls"]),
     (
         "server",

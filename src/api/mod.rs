@@ -2,7 +2,7 @@
 //!
 //! - Requests reject unknown and duplicate members.
 //! - Responses may gain members, and readers ignore those they do not know.
-//! - Of the domain, only ids and resources are used.
+//! - `convert` turns requests into the domain's types, and `render` turns those into answers.
 //!
 //! Each resource has its own file. `problem` has the error codes, `units` the amounts and times, `pages` the
 //! pagination, and `objects` the strict parsing.
@@ -14,6 +14,7 @@ pub mod batches;
 pub mod cluster;
 mod compatibility;
 pub mod constraints;
+pub(crate) mod convert;
 pub mod defrag;
 pub mod devices;
 pub mod elections;
@@ -40,6 +41,7 @@ pub mod problem;
 pub mod queues;
 pub mod reasons;
 pub(crate) mod relay;
+pub(crate) mod render;
 pub mod requirements;
 pub mod resources;
 pub mod settings;

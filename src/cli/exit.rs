@@ -35,9 +35,3 @@ impl From<Exit> for ExitCode {
         Self::from(exit.status())
     }
 }
-
-/// The status that a shell gives a process that ended with `code` or by `signal`.
-pub(super) fn status_of_process(code: Option<i32>, signal: Option<i32>) -> u8 {
-    let status = code.or(signal.map(|signal| signal.saturating_add(128)));
-    status.and_then(|status| u8::try_from(status).ok()).unwrap_or(Exit::Refused.status())
-}

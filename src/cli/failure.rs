@@ -9,7 +9,8 @@ use crate::api::{Problem, ProblemCode};
 use crate::client::{ClientError, Failure as TryFailure};
 
 /// A verb that failed.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
 pub(super) struct Failure {
     pub(super) exit: Exit,
     pub(super) message: String,

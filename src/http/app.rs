@@ -18,12 +18,12 @@ use super::middleware::refusal_throttle::RefusalThrottle;
 use super::options::HttpOptions;
 use super::relay::Relay;
 use super::response::error::Refusal;
-use super::store::StoreService;
 use crate::clock::Clock;
 use crate::consensus::SystemResolver;
 use crate::domain::{ClusterId, JobId, Outcome, Rejection, Reply, RequestKey, Revision, State, StrategyName};
 use crate::leader::{Intent, Leader, Leadership, Request, SubmitError};
 use crate::replica::Replica;
+use crate::store::service::StoreService;
 use crate::telemetry::Metrics;
 
 /// The services that the handlers use.

@@ -42,12 +42,10 @@ pub use cluster_view::{
 };
 #[cfg(fuzzing)]
 pub use fast_path::is_fast_request;
-pub(crate) use handlers::{pools::config as pool_config, queues::queue_change};
 pub use middleware::panics::{Panicked, contain, is_contained};
 pub use options::HttpOptions;
 #[cfg(fuzzing)]
 pub use request::extract::read_body;
-pub(crate) use request::{convert, devices};
 pub use router::openapi_json;
 pub use server::listener::serve;
 pub use server::startup::serve_startup;
@@ -56,7 +54,6 @@ pub(crate) use {
     app::JobFiles,
     relay::Relay,
     server::{listener::serve_with, startup::serve_startup_with},
-    store::StoreService,
 };
 
 // Names of the first release.

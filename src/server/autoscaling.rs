@@ -107,7 +107,7 @@ impl Autoscaling {
                     .files
                     .store
                     .as_ref()
-                    .is_some_and(|store| store.is_in_use(level, self.cluster.as_ref()))
+                    .is_some_and(|store| store.is_in_use(level, || self.cluster.picture().members.len()))
                 {
                     results.postpone(&mut commands, &self.replica.read(), &self.files.relay);
                 }

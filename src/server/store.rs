@@ -9,9 +9,9 @@ use serde::Deserialize;
 use super::config::{ConfigError, ServerConfig};
 use super::text_file;
 use super::values::{self, ByteSizeText, DurationText};
-use crate::http::StoreService;
 use crate::storage::STORE_FOLDER;
 use crate::store::Store;
+use crate::store::service::StoreService;
 
 /// The keys of [`StoreOptions`] in the configuration file.
 pub(super) const KEYS: [&str; 3] = ["store", "store_size", "store_retention"];

@@ -3,6 +3,7 @@
 use super::pools::Pools;
 use super::replay::ReplayError;
 use super::trace::NodeGroup;
+use crate::api::convert;
 use crate::api::queues::ChangeQueues;
 use crate::api::settings::SettingsChange;
 use crate::domain::{
@@ -10,7 +11,6 @@ use crate::domain::{
     LogicalTime, Offer, Operation, PoolCommand, Record, Rejection, Round, SessionStart, SettingsPatch, State,
     Step, TaskManagerId, TaskManagerSession, limits,
 };
-use crate::http::{convert, queue_change};
 use crate::scheduler::{Blocklist, Decision, Outlook, Registry, Scheduler, SlotRequest};
 use crate::solver::{QUESTION_TIME, TimedSolver};
 
@@ -56,7 +56,8 @@ impl Configuration {
                     .to_owned(),
             );
         }
-        let mut queues = queue_change(self.queues.clone()).map_err(|refusal| refusal.detail().to_owned())?;
+        let mut queues =
+            convert::queues::queue_change(self.queues.clone()).map_err(|error| error.to_string())?;
         for (_, queue) in &queues.put {
             registry
                 .requested(queue.policy.strategy.as_ref(), state.settings())

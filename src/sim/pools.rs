@@ -10,6 +10,7 @@ use super::cluster::{Cluster, registration};
 use super::measures::Measures;
 use super::replay::ReplayError;
 use super::trace::NodeGroup;
+use crate::api::convert;
 use crate::api::pools::PoolSpec;
 use crate::api::unique_map;
 use crate::api::units::DurationText;
@@ -18,7 +19,6 @@ use crate::domain::pool::{PoolConfig, WorkerPhase};
 use crate::domain::{
     Command, Event, LogicalTime, PoolCommand, PoolEvent, PoolName, State, TaskManagerId, WorkerReport,
 };
-use crate::http::pool_config;
 use crate::scheduler::Outlook;
 
 pub(super) const BOOT_MS: RangeInclusive<u64> = 1_000..=3_600_000;
@@ -41,7 +41,7 @@ impl Pools {
             return Err(format!("`boot_times` has `{name}`, which is not in `pools`"));
         }
         let config = |name: &PoolName, spec: &PoolSpec| {
-            let config = pool_config(spec.clone()).map_err(|refusal| refusal.detail().to_owned())?;
+            let config = convert::pools::config(spec.clone()).map_err(|error| error.to_string())?;
             match self.boot_times.get(name).map(|boot| boot.ms) {
                 None => Err("it is missing in `boot_times`".to_owned()),
                 Some(ms) if !BOOT_MS.contains(&ms) => Err("a boot time is 1s to 1h".to_owned()),

@@ -11,11 +11,11 @@ use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 
 use super::{node_folder, refused, variable};
-use crate::cli::failure::Failure;
+use crate::slurm::SlurmError;
 
-pub(super) const PACKED_VARIABLES: &str = "SLOTKEEPER_SLURM_VARIABLES";
+pub(crate) const PACKED_VARIABLES: &str = "SLOTKEEPER_SLURM_VARIABLES";
 /// The input file with the script.
-pub(super) const SCRIPT_FILE: &str = "slurm_script";
+pub(crate) const SCRIPT_FILE: &str = "slurm_script";
 /// The submitter's path may not exist on the worker, which then takes its own program.
 const START: &str = r#"[ -x "$0" ] && exec "$0" "$@"; exec slotkeeper "$@""#;
 /// Linux gives a process at most a few MiB of variables.
@@ -24,54 +24,54 @@ const UNPACKED_BYTES_MAX: u64 = 16 << 20;
 /// Stored batches have it, so a member keeps its name and its meaning.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Description {
-    pub(super) nodes: u32,
-    pub(super) tasks: u32,
-    pub(super) cpus_per_node: u32,
-    pub(super) cpus_per_task: u32,
-    pub(super) gpus_per_node: u32,
+pub(crate) struct Description {
+    pub(crate) nodes: u32,
+    pub(crate) tasks: u32,
+    pub(crate) cpus_per_node: u32,
+    pub(crate) cpus_per_task: u32,
+    pub(crate) gpus_per_node: u32,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(super) is_array: bool,
+    pub(crate) is_array: bool,
     /// The submitter's Unix user.
-    pub(super) user: String,
-    pub(super) umask: u32,
-    pub(super) chdir: String,
+    pub(crate) user: String,
+    pub(crate) umask: u32,
+    pub(crate) chdir: String,
     /// The path of the script, or empty. Without one, `srun` or `salloc` ends the job.
-    pub(super) script: Option<String>,
+    pub(crate) script: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) stdin: Option<String>,
-    pub(super) stdout: String,
+    pub(crate) stdin: Option<String>,
+    pub(crate) stdout: String,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) stderr: Option<String>,
+    pub(crate) stderr: Option<String>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(super) appends: bool,
+    pub(crate) appends: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(super) runs_once: bool,
+    pub(crate) runs_once: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) warning: Option<Warning>,
+    pub(crate) warning: Option<Warning>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) comment: Option<String>,
+    pub(crate) comment: Option<String>,
 }
 
 /// The option `--signal`.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub(super) struct Warning {
-    pub(super) signal: i32,
-    pub(super) lead_seconds: u64,
+pub(crate) struct Warning {
+    pub(crate) signal: i32,
+    pub(crate) lead_seconds: u64,
     /// Otherwise the steps get it.
-    pub(super) is_for_script: bool,
+    pub(crate) is_for_script: bool,
 }
 
 impl Description {
     /// The command of the batch. The script's own arguments follow.
-    pub(super) fn command(&self) -> io::Result<Vec<String>> {
+    pub(crate) fn command(&self) -> io::Result<Vec<String>> {
         let program = std::env::current_exe()?.to_string_lossy().into_owned();
         let json = serde_json::to_string(self)?;
         Ok(["/bin/sh", "-c", START, &program, "slurm", "node", &json].map(str::to_owned).to_vec())
     }
 
     /// `None` for a batch that `slotkeeper submit` has made.
-    pub(super) fn of_command(words: &[String]) -> Option<Self> {
+    pub(crate) fn of_command(words: &[String]) -> Option<Self> {
         match words {
             [_, _, _, _, slurm, node, json, ..] if slurm == "slurm" && node == "node" => {
                 serde_json::from_str(json).ok()
@@ -84,11 +84,11 @@ impl Description {
 /// Variables, which need not be UTF-8. Exported shell functions have names that a launch could not carry.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub(super) struct Variables(pub(super) BTreeMap<OsString, OsString>);
+pub(crate) struct Variables(pub(crate) BTreeMap<OsString, OsString>);
 
 impl Variables {
     /// Those of this process that `--export` names. A token, and all that belongs to this slot, stays here.
-    pub(super) fn exported(option: Option<&str>) -> Result<Self, Failure> {
+    pub(crate) fn exported(option: Option<&str>) -> Result<Self, SlurmError> {
         let items: Vec<_> = option.unwrap_or("ALL").split(',').filter(|item| !item.is_empty()).collect();
         let has = |word: &str| items.iter().any(|item| item.eq_ignore_ascii_case(word));
         if has("NONE") && items.len() > 1 {
@@ -114,23 +114,23 @@ impl Variables {
         Ok(variables)
     }
 
-    pub(super) fn get(&self, name: &str) -> Option<&str> {
+    pub(crate) fn get(&self, name: &str) -> Option<&str> {
         self.0.get(OsStr::new(name))?.to_str()
     }
 
-    pub(super) fn set(&mut self, name: &str, value: impl ToString) {
+    pub(crate) fn set(&mut self, name: &str, value: impl ToString) {
         self.0.insert(name.into(), value.to_string().into());
     }
 
-    pub(super) fn remove(&mut self, name: &str) {
+    pub(crate) fn remove(&mut self, name: &str) {
         self.0.remove(OsStr::new(name));
     }
 
-    pub(super) fn extend(&mut self, others: &Self) {
+    pub(crate) fn extend(&mut self, others: &Self) {
         self.0.extend(others.0.clone());
     }
 
-    pub(super) fn retain(&mut self, is_kept: impl Fn(&str) -> bool) {
+    pub(crate) fn retain(&mut self, is_kept: impl Fn(&str) -> bool) {
         self.0.retain(|name, _| is_kept(&name.to_string_lossy()));
     }
 }

@@ -21,13 +21,13 @@ use tokio::task::{JoinHandle, spawn_local};
 use tokio_util::codec::{Framed, LinesCodec};
 
 use super::protocol::Message;
-use super::{Cluster, node_folder, refused, say, variable};
+use super::{Host, node_folder, refused, variable};
 use crate::agent::with_socket;
 use crate::api::ProblemCode;
 use crate::api::batches::BatchStatus;
 use crate::api::streams::ExecRequest;
-use crate::cli::failure::Failure;
 use crate::client::Client;
+use crate::slurm::SlurmError;
 
 const SOCKET: &str = "socket";
 const LINE_BYTES_MAX: usize = 8 << 20;
@@ -65,10 +65,10 @@ fn framed(socket: impl Socket + 'static) -> Connection {
     Framed::new(Box::new(socket), LinesCodec::new_with_max_length(LINE_BYTES_MAX))
 }
 
-pub(super) struct Link {
+pub(crate) struct Link {
     /// A message to an ended link is dropped. `incoming` shows that end.
-    pub(super) outgoing: mpsc::Sender<Message>,
-    pub(super) incoming: mpsc::Receiver<Message>,
+    pub(crate) outgoing: mpsc::Sender<Message>,
+    pub(crate) incoming: mpsc::Receiver<Message>,
     driver: JoinHandle<()>,
 }
 
@@ -163,12 +163,12 @@ impl Link {
     }
 
     /// A link to the node in one slot of a job, with its first message.
-    pub(super) async fn open(
-        cluster: &Cluster,
+    pub(crate) async fn open<H: Host>(
+        cluster: &H,
         job: &str,
         slot: u32,
         first: Message,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, SlurmError> {
         let is_here = variable("SLOTKEEPER_JOB_ID").as_deref() == Some(job)
             && variable("SLOTKEEPER_TASK_INDEX") == Some(slot.to_string());
         let link = if is_here {
@@ -179,20 +179,22 @@ impl Link {
                 .map_err(io::Error::other)?;
             Self::over(connection)
         } else {
-            let client = cluster.context()?.client.clone();
+            let client = cluster.client()?.clone();
             let job = job.to_owned();
-            Self::driven_by(|end| dial(end, async move || connect_through(&client, &job, slot).await))
+            Self::driven_by(|end| {
+                dial(end, async move || connect_through(&client, &job, slot).await, H::warn)
+            })
         };
         link.send(first).await;
         Ok(link)
     }
 
-    pub(super) async fn send(&self, message: Message) {
+    pub(crate) async fn send(&self, message: Message) {
         let _the_link_has_ended = self.outgoing.send(message).await;
     }
 
     /// The next message. A refusal and the end of the link are errors.
-    pub(super) async fn answer(&mut self) -> Result<Message, Failure> {
+    pub(crate) async fn answer(&mut self) -> Result<Message, SlurmError> {
         match self.incoming.recv().await {
             Some(Message::Refused(problem)) => Err(refused(problem)),
             Some(message) => Ok(message),
@@ -201,7 +203,7 @@ impl Link {
     }
 
     /// Returns when the other end has all messages, or has gone.
-    pub(super) async fn close(self) {
+    pub(crate) async fn close(self) {
         let Self { outgoing, incoming, driver } = self;
         drop((outgoing, incoming));
         let _a_panic_is_printed = driver.await;
@@ -214,7 +216,7 @@ enum Obstacle {
     Lasting(String),
 }
 
-async fn dial(mut end: End, connect: impl AsyncFn() -> Result<Connection, Obstacle>) {
+async fn dial(mut end: End, connect: impl AsyncFn() -> Result<Connection, Obstacle>, warn: fn(&str)) {
     let id = Some(rand::random());
     let mut pause = Duration::from_millis(5);
     let mut failures = 0;
@@ -232,7 +234,7 @@ async fn dial(mut end: End, connect: impl AsyncFn() -> Result<Connection, Obstac
             Err(Obstacle::Passing(problem)) => {
                 failures += 1;
                 if failures == SILENT_TRIES {
-                    say(&format!("still trying to reach the job: {problem}"));
+                    warn(&format!("still trying to reach the job: {problem}"));
                 }
             }
         }
@@ -242,7 +244,7 @@ async fn dial(mut end: End, connect: impl AsyncFn() -> Result<Connection, Obstac
 }
 
 /// The words for `exec` that run one of the slot's commands.
-pub(super) fn slot_command(words: &str) -> Vec<String> {
+pub(crate) fn slot_command(words: &str) -> Vec<String> {
     let line = format!(r#"exec "$SLOTKEEPER_SCRATCH_DIR/slurm/program" slurm {words}"#);
     ["/bin/sh", "-c", &line].map(str::to_owned).to_vec()
 }
@@ -293,7 +295,7 @@ fn connect_here() -> io::Result<UnixStream> {
 }
 
 /// `slotkeeper slurm connect`: the far end of a link through `exec`.
-pub(super) async fn connect_standard_streams() -> Result<ExitCode, Failure> {
+pub(crate) async fn connect_standard_streams() -> Result<ExitCode, SlurmError> {
     // A stop signals every process of the slot, and the tasks still write while they save.
     let _ignored = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
     let (mut source, mut sink) = connect_here()?.into_split();
@@ -303,13 +305,13 @@ pub(super) async fn connect_standard_streams() -> Result<ExitCode, Failure> {
 }
 
 /// Returns when the cluster has answered for a while. During an outage, a command cannot come back.
-pub(super) async fn wait_for_absent(cluster: &Cluster) {
+pub(crate) async fn wait_for_absent(cluster: &impl Host) {
     let job = variable("SLOTKEEPER_JOB_ID").unwrap_or_default();
     let mut seconds = 0;
     while seconds < ABSENCE_SECONDS_MAX {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let answers = match cluster.context() {
-            Ok(context) => context.client.job(&job).await.err().is_none_or(|error| error.code().is_some()),
+        let answers = match cluster.client() {
+            Ok(client) => client.job(&job).await.err().is_none_or(|error| error.code().is_some()),
             Err(_) => true,
         };
         seconds = if answers { seconds + 1 } else { 0 };
@@ -320,7 +322,7 @@ pub(super) async fn wait_for_absent(cluster: &Cluster) {
 type Links = RefCell<BTreeMap<u64, Option<mpsc::UnboundedSender<Connection>>>>;
 
 /// Accepts links until the process ends.
-pub(super) fn listen(folder: &Path, cluster: Cluster, on_link: impl Fn(Link) + 'static) -> io::Result<()> {
+pub(crate) fn listen(folder: &Path, cluster: impl Host, on_link: impl Fn(Link) + 'static) -> io::Result<()> {
     let listener = with_socket(folder, Path::new(SOCKET), UnixListener::bind)?;
     let links = Rc::new(Links::default());
     let on_link = Rc::new(on_link);
@@ -339,7 +341,7 @@ pub(super) fn listen(folder: &Path, cluster: Cluster, on_link: impl Fn(Link) + '
 }
 
 /// Returns the link, if it is a new one.
-async fn accept(mut connection: Connection, links: Rc<Links>, cluster: Cluster) -> Option<Link> {
+async fn accept(mut connection: Connection, links: Rc<Links>, cluster: impl Host) -> Option<Link> {
     let Packet::Open { id, is_new } = serde_json::from_str(&connection.next().await?.ok()?).ok()? else {
         return None;
     };
@@ -404,7 +406,7 @@ mod tests {
                 spawn_local(async move { link.await.map(|link| accepted.send(link).is_ok()) });
                 Ok(framed(near))
             };
-            let mut near = Link::driven_by(|end| dial(end, connect));
+            let mut near = Link::driven_by(|end| dial(end, connect, |_| ()));
             let mut far = new_links.recv().await.unwrap();
             spawn_local(async move {
                 while let Some(message) = far.incoming.recv().await {

@@ -7,10 +7,12 @@ use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 
 use super::description::Variables;
+use super::hostlist;
+use crate::api::batches::{BatchStatus, BatchTask};
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Message {
+pub(crate) enum Message {
     /// To the first node, from `srun` or `salloc`: the job ends with this link. The answer is `Job`.
     Own,
     Job(Variables),
@@ -49,7 +51,7 @@ pub(super) enum Message {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Scope {
+pub(crate) enum Scope {
     Steps,
     Script,
     /// The script with its children, and so its steps.
@@ -58,33 +60,33 @@ pub(super) enum Scope {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Status {
+pub(crate) enum Status {
     Code(u8),
     Signal(i32),
 }
 
 impl Status {
-    pub(super) const SUCCESS: Self = Self::Code(0);
+    pub(crate) const SUCCESS: Self = Self::Code(0);
 
     /// As a shell gives it.
-    pub(super) fn code(self) -> u8 {
+    pub(crate) fn code(self) -> u8 {
         match self {
             Self::Code(code) => code,
-            Self::Signal(signal) => crate::cli::exit::status_of_process(None, Some(signal)),
+            Self::Signal(signal) => crate::terminal::status_of_process(None, Some(signal)),
         }
     }
 }
 
 impl From<std::process::ExitStatus> for Status {
     fn from(status: std::process::ExitStatus) -> Self {
-        let code = || Self::Code(crate::cli::exit::status_of_process(status.code(), None));
+        let code = || Self::Code(crate::terminal::status_of_process(status.code(), None));
         std::os::unix::process::ExitStatusExt::signal(&status).map_or_else(code, Self::Signal)
     }
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub(super) struct Data(pub(super) Vec<u8>);
+pub(crate) struct Data(pub(crate) Vec<u8>);
 
 impl From<Data> for String {
     fn from(data: Data) -> Self {
@@ -103,33 +105,33 @@ impl TryFrom<String> for Data {
 /// The options of `srun` that choose machines, CPUs and GPUs.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct StepRequest {
-    pub(super) nodes: Option<u32>,
-    pub(super) tasks: Option<u32>,
-    pub(super) tasks_per_node: Option<u32>,
-    pub(super) cpus_per_task: Option<u32>,
-    pub(super) gpus: Option<Gpus>,
-    pub(super) required: Vec<String>,
-    pub(super) excluded: Vec<String>,
+pub(crate) struct StepRequest {
+    pub(crate) nodes: Option<u32>,
+    pub(crate) tasks: Option<u32>,
+    pub(crate) tasks_per_node: Option<u32>,
+    pub(crate) cpus_per_task: Option<u32>,
+    pub(crate) gpus: Option<Gpus>,
+    pub(crate) required: Vec<String>,
+    pub(crate) excluded: Vec<String>,
     /// The first of the job's machines that it may use.
-    pub(super) relative: usize,
-    pub(super) is_cyclic: bool,
+    pub(crate) relative: usize,
+    pub(crate) is_cyclic: bool,
     /// Whether it shares CPUs with other steps.
-    pub(super) overlaps: bool,
+    pub(crate) overlaps: bool,
     /// Whether it may have more tasks than CPUs.
-    pub(super) overcommits: bool,
+    pub(crate) overcommits: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Gpus {
+pub(crate) enum Gpus {
     Total(u32),
     PerNode(u32),
     PerTask(u32),
 }
 
 impl Gpus {
-    pub(super) fn on_node(self, nodes: u32, tasks_on_node: u32) -> u32 {
+    pub(crate) fn on_node(self, nodes: u32, tasks_on_node: u32) -> u32 {
         match self {
             Self::Total(count) => count.div_ceil(nodes),
             Self::PerNode(count) => count,
@@ -139,50 +141,66 @@ impl Gpus {
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Step {
-    pub(super) id: u32,
-    pub(super) parts: Vec<Part>,
+pub(crate) struct Step {
+    pub(crate) id: u32,
+    pub(crate) parts: Vec<Part>,
     /// The `SLURM_*` variables of the job.
-    pub(super) job: Variables,
+    pub(crate) job: Variables,
 }
 
 /// A machine of a job.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Machine {
+pub(crate) struct Machine {
     /// The task of the batch that holds it.
-    pub(super) slot: u32,
-    pub(super) id: String,
+    pub(crate) slot: u32,
+    pub(crate) id: String,
     /// The name by which the others reach it.
-    pub(super) host: String,
+    pub(crate) host: String,
 }
 
 /// What a step has on one machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Part {
-    pub(super) machine: Machine,
-    pub(super) cpus: u32,
-    pub(super) tasks: Vec<Task>,
+pub(crate) struct Part {
+    pub(crate) machine: Machine,
+    pub(crate) cpus: u32,
+    pub(crate) tasks: Vec<Task>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Task {
-    pub(super) rank: u32,
+pub(crate) struct Task {
+    pub(crate) rank: u32,
     /// Places among the GPUs of the slot. Without them it sees all.
-    pub(super) gpus: Option<Vec<u32>>,
+    pub(crate) gpus: Option<Vec<u32>>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Launch {
-    pub(super) step: u32,
-    pub(super) command: Vec<String>,
-    pub(super) chdir: String,
-    pub(super) variables: Variables,
-    pub(super) tasks: Vec<Task>,
+pub(crate) struct Launch {
+    pub(crate) step: u32,
+    pub(crate) command: Vec<String>,
+    pub(crate) chdir: String,
+    pub(crate) variables: Variables,
+    pub(crate) tasks: Vec<Task>,
     /// Whether `terminal` runs rank 0.
-    pub(super) has_terminal: bool,
+    pub(crate) has_terminal: bool,
 }
 
 /// `count` things over `places`, as evenly as possible and the larger shares first.
-pub(super) fn spread(count: u32, places: u32) -> Vec<u32> {
+pub(crate) fn spread(count: u32, places: u32) -> Vec<u32> {
     (0..places).map(|place| count / places + u32::from(place < count % places)).collect()
+}
+
+/// The machines of the running or ended `tasks`, in the order of their nodes.
+pub(crate) fn machines_of(tasks: &[BatchTask]) -> Vec<Machine> {
+    let machine = |task: &BatchTask| {
+        let id = task
+            .last_attempt
+            .as_ref()
+            .filter(|_| task.status != BatchStatus::Waiting)?
+            .task_manager_id
+            .to_string();
+        Some(Machine { slot: task.index, host: id.clone(), id })
+    };
+    let mut machines: Vec<_> = tasks.iter().filter_map(machine).collect();
+    machines.sort_by_cached_key(|machine| hostlist::order(&machine.id));
+    machines
 }

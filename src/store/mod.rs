@@ -4,6 +4,7 @@
 //! bounded number of threads, and holds up nothing else.
 
 mod s3;
+pub(crate) mod service;
 
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;

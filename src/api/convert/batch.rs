@@ -1,25 +1,25 @@
 //! Converts a batch with its short options. `apply` checks its counts and its dependencies.
 
-use super::convert::{rules, wanted};
+use super::InvalidField;
 use super::terms::Terms;
+use super::{rules, wanted};
 use crate::api::batches::BatchRequest;
 use crate::api::job_options::{SlotOptions, SlotTerms};
 use crate::api::work_files::{StoredDir, WorkFiles};
 use crate::domain::{self, AwaitedEnd, BatchOptions, BatchSpec, Dependency, TaskArray, limits};
-use crate::http::response::error::Refusal;
 
 /// `counts_gpus` is as in `GET /v1/launchers`.
 pub(crate) fn convert(
     mut request: BatchRequest,
     dir: Option<StoredDir>,
     counts_gpus: bool,
-) -> Result<(BatchSpec, BatchOptions), Refusal> {
+) -> Result<(BatchSpec, BatchOptions), InvalidField> {
     let options = options(&mut request)?;
     let BatchRequest { cpus, mem, gpus, time, mut profile, mut devices, mut max_duration, tasks, .. } =
         request;
     let terms = SlotTerms { profile: &mut profile, devices: &mut devices, max_duration: &mut max_duration };
     let added = SlotOptions { cpus, mem, gpus, time }.add_to(terms, counts_gpus);
-    added.map_err(|(field, problem)| Refusal::invalid(field, problem))?;
+    added.map_err(|(field, problem)| InvalidField::new(field, problem))?;
     let BatchRequest { results, chdir, stdout, stderr, .. } = request;
     let terms = Terms {
         launch: Some(request.launch),
@@ -50,11 +50,11 @@ pub(crate) fn convert(
 }
 
 /// Also gives the request the `tasks` and the `parallel` of its array.
-fn options(request: &mut BatchRequest) -> Result<BatchOptions, Refusal> {
+fn options(request: &mut BatchRequest) -> Result<BatchOptions, InvalidField> {
     let array = request.array.as_ref().map(|array| TaskArray::new(&array.indexes));
     if let Some((given, array)) = request.array.as_ref().zip(array.as_ref()) {
         if ![1, array.len()].contains(&request.tasks) {
-            return Err(Refusal::invalid(
+            return Err(InvalidField::new(
                 "tasks",
                 "`array` has another number of tasks; give only one of them",
             ));
@@ -70,9 +70,9 @@ fn options(request: &mut BatchRequest) -> Result<BatchOptions, Refusal> {
     let after =
         named.into_iter().flat_map(|(jobs, awaits)| jobs.iter().map(move |job| (job.clone(), awaits)));
     let after: Vec<_> = after.map(|(job, awaits)| Dependency { job, awaits }).collect();
-    super::convert::check_count("after", after.len(), limits::DEPENDENCIES_MAX)?;
+    super::check_count("after", after.len(), limits::DEPENDENCIES_MAX)?;
     if let Some(job) = request.after.iter().find(|job| request.after_failure.contains(job)) {
-        return Err(Refusal::invalid("after_failure", format!("job `{job}` cannot both succeed and fail")));
+        return Err(InvalidField::new("after_failure", format!("job `{job}` cannot both succeed and fail")));
     }
     Ok(BatchOptions { array, after, hold: request.hold, max_failures: request.max_failures })
 }

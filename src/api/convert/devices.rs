@@ -1,27 +1,27 @@
 //! Validation of devices in requests, and their conversion to the domain's types.
 
+use super::InvalidField;
 use crate::api::devices::{Device, DeviceRequest, DeviceShare};
 use crate::domain::apply::{check_demand, check_devices};
 use crate::domain::devices::WHOLE_DEVICE;
 use crate::domain::{self, DeviceDemand, Rejection};
-use crate::http::response::error::Refusal;
 
-fn refusal(rejection: Rejection) -> Refusal {
+fn refusal(rejection: Rejection) -> InvalidField {
     match rejection {
-        Rejection::InvalidCommand { field, problem } => Refusal::invalid(field, problem),
-        other => Refusal::from(&other),
+        Rejection::InvalidCommand { field, problem } => InvalidField::new(field, problem),
+        other => InvalidField::new("devices", other.to_string()),
     }
 }
 
 /// The devices of a TaskManager or a template.
-pub(crate) fn offered(field: &str, given: Vec<Device>) -> Result<Vec<domain::Device>, Refusal> {
+pub(crate) fn offered(field: &str, given: Vec<Device>) -> Result<Vec<domain::Device>, InvalidField> {
     let devices: Vec<_> = given.into_iter().map(|Device { kind, id }| domain::Device { kind, id }).collect();
     check_devices(field, &devices).map_err(refusal)?;
     Ok(devices)
 }
 
 /// The devices of each slot; `within` is the path of the object that asks for them.
-pub(crate) fn demand(within: &str, given: DeviceRequest) -> Result<DeviceDemand, Refusal> {
+pub(crate) fn demand(within: &str, given: DeviceRequest) -> Result<DeviceDemand, InvalidField> {
     if given.is_empty() {
         return Ok(DeviceDemand::default());
     }
@@ -33,11 +33,11 @@ pub(crate) fn demand(within: &str, given: DeviceRequest) -> Result<DeviceDemand,
 }
 
 /// The shares of a stuck slot. `apply` finds their positions.
-pub(crate) fn stuck(given: Vec<DeviceShare>) -> Result<Vec<domain::DeviceShare>, Refusal> {
-    super::convert::check_count("slots.devices", given.len(), domain::limits::DEVICES_MAX)?;
+pub(crate) fn stuck(given: Vec<DeviceShare>) -> Result<Vec<domain::DeviceShare>, InvalidField> {
+    super::check_count("slots.devices", given.len(), domain::limits::DEVICES_MAX)?;
     let share = |DeviceShare { kind, id, share }| {
         let millis = u16::try_from(share.millis).ok().filter(|millis| *millis <= WHOLE_DEVICE);
-        let millis = millis.ok_or_else(|| Refusal::invalid("slots.devices.share", "at most 1"))?;
+        let millis = millis.ok_or_else(|| InvalidField::new("slots.devices.share", "at most 1"))?;
         Ok(domain::DeviceShare { device: domain::Device { kind, id }, position: 0, millis })
     };
     given.into_iter().map(share).collect()

@@ -1,14 +1,19 @@
-//! Validation of API requests, and their conversion to domain and leader types.
+//! Validation of API requests, and their conversion to the types of the domain and the scheduler.
 //!
 //! The result is within `domain::limits`, so invalid input never reaches the log. An error names the field.
 //! Checks that need the state happen later.
+
+pub(crate) mod batch;
+pub(crate) mod devices;
+pub(crate) mod pools;
+pub(crate) mod queues;
+pub(crate) mod terms;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::sync::Arc;
 
-use super::devices;
-use super::terms::Terms;
+use self::terms::Terms;
 use crate::api::allocations::{ALLOCATION_WAIT_MS_MAX, AllocationMode, Preference, SlotRequest};
 use crate::api::constraints::{Constraint, LabelOperator};
 use crate::api::requirements::{Declaration, RequirementSpec};
@@ -18,75 +23,97 @@ use crate::api::settings::{PreemptionMode, ReclaimMode};
 use crate::api::task_managers::{Registration, Resumes};
 use crate::api::units::INTEGER_MAX;
 use crate::api::work_files::{StoredDir, WorkFiles};
+use crate::api::{Problem, ProblemCode};
 use crate::domain;
 use crate::domain::limits;
 use crate::domain::{Capabilities, FeatureLevel, Preemption, SchedulingPatch};
 use crate::domain::{
     Command, JobId, Name, Offer, PlacementRules, ResourceLimit, ResourceProfile, SettingsPatch, StrategyName,
 };
-use crate::http::response::error::Refusal;
-use crate::leader;
+use crate::scheduler;
+
+/// A member of a request, and what is wrong with it.
+#[derive(Debug, thiserror::Error)]
+#[error("{field}: {problem}")]
+pub(crate) struct InvalidField {
+    field: String,
+    problem: String,
+}
+
+impl InvalidField {
+    pub(crate) fn new(field: impl Into<String>, problem: impl Into<String>) -> Self {
+        Self { field: field.into(), problem: problem.into() }
+    }
+}
+
+impl From<InvalidField> for Problem {
+    fn from(error: InvalidField) -> Self {
+        Self::new(ProblemCode::InvalidRequest, error.to_string()).with_field(error.field)
+    }
+}
 
 /// Refuses more than `max` of what `field` holds.
-pub(crate) fn check_count(field: impl Display, count: usize, max: usize) -> Result<(), Refusal> {
+pub(crate) fn check_count(field: impl Display, count: usize, max: usize) -> Result<(), InvalidField> {
     if count <= max {
         return Ok(());
     }
-    Err(Refusal::invalid(field.to_string(), format!("at most {max} are allowed, not {count}")))
+    Err(InvalidField::new(field.to_string(), format!("at most {max} are allowed, not {count}")))
 }
 
 pub(crate) fn check_range(
     field: &str,
     value: u32,
     range: std::ops::RangeInclusive<u32>,
-) -> Result<(), Refusal> {
+) -> Result<(), InvalidField> {
     if range.contains(&value) {
         return Ok(());
     }
-    Err(Refusal::invalid(field, format!("it is {} to {}", range.start(), range.end())))
+    Err(InvalidField::new(field, format!("it is {} to {}", range.start(), range.end())))
 }
 
-pub(crate) fn check_labels(field: impl Display, labels: &BTreeMap<Name, String>) -> Result<(), Refusal> {
+pub(crate) fn check_labels(field: impl Display, labels: &BTreeMap<Name, String>) -> Result<(), InvalidField> {
     check_count(&field, labels.len(), limits::LABELS_MAX)?;
     labels.iter().try_for_each(|(key, value)| check_label_value(&format!("{field}.{key}"), value))
 }
 
-fn check_label_value(field: &str, value: &str) -> Result<(), Refusal> {
+fn check_label_value(field: &str, value: &str) -> Result<(), InvalidField> {
     if value.len() > limits::LABEL_VALUE_BYTES_MAX || value.chars().any(char::is_control) {
         let problem = format!("at most {} bytes without control characters", limits::LABEL_VALUE_BYTES_MAX);
-        return Err(Refusal::invalid(field, problem));
+        return Err(InvalidField::new(field, problem));
     }
     Ok(())
 }
 
 /// An address: something to connect to, so neither empty nor with blanks.
-pub(crate) fn check_address(field: &str, address: &str) -> Result<(), Refusal> {
+pub(crate) fn check_address(field: &str, address: &str) -> Result<(), InvalidField> {
     let is_visible = |c: char| !c.is_control() && !c.is_whitespace();
     let is_sound =
         (1..=limits::ADDRESS_BYTES_MAX).contains(&address.len()) && address.chars().all(is_visible);
     if is_sound {
         return Ok(());
     }
-    Err(Refusal::invalid(field, format!("1 to {} visible characters", limits::ADDRESS_BYTES_MAX)))
+    Err(InvalidField::new(field, format!("1 to {} visible characters", limits::ADDRESS_BYTES_MAX)))
 }
 
 /// A profile within the limits.
-pub(crate) fn profile(field: &str, profile: &Profile) -> Result<ResourceProfile, Refusal> {
+pub(crate) fn profile(field: &str, profile: &Profile) -> Result<ResourceProfile, InvalidField> {
     check_extended(field, &profile.extended_resources)?;
     Ok(ResourceProfile::from(profile))
 }
 
-fn check_extended(field: &str, extended: &BTreeMap<Name, u64>) -> Result<(), Refusal> {
+fn check_extended(field: &str, extended: &BTreeMap<Name, u64>) -> Result<(), InvalidField> {
     let field = format!("{field}.extended_resources");
     check_count(&field, extended.len(), limits::EXTENDED_RESOURCES_MAX)?;
     match extended.iter().find(|(_, amount)| **amount > INTEGER_MAX) {
         None => Ok(()),
-        Some((name, _)) => Err(Refusal::invalid(format!("{field}.{name}"), format!("at most {INTEGER_MAX}"))),
+        Some((name, _)) => {
+            Err(InvalidField::new(format!("{field}.{name}"), format!("at most {INTEGER_MAX}")))
+        }
     }
 }
 
 /// A ceiling within the limits.
-pub(crate) fn ceiling(field: &str, ceiling: &Ceiling) -> Result<ResourceLimit, Refusal> {
+pub(crate) fn ceiling(field: &str, ceiling: &Ceiling) -> Result<ResourceLimit, InvalidField> {
     check_extended(field, &ceiling.extended_resources)?;
     Ok(ResourceLimit::from(ceiling))
 }
@@ -95,13 +122,13 @@ pub(crate) fn ceiling(field: &str, ceiling: &Ceiling) -> Result<ResourceLimit, R
 pub(crate) fn kept_queues(
     field: &str,
     queues: Vec<domain::QueueName>,
-) -> Result<std::collections::BTreeSet<domain::QueueName>, Refusal> {
+) -> Result<std::collections::BTreeSet<domain::QueueName>, InvalidField> {
     check_count(field, queues.len(), limits::KEPT_QUEUES_MAX)?;
     Ok(queues.into_iter().collect())
 }
 
 /// A registration.
-pub(crate) fn registration(request: Registration, level: FeatureLevel) -> Result<Command, Refusal> {
+pub(crate) fn registration(request: Registration, level: FeatureLevel) -> Result<Command, InvalidField> {
     check_address("address", &request.address)?;
     check_labels("labels", &request.labels)?;
     let offer = offer(request.slots, request.slot_profile.as_ref(), request.total_profile.as_ref())?;
@@ -120,7 +147,7 @@ pub(crate) fn registration(request: Registration, level: FeatureLevel) -> Result
         domain::KeptFor { machine: kept_queues("queues", request.queues)?, ..Default::default() };
     for (launcher, queues) in request.launcher_queues {
         if !request.launchers.contains(&launcher) {
-            return Err(Refusal::invalid("launcher_queues", format!("`{launcher}` is not in `launchers`")));
+            return Err(InvalidField::new("launcher_queues", format!("`{launcher}` is not in `launchers`")));
         }
         kept_for.launchers.insert(launcher, kept_queues("launcher_queues", queues)?);
     }
@@ -142,7 +169,7 @@ pub(crate) fn registration(request: Registration, level: FeatureLevel) -> Result
     })
 }
 
-fn resumption(resumes: Resumes) -> Result<Arc<domain::Resumption>, Refusal> {
+fn resumption(resumes: Resumes) -> Result<Arc<domain::Resumption>, InvalidField> {
     let Resumes { session_ids: sessions, allocation_ids: allocations } = resumes;
     check_count("resumes.session_ids", sessions.len(), limits::RESUMED_SESSIONS_MAX)?;
     check_count("resumes.allocation_ids", allocations.len(), limits::ALLOCATIONS_PER_REQUEST_MAX)?;
@@ -154,13 +181,13 @@ pub(crate) fn offer(
     slots: Option<u32>,
     slot_profile: Option<&Profile>,
     total: Option<&Profile>,
-) -> Result<Offer, Refusal> {
+) -> Result<Offer, InvalidField> {
     if let Some(slots) = slots {
         check_range("slots", slots, 1..=limits::SLOTS_PER_TASK_MANAGER_MAX)?;
     }
     let slot_profile = slot_profile.map(|given| profile("slot_profile", given)).transpose()?;
     match (total, slots) {
-        (None, None) => Err(Refusal::invalid("slots", "`slots` or `total_profile` is needed")),
+        (None, None) => Err(InvalidField::new("slots", "`slots` or `total_profile` is needed")),
         (None, Some(slots)) => Ok(Offer::Static { slots, slot_profile: slot_profile.unwrap_or_default() }),
         (Some(total), slots) => {
             let total = profile("total_profile", total)?;
@@ -172,23 +199,27 @@ pub(crate) fn offer(
     }
 }
 
-fn check_share(total: &ResourceProfile, slot_profile: &ResourceProfile, slots: u64) -> Result<(), Refusal> {
+fn check_share(
+    total: &ResourceProfile,
+    slot_profile: &ResourceProfile,
+    slots: u64,
+) -> Result<(), InvalidField> {
     if slot_profile.is_zero() {
-        return Err(Refusal::invalid("slot_profile", "a default slot of the total has to have something"));
+        return Err(InvalidField::new("slot_profile", "a default slot of the total has to have something"));
     }
     let all = slot_profile.checked_mul(slots);
     match all.map(|all| all.first_exceeding(total)) {
         Some(None) => Ok(()),
         Some(Some(dimension)) => {
-            Err(Refusal::invalid("slot_profile", format!("{dimension} exceeds the total profile")))
+            Err(InvalidField::new("slot_profile", format!("{dimension} exceeds the total profile")))
         }
-        None => Err(Refusal::invalid("slot_profile", "it exceeds the total profile")),
+        None => Err(InvalidField::new("slot_profile", "it exceeds the total profile")),
     }
 }
 
 /// The requested profile of each slot. An all-zero profile means the default slot. Otherwise such slots would
 /// cost nothing on a dynamic TaskManager, and one job could take them all.
-pub(super) fn wanted(field: &str, given: Option<&Profile>) -> Result<Option<ResourceProfile>, Refusal> {
+fn wanted(field: &str, given: Option<&Profile>) -> Result<Option<ResourceProfile>, InvalidField> {
     let wanted = given.map(|given| profile(field, given)).transpose()?;
     Ok(wanted.filter(|wanted| !wanted.is_zero()))
 }
@@ -198,13 +229,13 @@ pub(crate) fn allocation(
     job: JobId,
     request: SlotRequest,
     dir: Option<StoredDir>,
-) -> Result<leader::AllocationRequest, Refusal> {
+) -> Result<scheduler::SlotRequest, InvalidField> {
     check_range("slots", request.slots, 1..=limits::SLOTS_PER_REQUEST_MAX)?;
     if request.wait.ms > ALLOCATION_WAIT_MS_MAX {
-        return Err(Refusal::invalid("wait", "at most 60s"));
+        return Err(InvalidField::new("wait", "at most 60s"));
     }
     let profile = wanted("profile", request.profile.as_ref())?;
-    Ok(leader::AllocationRequest {
+    Ok(scheduler::SlotRequest {
         job,
         job_master_id: request.job_master_id,
         slots: request.slots,
@@ -235,7 +266,7 @@ pub(crate) fn allocation(
 }
 
 /// A declaration of `job`.
-pub(crate) fn declaration(job: JobId, request: Declaration) -> Result<domain::PutRequirements, Refusal> {
+pub(crate) fn declaration(job: JobId, request: Declaration) -> Result<domain::PutRequirements, InvalidField> {
     check_count("requirements", request.requirements.len(), limits::REQUIREMENTS_PER_JOB_MAX)?;
     let minimums: u64 =
         request.requirements.iter().map(|line| u64::from(line.min.min(limits::SLOTS_PER_REQUEST_MAX))).sum();
@@ -244,13 +275,13 @@ pub(crate) fn declaration(job: JobId, request: Declaration) -> Result<domain::Pu
             "the minimums add up to {minimums}; at most {} are allowed, because they are granted at once",
             limits::GANG_SLOTS_MAX
         );
-        return Err(Refusal::invalid("requirements", problem));
+        return Err(InvalidField::new("requirements", problem));
     }
     let mut names = BTreeSet::new();
     for (index, line) in request.requirements.iter().enumerate() {
         if !names.insert(line.name.clone()) {
             let problem = format!("`{}` is there twice", line.name);
-            return Err(Refusal::invalid(format!("requirements[{index}].name"), problem));
+            return Err(InvalidField::new(format!("requirements[{index}].name"), problem));
         }
     }
     let lines = request.requirements.into_iter().enumerate().map(|(index, line)| requirement(index, line));
@@ -262,18 +293,18 @@ pub(crate) fn declaration(job: JobId, request: Declaration) -> Result<domain::Pu
     })
 }
 
-fn requirement(index: usize, line: RequirementSpec) -> Result<domain::Requirement, Refusal> {
+fn requirement(index: usize, line: RequirementSpec) -> Result<domain::Requirement, InvalidField> {
     let within = format!("requirements[{index}].");
     if line.desired > limits::DESIRED_SLOTS_MAX {
         let problem = format!("at most {}", limits::DESIRED_SLOTS_MAX);
-        return Err(Refusal::invalid(format!("{within}desired"), problem));
+        return Err(InvalidField::new(format!("{within}desired"), problem));
     }
     if line.min > limits::SLOTS_PER_REQUEST_MAX {
         let problem = format!("at most {}, because they are given at once", limits::SLOTS_PER_REQUEST_MAX);
-        return Err(Refusal::invalid(format!("{within}min"), problem));
+        return Err(InvalidField::new(format!("{within}min"), problem));
     }
     if line.min > line.desired {
-        return Err(Refusal::invalid(format!("{within}min"), "at most `desired`"));
+        return Err(InvalidField::new(format!("{within}min"), "at most `desired`"));
     }
     let profile = wanted(&format!("{within}profile"), line.profile.as_ref())?;
     let rules = rules(&within, line.constraints, line.prefer, line.strategy)?;
@@ -286,12 +317,12 @@ fn requirement(index: usize, line: RequirementSpec) -> Result<domain::Requiremen
 }
 
 /// The placement rules; `within` is the path of their object in the request.
-pub(super) fn rules(
+fn rules(
     within: &str,
     constraints: Vec<Constraint>,
     prefer: Preference,
     strategy: Option<StrategyName>,
-) -> Result<PlacementRules, Refusal> {
+) -> Result<PlacementRules, InvalidField> {
     check_count(format_args!("{within}constraints"), constraints.len(), limits::CONSTRAINTS_MAX)?;
     for (index, constraint) in constraints.iter().enumerate() {
         if let Constraint::Label { values, .. } = constraint {

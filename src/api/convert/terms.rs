@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use super::convert::check_count;
+use super::InvalidField;
+use super::check_count;
 use super::devices;
 use crate::api::devices::DeviceRequest;
 use crate::api::images::ImageName;
@@ -13,16 +14,15 @@ use crate::api::stop::StopSignal;
 use crate::api::units::DurationText;
 use crate::api::work_files::WorkFiles;
 use crate::domain::{self, FeatureLevel, Rejection, WorkSpec, limits};
-use crate::http::response::error::Refusal;
 
 const STOP_GRACE_MAX_MS: u64 = 86_400_000;
 
 /// Refuses a grace, a signal, paths or an image at a level that would misjudge such work.
-pub(crate) fn check_level(work: Option<&WorkSpec>, current: FeatureLevel) -> Result<(), Refusal> {
+pub(crate) fn check_level(work: Option<&WorkSpec>, current: FeatureLevel) -> Result<(), Rejection> {
     let launch = work.and_then(|work| work.launch.as_ref());
     let has_terms = launch.is_some_and(|launch| LaunchTerms(&launch.env).needs_level_4());
     if has_terms && current < FeatureLevel::FOUR {
-        return Err(Refusal::from(&Rejection::UpgradeNotFinalized { needed: FeatureLevel::FOUR, current }));
+        return Err(Rejection::UpgradeNotFinalized { needed: FeatureLevel::FOUR, current });
     }
     Ok(())
 }
@@ -46,16 +46,16 @@ pub(super) struct Terms {
 
 impl Terms {
     /// Writes the grace and the signal into the launch, which is how they reach the agent.
-    fn add_stop_variables(&mut self) -> Result<(), Refusal> {
+    fn add_stop_variables(&mut self) -> Result<(), InvalidField> {
         if self.stop_grace.is_none() && self.signal.is_none() {
             return Ok(());
         }
         let Some(launch) = &mut self.launch else {
-            return Err(Refusal::invalid("launch", "only a launched process has `stop_grace` and `signal`"));
+            return Err(InvalidField::new("launch", "only a launched process has `stop_grace` and `signal`"));
         };
         if let Some(grace) = self.stop_grace {
             if grace.ms > STOP_GRACE_MAX_MS {
-                return Err(Refusal::invalid("stop_grace", "at most 24h"));
+                return Err(InvalidField::new("stop_grace", "at most 24h"));
             }
             launch.terms_mut().set_stop_grace(grace);
         }
@@ -63,34 +63,34 @@ impl Terms {
             if self.max_duration.is_some_and(|limit| signal.lead.ms >= limit.ms) {
                 let problem =
                     format!("it would come {} before the time limit, which is before the start", signal.lead);
-                return Err(Refusal::invalid("signal", problem));
+                return Err(InvalidField::new("signal", problem));
             }
             launch.terms_mut().set_stop_signal(signal);
         }
         Ok(())
     }
 
-    fn add_files_variable(&mut self, within: &str) -> Result<(), Refusal> {
+    fn add_files_variable(&mut self, within: &str) -> Result<(), InvalidField> {
         if self.launch.as_ref().is_some_and(|launch| launch.terms().has_reserved_variable()) {
             let problem = format!("only servers set a variable that begins with `{RESERVED_PREFIX}`");
-            return Err(Refusal::invalid(format!("{within}launch.env"), problem));
+            return Err(InvalidField::new(format!("{within}launch.env"), problem));
         }
         if self.work_files == WorkFiles::default() {
             return Ok(());
         }
         self.work_files
             .check(self.files_id.is_some())
-            .map_err(|(field, problem)| Refusal::invalid(field, problem))?;
+            .map_err(|(field, problem)| InvalidField::new(field, problem))?;
         let Some(launch) = &mut self.launch else {
-            return Err(Refusal::invalid("launch", "only a launched process has a working directory"));
+            return Err(InvalidField::new("launch", "only a launched process has a working directory"));
         };
         launch.terms_mut().set_files(&self.work_files);
         Ok(())
     }
 
     /// A launch from an answer has the variable already, and can be sent again.
-    fn add_image_variable(&mut self, within: &str) -> Result<(), Refusal> {
-        let refuse = |problem: &str| Refusal::invalid(format!("{within}image"), problem);
+    fn add_image_variable(&mut self, within: &str) -> Result<(), InvalidField> {
+        let refuse = |problem: &str| InvalidField::new(format!("{within}image"), problem);
         let Some(image) = self.image.as_deref().or_else(|| self.launch.as_ref()?.terms().image()) else {
             return Ok(());
         };
@@ -101,24 +101,24 @@ impl Terms {
     }
 
     /// `within` is the path of their object.
-    pub(super) fn checked(mut self, within: &str) -> Result<Option<Arc<WorkSpec>>, Refusal> {
+    pub(super) fn checked(mut self, within: &str) -> Result<Option<Arc<WorkSpec>>, InvalidField> {
         self.add_stop_variables()?;
         self.add_files_variable(within)?;
         self.add_image_variable(within)?;
         let launch = self.launch.map(|launch| checked_launch(within, launch)).transpose()?;
         // A requirement is granted again when its allocation ends, so a shorter time would fill the log.
         if self.max_duration.is_some_and(|duration| duration.ms < 100) {
-            return Err(Refusal::invalid(format!("{within}max_duration"), "at least 100ms"));
+            return Err(InvalidField::new(format!("{within}max_duration"), "at least 100ms"));
         }
         if self.on_disconnect.is_some_and(|terms| terms.keep_for.ms > limits::KEEP_FOR_MAX_MS) {
-            return Err(Refusal::invalid(format!("{within}on_disconnect.keep_for"), "at most 30 days"));
+            return Err(InvalidField::new(format!("{within}on_disconnect.keep_for"), "at most 30 days"));
         }
         let files = self.files_id.map(|text| hex::FromHex::from_hex(text).map(domain::FilesId)).transpose();
         let files = files.map_err(|_| {
-            Refusal::invalid("files_id", "it is the answer to an upload: 64 hexadecimal digits")
+            InvalidField::new("files_id", "it is the answer to an upload: 64 hexadecimal digits")
         })?;
         if files.is_some() && launch.is_none() {
-            return Err(Refusal::invalid("files_id", "only work with `launch` has a working directory"));
+            return Err(InvalidField::new("files_id", "only work with `launch` has a working directory"));
         }
         let work = WorkSpec {
             files,
@@ -139,12 +139,15 @@ impl Terms {
     }
 }
 
-fn checked_launch(within: &str, Launch { launcher, args, env }: Launch) -> Result<domain::Launch, Refusal> {
+fn checked_launch(
+    within: &str,
+    Launch { launcher, args, env }: Launch,
+) -> Result<domain::Launch, InvalidField> {
     let launch = domain::Launch { launcher, args, env };
     check_count(format_args!("{within}launch.args"), launch.args.len(), limits::LAUNCH_ITEMS_MAX)?;
     check_count(format_args!("{within}launch.env"), launch.env.len(), limits::LAUNCH_ITEMS_MAX)?;
     let refuse =
-        |field: &str, problem: String| Err(Refusal::invalid(format!("{within}launch{field}"), problem));
+        |field: &str, problem: String| Err(InvalidField::new(format!("{within}launch{field}"), problem));
     if launch.bytes() > limits::LAUNCH_BYTES_MAX {
         let (bytes, max) = (launch.bytes(), limits::LAUNCH_BYTES_MAX);
         return refuse("", format!("it has {bytes} bytes; at most {max} are allowed"));

@@ -1,6 +1,6 @@
 //! Conversion of attempts to API types.
 
-use super::render::timestamp;
+use super::timestamp;
 use crate::api::attempts::{Attempt, AttemptOutcome};
 use crate::api::batches::BatchTask;
 use crate::domain::{self, AllocationId, AttemptRecord, JobAttempts, JobId, ProcessExit, State};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::render::{self, timestamp};
+use super::timestamp;
 use crate::api::batch_controls::BatchDependency;
 use crate::api::batches::{
     AvoidedMachine, Batch, BatchProgress, BatchStatus, BatchTask, FailedAttempt, Task, UnreachableMachine,
@@ -110,7 +110,7 @@ pub(crate) fn batch(state: &State, id: &JobId, batch: &BatchJob) -> Batch {
         until: timestamp(work.until),
     });
     let attempts = state.attempts_of(id);
-    let mut launch = render::launch(batch.spec.requirement.work.as_deref());
+    let mut launch = super::launch(batch.spec.requirement.work.as_deref());
     // Unreadable files stay visible in `env`.
     let files = launch.as_mut().and_then(|launch| launch.terms_mut().take_files().ok()).unwrap_or_default();
     Batch {
@@ -143,8 +143,8 @@ fn failed_attempt(ended: &EndedAttempt) -> FailedAttempt {
         allocation_id: ended.allocation,
         task_manager_id: ended.task_manager.clone(),
         cause: ended.exact_cause().or(ended.reason.cause()).unwrap_or(ended.reason.code()).to_owned(),
-        detail: render::reason_detail(&ended.reason),
-        exit: render::exit(&ended.reason),
+        detail: super::reason_detail(&ended.reason),
+        exit: super::exit(&ended.reason),
         interrupted: ended.result() == Some(AttemptResult::Interrupted),
         ended_at: timestamp(ended.at),
     }

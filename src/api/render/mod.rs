@@ -1,5 +1,9 @@
 //! Conversion of domain values to API types, shared by reads and by the responses to writes.
 
+pub(crate) mod attempts;
+pub(crate) mod batches;
+pub(crate) mod pools;
+
 use crate::api::allocations::{Allocation, AllocationState, Ended, EndedAllocation};
 use crate::api::constraints::{Constraint, LabelOperator};
 use crate::api::devices::{DeviceAmount, DeviceRequest, DeviceShare, DeviceStatus};
@@ -28,7 +32,7 @@ pub(crate) fn timestamp(time: LogicalTime) -> Timestamp {
 
 /// A living allocation.
 pub(crate) fn allocation(grant: &Grant) -> Allocation {
-    let (task, mut launch) = (super::batches::task(grant), launch(grant.work.as_deref()));
+    let (task, mut launch) = (batches::task(grant), launch(grant.work.as_deref()));
     // An agent of release 0.2 ignores `task`. These variables make it refuse the work instead.
     if let Some((launch, task)) =
         launch.as_mut().zip(task.as_ref().filter(|task| task.batch || task.files_id.is_some()))
@@ -256,7 +260,7 @@ fn job(id: &JobId, job: &JobSummary) -> Job {
 }
 
 pub(crate) fn job_view(state: &domain::State, id: &JobId, record: &domain::Job) -> JobView {
-    let batch = record.batch.as_deref().map(super::batches::progress);
+    let batch = record.batch.as_deref().map(batches::progress);
     with_details(Job { batch, ..job(id, &record.summary()) }, state.job_details(id))
 }
 

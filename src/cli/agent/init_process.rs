@@ -9,8 +9,8 @@ use std::process::{Command, ExitCode};
 use rustix::process::{Pid, Signal, WaitOptions};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::cli::exit::status_of_process;
 use crate::server::signals::StopSignals;
+use crate::terminal::status_of_process;
 
 /// Runs this program again with the same arguments, passes signals on, and returns its exit status.
 pub(in crate::cli) async fn run() -> io::Result<ExitCode> {

@@ -12,8 +12,8 @@ use crate::api::jobs::{Job, JobState};
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
-use crate::cli::output::table::printable;
 use crate::client::{Client, ClientError};
+use crate::terminal::printable;
 
 /// The value of Flink's `high-availability.type`.
 const HA_FACTORY: &str = "io.slotkeeper.flink.SlotkeeperHaServicesFactory";

@@ -53,9 +53,7 @@ pub(super) async fn run(down: &Down, context: &Context) -> Result<(), Failure> {
     }
     end(down, &cluster, client).await.map_err(Failure::of_what_stands)?;
     if let Some(point) = cluster.status.restore.as_ref().filter(|_| cluster.has_controller) {
-        context
-            .printer
-            .talk(&format!("its last known state is {}", crate::cli::output::table::printable(&point.path)));
+        context.printer.talk(&format!("its last known state is {}", crate::terminal::printable(&point.path)));
     }
     let mut done =
         json!({"name": name, "cluster_id": cluster.status.cluster_id, "jobs_kept": down.keep_jobs});
@@ -65,7 +63,7 @@ pub(super) async fn run(down: &Down, context: &Context) -> Result<(), Failure> {
     context.printer.done(&done, &format!("the Flink cluster `{name}` is down"));
     // The cluster has forgotten the path, so a script needs it on standard output.
     if let Some(path) = done["savepoint"].as_str().filter(|_| context.printer.is_for_people()) {
-        context.printer.data(&done, |_| format!("{}\n", crate::cli::output::table::printable(path)));
+        context.printer.data(&done, |_| format!("{}\n", crate::terminal::printable(path)));
     }
     Ok(())
 }

@@ -5,9 +5,10 @@ use crate::api::flink::{FlinkSavepoint, FlinkScaling, FlinkVersion};
 use crate::api::units::Timestamp;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
-use crate::cli::output::table::{Details, Table, printable};
+use crate::cli::output::table::{Details, Table};
 use crate::cli::output::watch::{self, WatchOption};
 use crate::client::normalized_address;
+use crate::terminal::printable;
 
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct Get {

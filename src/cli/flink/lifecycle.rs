@@ -9,7 +9,7 @@ use crate::api::flink::{FlinkApplication, FlinkSavepoint, SAVEPOINT_PREFIX};
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
-use crate::cli::output::table::printable;
+use crate::terminal::printable;
 
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct Named {

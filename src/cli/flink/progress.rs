@@ -11,7 +11,7 @@ use crate::api::ids::AllocationId;
 use crate::api::units::DurationText;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
-use crate::cli::output::table::printable;
+use crate::terminal::printable;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const OUTDATED: &str = "the controller's agent has the plug-in of 0.3.0, which ignores `flink restart` and \

@@ -13,8 +13,8 @@ use crate::api::flink::FlinkRestorePoint;
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
-use crate::cli::output::table::printable;
 use crate::client::Client;
+use crate::terminal::printable;
 
 const LEASE: Duration = Duration::from_secs(30);
 const CAMPAIGN_WAIT: Duration = Duration::from_secs(5);

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::api::requirements::RequirementSpec;
 use crate::api::units::DurationText;
-use crate::cli::output::table::printable;
+use crate::terminal::printable;
 
 /// The file's keys that are Flink options.
 const OPTIONS: [(&str, &str); 18] = [

@@ -19,9 +19,9 @@ use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
 use crate::cli::output::amounts::limits;
-use crate::cli::output::table::printable;
 use crate::client::{Client, ClientError, JobFilter, TaskManagerFilter};
 use crate::server::signals::StopSignals;
+use crate::terminal::printable;
 
 const TABS: [&str; 3] = ["Jobs", "Queues", "TaskManagers"];
 const HEADERS: [[&str; 5]; 3] = [

@@ -3,6 +3,8 @@
 //! Cells never contain line breaks or control characters, because names and reasons are untrusted and a
 //! terminal would execute their escape sequences.
 
+use crate::terminal::printable;
+
 /// A table with a header.
 #[derive(Debug, Clone, Default)]
 pub(in crate::cli) struct Table {
@@ -83,13 +85,6 @@ fn render_rows<'rows>(rows: impl IntoIterator<Item = &'rows Vec<String>> + Clone
         text.push('\n');
     }
     text
-}
-
-pub(in crate::cli) fn printable(text: &str) -> String {
-    if text.is_empty() {
-        return "-".to_owned();
-    }
-    text.chars().map(|c| if c.is_control() { '?' } else { c }).collect()
 }
 
 #[cfg(test)]

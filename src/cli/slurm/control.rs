@@ -6,16 +6,17 @@ use rustix::process::Signal;
 use tokio::signal::unix::SignalKind;
 
 use super::getopt::{Grammar, unsupported};
-use super::link::Link;
-use super::protocol::{Message, Scope};
 use super::query::fields::{Field, Style};
 use super::query::jobs::{ALWAYS_SECONDS, ENDED_SECONDS, Row, Selection, State, job_names};
 use super::query::sinfo::{node_records, partition_records};
-use super::{Cluster, SLURM_VERSION, hostlist, refused, say, show, text, variable};
+use super::{Cluster, SLURM_VERSION, refused, say, show};
 use crate::api::batch_controls::BatchPatch;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
-use crate::cli::output::table::printable;
+use crate::slurm::link::Link;
+use crate::slurm::protocol::{Message, Scope};
+use crate::slurm::{hostlist, text, variable};
+use crate::terminal::printable;
 
 pub(super) const SCANCEL: Grammar = Grammar {
     supported: &[
@@ -151,7 +152,8 @@ async fn send_signal(row: &Row, signal: Signal, scope: Scope, cluster: &Cluster)
         cluster.context()?.deadline,
         futures::future::try_join_all(row.tasks.iter().map(send)),
     );
-    sent.await.map_err(|_| refused("its machine does not answer"))?.map(drop)
+    sent.await.map_err(|_| refused("its machine does not answer"))??;
+    Ok(())
 }
 
 pub(super) async fn scontrol(arguments: &[String], cluster: &Cluster) -> Result<ExitCode, Failure> {

@@ -1,17 +1,17 @@
 //! The parsers of Slurm's commands, for `fuzz/`. Nothing here calls a cluster.
 
-use super::description::Variables;
 use super::getopt::{Given, Grammar};
-use super::protocol::Message;
 use super::query::jobs::{Selection, State};
 use super::query::{sacct, squeue};
 use super::submit::offline_request;
 use super::submit::options::{SRUN, directives};
-use super::text::JobName;
-use super::{hostlist, text};
 use crate::api::job_options::TaskIndexes;
 use crate::cli::failure::Failure;
 use crate::fuzzing::is_json;
+use crate::slurm::description::Variables;
+use crate::slurm::protocol::Message;
+use crate::slurm::text::JobName;
+use crate::slurm::{hostlist, text};
 
 /// A script with directives must become a request that has a JSON form.
 pub fn is_batch_script(script: &[u8]) -> bool {

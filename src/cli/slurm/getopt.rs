@@ -4,9 +4,10 @@
 use std::collections::BTreeSet;
 use std::str::FromStr;
 
-use super::{say, variable};
+use super::say;
 use crate::cli::failure::Failure;
-use crate::cli::output::table::printable;
+use crate::slurm::variable;
+use crate::terminal::printable;
 
 /// The options of a command. Each text lists words such as `time,t=`: the name, a letter, and `=` for a value
 /// or `?` for an optional one. Further names follow `/`.
@@ -220,7 +221,7 @@ impl Given {
     /// The items of every occurrence of a list with commas.
     pub(super) fn list(&self, name: &str) -> Vec<String> {
         let lists = self.values.iter().filter(|(own, _)| *own == name);
-        lists.flat_map(|(_, list)| super::hostlist::split(list)).map(str::to_owned).collect()
+        lists.flat_map(|(_, list)| crate::slurm::hostlist::split(list)).map(str::to_owned).collect()
     }
 
     pub(super) fn read<T>(

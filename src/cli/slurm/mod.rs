@@ -1,21 +1,15 @@
 //! Slurm's commands, translated to batches (ADR 39). This module keeps no state.
 //!
-//! `submit` turns options into a batch. `node` is the first process of each of its slots, and runs the script.
-//! `step` is `srun`, which reaches those processes through `link`. `query` has the commands that list jobs.
+//! `submit` turns options into a batch, whose slots run `crate::slurm::node`. `step` is `srun`, and `query` has
+//! the commands that list jobs.
 
 mod control;
-mod description;
 #[cfg(fuzzing)]
 pub(super) mod fuzzing;
 mod getopt;
-mod hostlist;
-mod link;
-mod node;
-mod protocol;
 mod query;
 mod step;
 mod submit;
-mod text;
 
 use std::ffi::OsString;
 use std::io;
@@ -24,16 +18,17 @@ use std::process::ExitCode;
 use std::sync::OnceLock;
 
 use clap::{Args as _, FromArgMatches as _};
-use futures::FutureExt as _;
+use futures::{FutureExt as _, TryFutureExt as _};
 
 use super::context::{Context, GlobalOptions};
 use super::exit::Exit;
 use super::failure::Failure;
 use super::line::arguments::argument_with_rules;
 use crate::cli::output::printer::{Output, Printer};
-use crate::cli::output::table::printable;
+use crate::client::Client;
+use crate::slurm::{COMMANDS, Host, SlurmError, link, link_commands, node};
+use crate::terminal::printable;
 
-const COMMANDS: [&str; 8] = ["sbatch", "srun", "salloc", "squeue", "scancel", "sacct", "scontrol", "sinfo"];
 /// What runs in a job's slots. Running jobs and stored batches use these names.
 const SLOT_COMMANDS: [&str; 3] = ["node", "connect", "terminal"];
 /// The release whose behaviour these commands follow. Tools choose their options by it.
@@ -82,25 +77,6 @@ pub(super) fn run(verb: &Slurm, global: GlobalOptions) -> Result<ExitCode, Failu
     }
 }
 
-/// Replaces only links to a `slotkeeper`, so that it never removes a real Slurm.
-fn link_commands(folder: &Path) -> io::Result<()> {
-    let program = std::env::current_exe()?;
-    std::fs::create_dir_all(folder)?;
-    let is_ours =
-        |link: &Path| link.read_link().is_ok_and(|target| target.file_name() == program.file_name());
-    let links = COMMANDS.map(|name| folder.join(name));
-    if let Some(other) = links.iter().find(|link| link.symlink_metadata().is_ok() && !is_ours(link)) {
-        return Err(io::Error::other(format!("`{}` is another program", other.display())));
-    }
-    for link in links {
-        if is_ours(&link) {
-            std::fs::remove_file(&link)?;
-        }
-        std::os::unix::fs::symlink(&program, link)?;
-    }
-    Ok(())
-}
-
 fn run_command(name: &str, arguments: Result<Vec<String>, Failure>, cluster: &Cluster) -> ExitCode {
     COMMAND.get_or_init(|| if COMMANDS.contains(&name) { name } else { "slotkeeper" }.to_owned());
     let outcome = arguments.and_then(|arguments| {
@@ -137,9 +113,9 @@ async fn dispatch(name: &str, arguments: &[String], cluster: &Cluster) -> Result
         "sinfo" => query::sinfo::run(arguments, cluster).boxed_local(),
         "scancel" => control::scancel(arguments, cluster).boxed_local(),
         "scontrol" => control::scontrol(arguments, cluster).boxed_local(),
-        "node" => node::run(arguments, cluster).boxed_local(),
-        "connect" => link::connect_standard_streams().boxed_local(),
-        _ => return Err(node::tasks::become_terminal_task(arguments)),
+        "node" => node::run(arguments, cluster).err_into().boxed_local(),
+        "connect" => link::connect_standard_streams().err_into().boxed_local(),
+        _ => return Err(node::tasks::become_terminal_task(arguments).into()),
     };
     let outcome = command.await;
     // Scripts call `sbatch` in loops, so only the other commands spend a request on the list of servers.
@@ -194,6 +170,30 @@ impl Cluster {
     }
 }
 
+impl Host for Cluster {
+    fn client(&self) -> Result<&Client, SlurmError> {
+        self.context().map(|context| &context.client).map_err(|failure| SlurmError::Host(failure.into()))
+    }
+
+    fn warn(text: &str) {
+        say(text);
+    }
+}
+
+impl From<SlurmError> for Failure {
+    fn from(error: SlurmError) -> Self {
+        match error {
+            SlurmError::Refused(message) => refused(message),
+            SlurmError::Io(error) => error.into(),
+            SlurmError::Client(error) => error.into(),
+            SlurmError::Host(error) => match error.downcast() {
+                Ok(failure) => *failure,
+                Err(other) => refused(other.to_string()),
+            },
+        }
+    }
+}
+
 fn refused(message: impl Into<String>) -> Failure {
     Failure::new(Exit::Refused, message)
 }
@@ -209,16 +209,6 @@ fn say(text: &str) {
 fn show(text: String) -> ExitCode {
     printer().data(&(), |()| text);
     ExitCode::SUCCESS
-}
-
-/// An empty variable counts as unset.
-fn variable(name: &str) -> Option<String> {
-    std::env::var(name).ok().filter(|value| !value.is_empty())
-}
-
-/// The folder of the `node` of this slot.
-fn node_folder() -> Option<PathBuf> {
-    Some(Path::new(&variable("SLOTKEEPER_SCRATCH_DIR")?).join("slurm"))
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::path::Path;
 use crate::api::batches::InputFile;
 use crate::api::launch::{Launch, SHELLS};
 use crate::cli::output::printer::Printer;
-use crate::cli::output::table::printable;
+use crate::terminal::printable;
 
 const SCRIPT_EXTENSIONS: [&str; 4] = ["sh", "bash", "sbatch", "slurm"];
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();

@@ -17,8 +17,8 @@ use crate::api::store::{ContentId, DIR_CHUNKS_MAX};
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 use crate::cli::output::printer::{Printer, progress_bar};
-use crate::cli::output::table::printable;
 use crate::client::dir::LocalDir;
+use crate::terminal::printable;
 
 /// A warning names so many paths, and counts the others.
 const NAMED_MAX: usize = 3;

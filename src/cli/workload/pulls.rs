@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::api::images::{JobImages, PinnedImage};
 use crate::cli::context::Context;
-use crate::cli::output::table::printable;
+use crate::terminal::printable;
 
 const FIRST_LOOK: Duration = Duration::from_millis(1500);
 const INTERVAL: Duration = Duration::from_secs(5);

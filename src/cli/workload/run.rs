@@ -16,13 +16,14 @@ use crate::api::resources::Profile;
 use crate::api::units::DurationText;
 use crate::api::{Problem, ProblemCode};
 use crate::cli::context::Context;
-use crate::cli::exit::{Exit, status_of_process};
+use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
 use crate::cli::framework::alloc::Rules;
 use crate::cli::output::allocations::{end_reason, exit_text, reasons_text, stderr_text};
 use crate::cli::values;
 use crate::client::{Client, ClientError};
 use crate::server::signals::StopSignals;
+use crate::terminal::status_of_process;
 
 /// The longest wait of one request. Ctrl-C lets the request finish, because an abandoned one might still be
 /// granted.

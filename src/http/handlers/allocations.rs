@@ -10,6 +10,7 @@ use uuid::Uuid;
 
 use crate::api::Page;
 use crate::api::allocations::AllocationDetails;
+use crate::api::render;
 use crate::domain::{self, AllocationId, QueueName, Rejection, TaskManagerId};
 use crate::domain::{AllocationPhase, JobId};
 use crate::http::App;
@@ -18,7 +19,6 @@ use crate::http::request::extract::{PathParameters, QueryParameters};
 use crate::http::request::pagination::PageOf;
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
-use crate::http::response::render;
 use crate::http::routes::routes;
 
 routes! {

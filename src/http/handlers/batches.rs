@@ -7,6 +7,11 @@ use axum::extract::State;
 use super::launchers;
 use crate::api::attempts::Attempt;
 use crate::api::batches::{Batch, BatchRequest, BatchStatus, BatchTask};
+use crate::api::convert::batch;
+use crate::api::convert::terms;
+use crate::api::render;
+use crate::api::render::attempts;
+use crate::api::render::batches;
 use crate::api::{Page, ProblemCode};
 use crate::domain::{
     self, BatchAction, BatchCommand, BatchJob, BatchOptions, BatchSpec, Command, ExtendedCommand, JobId,
@@ -15,9 +20,8 @@ use crate::domain::{
 use crate::http::access::Actor;
 use crate::http::request::extract::{JsonBody, Key, PathParameters, QueryParameters};
 use crate::http::request::pagination::PageOf;
-use crate::http::request::{batch, terms};
+use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
-use crate::http::response::{Answer, attempts, batches, render};
 use crate::http::routes::routes;
 use crate::http::{App, store};
 use crate::leader::Request;
@@ -44,7 +48,7 @@ pub(crate) async fn put_batch(
 ) -> Result<Answer<Batch>, Refusal> {
     let id: JobId = path.get("job_id")?;
     app.check_strategy("strategy", request.strategy.as_ref())?;
-    let dir = store::dirs::named(&app, &id, request.dir_id.as_deref()).await?;
+    let dir = store::named_dir(&app, &id, request.dir_id.as_deref()).await?;
     let counts_gpus = request.gpus.is_some() && launchers::counts_gpus(&app.state());
     let (spec, options) = batch::convert(request, dir, counts_gpus)?;
     check(&app.state(), &actor, &id, &spec, &options)?;
@@ -65,7 +69,7 @@ fn check(
     options: &BatchOptions,
 ) -> Result<(), Refusal> {
     let work = spec.requirement.work.as_deref();
-    terms::check_level(work, state.feature_level())?;
+    terms::check_level(work, state.feature_level()).map_err(|rejection| Refusal::from(&rejection))?;
     // A repeated submission gets the answer of the first.
     let Some(job) = state.jobs().get(id).filter(|job| job.batch.is_none()) else { return Ok(()) };
     if let Some(hidden) = options.after.iter().find(|dependency| !actor.sees_job(state, &dependency.job)) {

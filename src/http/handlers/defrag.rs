@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use axum::extract::State;
 
+use crate::api::convert;
 use crate::api::defrag::{
     DefragPlan, DefragRequest, Moved, Moves, PlannedGrant, PlannedMove, TIME_LIMIT_MS_DEFAULT,
     TIME_LIMIT_MS_MAX,
 };
 use crate::domain::limits;
 use crate::http::App;
-use crate::http::request::convert;
 use crate::http::request::extract::{JsonBody, Key};
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;

@@ -22,6 +22,7 @@ use crate::api::events::{
     EVENT_STREAM_MEDIA_TYPE, Event, EventId, EventStart, KEEP_ALIVE_MS, PROGRESS_PREFIX,
 };
 use crate::api::problem::PROBLEM_MEDIA_TYPE;
+use crate::api::render;
 use crate::api::units::Timestamp;
 use crate::api::{Problem, ProblemCode};
 use crate::domain::Event as Change;
@@ -34,7 +35,6 @@ use crate::http::middleware::consistency::{freshness, wait_for_recovery, wait_fo
 use crate::http::request::extract::QueryParameters;
 use crate::http::response::error::{self, Refusal};
 use crate::http::response::events::{KINDS, kind_and_job, members};
-use crate::http::response::render;
 use crate::http::routes::routes;
 use crate::replica::{Compacted, EventOffset, EventPage, RecordedEvent};
 

@@ -6,7 +6,9 @@ use std::time::Duration;
 use axum::extract::State;
 
 use crate::api::attempts::{ProcessEnd, StoppedBy};
+use crate::api::convert;
 use crate::api::launch::Exit;
+use crate::api::render;
 use crate::api::task_managers::{
     AssignedAllocations, Confirmed, FailedAllocation, FailureCause, Heartbeat, HeartbeatAnswer,
     LONG_POLL_WAIT_MS_MAX, StatusReport,
@@ -19,11 +21,9 @@ use crate::domain::{
 };
 use crate::http::App;
 use crate::http::access::Actor;
-use crate::http::request::convert;
 use crate::http::request::extract::{JsonBody, Key, PathParameters, QueryParameters};
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
-use crate::http::response::render;
 use crate::http::routes::routes;
 use crate::leader::{self, Intent, Request};
 
@@ -224,7 +224,7 @@ pub(crate) async fn put_stuck_slots(
     let mut slots = Vec::new();
     for slot in request.slots {
         let profile = convert::profile("slots.profile", &slot.profile)?;
-        let devices = crate::http::request::devices::stuck(slot.devices)?;
+        let devices = crate::api::convert::devices::stuck(slot.devices)?;
         slots.push((
             slot.slot_index,
             domain::StuckSlot {

@@ -11,6 +11,7 @@ use crate::api::invitations::{
     AcceptInvitation, CreateInvitation, INVITATION_TTL, InvitationAccepted, InvitationCreated,
     InvitationDetails, InvitationKind, InvitationLine, RenewToken,
 };
+use crate::api::render;
 use crate::api::tokens::{CreateToken, Role, Secret, TokenDetails};
 use crate::api::{Page, ProblemCode};
 use crate::domain::token::{Access, TokenId};
@@ -22,8 +23,8 @@ use crate::http::App;
 use crate::http::access::rules::role_of;
 use crate::http::request::extract::{JsonBody, PathParameters, QueryParameters};
 use crate::http::request::pagination::PageOf;
+use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
-use crate::http::response::{Answer, render};
 use crate::http::routes::routes;
 use crate::leader::Request;
 

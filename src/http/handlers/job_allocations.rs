@@ -5,17 +5,18 @@ use axum::extract::State;
 use super::{allocations, jobs};
 use crate::api::allocations::AllocationDetails;
 use crate::api::allocations::{AllocationsGranted, Release, Released, SlotRequest};
+use crate::api::convert;
+use crate::api::render;
 use crate::api::{Page, ProblemCode};
 use crate::domain::{AllocationId, Command, JobId, Outcome, Rejection, Reply, RequestKey, limits};
 use crate::domain::{JobMasterId, JobWrite};
 use crate::http::App;
 use crate::http::access::Actor;
 use crate::http::access::shares::SharedLimit;
-use crate::http::request::convert;
 use crate::http::request::extract::{JsonBody, Key, PathParameters, QueryParameters};
 use crate::http::request::pagination::PageOf;
 use crate::http::response::error::{self, Refusal};
-use crate::http::response::{Answer, Rendered, render};
+use crate::http::response::{Answer, Rendered};
 use crate::http::routes::routes;
 use crate::leader::Intent;
 
@@ -47,11 +48,12 @@ pub(crate) async fn allocate(
     let mut dir = None;
     if request.dir_id.is_some() {
         // Boxed, so that the many requests without a folder need no memory for this future.
-        dir = Box::pin(crate::http::store::dirs::named(&app, &job, request.dir_id.as_deref())).await?;
+        dir = Box::pin(crate::http::store::named_dir(&app, &job, request.dir_id.as_deref())).await?;
     }
     let request = convert::allocation(job.clone(), request, dir)?;
     if request.work.is_some() {
-        crate::http::request::terms::check_level(request.work.as_deref(), app.state().feature_level())?;
+        crate::api::convert::terms::check_level(request.work.as_deref(), app.state().feature_level())
+            .map_err(|rejection| Refusal::from(&rejection))?;
         super::launchers::check_launch(&app.state(), &job, request.work.as_deref())?;
     }
     let waits = request.wait_ms > 0;

@@ -8,6 +8,7 @@ use crate::api::Page;
 use crate::api::batch_controls::JobNumber;
 use crate::api::jobs::PatchJob;
 use crate::api::jobs::{JobDeleted, JobHeartbeat, JobHeartbeatAnswer, JobSpec, JobState, JobView};
+use crate::api::render;
 use crate::api::units::DurationText;
 use crate::domain::apply::check_job_name;
 use crate::domain::{Command, JobId, Name, QueueName, Rejection, Reply};
@@ -20,7 +21,6 @@ use crate::http::request::extract::{JsonBody, Key, Nothing, PathParameters, Quer
 use crate::http::request::pagination::PageOf;
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
-use crate::http::response::render;
 use crate::http::routes::routes;
 use crate::leader::{Intent, Request};
 

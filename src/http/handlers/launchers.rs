@@ -5,11 +5,13 @@ use std::sync::Arc;
 
 use axum::extract::State;
 
+use crate::api::convert::terms;
 use crate::api::job_options::GPU;
 use crate::api::launch::Launch;
 use crate::api::launchers::{
     AGENT_VARIABLES, COMMAND_LAUNCHER, FLINK_VERSION_LABEL, LauncherOffer, LauncherOffers,
 };
+use crate::api::render;
 use crate::api::task_managers::TaskManagerChanged;
 use crate::api::tokens::CreateAllocationToken;
 use crate::domain::{
@@ -19,9 +21,8 @@ use crate::domain::{
 use crate::http::App;
 use crate::http::access::Actor;
 use crate::http::request::extract::{JsonBody, PathParameters, QueryParameters};
-use crate::http::request::terms;
+use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
-use crate::http::response::{Answer, render};
 use crate::http::routes::routes;
 use crate::leader::Intent;
 
@@ -169,7 +170,7 @@ pub(super) fn check_launch(
 ) -> Result<(), Refusal> {
     let has_image = work.and_then(WorkSpec::image).is_some();
     if has_image {
-        terms::check_level(work, state.feature_level())?;
+        terms::check_level(work, state.feature_level()).map_err(|rejection| Refusal::from(&rejection))?;
     }
     let Some((job, launch)) = state.jobs().get(id).zip(render::launch(work)) else { return Ok(()) };
     // If all machines need one, the first does.

@@ -6,19 +6,22 @@ use std::ops::RangeBounds as _;
 use axum::extract::State;
 
 use crate::api::Page;
+use crate::api::convert::check_count;
 use crate::api::devices::{DeviceAmount, DeviceStatus};
 use crate::api::job_options::GPU;
 use crate::api::listings::{JOB_IDS_MAX, ListedBatch, Machine, Machines};
+use crate::api::render;
+use crate::api::render::attempts;
+use crate::api::render::batches;
 use crate::api::resources::Profile;
 use crate::api::units::DurationText;
 use crate::domain::{self, BatchJob, Device, JobId, KeptFor, LauncherRules, Name, Offer, QueueName};
 use crate::http::App;
 use crate::http::access::Actor;
-use crate::http::request::convert::check_count;
 use crate::http::request::extract::QueryParameters;
 use crate::http::request::pagination::PageOf;
+use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
-use crate::http::response::{Answer, attempts, batches, render};
 use crate::http::routes::routes;
 
 routes! {

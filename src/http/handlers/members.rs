@@ -8,9 +8,9 @@ use super::cluster::member_role;
 use crate::api::cluster::{
     AddMember, LeadershipTransferred, MemberChanged, PromoteMember, TransferLeadership,
 };
+use crate::api::convert;
 use crate::http::App;
 use crate::http::cluster_view::ClusterMember;
-use crate::http::request::convert;
 use crate::http::request::extract::{JsonBody, PathParameters};
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;

@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 use axum::extract::State;
 
 use crate::api::past_use::{PastUse, PastUseRow};
+use crate::api::render;
 use crate::api::units::DurationText;
 use crate::domain::{DAY_MS, DayUse, FeatureLevel, LogicalTime, Name, QueueName, Rejection, limits};
 use crate::http::App;
 use crate::http::access::Actor;
 use crate::http::request::extract::QueryParameters;
+use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
-use crate::http::response::{Answer, render};
 use crate::http::routes::routes;
 
 routes! {

@@ -2,6 +2,7 @@
 
 use axum::extract::State;
 
+use crate::api::convert;
 use crate::api::explain::{JobExplanation, MissingSlots};
 use crate::api::plan::{CandidateScore, DryRun, Plan, PlanDecision, PlannedSlot};
 use crate::api::resources::Profile;
@@ -9,7 +10,6 @@ use crate::domain::check::effective_profile;
 use crate::domain::{JobId, Rejection};
 use crate::domain::{Placement, ResourceProfile, State as DomainState};
 use crate::http::App;
-use crate::http::request::convert;
 use crate::http::request::extract::{JsonBody, PathParameters, QueryParameters};
 use crate::http::response::Answer;
 use crate::http::response::error::{self, Refusal};
@@ -109,7 +109,7 @@ pub(crate) async fn explain_job(
 
 /// The scheduler sees no demand of a batch that is on hold or waits for another.
 fn kept_waiting(state: &DomainState, batch: &crate::domain::BatchJob) -> Option<MissingSlots> {
-    use crate::http::response::batches;
+    use crate::api::render::batches;
     let cause = batches::waits_for(batch)?;
     let running = u32::try_from(batch.running.len()).unwrap_or(u32::MAX);
     let slots = batch.parallel().min(batch.unfinished()).checked_sub(running).filter(|slots| *slots > 0)?;

@@ -5,23 +5,24 @@ use std::sync::Arc;
 use axum::extract::State;
 
 use crate::api::Page;
+use crate::api::convert;
 use crate::api::devices::Device;
 use crate::api::pools::{
     Notice, Pool, PoolDeleted, PoolFailure, PoolSpec, PoolTemplate, PoolsResumed, ThresholdStep, Thresholds,
     Worker, WorkerCounts, WorkerTemplate,
 };
+use crate::api::render;
 use crate::api::resources::Profile;
 use crate::api::task_managers::TaskManagerChanged;
 use crate::api::units::DurationText;
 use crate::domain::pool::{self, PoolConfig, Template, WorkerPhase};
 use crate::domain::{self, Command, Offer, PoolCommand, PoolName, Rejection, Reply, TaskManagerId, limits};
 use crate::http::App;
-use crate::http::request::convert;
 use crate::http::request::extract::{JsonBody, Key, Nothing, PathParameters, QueryParameters};
 use crate::http::request::pagination::PageOf;
+use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
 use crate::http::response::events::worker_state;
-use crate::http::response::{Answer, render};
 use crate::http::routes::routes;
 use crate::leader::Intent;
 
@@ -36,11 +37,6 @@ routes! {
     notice_task_manager: Leader, Worker;
 }
 
-const IDLE_TIMEOUT_MS: u64 = 60_000;
-const START_TIMEOUT_MS: u64 = 300_000;
-const WAIT_MAX_MS: u64 = 300_000;
-const COST_PER_HOUR_MAX: f64 = 1e6;
-
 /// Lists pools.
 #[utoipa::path(get, path = "/v1/pools", tag = "Pools", params(
         ("limit" = Option<u32>, Query, description = "Items of a page, 1 to 1000, default 100"),
@@ -53,8 +49,9 @@ pub(crate) async fn list_pools(
     let page = PageOf::<PoolName>::take(&mut query)?;
     query.finish()?;
     let state = app.state();
-    let body =
-        page.fill(state.pools().all().range(page.range()), |name, pool| Some((shown(&state, name, pool), 0)));
+    let body = page.fill(state.pools().all().range(page.range()), |name, pool| {
+        Some((render::pools::pool(&state, name, pool), 0))
+    });
     Ok(Answer::read(state.revision(), body))
 }
 
@@ -71,7 +68,7 @@ pub(crate) async fn get_pool(
     let state = app.state();
     let pool =
         state.pools().all().get(&name).ok_or_else(|| Refusal::from(&Rejection::UnknownPool(name.clone())))?;
-    Ok(Answer::read(state.revision(), shown(&state, &name, pool)))
+    Ok(Answer::read(state.revision(), render::pools::pool(&state, &name, pool)))
 }
 
 /// Creates a pool (201), or replaces its configuration as a whole (200). It also ends the pool's back-off.
@@ -99,7 +96,7 @@ pub(crate) async fn put_pool(
     if let Some(unknown) = request.queues.iter().find(|queue| !app.state().queues().contains_key(*queue)) {
         return Err(Refusal::invalid("queues", format!("the queue `{unknown}` does not exist")));
     }
-    let config = Arc::new(config(request)?);
+    let config = Arc::new(convert::pools::config(request)?);
     if config.max > 1
         && !config.template.devices.is_empty()
         && app.services.leader.is_local_provider(&config.provider)
@@ -114,7 +111,7 @@ pub(crate) async fn put_pool(
     let Reply::PoolPut(created) = written.reply else {
         return Err(crate::http::app::unexpected(&written.reply));
     };
-    let body = shown(&app.state(), &name, &pool::Pool::new(config));
+    let body = render::pools::pool(&app.state(), &name, &pool::Pool::new(config));
     Ok(Answer::written(written.revision, written.replayed, body).created(created))
 }
 
@@ -234,110 +231,4 @@ pub(crate) async fn notice_task_manager(
     let written = app.submit(key, Intent::Command(Command::Pool(notice))).await?;
     let body = TaskManagerChanged { task_manager_id: id, revision: written.revision };
     Ok(Answer::written(written.revision, written.replayed, body))
-}
-
-#[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the range is checked")]
-pub(crate) fn config(spec: PoolSpec) -> Result<PoolConfig, Refusal> {
-    if !(0.0..=COST_PER_HOUR_MAX).contains(&spec.cost_per_hour) {
-        return Err(Refusal::invalid("cost_per_hour", format!("it is 0 to {COST_PER_HOUR_MAX}")));
-    }
-    let step =
-        |step: &ThresholdStep| pool::ThresholdStep { start_at: step.start_at, stop_below: step.stop_below };
-    Ok(PoolConfig {
-        provider: spec.provider,
-        template: Arc::new(template(spec.template, spec.queues)?),
-        min: spec.min,
-        max: spec.max,
-        spare: spec.spare,
-        idle_timeout_ms: spec.idle_timeout.map_or(IDLE_TIMEOUT_MS, |timeout| timeout.ms),
-        start_timeout_ms: spec.start_timeout.map_or(START_TIMEOUT_MS, |timeout| timeout.ms),
-        cost_micros: (spec.cost_per_hour * 1e6).round() as u64,
-        thresholds: spec.thresholds.map(|given| pool::Thresholds {
-            steps: given.steps.iter().map(step).collect(),
-            wait_max_ms: given.wait_max.map_or(WAIT_MAX_MS, |wait| wait.ms),
-        }),
-    })
-}
-
-fn template(given: WorkerTemplate, queues: Vec<domain::QueueName>) -> Result<Template, Refusal> {
-    let slots = given.slots.unwrap_or(1);
-    convert::check_range("template.slots", slots, 1..=limits::SLOTS_PER_TASK_MANAGER_MAX)?;
-    convert::check_labels("template.labels", &given.labels)?;
-    // Workers get their labels as one list in a variable.
-    if let Some((key, _)) =
-        given.labels.iter().find(|(_, value)| value.trim() != *value || value.contains([',', '=', '"', '\'']))
-    {
-        let problem = "a template's label has no comma, `=` or quote, and no space at its ends";
-        return Err(Refusal::invalid(format!("template.labels.{key}"), problem));
-    }
-    let total =
-        given.total_profile.map(|total| convert::profile("template.total_profile", &total)).transpose()?;
-    let offer = match total.filter(|total| !total.is_zero()) {
-        None => Offer::Static { slots, slot_profile: domain::ResourceProfile::default() },
-        Some(total) => Offer::Dynamic { slot_profile: total.divided_by(slots.into()), total },
-    };
-    if matches!(&offer, Offer::Dynamic { slot_profile, .. } if slot_profile.is_zero()) {
-        return Err(Refusal::invalid("template.slots", "`total_profile` is too small for so many slots"));
-    }
-    let devices = crate::http::request::devices::offered("template.devices", given.devices)?;
-    Ok(Template {
-        offer,
-        slots,
-        labels: given.labels,
-        devices,
-        queues: convert::kept_queues("queues", queues)?,
-    })
-}
-
-#[allow(clippy::cast_precision_loss, reason = "a price has at most 13 digits")]
-fn shown(state: &domain::State, name: &PoolName, pool: &pool::Pool) -> Pool {
-    let (config, mut workers) = (&pool.config, WorkerCounts::default());
-    for (_, worker) in state.pools().workers_of(name) {
-        *match worker.phase {
-            WorkerPhase::Requested => &mut workers.requested,
-            WorkerPhase::Starting => &mut workers.starting,
-            WorkerPhase::Running => &mut workers.running,
-            WorkerPhase::Stopping => &mut workers.stopping,
-        } += 1;
-    }
-    let total_profile = match &config.template.offer {
-        Offer::Dynamic { total, .. } => Some(Profile::from(total)),
-        Offer::Static { .. } => None,
-    };
-    let step =
-        |step: &pool::ThresholdStep| ThresholdStep { start_at: step.start_at, stop_below: step.stop_below };
-    Pool {
-        name: name.clone(),
-        provider: config.provider.clone(),
-        template: PoolTemplate {
-            slots: config.template.slots,
-            total_profile,
-            labels: config.template.labels.clone(),
-            devices: config
-                .template
-                .devices
-                .iter()
-                .map(|device| Device::new(device.kind.clone(), device.id.clone()))
-                .collect(),
-        },
-        queues: config.template.queues.iter().cloned().collect(),
-        min: config.min,
-        max: config.max,
-        spare: config.spare,
-        idle_timeout: DurationText { ms: config.idle_timeout_ms },
-        start_timeout: DurationText { ms: config.start_timeout_ms },
-        cost_per_hour: config.cost_micros as f64 / 1e6,
-        thresholds: config.thresholds.as_ref().map(|stored| Thresholds {
-            steps: stored.steps.iter().map(step).collect(),
-            wait_max: Some(DurationText { ms: stored.wait_max_ms }),
-        }),
-        workers,
-        last_failure: pool
-            .last_failure
-            .as_ref()
-            .map(|(at, cause)| PoolFailure { at: render::timestamp(*at), cause: cause.to_string() }),
-        retry_at: (pool.failures > 0 && !pool.is_paused()).then(|| render::timestamp(pool.retry_at)),
-        deleting: pool.is_deleted,
-        paused: state.pools().are_paused(),
-    }
 }

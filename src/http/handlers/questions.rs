@@ -5,12 +5,12 @@ use std::time::Duration;
 use axum::extract::State;
 use bytes::Bytes;
 
+use crate::api::convert;
 use crate::api::relay::{DeletedWork, Finding, KEPT_JOBS_MAX, KeptJobs, POLL_WAIT_MS_MAX, Questions};
 use crate::api::units::DurationText;
 use crate::domain::TaskManagerId;
 use crate::http::App;
 use crate::http::relay::{job, while_leading};
-use crate::http::request::convert;
 use crate::http::request::extract::{JsonBody, PathParameters, QueryParameters};
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;

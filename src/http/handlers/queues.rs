@@ -3,9 +3,12 @@
 use axum::extract::State;
 
 use crate::api::Page;
+use crate::api::convert;
+use crate::api::convert::queues::{config, limit, ordering, phase, queue_change};
 use crate::api::queues::{
     ChangeQueues, PatchQueue, Queue, QueueDeleted, QueueOrdering, QueueSpec, QueueState, QueuesChanged,
 };
+use crate::api::render;
 use crate::api::resources::Ceiling;
 use crate::domain::{
     self, Command, JobOrdering, LogicalTime, QueueChange, QueueConfig, QueueName, QueuePatch, QueuePhase,
@@ -13,12 +16,10 @@ use crate::domain::{
 };
 use crate::http::App;
 use crate::http::access::Actor;
-use crate::http::request::convert;
 use crate::http::request::extract::{JsonBody, Key, PathParameters, QueryParameters};
 use crate::http::request::pagination::PageOf;
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
-use crate::http::response::render;
 use crate::http::routes::routes;
 use crate::leader::Intent;
 
@@ -148,18 +149,6 @@ pub(crate) async fn change_queues(
     Ok(Answer::written(written.revision, written.replayed, QueuesChanged { revision: written.revision }))
 }
 
-/// The domain's form of a change of the tree.
-pub(crate) fn queue_change(request: ChangeQueues) -> Result<QueueChange, Refusal> {
-    convert::check_count("put", request.put.len(), limits::QUEUES_MAX)?;
-    convert::check_count("delete", request.delete.len(), limits::QUEUES_MAX)?;
-    let mut change = QueueChange { put: Vec::new(), delete: request.delete, force: request.force };
-    for (name, spec) in request.put {
-        let config = config(&format!("put.{name}."), spec)?;
-        change.put.push((name, config));
-    }
-    Ok(change)
-}
-
 async fn write(
     app: &App,
     key: Option<RequestKey>,
@@ -201,39 +190,4 @@ fn force(mut query: QueryParameters) -> Result<bool, Refusal> {
     let force = query.take("force")?;
     query.finish()?;
     Ok(force.unwrap_or(false))
-}
-
-/// `within` is the path of the object in the request.
-fn config(within: &str, spec: QueueSpec) -> Result<QueueConfig, Refusal> {
-    let policy = QueuePolicy {
-        parent: spec.parent,
-        weight: spec.weight.unwrap_or(1),
-        guaranteed: limit(within, "guaranteed", spec.guaranteed)?,
-        borrowing_limit: limit(within, "borrowing_limit", spec.borrowing_limit)?,
-        lending_limit: limit(within, "lending_limit", spec.lending_limit)?,
-        ordering: ordering(spec.ordering),
-        running_jobs_max: spec.running_jobs_max,
-        pending_max: spec.pending_max,
-        priority_max: spec.priority_max,
-        strategy: spec.strategy,
-    };
-    Ok(QueueConfig { maximum: limit(within, "maximum", spec.maximum)?, phase: phase(spec.state), policy })
-}
-
-fn limit(within: &str, field: &str, given: Option<Ceiling>) -> Result<ResourceLimit, Refusal> {
-    convert::ceiling(&format!("{within}{field}"), &given.unwrap_or_default())
-}
-
-fn phase(state: QueueState) -> QueuePhase {
-    match state {
-        QueueState::Running => QueuePhase::Running,
-        QueueState::Stopped => QueuePhase::Stopped,
-    }
-}
-
-fn ordering(given: Option<QueueOrdering>) -> JobOrdering {
-    match given.unwrap_or_default() {
-        QueueOrdering::Fifo => JobOrdering::Fifo,
-        QueueOrdering::Fair => JobOrdering::Fair,
-    }
 }

@@ -5,17 +5,17 @@ use std::collections::BTreeMap;
 use axum::extract::State;
 
 use crate::api::allocations::Preference;
+use crate::api::convert;
+use crate::api::render;
 use crate::api::requirements::{Declaration, Migrate, MoveStatus, RequirementStatus, Requirements};
 use crate::api::resources::Profile;
 use crate::api::units::DurationText;
 use crate::domain::{self, JobId, RefusalCount, Rejection, Reply, Requirement, Revision};
 use crate::http::App;
 use crate::http::access::Actor;
-use crate::http::request::convert;
 use crate::http::request::extract::{JsonBody, Key, PathParameters, QueryParameters};
 use crate::http::response::Answer;
 use crate::http::response::error::{self, Refusal};
-use crate::http::response::render;
 use crate::http::routes::routes;
 use crate::leader::Intent;
 

@@ -2,6 +2,8 @@
 
 use axum::extract::State;
 
+use crate::api::convert;
+use crate::api::render;
 use crate::api::settings::{SettingValuesView, SettingsChange, SettingsView};
 use crate::api::units::DurationText;
 use crate::domain::apply::check_half_life;
@@ -9,11 +11,9 @@ use crate::domain::{
     self, Command, ExtendedCommand, HALF_LIFE_RANGE, Operation, Rejection, Reply, RequestKey, SettingsPatch,
 };
 use crate::http::App;
-use crate::http::request::convert;
 use crate::http::request::extract::{JsonBody, Key, QueryParameters};
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
-use crate::http::response::render;
 use crate::http::routes::routes;
 use crate::leader::Request;
 

@@ -15,6 +15,7 @@ use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
 use crate::http::routes::routes;
 use crate::http::{App, store};
+use crate::store::service::dirs;
 
 routes! {
     get_store: Read, Any;
@@ -113,7 +114,7 @@ fn dir_of(app: &App, path: &PathParameters, query: QueryParameters) -> Result<St
     let state = app.state();
     let held = state.allocations().get(&id).filter(|held| held.task_manager == agent);
     let missing = || Refusal::new(ProblemCode::NotFound, format!("`{agent}` has no folder for `{id}`"));
-    held.and_then(|held| store::dirs::of_work(held.work.as_deref())).ok_or_else(missing)
+    held.and_then(|held| dirs::of_work(held.work.as_deref())).ok_or_else(missing)
 }
 
 /// The folder of an allocation that this TaskManager is to start.
@@ -161,7 +162,7 @@ pub(crate) async fn put_result_chunk(
     body: Bytes,
 ) -> Result<(), Refusal> {
     let source = (&path.get("id")?, &path.get("job_id")?);
-    store::open(&app)?.put_result_chunk(source, path.get("chunk_id")?, body).await
+    Ok(store::open(&app)?.put_result_chunk(source, path.get("chunk_id")?, body).await?)
 }
 
 /// An agent stores the index of those chunks. Readers then find its processes.
@@ -174,5 +175,5 @@ pub(crate) async fn put_pack(
     path: PathParameters,
     JsonBody(pack): JsonBody<Pack>,
 ) -> Result<(), Refusal> {
-    store::open(&app)?.put_pack(&path.get("id")?, &path.get("job_id")?, pack).await
+    Ok(store::open(&app)?.put_pack(&path.get("id")?, &path.get("job_id")?, pack).await?)
 }

@@ -6,6 +6,7 @@ use axum::extract::State;
 use axum::response::Response;
 use futures::FutureExt as _;
 
+use crate::api::convert::check_count;
 use crate::api::relay::{Finding, Question, Topic};
 use crate::api::streams::{ExecRequest, ForwardRequest, StreamTarget, TERM_BYTES_MAX};
 use crate::api::{Problem, ProblemCode};
@@ -16,7 +17,6 @@ use crate::http::access::shares::SharedLimit;
 use crate::http::relay::job::JobWork;
 use crate::http::relay::streams::{Upgrade, join};
 use crate::http::relay::while_leading;
-use crate::http::request::convert::check_count;
 use crate::http::request::extract::{JsonBody, PathParameters};
 use crate::http::response::error::Refusal;
 use crate::http::routes::routes;

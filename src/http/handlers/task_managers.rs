@@ -4,6 +4,8 @@ use axum::extract::State;
 
 use crate::api::Page;
 use crate::api::constraints::{Constraint, LabelOperator, selector};
+use crate::api::convert;
+use crate::api::render;
 use crate::api::resources::Profile;
 use crate::api::task_managers::KeptCordon;
 use crate::api::task_managers::{
@@ -15,12 +17,10 @@ use crate::domain::Health;
 use crate::domain::{self, Command, Condition, Epoch, Generation, Name, Rejection, Reply, TaskManagerId};
 use crate::http::App;
 use crate::http::access::Actor;
-use crate::http::request::convert;
 use crate::http::request::extract::{JsonBody, Key, Nothing, PathParameters, QueryParameters};
 use crate::http::request::pagination::PageOf;
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
-use crate::http::response::render;
 use crate::http::response::slot_counts;
 use crate::http::routes::routes;
 use crate::leader::Intent;

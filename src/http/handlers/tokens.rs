@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use axum::extract::State;
 
+use crate::api::convert;
+use crate::api::render;
 use crate::api::tokens::{Bootstrap, CreateToken, Role, Secret, TokenCreated, TokenDetails, TokenRevoked};
 use crate::api::units::DurationText;
 use crate::api::{Page, ProblemCode};
@@ -14,11 +16,10 @@ use crate::domain::{
 use crate::http::App;
 use crate::http::access::Actor;
 use crate::http::access::rules::role_of;
-use crate::http::request::convert;
 use crate::http::request::extract::{JsonBody, Key, Nothing, PathParameters, QueryParameters};
 use crate::http::request::pagination::PageOf;
+use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
-use crate::http::response::{Answer, render};
 use crate::http::routes::routes;
 use crate::leader::{Intent, Request};
 

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use axum::extract::State;
 
+use crate::api::convert;
 use crate::api::units::{CpuCores, INTEGER_MAX};
 use crate::api::usage::{JobUsage, SlotSize, SlotUsage, UsageGroup, UsageReport, UsageTaken};
 use crate::domain::{JobId, Rejection, RequirementName, TaskManagerId, limits};
 use crate::http::App;
-use crate::http::request::convert;
 use crate::http::request::extract::{JsonBody, PathParameters, QueryParameters};
 use crate::http::response::Answer;
 use crate::http::response::error::Refusal;

@@ -9,12 +9,14 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 
 use super::{AnswerFacts, Rendered};
+use crate::api::convert::InvalidField;
 use crate::api::problem::{LeaderHint, PROBLEM_MEDIA_TYPE};
 use crate::api::reasons::RefusalReasonCount;
 use crate::api::{Problem, ProblemCode};
 use crate::domain::{ElectionRejection, RefusalCount, Rejection, Revision, TokenRejection};
 use crate::http::cluster_view::{BarrierFailure, MembershipFailure};
 use crate::leader::{HeartbeatError, LeaderAddress, SubmitError};
+use crate::store::service::ServiceError;
 
 /// The default retry delay.
 const RETRY_AFTER_MS: u64 = 200;
@@ -39,8 +41,7 @@ impl Refusal {
 
     /// Bad input in `field`.
     pub(crate) fn invalid(field: impl Into<String>, problem: impl Into<String>) -> Self {
-        let (field, problem) = (field.into(), problem.into());
-        Problem::new(ProblemCode::InvalidRequest, format!("{field}: {problem}")).with_field(field).into()
+        InvalidField::new(field, problem).into()
     }
 
     /// What is wrong, in words.
@@ -93,6 +94,22 @@ impl Refusal {
 impl From<Problem> for Refusal {
     fn from(problem: Problem) -> Self {
         Self { problem: Box::new(problem), revision: None, replayed: false, undecided: false }
+    }
+}
+
+impl From<InvalidField> for Refusal {
+    fn from(error: InvalidField) -> Self {
+        Problem::from(error).into()
+    }
+}
+
+impl From<ServiceError> for Refusal {
+    fn from(error: ServiceError) -> Self {
+        match error {
+            ServiceError::Refused(problem) => (*problem).into(),
+            ServiceError::NotLeader(detail) => Self::no_leader(detail).undecided(),
+            ServiceError::Stopped => shutting_down(),
+        }
     }
 }
 

@@ -4,7 +4,7 @@
 
 use serde_json::{Value, json};
 
-use super::render;
+use crate::api::render;
 use crate::domain::pool::WorkerPhase;
 use crate::domain::{
     Condition, ElectionChange as Change, ElectionEvent, Event, Health, JobEnd, JobId, PoolEvent, TokenEvent,
@@ -45,7 +45,7 @@ event_kinds! {
     "job_finished", Event::JobFinished { id, reason }, Some(id) => {"reason": job_end(*reason)};
     "job_forgotten", Event::JobForgotten { id }, Some(id) => {};
     "requirements_put", Event::RequirementsPut { job, version }, Some(job) => {"version": version};
-    "batch_changed", Event::BatchChanged { job, phase }, Some(job) => {"status": super::batches::status(*phase)};
+    "batch_changed", Event::BatchChanged { job, phase }, Some(job) => {"status": render::batches::status(*phase)};
     "allocation_granted", Event::AllocationGranted { id, job, task_manager, slot_index, fencing_token }, Some(job) =>
         {"allocation_id": id, "task_manager_id": task_manager, "slot_index": slot_index, "fencing_token": fencing_token};
     "allocation_active", Event::AllocationActive { id }, None => {"allocation_id": id};

@@ -3,14 +3,10 @@
 //! `slotkeeper-revision` is the revision that the body reflects, read under the same lock or taken from the
 //! write's outcome. A response is rendered once, for hyper and the fast path alike.
 //!
-//! `render` converts domain values, `events` events, `error` errors, and `slot_counts` counts slots for
-//! display.
+//! `events` converts events, `error` errors, and `slot_counts` counts slots for display.
 
-pub(crate) mod attempts;
-pub(crate) mod batches;
 pub(crate) mod error;
 pub(crate) mod events;
-pub(crate) mod render;
 pub(crate) mod slot_counts;
 
 use axum::body::Body;

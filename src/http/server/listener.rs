@@ -30,6 +30,7 @@ use crate::http::fast_path;
 use crate::http::middleware::head_limits::{FORWARDING_BYTES, FORWARDING_HEADERS};
 use crate::http::options::HttpOptions;
 use crate::http::{App, JobFiles, Services, router, store};
+use crate::store::service;
 
 /// How long to wait after the listener failed, for example for want of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -60,8 +61,11 @@ pub(crate) async fn serve_with(
     let mut upkeep = JoinSet::new();
     upkeep.spawn(server.app.long_polls.clone().follow(server.app.services.replica.clone()).boxed());
     upkeep.spawn(crate::http::handlers::alarms::exchange(server.app.clone()).boxed());
-    upkeep.spawn(store::upkeep::check(server.app.clone()).boxed());
-    upkeep.spawn(store::upkeep::clean(server.app.clone()).boxed());
+    if let Some(store) = &server.app.store {
+        let host = Arc::new(server.app.clone());
+        upkeep.spawn(service::upkeep::check(Arc::clone(store), host.clone()).boxed());
+        upkeep.spawn(service::upkeep::clean(Arc::clone(store), host).boxed());
+    }
     upkeep.spawn(async move { overdue.0.close_the_overdue(&overdue.1).await }.boxed());
     loop {
         tokio::select! {

@@ -7,11 +7,11 @@ use serde_json::{Map, Value};
 
 use super::{ReadError, at, lines, push};
 use crate::api::constraints::Constraint;
+use crate::api::convert::{self, devices};
 use crate::api::devices::{Device, DeviceRequest};
 use crate::api::resources::Profile;
 use crate::api::units::{DurationText, in_words_of_json};
 use crate::domain::{Labels, Offer, QueueName, ResourceProfile, limits};
-use crate::http::{convert, devices};
 use crate::sim::trace::{Job, NodeGroup, Trace};
 
 #[derive(Deserialize)]
@@ -109,7 +109,7 @@ fn job(line: u64, job: JobLine) -> Result<Job, String> {
         profile: job.profile.as_ref().map(ResourceProfile::from).filter(|profile| !profile.is_zero()),
         constraints: job.constraints.into_iter().map(convert::constraint).collect(),
         max_duration_ms: job.max_duration.map(|duration| duration.ms),
-        devices: devices::demand("", job.devices).map_err(|refusal| refusal.detail().to_owned())?,
+        devices: devices::demand("", job.devices).map_err(|error| error.to_string())?,
     })
 }
 
@@ -118,7 +118,7 @@ fn nodes(line: NodeLine) -> Result<NodeGroup, String> {
         return Err(format!("`task_managers` must be 1 to {}", limits::TASK_MANAGERS_MAX));
     }
     let offer: Offer = convert::offer(line.slots, line.slot_profile.as_ref(), line.total_profile.as_ref())
-        .map_err(|refusal| refusal.detail().to_owned())?;
-    let devices = devices::offered("devices", line.devices).map_err(|refusal| refusal.detail().to_owned())?;
+        .map_err(|error| error.to_string())?;
+    let devices = devices::offered("devices", line.devices).map_err(|error| error.to_string())?;
     Ok(NodeGroup { count: line.task_managers, offer, labels: line.labels, devices })
 }

@@ -18,8 +18,8 @@ use super::Node;
 use super::layout::{Room, Shape};
 use crate::agent::VISIBLE_GPUS;
 use crate::api::allocations::Allocation;
-use crate::cli::failure::Failure;
-use crate::cli::output::table::printable;
+use crate::slurm::SlurmError;
+use crate::terminal::printable;
 
 const LOOKUP_TIME_MAX: Duration = Duration::from_secs(3);
 
@@ -146,7 +146,7 @@ impl Head {
         node: &Node,
         submitted: &Variables,
         arguments: &[String],
-    ) -> Result<(tokio::process::Child, File), Failure> {
+    ) -> Result<(tokio::process::Child, File), SlurmError> {
         let description = &node.description;
         let mut variables = submitted.clone();
         variables.extend(&self.job);
@@ -205,7 +205,7 @@ fn interpreter(script: &Path) -> io::Result<(String, Option<String>)> {
 }
 
 /// Always in append mode, so that two streams, or two tasks, can share a file.
-pub(in crate::cli::slurm) fn open_output(path: &Path, appends: bool) -> io::Result<File> {
+pub(crate) fn open_output(path: &Path, appends: bool) -> io::Result<File> {
     let open = || {
         path.parent().map(std::fs::create_dir_all).transpose()?;
         let file = File::options().create(true).append(true).open(path)?;
@@ -218,7 +218,7 @@ pub(in crate::cli::slurm) fn open_output(path: &Path, appends: bool) -> io::Resu
 }
 
 /// Fills a pattern from the variables of a script, or from those of a step's task.
-pub(in crate::cli::slurm) fn file_name(pattern: &str, variables: &Variables, step: Option<u32>) -> String {
+pub(crate) fn file_name(pattern: &str, variables: &Variables, step: Option<u32>) -> String {
     if pattern == "none" {
         return "/dev/null".to_owned();
     }

@@ -1,10 +1,10 @@
 //! `slotkeeper slurm node`: the first process of each slot of a job. It runs the tasks of steps, and the node
 //! on the first machine also runs the script. Its exit status is that of the job.
 
-pub(super) mod head;
+pub(crate) mod head;
 mod layout;
-pub(super) mod signals;
-pub(super) mod tasks;
+pub(crate) mod signals;
+pub(crate) mod tasks;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
@@ -26,18 +26,17 @@ use self::head::Head;
 use self::signals::Signals;
 use super::description::{Description, PACKED_VARIABLES, SCRIPT_FILE, Variables};
 use super::link::{self, Link};
-use super::protocol::{Machine, Message, Scope, Status};
-use super::query::jobs::machines_of;
-use super::{Cluster, link_commands, node_folder, refused, text, variable};
+use super::protocol::{Machine, Message, Scope, Status, machines_of};
+use super::{Host, link_commands, node_folder, refused, text, variable};
 use crate::agent::{VISIBLE_GPUS, until_answered};
 use crate::api::attempts::AttemptOutcome;
 use crate::api::launch_terms::is_token_request;
-use crate::cli::failure::Failure;
+use crate::slurm::SlurmError;
 
 /// The slot of the first node, for `srun`.
-pub(super) const FIRST_SLOT: &str = "SLOTKEEPER_SLURM_FIRST_SLOT";
+pub(crate) const FIRST_SLOT: &str = "SLOTKEEPER_SLURM_FIRST_SLOT";
 /// Tells `srun` that its SIGTERM came from the supervisor, which has sent one to the tasks too.
-pub(super) const STOPPING_FILE: &str = "stopping";
+pub(crate) const STOPPING_FILE: &str = "stopping";
 /// What a gang gives its members. Here a member is a machine, and no rank.
 const RANK_VARIABLES: [&str; 7] =
     ["RANK", "NODE_RANK", "LOCAL_RANK", "WORLD_SIZE", "MASTER_ADDR", "MASTER_PORT", "PL_TRAINER_NUM_NODES"];
@@ -66,7 +65,7 @@ fn number(name: &str) -> Option<u64> {
     variable(name)?.parse().ok()
 }
 
-pub(super) async fn run(arguments: &[String], cluster: &Cluster) -> Result<ExitCode, Failure> {
+pub(crate) async fn run(arguments: &[String], cluster: &impl Host) -> Result<ExitCode, SlurmError> {
     let mut signals = Signals::listen()?;
     let (finished, mut finishes) = mpsc::unbounded_channel();
     let (description, script_arguments) =
@@ -119,7 +118,7 @@ fn exit(status: Status) -> ExitCode {
 }
 
 impl Node {
-    fn new(description: Description, finished: mpsc::UnboundedSender<Status>) -> Result<Self, Failure> {
+    fn new(description: Description, finished: mpsc::UnboundedSender<Status>) -> Result<Self, SlurmError> {
         let folder = node_folder().ok_or_else(|| refused("only a job runs this"))?;
         std::fs::DirBuilder::new().mode(0o700).create(&folder)?;
         if description.script.is_some() {
@@ -161,10 +160,10 @@ impl Node {
     }
 
     /// Learns the machines of the job. A first attempt on one machine asks no server.
-    async fn prepare(&mut self, submitted: &Variables, cluster: &Cluster) -> Result<(), Failure> {
+    async fn prepare(&mut self, submitted: &Variables, cluster: &impl Host) -> Result<(), SlurmError> {
         let job = &self.job;
         if self.restarts > 0 && self.description.runs_once {
-            let client = &cluster.context()?.client;
+            let client = cluster.client()?;
             let earlier = until_answered(|| client.all_batch_attempts(job, Some(self.slot))).await?;
             if earlier.last().is_some_and(|attempt| attempt.outcome == AttemptOutcome::Interrupted) {
                 return Err(refused("the job was interrupted, and may not run again"));
@@ -174,7 +173,7 @@ impl Node {
         let mut machines = vec![Machine { slot: self.slot, host: id.clone(), id }];
         let mut slots = Vec::new();
         if self.description.nodes > 1 {
-            let client = &cluster.context()?.client;
+            let client = cluster.client()?;
             machines = machines_of(&until_answered(|| client.all_batch_tasks(job, None)).await?);
             slots = until_answered(|| client.all_allocations_of_job(job)).await?;
         }
@@ -277,8 +276,8 @@ impl Node {
         mut script: Option<(Child, File)>,
         signals: &mut Signals,
         finishes: &mut mpsc::UnboundedReceiver<Status>,
-        cluster: &Cluster,
-    ) -> Result<Status, Failure> {
+        cluster: &impl Host,
+    ) -> Result<Status, SlurmError> {
         self.script.set(script.as_ref().and_then(|(child, _)| Pid::from_raw(child.id()?.try_into().ok()?)));
         let has_script = script.is_some();
         let needs_owner = self.head.get().is_some() && !has_script;

@@ -18,7 +18,7 @@ use super::super::protocol::{Data, Launch, Message, Status};
 use super::super::{node_folder, refused};
 use super::Node;
 use crate::agent::VISIBLE_GPUS;
-use crate::cli::failure::Failure;
+use crate::slurm::SlurmError;
 
 const CHUNK_BYTES: usize = 32 << 10;
 /// How long the processes that a task leaves behind may still write.
@@ -51,7 +51,7 @@ fn terminal_file(step: &str) -> io::Result<PathBuf> {
 }
 
 /// `slotkeeper slurm terminal STEP`: becomes rank 0 of that step, on the terminal of `exec`.
-pub(in crate::cli::slurm) fn become_terminal_task(arguments: &[String]) -> Failure {
+pub(crate) fn become_terminal_task(arguments: &[String]) -> SlurmError {
     let command = || {
         let file = terminal_file(&arguments.concat())?;
         let launch: Launch = serde_json::from_slice(&std::fs::read(&file)?)?;

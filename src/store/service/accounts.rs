@@ -5,11 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use super::{OpenStore, unavailable};
+use super::{OpenStore, ServiceError, unavailable};
 use crate::api::ProblemCode;
 use crate::domain::{Holdings, QueueName};
-use crate::http::AuthMode;
-use crate::http::response::error::Refusal;
 
 const WHAT: &str = "bytes of the store";
 /// How long the alarm outlasts the last refusal.
@@ -110,7 +108,7 @@ impl Accounts {
 
 impl OpenStore {
     /// The size of a folder's object, which no sweep then removes for a while.
-    pub(super) async fn keep(&self, key: &str) -> Result<Option<u64>, Refusal> {
+    pub(super) async fn keep(&self, key: &str) -> Result<Option<u64>, ServiceError> {
         self.protect(key)?;
         let size = self.size_of(key).await?;
         if size.is_none() {
@@ -120,25 +118,25 @@ impl OpenStore {
         Ok(size)
     }
 
-    pub(super) fn protect(&self, key: &str) -> Result<(), Refusal> {
+    pub(super) fn protect(&self, key: &str) -> Result<(), ServiceError> {
         let mut accounts = self.accounts();
         if accounts.removing.contains(key) {
             return Err(unavailable("it is removing an unused copy of this content"));
         }
-        accounts.used_at.insert(key.to_owned(), self.app.services.clock.now());
+        accounts.used_at.insert(key.to_owned(), self.host.clock().now());
         Ok(())
     }
 
-    pub(super) fn charge(&self, payer: &Payer, bytes: u64) -> Result<(), Refusal> {
+    pub(super) fn charge(&self, payer: &Payer, bytes: u64) -> Result<(), ServiceError> {
         let Payer { queue, job } = payer;
-        let app = &self.app;
+        let host = &self.host;
         let limit = self.service.size_bytes;
-        let now = app.services.clock.now();
-        let state = app.state();
+        let now = host.clock().now();
+        let state = host.replica().read();
         let mut accounts = self.accounts();
         let total = accounts.total + bytes;
         let refused = |detail: String| {
-            Err(Refusal::new(
+            Err(ServiceError::new(
                 ProblemCode::LimitReached,
                 format!("{detail}; delete jobs, or raise `store_size`"),
             ))
@@ -148,8 +146,8 @@ impl OpenStore {
             return refused(format!("the store is full, with its {limit} bytes"));
         }
         let held = || accounts.by_queue.iter().chain([(queue, bytes)]);
-        if app.security.auth != AuthMode::Off && !state.is_within_share(queue, limit, total, held()) {
-            app.shares.note_refusal(WHAT, queue, now);
+        if host.enforces_shares() && !state.is_within_share(queue, limit, total, held()) {
+            host.note_used_share(WHAT, queue);
             return refused(format!("queue `{queue}` has used up its share of the {limit} {WHAT}"));
         }
         accounts.total = total;
@@ -157,7 +155,7 @@ impl OpenStore {
         if let Some(folder) = job {
             let job = accounts.jobs.entry(folder.clone()).or_default();
             job.bytes += bytes;
-            job.written_ms = app.services.clock.wall_ms();
+            job.written_ms = host.clock().wall_ms();
             job.queue = Some(queue.clone());
         }
         Ok(())

@@ -4,23 +4,21 @@ use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
 
 use super::accounts::Payer;
-use super::{OpenStore, chunk_key};
+use super::{OpenStore, ServiceError, chunk_key};
 use crate::api::ProblemCode;
 use crate::api::launch_terms::LaunchTerms;
 use crate::api::store::{ContentId, DIR_CHUNKS_MAX, DIR_STREAM_BYTES_MAX, Dir};
 use crate::api::work_files::{StoredDir, WorkFiles};
 use crate::domain::{JobId, QueueName, Rejection, WorkSpec};
-use crate::http::App;
-use crate::http::response::error::Refusal;
 
 const LOOKUPS_AT_ONCE: usize = 16;
 
-pub(super) fn top_of(queue: &QueueName) -> String {
+pub(super) fn prefix_of(queue: &QueueName) -> String {
     format!("queues/{queue}")
 }
 
 pub(super) fn key_of(dir: &StoredDir) -> String {
-    format!("{}/dirs/{}", top_of(&dir.queue), dir.id)
+    format!("{}/dirs/{}", prefix_of(&dir.queue), dir.id)
 }
 
 pub(crate) fn of_work(work: Option<&WorkSpec>) -> Option<StoredDir> {
@@ -28,25 +26,14 @@ pub(crate) fn of_work(work: Option<&WorkSpec>) -> Option<StoredDir> {
     LaunchTerms(&work?.launch.as_ref()?.env).files().ok()?.dir
 }
 
-/// The folder that a request of `job` names, if the job's queue has it.
-pub(crate) async fn named(app: &App, job: &JobId, id: Option<&str>) -> Result<Option<StoredDir>, Refusal> {
-    let Some(id) = id else { return Ok(None) };
-    let id = id.parse().map_err(|problem: &str| Refusal::invalid("dir_id", problem))?;
-    let queue = app.state().jobs().get(job).map(|job| job.queue.clone());
-    let dir =
-        StoredDir { queue: queue.ok_or_else(|| Refusal::from(&Rejection::UnknownJob(job.clone())))?, id };
-    if super::open(app)?.keep(&key_of(&dir)).await?.is_none() {
-        return Err(Refusal::invalid(
-            "dir_id",
-            format!("queue `{}` has no such folder; upload it", dir.queue),
-        ));
-    }
-    Ok(Some(dir))
-}
-
 impl OpenStore {
-    pub(crate) async fn has_dir_chunk(&self, queue: &QueueName, id: ContentId) -> Result<bool, Refusal> {
-        Ok(self.keep(&chunk_key(&top_of(queue), id)).await?.is_some())
+    /// Whether the store has the folder. If so, no sweep removes it for a while.
+    pub(crate) async fn has_dir(&self, dir: &StoredDir) -> Result<bool, ServiceError> {
+        Ok(self.keep(&key_of(dir)).await?.is_some())
+    }
+
+    pub(crate) async fn has_dir_chunk(&self, queue: &QueueName, id: ContentId) -> Result<bool, ServiceError> {
+        Ok(self.keep(&chunk_key(&prefix_of(queue), id)).await?.is_some())
     }
 
     pub(crate) async fn put_dir_chunk(
@@ -54,25 +41,33 @@ impl OpenStore {
         queue: QueueName,
         id: ContentId,
         bytes: Bytes,
-    ) -> Result<(), Refusal> {
-        let top = top_of(&queue);
-        self.protect(&chunk_key(&top, id))?;
-        self.put_chunk(&Payer { queue, job: None }, &top, id, bytes).await
+    ) -> Result<(), ServiceError> {
+        let prefix = prefix_of(&queue);
+        self.protect(&chunk_key(&prefix, id))?;
+        self.put_chunk(&Payer { queue, job: None }, &prefix, id, bytes).await
     }
 
     /// Agents keep chunks by their ids alone, so a folder may name only those that its queue has stored.
-    pub(crate) async fn put_dir(&self, queue: QueueName, chunk_ids: Vec<ContentId>) -> Result<Dir, Refusal> {
+    pub(crate) async fn put_dir(
+        &self,
+        queue: QueueName,
+        chunk_ids: Vec<ContentId>,
+    ) -> Result<Dir, ServiceError> {
         if !(1..=DIR_CHUNKS_MAX).contains(&chunk_ids.len()) {
-            return Err(Refusal::invalid("chunk_ids", format!("a folder has 1 to {DIR_CHUNKS_MAX} chunks")));
+            return Err(ServiceError::invalid(
+                "chunk_ids",
+                format!("a folder has 1 to {DIR_CHUNKS_MAX} chunks"),
+            ));
         }
-        let top = &top_of(&queue);
+        let prefix = &prefix_of(&queue);
         let size_of = |id| async move {
-            let missing = || Refusal::invalid("chunk_ids", format!("the queue has no chunk {id}; upload it"));
-            self.keep(&chunk_key(top, id)).await?.ok_or_else(missing)
+            let missing =
+                || ServiceError::invalid("chunk_ids", format!("the queue has no chunk {id}; upload it"));
+            self.keep(&chunk_key(prefix, id)).await?.ok_or_else(missing)
         };
         let sizes = futures::stream::iter(chunk_ids.clone()).map(size_of).buffered(LOOKUPS_AT_ONCE);
         if sizes.try_collect::<Vec<u64>>().await?.iter().sum::<u64>() > DIR_STREAM_BYTES_MAX {
-            return Err(Refusal::invalid("chunk_ids", "a folder has at most 512 MiB of files"));
+            return Err(ServiceError::invalid("chunk_ids", "a folder has at most 512 MiB of files"));
         }
         let list = serde_json::to_vec(&chunk_ids).expect("ids are plain data");
         let dir = StoredDir { queue, id: ContentId::of(&list) };
@@ -82,16 +77,17 @@ impl OpenStore {
     }
 
     /// `None` if the folder under `key` is missing or damaged.
-    pub(super) async fn chunks_of(&self, key: &str) -> Result<Option<Vec<ContentId>>, Refusal> {
+    pub(super) async fn chunks_of(&self, key: &str) -> Result<Option<Vec<ContentId>>, ServiceError> {
         Ok(self.get(key).await?.and_then(|list| serde_json::from_slice(&list).ok()))
     }
 
-    pub(crate) async fn dir(&self, dir: &StoredDir) -> Result<Dir, Refusal> {
-        let gone = || Refusal::new(ProblemCode::OutputRemoved, "the store no longer has the job's folder");
+    pub(crate) async fn dir(&self, dir: &StoredDir) -> Result<Dir, ServiceError> {
+        let gone =
+            || ServiceError::new(ProblemCode::OutputRemoved, "the store no longer has the job's folder");
         Ok(Dir { dir_id: dir.id, chunk_ids: self.chunks_of(&key_of(dir)).await?.ok_or_else(gone)? })
     }
 
-    pub(crate) async fn dir_chunk(&self, dir: &StoredDir, id: ContentId) -> Result<Bytes, Refusal> {
-        self.chunk(&top_of(&dir.queue), id).await
+    pub(crate) async fn dir_chunk(&self, dir: &StoredDir, id: ContentId) -> Result<Bytes, ServiceError> {
+        self.chunk(&prefix_of(&dir.queue), id).await
     }
 }

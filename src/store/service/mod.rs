@@ -14,6 +14,7 @@
 mod accounts;
 mod cache;
 pub(crate) mod dirs;
+mod host;
 pub(crate) mod reading;
 pub(crate) mod results;
 pub(crate) mod upkeep;
@@ -25,14 +26,15 @@ use bytes::Bytes;
 
 use self::accounts::{Accounts, Payer};
 use self::cache::Cache;
-use super::response::error::Refusal;
-use super::{App, ClusterView};
+pub(crate) use self::host::{Host, ServiceError};
 use crate::api::overview::Alarm;
 use crate::api::store::{CHUNK_BYTES_MAX, ContentId, ProcessRecord, StoreStatus};
 use crate::api::{Problem, ProblemCode};
 use crate::domain::{FeatureLevel, SessionNumber, State};
 use crate::store::{Store, StoreError};
 
+/// Released log filters name this target.
+const LOG_TARGET: &str = "slotkeeper::http::store";
 const CACHED_CHUNK_BYTES: u64 = 32 << 20;
 const CACHED_RECORD_BYTES: u64 = 8 << 20;
 const CACHED_PROCESSES: u64 = 300_000;
@@ -46,8 +48,10 @@ pub(crate) struct StoreService {
     retention: Duration,
     /// Whether it is the default of a lone server, which no other server can reach.
     is_private: bool,
-    /// Why the last read, and the last write, have failed.
-    problems: Mutex<[Option<String>; 2]>,
+    /// Why the last read has failed.
+    read_problem: Mutex<Option<String>>,
+    /// Why the last write has failed.
+    write_problem: Mutex<Option<String>>,
     is_not_shared: Mutex<bool>,
     /// When this server last found the term of another cluster in the store.
     other_cluster_at: Mutex<Option<std::time::Instant>>,
@@ -66,7 +70,7 @@ struct Session {
 /// The store as one request of the leader uses it.
 #[derive(Clone)]
 pub(crate) struct OpenStore {
-    app: App,
+    host: Arc<dyn Host>,
     service: Arc<StoreService>,
     session: Arc<Session>,
 }
@@ -82,93 +86,102 @@ impl StoreService {
             size_bytes,
             retention,
             is_private,
-            problems: Mutex::default(),
+            read_problem: Mutex::default(),
+            write_problem: Mutex::default(),
             is_not_shared: Mutex::default(),
             other_cluster_at: Mutex::default(),
             session: Mutex::default(),
         }
     }
 
-    pub(crate) fn is_in_use(&self, level: FeatureLevel, cluster: &dyn ClusterView) -> bool {
-        level >= FeatureLevel::FOUR && !(self.is_private && cluster.picture().members.len() > 1)
+    pub(crate) fn is_in_use(&self, level: FeatureLevel, member_count: impl FnOnce() -> usize) -> bool {
+        level >= FeatureLevel::FOUR && !(self.is_private && member_count() > 1)
+    }
+
+    fn is_used_by(&self, host: &dyn Host) -> bool {
+        let level = host.replica().read().feature_level();
+        self.is_in_use(level, || host.member_count())
+    }
+
+    /// Refuses a cluster without a store, and a server that does not lead.
+    pub(crate) fn open(self: &Arc<Self>, host: Arc<dyn Host>) -> Result<OpenStore, ServiceError> {
+        if !self.is_used_by(host.as_ref()) {
+            return Err(no_store());
+        }
+        if !host.is_leader() {
+            return Err(ServiceError::NotLeader("only the leader uses the store".to_owned()));
+        }
+
+        let number = State::session(&host.replica().read());
+        let mut current = locked(&self.session);
+        let session = current.take().filter(|session| session.number == number).unwrap_or_else(|| {
+            Arc::new(Session {
+                number,
+                accounts: Mutex::new(Accounts::new(host.clock().now())),
+                indexes: Cache::new(CACHED_PROCESSES, CACHED_ENTRIES_MAX),
+                records: Cache::new(CACHED_RECORD_BYTES, CACHED_ENTRIES_MAX),
+                chunks: Cache::new(CACHED_CHUNK_BYTES, CACHED_ENTRIES_MAX),
+            })
+        });
+        *current = Some(Arc::clone(&session));
+        drop(current);
+        Ok(OpenStore { host, service: Arc::clone(self), session })
+    }
+
+    pub(crate) fn alarms(self: &Arc<Self>, host: Arc<dyn Host>) -> Vec<Alarm> {
+        if !self.is_used_by(host.as_ref()) {
+            return Vec::new();
+        }
+
+        let alarm = |code: &str, detail: String| Alarm { code: code.to_owned(), detail };
+        let away = self.problem().map(|problem| {
+            alarm("store_unavailable", format!("the store cannot be used, so uploads wait: {problem}"))
+        });
+        let apart = locked(&self.is_not_shared).then(|| {
+            let detail = "this server does not see what the leader stores; give all servers the same `store`";
+            alarm("store_not_shared", detail.to_owned())
+        });
+        let now = host.clock().now();
+        let is_full = self.open(host).is_ok_and(|store| store.accounts().is_full(now));
+        let full = is_full.then(|| {
+            alarm(
+                "store_full",
+                "the store has reached `store_size`, so uploads wait; delete jobs, or raise it".to_owned(),
+            )
+        });
+        away.into_iter().chain(apart).chain(full).collect()
     }
 
     /// Raises or ends the alarm.
-    fn note<T>(&self, is_write: bool, result: Result<T, StoreError>) -> Result<T, Refusal> {
+    fn note<T>(&self, is_write: bool, result: Result<T, StoreError>) -> Result<T, ServiceError> {
         let problem = result.as_ref().err().map(|error| error.0.chars().take(PROBLEM_CHARS_MAX).collect());
-        let earlier = std::mem::replace(&mut locked(&self.problems)[usize::from(is_write)], problem.clone());
+        let last = if is_write { &self.write_problem } else { &self.read_problem };
+        let earlier = std::mem::replace(&mut *locked(last), problem.clone());
         match (&result, earlier) {
             (Err(error), None) => {
-                tracing::warn!(alarm = "store_unavailable", %error, "the store cannot be used")
+                tracing::warn!(target: LOG_TARGET, alarm = "store_unavailable", %error, "the store cannot be used")
             }
-            (Ok(_), Some(_)) => tracing::info!("the store answers again"),
+            (Ok(_), Some(_)) => tracing::info!(target: LOG_TARGET, "the store answers again"),
             _ => {}
         }
         result.map_err(|_| unavailable(&problem.unwrap_or_default()))
     }
 
     fn problem(&self) -> Option<String> {
-        locked(&self.problems).iter().flatten().next().cloned()
+        let of_read = locked(&self.read_problem).clone();
+        of_read.or_else(|| locked(&self.write_problem).clone())
     }
 }
 
-fn unavailable(cause: &str) -> Refusal {
+pub(crate) fn no_store() -> ServiceError {
+    let detail = "the cluster has no store; give all servers the option `store`, and finalize any upgrade";
+    ServiceError::new(ProblemCode::NoStore, detail)
+}
+
+fn unavailable(cause: &str) -> ServiceError {
     Problem::new(ProblemCode::StoreUnavailable, format!("the store: {cause}"))
         .with_retry_after_ms(1_000)
         .into()
-}
-
-fn in_use(app: &App) -> Option<&Arc<StoreService>> {
-    let level = app.state().feature_level();
-    app.store.as_ref().filter(|service| service.is_in_use(level, app.services.cluster.as_ref()))
-}
-
-/// Refuses a cluster without a store, and a server that does not lead.
-pub(crate) fn open(app: &App) -> Result<OpenStore, Refusal> {
-    let no_store = || {
-        let detail =
-            "the cluster has no store; give all servers the option `store`, and finalize any upgrade";
-        Refusal::new(ProblemCode::NoStore, detail)
-    };
-    let service = Arc::clone(in_use(app).ok_or_else(no_store)?);
-    if !app.leads() {
-        return Err(Refusal::no_leader("only the leader uses the store").undecided());
-    }
-    let number = State::session(&app.state());
-    let mut current = locked(&service.session);
-    let session = current.take().filter(|session| session.number == number).unwrap_or_else(|| {
-        Arc::new(Session {
-            number,
-            accounts: Mutex::new(Accounts::new(app.services.clock.now())),
-            indexes: Cache::new(CACHED_PROCESSES, CACHED_ENTRIES_MAX),
-            records: Cache::new(CACHED_RECORD_BYTES, CACHED_ENTRIES_MAX),
-            chunks: Cache::new(CACHED_CHUNK_BYTES, CACHED_ENTRIES_MAX),
-        })
-    });
-    *current = Some(Arc::clone(&session));
-    drop(current);
-    Ok(OpenStore { app: app.clone(), service, session })
-}
-
-pub(crate) fn alarms(app: &App) -> Vec<Alarm> {
-    let Some(service) = in_use(app) else { return Vec::new() };
-    let alarm = |code: &str, detail: String| Alarm { code: code.to_owned(), detail };
-    let away = service.problem().map(|problem| {
-        alarm("store_unavailable", format!("the store cannot be used, so uploads wait: {problem}"))
-    });
-    let apart = locked(&service.is_not_shared).then(|| {
-        let detail = "this server does not see what the leader stores; give all servers the same `store`";
-        alarm("store_not_shared", detail.to_owned())
-    });
-    let now = app.services.clock.now();
-    let is_full = open(app).is_ok_and(|store| store.accounts().is_full(now));
-    let full = is_full.then(|| {
-        alarm(
-            "store_full",
-            "the store has reached `store_size`, so uploads wait; delete jobs, or raise it".to_owned(),
-        )
-    });
-    away.into_iter().chain(apart).chain(full).collect()
 }
 
 impl OpenStore {
@@ -186,16 +199,16 @@ impl OpenStore {
         locked(&self.session.accounts)
     }
 
-    async fn get(&self, key: &str) -> Result<Option<Bytes>, Refusal> {
+    async fn get(&self, key: &str) -> Result<Option<Bytes>, ServiceError> {
         self.service.note(false, self.service.store.get(key).await)
     }
 
-    async fn size_of(&self, key: &str) -> Result<Option<u64>, Refusal> {
+    async fn size_of(&self, key: &str) -> Result<Option<u64>, ServiceError> {
         self.service.note(false, self.service.store.size_of(key).await)
     }
 
     /// Stores `bytes` unless the key has them, within the payer's share.
-    async fn put_once(&self, payer: &Payer, key: &str, bytes: Bytes) -> Result<(), Refusal> {
+    async fn put_once(&self, payer: &Payer, key: &str, bytes: Bytes) -> Result<(), ServiceError> {
         let length = bytes.len() as u64;
         if self.size_of(key).await? == Some(length) {
             return Ok(());
@@ -205,23 +218,30 @@ impl OpenStore {
         written.inspect_err(|_| self.accounts().subtract(payer, length))
     }
 
-    /// `top` is the folder of a queue or of a job.
-    async fn put_chunk(&self, payer: &Payer, top: &str, id: ContentId, bytes: Bytes) -> Result<(), Refusal> {
+    /// `prefix` is the folder of a queue or of a job.
+    async fn put_chunk(
+        &self,
+        payer: &Payer,
+        prefix: &str,
+        id: ContentId,
+        bytes: Bytes,
+    ) -> Result<(), ServiceError> {
         if bytes.len() > CHUNK_BYTES_MAX {
-            return Err(Refusal::new(ProblemCode::BodyTooLarge, "a chunk has at most 2 MiB"));
+            return Err(ServiceError::new(ProblemCode::BodyTooLarge, "a chunk has at most 2 MiB"));
         }
         if id_of(&bytes).await != Some(id) {
-            return Err(Refusal::invalid("chunk_id", "it is not the SHA-256 of the body"));
+            return Err(ServiceError::invalid("chunk_id", "it is not the SHA-256 of the body"));
         }
-        self.put_once(payer, &chunk_key(top, id), bytes).await
+        self.put_once(payer, &chunk_key(prefix, id), bytes).await
     }
 
-    async fn chunk(&self, top: &str, id: ContentId) -> Result<Bytes, Refusal> {
-        let key = chunk_key(top, id);
+    async fn chunk(&self, prefix: &str, id: ContentId) -> Result<Bytes, ServiceError> {
+        let key = chunk_key(prefix, id);
         if let Some(bytes) = self.session.chunks.get(&key) {
             return Ok(bytes);
         }
-        let removed = |what| Refusal::new(ProblemCode::OutputRemoved, format!("the store {what} chunk {id}"));
+        let removed =
+            |what| ServiceError::new(ProblemCode::OutputRemoved, format!("the store {what} chunk {id}"));
         let bytes = self.get(&key).await?.ok_or_else(|| removed("no longer has"))?;
         if id_of(&bytes).await != Some(id) {
             // The next upload of equal content then stores it again.
@@ -239,6 +259,6 @@ async fn id_of(bytes: &Bytes) -> Option<ContentId> {
     tokio::task::spawn_blocking(move || ContentId::of(&bytes)).await.ok()
 }
 
-fn chunk_key(top: &str, id: ContentId) -> String {
-    format!("{top}/chunks/{id}")
+fn chunk_key(prefix: &str, id: ContentId) -> String {
+    format!("{prefix}/chunks/{id}")
 }

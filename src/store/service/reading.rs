@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::OpenStore;
 use super::results::Stored;
+use super::{OpenStore, ServiceError};
 use crate::api::ProblemCode;
 use crate::api::output::{
     FILE_PIECE_BYTES, FILES_PER_PAGE, FileEntry, FileKind, FileListing, LISTED_CONTENT_BYTES,
@@ -16,19 +16,18 @@ use crate::api::output::{
 use crate::api::relay::{Finding, Topic};
 use crate::api::store::{ProcessRecord, Span, StoredLog, StoredResult};
 use crate::domain::{AllocationId, JobId};
-use crate::http::response::error::Refusal;
 
 const RECORD_BYTES_MAX: u64 = 32 << 20;
 
 /// The stream of one pack.
 struct Reader<'a> {
     store: &'a OpenStore,
-    top: String,
+    prefix: String,
     stored: Stored,
 }
 
-fn damaged() -> Refusal {
-    Refusal::new(ProblemCode::OutputRemoved, "the store has a damaged record of this process")
+fn damaged() -> ServiceError {
+    ServiceError::new(ProblemCode::OutputRemoved, "the store has a damaged record of this process")
 }
 
 impl OpenStore {
@@ -38,10 +37,10 @@ impl OpenStore {
         job: &JobId,
         id: AllocationId,
         topic: &Topic,
-    ) -> Result<Option<Finding>, Refusal> {
-        let found = self.index(job).await?.and_then(|(top, index)| Some((top, index.get(id)?)));
-        let Some((top, stored)) = found else { return Ok(None) };
-        let reader = Reader { store: self, top, stored };
+    ) -> Result<Option<Finding>, ServiceError> {
+        let found = self.index(job).await?.and_then(|(prefix, index)| Some((prefix, index.get(id)?)));
+        let Some((prefix, stored)) = found else { return Ok(None) };
+        let reader = Reader { store: self, prefix, stored };
         let record = reader.record().await?;
         Ok(Some(match topic {
             Topic::Log { stderr, offset, tail, .. } => {
@@ -124,9 +123,9 @@ fn directory(files: &BTreeMap<String, StoredResult>, path: &str, cursor: Option<
 }
 
 impl Reader<'_> {
-    async fn record(&self) -> Result<Arc<ProcessRecord>, Refusal> {
+    async fn record(&self) -> Result<Arc<ProcessRecord>, ServiceError> {
         let records = &self.store.session.records;
-        let key = format!("{}/{}", self.top, self.stored.process.allocation_id);
+        let key = format!("{}/{}", self.prefix, self.stored.process.allocation_id);
         if let Some(record) = records.get(&key) {
             return Ok(record);
         }
@@ -136,7 +135,7 @@ impl Reader<'_> {
     }
 
     /// At most `count` bytes of `span`, from its byte `from` on.
-    async fn read(&self, span: Span, from: u64, count: u64) -> Result<Vec<u8>, Refusal> {
+    async fn read(&self, span: Span, from: u64, count: u64) -> Result<Vec<u8>, ServiceError> {
         let chunks = &self.stored.chunks;
         let mut at = span.offset.saturating_add(from);
         let end = at.saturating_add(count.min(span.bytes.saturating_sub(from)));
@@ -144,7 +143,7 @@ impl Reader<'_> {
         while at < end {
             let number = chunks.partition_point(|(_, chunk_end)| *chunk_end <= at);
             let (id, chunk_end) = *chunks.get(number).ok_or_else(damaged)?;
-            let chunk = self.store.chunk(&self.top, id).await?;
+            let chunk = self.store.chunk(&self.prefix, id).await?;
             let stop = end.min(chunk_end);
             let position =
                 |offset: u64| chunk.len().checked_sub(usize::try_from(chunk_end.checked_sub(offset)?).ok()?);
@@ -155,7 +154,7 @@ impl Reader<'_> {
         Ok(bytes)
     }
 
-    async fn log(&self, log: &StoredLog, offset: u64, tail: Option<u64>) -> Result<LogPiece, Refusal> {
+    async fn log(&self, log: &StoredLog, offset: u64, tail: Option<u64>) -> Result<LogPiece, ServiceError> {
         let mut wanted = offset;
         if let Some(lines) = tail {
             wanted = wanted.max(self.start_of_tail(log, lines).await?);
@@ -178,7 +177,7 @@ impl Reader<'_> {
         })
     }
 
-    async fn start_of_tail(&self, log: &StoredLog, mut lines: u64) -> Result<u64, Refusal> {
+    async fn start_of_tail(&self, log: &StoredLog, mut lines: u64) -> Result<u64, ServiceError> {
         if lines == 0 {
             return Ok(log.size);
         }

@@ -9,25 +9,24 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use tokio::sync::OnceCell;
 
 use super::accounts::Payer;
-use super::{OpenStore, locked, unavailable};
+use super::{OpenStore, ServiceError, locked, unavailable};
 use crate::api::ProblemCode;
 use crate::api::output::{PROCESSES_PER_PAGE, Process};
 use crate::api::store::{ContentId, PACK_CHUNKS_MAX, PACK_PROCESSES_MAX, Pack, Span};
 use crate::domain::{AllocationId, Job, JobId, TaskManagerId};
-use crate::http::response::error::Refusal;
 
 const READS_AT_ONCE: usize = 16;
 /// How long a request waits for a job's index. The reading goes on, for a later request.
 const INDEX_WAIT: Duration = Duration::from_secs(3);
 
 /// A later job with the same id has another folder.
-pub(super) fn top_of(id: &JobId, job: &Job) -> String {
+pub(super) fn prefix_of(id: &JobId, job: &Job) -> String {
     format!("jobs/{id}@{}-{}", job.created_at.0, job.earlier_tokens.map_or(0, |token| token.0))
 }
 
 /// The id in the name of a job's folder.
-pub(super) fn job_in(top: &str) -> Option<JobId> {
-    top.strip_prefix("jobs/")?.rsplit_once('@')?.0.parse().ok()
+pub(super) fn job_in(prefix: &str) -> Option<JobId> {
+    prefix.strip_prefix("jobs/")?.rsplit_once('@')?.0.parse().ok()
 }
 
 /// One process in a pack.
@@ -89,16 +88,16 @@ impl OpenStore {
         &self,
         agent: &TaskManagerId,
         id: &JobId,
-    ) -> Result<(Payer, String, std::ops::RangeInclusive<u64>), Refusal> {
-        let state = self.app.state();
+    ) -> Result<(Payer, String, std::ops::RangeInclusive<u64>), ServiceError> {
+        let state = self.host.replica().read();
         let job = state.jobs().get(id).filter(|job| job.is_running());
         let newest = job.and_then(|job| job.batch.as_ref()?.task_managers.get(agent));
         let gone =
-            || Refusal::new(ProblemCode::OutputRemoved, format!("job `{id}` has no tasks on `{agent}`"));
+            || ServiceError::new(ProblemCode::OutputRemoved, format!("job `{id}` has no tasks on `{agent}`"));
         let (job, newest) = job.zip(newest).ok_or_else(gone)?;
-        let top = top_of(id, job);
+        let prefix = prefix_of(id, job);
         let tokens = job.earlier_tokens.map_or(0, |token| token.0) + 1..=newest.0;
-        Ok((Payer { queue: job.queue.clone(), job: Some(top.clone()) }, top, tokens))
+        Ok((Payer { queue: job.queue.clone(), job: Some(prefix.clone()) }, prefix, tokens))
     }
 
     pub(crate) async fn put_result_chunk(
@@ -106,9 +105,9 @@ impl OpenStore {
         (agent, job): (&TaskManagerId, &JobId),
         id: ContentId,
         bytes: Bytes,
-    ) -> Result<(), Refusal> {
-        let (payer, top, _) = self.payer_for(agent, job)?;
-        self.put_chunk(&payer, &top, id, bytes).await
+    ) -> Result<(), ServiceError> {
+        let (payer, prefix, _) = self.payer_for(agent, job)?;
+        self.put_chunk(&payer, &prefix, id, bytes).await
     }
 
     pub(crate) async fn put_pack(
@@ -116,50 +115,51 @@ impl OpenStore {
         agent: &TaskManagerId,
         job: &JobId,
         mut pack: Pack,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ServiceError> {
         if pack.chunks.len() > PACK_CHUNKS_MAX || pack.processes.len() > PACK_PROCESSES_MAX {
-            return Err(Refusal::invalid("body", "the pack has too many chunks or processes"));
+            return Err(ServiceError::invalid("body", "the pack has too many chunks or processes"));
         }
-        let (payer, top, tokens) = self.payer_for(agent, job)?;
+        let (payer, prefix, tokens) = self.payer_for(agent, job)?;
         // A work directory can also hold the tasks of an earlier job or cluster.
         pack.processes.retain(|(process, _)| {
             tokens.contains(&process.fencing_token)
-                && self.app.state().was_ever_allocated(process.allocation_id)
+                && self.host.replica().read().was_ever_allocated(process.allocation_id)
         });
         pack.processes.iter_mut().for_each(|(process, _)| process.task_manager_id = agent.clone());
         let bytes = serde_json::to_vec(&pack).expect("a pack is plain data");
-        self.put_once(&payer, &format!("{top}/packs/{}", ContentId::of(&bytes)), bytes.into()).await?;
-        if let Some(index) = self.session.indexes.get(&top) {
+        self.put_once(&payer, &format!("{prefix}/packs/{}", ContentId::of(&bytes)), bytes.into()).await?;
+        if let Some(index) = self.session.indexes.get(&prefix) {
             let count = index.add(pack);
-            self.session.indexes.insert(top, index, count);
+            self.session.indexes.insert(prefix, index, count);
         }
         // A later leader may have read the job's index before this write. The agent then writes again.
-        Ok(self.app.services.cluster.read_barrier().await?)
+        self.host.read_barrier().await
     }
 
     /// The folder of a job with a batch, and its index.
-    pub(crate) async fn index(&self, id: &JobId) -> Result<Option<(String, Arc<JobIndex>)>, Refusal> {
+    pub(crate) async fn index(&self, id: &JobId) -> Result<Option<(String, Arc<JobIndex>)>, ServiceError> {
         let has_results = |job: &&Arc<Job>| job.is_running() && job.batch.is_some();
-        let top = self.app.state().jobs().get(id).filter(has_results).map(|job| top_of(id, job));
-        let Some(top) = top else { return Ok(None) };
+        let prefix =
+            self.host.replica().read().jobs().get(id).filter(has_results).map(|job| prefix_of(id, job));
+        let Some(prefix) = prefix else { return Ok(None) };
         let indexes = &self.session.indexes;
-        let index = indexes.get(&top).unwrap_or_else(|| indexes.insert(top.clone(), Arc::default(), 0));
+        let index = indexes.get(&prefix).unwrap_or_else(|| indexes.insert(prefix.clone(), Arc::default(), 0));
         if !index.is_read.initialized() {
-            if let Some(problem) = locked(&self.service.problems)[0].as_ref() {
+            if let Some(problem) = locked(&self.service.read_problem).as_ref() {
                 return Err(unavailable(problem));
             }
-            let (this, top, index) = (self.clone(), top.clone(), Arc::clone(&index));
+            let (this, prefix, index) = (self.clone(), prefix.clone(), Arc::clone(&index));
             let reading = tokio::spawn(async move {
-                index.is_read.get_or_try_init(|| this.read_index(&top, &index)).await.copied()
+                index.is_read.get_or_try_init(|| this.read_index(&prefix, &index)).await.copied()
             });
             let read = tokio::time::timeout(INDEX_WAIT, reading).await.ok().and_then(Result::ok);
             read.ok_or_else(|| unavailable("it has not listed the job's results yet"))??;
         }
-        Ok(Some((top, index)))
+        Ok(Some((prefix, index)))
     }
 
-    async fn read_index(&self, top: &str, index: &Arc<JobIndex>) -> Result<(), Refusal> {
-        let below = format!("{top}/packs");
+    async fn read_index(&self, prefix: &str, index: &Arc<JobIndex>) -> Result<(), ServiceError> {
+        let below = format!("{prefix}/packs");
         let keys = self.service.store.list(&below, Vec::new(), |all, found| all.push(found.key)).await;
         let keys = futures::stream::iter(self.service.note(false, keys)?);
         let mut packs = keys.map(|key| async move { self.get(&key).await }).buffer_unordered(READS_AT_ONCE);
@@ -170,8 +170,8 @@ impl OpenStore {
                 count = index.add(pack);
             }
         }
-        if self.session.indexes.get(top).is_some() {
-            self.session.indexes.insert(top.to_owned(), Arc::clone(index), count);
+        if self.session.indexes.get(prefix).is_some() {
+            self.session.indexes.insert(prefix.to_owned(), Arc::clone(index), count);
         }
         Ok(())
     }

@@ -11,12 +11,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::accounts::JobUse;
-use super::{OpenStore, StoreService, chunk_key, dirs, in_use, locked, open, results};
+use super::{Host, OpenStore, ServiceError, StoreService, chunk_key, dirs, locked, results};
 use crate::domain::{BatchPhase, Holdings, Job, QueueName, SessionNumber, State};
-use crate::http::App;
-use crate::http::response::error::Refusal;
 use crate::store::Object;
 
+/// Released log filters name this target.
+const LOG_TARGET: &str = "slotkeeper::http::store::upkeep";
 const TERM_KEY: &str = "term";
 const PAUSE: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -28,11 +28,11 @@ const UNUSED_DIR_GRACE: Duration = Duration::from_secs(3_600);
 const OTHER_CLUSTER_PAUSE: Duration = Duration::from_secs(120);
 
 /// Reads the leader's term from the store, which the leader first writes there.
-pub(crate) async fn check(app: App) {
+pub(crate) async fn check(service: Arc<StoreService>, host: Arc<dyn Host>) {
     let mut misses = 0;
-    while let Some(service) = &app.store {
-        if in_use(&app).is_some()
-            && let Ok(has_term) = check_once(&app, service).await
+    loop {
+        if service.is_used_by(host.as_ref())
+            && let Ok(has_term) = check_once(host.as_ref(), &service).await
         {
             misses = if has_term { 0 } else { misses + 1 };
             *locked(&service.is_not_shared) = misses >= MISSES_MAX;
@@ -42,23 +42,23 @@ pub(crate) async fn check(app: App) {
     }
 }
 
-async fn check_once(app: &App, service: &StoreService) -> Result<bool, Refusal> {
-    let picture = app.services.cluster.picture();
-    let cluster = picture.cluster_id.map(|id| id.to_string()).unwrap_or_default();
-    let term = format!("{cluster} {}\n", picture.term);
+async fn check_once(host: &dyn Host, service: &StoreService) -> Result<bool, ServiceError> {
+    let (cluster, term) = host.cluster_and_term();
+    let cluster = cluster.map(|id| id.to_string()).unwrap_or_default();
+    let term = format!("{cluster} {term}\n");
     let stored = service.note(false, service.store.get(TERM_KEY).await)?;
     let has_term = stored.as_ref().is_some_and(|stored| stored == term.as_bytes());
     if stored.is_some_and(|stored| !stored.starts_with(cluster.as_bytes())) {
-        if !service.has_other_cluster(app) {
-            tracing::warn!("another cluster has used the store; this one removes nothing while that goes on");
+        if !service.has_other_cluster(host) {
+            tracing::warn!(target: LOG_TARGET, "another cluster has used the store; this one removes nothing while that goes on");
         }
-        *locked(&service.other_cluster_at) = Some(app.services.clock.now());
+        *locked(&service.other_cluster_at) = Some(host.clock().now());
     }
-    let has_failed_write = locked(&service.problems)[1].is_some();
-    if !app.leads() {
-        locked(&service.problems)[1] = None;
+    let has_failed_write = locked(&service.write_problem).is_some();
+    if !host.is_leader() {
+        *locked(&service.write_problem) = None;
         *locked(&service.session) = None;
-        return Ok(has_term || app.leader_id().is_none());
+        return Ok(has_term || !host.knows_leader());
     }
     if !has_term || has_failed_write {
         service.note(true, service.store.put(TERM_KEY, term.into()).await)?;
@@ -67,18 +67,18 @@ async fn check_once(app: &App, service: &StoreService) -> Result<bool, Refusal> 
 }
 
 impl StoreService {
-    fn has_other_cluster(&self, app: &App) -> bool {
-        locked(&self.other_cluster_at).is_some_and(|at| app.services.clock.now() < at + OTHER_CLUSTER_PAUSE)
+    fn has_other_cluster(&self, host: &dyn Host) -> bool {
+        locked(&self.other_cluster_at).is_some_and(|at| host.clock().now() < at + OTHER_CLUSTER_PAUSE)
     }
 }
 
 /// After a failure, which has raised the alarm, the next turn tries again.
-pub(crate) async fn clean(app: App) {
-    let clock = &app.services.clock;
+pub(crate) async fn clean(service: Arc<StoreService>, host: Arc<dyn Host>) {
+    let clock = host.clock();
     let mut swept: Option<(SessionNumber, Instant)> = None;
-    while app.store.is_some() {
+    loop {
         let mut pause = PAUSE;
-        if let Ok(store) = open(&app) {
+        if let Ok(store) = service.open(Arc::clone(&host)) {
             let interval = SWEEP_INTERVAL.min(store.service.retention / 2);
             let is_recent = |(number, at)| number == store.session.number && clock.now() < at + interval;
             if !swept.is_some_and(is_recent) && store.sweep().await.is_ok() {
@@ -88,7 +88,7 @@ pub(crate) async fn clean(app: App) {
             let unneeded = store.unneeded_jobs().await;
             // With very many jobs the search takes at most a hundredth of one core.
             pause = pause.max((clock.now() - began) * 100);
-            if !store.service.has_other_cluster(&app) {
+            if !store.service.has_other_cluster(host.as_ref()) {
                 let _ = store.remove_jobs(unneeded).await;
             }
         }
@@ -96,9 +96,9 @@ pub(crate) async fn clean(app: App) {
     }
 }
 
-fn job_of<'a>(state: &'a State, top: &str) -> Option<&'a Job> {
-    let id = results::job_in(top)?;
-    state.jobs().get(&id).map(|job| &**job).filter(|job| results::top_of(&id, job) == top)
+fn job_of<'a>(state: &'a State, prefix: &str) -> Option<&'a Job> {
+    let id = results::job_in(prefix)?;
+    state.jobs().get(&id).map(|job| &**job).filter(|job| results::prefix_of(&id, job) == prefix)
 }
 
 /// Whether the store keeps anything for the job.
@@ -123,10 +123,11 @@ fn needed_dirs(state: &State, retention_ms: u64) -> BTreeSet<String> {
 }
 
 fn add_to_job(jobs: &mut BTreeMap<String, JobUse>, found: Object) {
-    let Some(top) = found.key.rsplitn(3, '/').nth(2).filter(|top| results::job_in(top).is_some()) else {
+    let Some(prefix) = found.key.rsplitn(3, '/').nth(2).filter(|prefix| results::job_in(prefix).is_some())
+    else {
         return;
     };
-    let job = jobs.entry(top.to_owned()).or_default();
+    let job = jobs.entry(prefix.to_owned()).or_default();
     job.bytes += found.bytes;
     job.written_ms = job.written_ms.max(found.written_ms);
 }
@@ -150,7 +151,7 @@ impl OpenStore {
         &self,
         search: impl FnOnce(&State) -> T + Send + 'static,
     ) -> Option<T> {
-        let state = self.app.state().without_indexes();
+        let state = self.host.replica().read().without_indexes();
         tokio::task::spawn_blocking(move || search(&state)).await.ok()
     }
 
@@ -160,44 +161,48 @@ impl OpenStore {
             return Vec::new();
         }
         let retention_ms = self.retention_ms();
-        let wall_ms = self.app.services.clock.wall_ms();
+        let wall_ms = self.host.clock().wall_ms();
         let search = move |state: &State| {
-            let is_unneeded = |(top, used): &(String, JobUse)| {
+            let is_unneeded = |(prefix, used): &(String, JobUse)| {
                 let is_old = wall_ms >= used.written_ms.saturating_add(retention_ms);
-                match job_of(state, top) {
+                match job_of(state, prefix) {
                     // The state's time stands still in an idle cluster, so the age of the files decides.
                     Some(job) => !job.is_running() || (is_old && has_ended(job)),
                     None => used.queue.is_some() || is_old,
                 }
             };
-            jobs.into_iter().filter(is_unneeded).map(|(top, _)| top).collect()
+            jobs.into_iter().filter(is_unneeded).map(|(prefix, _)| prefix).collect()
         };
         self.search(search).await.unwrap_or_default()
     }
 
-    async fn remove_jobs(&self, tops: Vec<String>) -> Result<(), Refusal> {
-        for top in tops {
+    async fn remove_jobs(&self, prefixes: Vec<String>) -> Result<(), ServiceError> {
+        for prefix in prefixes {
             // The packs go first, so that none names a missing chunk.
             for part in ["packs", "chunks"] {
-                let below = format!("{top}/{part}");
+                let below = format!("{prefix}/{part}");
                 let keys =
                     self.service.store.list(&below, Vec::new(), |all, found| all.push(found.key)).await;
                 self.remove(&self.service.note(false, keys)?).await?;
             }
-            self.session.indexes.remove(&top);
-            self.accounts().forget_job(&top);
+            self.session.indexes.remove(&prefix);
+            self.accounts().forget_job(&prefix);
         }
         Ok(())
     }
 
-    async fn remove(&self, keys: &[String]) -> Result<(), Refusal> {
+    async fn remove(&self, keys: &[String]) -> Result<(), ServiceError> {
         if keys.is_empty() {
             return Ok(());
         }
         // A deposed leader does not know what its successor needs.
-        self.app.services.cluster.read_barrier().await?;
-        if !open(&self.app).is_ok_and(|current| Arc::ptr_eq(&current.session, &self.session)) {
-            return Err(Refusal::no_leader("the leader has changed"));
+        self.host.read_barrier().await?;
+        if !self
+            .service
+            .open(Arc::clone(&self.host))
+            .is_ok_and(|current| Arc::ptr_eq(&current.session, &self.session))
+        {
+            return Err(ServiceError::NotLeader("the leader has changed".to_owned()));
         }
         self.service.note(true, self.service.store.remove(keys).await)
     }
@@ -207,12 +212,12 @@ impl OpenStore {
         &self,
         mut keys: Vec<String>,
         objects: &mut BTreeMap<String, u64>,
-    ) -> Result<(), Refusal> {
-        if self.service.has_other_cluster(&self.app) {
+    ) -> Result<(), ServiceError> {
+        if self.service.has_other_cluster(self.host.as_ref()) {
             return Ok(());
         }
         let grace = UNUSED_DIR_GRACE.min(self.service.retention);
-        let now = self.app.services.clock.now();
+        let now = self.host.clock().now();
         self.accounts().begin_removal(&mut keys, now, grace);
         let removed = self.remove(&keys).await;
         self.accounts().begin_removal(&mut Vec::new(), now, grace);
@@ -223,9 +228,9 @@ impl OpenStore {
     }
 
     /// Lists the whole store, removes unused folders, and counts the rest.
-    async fn sweep(&self) -> Result<(), Refusal> {
+    async fn sweep(&self) -> Result<(), ServiceError> {
         let store = &self.service.store;
-        let began_ms = self.app.services.clock.wall_ms();
+        let began_ms = self.host.clock().wall_ms();
         let objects =
             store.list("queues", BTreeMap::new(), |all, found| all.extend([(found.key, found.bytes)]));
         let mut objects = self.service.note(false, objects.await)?;
@@ -233,7 +238,7 @@ impl OpenStore {
         let retention_ms = self.retention_ms();
         let search = move |state: &State| {
             jobs.iter_mut()
-                .for_each(|(top, used)| used.queue = job_of(state, top).map(|job| job.queue.clone()));
+                .for_each(|(prefix, used)| used.queue = job_of(state, prefix).map(|job| job.queue.clone()));
             (jobs, needed_dirs(state, retention_ms))
         };
         let Some((jobs, mut needed)) = self.search(search).await else { return Ok(()) };
@@ -250,7 +255,7 @@ impl OpenStore {
         for key in objects.keys() {
             let Some((queue, "dirs")) = queue_and_kind(key) else { continue };
             let ids = self.chunks_of(key).await?.unwrap_or_default();
-            needed.extend(ids.into_iter().map(|id| chunk_key(&dirs::top_of(&queue), id)));
+            needed.extend(ids.into_iter().map(|id| chunk_key(&dirs::prefix_of(&queue), id)));
         }
         self.remove_unused(unneeded(&objects, &needed, "chunks"), &mut objects).await?;
         let mut by_queue = Holdings::default();

@@ -3,7 +3,7 @@
 use super::changed;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
-use crate::cli::output::table::printable;
+use crate::terminal::printable;
 
 /// Allow new grants on a TaskManager again; also cancels a drain
 #[derive(Debug, clap::Args)]

@@ -10,9 +10,9 @@ use serde_json::{Map, Value, json};
 use super::tree::Tree;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
-use crate::cli::output::table::printable;
 use crate::cli::values::document;
 use crate::server::text_file;
+use crate::terminal::printable;
 
 /// The keys that come first in the printed file. The others follow by name, and the sections last.
 const FIRST_KEYS: [&str; 5] = ["name", "jar", "class", "args", "storage_dir"];

@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
-use super::super::description::{Description, Variables};
-use super::super::node::head::file_name;
-use super::super::{hostlist, text};
 use super::jobs::{Row, State};
-use crate::cli::output::table::printable;
+use crate::slurm::description::{Description, Variables};
+use crate::slurm::node::head::file_name;
+use crate::slurm::{hostlist, text};
+use crate::terminal::printable;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::cli::slurm) enum Field {

@@ -2,18 +2,19 @@
 
 use std::rc::Rc;
 
-use super::super::description::Description;
 use super::super::getopt::Given;
-use super::super::protocol::Machine;
-use super::super::text::{self, JobName};
-use super::super::{hostlist, refused};
+use super::super::refused;
 use crate::api::attempts::{Attempt, AttemptOutcome};
 use crate::api::batches::{BatchStatus, BatchTask};
 use crate::api::job_options::TaskIndexes;
 use crate::api::listings::{JOB_IDS_MAX, ListedBatch};
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
-use crate::cli::output::table::printable;
+use crate::slurm::description::Description;
+use crate::slurm::hostlist;
+use crate::slurm::protocol::{Machine, machines_of};
+use crate::slurm::text::{self, JobName};
+use crate::terminal::printable;
 
 /// How long `squeue` and `scontrol` know a job after its end.
 pub(in crate::cli::slurm) const ENDED_SECONDS: u64 = 300;
@@ -114,22 +115,6 @@ pub(in crate::cli::slurm) struct Row {
     pub(in crate::cli::slurm) attempt: Option<Attempt>,
     pub(super) machines: Vec<String>,
     pub(super) has_processes: bool,
-}
-
-/// The machines of the running or ended `tasks`, in the order of their nodes.
-pub(in crate::cli::slurm) fn machines_of(tasks: &[BatchTask]) -> Vec<Machine> {
-    let machine = |task: &BatchTask| {
-        let id = task
-            .last_attempt
-            .as_ref()
-            .filter(|_| task.status != BatchStatus::Waiting)?
-            .task_manager_id
-            .to_string();
-        Some(Machine { slot: task.index, host: id.clone(), id })
-    };
-    let mut machines: Vec<_> = tasks.iter().filter_map(machine).collect();
-    machines.sort_by_cached_key(|machine| hostlist::order(&machine.id));
-    machines
 }
 
 pub(in crate::cli::slurm) async fn first_slot(job: &str, context: &Context) -> Result<u32, Failure> {

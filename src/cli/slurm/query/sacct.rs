@@ -3,10 +3,11 @@
 use std::process::ExitCode;
 
 use super::super::getopt::{Given, Grammar, invalid, unsupported};
-use super::super::{Cluster, show, text};
+use super::super::{Cluster, show};
 use super::fields::{Field, Style};
 use super::jobs::{ALWAYS_SECONDS, Row, Selection, State, Users};
 use crate::cli::failure::Failure;
+use crate::slurm::text;
 
 pub(in crate::cli::slurm) const GRAMMAR: Grammar = Grammar {
     supported: &[

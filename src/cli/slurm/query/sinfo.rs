@@ -4,12 +4,13 @@ use std::process::ExitCode;
 
 use super::super::getopt::{Given, Grammar};
 use super::super::submit::size::hosts;
-use super::super::{Cluster, hostlist, refused, show, text};
+use super::super::{Cluster, refused, show};
 use super::format::{Entry, Format};
 use crate::api::listings::Machine;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
-use crate::cli::output::table::printable;
+use crate::slurm::{hostlist, text};
+use crate::terminal::printable;
 
 pub(in crate::cli::slurm) const GRAMMAR: Grammar = Grammar {
     supported: &["partition,p= nodes,n= states,t= Node,N long,l summarize,s noheader,h format,o= Format,O= \

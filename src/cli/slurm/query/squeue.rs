@@ -4,11 +4,12 @@ use std::cmp::Ordering;
 use std::process::ExitCode;
 
 use super::super::getopt::{Grammar, unsupported};
-use super::super::{Cluster, hostlist, refused, show, text};
+use super::super::{Cluster, refused, show};
 use super::fields::{Field, Style};
 use super::format::{Entry, Format};
 use super::jobs::{ENDED_SECONDS, Row, Selection, State};
 use crate::cli::failure::Failure;
+use crate::slurm::{hostlist, text};
 
 pub(in crate::cli::slurm) const GRAMMAR: Grammar = Grammar {
     supported: &[

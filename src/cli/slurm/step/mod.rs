@@ -12,20 +12,21 @@ use rustix::process::Signal;
 
 use self::relay::Relay;
 use super::getopt::{Given, count, unsupported};
-use super::link::{Link, slot_command};
-use super::node::FIRST_SLOT;
-use super::node::signals::Signals;
-use super::protocol::{Gpus, Launch, Message, Status, Step, StepRequest};
 use super::query::jobs::first_slot;
 use super::submit::interactive::OwnedJob;
 use super::submit::options::SRUN;
 use super::submit::{size, working_directory};
-use super::text::JobName;
-use super::{Cluster, refused, say, variable};
+use super::{Cluster, refused, say};
 use crate::api::streams::ExecRequest;
 use crate::cli::failure::Failure;
 use crate::cli::workload::streams::exec::{Attachment, attach};
 use crate::cli::workload::streams::terminal;
+use crate::slurm::link::{Link, slot_command};
+use crate::slurm::node::FIRST_SLOT;
+use crate::slurm::node::signals::Signals;
+use crate::slurm::protocol::{Gpus, Launch, Message, Status, Step, StepRequest};
+use crate::slurm::text::JobName;
+use crate::slurm::variable;
 
 const SILENT_WAIT: Duration = Duration::from_secs(20);
 /// The options that variables such as `SLURM_LABELIO` set.
@@ -169,7 +170,7 @@ async fn start_tasks(
     let attachment = Attachment { passes_input: true, has_terminal: true, idle_timeout: None };
     // As in Slurm, the other tasks have no input, and their output is dropped.
     let others = links.iter_mut().map(async |link| {
-        link.send(Message::Input(super::protocol::Data(Vec::new()))).await;
+        link.send(Message::Input(crate::slurm::protocol::Data(Vec::new()))).await;
         while link.incoming.recv().await.is_some() {}
     });
     let others = async {

@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 use tokio::fs::File;
 use tokio::io::AsyncWriteExt as _;
 
-use super::super::description::Variables;
 use super::super::getopt::Given;
-use super::super::node::head::{file_name, open_output};
-use super::super::protocol::Step;
 use super::super::submit::{appends, working_directory};
 use super::variables;
 use crate::cli::failure::Failure;
+use crate::slurm::description::Variables;
+use crate::slurm::node::head::{file_name, open_output};
+use crate::slurm::protocol::Step;
 
 /// A longer line is passed on in pieces.
 const LINE_BYTES_MAX: usize = 64 << 10;

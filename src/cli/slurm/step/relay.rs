@@ -11,16 +11,17 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::super::description::Variables;
 use super::super::getopt::Given;
-use super::super::link::Link;
-use super::super::node::STOPPING_FILE;
-use super::super::node::signals::{Signals, is_stop};
-use super::super::protocol::{Data, Message, Status, Step};
 use super::super::submit::working_directory;
-use super::super::{node_folder, refused, say, text};
+use super::super::{refused, say};
 use super::output::Output;
 use crate::cli::failure::Failure;
+use crate::slurm::description::Variables;
+use crate::slurm::link::Link;
+use crate::slurm::node::STOPPING_FILE;
+use crate::slurm::node::signals::{Signals, is_stop};
+use crate::slurm::protocol::{Data, Message, Status, Step};
+use crate::slurm::{node_folder, text};
 
 pub(super) const CLOSE_WAIT: Duration = Duration::from_secs(2);
 /// The time between SIGTERM and SIGKILL when `srun` ends a step.

@@ -1,10 +1,10 @@
 //! The variables of a step's tasks.
 
-use super::super::description::Variables;
 use super::super::getopt::{Given, unsupported};
-use super::super::protocol::{Part, Step};
-use super::super::{hostlist, variable};
 use crate::cli::failure::Failure;
+use crate::slurm::description::Variables;
+use crate::slurm::protocol::{Part, Step};
+use crate::slurm::{hostlist, variable};
 
 /// Without a process manager interface, each task of an MPI program would be rank 0 of 1, and succeed. With
 /// these, `MPI_Init` of Open MPI and of MPICH fails, and prints the value.

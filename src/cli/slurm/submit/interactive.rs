@@ -6,19 +6,20 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal};
 use tokio::time::Instant;
 
-use super::super::description::Variables;
 use super::super::getopt::Given;
-use super::super::link::Link;
-use super::super::node::signals::Signals;
-use super::super::protocol::{Message, Status};
 use super::super::query::jobs::first_slot;
-use super::super::{Cluster, refused, say, variable};
+use super::super::{Cluster, refused, say};
 use super::options::{SALLOC, VARIABLES};
 use super::{submit, working_directory};
 use crate::api::batches::BatchStatus;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 use crate::client::ClientError;
+use crate::slurm::description::Variables;
+use crate::slurm::link::Link;
+use crate::slurm::node::signals::Signals;
+use crate::slurm::protocol::{Message, Status};
+use crate::slurm::variable;
 
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// How long the owner waits for the cluster to record the end, so that `sacct` shows it at once.

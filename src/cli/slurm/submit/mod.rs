@@ -8,11 +8,9 @@ pub(super) mod size;
 use std::collections::BTreeMap;
 
 use self::size::{Size, UNAVAILABLE};
-use super::description::{Description, PACKED_VARIABLES, Variables, Warning};
 use super::getopt::{Given, invalid, unsupported};
 use super::query::jobs::{Selection, Users};
-use super::text::JobName;
-use super::{refused, text};
+use super::refused;
 use crate::api::ProblemCode;
 use crate::api::batches::{BatchRequest, InputFile};
 use crate::api::constraints::{Constraint, LabelOperator};
@@ -25,9 +23,12 @@ use crate::api::stop::StopSignal;
 use crate::api::units::{CpuCores, DurationText};
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
-use crate::cli::output::table::printable;
 use crate::cli::workload::batch::submit::{KEEP_FOR, send};
 use crate::cli::workload::new_job::NewJob;
+use crate::slurm::description::{Description, PACKED_VARIABLES, Variables, Warning};
+use crate::slurm::text;
+use crate::slurm::text::JobName;
+use crate::terminal::printable;
 
 /// What the supervisor sends a node at the notice of a preemption or a drain. The node times the warning
 /// before a time limit itself, because in Slurm a job may still succeed after that.

@@ -3,7 +3,7 @@
 use super::super::getopt::{Given, Grammar, unsupported};
 use super::super::{refused, say};
 use crate::cli::failure::Failure;
-use crate::cli::output::table::printable;
+use crate::terminal::printable;
 
 const OF_A_JOB: &str = "job-name,J= partition,p= time,t= nodes,N= ntasks,n= ntasks-per-node/tasks-per-node= \
     cpus-per-task,c= cpus-per-gpu= mincpus= mem= mem-per-cpu= mem-per-gpu= gres= gpus,G= gpus-per-node= \

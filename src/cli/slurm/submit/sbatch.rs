@@ -4,7 +4,6 @@ use std::io::Read as _;
 use std::path::Path;
 use std::process::ExitCode;
 
-use super::super::description::SCRIPT_FILE;
 use super::super::getopt::unsupported;
 use super::super::query::jobs::{Selection, State};
 use super::super::{Cluster, refused, say, show};
@@ -13,7 +12,8 @@ use super::{Script, submit};
 use crate::api::batches::{INPUT_BYTES_MAX, InputFile};
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
-use crate::cli::output::table::printable;
+use crate::slurm::description::SCRIPT_FILE;
+use crate::terminal::printable;
 
 pub(in crate::cli::slurm) async fn run(arguments: &[String], cluster: &Cluster) -> Result<ExitCode, Failure> {
     let command_line = SBATCH.parse(arguments)?;

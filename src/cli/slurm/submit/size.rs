@@ -1,10 +1,11 @@
 //! Turns nodes, tasks and CPUs into equal slots, one on each machine.
 
 use super::super::getopt::{Given, count, invalid, unsupported};
-use super::super::protocol::Gpus;
-use super::super::{hostlist, refused, say, text};
+use super::super::{refused, say};
 use crate::api::listings::Machine;
 use crate::cli::failure::Failure;
+use crate::slurm::protocol::Gpus;
+use crate::slurm::{hostlist, text};
 
 pub(super) const UNAVAILABLE: &str = "Requested node configuration is not available";
 

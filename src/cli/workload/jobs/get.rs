@@ -10,8 +10,8 @@ use crate::api::usage::UsageGroup;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 use crate::cli::output::allocations::allocations_table;
-use crate::cli::output::table::printable;
 use crate::cli::workload::pulls;
+use crate::terminal::printable;
 
 /// Show a job, its allocations and their real use
 #[derive(Debug, clap::Args)]

@@ -8,8 +8,8 @@ use crate::api::batches::{Batch, BatchStatus, BatchTask};
 use crate::api::output::{Process, Processes};
 use crate::api::relay::ANSWER_TIMEOUT;
 use crate::cli::context::Context;
-use crate::cli::output::table::printable;
 use crate::client::ClientError;
+use crate::terminal::printable;
 
 /// A sentence has so many ranges of tasks, and counts the tasks beyond them.
 const RANGES_MAX: usize = 50;

@@ -14,12 +14,13 @@ use crate::api::ids::JobId;
 use crate::api::streams::{Control, ExecRequest, Frame, StreamEnd};
 use crate::api::units::DurationText;
 use crate::cli::context::Context;
-use crate::cli::exit::{Exit, status_of_process};
+use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
-use crate::cli::output::table::printable;
 use crate::client::ClientError;
 use crate::client::stream::{Receiver, Sender, Stream};
 use crate::server::signals::StopSignals;
+use crate::terminal::printable;
+use crate::terminal::status_of_process;
 
 pub(super) const TASK_HELP: &str =
     "Task or rank; outside a batch, the slot, counted from 0 [default: the only one that runs]";

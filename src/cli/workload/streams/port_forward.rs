@@ -17,10 +17,10 @@ use crate::api::streams::ForwardRequest;
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
-use crate::cli::output::table::printable;
 use crate::client::ClientError;
 use crate::client::stream::Stream;
 use crate::server::signals::StopSignals;
+use crate::terminal::printable;
 
 /// A burst of connections waits here, where no time limit runs, and not at the agent.
 const OPENING_AT_ONCE: usize = 16;

@@ -1,0 +1,91 @@
+//! Connects the handlers to the store's service.
+
+use std::sync::Arc;
+
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+
+use super::response::error::Refusal;
+use super::{App, AuthMode, BarrierFailure};
+use crate::api::overview::Alarm;
+use crate::api::work_files::StoredDir;
+use crate::clock::Clock;
+use crate::domain::{ClusterId, JobId, QueueName, Rejection};
+use crate::replica::Replica;
+use crate::store::service::{Host, OpenStore, ServiceError, no_store};
+
+/// Refuses a cluster without a store, and a server that does not lead.
+pub(super) fn open(app: &App) -> Result<OpenStore, Refusal> {
+    let service = app.store.as_ref().ok_or_else(no_store)?;
+    Ok(service.open(Arc::new(app.clone()))?)
+}
+
+pub(super) fn alarms(app: &App) -> Vec<Alarm> {
+    app.store.as_ref().map(|service| service.alarms(Arc::new(app.clone()))).unwrap_or_default()
+}
+
+/// The folder that a request of `job` names, if the job's queue has it.
+pub(super) async fn named_dir(
+    app: &App,
+    job: &JobId,
+    id: Option<&str>,
+) -> Result<Option<StoredDir>, Refusal> {
+    let Some(id) = id else { return Ok(None) };
+    let id = id.parse().map_err(|problem: &str| Refusal::invalid("dir_id", problem))?;
+    let queue = app.state().jobs().get(job).map(|job| job.queue.clone());
+    let queue = queue.ok_or_else(|| Refusal::from(&Rejection::UnknownJob(job.clone())))?;
+
+    let dir = StoredDir { queue, id };
+    if !open(app)?.has_dir(&dir).await? {
+        let problem = format!("queue `{}` has no such folder; upload it", dir.queue);
+        return Err(Refusal::invalid("dir_id", problem));
+    }
+    Ok(Some(dir))
+}
+
+impl Host for App {
+    fn replica(&self) -> &Replica {
+        &self.services.replica
+    }
+
+    fn clock(&self) -> &dyn Clock {
+        self.services.clock.as_ref()
+    }
+
+    fn member_count(&self) -> usize {
+        self.services.cluster.picture().members.len()
+    }
+
+    fn cluster_and_term(&self) -> (Option<ClusterId>, u64) {
+        let picture = self.services.cluster.picture();
+        (picture.cluster_id, picture.term)
+    }
+
+    fn is_leader(&self) -> bool {
+        self.leads()
+    }
+
+    fn knows_leader(&self) -> bool {
+        self.leader_id().is_some()
+    }
+
+    fn read_barrier(&self) -> BoxFuture<'_, Result<(), ServiceError>> {
+        let confirmed = async {
+            self.services.cluster.read_barrier().await.map_err(|failure| match failure {
+                BarrierFailure::NotLeader | BarrierFailure::NoQuorum => {
+                    ServiceError::NotLeader(failure.to_string())
+                }
+                BarrierFailure::Stopped => ServiceError::Stopped,
+            })
+        };
+        confirmed.boxed()
+    }
+
+    fn enforces_shares(&self) -> bool {
+        self.security.auth != AuthMode::Off
+    }
+
+    fn note_used_share(&self, what: &'static str, queue: &QueueName) {
+        self.shares.note_refusal(what, queue, self.services.clock.now());
+    }
+}
