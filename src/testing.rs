@@ -41,3 +41,9 @@ pub async fn submit_operation(
 ) -> Result<Outcome, SubmitError> {
     leader.hand_in_since(key, Request::Apply(operation), None)?.await
 }
+
+/// A builder of HTTP clients that trust only the CAs that the test adds.
+pub fn http_client() -> reqwest::ClientBuilder {
+    let _installed_already = std::sync::Arc::unwrap_or_clone(crate::tls::provider()).install_default();
+    reqwest::Client::builder().tls_certs_only([])
+}

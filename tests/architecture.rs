@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 const MODULES: [(&str, &[&str]); 25] = [
     ("dns", &[]),
     ("files", &[]),
-    ("store", &["api", "clock", "domain", "replica"]),
+    ("store", &["api", "clock", "domain", "replica", "tls"]),
     ("tls", &[]),
     ("collections", &["codec"]),
     ("domain", &["codec", "collections"]),
@@ -34,7 +34,7 @@ const MODULES: [(&str, &[&str]); 25] = [
     ),
     ("http", &["domain", "api", "leader", "replica", "consensus", "clock", "telemetry", "tls", "store"]),
     ("client", &["api", "dns", "files", "tls"]),
-    ("provider", &["files"]),
+    ("provider", &["files", "tls"]),
     ("agent", &["api", "client", "clock", "files", "tls"]),
     ("sim", &["domain", "scheduler", "solver", "autoscaler", "api"]),
     ("cli", &["api", "client", "agent", "server", "scheduler", "sim", "clock", "files", "telemetry", "tls"]),

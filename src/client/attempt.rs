@@ -15,6 +15,7 @@ use super::error::Failure;
 use super::names::ServerNames;
 use super::request::{Method, Request};
 use crate::dns::SystemResolver;
+use crate::tls::http_client_config;
 
 use crate::api::streams::STREAM_PROTOCOL;
 use crate::api::{Problem, headers};
@@ -76,11 +77,15 @@ impl Transport {
     pub(super) fn new(connect_timeout: Duration, credentials: Credentials, servers: &[String]) -> Self {
         let uses_tls = servers.iter().any(|address| address.starts_with("https://"));
         // Reading the system's CAs takes time, so only a client that needs them does it.
-        let builder = reqwest::Client::builder()
-            .dns_resolver(Arc::new(ServerNames::new(Arc::new(SystemResolver), servers)));
-        let builder =
-            if uses_tls { builder.use_preconfigured_tls(credentials.tls_config()) } else { builder };
-        let http = builder
+        let tls = if uses_tls {
+            credentials.tls_config()
+        } else {
+            http_client_config(Vec::new()).expect("there is no certificate to refuse")
+        };
+
+        let http = reqwest::Client::builder()
+            .dns_resolver(Arc::new(ServerNames::new(Arc::new(SystemResolver), servers)))
+            .tls_backend_preconfigured(tls)
             .connect_timeout(connect_timeout)
             .redirect(reqwest::redirect::Policy::none())
             .retry(reqwest::retry::never())

@@ -4,10 +4,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use reqwest::redirect::Policy;
-use reqwest::{Certificate, Client, RequestBuilder, Response, StatusCode, Url};
+use reqwest::{Client, RequestBuilder, Response, StatusCode, Url};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
 
 use super::message::{Context, head};
 use super::{ProviderError, input};
+use crate::tls::http_client_config;
 
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -35,12 +38,12 @@ pub(super) fn client(
 ) -> Result<Client, ProviderError> {
     let tls = urls.iter().all(|url| url.scheme() == "https");
     let roots = match ca_file {
-        Some(path) => Certificate::from_pem_bundle(&input::file("ca_file", path)?).context("`ca_file`")?,
-        None if urls.iter().all(|url| url.scheme() == "http") => Vec::new(),
-        None => {
-            let system = rustls_native_certs::load_native_certs().certs;
-            system.iter().filter_map(|root| Certificate::from_der(root).ok()).collect()
+        Some(path) => {
+            let pem = input::file("ca_file", path)?;
+            CertificateDer::pem_slice_iter(&pem).collect::<Result<_, _>>().context("`ca_file`")?
         }
+        None if urls.iter().all(|url| url.scheme() == "http") => Vec::new(),
+        None => rustls_native_certs::load_native_certs().certs,
     };
     if tls && roots.is_empty() {
         let place = if ca_file.is_some() { "`ca_file` has" } else { "`ca_file` is needed: the system has" };
@@ -48,7 +51,7 @@ pub(super) fn client(
     }
     let builder =
         Client::builder().no_proxy().https_only(tls).redirect(redirects).connect_timeout(CONNECT_TIMEOUT);
-    roots.into_iter().fold(builder, |builder, root| builder.add_root_certificate(root)).build().context("TLS")
+    builder.tls_backend_preconfigured(http_client_config(roots).context("TLS")?).build().context("TLS")
 }
 
 pub(super) struct Answer {

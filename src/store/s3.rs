@@ -11,6 +11,7 @@ use object_store::client::{
 use object_store::{ClientOptions, RetryConfig};
 
 use super::{CALL_TIMEOUT, StoreError};
+use crate::tls::http_client_config;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -19,10 +20,10 @@ pub(super) fn bucket(name: &str) -> Result<AmazonS3, StoreError> {
         return Err(StoreError("it names no bucket; write `s3://BUCKET/PREFIX`".to_owned()));
     }
     let roots = rustls_native_certs::load_native_certs().certs;
-    let roots = roots.iter().filter_map(|root| reqwest::Certificate::from_der(root).ok());
+    let tls = http_client_config(roots).map_err(|error| StoreError(error.to_string()))?;
     let builder = reqwest::Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none());
     let builder = builder.connect_timeout(CONNECT_TIMEOUT).timeout(CALL_TIMEOUT);
-    let client = roots.fold(builder, reqwest::ClientBuilder::add_root_certificate).build();
+    let client = builder.tls_backend_preconfigured(tls).build();
     let client = client.map_err(|error| StoreError(error.to_string()))?;
     // Agents and clients repeat their own calls.
     let retry = RetryConfig { max_retries: 2, retry_timeout: CALL_TIMEOUT / 2, ..RetryConfig::default() };

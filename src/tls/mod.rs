@@ -17,7 +17,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::ServerName;
+use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, ConfigBuilder, ServerConfig, WantsVerifier};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -257,6 +257,21 @@ fn server_builder() -> ConfigBuilder<ServerConfig, WantsVerifier> {
     ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .expect("ring has TLS 1.2 and 1.3")
+}
+
+/// The configuration of an HTTP/1.1 client that trusts only `certificates`. Without one, reqwest would need a
+/// crypto provider for the whole process, which a library must not choose.
+pub(crate) fn http_client_config(
+    certificates: Vec<CertificateDer<'static>>,
+) -> Result<ClientConfig, TlsError> {
+    let mut roots = rustls::RootCertStore::empty();
+    for certificate in certificates {
+        roots.add(certificate).map_err(|error| TlsError(format!("a certificate is damaged: {error}")))?;
+    }
+
+    let mut config = client_builder().with_root_certificates(roots).with_no_client_auth();
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    Ok(config)
 }
 
 fn client_builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {

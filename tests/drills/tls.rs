@@ -26,7 +26,13 @@ async fn an_open_cluster_changes_over_to_tls_and_tokens_under_load() {
         }
         let_callers_in(&drill.cluster, &files);
     }
-    let plain = reqwest::get(format!("http://{}/v1/jobs", drill.cluster.api_addrs()[0])).await.unwrap();
+    let plain = slotkeeper::testing::http_client()
+        .build()
+        .unwrap()
+        .get(format!("http://{}/v1/jobs", drill.cluster.api_addrs()[0]))
+        .send()
+        .await
+        .unwrap();
     assert!(plain.status() == 400 && plain.text().await.unwrap().contains("https://"));
     drill.end().await;
 }

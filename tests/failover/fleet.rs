@@ -81,7 +81,13 @@ async fn look(api_addrs: &[String], looks: &mut Vec<Look>) -> Infallible {
     loop {
         let (from, mut answered) = (Instant::now(), 0);
         for api_addr in api_addrs {
-            let figures = reqwest::get(format!("http://{api_addr}/metrics")).await.unwrap();
+            let figures = slotkeeper::testing::http_client()
+                .build()
+                .unwrap()
+                .get(format!("http://{api_addr}/metrics"))
+                .send()
+                .await
+                .unwrap();
             let figures = figures.text().await.unwrap();
             let count = figures.lines().find_map(|line| line.strip_prefix("slotkeeper_heartbeats_total "));
             answered += count.expect("a server counts heartbeats").parse::<usize>().unwrap();

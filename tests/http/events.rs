@@ -50,8 +50,13 @@ async fn story(api: &Api) {
 }
 
 async fn open(cluster: &Cluster, index: usize, query: &str) -> reqwest::Response {
-    let response =
-        reqwest::get(format!("http://{}/v1/events?{query}", cluster.address(index))).await.unwrap();
+    let response = slotkeeper::testing::http_client()
+        .build()
+        .unwrap()
+        .get(format!("http://{}/v1/events?{query}", cluster.address(index)))
+        .send()
+        .await
+        .unwrap();
     assert_eq!(response.status(), 200);
     response
 }
