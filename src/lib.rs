@@ -30,6 +30,7 @@ mod collections;
 pub mod consensus;
 mod dns;
 pub mod domain;
+mod erased;
 mod files;
 #[doc(hidden)]
 pub mod http;

@@ -18,6 +18,7 @@ use serde_json::{Map, Value};
 use crate::api::constraints::{Constraint, selector};
 use crate::api::resources::{Ceiling, HEAP_AS_MEMORY, NEEDS_UNIT, Profile};
 use crate::api::units::in_words_of_json;
+use crate::erased;
 
 /// The spellings of each member of a profile or ceiling, in any case and with `-` for `_`. The first is the
 /// API's.
@@ -111,7 +112,7 @@ impl<'de> Visitor<'de> for TypedProfileVisitor {
 
 /// Reads `members` as a `T`; an error names the member.
 pub(super) fn from_members<T: DeserializeOwned>(members: Map<String, Value>) -> Result<T, String> {
-    serde_path_to_error::deserialize(Value::Object(members))
+    erased::deserialize(Value::Object(members))
         .map_err(|error| format!("`{}`: {}", error.path(), in_words_of_json(&error.inner().to_string())))
 }
 

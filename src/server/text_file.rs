@@ -7,6 +7,7 @@ use std::path::Path;
 use serde::de::DeserializeOwned;
 
 use crate::api::units::in_words_of_json;
+use crate::erased;
 
 /// Bytes of one file.
 pub const FILE_BYTES_MAX: u64 = 16 << 20;
@@ -75,7 +76,7 @@ pub(super) fn from_toml_without<T: DeserializeOwned>(text: &str, skipped: &[&str
     for key in skipped {
         document.get_mut().remove(*key);
     }
-    serde_path_to_error::deserialize(toml::Deserializer::from(document)).map_err(|error| {
+    erased::deserialize(toml::Deserializer::from(document)).map_err(|error| {
         format!(
             "line {}: `{}`: {}",
             line(error.inner()),

@@ -67,7 +67,7 @@ impl Columns {
         Self { rows: Vec::new(), ..self }
     }
 
-    pub(in crate::cli) fn of<T: Serialize + ?Sized>(value: &T) -> Self {
+    pub(in crate::cli) fn of(value: &dyn erased_serde::Serialize) -> Self {
         let (items, is_list) = match serde_json::to_value(value).unwrap_or_default() {
             Value::Array(items) => (items, true),
             // `members list` prints the cluster, whose JSON is fixed.
@@ -95,7 +95,7 @@ impl Columns {
         Self { names, rows, is_list }
     }
 
-    pub(in crate::cli) fn of_event<T: Serialize>(event: &T) -> Self {
+    pub(in crate::cli) fn of_event(event: &dyn erased_serde::Serialize) -> Self {
         let Ok(Value::Object(members)) = serde_json::to_value(event) else { return Self::of(event) };
         let (mut row, details): (Map<_, _>, Map<_, _>) =
             members.into_iter().partition(|(name, _)| EVENT_COLUMNS.contains(&name.as_str()));

@@ -55,15 +55,21 @@ impl Printer {
 
     /// Prints data: `value` as JSON, or the text that `table` makes of it.
     pub(in crate::cli) fn data<T: Serialize + ?Sized>(&self, value: &T, table: impl FnOnce(&T) -> String) {
-        let for_people = || {
-            let wide = (self.output == Output::Wide).then(|| Columns::of(value).table()).flatten();
-            wide.unwrap_or_else(|| table(value))
-        };
+        if !self.is_for_people() {
+            return self.print(&value, String::new());
+        }
+
+        let wide = (self.output == Output::Wide).then(|| Columns::of(&value).table()).flatten();
+        self.print(&value, wide.unwrap_or_else(|| table(value)));
+    }
+
+    /// Takes a trait object, so that each type is compiled once for all formats.
+    fn print(&self, value: &dyn erased_serde::Serialize, for_people: String) {
         let text = match self.output {
             Output::Table | Output::Wide if self.repeats && io::stdout().is_terminal() => {
-                format!("\x1b[H\x1b[2J{}", highlighted(for_people()))
+                format!("\x1b[H\x1b[2J{}", highlighted(for_people))
             }
-            Output::Table | Output::Wide => highlighted(for_people()),
+            Output::Table | Output::Wide => highlighted(for_people),
             Output::Csv => Columns::of(value).csv(true),
             Output::Json if self.repeats => as_json(serde_json::to_string(value)),
             Output::Json => as_json(serde_json::to_string_pretty(value)),
@@ -200,7 +206,7 @@ fn as_json(text: serde_json::Result<String>) -> String {
     text
 }
 
-fn as_yaml<T: Serialize + ?Sized>(value: &T) -> String {
+fn as_yaml(value: &dyn erased_serde::Serialize) -> String {
     serde_saphyr::to_string(&value).expect("a shape of the API is always YAML")
 }
 

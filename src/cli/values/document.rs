@@ -11,6 +11,7 @@ use serde::{Deserialize, Deserializer};
 use super::bare_memory;
 use super::source::Source;
 use crate::cli::failure::Failure;
+use crate::erased;
 use crate::server::text_file;
 
 /// Reads a file as TOML if its name ends in `.toml`, otherwise as JSON or YAML. `-` is standard input.
@@ -73,9 +74,8 @@ fn from_json<T: DeserializeOwned>(text: &str) -> Result<T, String> {
         let cause = if error.is_data() { "" } else { "not valid JSON: " };
         located(Some(error.line() as u64), path, &format!("{cause}{error}"))
     };
-    // The server reads bytes too, so both share one compiled reader of each request.
     let mut deserializer = serde_json::Deserializer::from_slice(text.as_bytes());
-    let value = serde_path_to_error::deserialize(&mut deserializer)
+    let value = erased::deserialize(&mut deserializer)
         .map_err(|error| described(&error.path().to_string(), error.inner()))?;
     deserializer.end().map_err(|error| described("", &error))?;
     Ok(value)
@@ -95,7 +95,7 @@ pub(in crate::cli) fn yaml_options() -> serde_saphyr::Options {
 fn from_yaml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
     let (mut path, options) = (String::new(), yaml_options());
     let value = serde_saphyr::with_deserializer_from_str_with_options(text, options, |deserializer| {
-        serde_path_to_error::deserialize(deserializer).map_err(|error| {
+        erased::deserialize(deserializer).map_err(|error| {
             path = error.path().to_string();
             error.into_inner()
         })

@@ -15,6 +15,7 @@ use serde::de::DeserializeOwned;
 use crate::api::Object;
 use crate::api::units::in_words_of_json;
 use crate::domain::RequestKey;
+use crate::erased;
 use crate::http::response::error::Refusal;
 
 /// A JSON body. No body at all is read as `{}`.
@@ -47,7 +48,7 @@ pub(crate) fn parse_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Refusal
     }
     // Parse again with path tracking, which only invalid input needs.
     let mut deserializer = serde_json::Deserializer::from_slice(text);
-    let Object(value) = serde_path_to_error::deserialize(&mut deserializer).map_err(|error| {
+    let Object(value) = erased::deserialize(&mut deserializer).map_err(|error| {
         let path = error.path().to_string();
         json_refusal(&path, error.inner())
     })?;

@@ -11,6 +11,7 @@ use crate::api::ids::QueueName;
 use crate::api::queues::ChangeQueues;
 use crate::cli::output::printer::Printer;
 use crate::cli::values::document::Printed;
+use crate::erased;
 
 #[derive(Default)]
 pub(in crate::cli) struct QueueFile(pub(in crate::cli) ChangeQueues);
@@ -55,7 +56,7 @@ impl<'de> Visitor<'de> for QueueFile {
             let name = QueueName::deserialize(&queue["name"])
                 .map_err(|error| A::Error::custom(format!("`name`: {error}")))?;
             let refused = |problem: &dyn fmt::Display| A::Error::custom(format!("queue `{name}`: {problem}"));
-            let Printed(spec) = serde_path_to_error::deserialize(queue).map_err(|error| refused(&error))?;
+            let Printed(spec) = erased::deserialize(queue).map_err(|error| refused(&error))?;
             if self.0.put.insert(name.clone(), spec).is_some() {
                 return Err(refused(&"it is there twice"));
             }
