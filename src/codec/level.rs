@@ -6,7 +6,7 @@
 //!
 //! - A field marked `#[serde(with = "level_2")]` takes no bytes below level 2 and is read as its default.
 //! - A variant marked `#[serde(with = "level_2::variant")]` does not exist below level 2.
-//! - `level_3` and `level_4` mark fields and variants in the same way.
+//! - `level_3` and the later modules mark fields and variants in the same way.
 //! - Encoding refuses a value that its level can not hold. It never drops a field silently.
 
 use std::cell::Cell;
@@ -29,8 +29,10 @@ impl FeatureLevel {
     pub const THREE: Self = Self(3);
     /// The level of release 0.4.
     pub const FOUR: Self = Self(4);
+    /// The level of release 0.5.
+    pub const FIVE: Self = Self(5);
     /// The highest level that this release supports.
-    pub const NEWEST: Self = Self::FOUR;
+    pub const NEWEST: Self = Self::FIVE;
 }
 
 impl Default for FeatureLevel {
@@ -208,6 +210,12 @@ pub(crate) mod level_3 {
 #[allow(dead_code, reason = "every level has the same items")]
 pub(crate) mod level_4 {
     attributes!(FeatureLevel::FOUR);
+}
+
+/// Marks a field that level 5 added. The default of its type must mean "as at level 4".
+#[allow(dead_code, reason = "every level has the same items")]
+pub(crate) mod level_5 {
+    attributes!(FeatureLevel::FIVE);
 }
 
 #[cfg(test)]
