@@ -8,23 +8,24 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio_util::codec::Decoder as _;
 
-pub use crate::agent::fuzzing::*;
-use crate::api::batch_controls::{BatchPatch, Retry, SignalRequest};
-use crate::api::batches::InputFiles;
-use crate::api::images::{ImageName, PullReport, normalized_pattern};
-use crate::api::invitations::{
+pub use slotkeeper_agent::agent::fuzzing::*;
+pub use slotkeeper_base::fuzzing::*;
+pub use slotkeeper_cli::cli::fuzzing::*;
+use slotkeeper_client::api::batch_controls::{BatchPatch, Retry, SignalRequest};
+use slotkeeper_client::api::batches::InputFiles;
+use slotkeeper_client::api::images::{ImageName, PullReport, normalized_pattern};
+use slotkeeper_client::api::invitations::{
     AcceptInvitation, CreateInvitation, InvitationKind, InvitationLine, RenewToken,
 };
-use crate::api::jobs::JobSpec;
-use crate::api::relay::{DeletedWork, Finding, KeptJobs, Questions};
-use crate::api::store::{NewDir, Pack};
-use crate::api::streams::{ExecRequest, ForwardRequest, Frame, frame_codec};
-use crate::api::tokens::CreateAllocationToken;
-use crate::api::work_files::{ResultPattern, output_path};
-pub use crate::cli::fuzzing::*;
-pub use crate::client::event_stream_items;
-use crate::http::read_body;
-pub use crate::sim::{ReadError, read_nodes, read_shapes, read_trace};
+use slotkeeper_client::api::jobs::JobSpec;
+use slotkeeper_client::api::relay::{DeletedWork, Finding, KeptJobs, Questions};
+use slotkeeper_client::api::store::{NewDir, Pack};
+use slotkeeper_client::api::streams::{ExecRequest, ForwardRequest, Frame, frame_codec};
+use slotkeeper_client::api::tokens::CreateAllocationToken;
+use slotkeeper_client::api::work_files::{ResultPattern, output_path};
+pub use slotkeeper_client::client::event_stream_items;
+use slotkeeper_http::http::read_body;
+pub use slotkeeper_sim::sim::{ReadError, read_nodes, read_shapes, read_trace};
 
 /// Calls `is_accepted` with the byte that selects a parser, and with the input after the space that follows.
 pub fn run(input: &[u8], is_accepted: fn(u8, &[u8]) -> bool) {
@@ -36,21 +37,6 @@ pub fn run(input: &[u8], is_accepted: fn(u8, &[u8]) -> bool) {
 pub fn in_empty_directory(check: impl FnOnce(&Path) -> bool) -> bool {
     let dir = tempfile::tempdir().expect("the temporary directory is writable");
     check(dir.path())
-}
-
-/// Writes `value` and reads it again. It goes through no text, from which serde_json reads floats inexactly.
-pub fn assert_round_trip<T: Serialize + DeserializeOwned>(value: &T) {
-    let write = |value: &T| serde_json::to_value(value).expect("the value has a JSON form");
-    let written = write(value);
-    // serde_json gives these keys a meaning of its own.
-    if !written.to_string().contains("$serde_json::private") {
-        let again: T = serde_json::from_value(written.clone()).expect("the written value is valid");
-        assert_eq!(write(&again), written);
-    }
-}
-
-pub fn is_json<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> bool {
-    serde_json::from_slice::<T>(bytes).inspect(assert_round_trip).is_ok()
 }
 
 pub fn is_body<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> bool {

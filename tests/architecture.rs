@@ -1,27 +1,25 @@
-//! Architecture tests: allowed dependencies between modules, where each crate may be used, and file length.
+//! Architecture tests: the order of the modules inside a crate, where each library may be used, and file length.
+//! The compiler enforces the order of the crates.
 //!
 //! The tables match `docs/architecture.md`. A failure names the file, the line and the rule. Each exception
 //! has a ceiling, which may only be lowered.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// A module, and the modules that it may use besides itself.
-const MODULES: [(&str, &[&str]); 25] = [
-    ("dns", &[]),
-    ("files", &[]),
-    ("store", &["api", "clock", "domain", "replica", "tls"]),
-    ("tls", &[]),
+/// A module that may not use all that its crate has, and the modules that it may use.
+const MODULES: [(&str, &[&str]); 16] = [
+    ("codec", &[]),
     ("collections", &["codec"]),
     ("domain", &["codec", "collections"]),
     ("scheduler", &["domain"]),
     ("solver", &["scheduler"]),
     ("autoscaler", &["domain", "scheduler"]),
-    ("codec", &[]),
-    ("clock", &[]),
+    ("api", &["domain", "scheduler"]),
+    ("client", &["api", "dns", "files", "tls"]),
     ("background", &["clock"]),
     ("telemetry", &[]),
-    ("api", &["domain", "scheduler"]),
     ("storage", &["codec"]),
     ("replica", &["domain", "codec"]),
     (
@@ -32,62 +30,23 @@ const MODULES: [(&str, &[&str]); 25] = [
         "leader",
         &["domain", "scheduler", "solver", "clock", "background", "replica", "consensus", "telemetry"],
     ),
-    ("http", &["domain", "api", "leader", "replica", "consensus", "clock", "telemetry", "tls", "store"]),
-    ("client", &["api", "dns", "files", "tls"]),
-    ("provider", &["files", "tls"]),
+    ("store", &["api", "clock", "domain", "replica", "tls"]),
     ("agent", &["api", "client", "clock", "files", "tls"]),
-    ("sim", &["domain", "scheduler", "solver", "autoscaler", "api"]),
-    ("cli", &["api", "client", "agent", "server", "scheduler", "sim", "clock", "files", "telemetry", "tls"]),
-    (
-        "server",
-        &[
-            "autoscaler",
-            "provider",
-            "domain",
-            "scheduler",
-            "solver",
-            "codec",
-            "clock",
-            "background",
-            "telemetry",
-            "api",
-            "storage",
-            "store",
-            "replica",
-            "consensus",
-            "leader",
-            "http",
-            "client",
-            "agent",
-            "files",
-            "tls",
-        ],
-    ),
 ];
 
-/// A crate, and the only modules that may name it.
-const CRATE_HOMES: [(&str, &[&str]); 23] = [
+/// A library, and the only modules that may name it. The manifests keep it out of the other crates.
+const CRATE_HOMES: [(&str, &[&str]); 13] = [
     ("bincode", &["codec"]),
-    ("file_rotate", &["http"]),
     ("lz4_flex", &["codec"]),
     ("microlp", &["solver"]),
     ("sled", &["storage"]),
-    ("tempfile", &["storage", "server"]),
     ("openraft", &["consensus"]),
     ("axum", &["http"]),
     ("hyper", &["http"]),
     ("hyper_util", &["http"]),
     ("httparse", &["http", "client"]),
-    ("httpdate", &["http"]),
     ("reqwest", &["client", "provider", "store"]),
     ("object_store", &["store"]),
-    ("bollard", &["provider"]),
-    ("oci_client", &["agent"]),
-    ("zstd", &["agent"]),
-    ("kube", &["provider"]),
-    ("k8s_openapi", &["provider"]),
-    ("clap", &["cli", "server"]),
-    ("hdrhistogram", &["cli"]),
     ("tracing_subscriber", &["telemetry"]),
     ("prometheus_client", &["telemetry"]),
 ];
@@ -132,7 +91,7 @@ fn collect(folder: &Path, files: &mut Vec<PathBuf>) {
     let Ok(entries) = fs::read_dir(folder) else { return };
     for entry in entries {
         let path = entry.unwrap().path();
-        if path.is_dir() {
+        if path.is_dir() && !path.is_symlink() {
             collect(&path, files);
         } else if path.extension().is_some_and(|extension| extension == "rs") {
             files.push(path);
@@ -141,12 +100,15 @@ fn collect(folder: &Path, files: &mut Vec<PathBuf>) {
 }
 
 impl Source {
-    /// The module that the file is in; `None` for `lib.rs` and `main.rs`.
+    /// The top module of a file in `crates/NAME/src`.
     fn module(&self) -> Option<String> {
-        let below = self.path.strip_prefix("src").ok()?;
-        let first = below.components().next()?.as_os_str().to_str()?;
-        let name = first.strip_suffix(".rs").unwrap_or(first);
-        MODULES.iter().any(|(module, _)| *module == name).then(|| name.to_owned())
+        let first = self.path.iter().nth(3)?.to_str()?;
+        self.is_in_src().then(|| first.trim_end_matches(".rs").to_owned())
+    }
+
+    fn is_in_src(&self) -> bool {
+        self.path.starts_with("src")
+            || (self.path.starts_with("crates") && self.path.iter().any(|part| part == "src"))
     }
 
     fn is_test(&self) -> bool {
@@ -188,13 +150,15 @@ fn names(line: &str, path: &str) -> bool {
 
 #[test]
 fn a_module_uses_only_the_modules_below_it() {
+    let modules: BTreeSet<String> = sources_below("crates").iter().filter_map(Source::module).collect();
     let mut findings = Vec::new();
-    for source in sources_below("src").iter().filter(|source| !source.is_test()) {
+    for source in sources_below("crates").iter().filter(|source| !source.is_test()) {
         let Some(module) = source.module() else { continue };
-        let (_, allowed) = MODULES.iter().find(|(name, _)| *name == module).unwrap();
+        let Some((_, allowed)) = MODULES.iter().find(|(name, _)| *name == module) else { continue };
         for (number, line) in source.code_lines() {
-            for (other, _) in MODULES {
-                let forbidden = other != module && !allowed.contains(&other);
+            for other in &modules {
+                let other = other.as_str();
+                let forbidden = other != module && other != "logging" && !allowed.contains(&other);
                 let grouped = line.contains("crate::{") && line.contains(&format!("{other}::"));
                 if forbidden && (names(line, &format!("crate::{other}")) || grouped) {
                     findings.push(format!(
@@ -211,7 +175,7 @@ fn a_module_uses_only_the_modules_below_it() {
 #[test]
 fn a_crate_is_named_only_in_its_home() {
     let mut findings = Vec::new();
-    for source in sources_below("src").iter().filter(|source| !source.is_test()) {
+    for source in sources_below("crates").iter().filter(|source| !source.is_test()) {
         let Some(module) = source.module() else { continue };
         for (number, line) in source.code_lines() {
             for (name, homes) in CRATE_HOMES {
@@ -227,7 +191,7 @@ fn a_crate_is_named_only_in_its_home() {
 #[test]
 fn the_pure_modules_name_no_clock_no_task_and_no_socket() {
     let mut findings = Vec::new();
-    for source in sources_below("src").iter().filter(|source| !source.is_test()) {
+    for source in sources_below("crates").iter().filter(|source| !source.is_test()) {
         if !matches!(source.module().as_deref(), Some("collections" | "domain" | "scheduler" | "autoscaler"))
         {
             continue;
@@ -244,7 +208,7 @@ fn the_pure_modules_name_no_clock_no_task_and_no_socket() {
 #[test]
 fn every_file_says_what_it_is_and_stays_readable() {
     let mut findings = Vec::new();
-    let folders = ["src", "tests", "chaos", "benches", "fuzz"];
+    let folders = ["src", "crates", "tests", "chaos", "benches", "fuzz"];
     for source in folders.into_iter().flat_map(sources_below) {
         let path = source.path.display().to_string();
         let lines = source.text.lines().count();
@@ -271,15 +235,14 @@ fn nothing_is_left_for_later_and_only_the_printer_prints() {
         [["TO", "DO"].concat(), ["FIX", "ME"].concat(), ["todo", "!("].concat(), ["dbg", "!("].concat()];
     let ignored = ["#[ign", "ore"].concat();
     let mut findings = Vec::new();
-    for source in ["src", "tests", "chaos", "benches", "fuzz"].into_iter().flat_map(sources_below) {
+    for source in ["src", "crates", "tests", "chaos", "benches", "fuzz"].into_iter().flat_map(sources_below) {
         for (index, line) in source.text.lines().enumerate() {
             if left_over.iter().chain([&ignored]).any(|mark| line.contains(mark.as_str())) {
                 findings.push(format!("{}:{}: left over", source.path.display(), index + 1));
             }
         }
-        let prints = source.path.starts_with("src")
-            && !source.is_test()
-            && !source.path.ends_with("cli/output/printer.rs");
+        let prints =
+            source.is_in_src() && !source.is_test() && !source.path.ends_with("cli/output/printer.rs");
         for (number, line) in source.code_lines().filter(|_| prints) {
             if ["println!(", "eprintln!(", "print!(", "eprint!("].iter().any(|print| line.contains(print)) {
                 findings.push(format!(
@@ -298,7 +261,7 @@ fn nothing_is_left_for_later_and_only_the_printer_prints() {
 #[test]
 fn comments_are_wrapped_and_name_the_actor() {
     let (mut wide, mut vague) = (Vec::new(), Vec::new());
-    for source in sources_below("src") {
+    for source in ["src", "crates"].into_iter().flat_map(sources_below).filter(Source::is_in_src) {
         // Comments in the command line's types are its help, which clap wraps.
         let is_help = source.text.contains("clap::");
         for (index, line) in source.text.lines().enumerate() {
@@ -325,23 +288,37 @@ fn the_fuzz_targets_are_locked_to_what_the_product_depends_on() {
         let text = fs::read_to_string(root().join(path)).expect("the file is there");
         text.parse().expect("the file is TOML")
     };
-    let (manifest, lock) = (read("Cargo.toml"), read("fuzz/Cargo.lock"));
+    let lock = read("fuzz/Cargo.lock");
     let packages = lock["package"].as_array().expect("a lock file lists packages");
-    let product = packages.iter().find(|package| package["name"].as_str() == Some("slotkeeper"));
-    let locked: Vec<&str> =
-        product.and_then(|product| product["dependencies"].as_array()).map_or(vec![], |names| {
-            // A crate that is locked in two versions is listed as `NAME VERSION`.
-            names.iter().filter_map(|name| name.as_str()?.split(' ').next()).collect()
-        });
-    let dependencies = manifest["dependencies"].as_table().expect("the product has dependencies");
-    let findings: Vec<String> = dependencies
-        .keys()
-        .filter(|name| !locked.contains(&name.as_str()))
-        .map(|name| {
-            format!(
-                "{name}: not in fuzz/Cargo.lock; `cargo metadata --manifest-path fuzz/Cargo.toml` adds it"
-            )
-        })
-        .collect();
-    assert_none("lock files", &findings);
+    let members = fs::read_dir(root().join("crates")).unwrap().map(|entry| entry.unwrap().path());
+
+    let mut findings = Vec::new();
+    for folder in members.chain([root()]) {
+        let manifest = read(folder.join("Cargo.toml").to_str().unwrap());
+        let package = packages.iter().find(|package| package["name"] == manifest["package"]["name"]);
+        let names = package.and_then(|package| package["dependencies"].as_array()).into_iter().flatten();
+        // A crate that is locked in two versions is listed as `NAME VERSION`.
+        let locked: Vec<&str> = names.filter_map(|name| name.as_str()?.split(' ').next()).collect();
+        let dependencies = manifest["dependencies"].as_table().unwrap().keys();
+        findings.extend(dependencies.filter(|name| !locked.contains(&name.as_str())).cloned());
+    }
+    assert_none("not in fuzz/Cargo.lock; run `cargo metadata --manifest-path fuzz/Cargo.toml`", &findings);
+}
+
+#[test]
+fn no_log_line_has_the_name_of_an_internal_crate_as_its_target() {
+    let mut findings = Vec::new();
+    for source in sources_below("crates").iter().filter(|source| !source.is_test()) {
+        for after in source.product.split("tracing::").skip(1) {
+            let is_macro = ["{", "trace", "debug", "info", "warn", "error", "span", "event", "instrument"]
+                .iter()
+                .any(|name| after.starts_with(name));
+            let has_target =
+                after.split_once("!(").is_some_and(|(_, rest)| rest.trim().starts_with("target:"));
+            if is_macro && !has_target {
+                findings.push(source.path.display().to_string());
+            }
+        }
+    }
+    assert_none("use the macros of `logging`, and not those of `tracing`", &findings);
 }

@@ -28,32 +28,18 @@ mod http;
 #[path = "support/launch_site.rs"]
 #[allow(dead_code)]
 mod launch_site;
-#[path = "support/level_2.rs"]
-mod level_2;
-#[path = "support/level_3.rs"]
-#[allow(dead_code)]
-mod level_3;
 #[path = "../chaos/linear/mod.rs"]
 #[allow(dead_code)]
 mod linear;
-#[path = "support/pools.rs"]
-mod pools;
 #[path = "../chaos/processes.rs"]
 #[allow(dead_code)]
 mod processes;
 #[path = "support/repeat.rs"]
 #[allow(dead_code)]
 mod repeat;
-#[path = "../src/client/tests/scripted_server.rs"]
-mod scripted_server;
-#[path = "support/domain.rs"]
-mod support;
 #[path = "../chaos/task_managers.rs"]
 #[allow(dead_code)]
 mod task_managers;
-#[path = "support/tokens.rs"]
-#[allow(dead_code)]
-mod tokens;
 #[path = "support/tutorial.rs"]
 mod tutorial;
 #[path = "../chaos/verdict.rs"]
@@ -62,3 +48,5 @@ mod verdict;
 #[path = "../chaos/workload.rs"]
 #[allow(dead_code)]
 mod workload;
+
+use slotkeeper_testkit::{level_2, level_3, pools, scripted_server, support, tokens};

@@ -16,5 +16,5 @@ mod directories;
 #[path = "support/repeat.rs"]
 #[allow(dead_code)]
 mod repeat;
-#[path = "../src/client/tests/scripted_server.rs"]
-mod scripted_server;
+
+use slotkeeper_testkit::scripted_server;

@@ -8,7 +8,7 @@ use slotkeeper::codec::{self, FeatureLevel, Format};
 use slotkeeper::domain::{FormerTimeout, SettingChanges, State};
 use slotkeeper::replica::{Replica, state_format};
 
-/// What a snapshot holds; `src/replica/format.rs`.
+/// What a snapshot holds; `crates/raft/src/replica/format.rs`.
 type Content = ([u8; 32], State, SettingChanges, Option<FormerTimeout>);
 
 libfuzzer_sys::fuzz_target!(|content: &[u8]| {

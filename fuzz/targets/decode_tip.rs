@@ -2,7 +2,7 @@
 //! trip.
 #![no_main]
 
-use slotkeeper::storage::{is_frame, is_tip};
+use slotkeeper_raft::storage::{is_frame, is_tip};
 
 libfuzzer_sys::fuzz_target!(|content: &[u8]| {
     is_tip(content);

@@ -21,7 +21,7 @@ use slotkeeper::api::settings::SettingsChange;
 use slotkeeper::api::task_managers::{Drain, Heartbeat, Registration, StatusReport, StuckSlots};
 use slotkeeper::api::tokens::{Bootstrap, CreateToken};
 use slotkeeper::api::usage::UsageReport;
-use slotkeeper::http::read_body;
+use slotkeeper_http::http::read_body;
 
 /// One reader for each request that has a body. The target `protocols` has the others.
 const READERS: [fn(&[u8]); 30] = [
@@ -59,7 +59,7 @@ const READERS: [fn(&[u8]); 30] = [
 
 /// A pool's cost is a float, which may change in its last bit on the way through text.
 fn reads_pool(body: &[u8]) {
-    slotkeeper::fuzzing::is_body::<PoolSpec>(body);
+    fuzz_parsers::is_body::<PoolSpec>(body);
 }
 
 fn reads<T: DeserializeOwned + Serialize + PartialEq + Debug>(body: &[u8]) {

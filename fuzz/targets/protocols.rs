@@ -7,8 +7,8 @@
 
 use std::sync::LazyLock;
 
-use slotkeeper::fuzzing;
-use slotkeeper::http::is_fast_request;
+use fuzz_parsers as fuzzing;
+use slotkeeper_http::http::is_fast_request;
 use tokio::runtime::{Builder, Runtime};
 
 static RUNTIME: LazyLock<Runtime> =

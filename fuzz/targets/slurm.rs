@@ -4,7 +4,7 @@
 //! The first byte selects the parser.
 #![no_main]
 
-use slotkeeper::fuzzing;
+use fuzz_parsers as fuzzing;
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     fuzzing::run(input, is_accepted);

@@ -7,6 +7,7 @@
 use std::fmt::{Debug, Display};
 use std::str::FromStr;
 
+use fuzz_parsers as fuzzing;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use slotkeeper::api::constraints::{Constraint, LabelOperator, selector};
@@ -18,7 +19,6 @@ use slotkeeper::api::tokens::Secret;
 use slotkeeper::api::units::{CpuCores, DurationText, MemorySize, Timestamp};
 use slotkeeper::domain::IdempotencyKey;
 use slotkeeper::domain::token::TokenId;
-use slotkeeper::fuzzing;
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     fuzzing::run(input, is_accepted);

@@ -6,7 +6,7 @@
 
 use std::path::Path;
 
-use slotkeeper::fuzzing::{self, ReadError};
+use fuzz_parsers::{self as fuzzing, ReadError};
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     fuzzing::run(input, is_accepted);

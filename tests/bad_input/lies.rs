@@ -1,6 +1,6 @@
 //! Tests of well-formed but impossible peer messages, sent in the real leader's name.
 //!
-//! Each is encoded by the test in the layout of `src/consensus/rpc/messages.rs`. None may be accepted, change
+//! Each is encoded by the test in the layout of `crates/raft/src/consensus/rpc/messages.rs`. None may be accepted, change
 //! the state or stop a node, and the next write must get the next revision.
 
 use std::time::Duration;

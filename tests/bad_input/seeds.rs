@@ -123,13 +123,13 @@ fn snapshot(log: &[Record]) -> Vec<u8> {
     codec::open_known(STATE_FORMAT, &sealed).unwrap().1.to_vec()
 }
 
-/// Frames as `src/storage/log/wal/mod.rs` lays them out: with a hint, a vote and an entry, and with two entries alone.
+/// Frames as `crates/raft/src/storage/log/wal/mod.rs` lays them out: with a hint, a vote and an entry, and with two entries alone.
 fn frames() -> Vec<Vec<u8>> {
     let whole = [&[7, 3, 1, 1][..], b"c", &[1, 2], b"vo", &[1, 9, 2, 2], b"xy"].concat();
     vec![whole, vec![7, 4, 0, 0, 2, 10, 2, 0, 11, 2, 1, b'z']]
 }
 
-/// Slots as `src/storage/log/wal/checkpoint.rs` lays them out: empty, with a vote, with entries, with a purged log.
+/// Slots as `crates/raft/src/storage/log/wal/checkpoint.rs` lays them out: empty, with a vote, with entries, with a purged log.
 fn tips() -> Vec<Vec<u8>> {
     let id = |last: u8| [&[16][..], &[0; 15], &[last]].concat();
     let head = [&[9][..], &id(1), &[2], &id(3), &[10]].concat();
@@ -208,7 +208,7 @@ fn body<T: DeserializeOwned>(which: u8, json: &str) -> Vec<u8> {
     [&[which], json.as_bytes()].concat()
 }
 
-/// Requests and answers as `src/consensus/rpc/messages.rs` lays them out, with the golden records as entries.
+/// Requests and answers as `crates/raft/src/consensus/rpc/messages.rs` lays them out, with the golden records as entries.
 fn messages(records: &[Vec<u8>]) -> Vec<Vec<u8>> {
     let id = [&[16_u8][..], &[0; 16]].concat();
     let head = [&id[..], &[1], &id, &[2], &id].concat();

@@ -10,7 +10,7 @@ use super::consensus_cluster::record;
 use super::lies::{Truth, snapshot, vote};
 use super::peers::listened_cluster;
 
-/// The tags that refuse an invalid snapshot; see the golden bytes in `src/consensus/rpc/messages.rs`.
+/// The tags that refuse an invalid snapshot; see the golden bytes in `crates/raft/src/consensus/rpc/messages.rs`.
 const UNSOUND: [u8; 2] = [7, 8];
 /// The tags that refuse a snapshot from a later release.
 const LATER_RELEASE: [u8; 2] = [7, 9];

@@ -41,39 +41,6 @@ fn submitted(line: Requirement, tasks: u32, retries: u32) -> Ledger {
     ledger
 }
 
-impl Ledger {
-    fn batch(&self) -> &BatchJob {
-        self.find_job("job").batch.as_ref().unwrap()
-    }
-
-    fn start<const N: usize>(&mut self, places: [&str; N]) -> [AllocationId; N] {
-        self.fulfil("job", "tasks", &places).try_into().unwrap()
-    }
-
-    fn attempt_of(&self, id: AllocationId) -> (u32, u32) {
-        self.grant(id).task.map(|task| (task.index, task.attempt)).unwrap()
-    }
-
-    fn exit(&mut self, id: AllocationId, code: i32) {
-        let host = self.grant(id).task_manager;
-        self.reply(exited(
-            host.as_str(),
-            self.find(host.as_str()).epoch,
-            id,
-            Exit { code: Some(code), ..Exit::default() },
-        ));
-    }
-
-    fn stop(&mut self, allocation: AllocationId) {
-        let id = self.grant(allocation).task_manager;
-        self.reply(Command::EndNotHeld {
-            epoch: self.find(id.as_str()).epoch,
-            id,
-            allocations: vec![allocation],
-        });
-    }
-}
-
 #[test]
 fn a_failed_task_is_retried_with_backoff_and_keeps_its_cause() {
     let mut ledger = submitted(line(0, 2), 2, 2);

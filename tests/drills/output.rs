@@ -73,7 +73,7 @@ async fn a_tenant_at_its_share_of_reads_leaves_room_for_the_others() {
     let (leader, none) = (secured.cluster.leader().await, Value::Null);
     // This client keeps its connections, because so many handshakes at once can time out.
     let ca = reqwest::Certificate::from_pem(&fs::read(secured.files.join("ca.pem")).unwrap()).unwrap();
-    let http = slotkeeper::testing::http_client().add_root_certificate(ca).build().unwrap();
+    let http = slotkeeper_testkit::http_client().add_root_certificate(ca).build().unwrap();
     let url = waiting.replace("GET ", &format!("https://{}", secured.cluster.addresses(leader).0));
     let until_refused = async || {
         for _ in 0..30 {

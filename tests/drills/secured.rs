@@ -104,7 +104,7 @@ impl Secured {
         cluster.wait_until_ready(SETTLE).await;
         let ca = reqwest::Certificate::from_pem(&std::fs::read(files.join("ca.pem")).unwrap()).unwrap();
         // A new connection for each request starts on the fast path.
-        let http = slotkeeper::testing::http_client()
+        let http = slotkeeper_testkit::http_client()
             .add_root_certificate(ca)
             .pool_max_idle_per_host(0)
             .build()

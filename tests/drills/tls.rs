@@ -26,7 +26,7 @@ async fn an_open_cluster_changes_over_to_tls_and_tokens_under_load() {
         }
         let_callers_in(&drill.cluster, &files);
     }
-    let plain = slotkeeper::testing::http_client()
+    let plain = slotkeeper_testkit::http_client()
         .build()
         .unwrap()
         .get(format!("http://{}/v1/jobs", drill.cluster.api_addrs()[0]))

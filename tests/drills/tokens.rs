@@ -16,7 +16,7 @@ async fn the_bootstrap_works_once_and_a_lost_admin_token_is_replaced() {
     let mut cluster = Cluster::start(Path::new(PROGRAM), 1, &["--auth", "required"]).await;
     let mut hands = Hands::new(&cluster.api_addrs());
     let lost = hands.run("slotkeeper tokens bootstrap");
-    let again = slotkeeper::testing::http_client()
+    let again = slotkeeper_testkit::http_client()
         .build()
         .unwrap()
         .post(format!("http://{}/v1/tokens/bootstrap", cluster.api_addrs()[0]))

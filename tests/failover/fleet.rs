@@ -81,7 +81,7 @@ async fn look(api_addrs: &[String], looks: &mut Vec<Look>) -> Infallible {
     loop {
         let (from, mut answered) = (Instant::now(), 0);
         for api_addr in api_addrs {
-            let figures = slotkeeper::testing::http_client()
+            let figures = slotkeeper_testkit::http_client()
                 .build()
                 .unwrap()
                 .get(format!("http://{api_addr}/metrics"))

@@ -59,7 +59,7 @@ impl Answered {
 
 impl Api {
     pub fn new(address: SocketAddr) -> Self {
-        let client = slotkeeper::testing::http_client().redirect(Policy::none()).build().unwrap();
+        let client = slotkeeper_testkit::http_client().redirect(Policy::none()).build().unwrap();
         Self { base: format!("http://{address}"), client }
     }
 

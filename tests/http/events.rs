@@ -50,7 +50,7 @@ async fn story(api: &Api) {
 }
 
 async fn open(cluster: &Cluster, index: usize, query: &str) -> reqwest::Response {
-    let response = slotkeeper::testing::http_client()
+    let response = slotkeeper_testkit::http_client()
         .build()
         .unwrap()
         .get(format!("http://{}/v1/events?{query}", cluster.address(index)))

@@ -196,7 +196,11 @@ fn every_text_and_list_of_a_request_is_bounded() {
     // These texts are cut, not refused.
     let cut = [" reason", " detail", " stderr_tail", " problem"];
     open.retain(|place| !cut.iter().any(|end| place.ends_with(end)));
-    assert_eq!(open, BTreeSet::new(), "give these a bound, in their schema or in src/http/openapi/bounds.rs");
+    assert_eq!(
+        open,
+        BTreeSet::new(),
+        "give these a bound, in their schema or in crates/http/src/http/openapi/bounds.rs"
+    );
 }
 
 fn collect_unbounded(document: &Value, place: &str, schema: &Value, into: &mut BTreeSet<String>) {

@@ -1,13 +1,24 @@
-//! Prints every public item in a file of rustdoc's JSON, and the lines of `shapes.rs`, sorted.
+//! Prints every public item in rustdoc's JSON, also behind re-exports, and the lines of `shapes.rs`, sorted.
 
+mod merge;
 mod shapes;
 
 use std::collections::BTreeSet;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let file = std::env::args_os().nth(1).ok_or("usage: list RUSTDOC_JSON")?;
-    let krate: rustdoc_types::Crate = serde_json::from_slice(&std::fs::read(&file)?)?;
-    let builder = public_api::Builder::from_rustdoc_json(file);
+    let files: Vec<_> = std::env::args_os().skip(1).collect();
+    let [merged, _facade, ..] = files.as_slice() else {
+        return Err("usage: list SCRATCH_FILE JSON_OF_SLOTKEEPER [JSON_OF_MEMBER...]".into());
+    };
+
+    let mut crates = Vec::new();
+    for file in &files[1..] {
+        crates.push(serde_json::from_slice(&std::fs::read(file)?)?);
+    }
+    let krate = merge::merge(crates)?;
+    std::fs::write(merged, serde_json::to_vec(&krate)?)?;
+
+    let builder = public_api::Builder::from_rustdoc_json(merged);
     let api = builder.omit_blanket_impls(true).omit_auto_trait_impls(true).build()?;
     let is_trait_impl = |line: &str| line.starts_with("impl") && line.contains(" for ");
     let trait_impls: Vec<_> =
@@ -15,6 +26,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     // The trait fixes the members of its implementations.
     let items = api.items().filter(|item| item.parent_id().is_none_or(|id| !trait_impls.contains(&id)));
     let mut lines: BTreeSet<String> = items
+        .filter(|item| !krate.index.get(&item.id()).is_some_and(shapes::is_internal))
         .map(ToString::to_string)
         .filter(|line| !line.starts_with("impl") || is_trait_impl(line))
         .filter(|line| !line.contains("StructuralPartialEq") && !line.contains("TrivialClone"))

@@ -1,8 +1,11 @@
-//! A small library that tests the guard. Each `--cfg` plants one change; `run` says which must be refused.
+//! The internal crate that tests the guard. Each `--cfg` plants one change; `run` says which must be refused.
 
 pub struct Closed {
     pub first: u8,
     #[cfg(field)]
+    pub second: u8,
+    #[cfg(internal_field)]
+    #[doc(hidden)]
     pub second: u8,
     #[cfg(private_field)]
     second: u8,
@@ -59,5 +62,16 @@ pub trait Hooks {
 
 #[cfg(new_closed_type)]
 pub struct Later {
+    pub first: u8,
+}
+
+impl Open {
+    #[cfg_attr(internal_method, doc(hidden))]
+    pub fn first(&self) {}
+}
+
+/// The facade does not export it, so it may change.
+pub struct Internal {
+    #[cfg(open_growth)]
     pub first: u8,
 }

@@ -12,7 +12,6 @@ mod cluster;
 mod commit;
 mod disk;
 mod domain;
-mod draw;
 mod entropy;
 mod ideal_log;
 mod losses;
@@ -24,19 +23,15 @@ mod operator;
 mod oracle;
 mod planted;
 mod runner;
-#[path = "../support/sharing_rules/mod.rs"]
-mod sharing_rules;
-#[path = "../support/start_rules.rs"]
-mod start_rules;
 mod tally;
 mod tenants;
-#[path = "../support/tokens.rs"]
-mod tokens;
 mod trace;
 mod trouble;
 mod upkeep;
 mod witness;
 mod world;
+
+use slotkeeper_testkit::{draw, sharing_rules, start_rules, tokens};
 
 use tally::Coverage;
 

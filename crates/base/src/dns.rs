@@ -17,6 +17,8 @@ use futures::FutureExt as _;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
+use crate::logging;
+
 /// A use of an answer of this age starts a new lookup.
 const REFRESH_AFTER: Duration = Duration::from_secs(1);
 /// The pause after a failed lookup. It doubles with each further failure.
@@ -38,7 +40,7 @@ pub trait Resolver: Send + Sync + fmt::Debug {
 
 /// The resolver of the operating system.
 #[derive(Debug)]
-pub(crate) struct SystemResolver;
+pub struct SystemResolver;
 
 #[async_trait]
 impl Resolver for SystemResolver {
@@ -49,7 +51,7 @@ impl Resolver for SystemResolver {
 
 /// The answers for all hosts in use. Clones share them.
 #[derive(Debug, Clone)]
-pub(crate) struct NameCache {
+pub struct NameCache {
     resolver: Arc<dyn Resolver>,
     hosts: Arc<Mutex<BTreeMap<String, watch::Sender<Host>>>>,
 }
@@ -79,23 +81,23 @@ struct Failure {
 }
 
 impl NameCache {
-    pub(crate) fn new(resolver: Arc<dyn Resolver>) -> Self {
+    pub fn new(resolver: Arc<dyn Resolver>) -> Self {
         Self { resolver, hosts: Arc::default() }
     }
 
     /// Starts a lookup if one is due.
-    pub(crate) fn prefetch(&self, host: &str) {
+    pub fn prefetch(&self, host: &str) {
         self.subscribe(host, Host::is_due);
     }
 
     /// The last good answer, at once. Waits for a lookup only if there is no answer yet.
-    pub(crate) async fn cached(&self, host: &str) -> io::Result<Vec<SocketAddr>> {
+    pub async fn cached(&self, host: &str) -> io::Result<Vec<SocketAddr>> {
         first_answer(host, self.subscribe(host, Host::is_due)).await
     }
 
     /// Like [`Self::cached`], but first waits a short time for a refresh. For callers that do not retry
     /// quickly.
-    pub(crate) async fn current(&self, host: &str) -> io::Result<Vec<SocketAddr>> {
+    pub async fn current(&self, host: &str) -> io::Result<Vec<SocketAddr>> {
         let mut state = self.subscribe(host, Host::is_due);
         let running_since = state.borrow().running_since;
         if let Some(since) = running_since {
@@ -107,7 +109,7 @@ impl NameCache {
     }
 
     /// The answer of a lookup that started at `since` or later. `None` while lookups fail.
-    pub(crate) async fn confirmed_since(&self, host: &str, since: Instant) -> Option<Vec<SocketAddr>> {
+    pub async fn confirmed_since(&self, host: &str, since: Instant) -> Option<Vec<SocketAddr>> {
         let is_needed = |state: &Host| {
             if state.failure.is_some() { state.is_due() } else { state.answer_since(since).is_none() }
         };
@@ -193,11 +195,11 @@ impl Host {
     fn succeed(&mut self, host: &str, answer: Answer) -> Duration {
         let took = answer.asked_at.elapsed();
         if self.failure.take().is_some() {
-            tracing::info!(host, "a DNS lookup succeeds again");
+            logging::info!(host, "a DNS lookup succeeds again");
         }
         if took >= SLOW_LOOKUP && !self.was_slow {
             self.was_slow = true;
-            tracing::warn!(host, ?took, "a DNS lookup is slow; connections use the cached answer");
+            logging::warn!(host, ?took, "a DNS lookup is slow; connections use the cached answer");
         }
         self.answer = Some(answer);
         REFRESH_AFTER
@@ -206,7 +208,7 @@ impl Host {
     fn fail(&mut self, host: &str, asked_at: Instant, reason: String) -> Duration {
         if self.failure.is_none() {
             let (took, has_cached_answer) = (asked_at.elapsed(), self.answer.is_some());
-            tracing::warn!(host, ?took, error = reason, has_cached_answer, "a DNS lookup failed");
+            logging::warn!(host, ?took, error = reason, has_cached_answer, "a DNS lookup failed");
         }
         let backoff = self.failure.as_ref().map_or(BACKOFF_MIN, |last| (last.backoff * 2).min(BACKOFF_MAX));
         self.failure = Some(Failure { reason, backoff });
@@ -215,4 +217,4 @@ impl Host {
 }
 
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;

@@ -10,7 +10,7 @@ use std::path::Path;
 const BLOCK_BYTES: u64 = 512;
 
 /// Replaces a file at once and durably. It, and any folder that is created for it, is closed to other users.
-pub(crate) fn write_private(path: &Path, text: &str) -> io::Result<()> {
+pub fn write_private(path: &Path, text: &str) -> io::Result<()> {
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     // Two processes may replace the same file.
     let beside = path.with_extension(format!("{:x}.tmp", rand::random::<u64>()));
@@ -29,7 +29,7 @@ pub(crate) fn write_private(path: &Path, text: &str) -> io::Result<()> {
 }
 
 /// Removes a tree, also one with read-only directories. A missing tree is no error.
-pub(crate) fn remove_tree(top: &Path) -> io::Result<()> {
+pub fn remove_tree(top: &Path) -> io::Result<()> {
     let remove = || match fs::remove_dir_all(top) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         result => result,
@@ -46,7 +46,7 @@ pub(crate) fn remove_tree(top: &Path) -> io::Result<()> {
 }
 
 /// The disk space of everything in a tree that this process can see.
-pub(crate) fn tree_bytes(top: &Path) -> u64 {
+pub fn tree_bytes(top: &Path) -> u64 {
     let mut bytes = 0_u64;
     walk(top, |_, found| bytes = bytes.saturating_add(found.blocks().saturating_mul(BLOCK_BYTES)));
     bytes

@@ -54,8 +54,9 @@ impl TimedSolver {
             options.time_limit = Some(time);
             options.warm_start = start
                 .map(|start| variables.iter().copied().zip(start.iter().copied().map(f64::from)).collect());
-            let outcome =
-                problem.solve_with(options).inspect_err(|error| tracing::debug!(%error, "no solution"));
+            let outcome = problem
+                .solve_with(options)
+                .inspect_err(|error| tracing::debug!(target: "slotkeeper::solver", %error, "no solution"));
             let solution = outcome.ok()?.into_solution().ok()?;
             let values = variables.iter().map(|variable| solution.var_value(*variable)).collect();
             Some((values, solution.status() == SolutionStatus::Optimal))

@@ -21,7 +21,7 @@ use crate::clock::{Clock as _, SystemClock, thread_time};
 pub(crate) type Working<T> = Either<JoinHandle<T>, Ready<Result<T, JoinError>>>;
 
 /// Begins `work`. Called from within a runtime.
-pub(crate) fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Working<T> {
+pub fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Working<T> {
     match Handle::current().runtime_flavor() {
         RuntimeFlavor::CurrentThread => Either::Right(ready(Ok(work()))),
         _ => Either::Left(spawn_blocking(work)),
@@ -48,9 +48,7 @@ const STRETCH_MAX: Duration = Duration::from_millis(5);
 ///
 /// # Errors
 /// If no thread can be started, or the work panicked.
-pub(crate) async fn aside<T: Send + 'static>(
-    work: impl FnOnce(&Pace) -> T + Send + 'static,
-) -> io::Result<T> {
+pub async fn aside<T: Send + 'static>(work: impl FnOnce(&Pace) -> T + Send + 'static) -> io::Result<T> {
     if Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread {
         return Ok(work(&Pace { turn: None }));
     }
@@ -64,7 +62,7 @@ pub(crate) async fn aside<T: Send + 'static>(
 
 /// Throttles background work with pauses. Low priority is not enough: the kernel lets a thread finish its
 /// time slice of a few milliseconds, and a request passes through many threads.
-pub(crate) struct Pace {
+pub struct Pace {
     /// The current run; `None` on a single-threaded runtime.
     turn: Option<Cell<Turn>>,
 }
@@ -102,7 +100,7 @@ impl Turn {
 impl Pace {
     /// Lowers this thread's priority. Release contended locks first: at low priority, a 5 ms copy under a
     /// lock would block every request for 50 ms.
-    pub(crate) fn step_aside(&self) {
+    pub fn step_aside(&self) {
         #[cfg(target_os = "linux")]
         if self.turn.is_some() {
             lower_priority();
@@ -111,7 +109,7 @@ impl Pace {
 
     /// CPU time used so far. Zero on a single-threaded runtime, where virtual time does not advance during
     /// work.
-    pub(crate) fn worked(&self) -> Duration {
+    pub fn worked(&self) -> Duration {
         self.turn.as_ref().map_or(Duration::ZERO, |_| thread_time())
     }
 
@@ -121,7 +119,7 @@ impl Pace {
     }
 
     /// Like `rest`, with much longer pauses, for work that no caller waits for.
-    pub(crate) fn rest_long(&self) {
+    pub fn rest_long(&self) {
         self.rest_for(LONG_REST_PER_WORK);
     }
 

@@ -1,10 +1,8 @@
 //! Shorthand for the commands of feature level 2, beside `domain.rs`, which must be included as `support`.
 
-#![allow(dead_code)]
-
 use std::sync::Arc;
 
-use slotkeeper::domain::*;
+use slotkeeper_model::domain::*;
 
 use crate::support::*;
 

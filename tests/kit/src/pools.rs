@@ -1,12 +1,10 @@
 //! Builders, stored examples and random commands for pools, beside `domain.rs`, which must be included as
 //! `support`.
 
-#![allow(dead_code)]
-
 use std::sync::Arc;
 
-use slotkeeper::domain::pool::*;
-use slotkeeper::domain::*;
+use slotkeeper_model::domain::pool::*;
+use slotkeeper_model::domain::*;
 
 use crate::support::*;
 

@@ -3,8 +3,6 @@
 //! It listens on a free port of 127.0.0.1 until dropped. The tests of `agent` and `cli` include this file by
 //! path.
 
-#![allow(dead_code)]
-
 use std::convert::Infallible;
 use std::future::Future;
 use std::net::SocketAddr;

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use slotkeeper::domain::{Command, Event, JobId, Outcome, State};
-use slotkeeper::testing::*;
+use slotkeeper_model::domain::testing::*;
+use slotkeeper_model::domain::{Command, Event, JobId, Outcome, State};
 
 #[derive(Default)]
 pub struct StartRules {

@@ -3,12 +3,10 @@
 //! Every record goes through `State::apply`, and all invariants are checked after it. Other test programs
 //! include this file with `#[path]`.
 
-#![allow(dead_code)]
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use slotkeeper::domain::{
+use slotkeeper_model::domain::{
     Allocate, AllocationId, AllocationMode, Applied, Batch, ClusterId, Command, Epoch, Event, Fulfil,
     Generation, Grant, IdempotencyKey, Job, JobId, JobMasterId, KeyedCommand, LogicalTime, Offer, Outcome,
     Placement, PlacementRules, PutRequirements, Queue, QueueName, QueuePhase, Record, Rejection, Reply,
@@ -36,6 +34,12 @@ pub struct Ledger {
     pub applied: Vec<Applied>,
     /// The wall clock of the leader.
     pub wall_ms: u64,
+}
+
+impl Default for Ledger {
+    fn default() -> Self {
+        Self::new()
+    }
 }
 
 impl Ledger {

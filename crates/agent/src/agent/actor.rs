@@ -13,7 +13,6 @@ use std::time::{Duration, Instant};
 use futures::FutureExt as _;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
-use tracing::{info, warn};
 
 use super::capacity::Amounts;
 use super::config::{AgentConfig, Surroundings};
@@ -28,6 +27,7 @@ use super::view::{AgentState, AgentView, slot_views};
 use super::work::Work;
 use crate::api::allocations::Allocation;
 use crate::api::task_managers::{HeartbeatAnswer, TaskManagerRegistered};
+use crate::logging::{info, warn};
 
 /// The longest time between two lease checks. The clock can stop or jump (a suspended machine, a test), so
 /// one long timer is not enough.

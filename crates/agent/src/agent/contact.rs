@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
-use tracing::{debug, info, warn};
 
 use super::beat::Beat;
 use super::config::Surroundings;
@@ -16,6 +15,7 @@ use crate::api::ids::{AllocationId, Epoch, Generation, TaskManagerId};
 use crate::api::task_managers::{self, Heartbeat, StuckSlot, StuckSlots, TaskManagerRegistered};
 use crate::api::{Problem, ProblemCode};
 use crate::client::{Client, ClientError};
+use crate::logging::{debug, info, warn};
 
 /// How long one long poll waits for a change.
 const POLL_WAIT: Duration = Duration::from_secs(30);

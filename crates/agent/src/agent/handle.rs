@@ -142,7 +142,8 @@ impl AgentBuilder {
         Self { queues, ..self }
     }
 
-    pub(crate) fn health_check(self, health_check: Option<HealthCheck>) -> Self {
+    #[doc(hidden)] // Internal.
+    pub fn health_check(self, health_check: Option<HealthCheck>) -> Self {
         Self { health_check, ..self }
     }
 
@@ -188,7 +189,8 @@ impl AgentBuilder {
             address: config.registration.address.clone(),
             ..AgentView::default()
         });
-        let mut registration = Registration { queues, ..Registration::from(config.registration.clone()) };
+        let mut registration = Registration::from(config.registration.clone());
+        registration.queues = queues;
         (registration.devices, registration.resumes) = (devices.clone(), adopted.resumes());
         launches.iter().for_each(|launches| offer_launchers(&mut registration, launches));
         let id = registration.task_manager_id.clone();
@@ -295,13 +297,15 @@ impl AgentHandle {
 
     /// Stops the work of hooks and ends. Launched work and the registration stay for the next agent. Without
     /// launched work it is [`Self::leave`].
-    pub(crate) async fn detach(mut self) -> AgentEnd {
+    #[doc(hidden)] // Internal.
+    pub async fn detach(mut self) -> AgentEnd {
         let _ = self.messages.send(Message::Detach).await;
         self.ended().await
     }
 
     /// Registers again with these launchers and labels. All work goes on.
-    pub(crate) fn reload(&self, launchers: Launchers, labels: BTreeMap<Name, String>) {
+    #[doc(hidden)] // Internal.
+    pub fn reload(&self, launchers: Launchers, labels: BTreeMap<Name, String>) {
         self.registration.send_modify(|registration| {
             registration.labels = labels;
             if let Some(launches) = self.launches.upgrade() {

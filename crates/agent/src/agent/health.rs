@@ -9,11 +9,11 @@ use std::time::Duration;
 use tokio::process::Command;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
-use tracing::{info, warn};
 
 use super::command_hooks::KillOnDrop;
 use super::launch::{Launches, inherited, withhold_capabilities};
 use crate::api::task_managers::Registration;
+use crate::logging::{info, warn};
 
 /// The longest time between two checks of the disk and the launchers.
 const OWN_CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -25,11 +25,11 @@ const OUTPUT_CHARS_MAX: usize = 180;
 
 /// The owner's check.
 #[derive(Debug, Clone)]
-pub(crate) struct HealthCheck {
+pub struct HealthCheck {
     /// For `sh -c`.
-    pub(crate) command: String,
-    pub(crate) interval: Duration,
-    pub(crate) time_limit: Duration,
+    pub command: String,
+    pub interval: Duration,
+    pub time_limit: Duration,
 }
 
 impl HealthCheck {

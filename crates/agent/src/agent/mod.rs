@@ -34,17 +34,14 @@ mod work;
 pub use command_hooks::CommandHooks;
 pub use config::{AgentConfig, Surroundings, new_session_id};
 pub use handle::{Agent, AgentBuilder, AgentEnd, AgentHandle, AgentStartError};
-pub(crate) use health::HealthCheck;
+pub use health::HealthCheck;
 pub use hooks::{HookFailure, Hooks, NoHooks};
 #[cfg(fuzzing)]
-pub(crate) use launch::fuzzing;
-pub(crate) use launch::inherited::{raise_open_files, raise_open_files_for};
-pub(crate) use launch::{
-    AMD_VISIBLE_GPUS, VISIBLE_GPUS, gpu_count, signal_named, until_answered, with_socket,
-};
+pub use launch::fuzzing;
+pub use launch::inherited::{raise_open_files, raise_open_files_for};
+pub use launch::{AMD_VISIBLE_GPUS, VISIBLE_GPUS, gpu_count};
 pub use launch::{LaunchConfig, LaunchSetupError, Launcher};
-pub(crate) use launch::{
-    Launchers, Supervision, Supervisor, has_had_agent, prepare_cgroups, spawn_supervisor,
-};
+pub use launch::{Launchers, Supervision, Supervisor, has_had_agent, prepare_cgroups, spawn_supervisor};
+pub(crate) use launch::{signal_named, until_answered, with_socket};
 pub use view::{AgentState, AgentView, SlotState, SlotView};
 pub use work::{StopReason, Work};

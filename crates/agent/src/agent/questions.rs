@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use tokio::task::JoinSet;
-use tracing::debug;
 
 use super::contact::Contact;
 use super::launch::{Launches, Results};
@@ -13,6 +12,7 @@ use crate::api::ProblemCode;
 use crate::api::ids::TaskManagerId;
 use crate::api::relay::{ANSWER_TIMEOUT, Finding, KEPT_JOBS_MAX, KeptJobs, Question, Topic};
 use crate::client::Client;
+use crate::logging::debug;
 
 const PAUSE: Duration = Duration::from_millis(250);
 /// The pause after a server of an earlier release has refused the route.

@@ -55,12 +55,12 @@ impl Report {
             .exited
             .iter()
             .map(|(id, exit)| ExitedAllocation { allocation_id: AllocationId(*id), exit: exit.clone() });
-        StatusReport {
-            epoch: Epoch(epoch),
-            allocation_ids: self.started.iter().copied().map(AllocationId).collect(),
-            failed: failed.collect(),
-            exited: exited.collect(),
-            ends: ends.to_vec(),
-        }
+
+        let mut report = StatusReport::new(Epoch(epoch));
+        report.allocation_ids = self.started.iter().copied().map(AllocationId).collect();
+        report.failed = failed.collect();
+        report.exited = exited.collect();
+        report.ends = ends.to_vec();
+        report
     }
 }

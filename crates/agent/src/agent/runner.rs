@@ -10,7 +10,6 @@ use std::time::Duration;
 use futures::FutureExt;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinHandle, JoinSet};
-use tracing::{info, warn};
 use uuid::Uuid;
 
 use super::hooks::{HookFailure, Hooks};
@@ -18,6 +17,7 @@ use super::launch::Launches;
 use super::message::Message;
 use super::slots::Effect;
 use super::work::{StopReason, Work};
+use crate::logging::{info, warn};
 
 /// The hooks that run now.
 pub(super) struct Runner {

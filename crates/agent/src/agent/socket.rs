@@ -12,10 +12,10 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::watch;
-use tracing::warn;
 
 use super::view::AgentView;
 use crate::clock::Clock;
+use crate::logging::warn;
 
 /// How long one reader may take.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(1);

@@ -6,12 +6,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tracing::debug;
-
 use super::contact::Contact;
 use super::launch::Meters;
 use crate::api::ids::Epoch;
 use crate::api::usage::UsageReport;
+use crate::logging::debug;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 const SAMPLES_PER_REPORT: u32 = 5;

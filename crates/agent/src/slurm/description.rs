@@ -13,9 +13,9 @@ use serde::{Deserialize, Serialize};
 use super::{node_folder, refused, variable};
 use crate::slurm::SlurmError;
 
-pub(crate) const PACKED_VARIABLES: &str = "SLOTKEEPER_SLURM_VARIABLES";
+pub const PACKED_VARIABLES: &str = "SLOTKEEPER_SLURM_VARIABLES";
 /// The input file with the script.
-pub(crate) const SCRIPT_FILE: &str = "slurm_script";
+pub const SCRIPT_FILE: &str = "slurm_script";
 /// The submitter's path may not exist on the worker, which then takes its own program.
 const START: &str = r#"[ -x "$0" ] && exec "$0" "$@"; exec slotkeeper "$@""#;
 /// Linux gives a process at most a few MiB of variables.
@@ -24,54 +24,54 @@ const UNPACKED_BYTES_MAX: u64 = 16 << 20;
 /// Stored batches have it, so a member keeps its name and its meaning.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Description {
-    pub(crate) nodes: u32,
-    pub(crate) tasks: u32,
-    pub(crate) cpus_per_node: u32,
-    pub(crate) cpus_per_task: u32,
-    pub(crate) gpus_per_node: u32,
+pub struct Description {
+    pub nodes: u32,
+    pub tasks: u32,
+    pub cpus_per_node: u32,
+    pub cpus_per_task: u32,
+    pub gpus_per_node: u32,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) is_array: bool,
+    pub is_array: bool,
     /// The submitter's Unix user.
-    pub(crate) user: String,
-    pub(crate) umask: u32,
-    pub(crate) chdir: String,
+    pub user: String,
+    pub umask: u32,
+    pub chdir: String,
     /// The path of the script, or empty. Without one, `srun` or `salloc` ends the job.
-    pub(crate) script: Option<String>,
+    pub script: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) stdin: Option<String>,
-    pub(crate) stdout: String,
+    pub stdin: Option<String>,
+    pub stdout: String,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) stderr: Option<String>,
+    pub stderr: Option<String>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) appends: bool,
+    pub appends: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) runs_once: bool,
+    pub runs_once: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) warning: Option<Warning>,
+    pub warning: Option<Warning>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) comment: Option<String>,
+    pub comment: Option<String>,
 }
 
 /// The option `--signal`.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Warning {
-    pub(crate) signal: i32,
-    pub(crate) lead_seconds: u64,
+pub struct Warning {
+    pub signal: i32,
+    pub lead_seconds: u64,
     /// Otherwise the steps get it.
-    pub(crate) is_for_script: bool,
+    pub is_for_script: bool,
 }
 
 impl Description {
     /// The command of the batch. The script's own arguments follow.
-    pub(crate) fn command(&self) -> io::Result<Vec<String>> {
+    pub fn command(&self) -> io::Result<Vec<String>> {
         let program = std::env::current_exe()?.to_string_lossy().into_owned();
         let json = serde_json::to_string(self)?;
         Ok(["/bin/sh", "-c", START, &program, "slurm", "node", &json].map(str::to_owned).to_vec())
     }
 
     /// `None` for a batch that `slotkeeper submit` has made.
-    pub(crate) fn of_command(words: &[String]) -> Option<Self> {
+    pub fn of_command(words: &[String]) -> Option<Self> {
         match words {
             [_, _, _, _, slurm, node, json, ..] if slurm == "slurm" && node == "node" => {
                 serde_json::from_str(json).ok()
@@ -84,11 +84,11 @@ impl Description {
 /// Variables, which need not be UTF-8. Exported shell functions have names that a launch could not carry.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub(crate) struct Variables(pub(crate) BTreeMap<OsString, OsString>);
+pub struct Variables(pub BTreeMap<OsString, OsString>);
 
 impl Variables {
     /// Those of this process that `--export` names. A token, and all that belongs to this slot, stays here.
-    pub(crate) fn exported(option: Option<&str>) -> Result<Self, SlurmError> {
+    pub fn exported(option: Option<&str>) -> Result<Self, SlurmError> {
         let items: Vec<_> = option.unwrap_or("ALL").split(',').filter(|item| !item.is_empty()).collect();
         let has = |word: &str| items.iter().any(|item| item.eq_ignore_ascii_case(word));
         if has("NONE") && items.len() > 1 {
@@ -114,23 +114,23 @@ impl Variables {
         Ok(variables)
     }
 
-    pub(crate) fn get(&self, name: &str) -> Option<&str> {
+    pub fn get(&self, name: &str) -> Option<&str> {
         self.0.get(OsStr::new(name))?.to_str()
     }
 
-    pub(crate) fn set(&mut self, name: &str, value: impl ToString) {
+    pub fn set(&mut self, name: &str, value: impl ToString) {
         self.0.insert(name.into(), value.to_string().into());
     }
 
-    pub(crate) fn remove(&mut self, name: &str) {
+    pub fn remove(&mut self, name: &str) {
         self.0.remove(OsStr::new(name));
     }
 
-    pub(crate) fn extend(&mut self, others: &Self) {
+    pub fn extend(&mut self, others: &Self) {
         self.0.extend(others.0.clone());
     }
 
-    pub(crate) fn retain(&mut self, is_kept: impl Fn(&str) -> bool) {
+    pub fn retain(&mut self, is_kept: impl Fn(&str) -> bool) {
         self.0.retain(|name, _| is_kept(&name.to_string_lossy()));
     }
 }

@@ -5,7 +5,7 @@ const NAMES_MAX: usize = 100_000;
 const BYTES_MAX: usize = 4 << 20;
 
 /// Splits at the commas outside brackets.
-pub(crate) fn split(list: &str) -> impl Iterator<Item = &str> {
+pub fn split(list: &str) -> impl Iterator<Item = &str> {
     let mut is_inside = false;
     let is_separator = move |letter| {
         is_inside = (is_inside || letter == '[') && letter != ']';
@@ -15,7 +15,7 @@ pub(crate) fn split(list: &str) -> impl Iterator<Item = &str> {
 }
 
 /// `None` if the list is malformed or too long.
-pub(crate) fn expand(list: &str) -> Option<Vec<String>> {
+pub fn expand(list: &str) -> Option<Vec<String>> {
     let mut all = Vec::new();
     let mut bytes_left = BYTES_MAX;
     let mut counted = |name: String| {
@@ -60,13 +60,13 @@ fn parts(name: &str) -> (&str, &str) {
 }
 
 /// Puts `node9` before `node10`.
-pub(crate) fn order(name: &str) -> (String, Option<u64>, String) {
+pub fn order(name: &str) -> (String, Option<u64>, String) {
     let (prefix, digits) = parts(name);
     (prefix.to_owned(), digits.parse().ok(), digits.to_owned())
 }
 
 /// Keeps the order of the names, which is that of the ranks.
-pub(crate) fn compress(names: &[String]) -> String {
+pub fn compress(names: &[String]) -> String {
     // Not every reader of these lists takes brackets in an address.
     let number = |name: &str| parts(name).1.parse::<u32>().ok().filter(|_| !name.contains(['.', ':']));
     let is_sibling = |a: &String, b: &String| parts(a).0 == parts(b).0 && number(a).and(number(b)).is_some();
@@ -89,7 +89,7 @@ pub(crate) fn compress(names: &[String]) -> String {
 }
 
 /// `2(x3),1`.
-pub(crate) fn repeated(counts: &[u32]) -> String {
+pub fn repeated(counts: &[u32]) -> String {
     let run =
         |run: &[u32]| if run.len() == 1 { run[0].to_string() } else { format!("{}(x{})", run[0], run.len()) };
     counts.chunk_by(|a, b| a == b).map(run).collect::<Vec<_>>().join(",")

@@ -65,10 +65,10 @@ fn framed(socket: impl Socket + 'static) -> Connection {
     Framed::new(Box::new(socket), LinesCodec::new_with_max_length(LINE_BYTES_MAX))
 }
 
-pub(crate) struct Link {
+pub struct Link {
     /// A message to an ended link is dropped. `incoming` shows that end.
-    pub(crate) outgoing: mpsc::Sender<Message>,
-    pub(crate) incoming: mpsc::Receiver<Message>,
+    pub outgoing: mpsc::Sender<Message>,
+    pub incoming: mpsc::Receiver<Message>,
     driver: JoinHandle<()>,
 }
 
@@ -163,7 +163,7 @@ impl Link {
     }
 
     /// A link to the node in one slot of a job, with its first message.
-    pub(crate) async fn open<H: Host>(
+    pub async fn open<H: Host>(
         cluster: &H,
         job: &str,
         slot: u32,
@@ -189,12 +189,12 @@ impl Link {
         Ok(link)
     }
 
-    pub(crate) async fn send(&self, message: Message) {
+    pub async fn send(&self, message: Message) {
         let _the_link_has_ended = self.outgoing.send(message).await;
     }
 
     /// The next message. A refusal and the end of the link are errors.
-    pub(crate) async fn answer(&mut self) -> Result<Message, SlurmError> {
+    pub async fn answer(&mut self) -> Result<Message, SlurmError> {
         match self.incoming.recv().await {
             Some(Message::Refused(problem)) => Err(refused(problem)),
             Some(message) => Ok(message),
@@ -203,7 +203,7 @@ impl Link {
     }
 
     /// Returns when the other end has all messages, or has gone.
-    pub(crate) async fn close(self) {
+    pub async fn close(self) {
         let Self { outgoing, incoming, driver } = self;
         drop((outgoing, incoming));
         let _a_panic_is_printed = driver.await;
@@ -244,7 +244,7 @@ async fn dial(mut end: End, connect: impl AsyncFn() -> Result<Connection, Obstac
 }
 
 /// The words for `exec` that run one of the slot's commands.
-pub(crate) fn slot_command(words: &str) -> Vec<String> {
+pub fn slot_command(words: &str) -> Vec<String> {
     let line = format!(r#"exec "$SLOTKEEPER_SCRATCH_DIR/slurm/program" slurm {words}"#);
     ["/bin/sh", "-c", &line].map(str::to_owned).to_vec()
 }
@@ -295,7 +295,7 @@ fn connect_here() -> io::Result<UnixStream> {
 }
 
 /// `slotkeeper slurm connect`: the far end of a link through `exec`.
-pub(crate) async fn connect_standard_streams() -> Result<ExitCode, SlurmError> {
+pub async fn connect_standard_streams() -> Result<ExitCode, SlurmError> {
     // A stop signals every process of the slot, and the tasks still write while they save.
     let _ignored = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
     let (mut source, mut sink) = connect_here()?.into_split();
@@ -380,6 +380,17 @@ mod tests {
 
     use super::*;
 
+    #[derive(Clone)]
+    struct NoCluster;
+
+    impl Host for NoCluster {
+        fn client(&self) -> Result<&Client, SlurmError> {
+            Err(refused("there is no cluster"))
+        }
+
+        fn warn(_: &str) {}
+    }
+
     /// Each connection is cut after a random number of bytes, in each direction.
     #[tokio::test(start_paused = true)]
     async fn every_message_arrives_once_and_in_order_over_connections_that_break() {
@@ -401,12 +412,12 @@ mod tests {
                         _ = tokio::io::copy(&mut back, &mut to_left) => {}
                     }
                 });
-                let link = accept(framed(far), Rc::clone(&links), Cluster::default());
+                let link = accept(framed(far), Rc::clone(&links), NoCluster);
                 let accepted = accepted.clone();
                 spawn_local(async move { link.await.map(|link| accepted.send(link).is_ok()) });
                 Ok(framed(near))
             };
-            let mut near = Link::driven_by(|end| dial(end, connect, |_| ()));
+            let mut near = Link::driven_by(|end| dial(end, connect, NoCluster::warn));
             let mut far = new_links.recv().await.unwrap();
             spawn_local(async move {
                 while let Some(message) = far.incoming.recv().await {

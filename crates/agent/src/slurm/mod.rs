@@ -1,25 +1,25 @@
 //! What runs in the slots of a job that Slurm's commands have submitted (ADR 39).
 //!
-//! `node` is the first process of each slot. It runs the script and schedules its steps. The commands reach it
-//! through `link`, with the messages of `protocol`. `description` is what `sbatch` tells it.
+//! `node` is the first process of each slot. It runs the script and schedules its steps. The commands reach
+//! it through `link`, with the messages of `protocol`. `description` is what `sbatch` tells it.
 
-pub(crate) mod description;
-pub(crate) mod hostlist;
-pub(crate) mod link;
-pub(crate) mod node;
-pub(crate) mod protocol;
-pub(crate) mod text;
+pub mod description;
+pub mod hostlist;
+pub mod link;
+pub mod node;
+pub mod protocol;
+pub mod text;
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::client::{Client, ClientError};
 
-pub(crate) const COMMANDS: [&str; 8] =
+pub const COMMANDS: [&str; 8] =
     ["sbatch", "srun", "salloc", "squeue", "scancel", "sacct", "scontrol", "sinfo"];
 
 /// The process that runs a node, or opens a link to one.
-pub(crate) trait Host: Clone + 'static {
+pub trait Host: Clone + 'static {
     /// The client of the cluster. Most steps never need it.
     fn client(&self) -> Result<&Client, SlurmError>;
     /// Tells the user of a problem that may pass.
@@ -28,7 +28,7 @@ pub(crate) trait Host: Clone + 'static {
 
 /// Why a node or a link has failed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum SlurmError {
+pub enum SlurmError {
     #[error("{0}")]
     Refused(String),
     #[error(transparent)]
@@ -45,7 +45,7 @@ fn refused(message: impl Into<String>) -> SlurmError {
 }
 
 /// Replaces only links to a `slotkeeper`, so that it never removes a real Slurm.
-pub(crate) fn link_commands(folder: &Path) -> io::Result<()> {
+pub fn link_commands(folder: &Path) -> io::Result<()> {
     let program = std::env::current_exe()?;
     std::fs::create_dir_all(folder)?;
     let is_ours =
@@ -64,11 +64,11 @@ pub(crate) fn link_commands(folder: &Path) -> io::Result<()> {
 }
 
 /// An empty variable counts as unset.
-pub(crate) fn variable(name: &str) -> Option<String> {
+pub fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
 /// The folder of the `node` of this slot.
-pub(crate) fn node_folder() -> Option<PathBuf> {
+pub fn node_folder() -> Option<PathBuf> {
     Some(Path::new(&variable("SLOTKEEPER_SCRATCH_DIR")?).join("slurm"))
 }

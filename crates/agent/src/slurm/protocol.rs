@@ -12,7 +12,7 @@ use crate::api::batches::{BatchStatus, BatchTask};
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Message {
+pub enum Message {
     /// To the first node, from `srun` or `salloc`: the job ends with this link. The answer is `Job`.
     Own,
     Job(Variables),
@@ -51,7 +51,7 @@ pub(crate) enum Message {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Scope {
+pub enum Scope {
     Steps,
     Script,
     /// The script with its children, and so its steps.
@@ -60,16 +60,16 @@ pub(crate) enum Scope {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Status {
+pub enum Status {
     Code(u8),
     Signal(i32),
 }
 
 impl Status {
-    pub(crate) const SUCCESS: Self = Self::Code(0);
+    pub const SUCCESS: Self = Self::Code(0);
 
     /// As a shell gives it.
-    pub(crate) fn code(self) -> u8 {
+    pub fn code(self) -> u8 {
         match self {
             Self::Code(code) => code,
             Self::Signal(signal) => crate::terminal::status_of_process(None, Some(signal)),
@@ -86,7 +86,7 @@ impl From<std::process::ExitStatus> for Status {
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub(crate) struct Data(pub(crate) Vec<u8>);
+pub struct Data(pub Vec<u8>);
 
 impl From<Data> for String {
     fn from(data: Data) -> Self {
@@ -105,33 +105,33 @@ impl TryFrom<String> for Data {
 /// The options of `srun` that choose machines, CPUs and GPUs.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct StepRequest {
-    pub(crate) nodes: Option<u32>,
-    pub(crate) tasks: Option<u32>,
-    pub(crate) tasks_per_node: Option<u32>,
-    pub(crate) cpus_per_task: Option<u32>,
-    pub(crate) gpus: Option<Gpus>,
-    pub(crate) required: Vec<String>,
-    pub(crate) excluded: Vec<String>,
+pub struct StepRequest {
+    pub nodes: Option<u32>,
+    pub tasks: Option<u32>,
+    pub tasks_per_node: Option<u32>,
+    pub cpus_per_task: Option<u32>,
+    pub gpus: Option<Gpus>,
+    pub required: Vec<String>,
+    pub excluded: Vec<String>,
     /// The first of the job's machines that it may use.
-    pub(crate) relative: usize,
-    pub(crate) is_cyclic: bool,
+    pub relative: usize,
+    pub is_cyclic: bool,
     /// Whether it shares CPUs with other steps.
-    pub(crate) overlaps: bool,
+    pub overlaps: bool,
     /// Whether it may have more tasks than CPUs.
-    pub(crate) overcommits: bool,
+    pub overcommits: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Gpus {
+pub enum Gpus {
     Total(u32),
     PerNode(u32),
     PerTask(u32),
 }
 
 impl Gpus {
-    pub(crate) fn on_node(self, nodes: u32, tasks_on_node: u32) -> u32 {
+    pub fn on_node(self, nodes: u32, tasks_on_node: u32) -> u32 {
         match self {
             Self::Total(count) => count.div_ceil(nodes),
             Self::PerNode(count) => count,
@@ -141,47 +141,47 @@ impl Gpus {
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Step {
-    pub(crate) id: u32,
-    pub(crate) parts: Vec<Part>,
+pub struct Step {
+    pub id: u32,
+    pub parts: Vec<Part>,
     /// The `SLURM_*` variables of the job.
-    pub(crate) job: Variables,
+    pub job: Variables,
 }
 
 /// A machine of a job.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Machine {
+pub struct Machine {
     /// The task of the batch that holds it.
-    pub(crate) slot: u32,
-    pub(crate) id: String,
+    pub slot: u32,
+    pub id: String,
     /// The name by which the others reach it.
-    pub(crate) host: String,
+    pub host: String,
 }
 
 /// What a step has on one machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Part {
-    pub(crate) machine: Machine,
-    pub(crate) cpus: u32,
-    pub(crate) tasks: Vec<Task>,
+pub struct Part {
+    pub machine: Machine,
+    pub cpus: u32,
+    pub tasks: Vec<Task>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Task {
-    pub(crate) rank: u32,
+pub struct Task {
+    pub rank: u32,
     /// Places among the GPUs of the slot. Without them it sees all.
     pub(crate) gpus: Option<Vec<u32>>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Launch {
-    pub(crate) step: u32,
-    pub(crate) command: Vec<String>,
-    pub(crate) chdir: String,
-    pub(crate) variables: Variables,
-    pub(crate) tasks: Vec<Task>,
+pub struct Launch {
+    pub step: u32,
+    pub command: Vec<String>,
+    pub chdir: String,
+    pub variables: Variables,
+    pub tasks: Vec<Task>,
     /// Whether `terminal` runs rank 0.
-    pub(crate) has_terminal: bool,
+    pub has_terminal: bool,
 }
 
 /// `count` things over `places`, as evenly as possible and the larger shares first.
@@ -190,7 +190,7 @@ pub(crate) fn spread(count: u32, places: u32) -> Vec<u32> {
 }
 
 /// The machines of the running or ended `tasks`, in the order of their nodes.
-pub(crate) fn machines_of(tasks: &[BatchTask]) -> Vec<Machine> {
+pub fn machines_of(tasks: &[BatchTask]) -> Vec<Machine> {
     let machine = |task: &BatchTask| {
         let id = task
             .last_attempt

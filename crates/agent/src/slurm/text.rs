@@ -18,7 +18,7 @@ const TASK_ID_FACTOR: u128 = 10_000_000_019;
 pub(crate) const NO_TASK: u32 = 4_294_967_294;
 
 /// In MiB, which is also the default unit.
-pub(crate) fn memory(text: &str) -> Option<u64> {
+pub fn memory(text: &str) -> Option<u64> {
     let digits = text.trim_end_matches(char::is_alphabetic);
     let number: u64 = digits.parse().ok()?;
     let mebibytes = match text[digits.len()..].to_uppercase().trim_end_matches('B') {
@@ -31,7 +31,7 @@ pub(crate) fn memory(text: &str) -> Option<u64> {
     mebibytes.filter(|mebibytes| *mebibytes < 1 << 40)
 }
 
-pub(crate) fn memory_text(mebibytes: u64) -> String {
+pub fn memory_text(mebibytes: u64) -> String {
     if mebibytes > 0 && mebibytes.is_multiple_of(1024) {
         format!("{}G", mebibytes / 1024)
     } else {
@@ -40,7 +40,7 @@ pub(crate) fn memory_text(mebibytes: u64) -> String {
 }
 
 /// In seconds, rounded up to minutes as in Slurm. 0 is no limit.
-pub(crate) fn time_limit(text: &str) -> Option<u64> {
+pub fn time_limit(text: &str) -> Option<u64> {
     if ["unlimited", "infinite", "-1"].contains(&text.to_lowercase().as_str()) {
         return Some(0);
     }
@@ -61,7 +61,7 @@ pub(crate) fn time_limit(text: &str) -> Option<u64> {
 }
 
 /// `1-02:03:04`. With `is_short`, zero hours and a leading zero are left out.
-pub(crate) fn duration_text(seconds: u64, is_short: bool) -> String {
+pub fn duration_text(seconds: u64, is_short: bool) -> String {
     let days = seconds / 86_400;
     let hours = seconds / 3600 % 24;
     let minutes = seconds / 60 % 60;
@@ -86,7 +86,7 @@ fn local_zone() -> &'static TimeZone {
 }
 
 /// Seconds since 1970.
-pub(crate) fn now() -> u64 {
+pub fn now() -> u64 {
     SystemClock.wall_ms() / 1000
 }
 
@@ -95,17 +95,17 @@ fn local(seconds: u64) -> DateTime {
     local_zone().to_datetime(time.unwrap_or_default())
 }
 
-pub(crate) fn date_text(seconds: u64) -> String {
+pub fn date_text(seconds: u64) -> String {
     local(seconds).strftime("%Y-%m-%dT%H:%M:%S").to_string()
 }
 
 /// The line above a long listing.
-pub(crate) fn date_line() -> String {
+pub fn date_line() -> String {
     format!("{}\n", local(now()).strftime("%a %b %d %H:%M:%S %Y"))
 }
 
 /// Reads `now-2days`, `today`, `2026-12-29T09:00`, `12/29/26` or `09:00`.
-pub(crate) fn date(text: &str, now: u64) -> Option<u64> {
+pub fn date(text: &str, now: u64) -> Option<u64> {
     if let Some(offset) = text.strip_prefix("now") {
         let number = offset.trim_end_matches(char::is_alphabetic);
         let units = [("seconds", 1), ("minutes", 60), ("hours", 3600), ("days", 86_400), ("weeks", 604_800)];
@@ -130,7 +130,7 @@ pub(crate) fn date(text: &str, now: u64) -> Option<u64> {
     Some(local_zone().to_timestamp(time).ok()?.as_second().try_into().unwrap_or(0))
 }
 
-pub(crate) fn signal(text: &str) -> Option<Signal> {
+pub fn signal(text: &str) -> Option<Signal> {
     let upper = text.to_uppercase();
     Some(match upper.strip_prefix("SIG").unwrap_or(&upper) {
         "KILL" => Signal::KILL,
@@ -144,14 +144,14 @@ pub(crate) fn signal(text: &str) -> Option<Signal> {
 
 /// A job, or some tasks of an array.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct JobName {
-    pub(crate) job: String,
-    pub(crate) tasks: Option<BTreeSet<u32>>,
+pub struct JobName {
+    pub job: String,
+    pub tasks: Option<BTreeSet<u32>>,
 }
 
 impl JobName {
     /// Reads `5`, `5_3`, `5_[1-3%2]`, or the id of a task.
-    pub(crate) fn parse(text: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         let (job, tasks) = text.split_once('_').map_or((text, None), |(job, tasks)| (job, Some(tasks)));
         let number: u128 = job.parse().ok()?;
         let tasks = match tasks {
@@ -165,13 +165,13 @@ impl JobName {
         Some(Self { job: number.to_string(), tasks })
     }
 
-    pub(crate) fn only_task(&self) -> Option<u32> {
+    pub fn only_task(&self) -> Option<u32> {
         self.tasks.as_ref().filter(|tasks| tasks.len() == 1)?.first().copied()
     }
 }
 
 /// The job id of one task of an array. As in Slurm, an only task has that of the array.
-pub(crate) fn task_id(job: &str, task: u32, task_count: usize) -> String {
+pub fn task_id(job: &str, task: u32, task_count: usize) -> String {
     let number = job.parse::<u64>().ok().filter(|_| task_count > 1);
     number.map_or_else(
         || job.to_owned(),
@@ -180,7 +180,7 @@ pub(crate) fn task_id(job: &str, task: u32, task_count: usize) -> String {
 }
 
 /// `1-3,5`.
-pub(crate) fn ranges(indexes: &[u32]) -> String {
+pub fn ranges(indexes: &[u32]) -> String {
     let range = |run: &[u32]| match run {
         [first, .., last] => format!("{first}-{last}"),
         _ => run[0].to_string(),
@@ -189,7 +189,7 @@ pub(crate) fn ranges(indexes: &[u32]) -> String {
 }
 
 /// Fills a pattern such as `%x-%4a.out`. A backslash turns that off, and an unknown letter stays.
-pub(crate) fn file_name(pattern: &str, value_of: impl Fn(char) -> Option<String>) -> String {
+pub fn file_name(pattern: &str, value_of: impl Fn(char) -> Option<String>) -> String {
     if pattern.contains('\\') {
         return pattern.replace('\\', "");
     }
@@ -215,14 +215,14 @@ pub(crate) fn file_name(pattern: &str, value_of: impl Fn(char) -> Option<String>
     name + rest
 }
 
-pub(crate) fn unix_user() -> String {
+pub fn unix_user() -> String {
     let id = rustix::process::getuid().as_raw().to_string();
     let accounts = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
     let own = accounts.lines().find(|line| line.split(':').nth(2) == Some(&id));
     own.and_then(|line| line.split(':').next()).map(str::to_owned).or_else(|| variable("USER")).unwrap_or(id)
 }
 
-pub(crate) fn host_name() -> String {
+pub fn host_name() -> String {
     std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned()
 }
 

@@ -12,19 +12,19 @@ const DELAY: Duration = Duration::from_millis(600);
 
 /// Answers every lookup after a delay, with the addresses that were set when the lookup started.
 #[derive(Debug, Default)]
-pub(crate) struct ScriptedResolver {
+struct ScriptedResolver {
     delay: Duration,
     addresses: Mutex<Option<Vec<SocketAddr>>>,
     lookups: AtomicU32,
 }
 
 impl ScriptedResolver {
-    pub(crate) fn new(delay: Duration, addresses: Vec<SocketAddr>) -> Arc<Self> {
+    fn new(delay: Duration, addresses: Vec<SocketAddr>) -> Arc<Self> {
         Arc::new(Self { delay, addresses: Mutex::new(Some(addresses)), ..Self::default() })
     }
 
     /// `None` makes lookups fail.
-    pub(crate) fn set(&self, addresses: Option<Vec<SocketAddr>>) {
+    fn set(&self, addresses: Option<Vec<SocketAddr>>) {
         *self.addresses.lock().unwrap() = addresses;
     }
 
@@ -43,7 +43,7 @@ impl Resolver for ScriptedResolver {
     }
 }
 
-pub(crate) fn loopback(last: u8) -> Vec<SocketAddr> {
+fn loopback(last: u8) -> Vec<SocketAddr> {
     vec![SocketAddr::from(([127, 0, 0, last], 0))]
 }
 

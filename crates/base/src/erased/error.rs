@@ -1,4 +1,5 @@
-//! An error on its way from a type to a format. It keeps its kind, because formats word and locate errors by it.
+//! An error on its way from a type to a format. It keeps its kind, because formats word and locate errors by
+//! it.
 
 use std::fmt::{self, Display};
 

@@ -16,7 +16,7 @@ use serde::{Deserialize, Deserializer};
 use self::error::Error;
 
 /// Reads a `T`, as `serde_path_to_error::deserialize` does.
-pub(crate) fn deserialize<'de, T, D>(deserializer: D) -> Result<T, serde_path_to_error::Error<D::Error>>
+pub fn deserialize<'de, T, D>(deserializer: D) -> Result<T, serde_path_to_error::Error<D::Error>>
 where
     T: Deserialize<'de>,
     D: Deserializer<'de>,

@@ -6,7 +6,7 @@ use rustls::server::WebPkiClientVerifier;
 use super::{Authorities, PeerCertificate, pem, provider};
 
 /// The CAs in one environment variable. Linux allows 128 KiB, and each pod's definition repeats them.
-pub(crate) const VARIABLE_BYTES_MAX: usize = 32 << 10;
+pub const VARIABLE_BYTES_MAX: usize = 32 << 10;
 
 /// The CAs that verify `chain`, as PEM.
 pub(super) fn issuers<'a>(chain: &[CertificateDer<'_>], authorities: &'a Authorities) -> Vec<&'a str> {

@@ -13,11 +13,11 @@ use super::{TlsError, server_name};
 
 /// The certificate of a server.
 #[derive(Debug, Clone)]
-pub(crate) struct PeerCertificate {
+pub struct PeerCertificate {
     der: CertificateDer<'static>,
     pub(super) cluster: String,
     /// In seconds since the Unix epoch.
-    pub(crate) expires_at: i64,
+    pub expires_at: i64,
 }
 
 impl PeerCertificate {
@@ -50,7 +50,7 @@ impl PeerCertificate {
     }
 
     /// Whether the certificate is valid for the host of `HOST:PORT`.
-    pub(crate) fn is_valid_for(&self, address: &str) -> bool {
+    pub fn is_valid_for(&self, address: &str) -> bool {
         let (Ok(parsed), Ok(name)) = (ParsedCertificate::try_from(&self.der), server_name(address)) else {
             return false;
         };

@@ -46,7 +46,7 @@ pub fn server(name: &str, hosts: &[String], days: u16, ca: (&Path, &Path)) -> Re
 }
 
 /// Like [`server`], for any lifetime.
-pub(crate) fn server_for(
+pub fn server_for(
     name: &str,
     hosts: &[String],
     life: std::time::Duration,

@@ -23,12 +23,12 @@ use rustls::{ClientConfig, ConfigBuilder, ServerConfig, WantsVerifier};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 
-pub(crate) use chain::VARIABLE_BYTES_MAX;
-pub(crate) use identity::PeerCertificate;
+pub use chain::VARIABLE_BYTES_MAX;
+pub use identity::PeerCertificate;
 pub use pem::Authorities;
 
 /// Bytes that tell a TLS handshake from HTTP and from a peer's message.
-pub(crate) const HELLO_BYTES: usize = 6;
+pub const HELLO_BYTES: usize = 6;
 
 const CERTIFICATE_RULES: &str = "the file must start with the server's own certificate, followed by any intermediate CAs; \
     that certificate must be no CA, have a subjectAltName, be valid now, and allow client authentication; \
@@ -56,19 +56,19 @@ pub enum TlsMode {
 
 /// The PEM files of a server.
 #[derive(Debug, Clone)]
-pub(crate) struct TlsFiles {
-    pub(crate) certificate: PathBuf,
-    pub(crate) key: PathBuf,
-    pub(crate) ca: PathBuf,
+pub struct TlsFiles {
+    pub certificate: PathBuf,
+    pub key: PathBuf,
+    pub ca: PathBuf,
     /// The certificate and the key for the API's public names.
-    pub(crate) public: Option<(PathBuf, PathBuf)>,
+    pub public: Option<(PathBuf, PathBuf)>,
     /// The advertised addresses, for whose hosts the certificate must be valid.
-    pub(crate) addresses: [String; 2],
+    pub addresses: [String; 2],
 }
 
 /// A server's TLS. New connections use the files as they were last loaded.
 #[derive(Debug)]
-pub(crate) struct ServerTls {
+pub struct ServerTls {
     files: TlsFiles,
     mode: TlsMode,
     loaded: RwLock<Arc<Loaded>>,
@@ -154,14 +154,14 @@ impl Loaded {
 }
 
 impl ServerTls {
-    pub(crate) fn load(files: TlsFiles, mode: TlsMode) -> Result<Self, TlsError> {
+    pub fn load(files: TlsFiles, mode: TlsMode) -> Result<Self, TlsError> {
         let loaded = Loaded::read(&files, None)?.expect("no hash is known yet");
         Ok(Self { files, mode, loaded: RwLock::new(Arc::new(loaded)) })
     }
 
     /// Reads the files again, and says whether they have changed. After an error the former ones stay in use.
     /// Blocks.
-    pub(crate) fn reload(&self) -> Result<bool, TlsError> {
+    pub fn reload(&self) -> Result<bool, TlsError> {
         let Some(loaded) = Loaded::read(&self.files, Some(self.loaded().hash))? else { return Ok(false) };
         if loaded.own.cluster != self.loaded().own.cluster {
             return Err(TlsError(
@@ -177,44 +177,44 @@ impl ServerTls {
     }
 
     /// Whether plain text is refused.
-    pub(crate) fn is_required(&self) -> bool {
+    pub fn is_required(&self) -> bool {
         self.mode == TlsMode::Require
     }
 
     /// Whether this server's own connections use TLS.
-    pub(crate) fn connects_securely(&self) -> bool {
+    pub fn connects_securely(&self) -> bool {
         self.mode >= TlsMode::Prefer
     }
 
     /// When the first certificate ends that clients need, in seconds since the Unix epoch.
-    pub(crate) fn expires_at(&self) -> i64 {
+    pub fn expires_at(&self) -> i64 {
         self.loaded().expires_at
     }
 
     /// As [`Self::expires_at`], for the server's own certificate alone.
-    pub(crate) fn own_expires_at(&self) -> i64 {
+    pub fn own_expires_at(&self) -> i64 {
         self.loaded().own.expires_at
     }
 
     /// The CAs that a pool's workers trust, as PEM.
-    pub(crate) fn workers_pem(&self) -> String {
+    pub fn workers_pem(&self) -> String {
         self.loaded().workers_pem.clone()
     }
 
     /// What an invitation names the CA by. `None` if this server does not send its CA.
-    pub(crate) fn fingerprint(&self) -> Option<[u8; 32]> {
+    pub fn fingerprint(&self) -> Option<[u8; 32]> {
         self.loaded().fingerprint
     }
 
-    pub(crate) fn authorities(&self) -> Authorities {
+    pub fn authorities(&self) -> Authorities {
         self.loaded().authorities.clone()
     }
 
-    pub(crate) fn client_config(&self) -> Arc<ClientConfig> {
+    pub fn client_config(&self) -> Arc<ClientConfig> {
         self.loaded().client.clone()
     }
 
-    pub(crate) async fn accept_client<S: AsyncRead + AsyncWrite + Unpin>(
+    pub async fn accept_client<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         stream: S,
     ) -> io::Result<server::TlsStream<S>> {
@@ -222,7 +222,7 @@ impl ServerTls {
     }
 
     /// Accepts a server of this cluster, and gives its certificate.
-    pub(crate) async fn accept_peer<S: AsyncRead + AsyncWrite + Unpin>(
+    pub async fn accept_peer<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         stream: S,
     ) -> io::Result<(server::TlsStream<S>, PeerCertificate)> {
@@ -233,7 +233,7 @@ impl ServerTls {
     }
 
     /// Connects to the server of this cluster whose certificate is valid for the host of `address`.
-    pub(crate) async fn connect_peer<S: AsyncRead + AsyncWrite + Unpin>(
+    pub async fn connect_peer<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         address: &str,
         stream: S,
@@ -249,7 +249,7 @@ impl ServerTls {
     deprecated,
     reason = "the Kubernetes client uses ring too, and the other provider adds a large C build"
 )]
-pub(crate) fn provider() -> Arc<CryptoProvider> {
+pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
@@ -261,9 +261,7 @@ fn server_builder() -> ConfigBuilder<ServerConfig, WantsVerifier> {
 
 /// The configuration of an HTTP/1.1 client that trusts only `certificates`. Without one, reqwest would need a
 /// crypto provider for the whole process, which a library must not choose.
-pub(crate) fn http_client_config(
-    certificates: Vec<CertificateDer<'static>>,
-) -> Result<ClientConfig, TlsError> {
+pub fn http_client_config(certificates: Vec<CertificateDer<'static>>) -> Result<ClientConfig, TlsError> {
     let mut roots = rustls::RootCertStore::empty();
     for certificate in certificates {
         roots.add(certificate).map_err(|error| TlsError(format!("a certificate is damaged: {error}")))?;
@@ -281,12 +279,12 @@ fn client_builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
 }
 
 /// The host of `HOST:PORT`, as a certificate names it.
-pub(crate) fn server_name(address: &str) -> io::Result<ServerName<'static>> {
+pub fn server_name(address: &str) -> io::Result<ServerName<'static>> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
     ServerName::try_from(host.to_owned()).map_err(io::Error::other)
 }
 
 /// Whether the first [`HELLO_BYTES`] of a connection are a handshake record with a ClientHello.
-pub(crate) fn is_hello(first: &[u8]) -> bool {
+pub fn is_hello(first: &[u8]) -> bool {
     matches!(first, [0x16, 0x03, _, _, _, 0x01, ..])
 }

@@ -22,7 +22,8 @@ pub struct Authorities {
     pub(super) roots: Arc<RootCertStore>,
     pem: Arc<str>,
     /// The file that they came from, which clients read again for each new connection.
-    pub(crate) file: Option<PathBuf>,
+    #[doc(hidden)] // Internal.
+    pub file: Option<PathBuf>,
     /// The CAs that the cluster has named since. All copies share them.
     renewed: Arc<Mutex<Option<Arc<RootCertStore>>>>,
     /// The fingerprint of the one CA to trust, in place of `roots`.
@@ -64,14 +65,16 @@ impl Authorities {
     }
 
     /// The CAs of the operating system.
-    pub(crate) fn of_system() -> Self {
+    #[doc(hidden)] // Internal.
+    pub fn of_system() -> Self {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         Self { roots: Arc::new(roots), pem: "".into(), file: None, renewed: Arc::default(), pin: None }
     }
 
     /// The CA with this fingerprint, which the server must send.
-    pub(crate) fn pinned(fingerprint: [u8; 32]) -> Self {
+    #[doc(hidden)] // Internal.
+    pub fn pinned(fingerprint: [u8; 32]) -> Self {
         let roots = Arc::new(RootCertStore::empty());
         Self { roots, pem: "".into(), file: None, renewed: Arc::default(), pin: Some(fingerprint) }
     }
@@ -87,7 +90,8 @@ impl Authorities {
     }
 
     /// Makes the clients that use these CAs trust `newer` instead. CAs from a file follow only that file.
-    pub(crate) fn renew(&self, newer: &Self) {
+    #[doc(hidden)] // Internal.
+    pub fn renew(&self, newer: &Self) {
         *self.renewed.lock().unwrap_or_else(PoisonError::into_inner) = Some(newer.roots.clone());
     }
 
@@ -99,7 +103,8 @@ impl Authorities {
         }
     }
 
-    pub(crate) fn client_config(&self) -> ClientConfig {
+    #[doc(hidden)] // Internal.
+    pub fn client_config(&self) -> ClientConfig {
         match (self.pin, Reloading::new(self)) {
             (Some(pin), _) => {
                 client_builder().dangerous().with_custom_certificate_verifier(Arc::new(Pinned(pin)))

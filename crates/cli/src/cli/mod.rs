@@ -18,7 +18,7 @@ mod failure;
 mod flink;
 mod framework;
 #[cfg(fuzzing)]
-pub(crate) mod fuzzing;
+pub mod fuzzing;
 mod line;
 mod monitoring;
 mod output;

@@ -132,5 +132,21 @@ pub struct ProcessEnd {
     pub left_processes: bool,
 }
 
+impl ProcessEnd {
+    #[doc(hidden)] // Internal.
+    pub fn new(allocation_id: AllocationId, stopped_by: Option<StoppedBy>) -> Self {
+        Self {
+            allocation_id,
+            stopped_by,
+            code: None,
+            signal: None,
+            out_of_memory: false,
+            memory_peak_bytes: 0,
+            cpu_ms: None,
+            left_processes: false,
+        }
+    }
+}
+
 /// Ends the standard error in the exit of a process that left others behind.
-pub(crate) const LEFT_PROCESSES: &str = "slotkeeper: processes that it left behind were killed\n";
+pub const LEFT_PROCESSES: &str = "slotkeeper: processes that it left behind were killed\n";

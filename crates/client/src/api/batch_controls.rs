@@ -24,7 +24,8 @@ pub struct BatchDependency {
 
 impl BatchDependency {
     /// The other job and its state, as in "job 7, which has failed".
-    pub(crate) fn describe(&self) -> String {
+    #[doc(hidden)] // Internal.
+    pub fn describe(&self) -> String {
         let end = match self.status {
             None => "has not ended",
             Some(BatchStatus::Succeeded) => "has succeeded",
@@ -55,22 +56,22 @@ pub struct BatchPatch {
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 #[schema(example = json!({}))]
-pub(crate) struct Retry {
+pub struct Retry {
     /// Only this one; missing is all that have failed or were cancelled.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) task: Option<u32>,
+    pub task: Option<u32>,
 }
 
 /// A signal for the first process of running tasks.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(example = json!({"signal": "USR1"}))]
-pub(crate) struct SignalRequest {
+pub struct SignalRequest {
     /// HUP, INT, QUIT, USR1, USR2, ALRM, TERM, URG or XCPU.
-    pub(crate) signal: String,
+    pub signal: String,
     /// Only this task; missing is all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) task: Option<u32>,
+    pub task: Option<u32>,
 }
 
 /// Who has got a signal.
@@ -86,8 +87,8 @@ pub struct Signalled {
 
 /// An id for a new job.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub(crate) struct JobNumber {
+pub struct JobNumber {
     /// A number that the cluster gives only once.
     #[schema(value_type = String)]
-    pub(crate) job_id: JobId,
+    pub job_id: JobId,
 }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 pub use self::inputs::InputFile;
-pub(crate) use self::inputs::{FilesUploaded, InputFiles, StoredFile, StoredFiles};
+pub use self::inputs::{FilesUploaded, InputFiles, StoredFile, StoredFiles};
 use super::allocations::Preference;
 use super::attempts::Attempt;
 use super::batch_controls::BatchDependency;
@@ -17,7 +17,7 @@ use super::launch::{Exit, Launch, OnDisconnect};
 use super::resources::Profile;
 use super::tolerant::{self, Fallback};
 use super::units::{CpuCores, DurationText, Timestamp};
-pub(crate) use crate::domain::limits::{INPUT_BYTES_MAX, INPUT_FILES_MAX};
+pub use crate::domain::limits::{INPUT_BYTES_MAX, INPUT_FILES_MAX};
 
 /// Tasks that each run until they have succeeded once.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -148,7 +148,7 @@ pub struct BatchRequest {
     pub stderr: Option<String>,
 }
 
-pub(crate) fn one() -> u32 {
+pub fn one() -> u32 {
     1
 }
 
@@ -230,7 +230,8 @@ impl BatchStatus {
         }
     }
 
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+    #[doc(hidden)] // Internal.
+    pub fn parse(text: &str) -> Result<Self, String> {
         serde_json::from_value(text.into())
             .map_err(|_| "it is waiting, running, succeeded, failed or cancelled".to_owned())
     }
@@ -428,7 +429,8 @@ pub struct Task {
 }
 
 impl Task {
-    pub(crate) fn variables(&self) -> [(&'static str, String); 3] {
+    #[doc(hidden)] // Internal.
+    pub fn variables(&self) -> [(&'static str, String); 3] {
         [
             ("SLOTKEEPER_TASK_INDEX", self.index),
             ("SLOTKEEPER_TASK_COUNT", self.count),

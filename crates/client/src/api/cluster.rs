@@ -193,7 +193,7 @@ pub struct Readiness {
 
 /// The CAs that a pool's workers trust.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub(crate) struct ClusterAuthorities {
+pub struct ClusterAuthorities {
     /// Certificates as PEM, at most 32 KiB; empty without TLS.
-    pub(crate) pem: String,
+    pub pem: String,
 }

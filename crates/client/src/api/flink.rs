@@ -8,48 +8,48 @@ use utoipa::ToSchema;
 use uuid::Uuid;
 
 /// The start of the keys of a controller's savepoints.
-pub(crate) const SAVEPOINT_PREFIX: &str = "savepoint.";
+pub const SAVEPOINT_PREFIX: &str = "savepoint.";
 
 /// Whether `text` can name a cluster. It has no dot, so the ids that are built from it are unambiguous.
-pub(crate) fn is_cluster_name(text: &str) -> bool {
+pub fn is_cluster_name(text: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-".contains(&byte);
     (1..=64).contains(&text.len()) && text.bytes().all(is_allowed)
 }
 
 /// A Flink cluster.
 #[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct FlinkStatus {
+pub struct FlinkStatus {
     /// The cluster's name.
-    pub(crate) name: String,
+    pub name: String,
     /// The state of its JobManagers.
-    pub(crate) state: FlinkState,
+    pub state: FlinkState,
     /// Flink's final status: `SUCCEEDED`, `FAILED`, `CANCELED` or `UNKNOWN`.
-    pub(crate) result: Option<String>,
+    pub result: Option<String>,
     /// `session`, `application`, or `standalone` for a Flink that only uses the HA services.
-    pub(crate) mode: Option<String>,
+    pub mode: Option<String>,
     /// The version of Flink.
-    pub(crate) flink_version: Option<String>,
+    pub flink_version: Option<String>,
     /// Flink's `high-availability.cluster-id`, which names the cluster's folder in the storage directory.
-    pub(crate) cluster_id: Option<String>,
+    pub cluster_id: Option<String>,
     /// The address of the leading JobManager.
-    pub(crate) web_ui: Option<String>,
+    pub web_ui: Option<String>,
     /// At most 20 jobs, first those with an exception.
-    pub(crate) jobs: Vec<FlinkJob>,
+    pub jobs: Vec<FlinkJob>,
     /// The exception that has ended the application, or lately a JobManager.
-    pub(crate) error: Option<String>,
+    pub error: Option<String>,
     /// The state from which an application would resume.
-    pub(crate) restore: Option<FlinkRestorePoint>,
+    pub restore: Option<FlinkRestorePoint>,
     /// Null unless `flink apply` has started it.
-    pub(crate) application: Option<FlinkApplication>,
+    pub application: Option<FlinkApplication>,
     /// False once the leader is known to have a plug-in that leaves `jobs` empty.
     #[serde(skip)]
-    pub(crate) may_report_jobs: bool,
+    pub may_report_jobs: bool,
 }
 
 /// The state of a cluster's JobManagers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum FlinkState {
+pub enum FlinkState {
     /// They are declared, but none serves as the leader yet.
     Starting,
     /// One of them leads.
@@ -62,147 +62,147 @@ pub(crate) enum FlinkState {
 
 /// One job of a Flink cluster.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub(crate) struct FlinkJob {
+pub struct FlinkJob {
     /// Flink's job id.
-    pub(crate) id: String,
+    pub id: String,
     /// The name that the program gave it.
-    pub(crate) name: String,
+    pub name: String,
     /// `starting`, `waiting`, `running`, `restarting`, `finished`, `canceled` or `failed`.
-    pub(crate) state: String,
+    pub state: String,
     /// Why the job is restarting or has failed: the first exception since it last ran well.
-    pub(crate) error: Option<String>,
+    pub error: Option<String>,
     /// That exception, also while the job runs for a short time between two failures.
-    pub(crate) first_error: Option<String>,
+    pub first_error: Option<String>,
     /// The restarts after an exception or the loss of a TaskManager.
     #[serde(default)]
-    pub(crate) restarts: u64,
+    pub restarts: u64,
     /// The highest parallelism of its vertices.
-    pub(crate) parallelism: Option<i64>,
+    pub parallelism: Option<i64>,
     /// When it was submitted, in Unix milliseconds.
-    pub(crate) started_at: Option<u64>,
+    pub started_at: Option<u64>,
     /// Its newest exception, also once it runs again.
-    pub(crate) last_error: Option<String>,
+    pub last_error: Option<String>,
     /// When that was thrown, in Unix milliseconds.
-    pub(crate) last_error_at: Option<u64>,
+    pub last_error_at: Option<u64>,
     /// When its newest checkpoint completed, in Unix milliseconds.
-    pub(crate) checkpoint_at: Option<u64>,
+    pub checkpoint_at: Option<u64>,
     /// Null for a job without periodic checkpoints.
-    pub(crate) checkpoint_interval_ms: Option<u64>,
+    pub checkpoint_interval_ms: Option<u64>,
     /// Whether it runs in batch mode.
     #[serde(default)]
-    pub(crate) batch: bool,
+    pub batch: bool,
 }
 
 /// An application's newest checkpoint, or the savepoint with which it stopped.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub(crate) struct FlinkRestorePoint {
+pub struct FlinkRestorePoint {
     /// Its folder.
-    pub(crate) path: String,
+    pub path: String,
     /// Whether a job that `flink up` resumes from it deletes it, once it has a newer checkpoint.
-    pub(crate) claim: bool,
+    pub claim: bool,
 }
 
 /// What the controller of an application of `flink apply` reports.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-pub(crate) struct FlinkApplication {
+pub struct FlinkApplication {
     /// `preparing`, `saving`, `switching`, `starting`, `running`, `suspended`, `finished` or `failed`.
-    pub(crate) phase: String,
+    pub phase: String,
     /// The version that runs, or that ran last.
-    pub(crate) version: u32,
+    pub version: u32,
     /// The version to which a failed upgrade returns, or 0.
-    pub(crate) stable_version: u32,
+    pub stable_version: u32,
     /// The number of the newest request that the controller has taken.
-    pub(crate) request: u64,
+    pub request: u64,
     /// The number of the newest request that it has completed.
-    pub(crate) answered: u64,
+    pub answered: u64,
     /// Why the newest request, or the application, has failed. The first line has the first cause.
-    pub(crate) error: Option<String>,
+    pub error: Option<String>,
     /// What went otherwise than requested, one line for each.
-    pub(crate) warning: Option<String>,
+    pub warning: Option<String>,
     /// When the controller starts the failed application again, in Unix milliseconds.
-    pub(crate) restart_at: Option<u64>,
+    pub restart_at: Option<u64>,
     /// Says which keys of the file the controller knows. 0 for that of 0.3.0.
     #[serde(skip_serializing)]
-    pub(crate) revision: u32,
+    pub revision: u32,
     /// The last 20 versions, oldest first.
-    pub(crate) history: Vec<FlinkVersion>,
+    pub history: Vec<FlinkVersion>,
     /// The kept savepoints and the last failed ones, oldest first.
-    pub(crate) savepoints: Vec<FlinkSavepoint>,
+    pub savepoints: Vec<FlinkSavepoint>,
     /// Null until the autoscaler has run.
-    pub(crate) scaling: Option<FlinkScaling>,
+    pub scaling: Option<FlinkScaling>,
 }
 
 /// One version of an application.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub(crate) struct FlinkVersion {
+pub struct FlinkVersion {
     /// Counted from 1.
-    pub(crate) number: u32,
+    pub number: u32,
     /// When it was requested, in Unix milliseconds.
-    pub(crate) at: u64,
+    pub at: u64,
     /// What differs from the version before.
-    pub(crate) change: String,
+    pub change: String,
     /// `pending`, `deploying`, `stable`, `rolled_back`, `failed` or `superseded`.
-    pub(crate) outcome: String,
+    pub outcome: String,
     /// The savepoint or checkpoint that it started from.
-    pub(crate) from: Option<String>,
+    pub from: Option<String>,
     /// The state that a rollback to it starts from. Null for the application's newest state.
-    pub(crate) rollback_from: Option<String>,
+    pub rollback_from: Option<String>,
     /// Why it failed.
-    pub(crate) error: Option<String>,
+    pub error: Option<String>,
 }
 
 /// A savepoint. It is under way until it has a path or an error.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub(crate) struct FlinkSavepoint {
+pub struct FlinkSavepoint {
     /// `manual`, `periodic`, `upgrade` or `suspend`.
-    pub(crate) kind: String,
+    pub kind: String,
     /// The version that took it.
-    pub(crate) version: u32,
+    pub version: u32,
     /// When it began, in Unix milliseconds.
-    pub(crate) at: u64,
+    pub at: u64,
     /// Its folder.
-    pub(crate) path: Option<String>,
+    pub path: Option<String>,
     /// Why it failed.
-    pub(crate) error: Option<String>,
+    pub error: Option<String>,
 }
 
 /// What the job autoscaler reports.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-pub(crate) struct FlinkScaling {
+pub struct FlinkScaling {
     /// What it sees or waits for.
-    pub(crate) status: String,
+    pub status: String,
     /// The last 20 decisions, oldest first.
-    pub(crate) decisions: Vec<FlinkDecision>,
+    pub decisions: Vec<FlinkDecision>,
 }
 
 /// One decision of the job autoscaler.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub(crate) struct FlinkDecision {
+pub struct FlinkDecision {
     /// Its time in Unix milliseconds.
-    pub(crate) at: u64,
+    pub at: u64,
     /// False for advice.
-    pub(crate) applied: bool,
+    pub applied: bool,
     /// The cause in words.
-    pub(crate) reason: String,
+    pub reason: String,
     /// The vertices that it changes.
-    pub(crate) vertices: Vec<FlinkVertexChange>,
+    pub vertices: Vec<FlinkVertexChange>,
 }
 
 /// A vertex's new parallelism.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub(crate) struct FlinkVertexChange {
+pub struct FlinkVertexChange {
     /// Flink's vertex id.
-    pub(crate) id: String,
+    pub id: String,
     /// The names of its operators.
-    pub(crate) name: String,
+    pub name: String,
     /// The parallelism before.
-    pub(crate) from: u32,
+    pub from: u32,
     /// The parallelism after.
-    pub(crate) to: u32,
+    pub to: u32,
     /// The rates that give it.
-    pub(crate) reason: String,
+    pub reason: String,
 }
 
 /// The record `cluster`.
@@ -233,16 +233,16 @@ struct Jobs {
 
 /// The election `flink.NAME` and the job `flink.NAME.jobmanagers`.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct JobManagers {
-    pub(crate) term: u64,
-    pub(crate) has_leader: bool,
+pub struct JobManagers {
+    pub term: u64,
+    pub has_leader: bool,
     /// Whether the job is running.
-    pub(crate) are_declared: bool,
+    pub are_declared: bool,
 }
 
 impl FlinkStatus {
     /// `record` looks up a value of the election `flink.NAME`.
-    pub(crate) fn of<'a>(
+    pub fn of<'a>(
         name: &str,
         managers: JobManagers,
         record: impl Fn(&str) -> Option<&'a str>,
@@ -290,7 +290,7 @@ impl FlinkStatus {
 
 impl FlinkApplication {
     /// Reads keys and values of the election `flink.NAME.controller`.
-    pub(crate) fn of<'a>(records: impl IntoIterator<Item = (&'a str, &'a str)>) -> Option<Self> {
+    pub fn of<'a>(records: impl IntoIterator<Item = (&'a str, &'a str)>) -> Option<Self> {
         let (mut state, mut scaling, mut savepoints) = (None, None, Vec::<FlinkSavepoint>::new());
         for (key, value) in records {
             match key {
@@ -307,7 +307,7 @@ impl FlinkApplication {
     }
 
     /// Whether it has no Flink process.
-    pub(crate) fn is_idle(&self) -> bool {
+    pub fn is_idle(&self) -> bool {
         matches!(self.phase.as_str(), "suspended" | "finished" | "failed")
     }
 }

@@ -4,21 +4,21 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::ids::{AllocationId, TaskManagerId};
-pub(crate) use crate::domain::ImageRule;
-pub(crate) use crate::domain::limits::IMAGE_BYTES_MAX;
+pub use crate::domain::ImageRule;
+pub use crate::domain::limits::IMAGE_BYTES_MAX;
 
-pub(crate) const UNUSABLE_IMAGE: &str = crate::domain::Launch::UNUSABLE_IMAGE;
-pub(crate) const PULL_DETAIL_BYTES_MAX: usize = 1024;
-pub(crate) const PULLS_LISTED_MAX: usize = 100;
-pub(crate) const DOCKER_HUB: &str = "docker.io";
+pub const UNUSABLE_IMAGE: &str = crate::domain::Launch::UNUSABLE_IMAGE;
+pub const PULL_DETAIL_BYTES_MAX: usize = 1024;
+pub const PULLS_LISTED_MAX: usize = 100;
+pub const DOCKER_HUB: &str = "docker.io";
 
 /// An image, with the defaults that Docker gives a short name.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ImageName {
-    pub(crate) registry: String,
-    pub(crate) repository: String,
-    pub(crate) tag: Option<String>,
-    pub(crate) digest: Option<String>,
+pub struct ImageName {
+    pub registry: String,
+    pub repository: String,
+    pub tag: Option<String>,
+    pub digest: Option<String>,
 }
 
 /// The registry, and the rest. The first part names a registry only if it looks like a host.
@@ -37,7 +37,7 @@ fn with_registry(text: &str) -> (String, String) {
     }
 }
 
-pub(crate) fn is_digest(text: &str) -> bool {
+pub fn is_digest(text: &str) -> bool {
     let is_hex = |digits: &str| digits.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
     text.split_once(':').is_some_and(|(algorithm, digits)| {
         matches!((algorithm, digits.len()), ("sha256", 64) | ("sha512", 128)) && is_hex(digits)
@@ -49,7 +49,7 @@ fn consists_of(text: &str, signs: &str) -> bool {
 }
 
 impl ImageName {
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, String> {
         let (registry, rest) = with_registry(text);
         let (rest, digest) =
             rest.split_once('@').map_or((&*rest, None), |(rest, digest)| (rest, Some(digest)));
@@ -86,7 +86,7 @@ impl ImageName {
     }
 
     /// The full name.
-    pub(crate) fn normalized(text: &str) -> Result<String, String> {
+    pub fn normalized(text: &str) -> Result<String, String> {
         Self::parse(text).map(|name| name.to_string())
     }
 }
@@ -100,7 +100,7 @@ impl std::fmt::Display for ImageName {
 }
 
 /// An item of a launcher's `images`, in the form that matches full names.
-pub(crate) fn normalized_pattern(text: &str) -> Result<String, String> {
+pub fn normalized_pattern(text: &str) -> Result<String, String> {
     let start = text.strip_suffix('*');
     if start == Some("") {
         return Ok(text.to_owned());
@@ -123,53 +123,53 @@ pub(crate) fn normalized_pattern(text: &str) -> Result<String, String> {
 /// What an agent says of the pull for one allocation.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
-pub(crate) struct PullReport {
+pub struct PullReport {
     /// What the agent has resolved the name to. The first one holds for the whole job.
-    pub(crate) digest: Option<String>,
+    pub digest: Option<String>,
     /// How far it is, or what it waits for.
-    pub(crate) detail: Option<String>,
+    pub detail: Option<String>,
     /// Whether the agent has the whole image.
-    pub(crate) is_ready: bool,
+    pub is_ready: bool,
 }
 
 /// What the agent must pull, and when it may start.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub(crate) struct PullAnswer {
+pub struct PullAnswer {
     /// Null until an agent has resolved the name.
-    pub(crate) digest: Option<String>,
+    pub digest: Option<String>,
     /// Whether another rank of the same gang still lacks the image.
-    pub(crate) waits_for_gang: bool,
+    pub waits_for_gang: bool,
 }
 
 /// The images of a job.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
-pub(crate) struct JobImages {
+pub struct JobImages {
     /// Those whose names are resolved.
-    pub(crate) items: Vec<PinnedImage>,
+    pub items: Vec<PinnedImage>,
     /// The first 100 slots that wait for their image.
-    pub(crate) pulls: Vec<Pull>,
+    pub pulls: Vec<Pull>,
 }
 
 /// An image, and the digest that all work of the job gets.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub(crate) struct PinnedImage {
+pub struct PinnedImage {
     /// Its full name.
-    pub(crate) image: String,
+    pub image: String,
     /// The digest.
-    pub(crate) digest: String,
+    pub digest: String,
 }
 
 /// A slot that waits for its image.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub(crate) struct Pull {
+pub struct Pull {
     /// The allocation.
     #[schema(value_type = uuid::Uuid)]
-    pub(crate) allocation_id: AllocationId,
+    pub allocation_id: AllocationId,
     /// Its machine.
     #[schema(value_type = String)]
-    pub(crate) task_manager_id: TaskManagerId,
+    pub task_manager_id: TaskManagerId,
     /// How far it is, or what it waits for. Null in its first second.
-    pub(crate) detail: Option<String>,
+    pub detail: Option<String>,
 }
 
 #[cfg(test)]

@@ -5,17 +5,17 @@ mod line;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-pub(crate) use self::line::{InvitationLine, LineError};
+pub use self::line::{InvitationLine, LineError};
 use super::ids::{Name, QueueName, TaskManagerId};
 use super::tokens::{Role, Secret, TokenDetails};
 use super::units::{DurationText, Timestamp};
 
-pub(crate) const INVITATION_TTL: DurationText = DurationText { ms: 86_400_000 };
+pub const INVITATION_TTL: DurationText = DurationText { ms: 86_400_000 };
 
 /// Who may accept an invitation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum InvitationKind {
+pub enum InvitationKind {
     /// Any number of servers.
     Server,
     /// Any number of workers.
@@ -25,7 +25,7 @@ pub(crate) enum InvitationKind {
 }
 
 impl InvitationKind {
-    pub(crate) fn as_str(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Server => "server",
             Self::Worker => "worker",
@@ -37,94 +37,94 @@ impl InvitationKind {
 /// A request for an invitation.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct CreateInvitation {
+pub struct CreateInvitation {
     /// Who may accept it.
-    pub(crate) kind: InvitationKind,
+    pub kind: InvitationKind,
     /// For a user: the `user` of the token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
-    pub(crate) user: Option<Name>,
+    pub user: Option<Name>,
     /// For a user: the role of the token; by default `tenant`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) role: Option<Role>,
+    pub role: Option<Role>,
     /// For a tenant: its queues. At most 64.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<String>)]
-    pub(crate) queues: Vec<QueueName>,
+    pub queues: Vec<QueueName>,
     /// How long it works; by default 24 hours.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
-    pub(crate) ttl: Option<DurationText>,
+    pub ttl: Option<DurationText>,
     /// At least 128 random bits, in hexadecimal. It makes a retry safe. By default the server makes one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
-    pub(crate) secret: Option<Secret>,
+    pub secret: Option<Secret>,
 }
 
 /// An invitation, without its secret.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub(crate) struct InvitationDetails {
+pub struct InvitationDetails {
     /// Its public id.
-    pub(crate) invitation_id: String,
+    pub invitation_id: String,
     /// `server`, `worker` or `user`.
-    pub(crate) kind: String,
+    pub kind: String,
     /// The name of a person's token.
-    pub(crate) name: Option<String>,
+    pub name: Option<String>,
     /// The role of a person's token.
     #[serde(default, deserialize_with = "super::tolerant::value_if_known")]
-    pub(crate) role: Option<Role>,
+    pub role: Option<Role>,
     /// A tenant's queues.
     #[schema(value_type = Vec<String>)]
-    pub(crate) queues: Vec<QueueName>,
+    pub queues: Vec<QueueName>,
     /// `open`, `used`, `revoked` or `expired`.
-    pub(crate) status: String,
+    pub status: String,
     /// How often it was accepted.
-    pub(crate) uses: u64,
+    pub uses: u64,
     /// When it was created.
     #[schema(value_type = String, format = DateTime)]
-    pub(crate) created_at: Timestamp,
+    pub created_at: Timestamp,
     /// When it stops working.
     #[schema(value_type = String, format = DateTime)]
-    pub(crate) expires_at: Timestamp,
+    pub expires_at: Timestamp,
 }
 
 /// A new invitation. No later answer has its line.
 #[derive(Serialize, Deserialize, ToSchema)]
-pub(crate) struct InvitationCreated {
+pub struct InvitationCreated {
     /// The line for the invitee: addresses, the CA's fingerprint and the secret.
-    pub(crate) invitation: String,
+    pub invitation: String,
     /// What it gives.
     #[serde(flatten)]
-    pub(crate) details: InvitationDetails,
+    pub details: InvitationDetails,
 }
 
 /// Accepts an invitation. The same request again gets the same answer.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct AcceptInvitation {
+pub struct AcceptInvitation {
     /// What the caller is.
-    pub(crate) kind: InvitationKind,
+    pub kind: InvitationKind,
     /// The invitation's secret.
     #[schema(value_type = String)]
-    pub(crate) secret: Secret,
+    pub secret: Secret,
     /// The caller's future token, made from at least 128 random bits.
     #[schema(value_type = String)]
-    pub(crate) token: Secret,
+    pub token: Secret,
     /// For a worker: its id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
-    pub(crate) task_manager_id: Option<TaskManagerId>,
+    pub task_manager_id: Option<TaskManagerId>,
     /// For a worker: a second random text, with which it renews its token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
-    pub(crate) renewal_key: Option<Secret>,
+    pub renewal_key: Option<Secret>,
     /// For a server: its advertised API address, which names its token in the audit log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) api_addr: Option<String>,
+    pub api_addr: Option<String>,
 }
 
 impl AcceptInvitation {
-    pub(crate) fn new(line: &InvitationLine, token: Secret) -> Self {
+    pub fn new(line: &InvitationLine, token: Secret) -> Self {
         let secret = line.secret.clone();
         Self { kind: line.kind, secret, token, task_manager_id: None, renewal_key: None, api_addr: None }
     }
@@ -132,33 +132,33 @@ impl AcceptInvitation {
 
 /// What an invitee needs to reach the cluster.
 #[derive(Serialize, Deserialize, ToSchema)]
-pub(crate) struct InvitationAccepted {
+pub struct InvitationAccepted {
     /// The token that the request has named.
-    pub(crate) details: TokenDetails,
+    pub details: TokenDetails,
     /// The API addresses of the members.
-    pub(crate) servers: Vec<String>,
+    pub servers: Vec<String>,
     /// The cluster's CAs.
-    pub(crate) ca_pem: String,
+    pub ca_pem: String,
     /// For a server: the CA's key, with which it signs its own certificates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) ca_key_pem: Option<String>,
+    pub ca_key_pem: Option<String>,
 }
 
 /// An invited worker's request for its next token.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct RenewToken {
+pub struct RenewToken {
     /// The key with which it accepted its invitation.
     #[schema(value_type = String)]
-    pub(crate) renewal_key: Secret,
+    pub renewal_key: Secret,
     /// The next token, made from at least 128 random bits.
     #[schema(value_type = String)]
-    pub(crate) token: Secret,
+    pub token: Secret,
 }
 
 /// Where clients reach the cluster.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub(crate) struct ClusterServers {
+pub struct ClusterServers {
     /// The advertised API addresses of the members.
-    pub(crate) servers: Vec<String>,
+    pub servers: Vec<String>,
 }

@@ -12,8 +12,8 @@ use super::resources::{NEEDS_UNIT, Profile};
 use super::units::{CpuCores, DurationText, MemorySize};
 use crate::domain::limits::{TASK_INDEX_MAX, TASKS_MAX};
 
-pub(crate) const GPU: &str = "gpu";
-pub(crate) const ARRAY_BYTES_MAX: usize = 100_000;
+pub const GPU: &str = "gpu";
+pub const ARRAY_BYTES_MAX: usize = 100_000;
 
 /// A member of a request, and what is wrong with it.
 pub(crate) type BadOption = (&'static str, String);
@@ -64,7 +64,10 @@ impl From<Memory> for String {
 /// The time limit of a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(transparent)]
-pub struct TimeLimit(pub(crate) DurationText);
+pub struct TimeLimit(
+    #[doc(hidden)] // Internal.
+    pub  DurationText,
+);
 
 impl TimeLimit {
     /// Reads any duration. As in Slurm, `90` is minutes and `1:30` is minutes and seconds.
@@ -88,9 +91,11 @@ impl TimeLimit {
 pub struct TaskIndexes {
     text: String,
     #[serde(skip)]
-    pub(crate) indexes: BTreeSet<u32>,
+    #[doc(hidden)] // Internal.
+    pub indexes: BTreeSet<u32>,
     #[serde(skip)]
-    pub(crate) parallel: Option<u32>,
+    #[doc(hidden)] // Internal.
+    pub parallel: Option<u32>,
 }
 
 impl TaskIndexes {
@@ -137,23 +142,23 @@ impl fmt::Display for TaskIndexes {
 
 /// The short options for the size and the time limit of each slot.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct SlotOptions {
-    pub(crate) cpus: Option<CpuCores>,
-    pub(crate) mem: Option<Memory>,
-    pub(crate) gpus: Option<DeviceAmount>,
-    pub(crate) time: Option<TimeLimit>,
+pub struct SlotOptions {
+    pub cpus: Option<CpuCores>,
+    pub mem: Option<Memory>,
+    pub gpus: Option<DeviceAmount>,
+    pub time: Option<TimeLimit>,
 }
 
 /// The members of a request that the short options stand for.
-pub(crate) struct SlotTerms<'a> {
-    pub(crate) profile: &'a mut Option<Profile>,
-    pub(crate) devices: &'a mut DeviceRequest,
-    pub(crate) max_duration: &'a mut Option<DurationText>,
+pub struct SlotTerms<'a> {
+    pub profile: &'a mut Option<Profile>,
+    pub devices: &'a mut DeviceRequest,
+    pub max_duration: &'a mut Option<DurationText>,
 }
 
 impl SlotOptions {
     /// `counts_gpus`: the fleet has its GPUs as an amount in profiles, and not as devices.
-    pub(crate) fn add_to(self, terms: SlotTerms<'_>, counts_gpus: bool) -> Result<(), BadOption> {
+    pub fn add_to(self, terms: SlotTerms<'_>, counts_gpus: bool) -> Result<(), BadOption> {
         let twice = |field, other| Err((field, format!("`{other}` has it too; give only one of them")));
         let gpu = Name::new(GPU).expect("the name is valid");
         let mut profile = terms.profile.clone().unwrap_or_default();

@@ -183,7 +183,8 @@ view_of!(JobView, job: Job, [
 
 impl Job {
     /// Whether it has neither finished nor a batch that has ended.
-    pub(crate) fn is_active(&self) -> bool {
+    #[doc(hidden)] // Internal.
+    pub fn is_active(&self) -> bool {
         self.state == JobState::Running && self.batch.as_ref().is_none_or(|batch| !batch.status.is_final())
     }
 }

@@ -29,11 +29,12 @@ pub struct Launch {
 object_only! { Launch }
 
 /// The shells that take a script after `-c`.
-pub(crate) const SHELLS: [&str; 7] = ["sh", "bash", "dash", "ash", "ksh", "mksh", "zsh"];
+pub const SHELLS: [&str; 7] = ["sh", "bash", "dash", "ash", "ksh", "mksh", "zsh"];
 
 impl Launch {
     /// The first argument, if `sh -c` would run it as a script that reads none of the further ones.
-    pub(crate) fn script_that_ignores_arguments(&self) -> Option<&str> {
+    #[doc(hidden)] // Internal.
+    pub fn script_that_ignores_arguments(&self) -> Option<&str> {
         let [script, _, ..] = self.args.as_slice() else { return None };
         let is_parameter = |after: &str| {
             after.trim_start_matches('{').starts_with(|c: char| c.is_ascii_digit() || "@*#".contains(c))

@@ -23,41 +23,41 @@ const WANTS_TOKEN: &str = "SLOTKEEPER_WANTS_TOKEN";
 type Variables = BTreeMap<String, String>;
 
 /// Reads the terms in the variables of a launch. With a mutable reference, it also writes them.
-pub(crate) struct LaunchTerms<V>(pub(crate) V);
+pub struct LaunchTerms<V>(pub V);
 
 /// The launch names its files in a form that this release cannot read.
 #[derive(Debug, thiserror::Error)]
 #[error("the variable `{FILES}` cannot be read: {0}")]
-pub(crate) struct UnreadableFiles(serde_json::Error);
+pub struct UnreadableFiles(serde_json::Error);
 
 impl<'a> LaunchTerms<&'a Variables> {
-    pub(crate) fn image(&self) -> Option<&'a str> {
+    pub fn image(&self) -> Option<&'a str> {
         self.0.get(IMAGE).map(String::as_str)
     }
 
     /// The Unix user for a launcher with `as_owner`.
-    pub(crate) fn user(&self) -> Option<&'a str> {
+    pub fn user(&self) -> Option<&'a str> {
         self.0.get(USER).map(String::as_str)
     }
 
-    pub(crate) fn files(&self) -> Result<WorkFiles, UnreadableFiles> {
+    pub fn files(&self) -> Result<WorkFiles, UnreadableFiles> {
         let Some(text) = self.0.get(FILES) else { return Ok(WorkFiles::default()) };
         serde_json::from_str(text).map_err(UnreadableFiles)
     }
 
-    /// A job may set this variable itself. Any text but a number is then an ordinary variable, as it is for the
-    /// state machine.
-    pub(crate) fn stop_grace(&self) -> Option<DurationText> {
+    /// A job may set this variable itself. Any text but a number is then an ordinary variable, as it is for
+    /// the state machine.
+    pub fn stop_grace(&self) -> Option<DurationText> {
         self.0.get(STOP_GRACE)?.parse().ok().map(|ms| DurationText { ms })
     }
 
     /// A job may set this variable itself. Any text but a signal is then an ordinary variable.
-    pub(crate) fn stop_signal(&self) -> Option<StopSignal> {
+    pub fn stop_signal(&self) -> Option<StopSignal> {
         StopSignal::parse(self.0.get(STOP_SIGNAL)?).ok()
     }
 
     /// Whether a launcher with `any_command` should give the process a token and the agent's servers.
-    pub(crate) fn wants_token(&self) -> bool {
+    pub fn wants_token(&self) -> bool {
         self.0.contains_key(WANTS_TOKEN)
     }
 
@@ -74,7 +74,7 @@ impl<'a> LaunchTerms<&'a Variables> {
 
 impl LaunchTerms<&mut Variables> {
     /// `None` changes nothing.
-    pub(crate) fn add_image(self, image: Option<String>) {
+    pub fn add_image(self, image: Option<String>) {
         if let Some(image) = image {
             self.0.insert(IMAGE.to_owned(), image);
         }
@@ -96,7 +96,7 @@ impl LaunchTerms<&mut Variables> {
         self.0.insert(STOP_SIGNAL.to_owned(), signal.to_string());
     }
 
-    pub(crate) fn request_token(self) {
+    pub fn request_token(self) {
         self.0.insert(WANTS_TOKEN.to_owned(), "1".to_owned());
     }
 
@@ -108,7 +108,7 @@ impl LaunchTerms<&mut Variables> {
     }
 
     /// Removes the terms that the launched process does not get.
-    pub(crate) fn remove_reserved(self) {
+    pub fn remove_reserved(self) {
         for name in [FILES, IMAGE, USER] {
             self.0.remove(name);
         }
@@ -120,16 +120,18 @@ pub(super) fn is_always_allowed(variable: &str) -> bool {
     [STOP_GRACE, STOP_SIGNAL, FILES, IMAGE, USER].contains(&variable)
 }
 
-pub(crate) fn is_token_request(variable: &str) -> bool {
+pub fn is_token_request(variable: &str) -> bool {
     variable == WANTS_TOKEN
 }
 
 impl Launch {
-    pub(crate) fn terms(&self) -> LaunchTerms<&Variables> {
+    #[doc(hidden)] // Internal.
+    pub fn terms(&self) -> LaunchTerms<&Variables> {
         LaunchTerms(&self.env)
     }
 
-    pub(crate) fn terms_mut(&mut self) -> LaunchTerms<&mut Variables> {
+    #[doc(hidden)] // Internal.
+    pub fn terms_mut(&mut self) -> LaunchTerms<&mut Variables> {
         LaunchTerms(&mut self.env)
     }
 }
@@ -140,7 +142,11 @@ mod tests {
     use crate::domain::LauncherRule;
 
     fn launch() -> Launch {
-        Launch { launcher: "any".parse().unwrap(), args: vec!["true".to_owned()], env: Variables::new() }
+        Launch {
+            launcher: domain::Name::new("any").unwrap(),
+            args: vec!["true".to_owned()],
+            env: Variables::new(),
+        }
     }
 
     #[test]

@@ -7,20 +7,20 @@ use super::ids::{Name, QueueName};
 use super::launch::Launch;
 use super::launch_terms::is_always_allowed;
 use super::units::DurationText;
-pub(crate) use crate::domain::limits::{LABELS_MAX, LAUNCH_BYTES_MAX};
-pub(crate) use crate::domain::{LauncherRule, LauncherRules, is_variable_name};
+pub use crate::domain::limits::{LABELS_MAX, LAUNCH_BYTES_MAX};
+pub use crate::domain::{LauncherRule, LauncherRules, is_variable_name};
 
-pub(crate) const FLINK_VERSION_LABEL: &str = "flink.version";
+pub const FLINK_VERSION_LABEL: &str = "flink.version";
 /// `true` on an agent whose launched work can open only the GPUs of its slot, and otherwise `false`.
-pub(crate) const GPUS_RESTRICTED_LABEL: &str = "gpu.restricted";
+pub const GPUS_RESTRICTED_LABEL: &str = "gpu.restricted";
 
 /// The id of an agent with an `any_command` launcher. Jobs choose machines by it, and spread over them.
-pub(crate) const COMMAND_AGENT_LABEL: &str = "command.agent";
+pub const COMMAND_AGENT_LABEL: &str = "command.agent";
 /// The launcher that `--allow-commands` adds.
-pub(crate) const COMMAND_LAUNCHER: &str = "command";
+pub const COMMAND_LAUNCHER: &str = "command";
 
 /// What every agent sets for a task.
-pub(crate) const AGENT_VARIABLES: [&str; 12] = [
+pub const AGENT_VARIABLES: [&str; 12] = [
     "SLOTKEEPER_ALLOCATION_ID",
     "SLOTKEEPER_JOB_ID",
     "SLOTKEEPER_SLOT_INDEX",
@@ -35,13 +35,14 @@ pub(crate) const AGENT_VARIABLES: [&str; 12] = [
     "SLOTKEEPER_ATTEMPT",
 ];
 
-pub(crate) fn is_set_by_cluster(variable: &str) -> bool {
+pub fn is_set_by_cluster(variable: &str) -> bool {
     is_always_allowed(variable) || AGENT_VARIABLES.contains(&variable)
 }
 
 impl Launch {
     /// Why the launcher refuses this launch. The leader tells a fault of the job by the first words.
-    pub(crate) fn refusal_by(&self, rule: &LauncherRule) -> Option<String> {
+    #[doc(hidden)] // Internal.
+    pub fn refusal_by(&self, rule: &LauncherRule) -> Option<String> {
         let name = &self.launcher;
         for variable in self.env.keys().filter(|variable| !is_always_allowed(variable)) {
             if rule.env_reserved.contains(variable) {
@@ -82,29 +83,29 @@ impl Launch {
 
 /// What some queues may use.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
-pub(crate) struct LauncherOffers {
+pub struct LauncherOffers {
     /// The launchers, by name.
-    pub(crate) items: Vec<LauncherOffer>,
+    pub items: Vec<LauncherOffer>,
     /// The pools that start workers for these queues. A pool's launchers are known once it has had a worker.
-    pub(crate) pools: u32,
+    pub pools: u32,
     /// The Flink versions of those TaskManagers and pools.
-    pub(crate) flink_versions: Vec<String>,
+    pub flink_versions: Vec<String>,
     /// The launchers for a job that names none. It needs exactly one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<String>)]
-    pub(crate) any_command: Vec<Name>,
+    pub any_command: Vec<Name>,
     /// Whether the fleet has its GPUs as an amount in profiles, and not as devices.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) counts_gpus: bool,
+    pub counts_gpus: bool,
     /// The queue of a job of the caller that names none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
-    pub(crate) default_queue: Option<QueueName>,
+    pub default_queue: Option<QueueName>,
 }
 
 impl LauncherOffers {
     /// The launcher of a job that names none.
-    pub(crate) fn command_launcher(&self) -> Result<Name, String> {
+    pub fn command_launcher(&self) -> Result<Name, String> {
         match self.any_command.as_slice() {
             [only] => Ok(only.clone()),
             [] => Err("no agent runs any command for this queue; start one with `--allow-commands`, or name a launcher"
@@ -119,12 +120,12 @@ impl LauncherOffers {
 
 /// One launcher.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub(crate) struct LauncherOffer {
+pub struct LauncherOffer {
     /// Its name.
     #[schema(value_type = String)]
-    pub(crate) name: Name,
+    pub name: Name,
     /// The active TaskManagers that offer it.
-    pub(crate) task_managers: u32,
+    pub task_managers: u32,
     /// The pools whose last worker offered it.
-    pub(crate) pools: u32,
+    pub pools: u32,
 }

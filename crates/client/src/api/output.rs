@@ -8,16 +8,16 @@ use utoipa::ToSchema;
 use super::ids::{AllocationId, TaskManagerId};
 
 /// The most bytes of a log in one answer.
-pub(crate) const LOG_PIECE_BYTES: u64 = 256 << 10;
+pub const LOG_PIECE_BYTES: u64 = 256 << 10;
 /// The most bytes of a file in one answer.
-pub(crate) const FILE_PIECE_BYTES: u64 = 512 << 10;
+pub const FILE_PIECE_BYTES: u64 = 512 << 10;
 /// The largest file that comes with its listing.
-pub(crate) const LISTED_CONTENT_BYTES: u64 = 64 << 10;
-pub(crate) const PROCESSES_PER_PAGE: usize = 1_000;
+pub const LISTED_CONTENT_BYTES: u64 = 64 << 10;
+pub const PROCESSES_PER_PAGE: usize = 1_000;
 /// So many of the longest names fit into the body of a request, also when JSON escapes each byte.
-pub(crate) const FILES_PER_PAGE: usize = 500;
-pub(crate) const PATH_BYTES_MAX: usize = 1_024;
-pub(crate) const LOG_WAIT_MS_MAX: u64 = 5_000;
+pub const FILES_PER_PAGE: usize = 500;
+pub const PATH_BYTES_MAX: usize = 1_024;
+pub const LOG_WAIT_MS_MAX: u64 = 5_000;
 
 /// The task that a process runs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -57,19 +57,24 @@ pub struct Process {
     pub removed: bool,
     /// Whether its working directory is gone, while its logs may remain.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub(crate) work_removed: bool,
+    #[doc(hidden)] // Internal.
+    pub work_removed: bool,
     /// Whether some of its output could not be written, as on a full disk.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub(crate) output_lost: bool,
+    #[doc(hidden)] // Internal.
+    pub output_lost: bool,
     /// Whether the store has its output and its results.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub(crate) stored: bool,
+    #[doc(hidden)] // Internal.
+    pub stored: bool,
     /// Whether they wait on its machine for the store.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub(crate) store_pending: bool,
+    #[doc(hidden)] // Internal.
+    pub store_pending: bool,
     /// Why the store lacks a result, such as a pattern that matches no file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) result_problem: Option<String>,
+    #[doc(hidden)] // Internal.
+    pub result_problem: Option<String>,
 }
 
 /// The processes of a job, by fencing token.
@@ -90,10 +95,12 @@ pub struct Processes {
     pub may_start: bool,
     /// Outside a batch: how many ended allocations of this page have no process on their agent.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub(crate) without_process: u64,
+    #[doc(hidden)] // Internal.
+    pub without_process: u64,
     /// Whether the store may have further processes, and did not answer.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub(crate) store_unreachable: bool,
+    #[doc(hidden)] // Internal.
+    pub store_unreachable: bool,
 }
 
 /// A piece of stdout or stderr. Offsets count from the start of the process, across rotation.
@@ -114,25 +121,29 @@ pub struct LogPiece {
     pub ended: bool,
     /// The bytes just before `offset` that were asked for and are gone. It also counts with `tail`.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub(crate) removed_bytes: u64,
+    #[doc(hidden)] // Internal.
+    pub removed_bytes: u64,
     /// The output so far that could not be written, as on a full disk. Offsets do not count it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) lost: Option<LostOutput>,
+    #[doc(hidden)] // Internal.
+    pub lost: Option<LostOutput>,
     /// Whether the process has ended and its newest file is absent: not started, or deleted.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub(crate) file_missing: bool,
+    #[doc(hidden)] // Internal.
+    pub file_missing: bool,
     /// Whether the process has written to its other stream.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub(crate) other_stream_has_output: bool,
+    #[doc(hidden)] // Internal.
+    pub other_stream_has_output: bool,
 }
 
 /// Output that could not be written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub(crate) struct LostOutput {
+pub struct LostOutput {
     /// How much.
-    pub(crate) bytes: u64,
+    pub bytes: u64,
     /// Where the first gap is.
-    pub(crate) first_offset: u64,
+    pub first_offset: u64,
 }
 
 /// What a path leads to.
@@ -166,6 +177,13 @@ pub struct FileEntry {
     pub version: u64,
 }
 
+impl FileEntry {
+    #[doc(hidden)] // Internal.
+    pub fn new(name: String, kind: FileKind) -> Self {
+        Self { name, kind, ..Self::default() }
+    }
+}
+
 /// A path in a working directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]
@@ -179,18 +197,20 @@ pub struct FileListing {
     pub next_cursor: Option<String>,
     /// Whether it comes from the store, which has only the results and not the whole working directory.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub(crate) only_results: bool,
+    #[doc(hidden)] // Internal.
+    pub only_results: bool,
     /// The bytes of a file of 1 byte to 64 KiB, as base64. They save a second request.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[serde(serialize_with = "to_base64", deserialize_with = "from_base64")]
     #[schema(value_type = String, format = Byte)]
-    pub(crate) content: Vec<u8>,
+    #[doc(hidden)] // Internal.
+    pub content: Vec<u8>,
 }
 
 /// `output` with only the last state of each line. A progress bar starts each state with a carriage return.
 ///
 /// Line ends stay, so the result can be passed in again with the bytes that follow it.
-pub(crate) fn last_states(output: &[u8]) -> Vec<u8> {
+pub fn last_states(output: &[u8]) -> Vec<u8> {
     let mut kept = Vec::with_capacity(output.len());
     for line in output.split_inclusive(|byte| *byte == b'\n') {
         let last = line.iter().rposition(|byte| !matches!(byte, b'\r' | b'\n')).unwrap_or(0);

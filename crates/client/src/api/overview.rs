@@ -73,8 +73,14 @@ view_of!(OverviewView, overview: Overview, [
 ]);
 
 impl OverviewView {
+    #[doc(hidden)] // Internal.
+    pub fn new(overview: Overview) -> Self {
+        Self { overview, batches_ended: 0, batches_failed: 0 }
+    }
+
     /// The jobs that hold or may get slots.
-    pub(crate) fn active_jobs(&self) -> u64 {
+    #[doc(hidden)] // Internal.
+    pub fn active_jobs(&self) -> u64 {
         self.jobs.saturating_sub(self.batches_ended)
     }
 }

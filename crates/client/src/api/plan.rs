@@ -73,6 +73,25 @@ pub struct DryRun {
 }
 
 impl DryRun {
+    #[doc(hidden)] // Internal.
+    pub fn of(job: &JobId, request: SlotRequest) -> Self {
+        Self {
+            job_id: job.clone(),
+            slots: request.slots,
+            profile: request.profile,
+            mode: request.mode,
+            wait: request.wait,
+            constraints: request.constraints,
+            prefer: request.prefer,
+            strategy: request.strategy,
+            job_master_id: request.job_master_id,
+            launch: request.launch,
+            exclusive: request.exclusive,
+            max_duration: request.max_duration,
+            devices: request.devices,
+        }
+    }
+
     /// The job and the request that it would make.
     #[must_use]
     pub fn into_request(self) -> (JobId, SlotRequest) {

@@ -130,6 +130,28 @@ pub struct PoolSpec {
 }
 
 impl PoolSpec {
+    #[doc(hidden)] // Internal.
+    pub fn of(pool: Pool) -> Self {
+        let Pool { provider, template, min, max, spare, cost_per_hour, thresholds, .. } = pool;
+        Self {
+            provider,
+            template: WorkerTemplate {
+                slots: Some(template.slots),
+                total_profile: template.total_profile,
+                labels: template.labels,
+                devices: template.devices,
+            },
+            queues: pool.queues,
+            min,
+            max,
+            spare,
+            idle_timeout: Some(pool.idle_timeout),
+            start_timeout: Some(pool.start_timeout),
+            cost_per_hour,
+            thresholds,
+        }
+    }
+
     /// A pool of workers with one slot, with all defaults.
     pub fn new(provider: Name, max: u32) -> Self {
         let template = WorkerTemplate::default();
@@ -220,6 +242,13 @@ pub struct PoolsResumed {
     /// The revision from which none is paused.
     #[schema(value_type = u64)]
     pub revision: Revision,
+}
+
+impl PoolsResumed {
+    #[doc(hidden)] // Internal.
+    pub fn new(pools: Vec<PoolName>, revision: Revision) -> Self {
+        Self { pools, revision }
+    }
 }
 
 /// Workers by state.

@@ -44,9 +44,10 @@ macro_rules! problem_codes {
             }
 
             /// The text of the page about `code`. A code without a page does not compile.
-            pub(crate) fn page_text(code: &str) -> Option<&'static str> {
+            #[doc(hidden)] // Internal.
+            pub fn page_text(code: &str) -> Option<&'static str> {
                 match code {
-                    $($text => Some(include_str!(concat!("../../docs/errors/", $text, ".md"))),)*
+                    $($text => Some(include_str!(concat!("../../errors/", $text, ".md"))),)*
                     _ => None,
                 }
             }

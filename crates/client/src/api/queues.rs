@@ -73,6 +73,26 @@ pub struct QueueSpec {
     pub strategy: Option<StrategyName>,
 }
 
+impl QueueSpec {
+    #[doc(hidden)] // Internal.
+    pub fn of(queue: &Queue) -> Self {
+        Self {
+            maximum: Some(queue.maximum.clone()),
+            state: queue.state,
+            parent: queue.parent.clone(),
+            weight: Some(queue.weight),
+            guaranteed: Some(queue.guaranteed.clone()),
+            borrowing_limit: Some(queue.borrowing_limit.clone()),
+            lending_limit: Some(queue.lending_limit.clone()),
+            ordering: Some(queue.ordering),
+            running_jobs_max: queue.running_jobs_max,
+            pending_max: queue.pending_max,
+            priority_max: queue.priority_max,
+            strategy: queue.strategy.clone(),
+        }
+    }
+}
+
 /// One queue.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Queue {
@@ -156,6 +176,16 @@ pub enum QueueOrdering {
     Fifo,
     /// The lowest dominant share first.
     Fair,
+}
+
+impl QueueOrdering {
+    #[doc(hidden)] // Internal.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Fifo => "fifo",
+            Self::Fair => "fair",
+        }
+    }
 }
 
 impl Fallback for QueueOrdering {

@@ -12,22 +12,22 @@ use super::output::{FileListing, LogPiece, Process};
 use crate::domain::ids::{ClusterId, FencingToken};
 
 /// How long an agent may take to answer, beyond the wait that the question asks for.
-pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest wait of an agent's poll. It is below a server's limit for one request.
-pub(crate) const POLL_WAIT_MS_MAX: u64 = 10_000;
-pub(crate) const KEPT_JOBS_MAX: usize = 1_000;
+pub const POLL_WAIT_MS_MAX: u64 = 10_000;
+pub const KEPT_JOBS_MAX: usize = 1_000;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Question {
-    pub(crate) job_id: JobId,
+pub struct Question {
+    pub job_id: JobId,
     /// Only work with a higher fencing token is meant. This hides an earlier job with the same id.
-    pub(crate) after: u64,
-    pub(crate) topic: Topic,
+    pub after: u64,
+    pub topic: Topic,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
-pub(crate) enum Topic {
+pub enum Topic {
     Processes {
         task: Option<u32>,
     },
@@ -68,7 +68,7 @@ pub(crate) enum Topic {
 }
 
 impl Question {
-    pub(crate) fn wait(&self) -> Duration {
+    pub fn wait(&self) -> Duration {
         match self.topic {
             Topic::Log { wait_ms, .. } => Duration::from_millis(wait_ms),
             _ => Duration::ZERO,
@@ -78,15 +78,15 @@ impl Question {
 
 /// The open questions to one agent.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub(crate) struct Questions {
+pub struct Questions {
     /// By their numbers.
     #[schema(value_type = Object)]
-    pub(crate) questions: BTreeMap<u64, Question>,
+    pub questions: BTreeMap<u64, Question>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Finding {
+pub enum Finding {
     Processes(Vec<Process>),
     Log(LogPiece),
     Files(FileListing),
@@ -105,13 +105,13 @@ pub(crate) enum Finding {
 
 impl Finding {
     /// One line of JSON, followed by the bytes of a file.
-    pub(crate) fn encode(&self) -> Bytes {
+    pub fn encode(&self) -> Bytes {
         let line = serde_json::to_vec(self).expect("a finding is plain data");
         let content: &[u8] = if let Self::Content { bytes } = self { bytes } else { &[] };
         [line.as_slice(), b"\n", content].concat().into()
     }
 
-    pub(crate) fn decode(body: &Bytes) -> Option<Self> {
+    pub fn decode(body: &Bytes) -> Option<Self> {
         let end = body.iter().position(|byte| *byte == b'\n')?;
         match serde_json::from_slice(&body[..end]).ok()? {
             Self::Content { .. } => Some(Self::Content { bytes: body.slice(end + 1..) }),
@@ -123,25 +123,25 @@ impl Finding {
 /// The jobs whose results an agent keeps.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct KeptJobs {
+pub struct KeptJobs {
     #[schema(value_type = Vec<String>, max_items = 1000)]
-    pub(crate) job_ids: Vec<JobId>,
+    pub job_ids: Vec<JobId>,
 }
 
 /// The results that belong to deleted jobs.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub(crate) struct DeletedWork {
+pub struct DeletedWork {
     /// For each job id, the fencing token up to which the agent may remove the results.
     #[schema(value_type = BTreeMap<String, u64>)]
-    pub(crate) up_to: BTreeMap<JobId, u64>,
+    pub up_to: BTreeMap<JobId, u64>,
     /// The answer applies only to work that this cluster granted.
     #[schema(value_type = Option<uuid::Uuid>)]
-    pub(crate) cluster_id: Option<ClusterId>,
+    pub cluster_id: Option<ClusterId>,
 }
 
 impl DeletedWork {
     /// A restored or new cluster cannot tell a deleted job from one that it never knew.
-    pub(crate) fn applies_to(&self, process: &Process) -> bool {
+    pub fn applies_to(&self, process: &Process) -> bool {
         let token = FencingToken(process.fencing_token);
         self.cluster_id.is_some_and(|cluster| cluster.has_granted(process.allocation_id, token))
     }

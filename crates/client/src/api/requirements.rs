@@ -77,6 +77,28 @@ pub struct RequirementSpec {
     pub image: Option<String>,
 }
 
+impl RequirementSpec {
+    #[doc(hidden)] // Internal.
+    pub fn new(name: RequirementName, desired: u32) -> Self {
+        Self {
+            name,
+            desired,
+            min: 0,
+            profile: None,
+            constraints: Vec::new(),
+            prefer: Preference::default(),
+            strategy: None,
+            launch: None,
+            image: None,
+            exclusive: false,
+            migrate: None,
+            max_duration: None,
+            devices: Default::default(),
+            on_disconnect: None,
+        }
+    }
+}
+
 object_only! { RequirementSpec }
 
 /// All requirements of a job, replaced together under an increasing version.
@@ -95,6 +117,13 @@ pub struct Declaration {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub job_master_id: Option<JobMasterId>,
+}
+
+impl Declaration {
+    #[doc(hidden)] // Internal.
+    pub fn new(version: RequirementVersion, requirements: Vec<RequirementSpec>) -> Self {
+        Self { version, requirements, job_master_id: None }
+    }
 }
 
 /// A requirement with its granted and pending slots.
@@ -201,6 +230,11 @@ impl Default for Migrate {
 }
 
 impl Migrate {
+    #[doc(hidden)] // Internal.
+    pub fn new(max_parallel: u32, ready_after: DurationText) -> Self {
+        Self { max_parallel, ready_after }
+    }
+
     /// Reads the terms in an answer, and ignores unknown members.
     fn tolerant<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<Self>, D::Error> {
         #[derive(Deserialize)]

@@ -12,7 +12,7 @@ use utoipa::ToSchema;
 use utoipa::openapi::schema::{ObjectBuilder, OneOfBuilder, Type};
 
 use self::memory::WithMemory;
-pub(crate) use self::memory::{HEAP_AS_MEMORY, NEEDS_UNIT};
+pub use self::memory::{HEAP_AS_MEMORY, NEEDS_UNIT};
 use super::objects::{object_only, unique_map};
 use super::units::{CPU_CORES_MAX, CpuCores, INTEGER_MAX, MemorySize, patterns};
 use crate::domain::ids::Name;
@@ -83,7 +83,8 @@ object_only! { Profile => WithMemory::new }
 
 impl Profile {
     /// The default slot of a TaskManager that cuts `total` into `slots`.
-    pub(crate) fn share_of(total: &Self, slots: u32) -> Self {
+    #[doc(hidden)] // Internal.
+    pub fn share_of(total: &Self, slots: u32) -> Self {
         Self::from(&ResourceProfile::from(total).divided_by(slots.into()))
     }
 }

@@ -93,11 +93,11 @@ pub struct Settings {
 
 /// [`SettingValues`] with those that later releases have added.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct SettingValuesView {
+pub struct SettingValuesView {
     #[serde(flatten)]
-    pub(crate) values: SettingValues,
+    pub values: SettingValues,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) usage_half_life: Option<DurationText>,
+    pub usage_half_life: Option<DurationText>,
 }
 
 super::view::view_of!(SettingValuesView, values: SettingValues, [
@@ -107,22 +107,22 @@ super::view::view_of!(SettingValuesView, values: SettingValues, [
 /// All settings, with their defaults and ranges.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[schema(as = Settings)]
-pub(crate) struct SettingsView {
+pub struct SettingsView {
     /// The current values.
     #[serde(flatten)]
-    pub(crate) values: SettingValuesView,
+    pub values: SettingValuesView,
     /// The revision of the last change of any setting; 0 if nothing was ever changed.
     #[schema(value_type = u64)]
-    pub(crate) changed_in_revision: Revision,
+    pub changed_in_revision: Revision,
     /// The revision of the last change of each setting, by setting; 0 if it was never changed. Empty in
     /// answers of servers that do not report it.
     #[serde(default)]
     #[schema(value_type = BTreeMap<String, u64>)]
-    pub(crate) changed_in_revisions: BTreeMap<String, Revision>,
+    pub changed_in_revisions: BTreeMap<String, Revision>,
     /// The default values.
-    pub(crate) defaults: SettingValuesView,
+    pub defaults: SettingValuesView,
     /// What is allowed, in words, by setting.
-    pub(crate) ranges: BTreeMap<String, String>,
+    pub ranges: BTreeMap<String, String>,
 }
 
 /// What to change; a missing setting stays as it is.
@@ -205,7 +205,7 @@ pub struct SettingsChange {
 }
 
 /// Tells a member that is null from one that is missing.
-pub(crate) fn given<'de, D, T>(deserializer: D) -> Result<Option<Option<T>>, D::Error>
+pub fn given<'de, D, T>(deserializer: D) -> Result<Option<Option<T>>, D::Error>
 where
     D: Deserializer<'de>,
     T: Deserialize<'de>,

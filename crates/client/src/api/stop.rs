@@ -7,7 +7,7 @@ use utoipa::ToSchema;
 
 use super::units::DurationText;
 
-pub(crate) const SIGNAL_BYTES_MAX: usize = 64;
+pub const SIGNAL_BYTES_MAX: usize = 64;
 const SIGNALS: [&str; 9] = ["HUP", "INT", "QUIT", "USR1", "USR2", "ALRM", "TERM", "URG", "XCPU"];
 const LEAD_DEFAULT: DurationText = DurationText { ms: 60_000 };
 
@@ -16,11 +16,18 @@ const LEAD_DEFAULT: DurationText = DurationText { ms: 60_000 };
 #[serde(try_from = "String", into = "String")]
 #[non_exhaustive]
 pub struct StopSignal {
-    pub(crate) name: String,
-    pub(crate) lead: DurationText,
+    #[doc(hidden)] // Internal.
+    pub name: String,
+    #[doc(hidden)] // Internal.
+    pub lead: DurationText,
 }
 
 impl StopSignal {
+    #[doc(hidden)] // Internal.
+    pub fn new(name: String, lead: DurationText) -> Self {
+        Self { name, lead }
+    }
+
     /// Reads `USR1@90s`. Like Slurm, it also takes `SIGUSR1`, `B:USR1@90` for seconds, and `USR1` for a
     /// minute.
     ///
@@ -42,7 +49,7 @@ impl StopSignal {
 }
 
 /// Reads `USR1`, `sigusr1` or `B:USR1`.
-pub(crate) fn signal_name(text: &str) -> Result<String, String> {
+pub fn signal_name(text: &str) -> Result<String, String> {
     let name = text.trim().to_ascii_uppercase();
     let name = name.strip_prefix("B:").unwrap_or(&name);
     let name = name.strip_prefix("SIG").unwrap_or(name);

@@ -12,25 +12,25 @@ use utoipa::ToSchema;
 use super::output::{LostOutput, Process};
 use super::units::DurationText;
 
-pub(crate) const CHUNK_BYTES_MAX: usize = 2 << 20;
+pub const CHUNK_BYTES_MAX: usize = 2 << 20;
 /// The content of the files of one folder.
 pub(crate) const DIR_BYTES_MAX: u64 = 512 << 20;
 /// Its files, folders and links.
-pub(crate) const DIR_ENTRIES_MAX: usize = 100_000;
+pub const DIR_ENTRIES_MAX: usize = 100_000;
 /// Its stream, which also has their names and headers.
-pub(crate) const DIR_STREAM_BYTES_MAX: u64 = 768 << 20;
-pub(crate) const DIR_CHUNKS_MAX: usize = 4_096;
-pub(crate) const PACK_PROCESSES_MAX: usize = 1_000;
+pub const DIR_STREAM_BYTES_MAX: u64 = 768 << 20;
+pub const DIR_CHUNKS_MAX: usize = 4_096;
+pub const PACK_PROCESSES_MAX: usize = 1_000;
 /// The list of so many fits into the body of a request.
-pub(crate) const PACK_CHUNKS_MAX: usize = 36_000;
+pub const PACK_CHUNKS_MAX: usize = 36_000;
 
 /// The SHA-256 of a chunk, or of a folder's list of chunks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub(crate) struct ContentId([u8; 32]);
+pub struct ContentId([u8; 32]);
 
 impl ContentId {
-    pub(crate) fn of(bytes: &[u8]) -> Self {
+    pub fn of(bytes: &[u8]) -> Self {
         let digest = ring::digest::digest(&ring::digest::SHA256, bytes);
         Self(digest.as_ref().try_into().expect("a SHA-256 has 32 bytes"))
     }
@@ -83,71 +83,71 @@ pub struct StoreStatus {
 
 /// Whether a queue has a chunk.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub(crate) struct ChunkStatus {
+pub struct ChunkStatus {
     /// If so, it stays for at least another hour.
-    pub(crate) stored: bool,
+    pub stored: bool,
 }
 
 /// A folder to store.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct NewDir {
+pub struct NewDir {
     /// The chunks of its tar stream, in order.
     #[schema(value_type = Vec<String>, min_items = 1, max_items = 4_096)]
-    pub(crate) chunk_ids: Vec<ContentId>,
+    pub chunk_ids: Vec<ContentId>,
 }
 
 /// A folder in the store.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub(crate) struct Dir {
+pub struct Dir {
     /// Names it in a batch or a request of the same queue. Equal folders have the same id.
     #[schema(value_type = String)]
-    pub(crate) dir_id: ContentId,
+    pub dir_id: ContentId,
     /// The chunks of its tar stream, in order.
     #[schema(value_type = Vec<String>)]
-    pub(crate) chunk_ids: Vec<ContentId>,
+    pub chunk_ids: Vec<ContentId>,
 }
 
 /// A part of a stream.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Span {
-    pub(crate) offset: u64,
-    pub(crate) bytes: u64,
+pub struct Span {
+    pub offset: u64,
+    pub bytes: u64,
 }
 
 /// The index of a pack. The store keeps it in this form.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub(crate) struct Pack {
+pub struct Pack {
     /// The chunks of its stream, each with the offset of its end.
     #[schema(value_type = Vec<Object>, max_items = 36_000)]
-    pub(crate) chunks: Vec<(ContentId, u64)>,
+    pub chunks: Vec<(ContentId, u64)>,
     /// Its processes, each with the place of its record in the stream.
     #[schema(value_type = Vec<Object>, max_items = 1_000)]
-    pub(crate) processes: Vec<(Process, Span)>,
+    pub processes: Vec<(Process, Span)>,
 }
 
 /// Where the output and the results of one process are in its pack.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct ProcessRecord {
-    pub(crate) stdout: StoredLog,
-    pub(crate) stderr: StoredLog,
+pub struct ProcessRecord {
+    pub stdout: StoredLog,
+    pub stderr: StoredLog,
     /// By their paths in the working directory.
-    pub(crate) files: BTreeMap<String, StoredResult>,
+    pub files: BTreeMap<String, StoredResult>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct StoredLog {
+pub struct StoredLog {
     /// What rotation has left, each piece with its offset in the output.
-    pub(crate) pieces: Vec<(u64, Span)>,
-    pub(crate) size: u64,
-    pub(crate) lost: Option<LostOutput>,
-    pub(crate) file_missing: bool,
+    pub pieces: Vec<(u64, Span)>,
+    pub size: u64,
+    pub lost: Option<LostOutput>,
+    pub file_missing: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct StoredResult {
-    pub(crate) span: Span,
-    pub(crate) executable: bool,
+pub struct StoredResult {
+    pub span: Span,
+    pub executable: bool,
     /// As the agent lists it, so that a copy can go on when the machine is gone.
-    pub(crate) version: u64,
+    pub version: u64,
 }

@@ -9,70 +9,70 @@ use tokio_util::codec::LengthDelimitedCodec;
 use utoipa::ToSchema;
 
 /// The value of the header `Upgrade`.
-pub(crate) const STREAM_PROTOCOL: &str = "slotkeeper-stream";
-pub(crate) const DATA_BYTES_MAX: usize = 64 << 10;
+pub const STREAM_PROTOCOL: &str = "slotkeeper-stream";
+pub const DATA_BYTES_MAX: usize = 64 << 10;
 /// Each end sends a frame at least this often.
 pub(crate) const PING_INTERVAL: std::time::Duration = std::time::Duration::from_secs(10);
 /// After this time without a frame, a connection counts as broken.
-pub(crate) const SILENCE_MAX: std::time::Duration = std::time::Duration::from_secs(45);
-pub(crate) const TERM_BYTES_MAX: usize = 64;
+pub const SILENCE_MAX: std::time::Duration = std::time::Duration::from_secs(45);
+pub const TERM_BYTES_MAX: usize = 64;
 
 /// Runs a command in a slot of a job.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(example = json!({"command": ["nvidia-smi"]}))]
-pub(crate) struct ExecRequest {
+pub struct ExecRequest {
     /// The task or rank; in a job without tasks, the place among its slots. Needed if several run.
     #[serde(default)]
-    pub(crate) task: Option<u32>,
+    pub task: Option<u32>,
     /// The program and its arguments; at most 64 KiB together.
     #[schema(min_items = 1, max_items = 1024)]
-    pub(crate) command: Vec<String>,
+    pub command: Vec<String>,
     /// Gives the command a terminal.
     #[serde(default)]
-    pub(crate) terminal: Option<Terminal>,
+    pub terminal: Option<Terminal>,
     /// Whether it goes on while the task has its time to save. It gets the task's SIGTERM.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) outlasts_stop: bool,
+    pub outlasts_stop: bool,
 }
 
 /// A terminal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Terminal {
+pub struct Terminal {
     /// Its height.
     #[schema(maximum = 65_535)]
-    pub(crate) rows: u16,
+    pub rows: u16,
     /// Its width.
     #[schema(maximum = 65_535)]
-    pub(crate) columns: u16,
+    pub columns: u16,
     /// The value of `TERM`.
-    pub(crate) term: String,
+    pub term: String,
 }
 
 /// Connects to a port on the loopback address of a job's machine.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(example = json!({"port": 8888}))]
-pub(crate) struct ForwardRequest {
+pub struct ForwardRequest {
     /// As for `exec`.
     #[serde(default)]
-    pub(crate) task: Option<u32>,
+    pub task: Option<u32>,
     /// The port.
     #[schema(minimum = 1, maximum = 65_535)]
-    pub(crate) port: u16,
+    pub port: u16,
 }
 
 /// What the agent connects a stream to.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum StreamTarget {
+pub enum StreamTarget {
     Command(ExecRequest),
     Port(u16),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Frame {
+pub enum Frame {
     /// Standard input or output, or the bytes of a port.
     Data(Bytes),
     Stderr(Bytes),
@@ -82,7 +82,7 @@ pub(crate) enum Frame {
 /// A frame with JSON.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Control {
+pub enum Control {
     Ping,
     /// The receiver has passed on so much, and the sender may send that much more.
     Credit(u32),
@@ -103,25 +103,25 @@ pub(crate) enum Control {
 /// How a stream has ended.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct StreamEnd {
-    pub(crate) code: Option<i32>,
-    pub(crate) signal: Option<i32>,
+pub struct StreamEnd {
+    pub code: Option<i32>,
+    pub signal: Option<i32>,
     /// Why the command or the connection has not ended by itself.
-    pub(crate) problem: Option<String>,
+    pub problem: Option<String>,
 }
 
 impl StreamEnd {
-    pub(crate) fn failed(problem: impl Into<String>) -> Self {
+    pub fn failed(problem: impl Into<String>) -> Self {
         Self { problem: Some(problem.into()), ..Self::default() }
     }
 }
 
-pub(crate) fn frame_codec() -> LengthDelimitedCodec {
+pub fn frame_codec() -> LengthDelimitedCodec {
     LengthDelimitedCodec::builder().max_frame_length(DATA_BYTES_MAX + 1).new_codec()
 }
 
 impl Frame {
-    pub(crate) fn encode(&self) -> Bytes {
+    pub fn encode(&self) -> Bytes {
         let (kind, content) = match self {
             Self::Data(bytes) => (0, bytes.clone()),
             Self::Stderr(bytes) => (1, bytes.clone()),
@@ -134,7 +134,7 @@ impl Frame {
     }
 
     /// `None` for a frame of a later release.
-    pub(crate) fn decode(frame: &Bytes) -> Option<Self> {
+    pub fn decode(frame: &Bytes) -> Option<Self> {
         match frame.first()? {
             0 => Some(Self::Data(frame.slice(1..))),
             1 => Some(Self::Stderr(frame.slice(1..))),

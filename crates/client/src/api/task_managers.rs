@@ -86,7 +86,8 @@ pub struct Registration {
     /// What each launcher allows. The servers then refuse a batch that no agent could start.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schema(value_type = Object)]
-    pub(crate) launcher_rules: super::launchers::LauncherRules,
+    #[doc(hidden)] // Internal.
+    pub launcher_rules: super::launchers::LauncherRules,
 }
 
 /// A new process takes over from earlier ones on the same machine. It keeps the named allocations, and
@@ -231,6 +232,13 @@ pub struct StatusReport {
     /// The ends of tasks, also of those that were stopped; at most 10,000.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ends: Vec<super::attempts::ProcessEnd>,
+}
+
+impl StatusReport {
+    #[doc(hidden)] // Internal.
+    pub fn new(epoch: Epoch) -> Self {
+        Self { epoch, allocation_ids: Vec::new(), failed: Vec::new(), exited: Vec::new(), ends: Vec::new() }
+    }
 }
 
 /// The answer to a [`StatusReport`].
@@ -388,6 +396,13 @@ pub struct TaskManagerView {
     /// Why all work, or the batches of some queues, keep away from it, and how that ends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
+}
+
+impl TaskManagerView {
+    #[doc(hidden)] // Internal.
+    pub fn new(task_manager: TaskManager, problem: Option<String>) -> Self {
+        Self { task_manager, problem }
+    }
 }
 
 view_of!(TaskManagerView, task_manager: TaskManager, [

@@ -37,7 +37,8 @@ impl Secret {
         self.hash().id().to_string()
     }
 
-    pub(crate) fn hash(&self) -> TokenHash {
+    #[doc(hidden)] // Internal.
+    pub fn hash(&self) -> TokenHash {
         TokenHash::of(self.0.as_bytes())
     }
 }
@@ -160,15 +161,15 @@ impl CreateToken {
 /// An agent's request for the token of a process that it is about to launch.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct CreateAllocationToken {
+pub struct CreateAllocationToken {
     /// The registered process of the TaskManager.
     #[schema(value_type = String)]
-    pub(crate) session_id: super::ids::TaskManagerSession,
+    pub session_id: super::ids::TaskManagerSession,
     /// An allocation with `launch` on this TaskManager.
-    pub(crate) allocation_id: uuid::Uuid,
+    pub allocation_id: uuid::Uuid,
     /// The token's text, made by the agent from at least 128 random bits.
     #[schema(value_type = String)]
-    pub(crate) token: Secret,
+    pub token: Secret,
 }
 
 /// A request for the first admin token.
@@ -225,6 +226,13 @@ pub struct TokenCreated {
     pub details: TokenDetails,
 }
 
+impl TokenCreated {
+    #[doc(hidden)] // Internal.
+    pub fn new(token: Secret, details: TokenDetails) -> Self {
+        Self { token, details }
+    }
+}
+
 /// A token is revoked.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]
@@ -234,4 +242,11 @@ pub struct TokenRevoked {
     /// The revision of the change.
     #[schema(value_type = u64)]
     pub revision: Revision,
+}
+
+impl TokenRevoked {
+    #[doc(hidden)] // Internal.
+    pub fn new(token_id: String, revision: Revision) -> Self {
+        Self { token_id, revision }
+    }
 }

@@ -10,29 +10,29 @@ use super::job_options::BadOption;
 use super::output::PATH_BYTES_MAX;
 use super::store::ContentId;
 
-pub(crate) const RESULT_PATTERNS_MAX: usize = 64;
+pub const RESULT_PATTERNS_MAX: usize = 64;
 
 /// The folder, results and paths of launched work. A launch carries it as JSON.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct WorkFiles {
+pub struct WorkFiles {
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) dir: Option<StoredDir>,
+    pub dir: Option<StoredDir>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) results: Vec<String>,
+    pub results: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) chdir: Option<String>,
+    pub chdir: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) stdout: Option<String>,
+    pub stdout: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) stderr: Option<String>,
+    pub stderr: Option<String>,
 }
 
 /// A folder in the store. Each queue has its own, so that an id alone opens nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct StoredDir {
-    pub(crate) queue: QueueName,
-    pub(crate) id: ContentId,
+pub struct StoredDir {
+    pub queue: QueueName,
+    pub id: ContentId,
 }
 
 impl WorkFiles {
@@ -41,12 +41,12 @@ impl WorkFiles {
         self.chdir.is_some() || self.stdout.is_some() || self.stderr.is_some()
     }
 
-    pub(crate) fn uses_work_dir(&self, has_upload: bool) -> bool {
+    pub fn uses_work_dir(&self, has_upload: bool) -> bool {
         has_upload || self.dir.is_some() || !self.results.is_empty()
     }
 
     /// Patterns for the files of `stdout` and `stderr` that are in the working directory.
-    pub(crate) fn own_output_files(&self, job: &str, task: u32) -> Vec<String> {
+    pub fn own_output_files(&self, job: &str, task: u32) -> Vec<String> {
         let start = Path::new(self.chdir.as_deref().unwrap_or_default());
         let names = [&self.stdout, &self.stderr].into_iter().flatten();
         let paths = names.filter_map(|name| Some(start.join(output_path(name, job, task).ok()?)));
@@ -54,7 +54,7 @@ impl WorkFiles {
         paths.map(|path| globset::escape(&path)).collect()
     }
 
-    pub(crate) fn check(&self, has_upload: bool) -> Result<(), BadOption> {
+    pub fn check(&self, has_upload: bool) -> Result<(), BadOption> {
         if self.results.len() > RESULT_PATTERNS_MAX {
             return Err(("results", format!("at most {RESULT_PATTERNS_MAX} patterns")));
         }
@@ -85,7 +85,7 @@ fn is_inside(path: &str) -> bool {
 }
 
 /// Fills in the job and the task.
-pub(crate) fn output_path(pattern: &str, job: &str, task: u32) -> Result<String, String> {
+pub fn output_path(pattern: &str, job: &str, task: u32) -> Result<String, String> {
     let mut path = String::new();
     let mut characters = pattern.chars();
     while let Some(character) = characters.next() {
@@ -101,10 +101,10 @@ pub(crate) fn output_path(pattern: &str, job: &str, task: u32) -> Result<String,
 }
 
 /// A pattern of `--result`, part by part. `None` is `**`.
-pub(crate) struct ResultPattern(pub(crate) Vec<Option<GlobMatcher>>);
+pub struct ResultPattern(pub Vec<Option<GlobMatcher>>);
 
 impl ResultPattern {
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, String> {
         if !is_inside(text) {
             return Err(format!("`{text}` is not inside the task's working directory"));
         }

@@ -151,7 +151,8 @@ impl Client {
         self.pages_of(target.query("limit", "1000").query_if("task", task.as_deref())).await
     }
 
-    pub(crate) async fn has_task_succeeded(&self, job_id: &str, index: u32) -> Result<bool, ClientError> {
+    #[doc(hidden)] // Internal.
+    pub async fn has_task_succeeded(&self, job_id: &str, index: u32) -> Result<bool, ClientError> {
         let before = index.checked_sub(1).map(|before| before.to_string());
         let target = Target::new(&["v1", "jobs", job_id, "batch", "tasks"])?
             .query("limit", "1")
@@ -170,11 +171,8 @@ impl Client {
         Ok(uploaded.files_id)
     }
 
-    pub(crate) async fn inputs(
-        &self,
-        task_manager: &str,
-        allocation: &str,
-    ) -> Result<StoredFiles, ClientError> {
+    #[doc(hidden)] // Internal.
+    pub async fn inputs(&self, task_manager: &str, allocation: &str) -> Result<StoredFiles, ClientError> {
         let target =
             Target::new(&["v1", "task-managers", task_manager, "allocations", allocation, "inputs"])?;
         self.call(Request::new(Method::Get, target)).await

@@ -232,7 +232,8 @@ impl Client {
     }
 
     /// If `list` names the servers that this client was made with, it names the present ones afterwards.
-    pub(crate) fn update_server_list(&self, list: &mut String) {
+    #[doc(hidden)] // Internal.
+    pub fn update_server_list(&self, list: &mut String) {
         let given = self.options.servers.join(",");
         let servers = self.servers();
         let has_changed = || {
@@ -245,7 +246,8 @@ impl Client {
     }
 
     /// The servers that it knows now, for `SLOTKEEPER_SERVERS`.
-    pub(crate) fn server_list(&self) -> String {
+    #[doc(hidden)] // Internal.
+    pub fn server_list(&self) -> String {
         self.servers().addresses().join(",")
     }
 

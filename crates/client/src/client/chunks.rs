@@ -13,7 +13,7 @@ use crate::api::store::{CHUNK_BYTES_MAX, ContentId};
 const UPLOADS_AT_ONCE: usize = 4;
 
 /// The stream. Its writes block while the uploads lag, and fail after one has failed.
-pub(crate) struct ChunkWriter {
+pub struct ChunkWriter {
     buffer: Vec<u8>,
     /// Each with the offset of its end.
     chunks: Vec<(ContentId, u64)>,
@@ -22,7 +22,7 @@ pub(crate) struct ChunkWriter {
 
 impl ChunkWriter {
     /// The bytes written so far.
-    pub(crate) fn offset(&self) -> u64 {
+    pub fn offset(&self) -> u64 {
         self.chunks.last().map_or(0, |(_, end)| *end) + self.buffer.len() as u64
     }
 
@@ -31,7 +31,7 @@ impl ChunkWriter {
     }
 
     /// Ends the chunk here.
-    pub(crate) fn cut(&mut self) -> io::Result<()> {
+    pub fn cut(&mut self) -> io::Result<()> {
         if self.buffer.is_empty() {
             return Ok(());
         }
@@ -59,7 +59,7 @@ impl Write for ChunkWriter {
 
 /// Runs `write` on a thread of its own, and passes each chunk to `upload`. Returns the chunks, each with the
 /// offset of its end.
-pub(crate) async fn upload_stream<T: Send + 'static, Upload: Future<Output = Result<(), ClientError>>>(
+pub async fn upload_stream<T: Send + 'static, Upload: Future<Output = Result<(), ClientError>>>(
     write: impl FnOnce(&mut ChunkWriter) -> io::Result<T> + Send + 'static,
     upload: impl Fn(ContentId, Bytes) -> Upload,
 ) -> Result<(T, Vec<(ContentId, u64)>), ClientError> {

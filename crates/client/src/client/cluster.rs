@@ -16,7 +16,8 @@ const PROMOTION_WAIT: Duration = Duration::from_secs(13);
 
 impl Client {
     /// The CAs that a pool's workers trust.
-    pub(crate) async fn authorities(&self) -> Result<ClusterAuthorities, ClientError> {
+    #[doc(hidden)] // Internal.
+    pub async fn authorities(&self) -> Result<ClusterAuthorities, ClientError> {
         self.call(Request::new(Method::Get, Target::new(&["v1", "cluster", "authorities"])?)).await
     }
 

@@ -28,30 +28,6 @@ impl Client {
     /// separated by commas. An empty text stands for `SLOTKEEPER_SERVERS`, or else for the context of
     /// `slotkeeper login`, whose members the client then follows.
     ///
-    /// ```
-    /// use slotkeeper::api::allocations::{Release, SlotRequest};
-    /// use slotkeeper::api::jobs::PutJob;
-    /// use slotkeeper::client::Client;
-    /// # use slotkeeper::server::dev::{Dev, DevOptions};
-    /// # #[tokio::main]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let (log_format, log) = Default::default();
-    /// # let small = DevOptions { data_dir: None, port: 0, task_managers: 1, slots: 2, log_format, log };
-    /// # let dev = Dev::start(&small).await?;
-    /// # let servers = &dev.cluster().servers[0].api_addr;
-    ///
-    /// let client = Client::connect(servers).await?;
-    /// client.put_job("demo", &PutJob::default()).await?;
-    /// let granted = client.request_slots("demo", &SlotRequest::new(2)).await?;
-    /// assert_eq!(granted.allocations.len(), 2);
-    ///
-    /// let allocation_ids = granted.allocations.iter().map(|slot| slot.allocation_id).collect();
-    /// client.release("demo", &Release { allocation_ids }).await?;
-    /// # dev.stop().await;
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
     /// # Errors
     /// See [`ConnectError`].
     pub async fn connect(servers: &str) -> Result<Self, ConnectError> {
@@ -74,7 +50,8 @@ impl Client {
     }
 
     /// A client of the same cluster with the token in `file`.
-    pub(crate) fn with_token_file(&self, file: &std::path::Path) -> Result<Self, ConnectError> {
+    #[doc(hidden)] // Internal.
+    pub fn with_token_file(&self, file: &std::path::Path) -> Result<Self, ConnectError> {
         let (deps, credentials) =
             (ClientDeps::new(Instant::now, rand::random), self.credentials().clone().with_token_file(file)?);
         Ok(Self::with_credentials(self.options().clone(), deps, credentials)?)

@@ -8,14 +8,14 @@ use super::credentials::variable;
 use super::saved::{SavedCluster, unusable};
 use crate::files::write_private;
 
-pub(crate) const DEFAULT_SERVER: &str = "127.0.0.1:7400";
+pub const DEFAULT_SERVER: &str = "127.0.0.1:7400";
 const NAME_BYTES_MAX: usize = 64;
 
 /// The folder of this user's contexts.
 #[derive(Debug)]
-pub(crate) struct Contexts(pub(crate) PathBuf);
+pub struct Contexts(pub PathBuf);
 
-pub(crate) fn context_name(text: &str) -> Result<String, &'static str> {
+pub fn context_name(text: &str) -> Result<String, &'static str> {
     let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
     let is_valid = is_plain && (1..=NAME_BYTES_MAX).contains(&text.len()) && !text.starts_with('.');
     is_valid
@@ -25,16 +25,16 @@ pub(crate) fn context_name(text: &str) -> Result<String, &'static str> {
 
 impl Contexts {
     /// `None` without a home directory.
-    pub(crate) fn of_user() -> Option<Self> {
+    pub fn of_user() -> Option<Self> {
         let config = std::env::var_os("XDG_CONFIG_HOME").map(PathBuf::from).filter(|dir| dir.is_absolute());
         Some(Self(config.or_else(|| Some(std::env::home_dir()?.join(".config")))?.join("slotkeeper")))
     }
 
-    pub(crate) fn named(&self, name: &str) -> SavedCluster {
+    pub fn named(&self, name: &str) -> SavedCluster {
         SavedCluster(self.0.join("contexts").join(name))
     }
 
-    pub(crate) fn names(&self) -> Vec<String> {
+    pub fn names(&self) -> Vec<String> {
         let entries = fs::read_dir(self.0.join("contexts")).into_iter().flatten().flatten();
         let names = entries.filter_map(|entry| context_name(entry.file_name().to_str()?).ok());
         let mut names: Vec<_> = names.filter(|name| self.named(name).exists()).collect();
@@ -52,12 +52,12 @@ impl Contexts {
         Some(text.trim_start_matches('\u{feff}').trim().to_owned()).filter(|name| !name.is_empty())
     }
 
-    pub(crate) fn current_name(&self) -> Option<String> {
+    pub fn current_name(&self) -> Option<String> {
         variable("SLOTKEEPER_CONTEXT").map(|name| name.trim().to_owned()).or_else(|| self.chosen_name())
     }
 
     /// A context that is named and missing is an error, or the command would go to another cluster.
-    pub(crate) fn current() -> Result<Option<SavedCluster>, CredentialsError> {
+    pub fn current() -> Result<Option<SavedCluster>, CredentialsError> {
         let Some((name, all)) = Self::of_user().and_then(|all| Some((all.current_name()?, all))) else {
             return Ok(None);
         };
@@ -66,11 +66,11 @@ impl Contexts {
         saved.map(Some).ok_or_else(|| unusable(&all.0, problem()))
     }
 
-    pub(crate) fn choose(&self, name: &str) -> io::Result<()> {
+    pub fn choose(&self, name: &str) -> io::Result<()> {
         write_private(&self.current_file(), &format!("{name}\n"))
     }
 
-    pub(crate) fn remove(&self, name: &str) -> io::Result<()> {
+    pub fn remove(&self, name: &str) -> io::Result<()> {
         if self.chosen_name().as_deref() == Some(name) {
             fs::remove_file(self.current_file())?;
         }

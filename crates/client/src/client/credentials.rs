@@ -48,10 +48,8 @@ impl Credentials {
     }
 
     /// From these files; for one that is not given, from the variable that holds the text itself.
-    pub(crate) fn from_files_or_env(
-        token: Option<&Path>,
-        ca: Option<&Path>,
-    ) -> Result<Self, CredentialsError> {
+    #[doc(hidden)] // Internal.
+    pub fn from_files_or_env(token: Option<&Path>, ca: Option<&Path>) -> Result<Self, CredentialsError> {
         let mut credentials = match (token, variable("SLOTKEEPER_TOKEN")) {
             (Some(path), _) => Self::default().with_token_file(path)?,
             (None, Some(text)) => {
@@ -95,7 +93,8 @@ impl Credentials {
     }
 
     /// The current token. While its file is being replaced, it is the last one that was read.
-    pub(crate) fn token(&self) -> Option<Secret> {
+    #[doc(hidden)] // Internal.
+    pub fn token(&self) -> Option<Secret> {
         let mut token = self.token.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner);
         // A pipe can be read only once.
         if let Some(Ok(current)) = self.token_file.as_deref().filter(|path| path.is_file()).map(read_token) {
@@ -109,7 +108,8 @@ impl Credentials {
     }
 
     /// `address` with the scheme that it means.
-    pub(crate) fn with_scheme(&self, address: &str) -> String {
+    #[doc(hidden)] // Internal.
+    pub fn with_scheme(&self, address: &str) -> String {
         match self.authorities.is_some() && !address.contains("://") {
             true => format!("https://{}", address.trim()),
             false => address.to_owned(),
@@ -122,7 +122,7 @@ pub(super) fn variable(name: &str) -> Option<String> {
 }
 
 /// The token in a file.
-pub(crate) fn read_token(path: &Path) -> Result<Secret, CredentialsError> {
+pub fn read_token(path: &Path) -> Result<Secret, CredentialsError> {
     let refused = |problem: String| {
         let is_token = path.to_string_lossy().starts_with("sk_");
         let source_name = if is_token {

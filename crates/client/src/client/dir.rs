@@ -22,19 +22,19 @@ const CHUNK_BYTES_MIN: usize = 768 << 10;
 const CLOCK_STEP: Duration = Duration::from_secs(2);
 
 /// A file, a directory or a symbolic link.
-pub(crate) struct Entry {
+pub struct Entry {
     /// Relative to the folder.
-    pub(crate) path: PathBuf,
-    pub(crate) metadata: Metadata,
+    pub path: PathBuf,
+    pub metadata: Metadata,
 }
 
 /// What is sent of a folder.
-pub(crate) struct LocalDir {
-    pub(crate) top: PathBuf,
+pub struct LocalDir {
+    pub top: PathBuf,
     /// Each directory comes before its entries.
-    pub(crate) entries: Vec<Entry>,
+    pub entries: Vec<Entry>,
     /// Sockets, pipes and devices.
-    pub(crate) skipped: Vec<PathBuf>,
+    pub skipped: Vec<PathBuf>,
 }
 
 fn at(path: &Path, error: impl std::fmt::Display) -> io::Error {
@@ -53,7 +53,7 @@ fn check_ignore_files(directory: &Path) -> io::Result<()> {
 }
 
 impl Entry {
-    pub(crate) fn bytes(&self) -> u64 {
+    pub fn bytes(&self) -> u64 {
         if self.metadata.is_file() { self.metadata.len() } else { 0 }
     }
 
@@ -63,7 +63,7 @@ impl Entry {
 }
 
 /// The deepest part with more than half of all `amounts`, or else the largest, with its amount.
-pub(crate) fn largest_part<'a>(amounts: impl Iterator<Item = (&'a Path, u64)>) -> (&'a Path, u64) {
+pub fn largest_part<'a>(amounts: impl Iterator<Item = (&'a Path, u64)>) -> (&'a Path, u64) {
     let mut parts: BTreeMap<&Path, u64> = BTreeMap::new();
     for (path, amount) in amounts {
         path.ancestors().for_each(|part| *parts.entry(part).or_default() += amount);
@@ -76,7 +76,7 @@ pub(crate) fn largest_part<'a>(amounts: impl Iterator<Item = (&'a Path, u64)>) -
 
 impl LocalDir {
     /// Blocks.
-    pub(crate) fn list(folder: &Path) -> io::Result<Self> {
+    pub fn list(folder: &Path) -> io::Result<Self> {
         let top = folder.canonicalize().map_err(|error| at(folder, error))?;
         if !top.is_dir() {
             return Err(at(folder, "it is not a folder"));
@@ -112,7 +112,7 @@ impl LocalDir {
         dir.check_size().map_err(|problem| at(folder, problem)).map(|()| dir)
     }
 
-    pub(crate) fn bytes(&self) -> u64 {
+    pub fn bytes(&self) -> u64 {
         self.entries.iter().map(Entry::bytes).sum()
     }
 
@@ -135,7 +135,7 @@ impl LocalDir {
     }
 
     /// Differs whenever the content may differ. `None` if a file is too new to tell.
-    pub(crate) fn fingerprint(&self, listed_at: SystemTime) -> Option<blake3::Hash> {
+    pub fn fingerprint(&self, listed_at: SystemTime) -> Option<blake3::Hash> {
         let settled = listed_at.checked_sub(CLOCK_STEP)?.duration_since(SystemTime::UNIX_EPOCH).ok()?;
         let mut hasher = blake3::Hasher::new();
         for Entry { path, metadata: found } in &self.entries {

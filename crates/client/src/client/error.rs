@@ -120,7 +120,8 @@ impl Failure {
     }
 
     /// Whether a server was reached, and its certificate was not accepted.
-    pub(crate) fn is_about_certificate(&self) -> bool {
+    #[doc(hidden)] // Internal.
+    pub fn is_about_certificate(&self) -> bool {
         matches!(self, Self::Connect { problem, .. } if problem.contains("certificate"))
     }
 }

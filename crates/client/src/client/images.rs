@@ -6,11 +6,13 @@ use super::request::{Method, Request, Target};
 use crate::api::images::{JobImages, PullAnswer, PullReport};
 
 impl Client {
-    pub(crate) async fn job_images(&self, job_id: &str) -> Result<JobImages, ClientError> {
+    #[doc(hidden)] // Internal.
+    pub async fn job_images(&self, job_id: &str) -> Result<JobImages, ClientError> {
         self.call(Request::new(Method::Get, Target::new(&["v1", "jobs", job_id, "images"])?)).await
     }
 
-    pub(crate) async fn report_pull(
+    #[doc(hidden)] // Internal.
+    pub async fn report_pull(
         &self,
         id: &str,
         allocation_id: &str,

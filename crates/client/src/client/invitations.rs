@@ -13,7 +13,7 @@ use crate::tls::Authorities;
 
 impl InvitationLine {
     /// Sends `request` to a server that has shown the CA of this invitation.
-    pub(crate) async fn accept(
+    pub async fn accept(
         &self,
         request: &AcceptInvitation,
         deadline: std::time::Duration,
@@ -28,31 +28,32 @@ impl InvitationLine {
 }
 
 impl Client {
-    pub(crate) async fn invite(&self, request: &CreateInvitation) -> Result<InvitationCreated, ClientError> {
+    #[doc(hidden)] // Internal.
+    pub async fn invite(&self, request: &CreateInvitation) -> Result<InvitationCreated, ClientError> {
         self.call(
             Request::new(Method::Post, Target::new(&["v1", "invitations"])?).with_body(request)?.unkeyed(),
         )
         .await
     }
 
-    pub(crate) async fn all_invitations(&self) -> Result<Vec<InvitationDetails>, ClientError> {
+    #[doc(hidden)] // Internal.
+    pub async fn all_invitations(&self) -> Result<Vec<InvitationDetails>, ClientError> {
         self.all_pages("invitations", None).await
     }
 
-    pub(crate) async fn revoke_invitation(&self, id: &str) -> Result<InvitationDetails, ClientError> {
+    #[doc(hidden)] // Internal.
+    pub async fn revoke_invitation(&self, id: &str) -> Result<InvitationDetails, ClientError> {
         self.call(Request::new(Method::Delete, Target::new(&["v1", "invitations", id])?).unkeyed()).await
     }
 
-    pub(crate) async fn renew_token(
-        &self,
-        id: &str,
-        request: &RenewToken,
-    ) -> Result<TokenDetails, ClientError> {
+    #[doc(hidden)] // Internal.
+    pub async fn renew_token(&self, id: &str, request: &RenewToken) -> Result<TokenDetails, ClientError> {
         let target = Target::new(&["v1", "task-managers", id, "token"])?;
         self.call(Request::new(Method::Post, target).with_body(request)?.unkeyed()).await
     }
 
-    pub(crate) async fn revoke_own_token(&self) -> Result<TokenRevoked, ClientError> {
+    #[doc(hidden)] // Internal.
+    pub async fn revoke_own_token(&self) -> Result<TokenRevoked, ClientError> {
         self.call(Request::new(Method::Delete, Target::new(&["v1", "whoami"])?).unkeyed()).await
     }
 }

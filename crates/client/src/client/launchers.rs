@@ -11,7 +11,8 @@ use crate::api::tokens::CreateAllocationToken;
 
 impl Client {
     /// What `queue` may use, or else any queue of this client's token.
-    pub(crate) async fn launchers(&self, queue: Option<&QueueName>) -> Result<LauncherOffers, ClientError> {
+    #[doc(hidden)] // Internal.
+    pub async fn launchers(&self, queue: Option<&QueueName>) -> Result<LauncherOffers, ClientError> {
         let target = Target::new(&["v1", "launchers"])?.query_if("queue", queue.map(QueueName::as_str));
         self.call(Request::new(Method::Get, target)).await
     }
@@ -29,7 +30,8 @@ impl Client {
         Ok(Launch { launcher, args: words, env: Default::default() })
     }
 
-    pub(crate) async fn create_allocation_token(
+    #[doc(hidden)] // Internal.
+    pub async fn create_allocation_token(
         &self,
         task_manager: &str,
         request: &CreateAllocationToken,

@@ -7,15 +7,14 @@ use crate::api::listings::{ListedBatch, Machines};
 
 impl Client {
     /// `parameters` are those of `GET /v1/batches`.
-    pub(crate) async fn all_batches(
-        &self,
-        parameters: &[(&str, String)],
-    ) -> Result<Vec<ListedBatch>, ClientError> {
+    #[doc(hidden)] // Internal.
+    pub async fn all_batches(&self, parameters: &[(&str, String)]) -> Result<Vec<ListedBatch>, ClientError> {
         let target = Target::new(&["v1", "batches"])?.query("limit", "1000");
         self.pages_of(parameters.iter().fold(target, |target, (name, value)| target.query(name, value))).await
     }
 
-    pub(crate) async fn machines(&self) -> Result<Machines, ClientError> {
+    #[doc(hidden)] // Internal.
+    pub async fn machines(&self) -> Result<Machines, ClientError> {
         self.call(Request::new(Method::Get, Target::new(&["v1", "machines"])?)).await
     }
 }

@@ -11,7 +11,8 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Client {
     /// A loopback address only if all servers are reached on one.
-    pub(crate) async fn local_address(&self) -> Option<IpAddr> {
+    #[doc(hidden)] // Internal.
+    pub async fn local_address(&self) -> Option<IpAddr> {
         let urls: Vec<_> = {
             let servers = self.servers();
             (0..servers.count())

@@ -30,7 +30,8 @@ pub struct LogQuery {
 pub struct ProcessReader {
     client: Client,
     job_id: String,
-    pub(crate) allocation_id: AllocationId,
+    #[doc(hidden)] // Internal.
+    pub allocation_id: AllocationId,
     task_manager_id: TaskManagerId,
 }
 
@@ -127,19 +128,16 @@ impl Client {
         }
     }
 
-    pub(crate) async fn questions(&self, id: &str, after: u64) -> Result<Questions, ClientError> {
+    #[doc(hidden)] // Internal.
+    pub async fn questions(&self, id: &str, after: u64) -> Result<Questions, ClientError> {
         let target = Target::new(&["v1", "task-managers", id, "questions"])?;
         let target =
             target.query("after", &after.to_string()).query("wait", &format!("{POLL_WAIT_MS_MAX}ms"));
         self.call(Request::new(Method::Get, target).waiting(Duration::from_millis(POLL_WAIT_MS_MAX))).await
     }
 
-    pub(crate) async fn answer_question(
-        &self,
-        id: &str,
-        number: u64,
-        finding: Finding,
-    ) -> Result<(), ClientError> {
+    #[doc(hidden)] // Internal.
+    pub async fn answer_question(&self, id: &str, number: u64, finding: Finding) -> Result<(), ClientError> {
         let target = Target::new(&["v1", "task-managers", id, "answers", &number.to_string()])?;
         let request =
             Request { body: Some(finding.encode()), ..Request::new(Method::Post, target).unkeyed() };
@@ -147,7 +145,8 @@ impl Client {
         self.raw_call(request).await.map(drop)
     }
 
-    pub(crate) async fn deleted_work(&self, id: &str, kept: &KeptJobs) -> Result<DeletedWork, ClientError> {
+    #[doc(hidden)] // Internal.
+    pub async fn deleted_work(&self, id: &str, kept: &KeptJobs) -> Result<DeletedWork, ClientError> {
         let target = Target::new(&["v1", "task-managers", id, "kept-jobs"])?;
         self.call(Request::new(Method::Post, target).with_body(kept)?.unkeyed()).await
     }

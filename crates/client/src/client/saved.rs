@@ -13,11 +13,11 @@ use crate::files::write_private;
 use crate::tls::Authorities;
 
 /// How often a running program asks for the members.
-pub(crate) const FOLLOW_INTERVAL: Duration = Duration::from_secs(3);
+pub const FOLLOW_INTERVAL: Duration = Duration::from_secs(3);
 const FOLLOW_DEADLINE: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone)]
-pub(crate) struct SavedCluster(pub(crate) PathBuf);
+pub struct SavedCluster(pub PathBuf);
 
 pub(super) fn unusable(path: &Path, problem: impl ToString) -> CredentialsError {
     CredentialsError::Token { source_name: path.display().to_string(), problem: problem.to_string() }
@@ -25,7 +25,7 @@ pub(super) fn unusable(path: &Path, problem: impl ToString) -> CredentialsError 
 
 /// The secret in `path`, which is made and stored if there is none. An invitee stores it before it asks, so
 /// that a lost answer or a full disk loses no invitation.
-pub(crate) fn stored_secret(path: &Path) -> io::Result<Secret> {
+pub fn stored_secret(path: &Path) -> io::Result<Secret> {
     read_token(path).or_else(|_| {
         let secret = Secret::generate();
         write_private(path, secret.expose()).map(|()| secret)
@@ -33,19 +33,19 @@ pub(crate) fn stored_secret(path: &Path) -> io::Result<Secret> {
 }
 
 impl SavedCluster {
-    pub(crate) fn token_file(&self) -> PathBuf {
+    pub fn token_file(&self) -> PathBuf {
         self.0.join("token")
     }
 
-    pub(crate) fn ca_file(&self) -> PathBuf {
+    pub fn ca_file(&self) -> PathBuf {
         self.0.join("ca.pem")
     }
 
-    pub(crate) fn exists(&self) -> bool {
+    pub fn exists(&self) -> bool {
         self.token_file().exists()
     }
 
-    pub(crate) fn save(&self, accepted: &InvitationAccepted, token: &Secret) -> io::Result<()> {
+    pub fn save(&self, accepted: &InvitationAccepted, token: &Secret) -> io::Result<()> {
         write_private(&self.ca_file(), &accepted.ca_pem)?;
         self.save_servers(&accepted.servers)?;
         // Last, because it says that the folder is whole.
@@ -56,7 +56,7 @@ impl SavedCluster {
         write_private(&self.0.join("servers"), &(servers.join("\n") + "\n"))
     }
 
-    pub(crate) fn servers(&self) -> Result<Vec<String>, CredentialsError> {
+    pub fn servers(&self) -> Result<Vec<String>, CredentialsError> {
         let path = self.0.join("servers");
         let text = fs::read_to_string(&path).map_err(|error| unusable(&path, error))?;
         let servers: Vec<_> =
@@ -72,7 +72,7 @@ impl SavedCluster {
     }
 
     /// `given` with this cluster's CA, and with its token unless `given` has one.
-    pub(crate) fn credentials(&self, given: Credentials) -> Result<Credentials, CredentialsError> {
+    pub fn credentials(&self, given: Credentials) -> Result<Credentials, CredentialsError> {
         let given = given.with_authorities(Authorities::from_file(&self.ca_file())?);
         if given.token().is_some() {
             return Ok(given);
@@ -85,7 +85,7 @@ impl SavedCluster {
     }
 
     /// Makes `client` and this folder name the present members.
-    pub(crate) async fn follow_once(&self, client: &Client) -> Result<(), ClientError> {
+    pub async fn follow_once(&self, client: &Client) -> Result<(), ClientError> {
         let request = Request::new(Method::Get, Target::new(&["v1", "cluster", "servers"])?);
         let reader = client.with_deadline(FOLLOW_DEADLINE);
         let ClusterServers { servers } = reader.with_stale_reads().call(request.clone()).await?;
@@ -105,7 +105,7 @@ impl SavedCluster {
     }
 
     /// Follows the members for as long as `client` has another clone.
-    pub(crate) async fn follow(self, client: Client) {
+    pub async fn follow(self, client: Client) {
         while !client.is_last_clone() {
             tokio::time::sleep(FOLLOW_INTERVAL).await;
             if self.follow_once(&client).await.is_err() {

@@ -24,10 +24,8 @@ impl Client {
     }
 
     /// As [`Self::settings`], or with a patch as [`Self::change_settings`].
-    pub(crate) async fn settings_view(
-        &self,
-        patch: Option<&SettingsChange>,
-    ) -> Result<SettingsView, ClientError> {
+    #[doc(hidden)] // Internal.
+    pub async fn settings_view(&self, patch: Option<&SettingsChange>) -> Result<SettingsView, ClientError> {
         let target = Target::new(&["v1", "settings"])?;
         match patch {
             Some(patch) => self.call(Request::new(Method::Patch, target).with_body(patch)?).await,

@@ -52,7 +52,8 @@ impl Client {
     }
 
     /// `on_progress` gets the bytes of each chunk that the store then has.
-    pub(crate) async fn upload_listed(
+    #[doc(hidden)] // Internal.
+    pub async fn upload_listed(
         &self,
         dir: Arc<LocalDir>,
         queue: Option<&QueueName>,
@@ -73,7 +74,8 @@ impl Client {
         self.put_dir(chunks.into_iter().map(|(id, _)| id).collect(), queue).await
     }
 
-    pub(crate) async fn put_dir(
+    #[doc(hidden)] // Internal.
+    pub async fn put_dir(
         &self,
         chunk_ids: Vec<ContentId>,
         queue: Option<&QueueName>,
@@ -99,12 +101,14 @@ impl Client {
         }
     }
 
-    pub(crate) async fn dir_of(&self, agent: &str, allocation: &str) -> Result<Dir, ClientError> {
+    #[doc(hidden)] // Internal.
+    pub async fn dir_of(&self, agent: &str, allocation: &str) -> Result<Dir, ClientError> {
         let target = Target::new(&["v1", "task-managers", agent, "allocations", allocation, "dir"])?;
         self.call(Request::new(Method::Get, target).waiting(STORE_WAIT)).await
     }
 
-    pub(crate) async fn dir_chunk_of(
+    #[doc(hidden)] // Internal.
+    pub async fn dir_chunk_of(
         &self,
         agent: &str,
         allocation: &str,
@@ -115,7 +119,8 @@ impl Client {
         Ok(self.raw_call(Request::new(Method::Get, target).waiting(STORE_WAIT)).await?.body)
     }
 
-    pub(crate) async fn put_result_chunk(
+    #[doc(hidden)] // Internal.
+    pub async fn put_result_chunk(
         &self,
         (agent, job): (&str, &str),
         id: ContentId,
@@ -126,7 +131,8 @@ impl Client {
         self.raw_call(request.unkeyed().waiting(STORE_WAIT)).await.map(drop)
     }
 
-    pub(crate) async fn put_pack(&self, (agent, job): (&str, &str), pack: &Pack) -> Result<(), ClientError> {
+    #[doc(hidden)] // Internal.
+    pub async fn put_pack(&self, (agent, job): (&str, &str), pack: &Pack) -> Result<(), ClientError> {
         let request =
             Request::new(Method::Post, Target::new(&["v1", "task-managers", agent, "results", job])?);
         self.raw_call(request.with_body(pack)?.unkeyed().waiting(STORE_WAIT)).await.map(drop)

@@ -35,23 +35,23 @@ const BROKEN: &str = "the connection to the server has broken";
 type Connection = Framed<Upgraded, LengthDelimitedCodec>;
 
 /// Dropping it closes the connection.
-pub(crate) struct Stream {
-    pub(crate) sender: Sender,
-    pub(crate) receiver: Receiver,
+pub struct Stream {
+    pub sender: Sender,
+    pub receiver: Receiver,
     /// `Start`, `Resize` and `Signal`, which overtake the data.
-    pub(crate) controls: mpsc::Receiver<Control>,
+    pub controls: mpsc::Receiver<Control>,
     /// Cancelled when the connection has ended. The receiver may still have frames.
-    pub(crate) closed: CancellationToken,
+    pub closed: CancellationToken,
     _driver: AbortOnDropHandle<()>,
 }
 
 #[derive(Clone)]
-pub(crate) struct Sender {
+pub struct Sender {
     frames: mpsc::UnboundedSender<Frame>,
     credit: Arc<Semaphore>,
 }
 
-pub(crate) struct Receiver {
+pub struct Receiver {
     frames: mpsc::UnboundedReceiver<Frame>,
     sender: Sender,
     /// The cost of the frames that the other end has no credit for yet.
@@ -69,12 +69,12 @@ fn cost(frame: &Frame) -> usize {
 
 impl Sender {
     /// A closed connection shows in `closed` and in the receiver.
-    pub(crate) fn control(&self, control: Control) {
+    pub fn control(&self, control: Control) {
         let _ = self.frames.send(Frame::Control(control));
     }
 
     /// Waits for credit. `frame` has at most [`DATA_BYTES_MAX`].
-    pub(crate) async fn send(&self, frame: Frame) {
+    pub async fn send(&self, frame: Frame) {
         if let Ok(credit) = self.credit.acquire_many(u32::try_from(cost(&frame)).unwrap_or(u32::MAX)).await {
             credit.forget();
             let _ = self.frames.send(frame);
@@ -82,7 +82,7 @@ impl Sender {
     }
 
     /// Sends all that `source` has, and then `Eof`.
-    pub(crate) async fn send_all(&self, mut source: impl AsyncRead + Unpin) -> std::io::Result<()> {
+    pub async fn send_all(&self, mut source: impl AsyncRead + Unpin) -> std::io::Result<()> {
         let mut buffer = BytesMut::new();
         loop {
             buffer.reserve(DATA_BYTES_MAX / 2);
@@ -97,7 +97,7 @@ impl Sender {
 
 impl Receiver {
     /// The next `Data`, `Stderr` or `Eof`, or how the stream has ended.
-    pub(crate) async fn next(&mut self) -> Result<Frame, StreamEnd> {
+    pub async fn next(&mut self) -> Result<Frame, StreamEnd> {
         if self.taken >= WINDOW_BYTES / 4 {
             let taken = std::mem::take(&mut self.taken);
             self.held.fetch_sub(taken, Ordering::Relaxed);
@@ -115,7 +115,7 @@ impl Receiver {
     }
 
     /// Writes the data up to `Eof`, and shuts `sink` down. Returns how the stream ended, if that came first.
-    pub(crate) async fn write_all(
+    pub async fn write_all(
         &mut self,
         mut sink: impl AsyncWrite + Unpin,
     ) -> std::io::Result<Option<StreamEnd>> {
@@ -219,13 +219,15 @@ impl Client {
         }))
     }
 
-    pub(crate) async fn exec(&self, job_id: &str, request: &ExecRequest) -> Result<Stream, ClientError> {
+    #[doc(hidden)] // Internal.
+    pub async fn exec(&self, job_id: &str, request: &ExecRequest) -> Result<Stream, ClientError> {
         let target = Target::new(&["v1", "jobs", job_id, "exec"])?;
         self.upgraded(Request::new(Method::Post, target).with_body(request)?).await.map(Stream::started)
     }
 
     /// The agent does not connect to the port yet.
-    pub(crate) async fn prepare_forward(
+    #[doc(hidden)] // Internal.
+    pub async fn prepare_forward(
         &self,
         job_id: &str,
         request: &ForwardRequest,
@@ -234,20 +236,14 @@ impl Client {
         self.upgraded(Request::new(Method::Post, target).with_body(request)?).await
     }
 
-    pub(crate) async fn forward_port(
-        &self,
-        job_id: &str,
-        request: &ForwardRequest,
-    ) -> Result<Stream, ClientError> {
+    #[doc(hidden)] // Internal.
+    pub async fn forward_port(&self, job_id: &str, request: &ForwardRequest) -> Result<Stream, ClientError> {
         self.prepare_forward(job_id, request).await.map(Stream::started)
     }
 
     /// The agent's end.
-    pub(crate) async fn connect_stream(
-        &self,
-        id: &str,
-        stream_id: uuid::Uuid,
-    ) -> Result<Stream, ClientError> {
+    #[doc(hidden)] // Internal.
+    pub async fn connect_stream(&self, id: &str, stream_id: uuid::Uuid) -> Result<Stream, ClientError> {
         let target = Target::new(&["v1", "task-managers", id, "streams", &stream_id.to_string()])?;
         self.upgraded(Request::new(Method::Post, target)).await
     }

@@ -10,13 +10,14 @@ use tokio_rustls::TlsConnector;
 use super::Client;
 use crate::tls::server_name;
 
-pub(crate) trait Connection: AsyncRead + AsyncWrite + Unpin + Send {}
+pub trait Connection: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Connection for T {}
 
 impl Client {
     /// Connects to the first server that answers, and verifies it as for any call. No token is sent.
-    pub(crate) async fn open_connection(&self) -> io::Result<Box<dyn Connection>> {
+    #[doc(hidden)] // Internal.
+    pub async fn open_connection(&self) -> io::Result<Box<dyn Connection>> {
         let mut tries_left = self.servers().count();
         loop {
             let server = self.servers().preferred();

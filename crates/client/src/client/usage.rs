@@ -25,10 +25,8 @@ impl Client {
     }
 
     /// The record of use, with the parameters of `GET /v1/usage`.
-    pub(crate) async fn past_use(
-        &self,
-        parameters: &[(&str, Option<String>)],
-    ) -> Result<PastUse, ClientError> {
+    #[doc(hidden)] // Internal.
+    pub async fn past_use(&self, parameters: &[(&str, Option<String>)]) -> Result<PastUse, ClientError> {
         let mut target = Target::new(&["v1", "usage"])?;
         for (name, value) in parameters {
             target = target.query_if(name, value.as_deref());

@@ -22,6 +22,7 @@ use crate::clock::Clock;
 use crate::consensus::SystemResolver;
 use crate::domain::{ClusterId, JobId, Outcome, Rejection, Reply, RequestKey, Revision, State, StrategyName};
 use crate::leader::{Intent, Leader, Leadership, Request, SubmitError};
+use crate::logging;
 use crate::replica::Replica;
 use crate::store::service::StoreService;
 use crate::telemetry::Metrics;
@@ -43,9 +44,9 @@ pub struct Services {
 
 /// The two ways to the files of jobs. The autoscaler shares them.
 #[derive(Clone, Default)]
-pub(crate) struct JobFiles {
-    pub(crate) relay: Arc<Relay>,
-    pub(crate) store: Option<Arc<StoreService>>,
+pub struct JobFiles {
+    pub relay: Arc<Relay>,
+    pub store: Option<Arc<StoreService>>,
 }
 
 /// What every handler shares.
@@ -86,7 +87,7 @@ impl Deref for App {
 
 /// A write that the state has taken.
 #[derive(Debug)]
-pub(crate) struct Written {
+pub struct Written {
     pub(crate) reply: Reply,
     pub(crate) revision: Revision,
     pub(crate) replayed: bool,
@@ -132,7 +133,8 @@ impl App {
     }
 
     /// This node; 0 before it has an id. A node never changes its id.
-    pub(crate) fn node_id(&self) -> u64 {
+    #[doc(hidden)] // Internal.
+    pub fn node_id(&self) -> u64 {
         if let Some(node_id) = self.node_id.get() {
             return *node_id;
         }
@@ -145,7 +147,8 @@ impl App {
     }
 
     /// The cluster of this node, once it belongs to one. A node never changes its cluster.
-    pub(crate) fn cluster_id(&self) -> Option<ClusterId> {
+    #[doc(hidden)] // Internal.
+    pub fn cluster_id(&self) -> Option<ClusterId> {
         if self.cluster_id.get().is_none()
             && let Some(cluster_id) = self.services.cluster.picture().cluster_id
         {
@@ -171,7 +174,8 @@ impl App {
     }
 
     /// The applied state under a read lock; never held across an await.
-    pub(crate) fn state(&self) -> impl Deref<Target = State> + '_ {
+    #[doc(hidden)] // Internal.
+    pub fn state(&self) -> impl Deref<Target = State> + '_ {
         self.services.replica.read()
     }
 
@@ -184,7 +188,8 @@ impl App {
     }
 
     /// Submits a write to the leader and waits for its outcome.
-    pub(crate) async fn submit(&self, key: Option<RequestKey>, intent: Intent) -> Result<Written, Refusal> {
+    #[doc(hidden)] // Internal.
+    pub async fn submit(&self, key: Option<RequestKey>, intent: Intent) -> Result<Written, Refusal> {
         self.submit_request(key, intent.into()).await
     }
 
@@ -260,6 +265,6 @@ impl App {
 
 /// The answer to a reply of the wrong kind, which only a bug can cause.
 pub(crate) fn unexpected(reply: &Reply) -> Refusal {
-    tracing::error!(?reply, "the state answered a command with a reply of another kind");
+    logging::error!(?reply, "the state answered a command with a reply of another kind");
     Refusal::new(crate::api::ProblemCode::InternalError, "the state answered with a reply of another kind")
 }

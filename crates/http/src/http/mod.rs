@@ -34,7 +34,7 @@ mod sync {
 }
 
 pub use access::AuthMode;
-pub(crate) use access::CREDENTIAL_TTL;
+pub use access::CREDENTIAL_TTL;
 pub use app::{App, Services};
 pub use cluster_view::{
     BarrierFailure, CONTACT_AGE_MAX, ClusterFigures, ClusterMember, ClusterPicture, ClusterView,
@@ -49,7 +49,7 @@ pub use request::extract::read_body;
 pub use router::openapi_json;
 pub use server::listener::serve;
 pub use server::startup::serve_startup;
-pub(crate) use {
+pub use {
     access::{AuditLog, Security},
     app::JobFiles,
     relay::Relay,

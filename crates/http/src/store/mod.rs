@@ -4,7 +4,7 @@
 //! bounded number of threads, and holds up nothing else.
 
 mod s3;
-pub(crate) mod service;
+pub mod service;
 
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
@@ -31,7 +31,7 @@ const MARKER: &str = "slotkeeper-store";
 /// Why a call has failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub(crate) struct StoreError(pub(crate) String);
+pub struct StoreError(pub String);
 
 impl From<object_store::Error> for StoreError {
     fn from(error: object_store::Error) -> Self {
@@ -41,7 +41,7 @@ impl From<object_store::Error> for StoreError {
 
 /// A stored object.
 #[derive(Debug, Clone)]
-pub(crate) struct Object {
+pub struct Object {
     pub(crate) key: String,
     pub(crate) bytes: u64,
     pub(crate) written_ms: u64,
@@ -49,7 +49,7 @@ pub(crate) struct Object {
 
 /// Clones share the store.
 #[derive(Debug, Clone)]
-pub(crate) struct Store {
+pub struct Store {
     objects: Arc<dyn ObjectStore>,
     prefix: Key,
     folder: Option<PathBuf>,
@@ -73,7 +73,7 @@ fn without_parents(location: &Path) -> std::io::Result<std::path::PathBuf> {
 
 impl Store {
     /// Takes `s3://BUCKET/PREFIX` or a folder. It touches neither.
-    pub(crate) fn new(location: &Path) -> Result<Self, StoreError> {
+    pub fn new(location: &Path) -> Result<Self, StoreError> {
         let invalid = |error: &dyn std::error::Error| StoreError(error.to_string());
         let (objects, prefix, folder): (Arc<dyn ObjectStore>, _, _) = match location
             .to_str()
@@ -96,7 +96,7 @@ impl Store {
 
     /// Creates the folder, once for each start of a server. On the disk of `data_dir`, writes then leave
     /// `kept_free_bytes`, so that the store cannot stop the server.
-    pub(crate) async fn prepare(&mut self, data_dir: &Path, kept_free_bytes: u64) -> Result<(), StoreError> {
+    pub async fn prepare(&mut self, data_dir: &Path, kept_free_bytes: u64) -> Result<(), StoreError> {
         let Some(folder) = self.folder.clone() else { return Ok(()) };
         let data_dir = data_dir.to_owned();
         let create = move || {
@@ -170,7 +170,7 @@ impl Store {
         self.call(CALL_TIMEOUT, put.boxed()).await
     }
 
-    pub(crate) async fn get(&self, key: &str) -> Result<Option<Bytes>, StoreError> {
+    pub async fn get(&self, key: &str) -> Result<Option<Bytes>, StoreError> {
         let (this, key) = (self.clone(), self.key(key));
         let get = async move {
             let read = async { this.objects.get(&key).await?.bytes().await };
@@ -187,7 +187,7 @@ impl Store {
     }
 
     /// Passes each object below `below` to `take`, which gathers them in `all`.
-    pub(crate) async fn list<T: Send + 'static>(
+    pub async fn list<T: Send + 'static>(
         &self,
         below: &str,
         mut all: T,
@@ -210,7 +210,7 @@ impl Store {
     }
 
     /// A missing object is no error.
-    pub(crate) async fn remove(&self, keys: &[String]) -> Result<(), StoreError> {
+    pub async fn remove(&self, keys: &[String]) -> Result<(), StoreError> {
         let this = self.clone();
         let keys: Vec<_> = keys.iter().map(|key| Ok(self.key(key))).collect();
         let remove = async move {

@@ -53,7 +53,8 @@ pub enum Observed {
 
 impl Observed {
     /// A worker that the provider is ending, and whose work may still run.
-    pub(crate) fn terminating() -> Self {
+    #[doc(hidden)] // Internal.
+    pub fn terminating() -> Self {
         Self::Alive(Some("it is terminating".into()))
     }
 
@@ -171,7 +172,8 @@ impl Reconciler {
 
     /// Reports the starting and the lost workers that their provider had and has no more. A worker that was
     /// never listed is left to `start_timeout`, and one that still answers to its lease.
-    pub(crate) fn vanished(
+    #[doc(hidden)] // Internal.
+    pub fn vanished(
         &mut self,
         state: &State,
         call: &Call,

@@ -191,8 +191,7 @@ pub mod level_2 {
 }
 
 /// Marks a field that level 3 added. The default of its type must mean "as at level 2".
-#[allow(dead_code, reason = "every level has the same items")]
-pub(crate) mod level_3 {
+pub mod level_3 {
     attributes!(FeatureLevel::THREE);
 
     /// Marks a variant without fields.
@@ -207,14 +206,12 @@ pub(crate) mod level_3 {
 }
 
 /// Marks a field that level 4 added. The default of its type must mean "as at level 3".
-#[allow(dead_code, reason = "every level has the same items")]
-pub(crate) mod level_4 {
+pub mod level_4 {
     attributes!(FeatureLevel::FOUR);
 }
 
 /// Marks a field that level 5 added. The default of its type must mean "as at level 4".
-#[allow(dead_code, reason = "every level has the same items")]
-pub(crate) mod level_5 {
+pub mod level_5 {
     attributes!(FeatureLevel::FIVE);
 }
 

@@ -6,7 +6,7 @@
 /// Bytes of a name. Beyond it: `invalid_request`.
 pub const NAME_BYTES_MAX: usize = 128;
 /// Bytes of a job's name. Beyond it: `invalid_request`.
-pub(crate) const JOB_NAME_BYTES_MAX: usize = 256;
+pub const JOB_NAME_BYTES_MAX: usize = 256;
 /// Bytes of an idempotency key. Beyond it: `invalid_request`.
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 128;
 /// Bytes of an address. Beyond it: `invalid_request`.
@@ -59,7 +59,7 @@ pub const MINTED_NODES_MAX: usize = 10_000;
 pub const REFUSAL_REASONS_MAX: usize = 64;
 
 /// Queues that one machine, launcher or pool is kept for. Beyond it: `invalid_request`.
-pub(crate) const KEPT_QUEUES_MAX: usize = 64;
+pub const KEPT_QUEUES_MAX: usize = 64;
 /// Launchers of one TaskManager. Beyond it: `invalid_request`.
 pub const LAUNCHERS_MAX: usize = 64;
 /// Arguments, and environment variables, of one launch. Beyond it: `invalid_request`.
@@ -90,20 +90,20 @@ pub const DEVICE_KINDS_MAX: usize = 8;
 pub const DEVICE_KIND_BYTES_MAX: usize = 64;
 
 /// How long work may outlive its lease, in milliseconds: 30 days. Beyond it: `invalid_request`.
-pub(crate) const KEEP_FOR_MAX_MS: u64 = 30 * 86_400_000;
+pub const KEEP_FOR_MAX_MS: u64 = 30 * 86_400_000;
 /// Earlier sessions that a registration names. Beyond it: `invalid_request`.
-pub(crate) const RESUMED_SESSIONS_MAX: usize = 16;
+pub const RESUMED_SESSIONS_MAX: usize = 16;
 /// Slots of one requirement that move at a time. Beyond it: `invalid_request`.
-pub(crate) const MOVES_PARALLEL_MAX: u32 = 1_000;
+pub const MOVES_PARALLEL_MAX: u32 = 1_000;
 
 /// Tasks of one batch. Beyond it: `invalid_request`.
-pub(crate) const TASKS_MAX: u32 = 100_000;
+pub const TASKS_MAX: u32 = 100_000;
 /// The highest index of a task. Beyond it: `invalid_request`.
-pub(crate) const TASK_INDEX_MAX: u32 = 999_999_999;
+pub const TASK_INDEX_MAX: u32 = 999_999_999;
 /// Ranges in the indexes of one batch. Beyond it: `invalid_request`.
 pub(crate) const ARRAY_RANGES_MAX: usize = 10_000;
 /// Jobs that one batch waits for. Beyond it: `invalid_request`.
-pub(crate) const DEPENDENCIES_MAX: usize = 1_000;
+pub const DEPENDENCIES_MAX: usize = 1_000;
 /// Bytes of the names of variables in the rules of one agent's launchers. Beyond it: `invalid_request`.
 pub(crate) const LAUNCHER_RULES_BYTES_MAX: usize = 64 << 10;
 /// Retries of one task. Beyond it: `invalid_request`.
@@ -111,21 +111,21 @@ pub(crate) const RETRIES_MAX: u32 = 1_000;
 /// Failed attempts that a batch keeps in detail. Beyond it the oldest is forgotten.
 pub(crate) const FAILED_ATTEMPTS_MAX: usize = 50;
 /// How long the job of an ended batch stays, in milliseconds: 30 days.
-pub(crate) const BATCH_RETENTION_MS: u64 = 30 * 86_400_000;
+pub const BATCH_RETENTION_MS: u64 = 30 * 86_400_000;
 /// Files of one upload. Beyond it: `invalid_request`.
-pub(crate) const INPUT_FILES_MAX: usize = 1_000;
+pub const INPUT_FILES_MAX: usize = 1_000;
 /// Bytes of the files of one upload. Beyond it: `invalid_request`.
-pub(crate) const INPUT_BYTES_MAX: usize = 1 << 20;
+pub const INPUT_BYTES_MAX: usize = 1 << 20;
 /// Uploads that one job has at a time. Beyond it: `limit_reached`.
 pub(crate) const UPLOADS_PER_JOB_MAX: usize = 1_000;
 /// Bytes of all uploads. Beyond it: `limit_reached`.
-pub(crate) const INPUT_BYTES_TOTAL_MAX: u64 = 256 << 20;
+pub const INPUT_BYTES_TOTAL_MAX: u64 = 256 << 20;
 /// How long an upload stays that no work needs, in milliseconds.
 pub(crate) const UPLOAD_RETENTION_MS: u64 = 600_000;
 /// How long a batch that has not succeeded keeps its upload for a retry, in milliseconds: 3 days.
 pub(crate) const RETRY_INPUTS_RETENTION_MS: u64 = 3 * 86_400_000;
 
 /// Bytes of an image's name or digest. Beyond it: `invalid_request`.
-pub(crate) const IMAGE_BYTES_MAX: usize = 512;
+pub const IMAGE_BYTES_MAX: usize = 512;
 /// The digests that a job keeps of images that none of its slots uses. Beyond it they are forgotten.
 pub(crate) const UNUSED_IMAGES_MAX: usize = 16;

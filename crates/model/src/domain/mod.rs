@@ -15,8 +15,7 @@
     clippy::as_conversions,
     clippy::disallowed_methods,
     clippy::disallowed_types,
-    clippy::iter_over_hash_type,
-    missing_docs
+    clippy::iter_over_hash_type
 )]
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]
 
@@ -38,6 +37,7 @@ pub mod recovery;
 mod shares;
 pub mod state;
 mod state_hash;
+pub mod testing;
 
 pub use crate::collections::{cow_map as shared_map, lookup_cache as recurring};
 pub use log::{command, event, hash, outcome};
@@ -63,8 +63,8 @@ pub use command::{
 pub use constraint::{Constraint, LabelOperator, Labels, PlacementRules, Preference};
 pub use devices::{Device, DeviceDemand, DeviceRoom, DeviceShare};
 pub use event::Event;
-pub(crate) use extension::command::{ExtendedCommand, ExtendedReply, JobDetailsPatch};
-pub(crate) use extension::record::{LogRecord, Operation, Round, Step};
+pub use extension::command::{ExtendedCommand, ExtendedReply, JobDetailsPatch};
+pub use extension::record::{LogRecord, Operation, Round, Step};
 pub(crate) use forecast::Forecast;
 pub use ids::{
     AllocationId, ClusterId, Epoch, FencingToken, Generation, IdempotencyKey, JobId, JobMasterId,
@@ -81,31 +81,35 @@ pub use log::election::{
     LeaseEnd,
 };
 pub use log::pool::{PoolCommand, PoolEvent, WorkerReport};
-pub(crate) use log::token::AllocationToken;
+pub use log::token::AllocationToken;
 pub use log::token::{TokenCommand, TokenEvent, TokenRejection};
-pub(crate) use model::attempt::history::{AttemptOutcome, AttemptRecord, JobAttempts, ProcessExit};
-pub(crate) use model::attempt::{AttemptCause, ProcessEnd, StopNotice, StoppedBy, Verdict};
-pub(crate) use model::batch::array::TaskArray;
-pub(crate) use model::batch::controls::{
+pub(crate) use model::attempt::Verdict;
+pub use model::attempt::history::{AttemptOutcome, AttemptRecord, JobAttempts, ProcessExit};
+pub use model::attempt::{AttemptCause, ProcessEnd, StopNotice, StoppedBy};
+pub use model::batch::array::TaskArray;
+pub use model::batch::controls::{
     AwaitedEnd, BatchControl, BatchOptions, Dependency, DependencyState, KnownEnd,
 };
-pub(crate) use model::batch::{
+pub use model::batch::{
     AttemptResult, BatchAction, BatchCommand, BatchJob, BatchPhase, BatchSpec, EndedAttempt,
 };
 pub use model::cordons::{KeptCordon, KeptCordons};
-pub(crate) use model::credentials::{Acceptor, CredentialCommand, Invitation, Invitee, NewToken, Unaccepted};
-pub(crate) use model::disconnect::{Lingering, OnDisconnect, Resumption, Stopping};
-pub(crate) use model::job_details::JobDetails;
-pub(crate) use model::kept_for::KeptFor;
-pub(crate) use model::launchers::{ImageRule, LauncherRule, LauncherRules, is_variable_name};
-pub(crate) use model::machine_health::MachineHealth;
-pub(crate) use model::moves::{Migrate, MoveCommand, MoveStep, Moves, SlotMove};
+pub use model::credentials::{Acceptor, CredentialCommand, Invitation, Invitee, NewToken, Unaccepted};
+pub(crate) use model::disconnect::{Lingering, Stopping};
+pub use model::disconnect::{OnDisconnect, Resumption};
+pub use model::job_details::JobDetails;
+pub use model::kept_for::KeptFor;
+pub use model::launchers::{ImageRule, LauncherRule, LauncherRules, is_variable_name};
+pub use model::machine_health::MachineHealth;
+pub use model::moves::{Migrate, Moves};
+pub(crate) use model::moves::{MoveCommand, MoveStep, SlotMove};
 pub use model::resource_kind::{Resource, ResourceSum};
-pub(crate) use model::scheduling_settings::Reclaim;
+pub use model::scheduling_settings::Reclaim;
 pub use model::scheduling_settings::{Preemption, SchedulingPatch, SchedulingSettings};
 pub use model::taken_slots::TakenSlots;
-pub(crate) use model::task::{Endpoint, FilesId, InputFile, Task, Upload};
-pub(crate) use model::usage::{Amounts, DAY_MS, DayUse, HALF_LIFE_RANGE, Payer};
+pub(crate) use model::task::Endpoint;
+pub use model::task::{FilesId, InputFile, Task, Upload};
+pub use model::usage::{Amounts, DAY_MS, DayUse, HALF_LIFE_RANGE, Payer};
 pub use model::work::{Exit, Launch, WorkSpec};
 pub use model::worker_status::{Capabilities, Health, StuckSlot, WorkerStatus};
 pub use outcome::{
@@ -119,7 +123,7 @@ pub use queue_tree::QueueChange;
 pub use recovery::RecoveryRefused;
 pub use resources::{ResourceLimit, ResourceProfile, Usage};
 pub use settings::{FormerTimeout, SettingChanges, SettingError, Settings, SettingsPatch};
-pub(crate) use shares::Holdings;
+pub use shares::Holdings;
 pub use state::{Counters, MintedNode, State};
 pub use state_hash::StateHash;
 pub use task_manager::{Condition, Offer, TaskManager};
@@ -130,22 +134,3 @@ pub use self::{
     CowMap as SharedMap, CowQueue as SharedQueue, CowSet as SharedSet, LookupCache as Recurring,
     PendingRequirement as PendingLine,
 };
-
-pub(crate) mod testing {
-    pub use super::extension::command::{ExtendedCommand, JobDetailsPatch};
-    pub use super::extension::record::{LogRecord, Operation, Round, Step};
-    pub use super::log::token::AllocationToken;
-    pub use super::model::attempt::{ProcessEnd, StoppedBy};
-    pub use super::model::batch::array::TaskArray;
-    pub use super::model::batch::controls::{AwaitedEnd, BatchControl, BatchOptions, Dependency};
-    pub use super::model::batch::{BatchAction, BatchCommand, BatchJob, BatchPhase, BatchSpec};
-    pub use super::model::credentials::{Acceptor, CredentialCommand, Invitation, Invitee, NewToken};
-    pub use super::model::disconnect::{Lingering, OnDisconnect, Resumption, Stopping};
-    pub use super::model::job_details::JobDetails;
-    pub use super::model::kept_for::KeptFor;
-    pub use super::model::launchers::{ImageRule, LauncherRule};
-    pub use super::model::moves::{Migrate, MoveCommand, MoveStep};
-    pub use super::model::scheduling_settings::Reclaim;
-    pub use super::model::task::{Endpoint, FilesId, InputFile, Task};
-    pub use super::model::usage::Amounts;
-}

@@ -35,7 +35,7 @@ fn path<'a>(
 
 /// A queue with the means to find its ancestors.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Lineage<'a> {
+pub struct Lineage<'a> {
     queues: &'a Queues,
     pub(crate) leaf: &'a QueueName,
 }
@@ -48,7 +48,8 @@ impl<'a> Lineage<'a> {
 }
 
 impl State {
-    pub(crate) fn lineage<'a>(&'a self, leaf: &'a QueueName) -> Lineage<'a> {
+    #[doc(hidden)] // Internal.
+    pub fn lineage<'a>(&'a self, leaf: &'a QueueName) -> Lineage<'a> {
         Lineage { queues: &self.queues, leaf }
     }
 

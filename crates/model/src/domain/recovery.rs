@@ -64,7 +64,8 @@ impl ClusterId {
     }
 
     /// Whether this cluster made the grant, and not another cluster or the one that it was restored from.
-    pub(crate) fn has_granted(self, allocation: AllocationId, token: FencingToken) -> bool {
+    #[doc(hidden)] // Internal.
+    pub fn has_granted(self, allocation: AllocationId, token: FencingToken) -> bool {
         allocation.counter_in(self).is_some() && token.0 >> TOKEN_BITS == self.restore_epoch()
     }
 }
@@ -125,7 +126,8 @@ impl State {
     }
 
     /// This state with its pools paused, because the cluster that a backup came from may still run.
-    pub(crate) fn with_paused_pools(mut self) -> Self {
+    #[doc(hidden)] // Internal.
+    pub fn with_paused_pools(mut self) -> Self {
         self.level_2.pools.pause(|id| self.task_managers.contains_key(id));
         self.rebuild_indexes();
         self

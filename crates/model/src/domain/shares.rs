@@ -12,25 +12,25 @@ const RESERVED_ONE_IN: u64 = 64;
 
 /// Amounts by queue.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Holdings(CowMap<QueueName, u64>);
+pub struct Holdings(CowMap<QueueName, u64>);
 
 impl Holdings {
-    pub(crate) fn of(&self, queue: &QueueName) -> u64 {
+    pub fn of(&self, queue: &QueueName) -> u64 {
         self.0.get(queue).copied().unwrap_or(0)
     }
 
-    pub(crate) fn add(&mut self, queue: &QueueName, amount: u64) {
+    pub fn add(&mut self, queue: &QueueName, amount: u64) {
         self.0.insert(queue.clone(), self.of(queue).saturating_add(amount));
     }
 
-    pub(crate) fn subtract(&mut self, queue: &QueueName, amount: u64) {
+    pub fn subtract(&mut self, queue: &QueueName, amount: u64) {
         match self.of(queue).saturating_sub(amount) {
             0 => self.0.remove(queue),
             left => self.0.insert(queue.clone(), left),
         };
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&QueueName, u64)> {
+    pub fn iter(&self) -> impl Iterator<Item = (&QueueName, u64)> {
         self.0.iter().map(|(queue, held)| (queue, *held))
     }
 }
@@ -38,7 +38,8 @@ impl Holdings {
 impl State {
     /// Whether `tenant` may raise the use of `limit` to `total`. `held` lists what the queues hold, in any
     /// order and in any number of parts. It is read only when the limit is nearly reached.
-    pub(crate) fn is_within_share<'a>(
+    #[doc(hidden)] // Internal.
+    pub fn is_within_share<'a>(
         &self,
         tenant: &QueueName,
         limit: u64,
@@ -61,12 +62,14 @@ impl State {
         path().map(|top| held_within(top) / HELD_PER_FREE).sum::<u64>() <= free
     }
 
-    pub(crate) fn input_bytes_by_queue(&self) -> impl Iterator<Item = (&QueueName, u64)> {
+    #[doc(hidden)] // Internal.
+    pub fn input_bytes_by_queue(&self) -> impl Iterator<Item = (&QueueName, u64)> {
         self.indexes.input_bytes.iter()
     }
 
     /// The running and the finished jobs of each queue.
-    pub(crate) fn jobs_by_queue(&self) -> impl Iterator<Item = (&QueueName, u64)> {
+    #[doc(hidden)] // Internal.
+    pub fn jobs_by_queue(&self) -> impl Iterator<Item = (&QueueName, u64)> {
         let running = self.queues.iter().map(|(name, queue)| (name, queue.jobs));
         running.chain(self.indexes.finished_by_queue.iter())
     }

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use slotkeeper::domain::*;
-use slotkeeper::scheduler::{
+use slotkeeper_model::domain::*;
+use slotkeeper_model::scheduler::{
     AnyFit, BatchHint, Candidate, LeastUtilization, MostUtilization, Registry, Strategy, View,
 };
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 
-use slotkeeper::domain::*;
-use slotkeeper::scheduler::{AllocationRequest, Explains, Planner};
+use slotkeeper_model::domain::*;
+use slotkeeper_model::scheduler::{AllocationRequest, Explains, Planner};
 
 use super::reference::{Decision, Reference};
 use super::world::{World, counts, job, labels, name, profile, tm};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use slotkeeper::domain::*;
-use slotkeeper::scheduler::{
+use slotkeeper_model::domain::*;
+use slotkeeper_model::scheduler::{
     AllocationRequest, Candidate, Explains, Order, Planner, Strategy, View, plan_allocation,
 };
 

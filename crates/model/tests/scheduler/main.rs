@@ -12,3 +12,5 @@ mod requirements;
 mod sharing;
 mod world;
 mod worlds;
+
+use slotkeeper_testkit::{level_2, level_3, pools, start_rules, support};

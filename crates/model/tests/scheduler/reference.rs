@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use slotkeeper::domain::*;
-use slotkeeper::scheduler::AllocationRequest;
+use slotkeeper_model::domain::*;
+use slotkeeper_model::scheduler::AllocationRequest;
 
 use super::world::World;
 

@@ -1,7 +1,7 @@
 //! Tests of declared requirements: minimum first, then growth, by priority and age, within a budget.
 
-use slotkeeper::domain::*;
-use slotkeeper::scheduler::{RequirementCursor, WalkBudget, explain_requirement};
+use slotkeeper_model::domain::*;
+use slotkeeper_model::scheduler::{RequirementCursor, WalkBudget, explain_requirement};
 
 use super::world::{World, counts, cpu, job, labels, name, static_offer};
 

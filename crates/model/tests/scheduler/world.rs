@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use slotkeeper::domain::*;
-use slotkeeper::scheduler::{AllocationRequest, Blocklist, Plan, Registry, plan_allocation};
+use slotkeeper_model::domain::*;
+use slotkeeper_model::scheduler::{AllocationRequest, Blocklist, Plan, Registry, plan_allocation};
 
 pub struct World {
     pub state: State,

@@ -61,7 +61,8 @@ impl WorkerSpec {
     }
 
     /// Sets the devices, and the variable with which the agent offers them.
-    pub(crate) fn offer_devices(&mut self, devices: BTreeMap<String, Vec<String>>) {
+    #[doc(hidden)] // Internal.
+    pub fn offer_devices(&mut self, devices: BTreeMap<String, Vec<String>>) {
         let offered: Vec<_> = devices.iter().map(|(kind, ids)| format!("{kind}={}", ids.join(","))).collect();
         if !offered.is_empty() {
             self.env.insert("SLOTKEEPER_OFFERED_DEVICES".to_owned(), offered.join(";"));
@@ -96,7 +97,7 @@ impl WorkerSpec {
 }
 
 /// The cause of a `Blocked` worker that the outside system is ending, and whose work may still run.
-pub(crate) const TERMINATING: &str = "it is terminating";
+pub const TERMINATING: &str = "it is terminating";
 
 /// What the outside system says of a worker.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -31,6 +31,7 @@ use super::status::{Member, Status, status_of};
 use super::types::{Metrics, NodeAddress, Raft};
 use crate::background;
 use crate::domain::Applied;
+use crate::logging;
 use crate::replica::Replica;
 use crate::storage::{LogStatistics, LogStorage, StorageError};
 
@@ -294,10 +295,10 @@ impl Consensus {
         if self.status().is_leader() && self.status().voters().count() > 1 {
             let within = shared.membership.timing.lease() * 6;
             match timeout(within, self.transfer_leadership(None)).await {
-                Ok(Ok(leader)) => tracing::info!(%leader, "leadership was handed over"),
+                Ok(Ok(leader)) => logging::info!(%leader, "leadership was handed over"),
                 // Expected when the whole cluster stops.
-                Ok(Err(error)) => tracing::info!(%error, "leadership was not handed over"),
-                Err(_) => tracing::warn!(?within, "leadership was not handed over in time"),
+                Ok(Err(error)) => logging::info!(%error, "leadership was not handed over"),
+                Err(_) => logging::warn!(?within, "leadership was not handed over in time"),
             }
         }
         shared.stop.send_if_modified(|reason| {
@@ -311,11 +312,11 @@ impl Consensus {
         let tasks = std::mem::take(&mut *shared.tasks.lock().unwrap_or_else(PoisonError::into_inner));
         shutdown_tasks(tasks).await;
         if shared.engine.0.shutdown().await.is_err() {
-            tracing::error!("Raft did not shut down cleanly");
+            logging::error!("Raft did not shut down cleanly");
         }
         let store = Arc::clone(&shared.store);
         if background::run(move || store.close()).await.is_err() {
-            tracing::error!("the log was not closed cleanly");
+            logging::error!("the log was not closed cleanly");
         }
     }
 

@@ -13,6 +13,7 @@ use super::errors::StartError;
 use super::rpc::messages::{Adoption, Endpoint, HelloReply, PeerStanding, Refusal};
 use super::types::NodeAddress;
 use crate::codec::{self, Format};
+use crate::logging;
 use crate::storage::{DataDir, Identity, StorageError};
 
 /// The format of this module's part of the identity file.
@@ -154,7 +155,7 @@ impl LocalNode {
         // A node that joins is no member yet.
         members.entry(adoption.node_id).or_insert_with(|| self.address.clone());
         self.save(Standing { cluster_id: adoption.cluster_id, node_id: adoption.node_id, phase, members })?;
-        tracing::info!(cluster = %adoption.cluster_id, node = adoption.node_id, ?phase, "this node has an identity");
+        logging::info!(cluster = %adoption.cluster_id, node = adoption.node_id, ?phase, "this node has an identity");
         Ok(Ok(()))
     }
 

@@ -30,7 +30,7 @@ mod timing;
 mod types;
 
 pub use crate::dns::Resolver;
-pub(crate) use crate::dns::{NameCache, SystemResolver};
+pub use crate::dns::{NameCache, SystemResolver};
 pub use adapter::log_store::LogAdapter;
 pub use adapter::state_machine::StateMachine;
 pub use errors::{
@@ -39,12 +39,12 @@ pub use errors::{
 pub use handle::Consensus;
 pub use membership::NodeIdMinter;
 pub use membership::bootstrap::{Bootstrap, FIRST_MEMBERS_MAX, RequestMembership};
-pub(crate) use options::StartExtras;
+pub use options::StartExtras;
 pub use options::{ConsensusOptions, SNAPSHOT_INTERVAL_ENTRIES};
 pub use proposals::RECORD_BYTES_MAX;
 pub use recovery::plan::{RandomSource, RecoveryPlan};
 pub use recovery::preflight::{Probe, ProbeResult};
-pub(crate) use recovery::restore::{read_directory, restore};
+pub use recovery::restore::{read_directory, restore};
 pub use recovery::source_dir::RecoverySource;
 pub use recovery::{Recovery, recover};
 #[cfg(fuzzing)]

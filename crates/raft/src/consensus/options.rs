@@ -65,8 +65,8 @@ impl ConsensusOptions {
 
 /// What a server adds to [`ConsensusOptions`], which callers fill in by literal.
 #[derive(Default)]
-pub(crate) struct StartExtras {
-    pub(crate) tls: Option<Arc<crate::tls::ServerTls>>,
+pub struct StartExtras {
+    pub tls: Option<Arc<crate::tls::ServerTls>>,
     /// Whether the node may run at other addresses than before.
-    pub(crate) has_moved: bool,
+    pub has_moved: bool,
 }

@@ -123,7 +123,7 @@ fn refusal(raft: &Raft, error: ClientWriteError<TypeConfig>) -> ProposeError {
 }
 
 /// The member to turn to, unless it is this node.
-pub(crate) fn leader(raft: &Raft, forward: &ForwardToLeader<TypeConfig>) -> Option<Member> {
+pub fn leader(raft: &Raft, forward: &ForwardToLeader<TypeConfig>) -> Option<Member> {
     let node_id = forward.leader_id.filter(|leader| leader != raft.node_id())?;
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();

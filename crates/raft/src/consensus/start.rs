@@ -45,6 +45,7 @@ use super::stop::{Stop, end};
 use super::timing::engine_config;
 use super::types::Raft;
 use crate::background;
+use crate::logging;
 use crate::replica::{self, Replica};
 use crate::storage::{LogStorage, OpenStores, StorageError, Stores};
 
@@ -63,7 +64,8 @@ impl Consensus {
         Self::start_with(options, StartExtras::default(), replica).await
     }
 
-    pub(crate) async fn start_with(
+    #[doc(hidden)] // Internal.
+    pub async fn start_with(
         options: ConsensusOptions,
         extras: StartExtras,
         replica: Replica,
@@ -272,13 +274,13 @@ async fn serve(server: Arc<Server>, listener: Box<dyn super::rpc::transport::Pee
 
 /// Asks to be taken in until this node has seen itself among the members.
 async fn ask_to_join(local: Arc<LocalNode>, request: RequestMembership) {
-    tracing::info!("asking to join the cluster");
+    logging::info!("asking to join the cluster");
     let mut known = String::new();
     while local.standing().is_none_or(|standing| standing.phase == JoinPhase::Joining) {
         if let Err(reason) = request().await
             && reason != known
         {
-            tracing::warn!(%reason, "the cluster has not taken this node in yet; it goes on asking");
+            logging::warn!(%reason, "the cluster has not taken this node in yet; it goes on asking");
             known = reason;
         }
         sleep(JOIN_EVERY).await;
@@ -352,7 +354,7 @@ async fn finish_changes(membership: Arc<Membership>) {
         sleep(FINISH_EVERY).await;
         let leads = membership.raft.metrics().borrow_watched().state == ServerState::Leader;
         if leads && let Err(error) = membership.finish_interrupted().await {
-            tracing::debug!(%error, "an unfinished change of the membership stays for now");
+            logging::debug!(%error, "an unfinished change of the membership stays for now");
         }
     }
 }

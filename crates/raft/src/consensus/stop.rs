@@ -3,6 +3,7 @@
 use tokio::sync::watch;
 
 use super::errors::StopReason;
+use crate::logging;
 
 /// Holds `None` while the node takes part.
 pub(crate) type Stop = watch::Sender<Option<StopReason>>;
@@ -17,6 +18,6 @@ pub(crate) fn end(stop: &Stop, reason: StopReason) {
         is_first
     });
     if is_first && !matches!(reason, StopReason::Shutdown) {
-        tracing::error!(%reason, "this node no longer takes part");
+        logging::error!(%reason, "this node no longer takes part");
     }
 }

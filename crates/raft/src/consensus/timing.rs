@@ -87,7 +87,8 @@ impl Timing {
         Duration::from_millis(self.election_max_ms)
     }
 
-    pub(crate) fn connect_timeout(&self) -> Duration {
+    #[doc(hidden)] // Internal.
+    pub fn connect_timeout(&self) -> Duration {
         Duration::from_millis(self.connect_timeout_ms)
     }
 

@@ -54,13 +54,13 @@ impl RaftTypeConfig for TypeConfig {
 /// openraft over our state machine.
 pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
 pub(crate) type Vote = alias::VoteOf<TypeConfig>;
-pub(crate) type Entry = alias::EntryOf<TypeConfig>;
+pub type Entry = alias::EntryOf<TypeConfig>;
 pub(crate) type EntryPayload = alias::PayloadOf<TypeConfig>;
 pub(crate) type LogId = alias::LogIdOf<TypeConfig>;
 pub(crate) type StoredMembership = alias::StoredMembershipOf<TypeConfig>;
 pub(crate) type SnapshotMeta = alias::SnapshotMetaOf<TypeConfig>;
 pub(crate) type Snapshot = alias::SmSnapshotOf<TypeConfig, StateMachine>;
-pub(crate) type Metrics = openraft::RaftMetrics<TypeConfig>;
+pub type Metrics = openraft::RaftMetrics<TypeConfig>;
 
 /// The log id of an entry of `term` at `index`.
 pub(crate) fn log_id(term: u64, index: u64) -> LogId {

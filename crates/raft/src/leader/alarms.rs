@@ -5,6 +5,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::domain::TaskManagerId;
+use crate::logging;
 use crate::telemetry::LeaseMetrics;
 
 /// A condition that needs an operator.
@@ -68,7 +69,7 @@ impl Alarms {
         if (ids.len() < DUPLICATE_IDS_MAX || ids.contains_key(id))
             && ids.insert(id.clone(), now + DUPLICATE_ID_ALARM).is_none()
         {
-            tracing::warn!(alarm = "duplicate_task_manager_id", task_manager = %id, "two running agents have one id");
+            logging::warn!(alarm = "duplicate_task_manager_id", task_manager = %id, "two running agents have one id");
         }
     }
 
@@ -87,8 +88,8 @@ impl Alarms {
         let before = std::mem::replace(&mut *self.current(), alarm);
         metrics.mass_loss_guard.set(i64::from(alarm.is_some()));
         match (before, alarm) {
-            (None, Some(alarm)) => tracing::warn!(alarm = alarm.code(), "{alarm}"),
-            (Some(alarm), None) => tracing::info!(alarm = alarm.code(), "the alarm is over"),
+            (None, Some(alarm)) => logging::warn!(alarm = alarm.code(), "{alarm}"),
+            (Some(alarm), None) => logging::info!(alarm = alarm.code(), "the alarm is over"),
             _ => {}
         }
     }

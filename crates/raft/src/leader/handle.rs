@@ -27,6 +27,7 @@ use crate::domain::{
     AllocationId, Command, JobId, JobMasterId, Outcome, RefusalCount, Rejection, RequestKey, RequirementName,
     State, TaskManagerId,
 };
+use crate::logging;
 use crate::scheduler::{Blocklist, Plan, Registry, explain_requirement};
 
 /// When to try again at a full disk: another node may lead by then.
@@ -126,7 +127,8 @@ impl Leader {
 
     /// Like [`Self::hand_in`], for a request of any level. It may go on with a wait that began in an earlier
     /// revision.
-    pub(crate) fn hand_in_since(
+    #[doc(hidden)] // Internal.
+    pub fn hand_in_since(
         &self,
         key: Option<RequestKey>,
         request: Request,
@@ -194,7 +196,8 @@ impl Leader {
     }
 
     /// Like [`Self::explain_job`], for a caller that has passed a read barrier or needs none.
-    pub(crate) async fn explain_job_at_once(&self, job: JobId) -> Option<crate::scheduler::Explanation> {
+    #[doc(hidden)] // Internal.
+    pub async fn explain_job_at_once(&self, job: JobId) -> Option<crate::scheduler::Explanation> {
         self.ask_at_once(|answer| Work::Explain(job, answer)).await.ok()?.ok()
     }
 
@@ -208,7 +211,8 @@ impl Leader {
     }
 
     /// Resolves when this node has proved that it leads, and has applied all that was committed.
-    pub(crate) async fn read_barrier(&self) -> Result<(), SubmitError> {
+    #[doc(hidden)] // Internal.
+    pub async fn read_barrier(&self) -> Result<(), SubmitError> {
         self.shared.session()?.barriers.pass().await.map(drop)
     }
 
@@ -222,7 +226,8 @@ impl Leader {
     }
 
     /// The end of the open session, as a token.
-    pub(crate) fn session_end(&self) -> Option<CancellationToken> {
+    #[doc(hidden)] // Internal.
+    pub fn session_end(&self) -> Option<CancellationToken> {
         Some(self.shared.session().ok()?.end.clone())
     }
 
@@ -232,11 +237,13 @@ impl Leader {
     }
 
     /// Names the providers whose workers all run on one machine, once.
-    pub(crate) fn set_local_providers(&self, names: Vec<crate::domain::Name>) {
+    #[doc(hidden)] // Internal.
+    pub fn set_local_providers(&self, names: Vec<crate::domain::Name>) {
         self.shared.local_providers.get_or_init(|| names);
     }
 
-    pub(crate) fn is_local_provider(&self, name: &crate::domain::Name) -> bool {
+    #[doc(hidden)] // Internal.
+    pub fn is_local_provider(&self, name: &crate::domain::Name) -> bool {
         self.shared.local_providers.get().is_some_and(|names| names.contains(name))
     }
 
@@ -290,7 +297,7 @@ impl Leader {
         let mut commands = health::after_heartbeat(&self.shared.deps.replica.read(), heartbeat);
         if !not_held.is_empty() {
             let (id, epoch) = (heartbeat.id.clone(), heartbeat.epoch);
-            tracing::warn!(task_manager = %id, allocations = not_held.len(), "confirmed work is not held any more");
+            logging::warn!(task_manager = %id, allocations = not_held.len(), "confirmed work is not held any more");
             commands.push(Command::EndNotHeld { id, epoch, allocations: not_held });
         }
         if !commands.is_empty() {
@@ -337,7 +344,8 @@ impl Leader {
     }
 
     /// How many requests may wait for capacity.
-    pub(crate) fn waiting_length(&self) -> usize {
+    #[doc(hidden)] // Internal.
+    pub fn waiting_length(&self) -> usize {
         self.shared.options.waiting_length
     }
 
@@ -358,7 +366,8 @@ impl Leader {
     }
 
     /// Waits briefly for the session of a new leader, whose state may lack committed records until then.
-    pub(crate) async fn caught_up(&self) -> Result<(), SubmitError> {
+    #[doc(hidden)] // Internal.
+    pub async fn caught_up(&self) -> Result<(), SubmitError> {
         self.check_leads()?;
         tokio::time::timeout(Duration::from_secs(2), self.serving())
             .await

@@ -49,7 +49,7 @@ fn asks_for_more(command: &Command) -> bool {
 
 /// Like [`Intent`], with the commands of any level.
 #[derive(Debug)]
-pub(crate) enum Request {
+pub enum Request {
     /// An operation that needs no planning.
     Apply(Operation),
     /// As [`Intent::Allocate`].
@@ -68,7 +68,7 @@ impl From<Intent> for Request {
 
 impl Request {
     /// The released command that it is or extends.
-    pub(crate) fn command(&self) -> Option<&Command> {
+    pub fn command(&self) -> Option<&Command> {
         match self {
             Self::Apply(operation) => operation.released(),
             Self::Allocate(_) => None,
@@ -76,7 +76,7 @@ impl Request {
     }
 
     /// As [`Intent::asks_for_more`].
-    pub(crate) fn asks_for_more(&self) -> bool {
+    pub fn asks_for_more(&self) -> bool {
         let is_demand = |command| matches!(command, &Command::PutRequirements(_)) || asks_for_more(command);
         matches!(self, Self::Allocate(_)) || self.command().is_some_and(is_demand)
     }

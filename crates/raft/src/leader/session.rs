@@ -22,19 +22,19 @@ pub(crate) const GAP_MAX: Duration = Duration::from_secs(2);
 
 /// One leadership session.
 #[derive(Debug)]
-pub(crate) struct Session {
-    pub(crate) number: SessionNumber,
-    pub(crate) term: u64,
-    pub(crate) clock: StateClock,
+pub struct Session {
+    pub number: SessionNumber,
+    pub term: u64,
+    pub clock: StateClock,
     pub(crate) leases: LeaseTracker,
-    pub(crate) elections: ElectionLeases,
+    pub elections: ElectionLeases,
     pub(crate) barriers: Barriers,
     pub(crate) start_failures: Mutex<StartFailures>,
-    pub(crate) usage: Mutex<super::usage::Reports>,
+    pub usage: Mutex<super::usage::Reports>,
     /// Held while moves are planned, so that planning takes one core at most.
     pub(crate) defrag_turn: Arc<tokio::sync::Mutex<()>>,
     /// Cancelled when the session is over.
-    pub(crate) end: CancellationToken,
+    pub end: CancellationToken,
 }
 
 impl Session {

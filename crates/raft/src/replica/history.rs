@@ -21,31 +21,31 @@ const BLOCK_EVENTS_MAX: usize = 256;
 
 /// A place in the sequence of all events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct EventOffset {
-    pub(crate) revision: Revision,
+pub struct EventOffset {
+    pub revision: Revision,
     /// The index in the revision, from 0.
-    pub(crate) position: u32,
+    pub position: u32,
 }
 
 impl EventOffset {
     /// The place after all events of `revision`.
-    pub(crate) fn end_of(revision: Revision) -> Self {
+    pub fn end_of(revision: Revision) -> Self {
         Self { revision, position: u32::MAX }
     }
 }
 
 /// An event, and what the stream needs to know beyond it.
 #[derive(Debug)]
-pub(crate) struct RecordedEvent {
-    pub(crate) event: Event,
+pub struct RecordedEvent {
+    pub event: Event,
     /// The job and TaskManager of an allocation that the event names only by its id.
-    pub(crate) holder: Option<(JobId, TaskManagerId)>,
+    pub holder: Option<(JobId, TaskManagerId)>,
 }
 
 /// Consecutive events of one revision; at least one.
 #[derive(Debug)]
-pub(crate) struct EventBlock {
-    pub(crate) time: LogicalTime,
+pub struct EventBlock {
+    pub time: LogicalTime,
     first: EventOffset,
     last: EventOffset,
     events: Box<[RecordedEvent]>,
@@ -77,7 +77,7 @@ impl EventBlock {
     }
 
     /// The events with their offsets.
-    pub(crate) fn events(&self) -> impl Iterator<Item = (EventOffset, &RecordedEvent)> {
+    pub fn events(&self) -> impl Iterator<Item = (EventOffset, &RecordedEvent)> {
         let offsets = (self.first.position..).map(|position| EventOffset { position, ..self.first });
         offsets.zip(&self.events)
     }
@@ -97,18 +97,18 @@ fn record(event: &Event, state: &State) -> RecordedEvent {
 
 /// The result of one read.
 #[derive(Debug)]
-pub(crate) struct EventPage {
+pub struct EventPage {
     /// The first block may begin with events that the reader has seen.
-    pub(crate) blocks: Vec<Arc<EventBlock>>,
+    pub blocks: Vec<Arc<EventBlock>>,
     /// Where the next read starts.
-    pub(crate) next: EventOffset,
+    pub next: EventOffset,
 }
 
 /// The history no longer holds all events after the requested offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Compacted {
+pub struct Compacted {
     /// The lowest offset that a read can start after.
-    pub(crate) floor: EventOffset,
+    pub floor: EventOffset,
 }
 
 /// The events after `floor`, up to the end of `revision`.

@@ -8,7 +8,7 @@
 //! hashes, and `history` recent events. The module does no I/O.
 
 mod error;
-pub(crate) mod format;
+pub mod format;
 mod hashed;
 mod history;
 mod recent;
@@ -24,13 +24,14 @@ use tokio::sync::{broadcast, watch};
 use crate::domain::{Applied, ChainHash, LogicalTime, RecoveryRefused, Revision, State, StateHash};
 
 pub use error::ReplicaError;
+pub(crate) use format::measure_step;
 pub use format::{
     RECORD_FORMAT, STATE_FORMAT, check_release, command_bytes, measure_command, open, record_format, seal,
     state_format,
 };
-pub(crate) use format::{measure_step, open_record, seal_record};
+pub use format::{open_record, seal_record};
 use hashed::Hashed;
-pub(crate) use history::{Compacted, EventOffset, EventPage, RecordedEvent};
+pub use history::{Compacted, EventOffset, EventPage, RecordedEvent};
 use history::{EventBlock, History};
 use recent::Recent;
 
@@ -152,12 +153,14 @@ impl Replica {
     }
 
     /// The next few hundred events after `after`.
-    pub(crate) fn events_after(&self, after: EventOffset) -> Result<EventPage, Compacted> {
+    #[doc(hidden)] // Internal.
+    pub fn events_after(&self, after: EventOffset) -> Result<EventPage, Compacted> {
         self.history().read(after)
     }
 
     /// The lowest offset that [`Self::events_after`] takes.
-    pub(crate) fn event_floor(&self) -> EventOffset {
+    #[doc(hidden)] // Internal.
+    pub fn event_floor(&self) -> EventOffset {
         self.history().floor()
     }
 
@@ -277,12 +280,10 @@ impl PreparedState {
     pub fn revision(&self) -> Revision {
         self.0.revision()
     }
-}
 
-#[cfg(test)]
-impl PreparedState {
-    /// A state as it is, sound or not.
-    pub(crate) fn unchecked(state: State) -> Self {
+    /// A state as it is, sound or not, for the tests of the invariant checker.
+    #[doc(hidden)] // Internal.
+    pub fn unchecked(state: State) -> Self {
         Self(state)
     }
 }

@@ -27,7 +27,7 @@ pub(crate) fn replace(disk: &dyn Disk, path: &Path, content: &[u8]) -> Result<()
 }
 
 /// The content of a file, or nothing if there is no such file.
-pub(crate) fn read(path: &Path) -> Result<Option<Vec<u8>>, StorageError> {
+pub fn read(path: &Path) -> Result<Option<Vec<u8>>, StorageError> {
     match fs::read(path) {
         Ok(content) => Ok(Some(content)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),

@@ -45,4 +45,4 @@ pub use traits::{DiskStores, LogStorage, OpenStores, SnapshotStorage, Stores};
 // Names of the first release.
 #[doc(hidden)]
 pub use self::{Salvage as Remains, SalvagedEntry as RemainingEntry};
-pub(crate) use data_dir::STORE_FOLDER;
+pub use data_dir::STORE_FOLDER;

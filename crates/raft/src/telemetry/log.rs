@@ -17,6 +17,7 @@ use tracing_subscriber::fmt;
 
 use super::lines;
 pub use super::lines::{flush, say};
+use crate::logging;
 
 /// What is let through unless the operator says otherwise: our own lines from `info`, the libraries' from
 /// `warn`.
@@ -112,7 +113,7 @@ pub fn init(format: LogFormat, filter: &str) -> Result<(), LogError> {
 }
 
 fn tell_lost(lines: u64) {
-    tracing::warn!(lines, "log lines were dropped because the reader of standard error was too slow");
+    logging::warn!(lines, "log lines were dropped because the reader of standard error was too slow");
 }
 
 /// Prints a panic like the standard hook, which could block forever on a stalled reader.

@@ -8,7 +8,7 @@ mod groups;
 mod lines;
 pub mod log;
 mod metrics;
-pub(crate) mod scrape;
+pub mod scrape;
 mod timing;
 
 pub use groups::{ConsensusMetrics, HttpMetrics, LeaseMetrics, RoundMetrics, StateMetrics, StorageMetrics};

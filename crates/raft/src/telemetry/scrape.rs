@@ -11,18 +11,18 @@ use prometheus_client::registry::Registry;
 use super::metrics::with_counter_suffixes;
 
 /// The labels of one series. Values must need no escaping, as the cluster's names do not.
-pub(crate) type Labels = Vec<(&'static str, String)>;
+pub type Labels = Vec<(&'static str, String)>;
 
 /// The metrics of one scrape, under their full names.
 #[derive(Debug, Default)]
-pub(crate) struct Scrape(Registry);
+pub struct Scrape(Registry);
 
 impl Scrape {
-    pub(crate) fn gauge(&mut self, name: &str, help: &str, value: f64) {
+    pub fn gauge(&mut self, name: &str, help: &str, value: f64) {
         self.0.register(name, help, ConstGauge::new(value));
     }
 
-    pub(crate) fn gauges(&mut self, name: &str, help: &str, series: impl IntoIterator<Item = (Labels, f64)>) {
+    pub fn gauges(&mut self, name: &str, help: &str, series: impl IntoIterator<Item = (Labels, f64)>) {
         let family = Family::<Labels, Gauge<f64, AtomicU64>>::default();
         for (labels, value) in series {
             family.get_or_create(&labels).set(value);
@@ -31,7 +31,7 @@ impl Scrape {
     }
 
     /// Adds the build, and the standard metrics of a process where `/proc` has them.
-    pub(crate) fn add_process(&mut self) {
+    pub fn add_process(&mut self) {
         /// The unit of times in `/proc`, which Linux fixes for all programs.
         const TICKS_PER_SECOND: f64 = 100.0;
         let version = vec![("version", env!("CARGO_PKG_VERSION").to_owned())];
@@ -67,7 +67,7 @@ impl Scrape {
     }
 
     /// The text, to put before that of [`Metrics`](super::Metrics).
-    pub(crate) fn encode(&self) -> String {
+    pub fn encode(&self) -> String {
         let mut text = String::new();
         text::encode_registry(&mut text, &self.0).expect("writing to a string does not fail");
         with_counter_suffixes(&text)

@@ -24,6 +24,7 @@ use crate::domain::{Command, LogicalTime, Name, Offer, PoolCommand, TaskManagerI
 use crate::http::ClusterView;
 use crate::http::{AuthMode, JobFiles, Security};
 use crate::leader::{Intent, Leader, Submission};
+use crate::logging;
 use crate::provider::{InstanceState, ProviderError, WorkerSpec};
 use crate::replica::Replica;
 
@@ -131,10 +132,10 @@ impl Autoscaling {
         let handed_in = commands.into_iter().map(|command| {
             match &command {
                 PoolCommand::Start { pool, count, .. } => {
-                    tracing::info!(%pool, count, "workers are requested")
+                    logging::info!(%pool, count, "workers are requested")
                 }
                 PoolCommand::Report(id, WorkerReport::Failed(cause)) => {
-                    tracing::warn!(worker = %id, ?cause, "a worker has failed")
+                    logging::warn!(worker = %id, ?cause, "a worker has failed")
                 }
                 _ => {}
             }
@@ -173,7 +174,7 @@ impl Autoscaling {
         };
         let mut result: CallResult = answered.unwrap_or_else(|_| Err(late())).map_err(|error| error.0.into());
         if let Err(cause) = &result {
-            tracing::warn!(provider = %call.provider, action = ?call.action, ?cause, "a provider's call has failed");
+            logging::warn!(provider = %call.provider, action = ?call.action, ?cause, "a provider's call has failed");
         }
         // A deposed leader would take the workers of its successor for orphans.
         if call.action == Action::List && self.leader.read_barrier().await.is_err() {
@@ -241,7 +242,7 @@ impl Autoscaling {
             }
             Action::Stop(id) => {
                 provider.stop(&mark, id).await?;
-                tracing::info!(provider = %call.provider, worker = ?id, "a worker was ended");
+                logging::info!(provider = %call.provider, worker = ?id, "a worker was ended");
             }
             Action::List => {
                 return Ok(provider
@@ -262,6 +263,7 @@ fn observed(state: InstanceState) -> Observed {
         InstanceState::Blocked(cause) if cause == crate::provider::TERMINATING => Observed::terminating(),
         InstanceState::Blocked(cause) => Observed::Alive(Some(cause.into())),
         InstanceState::Failed(cause) => Observed::Failed(cause.into()),
+        other => unreachable!("the server does not know the state {other:?}"),
     }
 }
 

@@ -14,7 +14,7 @@ use crate::replica::Replica;
 
 /// Why a backup or a directory cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum BackupError {
+pub enum BackupError {
     #[error("{0}")]
     Usage(String),
     #[error("{}: {error}", path.display())]
@@ -32,19 +32,19 @@ pub(crate) enum BackupError {
 /// The new cluster has a new id, and its fencing tokens and election terms are above all that the old one
 /// gave. Stop the old cluster first. The other servers join with --join.
 #[derive(Debug, Clone, clap::Args)]
-pub(crate) struct RestoreOptions {
+pub struct RestoreOptions {
     /// Backup file
     #[arg(value_name = "FILE")]
     file: PathBuf,
     /// Data directory to create; it must not exist, or be empty
     #[arg(long, value_name = "DIR")]
-    pub(crate) data_dir: PathBuf,
+    pub data_dir: PathBuf,
     /// Advertised API address of the new server
     #[arg(long, value_name = "HOST:PORT", value_parser = address)]
-    pub(crate) api_addr: String,
+    pub api_addr: String,
     /// Advertised peer address of the new server
     #[arg(long, value_name = "HOST:PORT", value_parser = address)]
-    pub(crate) peer_addr: String,
+    pub peer_addr: String,
     /// The old cluster's last restore epoch, if it was restored or recovered after this backup
     #[arg(long, value_name = "EPOCH", default_value_t = 0)]
     above_epoch: u16,
@@ -59,29 +59,29 @@ fn address(text: &str) -> Result<String, String> {
 
 /// What a backup or a data directory holds.
 #[derive(Debug, Serialize)]
-pub(crate) struct Contents {
-    pub(crate) cluster_id: Option<String>,
-    pub(crate) revision: u64,
-    pub(crate) written_at: Timestamp,
-    pub(crate) feature_level: u16,
-    pub(crate) restore_epoch: u64,
-    pub(crate) last_fencing_token: u64,
-    pub(crate) counts: BTreeMap<&'static str, usize>,
+pub struct Contents {
+    pub cluster_id: Option<String>,
+    pub revision: u64,
+    pub written_at: Timestamp,
+    pub feature_level: u16,
+    pub restore_epoch: u64,
+    pub last_fencing_token: u64,
+    pub counts: BTreeMap<&'static str, usize>,
     #[serde(flatten)]
-    pub(crate) server: Option<ServerContents>,
+    pub server: Option<ServerContents>,
     /// The jobs whose batches have not ended.
     #[serde(skip)]
-    pub(crate) open_batches: Vec<String>,
+    pub open_batches: Vec<String>,
     /// Damage, and broken invariants.
-    pub(crate) problems: Vec<String>,
+    pub problems: Vec<String>,
 }
 
 /// What only a data directory has.
 #[derive(Debug, Serialize)]
-pub(crate) struct ServerContents {
-    pub(crate) node_id: u64,
-    pub(crate) last_log_index: u64,
-    pub(crate) voters: BTreeMap<u64, String>,
+pub struct ServerContents {
+    pub node_id: u64,
+    pub last_log_index: u64,
+    pub voters: BTreeMap<u64, String>,
 }
 
 fn contents(replica: &Replica) -> Contents {
@@ -121,12 +121,12 @@ fn read_backup(path: &Path) -> Result<Replica, BackupError> {
 }
 
 /// What a whole backup holds. Blocks.
-pub(crate) fn verify(path: &Path) -> Result<Contents, BackupError> {
+pub fn verify(path: &Path) -> Result<Contents, BackupError> {
     read_backup(path).map(|replica| contents(&replica))
 }
 
 /// Reads a backup, or the data directory of a stopped server, and checks the invariants. Blocks.
-pub(crate) fn inspect(path: &Path) -> Result<Contents, BackupError> {
+pub fn inspect(path: &Path) -> Result<Contents, BackupError> {
     let (replica, server, damage) = if path.is_dir() {
         // Opening any other directory would put files into it.
         if !path.join("lock").exists() && !path.join("log").exists() {
@@ -147,7 +147,7 @@ pub(crate) fn inspect(path: &Path) -> Result<Contents, BackupError> {
 }
 
 /// Makes the new data directory, and gives what it holds. Blocks.
-pub(crate) fn restore(options: &RestoreOptions) -> Result<Contents, BackupError> {
+pub fn restore(options: &RestoreOptions) -> Result<Contents, BackupError> {
     if options.api_addr == options.peer_addr {
         return Err(BackupError::Usage("--peer-addr must differ from --api-addr".to_owned()));
     }

@@ -25,6 +25,7 @@ use crate::http::{
     MemberReport, MembershipFailure,
 };
 use crate::leader::{LeaderAddress, Leadership, Log};
+use crate::logging;
 
 /// How often a node checks its contact with the leader or the quorum.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
@@ -109,9 +110,9 @@ async fn listen(
         match (contact.hears_leader.swap(is_lately(age), Ordering::Relaxed), is_lately(age)) {
             (true, false) => {
                 is_cut_off = true;
-                tracing::warn!("this node has lost contact with the leader or the quorum");
+                logging::warn!("this node has lost contact with the leader or the quorum");
             }
-            (false, true) if is_cut_off => tracing::info!("this node has contact with a quorum again"),
+            (false, true) if is_cut_off => logging::info!("this node has contact with a quorum again"),
             _ => {}
         }
         contact.members.update(&consensus.member_contacts(), clock.now());

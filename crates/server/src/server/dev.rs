@@ -6,7 +6,7 @@
 //! `replicas` and `task_managers` start the parts, `flink` adds a launcher, and `control` takes `dev kill`
 //! and `dev restart`.
 
-pub(crate) mod control;
+pub mod control;
 mod flink;
 mod replicas;
 mod task_managers;
@@ -89,7 +89,7 @@ pub fn run(options: DevOptions, ready: impl FnOnce(&DevCluster)) -> Result<(), S
 
 /// Like [`run`], with TaskManagers that can launch the Flink in `flink_home`, and the caller's strategies and
 /// providers.
-pub(crate) fn run_with(
+pub fn run_with(
     options: DevOptions,
     flink_home: Option<&Path>,
     launchers: &[(Name, Launcher)],

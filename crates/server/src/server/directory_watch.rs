@@ -7,6 +7,7 @@
 use std::io;
 use std::time::Duration;
 
+use crate::logging;
 use crate::storage::{DataDir, StorageError};
 
 /// How often the directory is checked.
@@ -30,7 +31,7 @@ pub(super) async fn lost(data_dir: DataDir) -> StorageError {
         if is_gone(&error) || failed_looks > FAILED_LOOKS_MAX {
             return error;
         }
-        tracing::warn!(%error, failed_looks, "the data directory cannot be inspected");
+        logging::warn!(%error, failed_looks, "the data directory cannot be inspected");
     }
 }
 

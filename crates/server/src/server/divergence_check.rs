@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use crate::consensus::{AppliedChain, Consensus, MemberRole};
+use crate::logging;
 use crate::replica::Replica;
 
 /// How often replicas are compared.
@@ -49,7 +50,7 @@ pub(super) async fn outvoted(consensus: Consensus, replica: Replica) -> String {
             opinions.iter().filter(|(_, opinion)| *opinion == Opinion::Other).map(|(id, _)| *id).collect();
         match finding(opinions.iter().map(|(_, opinion)| *opinion), status.voters().count(), is_voter) {
             Finding::Agreement => {}
-            Finding::Dissent => tracing::error!(
+            Finding::Dissent => logging::error!(
                 members = ?dissenting,
                 "replicas have applied different records; compare state_hash in /v1/cluster and replace the odd one"
             ),

@@ -9,10 +9,7 @@ use crate::api::units::{DurationText, MemorySize};
 /// Checks all that a start checks before it opens ports and data, and gives the options under their keys in
 /// the file. An option that the server decides at run time is left out. Providers show only their names,
 /// because they hold credentials.
-pub(crate) fn configuration(
-    options: ServerOptions,
-    mut extensions: Extensions,
-) -> Result<Value, ConfigError> {
+pub fn configuration(options: ServerOptions, mut extensions: Extensions) -> Result<Value, ConfigError> {
     let (config, invitation) = extensions.read(options)?;
     let mut security = extensions.security.clone();
     let invitations = &extensions.invitations;

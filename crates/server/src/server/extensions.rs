@@ -33,8 +33,10 @@ pub struct Extensions {
     /// Whether the server may run at other addresses than before.
     pub has_moved: bool,
     pub(super) providers: BTreeMap<Name, Configured>,
-    pub(crate) store: super::StoreOptions,
-    pub(crate) invitations: super::InvitationOptions,
+    #[doc(hidden)] // Internal.
+    pub store: super::StoreOptions,
+    #[doc(hidden)] // Internal.
+    pub invitations: super::InvitationOptions,
 }
 
 /// One `[providers.NAME]`.

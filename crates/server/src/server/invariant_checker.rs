@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use crate::background;
 use crate::domain::{Checked, State};
+use crate::logging;
 use crate::replica::Replica;
 
 /// The least time between two checks.
@@ -34,11 +35,11 @@ pub(super) async fn broken(replica: Replica, node_id: u64) -> String {
         let ((state, violations), cost) = match checked.await {
             Ok(checked) => checked,
             Err(error) => {
-                tracing::warn!(%error, "the invariants were not checked");
+                logging::warn!(%error, "the invariants were not checked");
                 continue;
             }
         };
-        tracing::debug!(?cost, revision = %state.revision(), "the invariants were checked");
+        logging::debug!(?cost, revision = %state.revision(), "the invariants were checked");
         if let Some(violations) = violations {
             return violations;
         }

@@ -25,6 +25,7 @@ use crate::domain::{
 use crate::files::write_private;
 use crate::http::AuthMode;
 use crate::leader::{Leader, Request};
+use crate::logging;
 use crate::replica::Replica;
 
 /// The keys of [`InvitationOptions`] in the configuration file.
@@ -40,7 +41,7 @@ pub(crate) type GivenInvitation = Option<Result<InvitationLine, String>>;
 /// The options of a cluster that makes its own credentials.
 #[derive(Debug, Clone, Default, clap::Args, Deserialize)]
 #[serde(default)]
-pub(crate) struct InvitationOptions {
+pub struct InvitationOptions {
     /// Found a secured cluster with its own CA, and write `admin.invite` into the data directory
     #[arg(long, env = "SLOTKEEPER_INIT", value_parser = clap::builder::BoolishValueParser::new())]
     pub(super) init: bool,
@@ -66,7 +67,7 @@ fn refused(option: &'static str, problem: impl ToString) -> ConfigError {
 }
 
 /// The invitation in `file`, or else in `SLOTKEEPER_INVITE`. `None` if there is neither.
-pub(crate) fn given_invitation(file: Option<&Path>, kind: InvitationKind) -> GivenInvitation {
+pub fn given_invitation(file: Option<&Path>, kind: InvitationKind) -> GivenInvitation {
     let text = match file {
         Some(path) if path.to_string_lossy().contains("sk-invite-") && !path.exists() => {
             Err("`--invite-file` takes a path; the invitation itself goes into SLOTKEEPER_INVITE".to_owned())
@@ -160,7 +161,7 @@ impl InvitationOptions {
             // An earlier start has accepted an invitation, and may not have joined yet.
             Some(invitation) if is_new => match accept(invitation, &ca, config).await {
                 Err(error) if ca.exists() && ca.0.exists() => {
-                    tracing::warn!(%error, "joining as at the earlier start")
+                    logging::warn!(%error, "joining as at the earlier start")
                 }
                 accepted => accepted?,
             },
@@ -287,21 +288,21 @@ pub(super) async fn finish_join(client: Client, node_id: Option<u64>, ca: OwnCa)
             client.revoke_own_token().await
         };
         match promoted.await {
-            Ok(_) => break tracing::info!("this server has joined its cluster"),
+            Ok(_) => break logging::info!("this server has joined its cluster"),
             Err(error) if error.code() == Some(ProblemCode::Unauthenticated) => {
-                break tracing::warn!(
+                break logging::warn!(
                     "the token of the join has ended; if this server is a learner, promote it"
                 );
             }
             Err(error) if std::mem::replace(&mut known, sentence(&error)) != known => {
-                tracing::info!(reason = known, "this server has no vote yet, and goes on asking");
+                logging::info!(reason = known, "this server has no vote yet, and goes on asking");
             }
             Err(_) => {}
         }
         tokio::time::sleep(RETRY_AFTER * 5).await;
     }
     if let Err(error) = std::fs::remove_file(ca.0.token_file()) {
-        tracing::warn!(%error, "the ended token of the join cannot be removed");
+        logging::warn!(%error, "the ended token of the join cannot be removed");
     }
 }
 
@@ -351,9 +352,9 @@ impl FirstAdmin {
             tokio::time::sleep(RETRY_AFTER).await;
         }
         match write_private(&self.path, &format!("{}\n", self.line.expose())) {
-            Ok(()) => tracing::info!("next, run: slotkeeper login --invite-file {}", self.path.display()),
+            Ok(()) => logging::info!("next, run: slotkeeper login --invite-file {}", self.path.display()),
             Err(error) => {
-                tracing::error!(%error, "there is no admin yet; start this server again with --init")
+                logging::error!(%error, "there is no admin yet; start this server again with --init")
             }
         }
     }

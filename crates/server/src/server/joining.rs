@@ -19,6 +19,7 @@ use crate::api::cluster::AddMember;
 use crate::client::Credentials;
 use crate::client::{Client, ClientDeps, ClientOptions};
 use crate::consensus::{Bootstrap, RequestMembership};
+use crate::logging;
 
 /// A start that takes longer logs what it waits for.
 const FIRST_WORD_AFTER: Duration = Duration::from_secs(2);
@@ -107,7 +108,7 @@ pub(super) async fn log_waiting(reason: watch::Receiver<String>) -> Infallible {
     loop {
         tokio::time::sleep(pause).await;
         let sentence = reason.borrow().clone();
-        tracing::info!("{sentence}");
+        logging::info!("{sentence}");
         pause = NEXT_WORD_AFTER;
     }
 }

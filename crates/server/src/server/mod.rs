@@ -9,7 +9,7 @@
 //! - `dev` runs a whole cluster in one process.
 
 mod autoscaling;
-pub(crate) mod backup;
+pub mod backup;
 pub mod config;
 mod consensus_view;
 mod deps;
@@ -17,7 +17,7 @@ pub mod dev;
 mod dev_ports;
 mod directory_watch;
 mod divergence_check;
-pub(crate) mod effective;
+pub mod effective;
 pub mod exit;
 mod extensions;
 mod former_member;
@@ -52,5 +52,5 @@ pub use security::SecurityOptions;
 // Names of the first release.
 #[doc(hidden)]
 pub use self::NodeDeps as NodeSeams;
-pub(crate) use invited::{InvitationOptions, given_invitation};
-pub(crate) use store::StoreOptions;
+pub use invited::{InvitationOptions, given_invitation};
+pub use store::StoreOptions;

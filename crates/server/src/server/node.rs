@@ -29,6 +29,7 @@ use super::{directory_watch, panic_hook, space_watch};
 use crate::client::Credentials;
 use crate::consensus::StartExtras;
 use crate::http::Security;
+use crate::logging;
 use crate::scheduler::Registry;
 
 use crate::consensus::{Bootstrap, Consensus, ConsensusOptions, PeerListener, Timing, Transport};
@@ -203,7 +204,7 @@ impl Node {
             threads.spawn(http::serve_with(api, services, (http_options, security), files, stopping.clone()));
         let cut_off =
             CutOff { stopping: stopping.clone(), leader: leader.clone(), serving: serving.abort_handle() };
-        tracing::info!(api = %api_addr, peer = %peer_addr, node = consensus.status().node_id, "this node serves");
+        logging::info!(api = %api_addr, peer = %peer_addr, node = consensus.status().node_id, "this node serves");
         Ok(Self {
             api_addr,
             peer_addr,
@@ -259,7 +260,7 @@ impl Node {
             reason = divergence_check::outvoted(self.consensus.clone(), self.replica.clone()) => {
                 // Record the divergence, so that an automatic restart does not let this replica vote again.
                 if let Err(error) = self.consensus.note_differing().await {
-                    tracing::error!(%error, "the divergence of this replica could not be recorded");
+                    logging::error!(%error, "the divergence of this replica could not be recorded");
                 }
                 ServerError::Divergence(reason)
             }
@@ -271,7 +272,7 @@ impl Node {
     pub async fn stop(self) {
         let deadline = self.stop_deadline;
         if tokio::time::timeout(deadline, self.stop_in_order()).await.is_err() {
-            tracing::warn!(?deadline, "shutdown took too long; its remaining steps are skipped");
+            logging::warn!(?deadline, "shutdown took too long; its remaining steps are skipped");
         }
     }
 
@@ -283,8 +284,8 @@ impl Node {
     async fn stop_in_order(self) {
         if self.consensus.status().is_leader() && self.consensus.status().voters().count() > 1 {
             match self.consensus.transfer_leadership(None).await {
-                Ok(leader) => tracing::info!(%leader, "leadership was handed over"),
-                Err(error) => tracing::info!(%error, "leadership was not handed over"),
+                Ok(leader) => logging::info!(%leader, "leadership was handed over"),
+                Err(error) => logging::info!(%error, "leadership was not handed over"),
             }
         }
         self.stopping.cancel();

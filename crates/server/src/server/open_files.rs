@@ -4,6 +4,7 @@
 //! are capped so that descriptors remain for the log, snapshots and peers.
 
 use crate::consensus::PEER_CONNECTIONS_MAX;
+use crate::logging;
 
 /// Descriptors reserved for the log, snapshots, listeners, forwarded requests and peer connections.
 const RESERVED: u64 = 256 + PEER_CONNECTIONS_MAX as u64;
@@ -19,7 +20,7 @@ pub(super) fn connections_that_fit(wanted: Option<u32>) -> u32 {
     let limit = raise();
     let fit = fitting(wanted.unwrap_or(CONNECTIONS_MAX), limit);
     if fit < wanted.unwrap_or(FEW) {
-        tracing::warn!(
+        logging::warn!(
             wanted = wanted.unwrap_or(CONNECTIONS_MAX),
             taken = fit,
             open_files_max = limit,

@@ -16,6 +16,7 @@ use tokio::sync::watch;
 
 use super::exit::{self, ServerError};
 use crate::http;
+use crate::logging;
 use crate::storage::StorageError;
 use crate::telemetry::log;
 
@@ -78,16 +79,16 @@ pub fn install() {
             http::is_contained() || crate::solver::is_contained(),
         ) {
             Reaction::EndForDisk(error) => {
-                tracing::error!(%error, status = error.exit_status(), "the server ends");
+                logging::error!(%error, status = error.exit_status(), "the server ends");
                 end(error.exit_status());
             }
             Reaction::GoOn(what) => {
                 print(info);
-                tracing::error!(%place, reason, "{what}");
+                logging::error!(%place, reason, "{what}");
             }
             Reaction::End => {
                 print(info);
-                tracing::error!(%place, reason, status = exit::BROKEN, "a panic: the process ends; please report it");
+                logging::error!(%place, reason, status = exit::BROKEN, "a panic: the process ends; please report it");
                 end(exit::BROKEN);
             }
         }

@@ -17,6 +17,7 @@ use super::exit::ServerError;
 use crate::api::ProblemCode;
 use crate::api::cluster::{AddMember, Member, MemberChanged, MemberRole, MemberState};
 use crate::client::{Client, ClientError};
+use crate::logging;
 
 /// The pause between attempts.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -72,18 +73,18 @@ impl Replacement {
         let (mut known, old_id) = (String::new(), self.place.old_id);
         while let Err(error) = self.take_place().await {
             if error.code() == Some(ProblemCode::PlaceTaken) {
-                tracing::error!(reason = %sentence(&error), new = self.new_id, old = old_id,
+                logging::error!(reason = %sentence(&error), new = self.new_id, old = old_id,
                     "this server does not take the place and stays a learner; stop it, or start it again with the right --replace");
                 return;
             }
             let reason = sentence(&error);
             if reason != known {
-                tracing::warn!(%reason, old = old_id, "the old member is not replaced yet; this server goes on trying");
+                logging::warn!(%reason, old = old_id, "the old member is not replaced yet; this server goes on trying");
                 known = reason;
             }
             tokio::time::sleep(RETRY_AFTER).await;
         }
-        tracing::info!(node = self.new_id, old = old_id, "this server has replaced the old member");
+        logging::info!(node = self.new_id, old = old_id, "this server has replaced the old member");
     }
 }
 
@@ -119,6 +120,6 @@ pub(super) async fn make_way(client: &Client, place: &Place, new: &AddMember) ->
     place.voters_before.store(if is_voter { voters } else { 0 }, Ordering::Relaxed);
     client.remove_member(old_id).await.map_err(|error| sentence(&error))?;
     place.is_vacated.store(is_voter, Ordering::Relaxed);
-    tracing::info!(old = old_id, "the old member had an address of this server and is removed");
+    logging::info!(old = old_id, "the old member had an address of this server and is removed");
     Ok(())
 }

@@ -16,6 +16,7 @@ use super::panic_hook;
 use super::signals::StopSignals;
 use crate::clock::SystemClock;
 use crate::consensus::TcpTransport;
+use crate::logging;
 use crate::server::Extensions;
 
 /// How long threads that are in the kernel may hold up the end of the process.
@@ -41,8 +42,8 @@ pub fn run_with(options: ServerOptions, mut extensions: Extensions) -> Result<()
     let deps = NodeDeps { serving: Some(serving.handle().clone()), ..system_deps() };
     let ended = runtime.block_on(serve(config, invitation, deps, extensions));
     match &ended {
-        Ok(()) => tracing::info!(status = exit::CLEAN, "the server has stopped"),
-        Err(error) => tracing::error!(%error, status = error.exit_status(), "the server ends"),
+        Ok(()) => logging::info!(status = exit::CLEAN, "the server has stopped"),
+        Err(error) => logging::error!(%error, status = error.exit_status(), "the server ends"),
     }
     serving.shutdown_timeout(THREADS_DEADLINE);
     runtime.shutdown_timeout(THREADS_DEADLINE);
@@ -94,7 +95,7 @@ async fn serve(
     tokio::select! {
         prepared = extensions.invitations.prepare(invitation, &mut config, &mut extensions.security) => prepared?,
         signal = signals.next() => {
-            tracing::info!(signal, "asked to stop while starting");
+            logging::info!(signal, "asked to stop while starting");
             return Ok(());
         }
     }
@@ -103,7 +104,7 @@ async fn serve(
     let node = tokio::select! {
         started = Node::start_with(config, listeners, deps, extensions) => started?,
         signal = signals.next() => {
-            tracing::info!(signal, "asked to stop while starting");
+            logging::info!(signal, "asked to stop while starting");
             return Ok(());
         }
     };
@@ -112,13 +113,13 @@ async fn serve(
             panic_hook::process_ends();
             return Err(error);
         }
-        signal = signals.next() => tracing::info!(signal, "asked to stop"),
+        signal = signals.next() => logging::info!(signal, "asked to stop"),
     }
     panic_hook::process_ends();
     tokio::select! {
         () = node.stop() => Ok(()),
         signal = signals.next() => {
-            tracing::warn!(signal, "asked to stop again; the remaining steps are skipped");
+            logging::warn!(signal, "asked to stop again; the remaining steps are skipped");
             Ok(())
         }
     }

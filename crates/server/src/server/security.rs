@@ -15,6 +15,7 @@ use super::{InvitationOptions, text_file, values};
 use crate::client::{Credentials, read_token};
 use crate::clock::Clock;
 use crate::http::{AuditLog, AuthMode, CREDENTIAL_TTL, Security};
+use crate::logging;
 use crate::telemetry::Metrics;
 use crate::tls::{ServerTls, TlsFiles, TlsMode};
 
@@ -185,7 +186,7 @@ impl SecurityOptions {
                 Some(opened.map_err(|error| refused("--audit-log")(format!("{}: {error}", path.display())))?);
         }
         for (alarm, detail) in security.alarms(wall_ms) {
-            tracing::warn!(alarm, "THIS SERVER IS NOT SAFE: {detail}");
+            logging::warn!(alarm, "THIS SERVER IS NOT SAFE: {detail}");
         }
         Ok((Arc::new(security), issuer))
     }
@@ -222,7 +223,7 @@ impl SecurityOptions {
             .await;
             let Ok(result) = reloaded else { return };
             if let Some(error) = result.as_ref().err().filter(|_| result != known) {
-                tracing::warn!(%error, "a changed file cannot be used; the former content stays in use");
+                logging::warn!(%error, "a changed file cannot be used; the former content stays in use");
             }
             // A certificate and its key are replaced one after the other, so one failure raises no alarm.
             security.set_unusable_file(result.as_ref().err().filter(|_| known.is_err()).cloned());
@@ -236,7 +237,7 @@ fn reload_once(security: &Security, token_file: Option<&Path>) -> Result<(), Str
     if let Some(tls) = &security.tls
         && tls.reload().map_err(|error| error.to_string())?
     {
-        tracing::info!("new TLS files are in use");
+        logging::info!("new TLS files are in use");
     }
     token.unwrap_or(Ok(())).map_err(|error| error.to_string())
 }

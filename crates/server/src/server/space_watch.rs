@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use crate::consensus::Consensus;
 use crate::leader::Leader;
+use crate::logging;
 use crate::storage::{DataDir, Space, SpaceState};
 
 /// How often free space is measured.
@@ -27,7 +28,7 @@ pub(super) async fn run(data_dir: DataDir, consensus: Consensus, leader: Leader)
         let measuring = data_dir.clone();
         let measured = tokio::task::spawn_blocking(move || measuring.space()).await;
         let Ok(Ok(space)) = measured else {
-            tracing::warn!("the free space of the data directory can not be measured");
+            logging::warn!("the free space of the data directory can not be measured");
             continue;
         };
         let now = space.state();
@@ -48,10 +49,10 @@ pub(super) async fn run(data_dir: DataDir, consensus: Consensus, leader: Leader)
 fn tell(space: &Space, now: SpaceState) {
     let (free_bytes, floor_bytes) = (space.free_bytes, space.floor_bytes);
     match now {
-        SpaceState::Ok => tracing::info!(free_bytes, "the disk has room again"),
-        SpaceState::Low => tracing::warn!(free_bytes, floor_bytes, "the disk is getting full"),
+        SpaceState::Ok => logging::info!(free_bytes, "the disk has room again"),
+        SpaceState::Low => logging::warn!(free_bytes, floor_bytes, "the disk is getting full"),
         SpaceState::Full => {
-            tracing::error!(free_bytes, floor_bytes, "the disk is full; this node takes no new writes");
+            logging::error!(free_bytes, floor_bytes, "the disk is full; this node takes no new writes");
         }
     }
 }
@@ -61,10 +62,10 @@ async fn hand_over(consensus: &Consensus, successors: Vec<u64>) -> bool {
     for next in successors {
         match consensus.transfer_leadership(Some(next)).await {
             Ok(leader) => {
-                tracing::info!(%leader, "leadership was handed over because disk space is low");
+                logging::info!(%leader, "leadership was handed over because disk space is low");
                 return true;
             }
-            Err(error) => tracing::warn!(next, %error, "leadership could not be handed over"),
+            Err(error) => logging::warn!(next, %error, "leadership could not be handed over"),
         }
     }
     false

@@ -9,6 +9,7 @@ use serde::Deserialize;
 use super::config::{ConfigError, ServerConfig};
 use super::text_file;
 use super::values::{self, ByteSizeText, DurationText};
+use crate::logging;
 use crate::storage::STORE_FOLDER;
 use crate::store::Store;
 use crate::store::service::StoreService;
@@ -25,7 +26,7 @@ const FLOOR_BYTES: u64 = 512 << 20;
 /// Where the folders, logs and results of jobs are kept.
 #[derive(Debug, Clone, Default, clap::Args, Deserialize)]
 #[serde(default)]
-pub(crate) struct StoreOptions {
+pub struct StoreOptions {
     /// Folder that all servers share, `s3://BUCKET/PREFIX`, or `off`; it keeps the folders, logs and results of
     /// jobs [default: for a lone server and `dev`, `store` in the data directory]
     #[arg(long, env = "SLOTKEEPER_STORE", value_name = "PLACE")]
@@ -89,7 +90,7 @@ impl StoreOptions {
         // Well above the floor, because the default floor grows with the server's data.
         let kept_free_bytes = config.free_space_floor_bytes.unwrap_or(FLOOR_BYTES).saturating_mul(4);
         if let Err(error) = store.prepare(&config.data_dir, kept_free_bytes).await {
-            tracing::warn!(%error, "the store cannot be created");
+            logging::warn!(%error, "the store cannot be created");
         }
         Ok(Some(Arc::new(StoreService::new(
             store,

@@ -35,7 +35,7 @@ pub fn read_from(source: impl Read) -> Result<String, String> {
 }
 
 /// The text in `bytes`, as [`read`] gives it.
-pub(crate) fn decode(bytes: Vec<u8>) -> Result<String, String> {
+pub fn decode(bytes: Vec<u8>) -> Result<String, String> {
     let text = match bytes.as_slice() {
         [0xff, 0xfe, rest @ ..] => utf_16(rest, u16::from_le_bytes)?,
         [0xfe, 0xff, rest @ ..] => utf_16(rest, u16::from_be_bytes)?,
@@ -87,7 +87,7 @@ pub(super) fn from_toml_without<T: DeserializeOwned>(text: &str, skipped: &[&str
 }
 
 /// A parser's message about a value, in the words of the manual.
-pub(crate) fn problem(message: &str) -> String {
+pub fn problem(message: &str) -> String {
     let quoted =
         message.split_once("invalid type: string \"").and_then(|(_, rest)| rest.split_once("\", expected "));
     let has_needless_quotes = quoted.is_some_and(|(text, expected)| match expected {
@@ -99,7 +99,7 @@ pub(crate) fn problem(message: &str) -> String {
 }
 
 /// Text that quotes a file, with control characters escaped and without the middle of a very long text.
-pub(crate) fn printable(text: &str) -> String {
+pub fn printable(text: &str) -> String {
     // The end of a message lists the known keys.
     const START_BYTES: usize = 200;
     const END_BYTES: usize = 800;

@@ -9,6 +9,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::api::relay::{Finding, Question, Topic};
 use crate::domain::{Generation, JobId, PoolCommand, State, TaskManagerId, WorkerReport};
 use crate::http::Relay;
+use crate::logging;
 
 const PAUSE: Duration = Duration::from_millis(500);
 
@@ -45,7 +46,7 @@ async fn until_stored(relay: Arc<Relay>, worker: TaskManagerId) {
         match relay.ask(&worker, Question { job_id: job_id.clone(), after: 0, topic: Topic::Unstored }).await
         {
             Some(Finding::Count(tasks @ 1..)) if !std::mem::replace(&mut has_told, true) => {
-                tracing::info!(%worker, tasks, "the worker stays until the store has the results of its tasks");
+                logging::info!(%worker, tasks, "the worker stays until the store has the results of its tasks");
             }
             None | Some(Finding::Count(1..)) => {}
             Some(_) => return,

@@ -276,7 +276,7 @@ impl<'a> Replay<'a> {
                     commands.into_iter().try_for_each(|next| self.apply(next))?
                 }
                 Decision::WouldPreempt(_, victims) => self.measures.observed_victims.extend(victims),
-                Decision::Answer(..) => unreachable!("jobs only declare requirements"),
+                _ => unreachable!("jobs only declare requirements"),
             }
         }
         Ok(())

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use slotkeeper::domain::*;
+use slotkeeper_model::domain::*;
 
 const RESTART_DELAY_MS: u64 = 1_000;
 const RESTART_DELAY_MAX_MS: u64 = 60_000;
@@ -206,5 +206,5 @@ fn is_restarting(state: &State, job: &JobId) -> bool {
 /// A move claims the room for its replacement.
 fn is_moving(state: &State, job: &JobId) -> bool {
     let mut lines = state.jobs().get(job).into_iter().flat_map(|job| job.requirements.values());
-    lines.any(slotkeeper::testing::awaits_replacement)
+    lines.any(slotkeeper_model::domain::testing::awaits_replacement)
 }

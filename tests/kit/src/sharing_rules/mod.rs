@@ -10,9 +10,9 @@ mod claims;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use slotkeeper::domain::quota::LimitKind;
-use slotkeeper::domain::*;
-use slotkeeper::testing::{Operation, Round, Step, apply_step};
+use slotkeeper_model::domain::quota::LimitKind;
+use slotkeeper_model::domain::testing::{Operation, Round, Step, apply_step};
+use slotkeeper_model::domain::*;
 
 use self::claims::Claims;
 
@@ -333,7 +333,8 @@ impl Rules {
                 self.saw(Case::PriorityPreemption);
                 continue;
             }
-            let takes_any = state.settings().scheduling.reclaim == slotkeeper::testing::Reclaim::Any;
+            let takes_any =
+                state.settings().scheduling.reclaim == slotkeeper_model::domain::testing::Reclaim::Any;
             assert!(takes_any || job.priority <= asker.priority, "a victim has a higher priority");
             for (name, queue) in apart(&job.queue, &asker.queue) {
                 // The last victim, or gang, may be only partly borrowed.
@@ -513,7 +514,7 @@ fn only_profile(job: &Job) -> Option<Option<&ResourceProfile>> {
         .then_some(first.profile.as_ref())
 }
 
-fn has_devices(line: &slotkeeper::domain::Requirement) -> bool {
+fn has_devices(line: &slotkeeper_model::domain::Requirement) -> bool {
     line.work.as_ref().is_some_and(|work| !work.devices.is_empty())
 }
 
@@ -545,7 +546,7 @@ fn withheld(state: &State, name: Option<&QueueName>, resource: &Resource) -> u64
 
 /// The largest share of slots, cores, memory or GPUs that a leaf's past use stands for, in parts of 2^32.
 fn past_share(state: &State, name: &QueueName) -> f64 {
-    let (half_life_ms, past) = slotkeeper::testing::past_use(state, name);
+    let (half_life_ms, past) = slotkeeper_model::domain::testing::past_use(state, name);
     let mut totals = [0.0; 4];
     for (resource, total) in state.indexes().capacity().offered().iter() {
         match resource {

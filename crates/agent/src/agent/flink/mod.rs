@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs, io};
 
-pub(crate) use self::plugin::PluginBuild;
+pub use self::plugin::PluginBuild;
 use super::Launcher;
 use crate::api::ids::Name;
 use crate::api::resources::Profile;
@@ -137,7 +137,8 @@ impl FlinkHome {
         self.launcher_with(PluginBuild::Blocking, cache, host, servers)
     }
 
-    pub(crate) fn launcher_with(
+    #[doc(hidden)] // Internal.
+    pub fn launcher_with(
         &self,
         build: PluginBuild,
         cache: &Path,
@@ -166,7 +167,7 @@ impl FlinkHome {
 }
 
 /// Whether `flink up` takes a launcher of this name for one of Flink: `flink`, or `flink-TEAM`.
-pub(crate) fn is_launcher_name(name: &Name) -> bool {
+pub fn is_launcher_name(name: &Name) -> bool {
     name.as_str().split('-').next() == Some(LAUNCHER)
 }
 

@@ -9,9 +9,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 
-use tracing::{error, info};
-
 use super::{FlinkError, FlinkHome, jdk_program};
+use crate::logging::{error, info};
 
 /// The plug-in's file name in Flink's `lib/`.
 pub(super) const JAR: &str = "slotkeeper-flink.jar";
@@ -59,7 +58,7 @@ const SOURCES: &[(&str, &str)] = sources! {
 
 /// When an agent builds a missing plug-in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum PluginBuild {
+pub enum PluginBuild {
     /// Before it goes on, so that a failed build stops it.
     Blocking,
     /// While it registers, because the work that it adopts cannot wait. `flink/launch` waits for the jar.

@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use std::io;
 
 use serde::Deserialize as _;
-use tracing::{info, warn};
 use uuid::Uuid;
 
 use super::link::Link;
@@ -20,6 +19,7 @@ use crate::api::batches::Task;
 use crate::api::ids::{AllocationId, TaskManagerSession};
 use crate::api::launch::Exit;
 use crate::api::task_managers::Resumes;
+use crate::logging::{info, warn};
 
 /// Earlier sessions that a registration may name.
 const SESSIONS_MAX: usize = 16;
@@ -123,6 +123,10 @@ impl Adopted {
     /// What the registration says of this work.
     pub(in crate::agent) fn resumes(&self) -> Option<Resumes> {
         let allocation_ids = self.ids().map(AllocationId).collect();
-        (!self.sessions.is_empty()).then(|| Resumes { session_ids: self.sessions.clone(), allocation_ids })
+
+        let mut resumes = Resumes::default();
+        resumes.session_ids.clone_from(&self.sessions);
+        resumes.allocation_ids = allocation_ids;
+        (!self.sessions.is_empty()).then_some(resumes)
     }
 }

@@ -32,7 +32,8 @@ pub struct Launcher {
     /// Whether each process gets a tenant's token for its job's queue, in `SLOTKEEPER_TOKEN_FILE`.
     pub token: bool,
     /// Whether `--flink-home` provides the command.
-    pub(crate) is_flink: bool,
+    #[doc(hidden)] // Internal.
+    pub is_flink: bool,
     /// The variables that a job may set: names, or prefixes that end in `*`.
     pub env_allowed: Vec<String>,
     /// Variables that every process gets. A job may replace those that `env_allowed` names.
@@ -222,10 +223,13 @@ pub struct LaunchConfig {
     /// The directories with the CDI specifications of devices. A later one takes precedence.
     pub cdi_dirs: Vec<PathBuf>,
     /// The free space below which old results go. The default depends on the size of the disk.
-    pub(crate) min_free_disk_bytes: Option<u64>,
+    #[doc(hidden)] // Internal.
+    pub min_free_disk_bytes: Option<u64>,
     /// Whether the agent refuses to start without cgroups.
-    pub(crate) requires_isolation: bool,
-    pub(crate) supervision: Supervision,
+    #[doc(hidden)] // Internal.
+    pub requires_isolation: bool,
+    #[doc(hidden)] // Internal.
+    pub supervision: Supervision,
     /// The devices that the agent offers.
     pub(crate) devices: Vec<crate::api::devices::Device>,
 }

@@ -7,7 +7,7 @@ use std::path::Path;
 use super::log_files;
 use super::protocol::{Hello, Notice, Open, Request};
 use super::work_dir::{AllocationDir, Processes, WorkDir};
-use crate::fuzzing::is_json;
+use slotkeeper_base::fuzzing::is_json;
 
 pub fn is_supervisor_message(line: &[u8]) -> bool {
     is_json::<Open>(line) | is_json::<Hello>(line) | is_json::<Request>(line) | is_json::<Notice>(line)

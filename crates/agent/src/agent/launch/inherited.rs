@@ -7,7 +7,8 @@ use std::sync::OnceLock;
 
 use rustix::fs::{Mode, OFlags};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use tracing::warn;
+
+use crate::logging::warn;
 
 /// The pipes and logs of a running process, and one more file while it starts or its log rotates.
 const FILES_OF_A_SLOT: u64 = 5;
@@ -17,7 +18,7 @@ const FILES_BESIDE_SLOTS: u64 = 64;
 static FIRST_LIMIT: OnceLock<Rlimit> = OnceLock::new();
 
 /// Raises the soft limit of open files to the hard one, and returns it; `None` if there is none.
-pub(crate) fn raise_open_files() -> Option<u64> {
+pub fn raise_open_files() -> Option<u64> {
     let Rlimit { current, maximum } = *FIRST_LIMIT.get_or_init(|| getrlimit(Resource::Nofile));
     if current != maximum {
         // Kernels have a ceiling of their own (fs.nr_open); what was allowed before stays.
@@ -27,7 +28,7 @@ pub(crate) fn raise_open_files() -> Option<u64> {
 }
 
 /// Raises the limit of open files, and warns if it is still too low for so many `slots`.
-pub(crate) fn raise_open_files_for(slots: u32) {
+pub fn raise_open_files_for(slots: u32) {
     let Some(limit) = raise_open_files() else { return };
     let fit = limit.saturating_sub(FILES_BESIDE_SLOTS) / FILES_OF_A_SLOT;
     if fit < u64::from(slots) {

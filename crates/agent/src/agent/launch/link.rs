@@ -20,7 +20,7 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Where an agent's supervisor runs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) enum Supervision {
+pub enum Supervision {
     /// In a thread of the agent, so the work ends with the agent.
     #[default]
     Embedded,
@@ -138,12 +138,12 @@ impl Drop for Link {
 
 /// In cgroups v2 a process can prepare its cgroup only while it is alone there, so this comes before any
 /// supervisor. Each supervisor reports the result.
-pub(crate) fn prepare_cgroups() {
+pub fn prepare_cgroups() {
     let _ = cgroup::Parent::of_this_process();
 }
 
 /// Runs `program supervisor` in a session of its own, with `agent` as its standard input.
-pub(crate) fn spawn_supervisor(program: &Path, agent: UnixStream) -> io::Result<()> {
+pub fn spawn_supervisor(program: &Path, agent: UnixStream) -> io::Result<()> {
     let mut command = Command::new(program);
     command.arg0("slotkeeper").arg("supervisor").current_dir("/");
     command.stdin(OwnedFd::from(agent)).stdout(Stdio::null()).stderr(Stdio::null());

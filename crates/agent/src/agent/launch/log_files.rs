@@ -242,17 +242,17 @@ pub(super) fn read(path: &Path, offset: u64, tail: Option<u64>, has_ended: bool)
     let offset = wanted.max(segment.map_or(size, |segment| segment.start));
     let data = segment.map_or(Ok(Vec::new()), |segment| segment.read(offset, LOG_PIECE_BYTES))?;
     let next_offset = offset + data.len() as u64;
-    Ok(LogPiece {
-        data,
-        offset,
-        next_offset,
-        size,
-        ended: has_ended && next_offset >= size,
-        removed_bytes: offset - wanted,
-        lost: lost(path),
-        file_missing: has_ended && !path.exists(),
-        other_stream_has_output: false,
-    })
+
+    let mut piece = LogPiece::default();
+    piece.data = data;
+    piece.offset = offset;
+    piece.next_offset = next_offset;
+    piece.size = size;
+    piece.ended = has_ended && next_offset >= size;
+    piece.removed_bytes = offset - wanted;
+    piece.lost = lost(path);
+    piece.file_missing = has_ended && !path.exists();
+    Ok(piece)
 }
 
 #[cfg(test)]

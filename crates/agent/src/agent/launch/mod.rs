@@ -16,7 +16,7 @@ mod config;
 mod container;
 mod dir_cache;
 #[cfg(fuzzing)]
-pub(crate) mod fuzzing;
+pub mod fuzzing;
 mod gpus;
 mod images;
 pub(super) mod inherited;
@@ -50,7 +50,6 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use tokio::sync::{Notify, mpsc};
-use tracing::{info, warn};
 use uuid::Uuid;
 
 use self::account::Account;
@@ -59,22 +58,23 @@ pub(super) use self::cgroup::memory_limit;
 pub use self::config::{LaunchConfig, LaunchSetupError, Launcher};
 use self::gpus::GpuAccess;
 pub(super) use self::gpus::note_gang_gpus;
-pub(crate) use self::gpus::{AMD_VISIBLE_GPUS, VISIBLE_GPUS, gpu_count};
+pub use self::gpus::{AMD_VISIBLE_GPUS, VISIBLE_GPUS, gpu_count};
 use self::link::Link;
-pub(crate) use self::link::{Supervision, prepare_cgroups, spawn_supervisor};
+pub use self::link::{Supervision, prepare_cgroups, spawn_supervisor};
 pub(super) use self::meter::Meters;
 use self::owner::Identity;
 pub(super) use self::protocol::EndDetails;
 use self::protocol::{JobPaths, Request, boot_clock};
 pub(super) use self::results::Results;
-pub(crate) use self::supervisor::Supervisor;
+pub use self::supervisor::Supervisor;
 pub(crate) use self::supervisor::warnings::signal_named;
 use self::table::{Progress, Table};
 pub(crate) use self::token::until_answered;
 use self::user::User;
 pub(super) use self::user::withhold_capabilities;
+pub use self::work_dir::has_had_agent;
+pub(crate) use self::work_dir::with_socket;
 use self::work_dir::{Sessions, WorkDir};
-pub(crate) use self::work_dir::{has_had_agent, with_socket};
 use super::hooks::{HookFailure, Hooks};
 use super::message::Message;
 use super::work::{StopReason, Work};
@@ -84,11 +84,11 @@ use crate::api::launchers::{COMMAND_LAUNCHER, LauncherRule, LauncherRules};
 use crate::api::relay::Finding;
 use crate::api::stop::StopNotice;
 use crate::api::task_managers::RegisterTaskManager;
-use crate::api::work_files::WorkFiles;
 use crate::client::Client;
+use crate::logging::{info, warn};
 
 /// Valid launchers, each with its program and its user as this machine knows them.
-pub(crate) struct Launchers(BTreeMap<Name, (Launcher, Resolved)>);
+pub struct Launchers(BTreeMap<Name, (Launcher, Resolved)>);
 
 struct Resolved {
     program: PathBuf,
@@ -96,7 +96,7 @@ struct Resolved {
 }
 
 impl Launchers {
-    pub(crate) fn check(launchers: &BTreeMap<Name, Launcher>) -> Result<Self, LaunchSetupError> {
+    pub fn check(launchers: &BTreeMap<Name, Launcher>) -> Result<Self, LaunchSetupError> {
         let checked = launchers.iter().map(|(name, launcher)| {
             let invalid = |problem| LaunchSetupError::Launcher { name: name.clone(), problem };
             let program = launcher.check().map_err(invalid)?;

@@ -33,18 +33,14 @@ impl Launches {
         let launchers = locked(&self.launchers);
         let (launcher, Resolved { program, .. }) = launchers.get(&launch.launcher)?;
         let dir = self.work_dir.of(work.allocation_id);
-        let text = |path: PathBuf| {
-            path.into_os_string()
-                .into_string()
-                .map_err(|_| "the work directory's path is not UTF-8".to_owned())
-        };
         let mut own = work.variables(&self.task_manager_id, "granted");
         own.extend([(SCRATCH, text(dir.scratch())?), (tree::MARKER, text(dir.0)?)]);
         let time_left = work.time_left(SystemTime::now());
         let deadline = time_left.and_then(|left| SystemTime::UNIX_EPOCH.elapsed().ok()?.checked_add(left));
         own.extend(deadline.map(|deadline| ("SLOTKEEPER_DEADLINE", deadline.as_secs().to_string())));
         let variables = job_variables(launcher, launch, &own)?;
-        let files = launch.terms().files().map_err(|error| error.to_string())?;
+        let terms = launch.terms();
+        let files = terms.files().map_err(|error| error.to_string())?;
         let path = if image.is_some() { IMAGE_PATH.to_owned() } else { launcher.path() };
         let mut env = BTreeMap::from([("PATH".to_owned(), path)]);
         env.extend(["USER", "LOGNAME"].map(|variable| (variable.to_owned(), account.name.clone())));
@@ -79,12 +75,11 @@ impl Launches {
             pids_max: launcher.pids_max,
             denied_devices,
             profile: work.profile.clone(),
-            stop_grace: launch
-                .terms()
+            stop_grace: terms
                 .stop_grace()
                 .map_or(launcher.stop_grace, |grace| Duration::from_millis(grace.ms)),
             stop_first: launcher.stop_first,
-            signal: launch.terms().stop_signal(),
+            signal: terms.stop_signal(),
             time_left,
             is_task: work.task().is_some(),
             home: account.home.clone().filter(|_| !has_own_home),
@@ -137,6 +132,10 @@ impl Launches {
         env.extend((!visible.is_empty()).then(|| (VISIBLE_GPUS.to_owned(), visible.join(","))));
         Ok(container)
     }
+}
+
+fn text(path: PathBuf) -> Result<String, String> {
+    path.into_os_string().into_string().map_err(|_| "the work directory's path is not UTF-8".to_owned())
 }
 
 fn variables_of(image: &Defaults) -> impl Iterator<Item = (String, String)> {

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 use tokio::sync::{Notify, mpsc, watch};
-use tracing::{info, warn};
 use uuid::Uuid;
 
 use super::link::{Connected, Link};
@@ -20,6 +19,7 @@ use crate::api::attempts::StoppedBy;
 use crate::api::ids::Name;
 use crate::api::launch::Exit;
 use crate::api::stop::StopNotice;
+use crate::logging::{info, warn};
 
 #[derive(Debug, Clone)]
 pub(super) enum Progress {

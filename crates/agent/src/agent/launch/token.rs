@@ -3,8 +3,6 @@
 use std::path::Path;
 use std::time::Duration;
 
-use tracing::warn;
-
 use super::protocol::Plan;
 use super::start_file::StartFile;
 use super::{Launches, locked};
@@ -14,6 +12,7 @@ use crate::api::ids::Name;
 use crate::api::launch_terms::LaunchTerms;
 use crate::api::tokens::{CreateAllocationToken, Secret};
 use crate::client::ClientError;
+use crate::logging::warn;
 
 const TOKEN_FILE: &str = "SLOTKEEPER_TOKEN_FILE";
 const RETRY_PAUSE: Duration = Duration::from_millis(500);

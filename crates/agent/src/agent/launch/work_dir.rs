@@ -159,7 +159,7 @@ pub(crate) fn with_socket<T>(
 }
 
 /// Whether an agent has used the work directory `path`, and so may have left work running.
-pub(crate) fn has_had_agent(path: &Path) -> bool {
+pub fn has_had_agent(path: &Path) -> bool {
     path.join(SESSIONS).exists()
 }
 

@@ -46,16 +46,13 @@ impl Slots {
         let is_of_batch = task.as_ref().is_some_and(|task| task.batch);
         let would_mislead = stopped_by.is_some() && (is_of_batch || exit.code == Some(0));
         if is_of_batch || (task.is_some() && would_mislead) {
-            let end = ProcessEnd {
-                allocation_id: AllocationId(id),
-                stopped_by,
-                code: exit.code,
-                signal: exit.signal,
-                out_of_memory: exit.out_of_memory,
-                memory_peak_bytes: details.memory_peak_bytes,
-                cpu_ms: details.cpu_ms,
-                left_processes: details.left_processes,
-            };
+            let mut end = ProcessEnd::new(AllocationId(id), stopped_by);
+            end.code = exit.code;
+            end.signal = exit.signal;
+            end.out_of_memory = exit.out_of_memory;
+            end.memory_peak_bytes = details.memory_peak_bytes;
+            end.cpu_ms = details.cpu_ms;
+            end.left_processes = details.left_processes;
             self.ends.insert(id, end);
         }
         match reason {

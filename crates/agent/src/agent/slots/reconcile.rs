@@ -8,6 +8,7 @@ use crate::agent::capacity::Amounts;
 use crate::agent::report::GivenUp;
 use crate::agent::work::{StopReason, Work};
 use crate::api::task_managers::FailureCause;
+use crate::logging;
 
 impl Slots {
     /// Brings every slot one step closer to what is desired.
@@ -38,7 +39,7 @@ impl Slots {
                 }
                 Step::GiveUp(cause, reason) => {
                     if cause == FailureCause::StartFailed {
-                        tracing::warn!(allocation = %work.allocation_id, reason, "work is refused");
+                        logging::warn!(allocation = %work.allocation_id, reason, "work is refused");
                     }
                     self.given_up.insert(work.allocation_id, GivenUp::new(cause, reason));
                 }

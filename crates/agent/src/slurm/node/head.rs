@@ -205,7 +205,7 @@ fn interpreter(script: &Path) -> io::Result<(String, Option<String>)> {
 }
 
 /// Always in append mode, so that two streams, or two tasks, can share a file.
-pub(crate) fn open_output(path: &Path, appends: bool) -> io::Result<File> {
+pub fn open_output(path: &Path, appends: bool) -> io::Result<File> {
     let open = || {
         path.parent().map(std::fs::create_dir_all).transpose()?;
         let file = File::options().create(true).append(true).open(path)?;
@@ -218,7 +218,7 @@ pub(crate) fn open_output(path: &Path, appends: bool) -> io::Result<File> {
 }
 
 /// Fills a pattern from the variables of a script, or from those of a step's task.
-pub(crate) fn file_name(pattern: &str, variables: &Variables, step: Option<u32>) -> String {
+pub fn file_name(pattern: &str, variables: &Variables, step: Option<u32>) -> String {
     if pattern == "none" {
         return "/dev/null".to_owned();
     }

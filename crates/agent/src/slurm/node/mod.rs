@@ -1,10 +1,10 @@
 //! `slotkeeper slurm node`: the first process of each slot of a job. It runs the tasks of steps, and the node
 //! on the first machine also runs the script. Its exit status is that of the job.
 
-pub(crate) mod head;
+pub mod head;
 mod layout;
-pub(crate) mod signals;
-pub(crate) mod tasks;
+pub mod signals;
+pub mod tasks;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
@@ -34,9 +34,9 @@ use crate::api::launch_terms::is_token_request;
 use crate::slurm::SlurmError;
 
 /// The slot of the first node, for `srun`.
-pub(crate) const FIRST_SLOT: &str = "SLOTKEEPER_SLURM_FIRST_SLOT";
+pub const FIRST_SLOT: &str = "SLOTKEEPER_SLURM_FIRST_SLOT";
 /// Tells `srun` that its SIGTERM came from the supervisor, which has sent one to the tasks too.
-pub(crate) const STOPPING_FILE: &str = "stopping";
+pub const STOPPING_FILE: &str = "stopping";
 /// What a gang gives its members. Here a member is a machine, and no rank.
 const RANK_VARIABLES: [&str; 7] =
     ["RANK", "NODE_RANK", "LOCAL_RANK", "WORLD_SIZE", "MASTER_ADDR", "MASTER_PORT", "PL_TRAINER_NUM_NODES"];
@@ -65,7 +65,7 @@ fn number(name: &str) -> Option<u64> {
     variable(name)?.parse().ok()
 }
 
-pub(crate) async fn run(arguments: &[String], cluster: &impl Host) -> Result<ExitCode, SlurmError> {
+pub async fn run(arguments: &[String], cluster: &impl Host) -> Result<ExitCode, SlurmError> {
     let mut signals = Signals::listen()?;
     let (finished, mut finishes) = mpsc::unbounded_channel();
     let (description, script_arguments) =

@@ -18,11 +18,11 @@ const PASSED_ON: [Signal; 9] = [
     Signal::XCPU,
 ];
 
-pub(crate) struct Signals(Vec<(Signal, unix::Signal)>);
+pub struct Signals(Vec<(Signal, unix::Signal)>);
 
 impl Signals {
     /// Leaves SIGHUP ignored under `nohup`.
-    pub(crate) fn listen() -> io::Result<Self> {
+    pub fn listen() -> io::Result<Self> {
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
         let ignored = status
             .lines()
@@ -33,7 +33,7 @@ impl Signals {
         wanted.map(listen).collect::<io::Result<_>>().map(Self)
     }
 
-    pub(crate) async fn next(&mut self) -> Signal {
+    pub async fn next(&mut self) -> Signal {
         std::future::poll_fn(|context| {
             let arrived = self
                 .0
@@ -44,7 +44,7 @@ impl Signals {
         .await
     }
 
-    pub(crate) async fn next_stop(&mut self) -> Signal {
+    pub async fn next_stop(&mut self) -> Signal {
         loop {
             let signal = self.next().await;
             if is_stop(signal) {
@@ -54,6 +54,6 @@ impl Signals {
     }
 }
 
-pub(crate) fn is_stop(signal: Signal) -> bool {
+pub fn is_stop(signal: Signal) -> bool {
     [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT].contains(&signal)
 }

@@ -51,7 +51,7 @@ fn terminal_file(step: &str) -> io::Result<PathBuf> {
 }
 
 /// `slotkeeper slurm terminal STEP`: becomes rank 0 of that step, on the terminal of `exec`.
-pub(crate) fn become_terminal_task(arguments: &[String]) -> SlurmError {
+pub fn become_terminal_task(arguments: &[String]) -> SlurmError {
     let command = || {
         let file = terminal_file(&arguments.concat())?;
         let launch: Launch = serde_json::from_slice(&std::fs::read(&file)?)?;

@@ -69,14 +69,13 @@ pub(in crate::cli) async fn run(verb: &Tokens, context: &Context) -> Result<(), 
         Tokens::Bootstrap => print(client.bootstrap_token().await?),
         Tokens::Create { name, role, queues, task_manager, ttl, rate_limit, user } => {
             let (queues, task_manager_id) = (queues.clone(), task_manager.clone());
-            let request = CreateToken {
-                queues,
-                task_manager_id,
-                ttl: *ttl,
-                rate_limit: *rate_limit,
-                user: user.clone(),
-                ..CreateToken::new(name.clone(), *role)
-            };
+
+            let mut request = CreateToken::new(name.clone(), *role);
+            request.queues = queues;
+            request.task_manager_id = task_manager_id;
+            request.ttl = *ttl;
+            request.rate_limit = *rate_limit;
+            request.user = user.clone();
             print(
                 client
                     .create_token(&request)

@@ -16,6 +16,7 @@ use crate::agent::LaunchConfig;
 use crate::api::units::DurationText;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
+use crate::logging;
 use crate::tls::Authorities;
 
 pub(in crate::cli) fn interval(text: &str) -> Result<Duration, String> {
@@ -76,10 +77,10 @@ pub(in crate::cli) fn refresh(
                     continue;
                 };
                 trusted.renew(&newer);
-                tracing::info!("the cluster's new CAs are in use");
+                logging::info!("the cluster's new CAs are in use");
                 match write_copy(copy.as_deref(), newer.pem()) {
                     Ok(()) => known = newer.pem().to_owned(),
-                    Err(error) => tracing::warn!(%error, "Flink's processes do not get the new CAs"),
+                    Err(error) => logging::warn!(%error, "Flink's processes do not get the new CAs"),
                 }
             }
         }

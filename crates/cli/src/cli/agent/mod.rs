@@ -213,7 +213,7 @@ pub(super) fn not_started(error: LaunchSetupError) -> Failure {
             Failure::usage(error.to_string())
         }
         LaunchSetupError::WorkDir { .. } => unavailable.with_hint("`--work-dir` names another one"),
-        LaunchSetupError::Agent(_) | LaunchSetupError::Supervisor(_) => unavailable,
+        _ => unavailable,
     }
 }
 

@@ -3,13 +3,12 @@
 use std::fs::File;
 use std::path::Path;
 
-use tracing::{error, info, warn};
-
 use super::options::{AgentVerb, OnExit};
 use crate::agent::{AgentEnd, AgentHandle, Launchers};
 use crate::cli::agent;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
+use crate::logging::{error, info, warn};
 use crate::server::signals::StopSignals;
 
 pub(in crate::cli) struct Reload {

@@ -39,12 +39,11 @@ struct Shown<'a> {
 }
 
 pub(in crate::cli) async fn run(verb: &Defrag, context: &Context) -> Result<(), Failure> {
-    let request = DefragRequest {
-        job_id: verb.job.clone(),
-        free_max: verb.free,
-        moves_max: verb.moves_max,
-        time_limit: verb.time_limit,
-    };
+    let mut request = DefragRequest::default();
+    request.job_id = verb.job.clone();
+    request.free_max = verb.free;
+    request.moves_max = verb.moves_max;
+    request.time_limit = verb.time_limit;
     let plan = context.client.plan_moves(&request).await?;
     let is_empty = plan.moves.is_empty() && plan.grants.is_empty();
     if verb.apply && !is_empty {

@@ -14,7 +14,6 @@ use super::specification::{Change, Policy, Specification, Upgrade};
 use super::{artifact, get, lifecycle, options, up};
 use crate::api::flink::FlinkApplication;
 use crate::api::ids::QueueName;
-use crate::api::requirements::RequirementSpec;
 use crate::cli::context::Context;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
@@ -245,16 +244,14 @@ async fn adopt(controller: &Controller<'_>, new: &Specification) -> Result<Optio
         return Ok(None);
     }
     let declared = controller.context.client.requirements(&name.jobmanagers_job()).await?;
-    Ok(declared.requirements.into_iter().next().map(|old| Specification {
-        jobmanagers: RequirementSpec {
-            profile: old.profile,
-            desired: old.desired,
-            constraints: old.constraints,
-            launch: old.launch,
-            ..new.jobmanagers.clone()
-        },
-        policy: Policy::default(),
-    }))
+    let Some(old) = declared.requirements.into_iter().next() else { return Ok(None) };
+
+    let mut jobmanagers = new.jobmanagers.clone();
+    jobmanagers.profile = old.profile;
+    jobmanagers.desired = old.desired;
+    jobmanagers.constraints = old.constraints;
+    jobmanagers.launch = old.launch;
+    Ok(Some(Specification { jobmanagers, policy: Policy::default() }))
 }
 
 fn warn(apply: &Apply, wanted: &Wanted, controller: &Controller<'_>, changes: &[Change]) {

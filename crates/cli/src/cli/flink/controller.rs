@@ -161,9 +161,11 @@ impl<'a> Controller<'a> {
         site: &Specification,
     ) -> Result<(), ClientError> {
         let (client, inbox) = (&self.context.client, self.name.inbox());
-        let campaign = Campaign { queue: queue_of(site), ..Campaign::new("shared", INBOX_LEASE) };
+        let mut campaign = Campaign::new("shared", INBOX_LEASE);
+        campaign.queue = queue_of(site);
         let term = client.campaign(&inbox, &campaign).await?.term;
-        let put = PutRecord { term, value: serde_json::json!(value).to_string(), if_version: Some(version) };
+        let mut put = PutRecord::new(term, serde_json::json!(value).to_string());
+        put.if_version = Some(version);
         client.put_record(&inbox, key, &put).await.map(drop)
     }
 
@@ -180,8 +182,7 @@ impl<'a> Controller<'a> {
         let mut declared = Ok(());
         for _ in 0..DECLARATIONS_MAX {
             let version = client.job(&job).await?.requirements_version.next();
-            let declaration =
-                Declaration { version, requirements: vec![requirement(site)], job_master_id: None };
+            let declaration = Declaration::new(version, vec![requirement(site)]);
             declared = client.declare(&job, &declaration).await.map(drop);
             let refusal = declared.as_ref().err().and_then(ClientError::code);
             if !matches!(refusal, Some(ProblemCode::StaleVersion | ProblemCode::VersionReused)) {
@@ -205,14 +206,13 @@ fn requirement(site: &Specification) -> RequirementSpec {
         launch.args.extend(own.map(|(key, value)| format!("{key}={value}")));
     }
     let label = flink::name(VERSION_LABEL);
-    RequirementSpec {
-        name: RequirementName::new("controller").expect("the name is valid"),
-        // It is nearly idle, and a part of a core would leave the rest too small for a TaskManager.
-        profile: Some(flink::profile(CpuCores::default(), MEMORY)),
-        desired: 1,
-        constraints: vec![Constraint::Label { label, op: LabelOperator::Exists, values: Vec::new() }],
-        launch,
-        migrate: Some(Migrate { max_parallel: 1, ready_after: DurationText { ms: 5000 } }),
-        ..site.jobmanagers.clone()
-    }
+    let mut spec = site.jobmanagers.clone();
+    spec.name = RequirementName::new("controller").expect("the name is valid");
+    // It is nearly idle, and a part of a core would leave the rest too small for a TaskManager.
+    spec.profile = Some(flink::profile(CpuCores::default(), MEMORY));
+    spec.desired = 1;
+    spec.constraints = vec![Constraint::Label { label, op: LabelOperator::Exists, values: Vec::new() }];
+    spec.launch = launch;
+    spec.migrate = Some(Migrate::new(1, DurationText { ms: 5000 }));
+    spec
 }

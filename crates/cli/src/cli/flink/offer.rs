@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
+use crate::agent::LaunchConfig;
 use crate::agent::flink::{self, FlinkHome, LAUNCHER, PluginBuild};
-use crate::agent::{LaunchConfig, Launcher};
 use crate::api::task_managers::RegisterTaskManager;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
@@ -32,7 +32,9 @@ pub(in crate::cli) fn offer(
     }
     // Beside the file's launchers, this one would let every queue run code as the agent's user.
     if !launch.launchers.values().any(|own| own.is_flink) {
-        launch.launchers.insert(flink::name(LAUNCHER), Launcher { is_flink: true, ..launcher.clone() });
+        let mut launcher = launcher.clone();
+        launcher.is_flink = true;
+        launch.launchers.insert(flink::name(LAUNCHER), launcher);
     }
     for (name, own) in launch.launchers.iter_mut().filter(|(_, own)| own.is_flink) {
         if !flink::is_launcher_name(name) {

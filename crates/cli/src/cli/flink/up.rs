@@ -9,7 +9,7 @@ use super::resume::{self, Start};
 use super::site::Site;
 use crate::agent::flink::{self, AGENT_LABEL, VERSION_LABEL};
 use crate::api::ProblemCode;
-use crate::api::allocations::{AllocationDetails, EndedAllocation, Preference};
+use crate::api::allocations::{AllocationDetails, EndedAllocation};
 use crate::api::constraints::{Constraint, LabelOperator};
 use crate::api::flink::FlinkState;
 use crate::api::ids::{AllocationId, RequirementName};
@@ -76,11 +76,8 @@ async fn declare(up: &Up, context: &Context, site: &Site, start: Start) -> Resul
     // Preemption must take a cluster's TaskManagers before its JobManagers.
     let job = PutJob { queue: Some(site.queue.clone()), priority: up.priority + 1, ..PutJob::default() };
     let job = client.put_job(&job_id, &job).await?;
-    let mut declaration = Declaration {
-        version: job.requirements_version.next(),
-        requirements: vec![jobmanagers(up, site, start)],
-        job_master_id: None,
-    };
+    let mut declaration =
+        Declaration::new(job.requirements_version.next(), vec![jobmanagers(up, site, start)]);
     let mut declared = client.declare(&job_id, &declaration).await;
     // Servers below feature level 3 refuse both members. Any other fault comes back from the second try.
     let refusal = declared.as_ref().err().and_then(ClientError::code);
@@ -104,28 +101,21 @@ pub(super) fn jobmanagers(up: &Up, site: &Site, start: Start) -> RequirementSpec
     let id = start.kept_id.unwrap_or_else(|| format!("{}-{:08x}", up.name, rand::random::<u32>()));
     let args = up.launch_arguments(site, &id, start.restore.as_ref());
     let values = vec![site.version.clone()];
-    RequirementSpec {
-        name: RequirementName::new("jobmanagers").expect("the name is valid"),
-        profile: Some(flink::profile(up.jobmanager_cpu, up.jobmanager_memory)),
-        // The cluster works without its standby.
-        min: 1,
-        desired: up.jobmanagers,
-        constraints: vec![
-            Constraint::Label { label: flink::name(VERSION_LABEL), op: LabelOperator::Equal, values },
-            Constraint::SpreadBy { spread_by: flink::name(AGENT_LABEL), max_per: 1 },
-        ],
-        prefer: Preference::default(),
-        strategy: None,
-        launch: Some(Launch { launcher: site.launcher.clone(), args, env: BTreeMap::new() }),
-        image: None,
-        exclusive: false,
-        // The leader ends a move itself, once the replacements are ready and its jobs have a checkpoint.
-        migrate: Some(Migrate { max_parallel: 2, ready_after: DurationText { ms: 86_400_000 } }),
-        max_duration: None,
-        devices: Default::default(),
-        // The election fences a JobManager, so its replacement need not wait for its end.
-        on_disconnect: Some(OnDisconnect::new(up.keep_for, true)),
-    }
+    let mut spec =
+        RequirementSpec::new(RequirementName::new("jobmanagers").expect("the name is valid"), up.jobmanagers);
+    spec.profile = Some(flink::profile(up.jobmanager_cpu, up.jobmanager_memory));
+    // The cluster works without its standby.
+    spec.min = 1;
+    spec.constraints = vec![
+        Constraint::Label { label: flink::name(VERSION_LABEL), op: LabelOperator::Equal, values },
+        Constraint::SpreadBy { spread_by: flink::name(AGENT_LABEL), max_per: 1 },
+    ];
+    spec.launch = Some(Launch { launcher: site.launcher.clone(), args, env: BTreeMap::new() });
+    // The leader ends a move itself, once the replacements are ready and its jobs have a checkpoint.
+    spec.migrate = Some(Migrate::new(2, DurationText { ms: 86_400_000 }));
+    // The election fences a JobManager, so its replacement need not wait for its end.
+    spec.on_disconnect = Some(OnDisconnect::new(up.keep_for, true));
+    spec
 }
 
 /// Whether the cluster has ended or has a leader, and an application's job has got past its start.

@@ -128,29 +128,19 @@ impl From<Mode> for AllocationMode {
 }
 
 pub(in crate::cli) async fn run(alloc: &Alloc, context: &Context) -> Result<(), Failure> {
-    let request = SlotRequest {
-        slots: alloc.slots,
-        profile: alloc.profile.clone(),
-        mode: alloc.mode.into(),
-        wait: alloc.wait,
-        constraints: alloc.rules.constraints(),
-        prefer: alloc.rules.preference()?,
-        strategy: alloc.rules.strategy(),
-        job_master_id: alloc.job_master_id.clone(),
-        launch: alloc.process.launch()?,
-        exclusive: alloc.process.exclusive,
-        max_duration: alloc.process.max_duration,
-        waiting_since_revision: None,
-        ranks: false,
-        files_id: None,
-        stop_grace: None,
-        signal: None,
-        dir_id: None,
-        chdir: None,
-        image: None,
-        on_disconnect: alloc.process.on_disconnect(),
-        devices: alloc.process.devices()?,
-    };
+    let mut request = SlotRequest::new(alloc.slots);
+    request.profile = alloc.profile.clone();
+    request.mode = alloc.mode.into();
+    request.wait = alloc.wait;
+    request.constraints = alloc.rules.constraints();
+    request.prefer = alloc.rules.preference()?;
+    request.strategy = alloc.rules.strategy();
+    request.job_master_id = alloc.job_master_id.clone();
+    request.launch = alloc.process.launch()?;
+    request.exclusive = alloc.process.exclusive;
+    request.max_duration = alloc.process.max_duration;
+    request.on_disconnect = alloc.process.on_disconnect();
+    request.devices = alloc.process.devices()?;
     if alloc.plan {
         return plan(&alloc.job, request, context).await;
     }
@@ -169,21 +159,7 @@ pub(in crate::cli) async fn run(alloc: &Alloc, context: &Context) -> Result<(), 
 }
 
 async fn plan(job: &JobId, request: SlotRequest, context: &Context) -> Result<(), Failure> {
-    let request = DryRun {
-        job_id: job.clone(),
-        slots: request.slots,
-        profile: request.profile,
-        mode: request.mode,
-        wait: request.wait,
-        constraints: request.constraints,
-        prefer: request.prefer,
-        strategy: request.strategy,
-        job_master_id: request.job_master_id,
-        launch: request.launch,
-        exclusive: request.exclusive,
-        max_duration: request.max_duration,
-        devices: request.devices,
-    };
+    let request = DryRun::of(job, request);
     let plan = context.client.dry_run(&request).await?;
     context.printer.data(&plan, |plan| plan_table(plan, &request).render() + &scores_text(plan));
     let decision = match plan.decision {

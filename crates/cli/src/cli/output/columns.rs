@@ -2,7 +2,6 @@
 //!
 //! A list gives one row for each item, and anything else one row. Members of nested objects get dotted names.
 
-use serde::Serialize;
 use serde_json::{Map, Value};
 
 use super::table;

@@ -176,7 +176,8 @@ pub(super) async fn scontrol(arguments: &[String], cluster: &Cluster) -> Result<
         return Err(unsupported("holding or releasing one task of an array"));
     }
     rows.dedup_by(|a, b| a.job.listed.job_id == b.job.listed.job_id);
-    let patch = BatchPatch { hold: Some(verb != "release"), parallel: None };
+    let mut patch = BatchPatch::default();
+    patch.hold = Some(verb != "release");
     let change = async |row: &Row| {
         Ok(context.client.patch_batch(row.job.listed.job_id.as_str(), &patch).await.map(drop)?)
     };

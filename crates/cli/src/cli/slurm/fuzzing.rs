@@ -7,11 +7,11 @@ use super::submit::offline_request;
 use super::submit::options::{SRUN, directives};
 use crate::api::job_options::TaskIndexes;
 use crate::cli::failure::Failure;
-use crate::fuzzing::is_json;
 use crate::slurm::description::Variables;
 use crate::slurm::protocol::Message;
 use crate::slurm::text::JobName;
 use crate::slurm::{hostlist, text};
+use slotkeeper_base::fuzzing::is_json;
 
 /// A script with directives must become a request that has a JSON form.
 pub fn is_batch_script(script: &[u8]) -> bool {

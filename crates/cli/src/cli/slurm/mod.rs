@@ -12,8 +12,7 @@ mod step;
 mod submit;
 
 use std::ffi::OsString;
-use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 use std::sync::OnceLock;
 
@@ -217,7 +216,7 @@ mod tests {
 
     #[test]
     fn the_manual_names_every_option() {
-        let manual = include_str!("../../../docs/slurm.md");
+        let manual = include_str!("../../../../../docs/slurm.md");
         let words: Vec<_> =
             manual.split(|letter: char| !(letter.is_alphanumeric() || letter == '-')).collect();
         let options = COMMANDS.iter().flat_map(|name| grammar_of(name).names());

@@ -47,7 +47,9 @@ pub(in crate::cli) fn add(source: &Path, target: &Path, files: &mut Vec<InputFil
         return Err(too_much(files, target, metadata.len().max(content.len() as u64)));
     }
     let path = target.to_str().ok_or_else(|| refused("its name is not UTF-8"))?.to_owned();
-    files.push(InputFile { path, content, executable: metadata.permissions().mode() & 0o100 != 0 });
+    let mut file = InputFile::new(path, content);
+    file.executable = metadata.permissions().mode() & 0o100 != 0;
+    files.push(file);
     Ok(())
 }
 

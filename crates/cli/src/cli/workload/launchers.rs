@@ -33,7 +33,8 @@ pub(in crate::cli) async fn run(verb: &ListLaunchers, context: &Context) -> Resu
 /// The launcher of `--allow-commands`.
 pub(in crate::cli) fn for_any_command() -> (Name, Launcher) {
     // A job that may run any command could fetch any image itself.
-    let launcher = Launcher { images: vec!["*".to_owned()], ..Launcher::for_any_command() };
+    let mut launcher = Launcher::for_any_command();
+    launcher.images = vec!["*".to_owned()];
     (Name::new(COMMAND_LAUNCHER).expect("the name is valid"), launcher)
 }
 

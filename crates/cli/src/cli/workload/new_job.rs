@@ -92,14 +92,13 @@ impl NewJob {
             Err(error) if error.code() != Some(ProblemCode::UnknownJob) => return Err(error.into()),
             _ => {}
         }
-        let job = JobSpec {
-            queue: self.queue.clone(),
-            priority: self.priority.unwrap_or(0),
-            job_master_id,
-            lease: None,
-            name: self.name.clone().map(Some),
-            private_env: self.private_env,
-        };
+
+        let mut job = JobSpec::default();
+        job.queue = self.queue.clone();
+        job.priority = self.priority.unwrap_or(0);
+        job.job_master_id = job_master_id;
+        job.name = self.name.clone().map(Some);
+        job.private_env = self.private_env;
         keyed_client("job", context)
             .put_job_view(id.as_str(), &job)
             .await

@@ -74,21 +74,21 @@ async fn request(run: &Run, context: &Context) -> Result<(SlotRequest, Vec<Input
         words: run.process.args.clone(),
         env: run.process.env()?,
     };
-    let request = SlotRequest {
-        ranks: true,
-        slots: run.slots,
-        profile: run.profile.clone(),
-        constraints: run.rules.constraints(),
-        prefer: run.rules.preference()?,
-        strategy: run.rules.strategy(),
-        exclusive: run.process.exclusive,
-        max_duration: run.process.max_duration,
-        on_disconnect: run.process.on_disconnect(),
-        devices: run.process.devices()?,
-        stop_grace: run.stop.stop_grace,
-        signal: run.stop.signal.clone(),
-        ..SlotRequest::default()
-    };
+
+    let mut request = SlotRequest::default();
+    request.ranks = true;
+    request.slots = run.slots;
+    request.profile = run.profile.clone();
+    request.constraints = run.rules.constraints();
+    request.prefer = run.rules.preference()?;
+    request.strategy = run.rules.strategy();
+    request.exclusive = run.process.exclusive;
+    request.max_duration = run.process.max_duration;
+    request.on_disconnect = run.process.on_disconnect();
+    request.devices = run.process.devices()?;
+    request.stop_grace = run.stop.stop_grace;
+    request.signal = run.stop.signal.clone();
+
     let needs_queue = command.launcher.is_none() || run.options.dir.is_some();
     let queue = run.new_job.queue_of(run.job.as_ref().filter(|_| needs_queue), context).await;
     run.options.complete(request, command, queue.as_ref(), context).await

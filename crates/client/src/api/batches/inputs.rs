@@ -45,35 +45,35 @@ fn from_base64<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D:
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(example = json!({"files": [{"path": "hello.txt", "content": "aGVsbG8K"}]}))]
-pub(crate) struct InputFiles {
+pub struct InputFiles {
     /// The files.
     #[schema(min_items = 1, max_items = 1_000)]
-    pub(crate) files: Vec<InputFile>,
+    pub files: Vec<InputFile>,
 }
 
 /// The answer to an upload.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub(crate) struct FilesUploaded {
+pub struct FilesUploaded {
     /// Names the files in a batch or a request of this job. Equal files have the same id.
-    pub(crate) files_id: String,
+    pub files_id: String,
 }
 
 /// The input files of an allocation. Unlike an upload, it may gain members.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub(crate) struct StoredFiles {
+pub struct StoredFiles {
     /// The files.
-    pub(crate) files: Vec<StoredFile>,
+    pub files: Vec<StoredFile>,
 }
 
 /// An uploaded file.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub(crate) struct StoredFile {
+pub struct StoredFile {
     /// Relative to the working directory.
-    pub(crate) path: String,
+    pub path: String,
     /// Its bytes, in Base64.
     #[serde(serialize_with = "to_base64", deserialize_with = "from_base64")]
     #[schema(value_type = String, format = Byte)]
-    pub(crate) content: Vec<u8>,
+    pub content: Vec<u8>,
     /// Whether it gets the permission to execute.
-    pub(crate) executable: bool,
+    pub executable: bool,
 }

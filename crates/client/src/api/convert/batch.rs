@@ -9,7 +9,7 @@ use crate::api::work_files::{StoredDir, WorkFiles};
 use crate::domain::{self, AwaitedEnd, BatchOptions, BatchSpec, Dependency, TaskArray, limits};
 
 /// `counts_gpus` is as in `GET /v1/launchers`.
-pub(crate) fn convert(
+pub fn convert(
     mut request: BatchRequest,
     dir: Option<StoredDir>,
     counts_gpus: bool,

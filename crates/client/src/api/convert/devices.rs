@@ -14,14 +14,14 @@ fn refusal(rejection: Rejection) -> InvalidField {
 }
 
 /// The devices of a TaskManager or a template.
-pub(crate) fn offered(field: &str, given: Vec<Device>) -> Result<Vec<domain::Device>, InvalidField> {
+pub fn offered(field: &str, given: Vec<Device>) -> Result<Vec<domain::Device>, InvalidField> {
     let devices: Vec<_> = given.into_iter().map(|Device { kind, id }| domain::Device { kind, id }).collect();
     check_devices(field, &devices).map_err(refusal)?;
     Ok(devices)
 }
 
 /// The devices of each slot; `within` is the path of the object that asks for them.
-pub(crate) fn demand(within: &str, given: DeviceRequest) -> Result<DeviceDemand, InvalidField> {
+pub fn demand(within: &str, given: DeviceRequest) -> Result<DeviceDemand, InvalidField> {
     if given.is_empty() {
         return Ok(DeviceDemand::default());
     }
@@ -33,7 +33,7 @@ pub(crate) fn demand(within: &str, given: DeviceRequest) -> Result<DeviceDemand,
 }
 
 /// The shares of a stuck slot. `apply` finds their positions.
-pub(crate) fn stuck(given: Vec<DeviceShare>) -> Result<Vec<domain::DeviceShare>, InvalidField> {
+pub fn stuck(given: Vec<DeviceShare>) -> Result<Vec<domain::DeviceShare>, InvalidField> {
     super::check_count("slots.devices", given.len(), domain::limits::DEVICES_MAX)?;
     let share = |DeviceShare { kind, id, share }| {
         let millis = u16::try_from(share.millis).ok().filter(|millis| *millis <= WHOLE_DEVICE);

@@ -3,11 +3,11 @@
 //! The result is within `domain::limits`, so invalid input never reaches the log. An error names the field.
 //! Checks that need the state happen later.
 
-pub(crate) mod batch;
-pub(crate) mod devices;
-pub(crate) mod pools;
-pub(crate) mod queues;
-pub(crate) mod terms;
+pub mod batch;
+pub mod devices;
+pub mod pools;
+pub mod queues;
+pub mod terms;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -15,6 +15,8 @@ use std::sync::Arc;
 
 use self::terms::Terms;
 use crate::api::allocations::{ALLOCATION_WAIT_MS_MAX, AllocationMode, Preference, SlotRequest};
+use crate::api::attempts::{ProcessEnd, StoppedBy};
+use crate::api::batches::InputFile;
 use crate::api::constraints::{Constraint, LabelOperator};
 use crate::api::requirements::{Declaration, RequirementSpec};
 use crate::api::resources::{Ceiling, Profile};
@@ -35,13 +37,13 @@ use crate::scheduler;
 /// A member of a request, and what is wrong with it.
 #[derive(Debug, thiserror::Error)]
 #[error("{field}: {problem}")]
-pub(crate) struct InvalidField {
+pub struct InvalidField {
     field: String,
     problem: String,
 }
 
 impl InvalidField {
-    pub(crate) fn new(field: impl Into<String>, problem: impl Into<String>) -> Self {
+    pub fn new(field: impl Into<String>, problem: impl Into<String>) -> Self {
         Self { field: field.into(), problem: problem.into() }
     }
 }
@@ -53,14 +55,14 @@ impl From<InvalidField> for Problem {
 }
 
 /// Refuses more than `max` of what `field` holds.
-pub(crate) fn check_count(field: impl Display, count: usize, max: usize) -> Result<(), InvalidField> {
+pub fn check_count(field: impl Display, count: usize, max: usize) -> Result<(), InvalidField> {
     if count <= max {
         return Ok(());
     }
     Err(InvalidField::new(field.to_string(), format!("at most {max} are allowed, not {count}")))
 }
 
-pub(crate) fn check_range(
+pub fn check_range(
     field: &str,
     value: u32,
     range: std::ops::RangeInclusive<u32>,
@@ -85,7 +87,7 @@ fn check_label_value(field: &str, value: &str) -> Result<(), InvalidField> {
 }
 
 /// An address: something to connect to, so neither empty nor with blanks.
-pub(crate) fn check_address(field: &str, address: &str) -> Result<(), InvalidField> {
+pub fn check_address(field: &str, address: &str) -> Result<(), InvalidField> {
     let is_visible = |c: char| !c.is_control() && !c.is_whitespace();
     let is_sound =
         (1..=limits::ADDRESS_BYTES_MAX).contains(&address.len()) && address.chars().all(is_visible);
@@ -96,7 +98,7 @@ pub(crate) fn check_address(field: &str, address: &str) -> Result<(), InvalidFie
 }
 
 /// A profile within the limits.
-pub(crate) fn profile(field: &str, profile: &Profile) -> Result<ResourceProfile, InvalidField> {
+pub fn profile(field: &str, profile: &Profile) -> Result<ResourceProfile, InvalidField> {
     check_extended(field, &profile.extended_resources)?;
     Ok(ResourceProfile::from(profile))
 }
@@ -128,7 +130,7 @@ pub(crate) fn kept_queues(
 }
 
 /// A registration.
-pub(crate) fn registration(request: Registration, level: FeatureLevel) -> Result<Command, InvalidField> {
+pub fn registration(request: Registration, level: FeatureLevel) -> Result<Command, InvalidField> {
     check_address("address", &request.address)?;
     check_labels("labels", &request.labels)?;
     let offer = offer(request.slots, request.slot_profile.as_ref(), request.total_profile.as_ref())?;
@@ -143,8 +145,8 @@ pub(crate) fn registration(request: Registration, level: FeatureLevel) -> Result
     let is_level_3 = level >= FeatureLevel::THREE;
     let enforces_limits = request.enforces_limits.filter(|_| is_level_3);
     let resumes = request.resumes.filter(|_| is_level_3).map(resumption).transpose()?;
-    let mut kept_for =
-        domain::KeptFor { machine: kept_queues("queues", request.queues)?, ..Default::default() };
+    let mut kept_for = domain::KeptFor::default();
+    kept_for.machine = kept_queues("queues", request.queues)?;
     for (launcher, queues) in request.launcher_queues {
         if !request.launchers.contains(&launcher) {
             return Err(InvalidField::new("launcher_queues", format!("`{launcher}` is not in `launchers`")));
@@ -177,7 +179,7 @@ fn resumption(resumes: Resumes) -> Result<Arc<domain::Resumption>, InvalidField>
 }
 
 /// With a total, slots are cut from it; with a count alone, they are equal.
-pub(crate) fn offer(
+pub fn offer(
     slots: Option<u32>,
     slot_profile: Option<&Profile>,
     total: Option<&Profile>,
@@ -225,7 +227,7 @@ fn wanted(field: &str, given: Option<&Profile>) -> Result<Option<ResourceProfile
 }
 
 /// An allocation request of `job`.
-pub(crate) fn allocation(
+pub fn allocation(
     job: JobId,
     request: SlotRequest,
     dir: Option<StoredDir>,
@@ -266,7 +268,7 @@ pub(crate) fn allocation(
 }
 
 /// A declaration of `job`.
-pub(crate) fn declaration(job: JobId, request: Declaration) -> Result<domain::PutRequirements, InvalidField> {
+pub fn declaration(job: JobId, request: Declaration) -> Result<domain::PutRequirements, InvalidField> {
     check_count("requirements", request.requirements.len(), limits::REQUIREMENTS_PER_JOB_MAX)?;
     let minimums: u64 =
         request.requirements.iter().map(|line| u64::from(line.min.min(limits::SLOTS_PER_REQUEST_MAX))).sum();
@@ -342,7 +344,7 @@ fn rules(
 }
 
 /// The domain's form of a constraint.
-pub(crate) fn constraint(constraint: Constraint) -> domain::Constraint {
+pub fn constraint(constraint: Constraint) -> domain::Constraint {
     match constraint {
         Constraint::Label { label, op, values } => {
             let operator = match op {
@@ -363,7 +365,7 @@ pub(crate) fn constraint(constraint: Constraint) -> domain::Constraint {
 }
 
 /// A change of settings.
-pub(crate) fn settings_patch(patch: SettingsChange) -> SettingsPatch {
+pub fn settings_patch(patch: SettingsChange) -> SettingsPatch {
     SettingsPatch {
         strategy: patch.strategy,
         heartbeat_interval_ms: patch.heartbeat_interval.map(|duration| duration.ms),
@@ -393,4 +395,31 @@ pub(crate) fn settings_patch(patch: SettingsChange) -> SettingsPatch {
             reservation_timeout_ms: patch.reservation_timeout.map(|duration| duration.ms),
         },
     }
+}
+
+pub fn process_end(end: ProcessEnd) -> domain::ProcessEnd {
+    let stopped_by = end.stopped_by.map(|cause| match cause {
+        StoppedBy::Cluster => domain::StoppedBy::Cluster,
+        StoppedBy::TimeLimit => domain::StoppedBy::TimeLimit,
+        StoppedBy::Notice => domain::StoppedBy::Notice,
+        StoppedBy::Agent => domain::StoppedBy::Agent,
+        StoppedBy::Lease => domain::StoppedBy::Lease,
+        StoppedBy::Supervisor => domain::StoppedBy::Supervisor,
+        StoppedBy::SupervisorLoss => domain::StoppedBy::SupervisorLoss,
+        StoppedBy::Crash => domain::StoppedBy::Crash,
+    });
+    domain::ProcessEnd {
+        allocation: end.allocation_id,
+        stopped_by,
+        code: end.code,
+        signal: end.signal,
+        out_of_memory: end.out_of_memory,
+        memory_peak_bytes: end.memory_peak_bytes,
+        cpu_ms: end.cpu_ms,
+        left_processes: end.left_processes,
+    }
+}
+
+pub fn input_file(InputFile { path, content, executable }: InputFile) -> domain::InputFile {
+    domain::InputFile { path, is_executable: executable, content: content.into() }
 }

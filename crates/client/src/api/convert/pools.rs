@@ -13,7 +13,7 @@ const WAIT_MAX_MS: u64 = 300_000;
 const COST_PER_HOUR_MAX: f64 = 1e6;
 
 #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the range is checked")]
-pub(crate) fn config(spec: PoolSpec) -> Result<PoolConfig, InvalidField> {
+pub fn config(spec: PoolSpec) -> Result<PoolConfig, InvalidField> {
     if !(0.0..=COST_PER_HOUR_MAX).contains(&spec.cost_per_hour) {
         return Err(InvalidField::new("cost_per_hour", format!("it is 0 to {COST_PER_HOUR_MAX}")));
     }

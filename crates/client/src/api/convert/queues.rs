@@ -6,7 +6,7 @@ use crate::api::resources::Ceiling;
 use crate::domain::{JobOrdering, QueueChange, QueueConfig, QueuePhase, QueuePolicy, ResourceLimit, limits};
 
 /// The domain's form of a change of the tree.
-pub(crate) fn queue_change(request: ChangeQueues) -> Result<QueueChange, InvalidField> {
+pub fn queue_change(request: ChangeQueues) -> Result<QueueChange, InvalidField> {
     super::check_count("put", request.put.len(), limits::QUEUES_MAX)?;
     super::check_count("delete", request.delete.len(), limits::QUEUES_MAX)?;
     let mut change = QueueChange { put: Vec::new(), delete: request.delete, force: request.force };
@@ -18,7 +18,7 @@ pub(crate) fn queue_change(request: ChangeQueues) -> Result<QueueChange, Invalid
 }
 
 /// `within` is the path of the object in the request.
-pub(crate) fn config(within: &str, spec: QueueSpec) -> Result<QueueConfig, InvalidField> {
+pub fn config(within: &str, spec: QueueSpec) -> Result<QueueConfig, InvalidField> {
     let policy = QueuePolicy {
         parent: spec.parent,
         weight: spec.weight.unwrap_or(1),
@@ -34,22 +34,18 @@ pub(crate) fn config(within: &str, spec: QueueSpec) -> Result<QueueConfig, Inval
     Ok(QueueConfig { maximum: limit(within, "maximum", spec.maximum)?, phase: phase(spec.state), policy })
 }
 
-pub(crate) fn limit(
-    within: &str,
-    field: &str,
-    given: Option<Ceiling>,
-) -> Result<ResourceLimit, InvalidField> {
+pub fn limit(within: &str, field: &str, given: Option<Ceiling>) -> Result<ResourceLimit, InvalidField> {
     super::ceiling(&format!("{within}{field}"), &given.unwrap_or_default())
 }
 
-pub(crate) fn phase(state: QueueState) -> QueuePhase {
+pub fn phase(state: QueueState) -> QueuePhase {
     match state {
         QueueState::Running => QueuePhase::Running,
         QueueState::Stopped => QueuePhase::Stopped,
     }
 }
 
-pub(crate) fn ordering(given: Option<QueueOrdering>) -> JobOrdering {
+pub fn ordering(given: Option<QueueOrdering>) -> JobOrdering {
     match given.unwrap_or_default() {
         QueueOrdering::Fifo => JobOrdering::Fifo,
         QueueOrdering::Fair => JobOrdering::Fair,

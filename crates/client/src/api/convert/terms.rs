@@ -18,7 +18,7 @@ use crate::domain::{self, FeatureLevel, Rejection, WorkSpec, limits};
 const STOP_GRACE_MAX_MS: u64 = 86_400_000;
 
 /// Refuses a grace, a signal, paths or an image at a level that would misjudge such work.
-pub(crate) fn check_level(work: Option<&WorkSpec>, current: FeatureLevel) -> Result<(), Rejection> {
+pub fn check_level(work: Option<&WorkSpec>, current: FeatureLevel) -> Result<(), Rejection> {
     let launch = work.and_then(|work| work.launch.as_ref());
     let has_terms = launch.is_some_and(|launch| LaunchTerms(&launch.env).needs_level_4());
     if has_terms && current < FeatureLevel::FOUR {

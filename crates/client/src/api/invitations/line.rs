@@ -12,7 +12,7 @@ const BYTES_MAX: usize = 16 << 10;
 
 /// Why a text is no usable invitation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum LineError {
+pub enum LineError {
     #[error("the invitation is empty")]
     Empty,
     #[error("this is no invitation, or its start is cut off; one begins with `{PREFIX}`")]
@@ -34,12 +34,12 @@ fn command_of(kind: InvitationKind) -> &'static str {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct InvitationLine {
-    pub(crate) kind: InvitationKind,
-    pub(crate) servers: Vec<String>,
+pub struct InvitationLine {
+    pub kind: InvitationKind,
+    pub servers: Vec<String>,
     /// The SHA-256 of the CA's certificate.
-    pub(crate) fingerprint: [u8; 32],
-    pub(crate) secret: Secret,
+    pub fingerprint: [u8; 32],
+    pub secret: Secret,
 }
 
 fn checksum(text: &str) -> String {
@@ -47,12 +47,12 @@ fn checksum(text: &str) -> String {
 }
 
 impl InvitationLine {
-    pub(crate) fn new_secret() -> Secret {
+    pub fn new_secret() -> Secret {
         hex::encode(rand::random::<[u8; 16]>()).parse().expect("32 digits are a valid secret")
     }
 
     /// The line, with its secret.
-    pub(crate) fn expose(&self) -> String {
+    pub fn expose(&self) -> String {
         let fields = [
             self.kind.as_str(),
             &self.servers.join(","),
@@ -64,7 +64,7 @@ impl InvitationLine {
     }
 
     /// Ignores what mail and chat programs add: white space, quotes, and text after the checksum.
-    pub(crate) fn parse(text: &str, wanted: InvitationKind) -> Result<Self, LineError> {
+    pub fn parse(text: &str, wanted: InvitationKind) -> Result<Self, LineError> {
         let is_added =
             |character: char| character.is_whitespace() || matches!(character, '\u{feff}' | '\u{200b}' | '>');
         let text: String = text.chars().filter(|character| !is_added(*character)).take(BYTES_MAX).collect();

@@ -5,7 +5,7 @@ use crate::api::attempts::{Attempt, AttemptOutcome};
 use crate::api::batches::BatchTask;
 use crate::domain::{self, AllocationId, AttemptRecord, JobAttempts, JobId, ProcessExit, State};
 
-pub(crate) fn ended(own: &JobAttempts, record: &AttemptRecord) -> Option<Attempt> {
+pub fn ended(own: &JobAttempts, record: &AttemptRecord) -> Option<Attempt> {
     let (exit_code, signal) = match record.exit {
         ProcessExit::Unknown => (None, None),
         ProcessExit::Code(code) => (Some(code.into()), None),
@@ -55,7 +55,7 @@ pub(super) fn running(state: &State, id: AllocationId) -> Option<Attempt> {
 }
 
 /// Gives each of `tasks` that does not run its newest record. They are in the order of their indexes.
-pub(crate) fn add_newest(state: &State, job: &JobId, tasks: &mut [BatchTask]) {
+pub fn add_newest(state: &State, job: &JobId, tasks: &mut [BatchTask]) {
     let Some(own) = state.attempts_of(job) else { return };
     let lacks_one = |task: &BatchTask| {
         let may_have_started = task.attempt.is_some() || task.status.is_final();

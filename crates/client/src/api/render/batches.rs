@@ -8,13 +8,12 @@ use crate::api::batches::{
     AvoidedMachine, Batch, BatchProgress, BatchStatus, BatchTask, FailedAttempt, Task, UnreachableMachine,
 };
 use crate::api::units::DurationText;
-use crate::api::work_files::WorkFiles;
 use crate::domain::{
     AttemptResult, AwaitedEnd, BatchJob, BatchPhase, Dependency, DependencyState, EndedAttempt, Grant, JobId,
     KnownEnd, State, TaskArray,
 };
 
-pub(crate) fn status(phase: BatchPhase) -> BatchStatus {
+pub fn status(phase: BatchPhase) -> BatchStatus {
     match phase {
         BatchPhase::Waiting => BatchStatus::Waiting,
         BatchPhase::Running => BatchStatus::Running,
@@ -24,7 +23,7 @@ pub(crate) fn status(phase: BatchPhase) -> BatchStatus {
     }
 }
 
-pub(crate) fn progress(batch: &BatchJob) -> BatchProgress {
+pub fn progress(batch: &BatchJob) -> BatchProgress {
     let (running, cancelled) = match batch.ended_at {
         None => (u32::try_from(batch.running.len()).unwrap_or(u32::MAX), 0),
         Some(_) => (0, batch.unfinished()),
@@ -41,12 +40,12 @@ pub(crate) fn progress(batch: &BatchJob) -> BatchProgress {
     }
 }
 
-pub(crate) fn waits_for(batch: &BatchJob) -> Option<&'static str> {
+pub fn waits_for(batch: &BatchJob) -> Option<&'static str> {
     let cause = if batch.controls.is_held { "hold" } else { "dependency" };
     (batch.ended_at.is_none() && batch.is_kept_waiting()).then_some(cause)
 }
 
-pub(crate) fn dependency((dependency, known): (&Dependency, KnownEnd)) -> BatchDependency {
+pub fn dependency((dependency, known): (&Dependency, KnownEnd)) -> BatchDependency {
     let condition = match dependency.awaits {
         AwaitedEnd::Success => "after",
         AwaitedEnd::Any => "after_any",
@@ -74,7 +73,7 @@ fn directly_blocked_by(batch: &BatchJob) -> Option<BatchDependency> {
 }
 
 /// Searches the waiting batches up the chain.
-pub(crate) fn blocked_by(state: &State, batch: &BatchJob) -> Option<BatchDependency> {
+pub fn blocked_by(state: &State, batch: &BatchJob) -> Option<BatchDependency> {
     let mut open = vec![batch];
     let mut seen = BTreeSet::new();
     while let Some(batch) = open.pop() {
@@ -88,7 +87,7 @@ pub(crate) fn blocked_by(state: &State, batch: &BatchJob) -> Option<BatchDepende
     None
 }
 
-pub(crate) fn array_text(array: &TaskArray) -> String {
+pub fn array_text(array: &TaskArray) -> String {
     let run = |(first, last, step): (u32, u32, u32)| match step {
         _ if first == last => first.to_string(),
         1 => format!("{first}-{last}"),
@@ -98,7 +97,7 @@ pub(crate) fn array_text(array: &TaskArray) -> String {
     array.runs().map(run).collect::<Vec<_>>().join(",")
 }
 
-pub(crate) fn batch(state: &State, id: &JobId, batch: &BatchJob) -> Batch {
+pub fn batch(state: &State, id: &JobId, batch: &BatchJob) -> Batch {
     let avoided = batch.faults.avoided.iter().map(|(machine, until)| AvoidedMachine {
         task_manager_id: machine.clone(),
         until: timestamp(*until),
@@ -150,7 +149,7 @@ fn failed_attempt(ended: &EndedAttempt) -> FailedAttempt {
     }
 }
 
-pub(crate) fn batch_task(state: &State, batch: &BatchJob, index: u32) -> BatchTask {
+pub fn batch_task(state: &State, batch: &BatchJob, index: u32) -> BatchTask {
     let allocation_id = batch.running.get(&index).copied();
     BatchTask {
         index,

@@ -1,8 +1,10 @@
 //! Conversion of domain values to API types, shared by reads and by the responses to writes.
 
-pub(crate) mod attempts;
-pub(crate) mod batches;
-pub(crate) mod pools;
+pub mod attempts;
+pub mod batches;
+pub mod pools;
+pub mod requirements;
+pub mod tokens;
 
 use crate::api::allocations::{Allocation, AllocationState, Ended, EndedAllocation};
 use crate::api::constraints::{Constraint, LabelOperator};
@@ -11,6 +13,7 @@ use crate::api::jobs::{Job, JobEndReason, JobState, JobView};
 use crate::api::launch::{Exit, Launch, OnDisconnect};
 use crate::api::queues::{Queue, QueueState};
 use crate::api::queues::{QueueOrdering, ResourceSeconds};
+use crate::api::reasons::RefusalReasonCount;
 use crate::api::resources::{Ceiling, Profile, Used};
 use crate::api::settings::PreemptionMode;
 use crate::api::settings::ReclaimMode;
@@ -26,12 +29,12 @@ use crate::domain::{
 use crate::domain::{JobOrdering, Preemption, Resource, RevocationCause, WorkSpec};
 
 /// A time of the state.
-pub(crate) fn timestamp(time: LogicalTime) -> Timestamp {
+pub fn timestamp(time: LogicalTime) -> Timestamp {
     Timestamp { unix_ms: time.0 }
 }
 
 /// A living allocation.
-pub(crate) fn allocation(grant: &Grant) -> Allocation {
+pub fn allocation(grant: &Grant) -> Allocation {
     let (task, mut launch) = (batches::task(grant), launch(grant.work.as_deref()));
     // An agent of release 0.2 ignores `task`. These variables make it refuse the work instead.
     if let Some((launch, task)) =
@@ -61,7 +64,7 @@ pub(crate) fn allocation(grant: &Grant) -> Allocation {
     }
 }
 
-pub(crate) fn device_shares(shares: &[domain::DeviceShare]) -> Vec<DeviceShare> {
+pub fn device_shares(shares: &[domain::DeviceShare]) -> Vec<DeviceShare> {
     let shown = |share: &domain::DeviceShare| DeviceShare {
         kind: share.device.kind.clone(),
         id: share.device.id.clone(),
@@ -70,13 +73,13 @@ pub(crate) fn device_shares(shares: &[domain::DeviceShare]) -> Vec<DeviceShare> 
     shares.iter().map(shown).collect()
 }
 
-pub(crate) fn device_request(work: Option<&WorkSpec>) -> DeviceRequest {
+pub fn device_request(work: Option<&WorkSpec>) -> DeviceRequest {
     let amounts = work.into_iter().flat_map(|work| &work.devices.0);
     amounts.map(|(kind, millis)| (kind.clone(), DeviceAmount { millis: (*millis).into() })).collect()
 }
 
 /// The devices of a TaskManager, by kind and then in the order of its registration.
-pub(crate) fn devices(status: &domain::WorkerStatus) -> Vec<DeviceStatus> {
+pub fn devices(status: &domain::WorkerStatus) -> Vec<DeviceStatus> {
     let mut shown = Vec::new();
     for (kind, free) in status.device_room.kinds() {
         let own = status.devices().iter().filter(|device| device.kind == *kind);
@@ -89,30 +92,30 @@ pub(crate) fn devices(status: &domain::WorkerStatus) -> Vec<DeviceStatus> {
     shown
 }
 
-pub(crate) fn launch(work: Option<&WorkSpec>) -> Option<Launch> {
+pub fn launch(work: Option<&WorkSpec>) -> Option<Launch> {
     let domain::Launch { launcher, args, env } = work?.launch.clone()?;
     Some(Launch { launcher, args, env })
 }
 
-pub(crate) fn on_disconnect(work: Option<&WorkSpec>) -> Option<OnDisconnect> {
+pub fn on_disconnect(work: Option<&WorkSpec>) -> Option<OnDisconnect> {
     let terms = work?.on_disconnect?;
     Some(OnDisconnect::new(DurationText { ms: terms.keep_for_ms }, terms.replace))
 }
 
 /// Living allocations.
-pub(crate) fn allocations(grants: &[Grant]) -> Vec<Allocation> {
+pub fn allocations(grants: &[Grant]) -> Vec<Allocation> {
     grants.iter().map(allocation).collect()
 }
 
 /// Names the user that owns a job to a launcher with `as_owner`.
-pub(crate) fn add_user(state: &domain::State, job: &JobId, launch: &mut Launch) {
+pub fn add_user(state: &domain::State, job: &JobId, launch: &mut Launch) {
     if let Some(user) = state.owner_of(job).filter(|owner| owner.is_user) {
         launch.terms_mut().set_user(user.name.as_str());
     }
 }
 
 /// What a TaskManager should hold, with the notices of its tasks.
-pub(crate) fn assignments(state: &domain::State, grants: &[Grant]) -> Vec<Allocation> {
+pub fn assignments(state: &domain::State, grants: &[Grant]) -> Vec<Allocation> {
     let mut shown = allocations(grants);
     if state.feature_level() < domain::FeatureLevel::FOUR {
         return shown;
@@ -138,7 +141,7 @@ pub(crate) fn assignments(state: &domain::State, grants: &[Grant]) -> Vec<Alloca
 
 /// Why work keeps away from a TaskManager, and how that ends. Every role reads it, so it names no job or
 /// queue.
-pub(crate) fn machine_problem(id: &domain::TaskManagerId, health: &domain::MachineHealth) -> Option<String> {
+pub fn machine_problem(id: &domain::TaskManagerId, health: &domain::MachineHealth) -> Option<String> {
     if let Some(problem) = &health.problem {
         return Some(format!("{problem}; it gets no new work until it passes its checks"));
     }
@@ -169,7 +172,7 @@ pub(super) fn exit(reason: &EndReason) -> Option<Exit> {
 }
 
 /// An allocation that ended.
-pub(crate) fn ended_allocation(ended: &domain::EndedAllocation) -> EndedAllocation {
+pub fn ended_allocation(ended: &domain::EndedAllocation) -> EndedAllocation {
     EndedAllocation {
         allocation_id: ended.id,
         job_id: ended.job.clone(),
@@ -187,7 +190,7 @@ pub(crate) fn ended_allocation(ended: &domain::EndedAllocation) -> EndedAllocati
 }
 
 /// An end reason in words, where its name does not say all.
-pub(crate) fn reason_detail(reason: &EndReason) -> Option<String> {
+pub fn reason_detail(reason: &EndReason) -> Option<String> {
     Some(match reason {
         EndReason::StartFailed(text) => text.to_string(),
         EndReason::Exited { exit, .. } => match (exit.out_of_memory, exit.signal, exit.code) {
@@ -212,7 +215,7 @@ pub(crate) fn reason_detail(reason: &EndReason) -> Option<String> {
     })
 }
 
-pub(crate) fn task_manager_state(condition: Condition) -> TaskManagerState {
+pub fn task_manager_state(condition: Condition) -> TaskManagerState {
     match condition {
         Condition::Active => TaskManagerState::Active,
         Condition::Cordoned => TaskManagerState::Cordoned,
@@ -222,7 +225,7 @@ pub(crate) fn task_manager_state(condition: Condition) -> TaskManagerState {
     }
 }
 
-pub(crate) fn job_state(phase: JobPhase) -> JobState {
+pub fn job_state(phase: JobPhase) -> JobState {
     match phase {
         JobPhase::Running => JobState::Running,
         JobPhase::Finished { .. } => JobState::Finished,
@@ -259,13 +262,13 @@ fn job(id: &JobId, job: &JobSummary) -> Job {
     }
 }
 
-pub(crate) fn job_view(state: &domain::State, id: &JobId, record: &domain::Job) -> JobView {
+pub fn job_view(state: &domain::State, id: &JobId, record: &domain::Job) -> JobView {
     let batch = record.batch.as_deref().map(batches::progress);
     with_details(Job { batch, ..job(id, &record.summary()) }, state.job_details(id))
 }
 
 /// The answer to a write. A replayed answer may be of an earlier job with this id, and then has no details.
-pub(crate) fn written_job(state: &domain::State, id: &JobId, summary: &JobSummary) -> JobView {
+pub fn written_job(state: &domain::State, id: &JobId, summary: &JobSummary) -> JobView {
     let is_present = state.jobs().get(id).is_some_and(|present| present.created_at == summary.created_at);
     let details = if is_present { state.job_details(id) } else { domain::JobDetails::default() };
     with_details(job(id, summary), details)
@@ -283,7 +286,7 @@ pub(crate) fn queue_state(phase: QueuePhase) -> QueueState {
 }
 
 /// A queue, metered up to `now`; `pending` is what the requirements of its jobs lack.
-pub(crate) fn queue(name: &QueueName, queue: &domain::Queue, pending: u64, now: LogicalTime) -> Queue {
+pub fn queue(name: &QueueName, queue: &domain::Queue, pending: u64, now: LogicalTime) -> Queue {
     let policy = &queue.policy;
     let metered = queue.meter.reading(&queue.used, now);
     let seconds = |sum: u128, unit: u128| u64::try_from(sum / unit / 1000).unwrap_or(u64::MAX);
@@ -325,7 +328,7 @@ pub(crate) fn queue(name: &QueueName, queue: &domain::Queue, pending: u64, now: 
 }
 
 /// A constraint.
-pub(crate) fn constraint(constraint: &domain::Constraint) -> Constraint {
+pub fn constraint(constraint: &domain::Constraint) -> Constraint {
     match constraint {
         domain::Constraint::Label { label, operator, values } => {
             let op = match operator {
@@ -393,7 +396,7 @@ const SETTING_RANGES: [(&str, &str); 10] = [
 
 /// The settings with defaults, ranges and the revisions of their last `changes`; `strategies` are the names
 /// that are registered.
-pub(crate) fn settings<'a>(
+pub fn settings<'a>(
     settings: &domain::Settings,
     changes: &domain::SettingChanges,
     strategies: impl Iterator<Item = &'a str>,
@@ -415,6 +418,15 @@ pub(crate) fn settings<'a>(
         defaults: setting_values(&domain::Settings::default()),
         ranges: ranges.chain([strategy]).collect(),
     }
+}
+
+/// Counted reasons as answers show them.
+pub fn reasons(counts: &[domain::RefusalCount]) -> Vec<RefusalReasonCount> {
+    let shown = |count: &domain::RefusalCount| RefusalReasonCount {
+        reason: count.reason.code().to_owned(),
+        task_managers: count.task_managers,
+    };
+    counts.iter().map(shown).collect()
 }
 
 #[cfg(test)]

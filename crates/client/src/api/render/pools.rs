@@ -9,7 +9,7 @@ use crate::domain::pool::{self, WorkerPhase};
 use crate::domain::{self, Offer, PoolName};
 
 #[allow(clippy::cast_precision_loss, reason = "a price has at most 13 digits")]
-pub(crate) fn pool(state: &domain::State, name: &PoolName, pool: &pool::Pool) -> Pool {
+pub fn pool(state: &domain::State, name: &PoolName, pool: &pool::Pool) -> Pool {
     let (config, mut workers) = (&pool.config, WorkerCounts::default());
     for (_, worker) in state.pools().workers_of(name) {
         *match worker.phase {

@@ -8,8 +8,8 @@ use serde::Deserializer;
 use serde::de::value::StrDeserializer;
 use serde::de::{DeserializeSeed, Error, MapAccess, Visitor};
 
-pub(crate) const HEAP_AS_MEMORY: [&str; 3] = ["memory", "mem", "ram"];
-pub(crate) const NEEDS_UNIT: &str = "a plain number could be bytes or megabytes; add a unit, as in `8GiB`";
+pub const HEAP_AS_MEMORY: [&str; 3] = ["memory", "mem", "ram"];
+pub const NEEDS_UNIT: &str = "a plain number could be bytes or megabytes; add a unit, as in `8GiB`";
 
 /// The members of a profile, with `memory` renamed.
 pub(super) struct WithMemory<A> {

@@ -7,8 +7,8 @@ use serde_json::json;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpListener;
 
-use super::scripted_server::{Reply, ScriptedServer};
 use crate::client::{Failure, PipelinedAnswer, PipelinedConnection, PipelinedRequest};
+use slotkeeper_testkit::scripted_server::{Reply, ScriptedServer};
 
 const LIMIT: Duration = Duration::from_secs(5);
 

@@ -1,7 +1,6 @@
 //! Tests of retries, idempotency keys, failover and errors against scripted servers.
 
 mod lane;
-mod scripted_server;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -9,12 +8,12 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use self::scripted_server::{Asked, Reply, ScriptedServer};
 use super::{Client, ClientDeps, ClientError, ClientOptions, Failure};
 use crate::api::ProblemCode;
 use crate::api::allocations::AllocationRequest;
 use crate::api::jobs::PutJob;
 use crate::api::task_managers::Heartbeat;
+use slotkeeper_testkit::scripted_server::{Asked, Reply, ScriptedServer};
 
 /// Randomness that counts from 0: the first server is the first of the list, and keys differ.
 fn deps() -> ClientDeps {

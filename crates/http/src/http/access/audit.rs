@@ -14,9 +14,10 @@ use file_rotate::suffix::AppendCount;
 use file_rotate::{ContentLimit, FileRotate};
 use serde::Serialize;
 
-use super::rules::{Rule, role_of};
+use super::rules::Rule;
 use super::visit::bearer;
 use super::{Actor, Credentials};
+use crate::api::render::tokens::role_of;
 use crate::api::units::Timestamp;
 use crate::domain::JobId;
 use crate::domain::election::{ElectionName, Term};
@@ -129,11 +130,11 @@ struct Shared {
 }
 
 /// The writer of audit lines. Its thread ends with it.
-pub(crate) struct AuditLog(Arc<Shared>);
+pub struct AuditLog(Arc<Shared>);
 
 impl AuditLog {
     /// Appends to a rotated file that only this user can read, or to standard output if `path` is `-`.
-    pub(crate) fn open(path: &Path, lost: Counter) -> io::Result<Self> {
+    pub fn open(path: &Path, lost: Counter) -> io::Result<Self> {
         let sink: Box<dyn Write + Send> = if path == Path::new("-") {
             Box::new(io::stdout())
         } else {

@@ -14,9 +14,10 @@ use std::sync::{Arc, PoisonError, RwLock};
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 
-pub(crate) use self::audit::AuditLog;
+pub use self::audit::AuditLog;
 use self::rate_limit::RateLimits;
-pub(crate) use self::visit::{Credentials, Denied, Visit, guarded};
+pub use self::visit::Credentials;
+pub(crate) use self::visit::{Denied, Visit, guarded};
 use super::App;
 use super::response::error::Refusal;
 use crate::api::ProblemCode;
@@ -42,21 +43,21 @@ pub enum AuthMode {
     Required,
 }
 
-pub(crate) const CREDENTIAL_TTL: std::time::Duration = std::time::Duration::from_secs(90 * 86_400);
+pub const CREDENTIAL_TTL: std::time::Duration = std::time::Duration::from_secs(90 * 86_400);
 /// Stands for the value of a private variable.
 const HIDDEN: &str = "<hidden>";
 
 /// The security settings of one server. The default is an open server.
 #[derive(Default)]
-pub(crate) struct Security {
-    pub(crate) auth: AuthMode,
-    pub(crate) tls: Option<Arc<ServerTls>>,
-    pub(crate) audit: Option<AuditLog>,
+pub struct Security {
+    pub auth: AuthMode,
+    pub tls: Option<Arc<ServerTls>>,
+    pub audit: Option<AuditLog>,
     /// Whether a port is bound beyond loopback.
-    pub(crate) is_exposed: bool,
+    pub is_exposed: bool,
     /// The key of a CA that `--init` has made. The server then renews its own certificate.
-    pub(crate) ca_key_pem: Option<String>,
-    pub(crate) credential_ttl: Option<std::time::Duration>,
+    pub ca_key_pem: Option<String>,
+    pub credential_ttl: Option<std::time::Duration>,
     admin_token: RwLock<Option<Arc<Token>>>,
     /// Why the admin token or the TLS files cannot be read again.
     unusable_file: RwLock<Option<String>>,
@@ -65,7 +66,7 @@ pub(crate) struct Security {
 }
 
 impl Security {
-    pub(crate) fn new(auth: AuthMode, tls: Option<Arc<ServerTls>>) -> Self {
+    pub fn new(auth: AuthMode, tls: Option<Arc<ServerTls>>) -> Self {
         Self { auth, tls, ..Self::default() }
     }
 
@@ -79,7 +80,7 @@ impl Security {
     }
 
     /// Makes `secret` an admin token on this server, in the place of the former one.
-    pub(crate) fn set_admin_token(&self, secret: &Secret) {
+    pub fn set_admin_token(&self, secret: &Secret) {
         let token = Token {
             hash: secret.hash(),
             name: Name::new("admin-token-file").expect("the name is valid"),
@@ -95,12 +96,12 @@ impl Security {
         self.admin_token.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub(crate) fn set_unusable_file(&self, problem: Option<String>) {
+    pub fn set_unusable_file(&self, problem: Option<String>) {
         *self.unusable_file.write().unwrap_or_else(PoisonError::into_inner) = problem;
     }
 
     /// The codes and texts of this server's alarms at `wall_ms`.
-    pub(crate) fn alarms(&self, wall_ms: u64) -> Vec<(&'static str, String)> {
+    pub fn alarms(&self, wall_ms: u64) -> Vec<(&'static str, String)> {
         const DAY_SECONDS: i64 = 86_400;
         let mut alarms = Vec::new();
         if self.is_open_to_network() {

@@ -58,16 +58,6 @@ pub(super) enum Verdict {
     Claim(ElectionName, QueueName),
 }
 
-pub(crate) fn role_of(access: &Access) -> Role {
-    match access {
-        Access::Viewer => Role::Viewer,
-        Access::Tenant(_) => Role::Tenant,
-        Access::Worker(_) => Role::Worker,
-        Access::Operator => Role::Operator,
-        Access::Admin => Role::Admin,
-    }
-}
-
 pub(super) fn forbidden(detail: impl Into<String>) -> Refusal {
     Refusal::new(ProblemCode::Forbidden, detail)
 }
@@ -84,6 +74,8 @@ impl Rule {
             (_, Role::Worker) => matches!(self, Self::Worker | Self::Register),
             (Self::Listing | Self::Queue | Self::Allocation, Role::Tenant) => is_read,
             (_, Role::Tenant) => matches!(self, Self::Job | Self::PutJob | Self::Plan | Self::Election),
+            // A new role has no rights until it is listed here.
+            _ => false,
         }
     }
 }

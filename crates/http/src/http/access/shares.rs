@@ -14,6 +14,7 @@ use crate::domain::election::{ELECTIONS_MAX, ElectionName, RecordKey, TOTAL_BYTE
 use crate::domain::{FeatureLevel, FilesId, Holdings, Job, JobId, QueueName, RequestKey, State, limits};
 use crate::http::App;
 use crate::http::response::error::Refusal;
+use crate::logging;
 
 const ALARM: &str = "tenant_share_reached";
 /// How long the alarm outlasts the last refusal.
@@ -84,7 +85,7 @@ impl Shares {
         let mut accounts = self.lock();
         accounts.alarms.retain(|_, until| *until > now);
         if accounts.alarms.insert((what, tenant.clone()), now + ALARM_LASTS).is_none() {
-            tracing::warn!(alarm = ALARM, queue = %tenant, what, "a tenant has used up its share");
+            logging::warn!(alarm = ALARM, queue = %tenant, what, "a tenant has used up its share");
         }
     }
 

@@ -7,9 +7,10 @@ use axum::response::{IntoResponse as _, Response};
 use tokio::sync::{Mutex, MutexGuard};
 
 use super::audit::Entry;
-use super::rules::{self, Rule, Verdict, forbidden, role_of};
+use super::rules::{self, Rule, Verdict, forbidden};
 use super::shares::{self, Taken};
 use super::{Actor, AuthMode};
+use crate::api::render::tokens::role_of;
 use crate::api::{Problem, ProblemCode};
 use crate::domain::token::{Access, TokenHash};
 use crate::domain::{Command, TokenCommand};
@@ -25,9 +26,9 @@ const RECHECK_AFTER: Duration = Duration::from_millis(250);
 
 /// What decides whether a request may be served.
 #[derive(Clone, Copy)]
-pub(crate) struct Credentials<'a> {
+pub struct Credentials<'a> {
     pub(crate) method: &'static str,
-    pub(crate) path: &'a str,
+    pub path: &'a str,
     /// The pattern of the path.
     pub(crate) route: &'a str,
     pub(crate) rule: Rule,
@@ -35,7 +36,7 @@ pub(crate) struct Credentials<'a> {
     pub(crate) subject: &'a str,
     pub(crate) authorization: Option<&'a [u8]>,
     pub(crate) trace: Option<TraceId>,
-    pub(crate) body: &'a [u8],
+    pub body: &'a [u8],
 }
 
 impl Credentials<'_> {

@@ -126,8 +126,8 @@ pub(crate) async fn get_batch(
     query.finish()?;
     let (id, state) = (path.get("job_id")?, app.state());
     let batch = batch_of(&state, &id)?;
-    let mut body =
-        Batch { blocked_by: batches::blocked_by(&state, batch), ..batches::batch(&state, &id, batch) };
+    let mut body = batches::batch(&state, &id, batch);
+    body.blocked_by = batches::blocked_by(&state, batch);
     actor.hide_private(&state, &id, body.launch.as_mut());
     Ok(Answer::read(state.revision(), body))
 }

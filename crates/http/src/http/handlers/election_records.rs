@@ -104,7 +104,7 @@ pub(crate) async fn put_record(
     JsonBody(request): JsonBody<PutRecord>,
 ) -> Result<Answer<RecordWritten>, Refusal> {
     let (name, key): (ElectionName, RecordKey) = (path.get("name")?, path.get("key")?);
-    let PutRecord { term, value, if_version } = request;
+    let PutRecord { term, value, if_version, .. } = request;
     if value.len() > VALUE_BYTES_MAX {
         return Err(Refusal::invalid(
             "value",

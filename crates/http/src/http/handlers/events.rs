@@ -36,6 +36,7 @@ use crate::http::request::extract::QueryParameters;
 use crate::http::response::error::{self, Refusal};
 use crate::http::response::events::{KINDS, kind_and_job, members};
 use crate::http::routes::routes;
+use crate::logging;
 use crate::replica::{Compacted, EventOffset, EventPage, RecordedEvent};
 
 routes! {
@@ -152,6 +153,7 @@ async fn start_offset(app: &App, start: EventStart) -> Result<EventOffset, Refus
         EventStart::Now => return Ok(EventOffset::end_of(replica.revision())),
         EventStart::Earliest => return Ok(replica.event_floor()),
         EventStart::After(id) => id,
+        other => unreachable!("the server does not know the start {other}"),
     };
     // The client may come from a replica that is further ahead.
     wait_for_revision(app, Some(id.revision)).await?;
@@ -237,7 +239,7 @@ impl Stream {
             let page = match self.app.services.replica.events_after(self.offset) {
                 Ok(page) => page,
                 Err(Compacted { floor }) => {
-                    tracing::debug!(at = %id_of(self.offset), floor = %id_of(floor), "an event stream fell behind");
+                    logging::debug!(at = %id_of(self.offset), floor = %id_of(floor), "an event stream fell behind");
                     return None;
                 }
             };

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use axum::extract::State;
 
-use crate::api::attempts::{ProcessEnd, StoppedBy};
 use crate::api::convert;
 use crate::api::launch::Exit;
 use crate::api::render;
@@ -157,7 +156,11 @@ pub(crate) async fn confirm_allocations(
         app.services.leader.caught_up().await?;
     }
     let operation = if !request.ends.is_empty() && is_level_4() {
-        ExtendedCommand::Report { command, ends: request.ends.into_iter().map(process_end).collect() }.into()
+        ExtendedCommand::Report {
+            command,
+            ends: request.ends.into_iter().map(convert::process_end).collect(),
+        }
+        .into()
     } else {
         Operation::Released(command)
     };
@@ -167,29 +170,6 @@ pub(crate) async fn confirm_allocations(
     };
     let revision: Revision = written.revision;
     Ok(Answer::written(revision, written.replayed, Confirmed { active, failed, unknown, revision }))
-}
-
-fn process_end(end: ProcessEnd) -> domain::ProcessEnd {
-    let stopped_by = end.stopped_by.map(|cause| match cause {
-        StoppedBy::Cluster => domain::StoppedBy::Cluster,
-        StoppedBy::TimeLimit => domain::StoppedBy::TimeLimit,
-        StoppedBy::Notice => domain::StoppedBy::Notice,
-        StoppedBy::Agent => domain::StoppedBy::Agent,
-        StoppedBy::Lease => domain::StoppedBy::Lease,
-        StoppedBy::Supervisor => domain::StoppedBy::Supervisor,
-        StoppedBy::SupervisorLoss => domain::StoppedBy::SupervisorLoss,
-        StoppedBy::Crash => domain::StoppedBy::Crash,
-    });
-    domain::ProcessEnd {
-        allocation: end.allocation_id,
-        stopped_by,
-        code: end.code,
-        signal: end.signal,
-        out_of_memory: end.out_of_memory,
-        memory_peak_bytes: end.memory_peak_bytes,
-        cpu_ms: end.cpu_ms,
-        left_processes: end.left_processes,
-    }
 }
 
 fn failed_work(failed: FailedAllocation) -> FailedWork {

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use axum::extract::State;
 
 use crate::api::ProblemCode;
-use crate::api::batches::{FilesUploaded, InputFile, InputFiles, StoredFile, StoredFiles};
+use crate::api::batches::{FilesUploaded, InputFiles, StoredFile, StoredFiles};
+use crate::api::convert;
 use crate::domain::{self, AllocationId, BatchAction, BatchCommand, Command, FilesId, TaskManagerId};
 use crate::http::App;
 use crate::http::access::{Actor, shares};
@@ -32,12 +33,7 @@ pub(crate) async fn upload_inputs(
     Key(key): Key,
     JsonBody(request): JsonBody<InputFiles>,
 ) -> Result<Answer<FilesUploaded>, Refusal> {
-    let stored = |InputFile { path, content, executable }| domain::InputFile {
-        path,
-        is_executable: executable,
-        content: content.into(),
-    };
-    let files: Arc<[_]> = request.files.into_iter().map(stored).collect();
+    let files: Arc<[_]> = request.files.into_iter().map(convert::input_file).collect();
     domain::apply::check_files(&files).map_err(|rejection| Refusal::from(&rejection))?;
     let (job, id) = (path.get("job_id")?, FilesId::of(&files));
     let _share = shares::take_upload(&app, &actor, &job, id, domain::Upload::bytes_of(&files))?;

@@ -12,6 +12,7 @@ use crate::api::invitations::{
     InvitationDetails, InvitationKind, InvitationLine, RenewToken,
 };
 use crate::api::render;
+use crate::api::render::tokens::role_of;
 use crate::api::tokens::{CreateToken, Role, Secret, TokenDetails};
 use crate::api::{Page, ProblemCode};
 use crate::domain::token::{Access, TokenId};
@@ -20,7 +21,6 @@ use crate::domain::{
     TaskManagerId, Unaccepted,
 };
 use crate::http::App;
-use crate::http::access::rules::role_of;
 use crate::http::request::extract::{JsonBody, PathParameters, QueryParameters};
 use crate::http::request::pagination::PageOf;
 use crate::http::response::Answer;
@@ -107,8 +107,9 @@ fn invitee(request: &CreateInvitation) -> Result<Invitee, Refusal> {
             Err(Refusal::invalid("role", "a person is no worker"))
         }
         (InvitationKind::User, Some(name)) => {
-            let token = CreateToken::new(name.clone(), request.role.unwrap_or(Role::Tenant));
-            let access = tokens::access(&CreateToken { queues: request.queues.clone(), ..token })?;
+            let mut token = CreateToken::new(name.clone(), request.role.unwrap_or(Role::Tenant));
+            token.queues = request.queues.clone();
+            let access = tokens::access(&token)?;
             Ok(Invitee::Person { name: name.clone(), is_user: true, access })
         }
         _ => Err(Refusal::invalid("user", "a user needs one; a machine has none, and no `role` or `queues`")),

@@ -15,7 +15,7 @@ use crate::http::access::Actor;
 use crate::http::access::shares::SharedLimit;
 use crate::http::request::extract::{JsonBody, Key, PathParameters, QueryParameters};
 use crate::http::request::pagination::PageOf;
-use crate::http::response::error::{self, Refusal};
+use crate::http::response::error::Refusal;
 use crate::http::response::{Answer, Rendered};
 use crate::http::routes::routes;
 use crate::leader::Intent;
@@ -80,7 +80,7 @@ fn answer(&Outcome { ref result, revision, replayed }: &Outcome) -> Result<Rende
             let body = AllocationsGranted {
                 allocations: render::allocations(allocations),
                 missing: *missing,
-                reasons: error::reasons(reasons),
+                reasons: render::reasons(reasons),
                 revision,
             };
             Ok(Answer::written(revision, replayed, body).into())

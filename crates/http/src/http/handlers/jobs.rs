@@ -112,7 +112,7 @@ pub(crate) async fn patch_job(
     JsonBody(request): JsonBody<PatchJob>,
 ) -> Result<Answer<JobView>, Refusal> {
     let id: JobId = path.get("job_id")?;
-    let PatchJob { queue, priority, job_master_id, lease, name } = request;
+    let PatchJob { queue, priority, job_master_id, lease, name, .. } = request;
     let details =
         JobDetailsPatch { name: name.map(|name| name.map(Arc::from)), ..JobDetailsPatch::default() };
     let patch = JobPatch { queue, priority, job_master_id, lease_ms: lease.map(lease_ms).transpose()? };

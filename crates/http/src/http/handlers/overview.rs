@@ -25,11 +25,7 @@ pub(crate) async fn get_overview(
     let mut alarms = alarms(&app);
     alarms.extend(app.alarms_of_members.borrow().iter().cloned());
     let state = app.state();
-    let mut body = OverviewView {
-        overview: Overview { alarms, ..overview(&state) },
-        batches_ended: 0,
-        batches_failed: 0,
-    };
+    let mut body = OverviewView::new(Overview { alarms, ..overview(&state) });
     for batch in state.jobs().values().filter(|job| job.is_running()).filter_map(|job| job.batch.as_ref()) {
         body.batches_ended += u64::from(batch.ended_at.is_some());
         body.batches_failed += u64::from(batch.phase() == domain::BatchPhase::Failed);

@@ -5,6 +5,7 @@ use axum::extract::State;
 use crate::api::convert;
 use crate::api::explain::{JobExplanation, MissingSlots};
 use crate::api::plan::{CandidateScore, DryRun, Plan, PlanDecision, PlannedSlot};
+use crate::api::render;
 use crate::api::resources::Profile;
 use crate::domain::check::effective_profile;
 use crate::domain::{JobId, Rejection};
@@ -12,7 +13,7 @@ use crate::domain::{Placement, ResourceProfile, State as DomainState};
 use crate::http::App;
 use crate::http::request::extract::{JsonBody, PathParameters, QueryParameters};
 use crate::http::response::Answer;
-use crate::http::response::error::{self, Refusal};
+use crate::http::response::error::Refusal;
 use crate::http::routes::routes;
 
 routes! {
@@ -47,7 +48,7 @@ pub(crate) async fn plan(
         placements: planned.placements.iter().map(shown).collect(),
         missing: planned.missing,
         detail,
-        reasons: error::reasons(&planned.reasons),
+        reasons: render::reasons(&planned.reasons),
         strategy: strategy.or_else(of_queue).unwrap_or_else(|| state.settings().strategy.clone()),
         revision: state.revision(),
     };
@@ -84,7 +85,7 @@ pub(crate) async fn explain_job(
             cause: missing.cause.code().to_owned(),
             detail: missing.detail + disk,
             position: missing.position,
-            reasons: error::reasons(&missing.reasons),
+            reasons: render::reasons(&missing.reasons),
         })
         .collect();
     let state = app.state();

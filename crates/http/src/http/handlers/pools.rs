@@ -6,17 +6,11 @@ use axum::extract::State;
 
 use crate::api::Page;
 use crate::api::convert;
-use crate::api::devices::Device;
-use crate::api::pools::{
-    Notice, Pool, PoolDeleted, PoolFailure, PoolSpec, PoolTemplate, PoolsResumed, ThresholdStep, Thresholds,
-    Worker, WorkerCounts, WorkerTemplate,
-};
+use crate::api::pools::{Notice, Pool, PoolDeleted, PoolSpec, PoolsResumed, Worker};
 use crate::api::render;
-use crate::api::resources::Profile;
 use crate::api::task_managers::TaskManagerChanged;
-use crate::api::units::DurationText;
-use crate::domain::pool::{self, PoolConfig, Template, WorkerPhase};
-use crate::domain::{self, Command, Offer, PoolCommand, PoolName, Rejection, Reply, TaskManagerId, limits};
+use crate::domain::pool::{self, PoolConfig};
+use crate::domain::{Command, PoolCommand, PoolName, Rejection, Reply, TaskManagerId};
 use crate::http::App;
 use crate::http::request::extract::{JsonBody, Key, Nothing, PathParameters, QueryParameters};
 use crate::http::request::pagination::PageOf;
@@ -152,7 +146,7 @@ pub(crate) async fn resume_pools(
     app.services.cluster.read_barrier().await?;
     let all: Vec<_> =
         app.state().pools().all().iter().map(|(name, pool)| (name.clone(), pool.clone())).collect();
-    let mut resumed = PoolsResumed { pools: Vec::new(), revision: app.services.replica.revision() };
+    let mut resumed = PoolsResumed::new(Vec::new(), app.services.replica.revision());
     for (name, pool) in all {
         let commands = match (pool.is_paused(), pool.is_deleted) {
             (false, _) => continue,

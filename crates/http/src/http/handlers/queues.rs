@@ -3,16 +3,13 @@
 use axum::extract::State;
 
 use crate::api::Page;
-use crate::api::convert;
 use crate::api::convert::queues::{config, limit, ordering, phase, queue_change};
-use crate::api::queues::{
-    ChangeQueues, PatchQueue, Queue, QueueDeleted, QueueOrdering, QueueSpec, QueueState, QueuesChanged,
-};
+use crate::api::queues::{ChangeQueues, PatchQueue, Queue, QueueDeleted, QueueSpec, QueuesChanged};
 use crate::api::render;
 use crate::api::resources::Ceiling;
 use crate::domain::{
-    self, Command, JobOrdering, LogicalTime, QueueChange, QueueConfig, QueueName, QueuePatch, QueuePhase,
-    QueuePolicy, Rejection, Reply, RequestKey, ResourceLimit, limits,
+    self, Command, LogicalTime, QueueChange, QueueName, QueuePatch, QueuePolicy, Rejection, Reply,
+    RequestKey, limits,
 };
 use crate::http::App;
 use crate::http::access::Actor;

@@ -4,18 +4,15 @@ use std::collections::BTreeMap;
 
 use axum::extract::State;
 
-use crate::api::allocations::Preference;
 use crate::api::convert;
 use crate::api::render;
-use crate::api::requirements::{Declaration, Migrate, MoveStatus, RequirementStatus, Requirements};
-use crate::api::resources::Profile;
-use crate::api::units::DurationText;
-use crate::domain::{self, JobId, RefusalCount, Rejection, Reply, Requirement, Revision};
+use crate::api::requirements::{Declaration, RequirementStatus, Requirements};
+use crate::domain::{self, JobId, Rejection, Reply, Requirement, Revision};
 use crate::http::App;
 use crate::http::access::Actor;
 use crate::http::request::extract::{JsonBody, Key, PathParameters, QueryParameters};
 use crate::http::response::Answer;
-use crate::http::response::error::{self, Refusal};
+use crate::http::response::error::Refusal;
 use crate::http::routes::routes;
 use crate::leader::Intent;
 
@@ -79,7 +76,7 @@ fn taken_lines(lines: &[Requirement], counts: &[domain::RequirementStatus]) -> V
     let by_name: BTreeMap<_, _> = lines.iter().map(|line| (&line.name, line)).collect();
     let taken = counts.iter().filter_map(|counts| {
         let line = by_name.get(&counts.name)?;
-        Some(shown_line(line, (counts.granted, counts.pending), &[]))
+        Some(render::requirements::status(line, (counts.granted, counts.pending), &[]))
     });
     taken.collect()
 }
@@ -104,55 +101,14 @@ async fn shown(app: &App, job_id: &JobId) -> Result<(Revision, Requirements), Re
             }
             None => Vec::new(),
         };
-        let moves = line.moves.under_way.iter().map(|moving| MoveStatus {
-            allocation_id: moving.old,
-            replacement_id: moving.replacement,
-            halted: moving.has_failed,
-        });
         RequirementStatus {
-            moves: moves.collect(),
+            moves: render::requirements::moves(line),
             cause: missing.map(|missing| missing.cause.code().to_owned()),
             detail: missing.map(|missing| missing.detail.clone()),
-            ..shown_line(&line.requirement, (line.held(), line.pending()), &reasons)
+            ..render::requirements::status(&line.requirement, (line.held(), line.pending()), &reasons)
         }
     });
     let requirements = requirements.collect();
     let body = Requirements { job_id: job_id.clone(), version: job.requirements_version, requirements };
     Ok((revision, body))
-}
-
-fn shown_line(
-    requirement: &Requirement,
-    (granted, pending): (u32, u32),
-    reasons: &[RefusalCount],
-) -> RequirementStatus {
-    let domain::Preference { task_managers, labels } = requirement.rules.prefer.clone();
-    RequirementStatus {
-        launch: render::launch(requirement.work.as_deref()),
-        devices: render::device_request(requirement.work.as_deref()),
-        exclusive: requirement.work.as_ref().is_some_and(|work| work.exclusive),
-        on_disconnect: render::on_disconnect(requirement.work.as_deref()),
-        max_duration: requirement
-            .work
-            .as_ref()
-            .and_then(|work| work.max_duration_ms)
-            .map(|ms| DurationText { ms }),
-        migrate: requirement.work.as_ref().and_then(|work| work.migrate).map(|terms| Migrate {
-            max_parallel: terms.max_parallel,
-            ready_after: DurationText { ms: terms.ready_after_ms },
-        }),
-        moves: Vec::new(),
-        cause: None,
-        detail: None,
-        name: requirement.name.clone(),
-        profile: requirement.profile.as_ref().map(Profile::from),
-        min: requirement.min,
-        desired: requirement.desired,
-        granted,
-        pending,
-        reasons: error::reasons(reasons),
-        constraints: requirement.rules.constraints.iter().map(render::constraint).collect(),
-        prefer: Some(Preference { task_managers, labels }).filter(|prefer| *prefer != Preference::default()),
-        strategy: requirement.rules.strategy.clone(),
-    }
 }

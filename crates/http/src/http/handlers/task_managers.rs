@@ -205,7 +205,7 @@ fn view(
     for slot in &mut task_manager.allocations {
         actor.hide_private(state, &slot.job_id, slot.launch.as_mut());
     }
-    TaskManagerView { task_manager, problem }
+    TaskManagerView::new(task_manager, problem)
 }
 
 /// The API form of a TaskManager, without its last heartbeat.

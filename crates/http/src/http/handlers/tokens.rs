@@ -15,7 +15,6 @@ use crate::domain::{
 };
 use crate::http::App;
 use crate::http::access::Actor;
-use crate::http::access::rules::role_of;
 use crate::http::request::extract::{JsonBody, Key, Nothing, PathParameters, QueryParameters};
 use crate::http::request::pagination::PageOf;
 use crate::http::response::Answer;
@@ -53,8 +52,9 @@ pub(crate) async fn bootstrap_token(
         ));
     }
     let name = Name::new("bootstrap").expect("the name is valid");
-    let request = CreateToken { token: request.token, ..CreateToken::new(name, Role::Admin) };
-    create(&app, None, request, TokenCommand::Bootstrap).await
+    let mut admin = CreateToken::new(name, Role::Admin);
+    admin.token = request.token;
+    create(&app, None, admin, TokenCommand::Bootstrap).await
 }
 
 /// Creates a token. Only this answer has its text.
@@ -99,8 +99,7 @@ async fn create(
     };
     let written = app.submit_request(key, Request::Apply(operation)).await?;
     let details = stored(&app.state(), &token);
-    Ok(Answer::written(written.revision, written.replayed, TokenCreated { token: secret, details })
-        .created(true))
+    Ok(Answer::written(written.revision, written.replayed, TokenCreated::new(secret, details)).created(true))
 }
 
 pub(super) fn check_ttl(ttl: DurationText) -> Result<(), Refusal> {
@@ -110,7 +109,7 @@ pub(super) fn check_ttl(ttl: DurationText) -> Result<(), Refusal> {
 
 /// A token that was just created. A retry gets the times of the first try.
 pub(super) fn stored(state: &domain::State, token: &Token) -> TokenDetails {
-    shown(state, state.tokens().find(&token.hash).map_or(token, Arc::as_ref))
+    render::tokens::details(state, state.tokens().find(&token.hash).map_or(token, Arc::as_ref))
 }
 
 pub(super) fn access(request: &CreateToken) -> Result<Access, Refusal> {
@@ -140,8 +139,9 @@ pub(crate) async fn list_tokens(
     let page = PageOf::<TokenId>::take(&mut query)?;
     query.finish()?;
     let state = app.state();
-    let body =
-        page.fill(state.tokens().all().range(page.range()), |_, token| Some((shown(&state, token), 0)));
+    let body = page.fill(state.tokens().all().range(page.range()), |_, token| {
+        Some((render::tokens::details(&state, token), 0))
+    });
     Ok(Answer::read(state.revision(), body))
 }
 
@@ -174,7 +174,7 @@ pub(crate) async fn revoke_own_token(
 
 async fn revoke(app: &App, key: Option<RequestKey>, id: TokenId) -> Result<Answer<TokenRevoked>, Refusal> {
     let written = app.submit(key, Intent::Command(Command::Token(TokenCommand::Revoke(id)))).await?;
-    let body = TokenRevoked { token_id: id.to_string(), revision: written.revision };
+    let body = TokenRevoked::new(id.to_string(), written.revision);
     Ok(Answer::written(written.revision, written.replayed, body))
 }
 
@@ -186,36 +186,9 @@ pub(crate) async fn whoami(
     query: QueryParameters,
 ) -> Result<Answer<TokenDetails>, Refusal> {
     query.finish()?;
-    let anonymous = || TokenDetails {
-        token_id: String::new(),
-        name: "anonymous".to_owned(),
-        role: Role::Admin,
-        queues: Vec::new(),
-        task_manager_id: None,
-        created_at: render::timestamp(LogicalTime::default()),
-        expires_at: None,
-        rate_limit: None,
-        user: None,
-    };
     let state = app.state();
-    Ok(Answer::read(state.revision(), actor.0.map_or_else(anonymous, |token| shown(&state, &token))))
-}
-
-fn shown(state: &domain::State, token: &Token) -> TokenDetails {
-    let (queues, task_manager_id) = match &token.access {
-        Access::Tenant(queues) => (queues.iter().cloned().collect(), None),
-        Access::Worker(id) => (Vec::new(), Some(id.clone())),
-        Access::Viewer | Access::Operator | Access::Admin => (Vec::new(), None),
-    };
-    TokenDetails {
-        token_id: token.hash.id().to_string(),
-        name: token.name.to_string(),
-        role: role_of(&token.access),
-        queues,
-        task_manager_id,
-        created_at: render::timestamp(token.created_at),
-        expires_at: token.expires_at.map(render::timestamp),
-        rate_limit: token.rate_limit,
-        user: state.user_of(token).map(Name::to_string),
-    }
+    Ok(Answer::read(
+        state.revision(),
+        actor.0.map_or_else(render::tokens::anonymous, |token| render::tokens::details(&state, &token)),
+    ))
 }

@@ -14,6 +14,7 @@ use crate::http::response::Answer;
 use crate::http::response::error::Refusal;
 use crate::http::routes::routes;
 use crate::leader::Intent;
+use crate::logging;
 
 routes! {
     finalize_upgrade: Leader, Admin;
@@ -41,7 +42,7 @@ pub(crate) async fn finalize_upgrade(
         check_members(&app, level).await?;
         let command = Command::RaiseFeatureLevel { level, confirmed_in };
         revision = app.submit(None, Intent::Command(command)).await?.revision;
-        tracing::info!(%previous, %level, "the upgrade is finalized");
+        logging::info!(%previous, %level, "the upgrade is finalized");
     }
     let body = UpgradeFinalized { feature_level: level.0, previous_feature_level: previous.0 };
     Ok(Answer::read(revision, body))

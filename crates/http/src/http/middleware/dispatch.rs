@@ -35,6 +35,7 @@ use crate::http::response::error::{self, Refusal};
 use crate::http::response::{LEADER, NODE, REVISION, Undecided};
 use crate::http::routes::{self, Place, Route};
 use crate::leader::{LeaderAddress, Leadership};
+use crate::logging;
 
 /// How often to recheck whether this node can serve, for changes that send no notification.
 const SETTLE_PAUSE: Duration = Duration::from_millis(10);
@@ -61,7 +62,7 @@ pub(crate) async fn dispatch(
     };
     let trace = request.headers().get("traceparent").and_then(|value| TraceId::of(value.as_bytes()));
     let span =
-        trace.map_or_else(tracing::Span::none, |trace| tracing::info_span!("request", trace_id = %trace));
+        trace.map_or_else(tracing::Span::none, |trace| logging::info_span!("request", trace_id = %trace));
     let served = panics::contain(serve(&app, (place, rule, trace), request, next)).instrument(span).await;
     let mut response = served.unwrap_or_else(|panics::Panicked| {
         panicked(&app, method, route.as_ref().map(MatchedPath::as_str)).into_response()
@@ -80,7 +81,7 @@ pub(crate) async fn dispatch(
 /// The response to a request whose handler panicked.
 pub(crate) fn panicked(app: &App, method: &'static str, route: Option<&str>) -> Refusal {
     app.services.metrics.http.panics.inc();
-    tracing::error!(method, route, "a handler panicked");
+    logging::error!(method, route, "a handler panicked");
     Refusal::new(ProblemCode::InternalError, "the server failed; its log says more")
 }
 
@@ -374,11 +375,11 @@ async fn send_on(app: &App, exchange: &Exchange, leader: &LeaderAddress, own_id:
         Forwarded::Answered(response) => Attempt::Served(streams::pass_on(app, &exchange.head, response)),
         Forwarded::Undecided => Attempt::NotYet(no_leader_known().into_response()),
         Forwarded::NotSent(reason) => {
-            tracing::debug!(leader = leader.node_id, reason, "a request could not be sent on to the leader");
+            logging::debug!(leader = leader.node_id, reason, "a request could not be sent on to the leader");
             Attempt::NotYet(Refusal::no_leader("the leader can not be reached").undecided().into_response())
         }
         Forwarded::Lost(reason) if exchange.is_write() => {
-            tracing::debug!(
+            logging::debug!(
                 leader = leader.node_id,
                 reason,
                 "the outcome of a request that was sent on is open"

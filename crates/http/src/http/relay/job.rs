@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use crate::api::launch_terms::LaunchTerms;
-use crate::api::work_files::WorkFiles;
 use crate::api::{Problem, ProblemCode};
 use crate::domain::allocation::{Allocation, AllocationPhase, EndedAllocation};
 use crate::domain::job::{Job, JobEnd, JobPhase};

@@ -9,7 +9,7 @@
 pub(crate) mod job;
 mod pulls;
 mod shares;
-pub(crate) mod streams;
+pub mod streams;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -23,11 +23,11 @@ use crate::api::relay::{ANSWER_TIMEOUT, Finding, Question};
 use crate::api::{Problem, ProblemCode};
 use crate::domain::TaskManagerId;
 
-pub(crate) struct Relay {
+pub struct Relay {
     table: Mutex<Table>,
     /// Random, so that the numbers of two servers do not meet.
     first_number: u64,
-    pub(crate) streams: streams::Streams,
+    pub streams: streams::Streams,
     pub(crate) pulls: pulls::Pulls,
 }
 
@@ -121,7 +121,7 @@ impl Relay {
     }
 
     /// `None` if the agent does not answer in time.
-    pub(crate) async fn ask(&self, agent: &TaskManagerId, question: Question) -> Option<Finding> {
+    pub async fn ask(&self, agent: &TaskManagerId, question: Question) -> Option<Finding> {
         let timeout = question.wait() + ANSWER_TIMEOUT;
         let (caller, finding) = oneshot::channel();
         let _open = self.enter(agent, Some((question, caller)));
@@ -129,7 +129,7 @@ impl Relay {
     }
 
     /// Drops an answer that no caller waits for.
-    pub(crate) fn answer(&self, agent: &TaskManagerId, number: u64, finding: Finding) {
+    pub fn answer(&self, agent: &TaskManagerId, number: u64, finding: Finding) {
         let open = self.table().inboxes.get_mut(agent).and_then(|inbox| inbox.open.remove(&number));
         if let Some((_, caller)) = open {
             let _ = caller.send(finding);

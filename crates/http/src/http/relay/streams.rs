@@ -69,7 +69,7 @@ impl FromRequestParts<App> for Upgrade {
 
 /// The streams that wait for their agents.
 #[derive(Default)]
-pub(crate) struct Streams(Mutex<BTreeMap<(TaskManagerId, Uuid), oneshot::Sender<Upgrade>>>);
+pub struct Streams(Mutex<BTreeMap<(TaskManagerId, Uuid), oneshot::Sender<Upgrade>>>);
 
 impl Streams {
     fn waiting(&self) -> MutexGuard<'_, BTreeMap<(TaskManagerId, Uuid), oneshot::Sender<Upgrade>>> {

@@ -118,7 +118,7 @@ impl PathParameters {
     }
 
     /// The parameter `name` as a `T`.
-    pub(crate) fn get<T>(&self, name: &str) -> Result<T, Refusal>
+    pub fn get<T>(&self, name: &str) -> Result<T, Refusal>
     where
         T: FromStr,
         T::Err: Display,
@@ -153,7 +153,7 @@ impl QueryParameters {
     }
 
     /// Takes the one value of `name`, as a `T`.
-    pub(crate) fn take<T>(&mut self, name: &str) -> Result<Option<T>, Refusal>
+    pub fn take<T>(&mut self, name: &str) -> Result<Option<T>, Refusal>
     where
         T: FromStr,
         T::Err: Display,
@@ -180,7 +180,7 @@ impl QueryParameters {
     }
 
     /// Refuses any parameter that the handler has not taken.
-    pub(crate) fn finish(self) -> Result<(), Refusal> {
+    pub fn finish(self) -> Result<(), Refusal> {
         match self.0.first() {
             None => Ok(()),
             Some((name, _)) => {

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use crate::logging;
+
 /// The id of a distributed trace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct TraceId(u128);
@@ -29,7 +31,7 @@ impl fmt::Display for TraceId {
 
 /// Logs an answered request. The route stands for the path, which is the client's text.
 pub(crate) fn log_request(trace: Option<TraceId>, (method, route): (&str, &str), status: u16, seconds: f64) {
-    tracing::debug!(
+    logging::debug!(
         trace_id = trace.map(tracing::field::display),
         method,
         route,

@@ -11,9 +11,9 @@ use axum::response::{IntoResponse, Response};
 use super::{AnswerFacts, Rendered};
 use crate::api::convert::InvalidField;
 use crate::api::problem::{LeaderHint, PROBLEM_MEDIA_TYPE};
-use crate::api::reasons::RefusalReasonCount;
+use crate::api::render;
 use crate::api::{Problem, ProblemCode};
-use crate::domain::{ElectionRejection, RefusalCount, Rejection, Revision, TokenRejection};
+use crate::domain::{ElectionRejection, Rejection, Revision, TokenRejection};
 use crate::http::cluster_view::{BarrierFailure, MembershipFailure};
 use crate::leader::{HeartbeatError, LeaderAddress, SubmitError};
 use crate::store::service::ServiceError;
@@ -80,7 +80,7 @@ impl Refusal {
     }
 
     /// The code.
-    pub(crate) fn code(&self) -> ProblemCode {
+    pub fn code(&self) -> ProblemCode {
         self.problem.code
     }
 
@@ -136,15 +136,6 @@ impl IntoResponse for Refusal {
 /// The leader as problems name it.
 pub(crate) fn leader_hint(leader: &LeaderAddress) -> LeaderHint {
     LeaderHint { node_id: leader.node_id, api_addr: leader.api_addr.clone() }
-}
-
-/// Counted reasons as answers show them.
-pub(crate) fn reasons(counts: &[RefusalCount]) -> Vec<RefusalReasonCount> {
-    let shown = |count: &RefusalCount| RefusalReasonCount {
-        reason: count.reason.code().to_owned(),
-        task_managers: count.task_managers,
-    };
-    counts.iter().map(shown).collect()
 }
 
 impl From<SubmitError> for Refusal {
@@ -252,7 +243,7 @@ impl From<&Rejection> for Refusal {
         let problem = Problem::new(code(rejection), format!("{rejection}{advice}"));
         match rejection {
             Rejection::InsufficientResources { reasons: counts, .. } => {
-                problem.with_reasons(reasons(counts)).into()
+                problem.with_reasons(render::reasons(counts)).into()
             }
             Rejection::InvalidCommand { field, .. } => problem.with_field(field.clone()).into(),
             Rejection::InvalidSetting(error) => problem.with_field(error.setting.clone()).into(),

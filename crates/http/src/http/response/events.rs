@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn the_manual_lists_every_kind() {
-        let manual = include_str!("../../../docs/events.md");
+        let manual = include_str!("../../../../../docs/events.md");
         for kind in KINDS {
             assert!(manual.contains(&format!("| `{kind}` |")), "docs/events.md has no row for `{kind}`");
         }

@@ -14,6 +14,7 @@ use super::close_signal::{CloseLevel, CloseSignal};
 use super::write_tracking::WriteTracker;
 use crate::clock::Clock;
 use crate::http::options::HttpOptions;
+use crate::logging;
 
 /// A moment as milliseconds since the connection began, plus one; zero is never.
 #[derive(Debug, Default)]
@@ -163,7 +164,7 @@ impl Activity {
     pub(crate) fn close_if_overdue(&self, options: &HttpOptions) -> bool {
         let reason = self.overdue(options).filter(|_| self.close_level() < CloseLevel::Abort);
         let Some(reason) = reason else { return false };
-        tracing::debug!(reason, "a connection is closed");
+        logging::debug!(reason, "a connection is closed");
         self.signal.raise(CloseLevel::Abort);
         true
     }

@@ -29,7 +29,8 @@ use crate::http::access::{AuditLog, Security};
 use crate::http::fast_path;
 use crate::http::middleware::head_limits::{FORWARDING_BYTES, FORWARDING_HEADERS};
 use crate::http::options::HttpOptions;
-use crate::http::{App, JobFiles, Services, router, store};
+use crate::http::{App, JobFiles, Services, router};
+use crate::logging;
 use crate::store::service;
 
 /// How long to wait after the listener failed, for example for want of file descriptors.
@@ -46,7 +47,7 @@ pub async fn serve(
 }
 
 /// Like [`serve`], with TLS and tokens.
-pub(crate) async fn serve_with(
+pub async fn serve_with(
     listener: TcpListener,
     services: Services,
     (options, security): (HttpOptions, Arc<Security>),
@@ -74,7 +75,7 @@ pub(crate) async fn serve_with(
             accepted = listener.accept() => match accepted {
                 Ok((stream, peer)) => server.admit(stream, peer.ip(), &mut connections),
                 Err(error) => {
-                    tracing::warn!(%error, "a connection could not be accepted");
+                    logging::warn!(%error, "a connection could not be accepted");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
             },
@@ -85,7 +86,7 @@ pub(crate) async fn serve_with(
     let grace = server.app.options.shutdown_grace;
     let ended = async { while connections.join_next().await.is_some() {} };
     if tokio::time::timeout(grace, ended).await.is_err() {
-        tracing::info!("connections are cut because their requests did not end in time");
+        logging::info!("connections are cut because their requests did not end in time");
         connections.shutdown().await;
     }
     let app = server.app.clone();
@@ -138,7 +139,7 @@ async fn serve_connection(app: &App, router: Router, stream: TcpStream, activity
     };
     let stream = match opened {
         Ok(socket) => ActivityStream::new(socket, Arc::clone(&activity)),
-        Err(error) => return tracing::debug!(%error, "a connection failed"),
+        Err(error) => return logging::debug!(%error, "a connection failed"),
     };
     // Both futures are boxed, so that a connection needs memory only for the path that it uses.
     if let Some(stream) = Box::pin(fast_path::serve(app, stream, &activity)).await {
@@ -172,7 +173,7 @@ async fn serve_ordinarily(
             biased;
             ended = connection.as_mut() => {
                 if let Err(error) = ended {
-                    tracing::debug!(%error, "a connection failed");
+                    logging::debug!(%error, "a connection failed");
                 }
                 return;
             }

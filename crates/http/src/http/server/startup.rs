@@ -28,6 +28,7 @@ use crate::http::access::{AuthMode, Security};
 use crate::http::handlers::health;
 use crate::http::response::error::Refusal;
 use crate::http::response::{Answer, NODE};
+use crate::logging;
 use crate::telemetry::Metrics;
 use crate::tls::ServerTls;
 
@@ -49,7 +50,7 @@ pub async fn serve_startup(
 
 /// Like [`serve_startup`], with TLS. No token can be checked yet, so a server that requires one shows no
 /// metrics.
-pub(crate) async fn serve_startup_with(
+pub async fn serve_startup_with(
     listener: &TcpListener,
     metrics: &Metrics,
     reason: watch::Receiver<String>,
@@ -74,7 +75,7 @@ pub(crate) async fn serve_startup_with(
                 oldest_first.push_back(connections.spawn(served));
             }
             Err(error) => {
-                tracing::warn!(%error, "a connection could not be accepted");
+                logging::warn!(%error, "a connection could not be accepted");
                 tokio::time::sleep(PATIENCE).await;
             }
         }
@@ -87,7 +88,7 @@ async fn serve_once(stream: TcpStream, tls: Option<Arc<ServerTls>>, router: Rout
     builder.http1().timer(TokioTimer::new()).keep_alive(false);
     let connection = builder.serve_connection(TokioIo::new(stream), TowerToHyperService::new(router));
     if let Err(error) = connection.await {
-        tracing::debug!(%error, "a connection failed");
+        logging::debug!(%error, "a connection failed");
     }
 }
 

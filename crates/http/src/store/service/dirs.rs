@@ -8,8 +8,8 @@ use super::{OpenStore, ServiceError, chunk_key};
 use crate::api::ProblemCode;
 use crate::api::launch_terms::LaunchTerms;
 use crate::api::store::{ContentId, DIR_CHUNKS_MAX, DIR_STREAM_BYTES_MAX, Dir};
-use crate::api::work_files::{StoredDir, WorkFiles};
-use crate::domain::{JobId, QueueName, Rejection, WorkSpec};
+use crate::api::work_files::StoredDir;
+use crate::domain::{QueueName, WorkSpec};
 
 const LOOKUPS_AT_ONCE: usize = 16;
 

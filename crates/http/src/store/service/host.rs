@@ -9,7 +9,7 @@ use crate::domain::{ClusterId, QueueName};
 use crate::replica::Replica;
 
 /// The server that runs the service.
-pub(crate) trait Host: Send + Sync {
+pub trait Host: Send + Sync {
     fn replica(&self) -> &Replica;
     fn clock(&self) -> &dyn Clock;
     fn member_count(&self) -> usize;
@@ -26,7 +26,7 @@ pub(crate) trait Host: Send + Sync {
 
 /// Why the service has not done a request.
 #[derive(Debug)]
-pub(crate) enum ServiceError {
+pub enum ServiceError {
     Refused(Box<Problem>),
     /// The leader can do it. The text says why this server cannot.
     NotLeader(String),

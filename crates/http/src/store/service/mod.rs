@@ -42,7 +42,7 @@ const CACHED_ENTRIES_MAX: u64 = 1_024;
 const PROBLEM_CHARS_MAX: usize = 400;
 
 /// The store of one server, with its limits.
-pub(crate) struct StoreService {
+pub struct StoreService {
     store: Store,
     size_bytes: u64,
     retention: Duration,
@@ -80,7 +80,7 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl StoreService {
-    pub(crate) fn new(store: Store, size_bytes: u64, retention: Duration, is_private: bool) -> Self {
+    pub fn new(store: Store, size_bytes: u64, retention: Duration, is_private: bool) -> Self {
         Self {
             store,
             size_bytes,
@@ -94,7 +94,7 @@ impl StoreService {
         }
     }
 
-    pub(crate) fn is_in_use(&self, level: FeatureLevel, member_count: impl FnOnce() -> usize) -> bool {
+    pub fn is_in_use(&self, level: FeatureLevel, member_count: impl FnOnce() -> usize) -> bool {
         level >= FeatureLevel::FOUR && !(self.is_private && member_count() > 1)
     }
 
@@ -128,7 +128,7 @@ impl StoreService {
         Ok(OpenStore { host, service: Arc::clone(self), session })
     }
 
-    pub(crate) fn alarms(self: &Arc<Self>, host: Arc<dyn Host>) -> Vec<Alarm> {
+    pub fn alarms(self: &Arc<Self>, host: Arc<dyn Host>) -> Vec<Alarm> {
         if !self.is_used_by(host.as_ref()) {
             return Vec::new();
         }
@@ -186,13 +186,13 @@ fn unavailable(cause: &str) -> ServiceError {
 
 impl OpenStore {
     pub(crate) fn status(&self) -> StoreStatus {
-        StoreStatus {
-            configured: true,
-            used_bytes: self.accounts().total(),
-            size_bytes: self.service.size_bytes,
-            retention: self.service.retention.into(),
-            available: self.service.problem().is_none(),
-        }
+        let mut status = StoreStatus::default();
+        status.configured = true;
+        status.used_bytes = self.accounts().total();
+        status.size_bytes = self.service.size_bytes;
+        status.retention = self.service.retention.into();
+        status.available = self.service.problem().is_none();
+        status
     }
 
     fn accounts(&self) -> MutexGuard<'_, Accounts> {

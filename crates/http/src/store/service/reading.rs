@@ -45,22 +45,20 @@ impl OpenStore {
         Ok(Some(match topic {
             Topic::Log { stderr, offset, tail, .. } => {
                 let logs = [&record.stdout, &record.stderr];
-                let piece = reader.log(logs[usize::from(*stderr)], *offset, *tail).await?;
+                let mut piece = reader.log(logs[usize::from(*stderr)], *offset, *tail).await?;
                 let other = logs[usize::from(!*stderr)];
-                Finding::Log(LogPiece {
-                    other_stream_has_output: other.size > 0 || other.lost.is_some(),
-                    ..piece
-                })
+                piece.other_stream_has_output = other.size > 0 || other.lost.is_some();
+                Finding::Log(piece)
             }
             Topic::Files { path, cursor, .. } => match record.files.get(&normalized(path)) {
                 Some(file) => {
                     let is_small = file.span.bytes <= LISTED_CONTENT_BYTES;
                     let content = reader.read(file.span, 0, if is_small { u64::MAX } else { 0 }).await?;
-                    Finding::Files(FileListing {
-                        file: entry(path, Some(file)),
-                        content,
-                        ..FileListing::default()
-                    })
+
+                    let mut listing = FileListing::default();
+                    listing.file = entry(path, Some(file));
+                    listing.content = content;
+                    Finding::Files(listing)
                 }
                 None => directory(&record.files, path, cursor.as_deref()),
             },
@@ -92,9 +90,13 @@ fn entry(path: &str, file: Option<&StoredResult>) -> FileEntry {
     let name = normalized(path).rsplit('/').next().unwrap_or_default().to_owned();
     match file {
         Some(&StoredResult { span, executable, version }) => {
-            FileEntry { name, kind: FileKind::File, size: span.bytes, executable, version }
+            let mut entry = FileEntry::new(name, FileKind::File);
+            entry.size = span.bytes;
+            entry.executable = executable;
+            entry.version = version;
+            entry
         }
-        None => FileEntry { name, kind: FileKind::Directory, ..FileEntry::default() },
+        None => FileEntry::new(name, FileKind::Directory),
     }
 }
 
@@ -113,13 +115,13 @@ fn directory(files: &BTreeMap<String, StoredResult>, path: &str, cursor: Option<
     let page = children.into_iter().filter(|(name, _)| Some(*name) > cursor).take(FILES_PER_PAGE);
     let items: Vec<_> = page.map(|(name, file)| entry(name, file)).collect();
     let next_cursor = items.get(FILES_PER_PAGE - 1).map(|last| last.name.clone());
-    Finding::Files(FileListing {
-        file: entry(path, None),
-        items,
-        next_cursor,
-        only_results: true,
-        content: Vec::new(),
-    })
+
+    let mut listing = FileListing::default();
+    listing.file = entry(path, None);
+    listing.items = items;
+    listing.next_cursor = next_cursor;
+    listing.only_results = true;
+    Finding::Files(listing)
 }
 
 impl Reader<'_> {
@@ -164,17 +166,17 @@ impl Reader<'_> {
         let offset = wanted.max(start);
         let data = self.read(span, offset - start, LOG_PIECE_BYTES).await?;
         let next_offset = offset.saturating_add(data.len() as u64);
-        Ok(LogPiece {
-            data,
-            offset,
-            next_offset,
-            size: log.size,
-            ended: next_offset >= log.size,
-            removed_bytes: offset - wanted,
-            lost: log.lost,
-            file_missing: log.file_missing,
-            other_stream_has_output: false,
-        })
+
+        let mut piece = LogPiece::default();
+        piece.data = data;
+        piece.offset = offset;
+        piece.next_offset = next_offset;
+        piece.size = log.size;
+        piece.ended = next_offset >= log.size;
+        piece.removed_bytes = offset - wanted;
+        piece.lost = log.lost;
+        piece.file_missing = log.file_missing;
+        Ok(piece)
     }
 
     async fn start_of_tail(&self, log: &StoredLog, mut lines: u64) -> Result<u64, ServiceError> {

@@ -59,14 +59,15 @@ impl Adopted {
 
 /// The allocations of one job on one lost TaskManager.
 #[derive(Debug, Default)]
-pub(crate) struct UnreachableWork {
-    pub(crate) slots: u32,
+pub struct UnreachableWork {
+    pub slots: u32,
     /// When the work has surely stopped.
-    pub(crate) until: LogicalTime,
+    pub until: LogicalTime,
 }
 
 impl State {
-    pub(crate) fn unreachable_work(&self, job: &Job) -> BTreeMap<&TaskManagerId, UnreachableWork> {
+    #[doc(hidden)] // Internal.
+    pub fn unreachable_work(&self, job: &Job) -> BTreeMap<&TaskManagerId, UnreachableWork> {
         let mut lost = BTreeMap::<_, UnreachableWork>::new();
         let has_lost = self.indexes.capacity.totals(Availability::Lost).task_managers > 0;
         for held in job.allocations.iter().take_while(|_| has_lost).filter_map(|id| self.allocations.get(id))

@@ -21,7 +21,7 @@ pub(super) fn check_uploaded(job: &Job, work: Option<&WorkSpec>) -> Result<(), R
     }
 }
 
-pub(crate) fn check_files(files: &[InputFile]) -> Result<(), Rejection> {
+pub fn check_files(files: &[InputFile]) -> Result<(), Rejection> {
     check_length("files", files.len(), limits::INPUT_FILES_MAX)?;
     let bytes: usize = files.iter().map(|file| file.content.len()).sum();
     if files.is_empty() {

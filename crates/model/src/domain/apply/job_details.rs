@@ -11,7 +11,7 @@ use crate::domain::{
 };
 
 /// Refuses a text that is not the name of a job.
-pub(crate) fn check_job_name(name: &str) -> Result<(), Rejection> {
+pub fn check_job_name(name: &str) -> Result<(), Rejection> {
     let max = limits::JOB_NAME_BYTES_MAX;
     if name.trim().is_empty() {
         Err(invalid("name", "a job's name must not be blank"))

@@ -43,10 +43,10 @@ mod usage;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-pub(crate) use self::inputs::check_files;
-pub(crate) use self::job_details::check_job_name;
+pub use self::inputs::check_files;
+pub use self::job_details::check_job_name;
 pub use self::shape::{check_demand, check_devices};
-pub(crate) use self::usage::check_half_life;
+pub use self::usage::check_half_life;
 use super::allocation::{FailedWork, FailureCause};
 use super::command::{Command, KeyedCommand, Record};
 use super::event::Event;
@@ -102,7 +102,8 @@ impl State {
     }
 
     /// Like [`Self::apply`], for a record of any level.
-    pub(crate) fn apply_record(&mut self, record: &LogRecord) -> Applied {
+    #[doc(hidden)] // Internal.
+    pub fn apply_record(&mut self, record: &LogRecord) -> Applied {
         match record {
             LogRecord::Begin(start) => self.begin_session(start, FeatureLevel::ONE),
             LogRecord::Found(level, start) => self.begin_session(start, *level),
@@ -166,7 +167,8 @@ impl State {
     }
 
     /// Like [`Self::apply_command`], for a command of any level.
-    pub(crate) fn apply_step(&mut self, round: &mut RoundInProgress, step: &Step) -> Outcome {
+    #[doc(hidden)] // Internal.
+    pub fn apply_step(&mut self, round: &mut RoundInProgress, step: &Step) -> Outcome {
         self.take_in(round, step, digest_of(step)).clone()
     }
 

@@ -6,19 +6,16 @@ use std::sync::Arc;
 
 use super::Transaction;
 use super::attempts::TaskEnd;
-use super::disconnect::Adopted;
-use super::health::inherited_status;
-use super::shape::{check_devices, check_labels, check_length, check_offer, check_room, cut_reason, invalid};
+use super::shape::{check_length, cut_reason};
 use crate::codec::FeatureLevel;
 use crate::domain::allocation::{AllocationPhase, EndReason, FailureCause};
-use crate::domain::constraint::Labels;
 use crate::domain::event::Event;
-use crate::domain::ids::{AllocationId, Epoch, LogicalTime, TaskManagerId, TaskManagerSession};
+use crate::domain::ids::{AllocationId, Epoch, LogicalTime, TaskManagerId};
 use crate::domain::limits;
 use crate::domain::model::cordons::KeptCordon;
 use crate::domain::outcome::{Rejection, Reply};
-use crate::domain::task_manager::{Condition, Offer, TaskManager};
-use crate::domain::{Capabilities, Exit, Health, MachineHealth, Resumption, WorkerStatus};
+use crate::domain::task_manager::{Condition, TaskManager};
+use crate::domain::{Exit, Health, MachineHealth};
 
 impl Transaction<'_> {
     /// An operator removes a TaskManager. Its tasks start again when an agent that still answers has stopped

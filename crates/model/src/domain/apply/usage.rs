@@ -10,7 +10,7 @@ use crate::domain::{
 
 const HALF_LIFE: &str = "usage_half_life";
 
-pub(crate) fn check_half_life(ms: u64) -> Result<(), Rejection> {
+pub fn check_half_life(ms: u64) -> Result<(), Rejection> {
     if ms == 0 || HALF_LIVES_MS.contains(&ms) {
         return Ok(());
     }

@@ -101,14 +101,14 @@ pub struct JobDetailsPatch {
 /// An answer that the released `Reply` has no variant for. It is stored and hashed as a `Reply` of the same
 /// shape.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ExtendedReply {
+pub enum ExtendedReply {
     JobNumber(u64),
     ImagePinned,
 }
 
 impl ExtendedReply {
     /// Reads the reply to `NextJobNumber`.
-    pub(crate) fn job_number(reply: &Reply) -> Option<u64> {
+    pub fn job_number(reply: &Reply) -> Option<u64> {
         if let Reply::NodeId(number) = reply { Some(*number) } else { None }
     }
 }

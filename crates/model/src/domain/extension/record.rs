@@ -69,7 +69,7 @@ impl LogRecord {
     }
 
     /// `None` if it holds an extended command.
-    pub(crate) fn into_released(self) -> Option<Record> {
+    pub fn into_released(self) -> Option<Record> {
         Some(match self {
             Self::Begin(start) => Record::Begin(start),
             Self::Round(round) => Record::Round(round.into_released()?),
@@ -102,7 +102,7 @@ impl Operation {
     }
 
     /// See [`Command::is_release`].
-    pub(crate) fn is_release(&self) -> bool {
+    pub fn is_release(&self) -> bool {
         self.released().is_some_and(Command::is_release)
     }
 }

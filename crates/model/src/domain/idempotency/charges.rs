@@ -35,7 +35,8 @@ impl<Id: Ord + Clone> Charges<Id> {
 
 impl State {
     /// The tenant of a new key, if it has used up its share of the table.
-    pub(crate) fn tenant_without_room(&self, request: &RequestKey) -> Option<QueueName> {
+    #[doc(hidden)] // Internal.
+    pub fn tenant_without_room(&self, request: &RequestKey) -> Option<QueueName> {
         let (table, limit) = (&self.idempotency, self.settings.idempotency_keys_max);
         request.key.tenant().filter(|tenant| {
             let held = table.charges.by_tenant.iter().chain(table.sequences.charges.by_tenant.iter());

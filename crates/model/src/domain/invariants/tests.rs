@@ -159,7 +159,7 @@ fn the_numbers_are_in_order_and_the_names_differ() {
 
 #[test]
 fn the_page_of_the_invariants_names_all_of_them() {
-    let page = include_str!("../../../docs/invariants.md");
+    let page = include_str!("../../../../../docs/invariants.md");
     for Invariant { number, name, description, .. } in super::all() {
         let row = format!("| I{number} | {name} | {description} |");
         assert!(page.contains(&row), "docs/invariants.md lacks the line\n{row}");

@@ -88,11 +88,13 @@ impl Allocation {
         Some(self.granted_at.after(self.work.as_ref()?.max_duration_ms?)).filter(|_| !self.is_pulling())
     }
 
-    pub(crate) fn image(&self) -> Option<&str> {
+    #[doc(hidden)] // Internal.
+    pub fn image(&self) -> Option<&str> {
         self.work.as_ref()?.image()
     }
 
-    pub(crate) fn is_pulling(&self) -> bool {
+    #[doc(hidden)] // Internal.
+    pub fn is_pulling(&self) -> bool {
         self.phase == AllocationPhase::Pending && self.image().is_some()
     }
 
@@ -107,7 +109,8 @@ impl Allocation {
         (terms.keep_for_ms > 0 && !terms.replace).then_some(terms.keep_for_ms)
     }
 
-    pub(crate) fn batch_task(&self) -> Option<&Task> {
+    #[doc(hidden)] // Internal.
+    pub fn batch_task(&self) -> Option<&Task> {
         self.task.as_deref().filter(|_| self.requirement.is_some())
     }
 
@@ -115,7 +118,8 @@ impl Allocation {
         self.lingering.as_ref()?.unreachable_until
     }
 
-    pub(crate) fn stopping(&self) -> Option<&Stopping> {
+    #[doc(hidden)] // Internal.
+    pub fn stopping(&self) -> Option<&Stopping> {
         self.lingering.as_ref()?.stopping.as_ref()
     }
 
@@ -237,7 +241,8 @@ impl EndReason {
     }
 
     /// Whether the agent has refused what the job asked for. Released agents say so only in words.
-    pub(crate) fn is_fault_of_job(&self) -> bool {
+    #[doc(hidden)] // Internal.
+    pub fn is_fault_of_job(&self) -> bool {
         self.has_unusable_image()
             || matches!(self, Self::StartFailed(detail) if detail.contains("the variable `") || detail.contains("`stop_grace_max`"))
     }

@@ -19,7 +19,7 @@ const INNOCENT_AFTER_MS: u64 = 3_600_000;
 
 /// Why an attempt has ended. Append only.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum AttemptCause {
+pub enum AttemptCause {
     Exited,
     MaxDuration,
     StartFailed,
@@ -62,7 +62,7 @@ impl AttemptCause {
     }
 
     /// The stable name in answers.
-    pub(crate) fn code(self) -> &'static str {
+    pub fn code(self) -> &'static str {
         match self {
             Self::Exited => "exited",
             Self::MaxDuration => "max_duration",
@@ -108,7 +108,7 @@ impl AttemptCause {
 
 /// How the cluster judges the end of one allocation of a batch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Verdict {
+pub struct Verdict {
     pub(crate) cause: AttemptCause,
     /// Whether a failure is not the task's own, and uses up no retry.
     pub(crate) is_excused: bool,
@@ -175,7 +175,7 @@ pub struct ProcessEnd {
 
 /// Why a running task is going to be stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) enum StopNotice {
+pub enum StopNotice {
     Drain,
     Preemption,
 }

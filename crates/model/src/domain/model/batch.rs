@@ -78,7 +78,7 @@ pub enum BatchPhase {
 
 /// How an attempt has ended. A gang's attempt has the greatest result of its members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) enum AttemptResult {
+pub enum AttemptResult {
     Succeeded,
     Failed,
     NotStarted,
@@ -101,8 +101,8 @@ impl AttemptResult {
 
 /// A task, or a gang, that has started and has no final result.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct OpenTask {
-    pub(crate) attempts: u32,
+pub struct OpenTask {
+    pub attempts: u32,
     pub(crate) failures: u32,
     failed_starts: u32,
     /// The result of the present attempt so far, and its cause.
@@ -126,26 +126,26 @@ pub(crate) struct FailedRange {
 
 /// The end of a task's allocation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct EndedAttempt {
-    pub(crate) index: u32,
-    pub(crate) attempt: u32,
-    pub(crate) allocation: AllocationId,
-    pub(crate) task_manager: TaskManagerId,
-    pub(crate) reason: EndReason,
-    pub(crate) at: LogicalTime,
+pub struct EndedAttempt {
+    pub index: u32,
+    pub attempt: u32,
+    pub allocation: AllocationId,
+    pub task_manager: TaskManagerId,
+    pub reason: EndReason,
+    pub at: LogicalTime,
     #[serde(with = "level_4")]
-    pub(crate) verdict: Option<Verdict>,
+    pub verdict: Option<Verdict>,
 }
 
 impl EndedAttempt {
     /// `None` for a member that was only stopped with its gang.
-    pub(crate) fn result(&self) -> Option<AttemptResult> {
+    pub fn result(&self) -> Option<AttemptResult> {
         let is_excused = self.verdict.as_ref().is_some_and(|verdict| verdict.is_excused);
         if is_excused { Some(AttemptResult::Interrupted) } else { AttemptResult::of(&self.reason) }
     }
 
     /// The name of the cause, if the reason has only the nearest.
-    pub(crate) fn exact_cause(&self) -> Option<&'static str> {
+    pub fn exact_cause(&self) -> Option<&'static str> {
         let cause = self.verdict.as_ref()?.cause;
         (cause != AttemptCause::of(&self.reason)).then(|| cause.code())
     }
@@ -160,34 +160,34 @@ pub struct BatchJob {
     pub succeeded: u32,
     /// The tasks that have used up their retries.
     pub failed: u32,
-    pub(crate) submitted_at: LogicalTime,
-    pub(crate) ended_at: Option<LogicalTime>,
+    pub submitted_at: LogicalTime,
+    pub ended_at: Option<LogicalTime>,
     /// When the job of an ended batch is deleted.
-    pub(crate) expires_at: Option<LogicalTime>,
+    pub expires_at: Option<LogicalTime>,
     /// No task from this index on has started.
-    pub(crate) next: u32,
-    pub(crate) open: CowMap<u32, OpenTask>,
-    pub(crate) running: CowMap<u32, AllocationId>,
+    pub next: u32,
+    pub open: CowMap<u32, OpenTask>,
+    pub running: CowMap<u32, AllocationId>,
     /// The open tasks in their backoff, and those after it.
-    pub(crate) delayed: CowSet<(LogicalTime, u32)>,
-    pub(crate) ready: CowSet<u32>,
+    pub delayed: CowSet<(LogicalTime, u32)>,
+    pub ready: CowSet<u32>,
     /// Whether the members of the gang's present attempt are being stopped.
-    pub(crate) is_stopping: bool,
+    pub is_stopping: bool,
     /// Whether any task has ended for another reason than a failed start.
     has_run: bool,
     /// By their last index.
     pub(crate) failed_ranges: CowMap<u32, FailedRange>,
     /// The latest, oldest first.
-    pub(crate) failed_attempts: VecDeque<Arc<EndedAttempt>>,
+    pub failed_attempts: VecDeque<Arc<EndedAttempt>>,
     /// The TaskManagers that may have its output, each with its newest grant.
-    pub(crate) task_managers: CowMap<TaskManagerId, FencingToken>,
+    pub task_managers: CowMap<TaskManagerId, FencingToken>,
     #[serde(with = "level_4")]
-    pub(crate) faults: BatchFaults,
+    pub faults: BatchFaults,
     /// The notice of any member of the gang's present attempt.
     #[serde(with = "level_4")]
     pub(crate) gang_notice: Option<StopNotice>,
     #[serde(with = "level_4")]
-    pub(crate) controls: Controls,
+    pub controls: Controls,
 }
 
 pub(crate) fn count(length: usize) -> u32 {
@@ -225,7 +225,7 @@ impl BatchJob {
     }
 
     /// The key of a task in `open`.
-    pub(crate) fn unit_of(&self, index: u32) -> u32 {
+    pub fn unit_of(&self, index: u32) -> u32 {
         if self.is_gang() { 0 } else { index }
     }
 
@@ -234,7 +234,7 @@ impl BatchJob {
         self.spec.requirement.min.max(1)
     }
 
-    pub(crate) fn unfinished(&self) -> u32 {
+    pub fn unfinished(&self) -> u32 {
         self.spec.tasks - self.succeeded - self.failed - self.controls.cancelled
     }
 

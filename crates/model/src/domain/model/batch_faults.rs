@@ -56,12 +56,12 @@ impl Streak {
 
 /// The part of a batch that feature level 4 added.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct BatchFaults {
+pub struct BatchFaults {
     pub(crate) suspects: CowMap<TaskManagerId, Streak>,
     /// Failures on machines that succeeded afterwards. They show how often the tasks fail by themselves.
     own_failures: u32,
     /// The machines that get no task now, each with the end of that.
-    pub(crate) avoided: BTreeMap<TaskManagerId, LogicalTime>,
+    pub avoided: BTreeMap<TaskManagerId, LogicalTime>,
     /// When `avoided` is decided again.
     pub(crate) review_at: Option<LogicalTime>,
 }

@@ -53,7 +53,7 @@ pub struct Invitation {
 
 impl Invitation {
     /// Why it does not work at `now`.
-    pub(crate) fn obstacle(&self, now: LogicalTime) -> Option<Unaccepted> {
+    pub fn obstacle(&self, now: LogicalTime) -> Option<Unaccepted> {
         if self.uses > 0 && matches!(self.invitee, Invitee::Person { .. }) {
             Some(Unaccepted::Used)
         } else if self.is_revoked {
@@ -92,7 +92,7 @@ impl NewToken {
         Token { hash: self.hash, name, access, created_at: self.at, expires_at, rate_limit: None }
     }
 
-    pub(crate) fn of_worker(self, id: &TaskManagerId) -> Token {
+    pub fn of_worker(self, id: &TaskManagerId) -> Token {
         let name = Name::new(id.as_str()).or_else(|_| Name::new("worker")).expect("the second name is valid");
         self.token(name, Access::Worker(id.clone()), Some(self.life_ms))
     }
@@ -115,7 +115,7 @@ pub enum CredentialCommand {
 
 /// Why an invitation or a key gives no token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Unaccepted {
+pub enum Unaccepted {
     #[error(
         "this cluster does not know the invitation; it may be long expired, or newer than a restored backup"
     )]
@@ -153,39 +153,45 @@ pub(in crate::domain) struct Credentials {
 
 /// The owner of a job.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Owner {
-    pub(crate) name: Name,
+pub struct Owner {
+    pub name: Name,
     /// Whether an admin has given the name as a token's `user`.
-    pub(crate) is_user: bool,
+    pub is_user: bool,
 }
 
 impl State {
-    pub(crate) fn invitations(&self) -> &CowMap<TokenId, Arc<Invitation>> {
+    #[doc(hidden)] // Internal.
+    pub fn invitations(&self) -> &CowMap<TokenId, Arc<Invitation>> {
         &self.extension.credentials.invitations
     }
 
-    pub(crate) fn invitation(&self, hash: &TokenHash) -> Option<&Invitation> {
+    #[doc(hidden)] // Internal.
+    pub fn invitation(&self, hash: &TokenHash) -> Option<&Invitation> {
         self.invitations().get(&hash.id()).map(Arc::as_ref).filter(|known| known.hash.matches(hash))
     }
 
-    pub(crate) fn user_of(&self, token: &Token) -> Option<&Name> {
+    #[doc(hidden)] // Internal.
+    pub fn user_of(&self, token: &Token) -> Option<&Name> {
         self.extension.credentials.users.get(&token.hash.id())
     }
 
     /// Whether its holder replaces it by itself.
-    pub(crate) fn is_renewed(&self, token: &Token) -> bool {
+    #[doc(hidden)] // Internal.
+    pub fn is_renewed(&self, token: &Token) -> bool {
         let Access::Worker(id) = &token.access else { return false };
         let worker = self.extension.credentials.workers.get(id);
         worker.is_some_and(|worker| worker.tokens.contains(&token.hash.id()))
     }
 
-    pub(crate) fn check_key(&self, id: &TaskManagerId, key: &TokenHash) -> Result<(), Unaccepted> {
+    #[doc(hidden)] // Internal.
+    pub fn check_key(&self, id: &TaskManagerId, key: &TokenHash) -> Result<(), Unaccepted> {
         let is_known = self.extension.credentials.workers.get(id).is_some_and(|own| own.key.matches(key));
         if is_known { Ok(()) } else { Err(Unaccepted::UnknownKey(id.clone())) }
     }
 
     /// The token that `acceptor` gets for the invitation with this hash.
-    pub(crate) fn invited_token(
+    #[doc(hidden)] // Internal.
+    pub fn invited_token(
         &self,
         hash: &TokenHash,
         acceptor: &Acceptor,
@@ -220,13 +226,15 @@ impl State {
             || self.pools().workers().contains_key(id)
     }
 
-    pub(crate) fn owner_of(&self, job: &JobId) -> Option<Owner> {
+    #[doc(hidden)] // Internal.
+    pub fn owner_of(&self, job: &JobId) -> Option<Owner> {
         let details = self.extension.jobs.get(job)?;
         Some(Owner { name: details.owner.clone()?, is_user: details.is_owned_by_user })
     }
 
     /// The owner of the jobs that `token` creates. Launched work acts for the owner of its own job.
-    pub(crate) fn owner_behind(&self, token: &Token) -> Option<Owner> {
+    #[doc(hidden)] // Internal.
+    pub fn owner_behind(&self, token: &Token) -> Option<Owner> {
         let named = token.name.as_str().strip_prefix(ALLOCATION_TOKEN_PREFIX).and_then(|id| id.parse().ok());
         // An admin can give any token such a name.
         let allocation = named

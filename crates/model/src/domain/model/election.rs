@@ -213,7 +213,8 @@ impl Elections {
     }
 
     /// The bytes of all records.
-    pub(crate) fn bytes(&self) -> usize {
+    #[doc(hidden)] // Internal.
+    pub fn bytes(&self) -> usize {
         self.bytes
     }
 

@@ -437,11 +437,13 @@ impl IdempotencyKey {
     }
 
     /// Returns this key, charged to the share of `tenant`.
-    pub(crate) fn charged_to(&self, tenant: &QueueName) -> Self {
+    #[doc(hidden)] // Internal.
+    pub fn charged_to(&self, tenant: &QueueName) -> Self {
         Self([self.as_str(), tenant.as_str()].join(" ").into())
     }
 
-    pub(crate) fn tenant(&self) -> Option<QueueName> {
+    #[doc(hidden)] // Internal.
+    pub fn tenant(&self) -> Option<QueueName> {
         QueueName::new(self.0.split_once(' ')?.1).ok()
     }
 }

@@ -83,7 +83,8 @@ impl RequirementState {
         (self.requirement.desired + self.surge()).saturating_sub(self.held())
     }
 
-    pub(crate) fn held(&self) -> u32 {
+    #[doc(hidden)] // Internal.
+    pub fn held(&self) -> u32 {
         u32::try_from(self.granted.len()).unwrap_or(u32::MAX)
     }
 

@@ -25,15 +25,18 @@ pub struct JobDetails {
 }
 
 impl State {
-    pub(crate) fn job_details(&self, id: &JobId) -> JobDetails {
+    #[doc(hidden)] // Internal.
+    pub fn job_details(&self, id: &JobId) -> JobDetails {
         self.extension.jobs.get(id).map(|details| JobDetails::clone(details)).unwrap_or_default()
     }
 
-    pub(crate) fn pinned_digest(&self, job: &JobId, image: &str) -> Option<&Arc<str>> {
+    #[doc(hidden)] // Internal.
+    pub fn pinned_digest(&self, job: &JobId, image: &str) -> Option<&Arc<str>> {
         self.extension.jobs.get(job)?.images.get(image)
     }
 
-    pub(crate) fn has_private_env(&self, job: &JobId) -> bool {
+    #[doc(hidden)] // Internal.
+    pub fn has_private_env(&self, job: &JobId) -> bool {
         self.extension.jobs.get(job).is_some_and(|details| details.has_private_env)
     }
 }

@@ -20,11 +20,11 @@ pub struct KeptFor {
     pub launchers: BTreeMap<Name, BTreeSet<QueueName>>,
     /// The images of each launcher that has a rule for them. `apply` sets it.
     #[serde(with = "level_4")]
-    pub(crate) images: BTreeMap<Name, ImageRule>,
+    pub images: BTreeMap<Name, ImageRule>,
 }
 
 impl KeptFor {
-    pub(crate) fn admits(&self, queue: Lineage<'_>, launcher: Option<&Name>) -> bool {
+    pub fn admits(&self, queue: Lineage<'_>, launcher: Option<&Name>) -> bool {
         let admits =
             |kept: &BTreeSet<QueueName>| kept.is_empty() || queue.names().any(|name| kept.contains(name));
         admits(&self.machine)

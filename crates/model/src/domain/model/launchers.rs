@@ -32,12 +32,12 @@ pub struct LauncherRule {
     pub as_owner: bool,
 }
 
-pub(crate) fn is_variable_name(text: &str) -> bool {
+pub fn is_variable_name(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte))
 }
 
 impl LauncherRule {
-    pub(crate) fn allows(&self, name: &str) -> bool {
+    pub fn allows(&self, name: &str) -> bool {
         let matches = |pattern: &String| match pattern.strip_suffix('*') {
             Some(prefix) => name.starts_with(prefix),
             None => name == pattern,
@@ -48,7 +48,7 @@ impl LauncherRule {
         is_variable_name(name) && self.env_allowed.iter().any(matches)
     }
 
-    pub(crate) fn refusal_of_image(&self, image: Option<&str>) -> Option<String> {
+    pub fn refusal_of_image(&self, image: Option<&str>) -> Option<String> {
         match (image, &self.no_containers) {
             (None, _) => self.images.is_required.then(|| "it runs only work with an image".to_owned()),
             (Some(_), _) if self.images.patterns.is_empty() => Some("it has no `images`".to_owned()),
@@ -60,7 +60,7 @@ impl LauncherRule {
         }
     }
 
-    pub(crate) fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         let texts = self.env_allowed.iter().chain(&self.env_reserved).chain(&self.images.patterns);
         texts.chain(&self.no_containers).map(|text| text.len() + 1).sum()
     }
@@ -88,7 +88,7 @@ impl ImageRule {
         Self { patterns: vec!["*".to_owned()], is_required: false }
     }
 
-    pub(crate) fn admits(&self, image: Option<&str>) -> bool {
+    pub fn admits(&self, image: Option<&str>) -> bool {
         let Some(image) = image else { return !self.is_required };
         self.patterns.iter().any(|pattern| match pattern.strip_suffix('*') {
             Some(prefix) => image.starts_with(prefix),
@@ -100,11 +100,13 @@ impl ImageRule {
 }
 
 impl State {
-    pub(crate) fn launchers_of(&self, id: &TaskManagerId) -> Option<&LauncherRules> {
+    #[doc(hidden)] // Internal.
+    pub fn launchers_of(&self, id: &TaskManagerId) -> Option<&LauncherRules> {
         self.extension.launchers.get(id).map(Arc::as_ref)
     }
 
-    pub(crate) fn launchers_of_pool(&self, name: &PoolName) -> Option<&LauncherRules> {
+    #[doc(hidden)] // Internal.
+    pub fn launchers_of_pool(&self, name: &PoolName) -> Option<&LauncherRules> {
         self.extension.pool_launchers.get(name).map(Arc::as_ref)
     }
 }

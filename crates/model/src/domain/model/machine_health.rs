@@ -12,7 +12,7 @@ pub(crate) const BLAMES_MIN: usize = 3;
 
 /// A job whose task failed on the TaskManager and succeeded elsewhere.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Blame {
+pub struct Blame {
     pub(crate) job: JobId,
     pub(crate) queue: QueueName,
     /// The queue at the top of its path. One tenant may have all queues below that.
@@ -21,14 +21,14 @@ pub(crate) struct Blame {
 
 /// A TaskManager without an entry has the default.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct MachineHealth {
+pub struct MachineHealth {
     /// The check that its agent fails.
-    pub(crate) problem: Option<Arc<str>>,
+    pub problem: Option<Arc<str>>,
     /// Oldest first.
-    pub(crate) blames: Vec<Blame>,
+    pub blames: Vec<Blame>,
     /// Whether the quarantine is for all work, and not only for the batches of the blaming queues.
-    pub(crate) is_quarantined_for_all: bool,
-    pub(crate) quarantined_until: Option<LogicalTime>,
+    pub is_quarantined_for_all: bool,
+    pub quarantined_until: Option<LogicalTime>,
 }
 
 impl MachineHealth {
@@ -45,12 +45,14 @@ impl MachineHealth {
 }
 
 impl State {
-    pub(crate) fn machine_health(&self, id: &TaskManagerId) -> Option<&MachineHealth> {
+    #[doc(hidden)] // Internal.
+    pub fn machine_health(&self, id: &TaskManagerId) -> Option<&MachineHealth> {
         self.extension.machines.get(id).map(Arc::as_ref)
     }
 
     /// The TaskManagers that fail a check or are blamed.
-    pub(crate) fn doubtful_machines(&self) -> impl Iterator<Item = (&TaskManagerId, &MachineHealth)> {
+    #[doc(hidden)] // Internal.
+    pub fn doubtful_machines(&self) -> impl Iterator<Item = (&TaskManagerId, &MachineHealth)> {
         self.extension.machines.iter().map(|(id, health)| (id, &**health))
     }
 }

@@ -24,19 +24,19 @@ pub struct Migrate {
 pub struct Moves {
     /// Slots that `defrag` has given a target, or that an edit has outdated. A drain or a notice needs no
     /// entry.
-    pub(crate) planned: CowMap<AllocationId, Option<TaskManagerId>>,
-    pub(crate) under_way: Vec<SlotMove>,
+    pub planned: CowMap<AllocationId, Option<TaskManagerId>>,
+    pub under_way: Vec<SlotMove>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct SlotMove {
-    pub(crate) old: AllocationId,
+pub struct SlotMove {
+    pub old: AllocationId,
     pub(crate) to: Option<TaskManagerId>,
-    pub(crate) replacement: Option<AllocationId>,
+    pub replacement: Option<AllocationId>,
     /// Whether the move has evicted the old slot.
     pub(crate) is_stopping: bool,
     /// Whether a replacement has ended. No further move begins until this one is complete.
-    pub(crate) has_failed: bool,
+    pub has_failed: bool,
 }
 
 impl SlotMove {
@@ -77,7 +77,7 @@ pub enum MoveStep {
 
 impl MoveStep {
     /// The stable name in events.
-    pub(crate) fn name(&self) -> &'static str {
+    pub fn name(&self) -> &'static str {
         match self {
             Self::Plan(_) => "planned",
             Self::Begin => "begun",

@@ -53,7 +53,8 @@ impl Template {
     }
 
     /// The TaskManager that the worker `id` is expected to register as.
-    pub(crate) fn expected(&self, id: &TaskManagerId, launchers: BTreeSet<Name>, pool: &Pool) -> TaskManager {
+    #[doc(hidden)] // Internal.
+    pub fn expected(&self, id: &TaskManagerId, launchers: BTreeSet<Name>, pool: &Pool) -> TaskManager {
         let mut kept_for = pool.kept_for(self);
         if pool.launchers.is_none() {
             // Only the first worker shows which images they take.
@@ -168,12 +169,14 @@ impl Pool {
     }
 
     /// The queues that a worker of `template` is expected to be kept for.
-    pub(crate) fn kept_for(&self, template: &Template) -> KeptFor {
+    #[doc(hidden)] // Internal.
+    pub fn kept_for(&self, template: &Template) -> KeptFor {
         KeptFor { pool: template.queues.clone(), ..self.last_kept_for.clone() }
     }
 
     /// Whether it comes from a backup, and has not been put since.
-    pub(crate) fn is_paused(&self) -> bool {
+    #[doc(hidden)] // Internal.
+    pub fn is_paused(&self) -> bool {
         self.retry_at == PAUSED
     }
 
@@ -290,7 +293,8 @@ impl Pools {
     }
 
     /// Whether the workers may belong to the cluster that a backup came from, so that none may start or stop.
-    pub(crate) fn are_paused(&self) -> bool {
+    #[doc(hidden)] // Internal.
+    pub fn are_paused(&self) -> bool {
         self.by_name.values().any(Pool::is_paused)
     }
 
@@ -314,7 +318,8 @@ impl Pools {
     }
 
     /// A device of the worker `id` that an older worker on the same machine has, and that worker.
-    pub(crate) fn taken_device(
+    #[doc(hidden)] // Internal.
+    pub fn taken_device(
         &self,
         id: &TaskManagerId,
         shares_machine: impl Fn(&Name) -> bool,

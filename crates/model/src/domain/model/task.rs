@@ -61,11 +61,11 @@ pub struct InputFile {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Upload {
     /// Empty from level 4 on, where the state keeps equal files once.
-    pub(crate) files: Arc<[InputFile]>,
+    pub files: Arc<[InputFile]>,
     /// When they are removed, unless work needs them.
     pub(crate) kept_until: LogicalTime,
     /// What they count against the limits.
-    pub(crate) bytes: u64,
+    pub bytes: u64,
 }
 
 impl Upload {
@@ -73,7 +73,7 @@ impl Upload {
         self.files.is_empty()
     }
 
-    pub(crate) fn bytes_of(files: &[InputFile]) -> usize {
+    pub fn bytes_of(files: &[InputFile]) -> usize {
         const OVERHEAD_BYTES: usize = 128;
         files.iter().map(|file| file.path.len() + file.content.len() + OVERHEAD_BYTES).sum()
     }
@@ -81,13 +81,15 @@ impl Upload {
 
 impl State {
     /// The files of one upload of `job`.
-    pub(crate) fn input_files<'a>(&'a self, job: &'a Job, id: FilesId) -> Option<&'a [InputFile]> {
+    #[doc(hidden)] // Internal.
+    pub fn input_files<'a>(&'a self, job: &'a Job, id: FilesId) -> Option<&'a [InputFile]> {
         let upload = job.uploads.get(&id)?;
         Some(if upload.is_shared() { self.extension.inputs.get(&id)? } else { &upload.files })
     }
 
     /// Whether these files already count against the limits of `queue`.
-    pub(crate) fn has_input_files(&self, queue: &QueueName, id: FilesId) -> bool {
+    #[doc(hidden)] // Internal.
+    pub fn has_input_files(&self, queue: &QueueName, id: FilesId) -> bool {
         self.indexes.input_users.get(&id).is_some_and(|queues| queues.contains_key(queue))
     }
 }

@@ -139,12 +139,14 @@ impl Tokens {
     }
 
     /// The elections of tenants, each with the queue towards whose share it counts.
-    pub(crate) fn charged_elections(&self) -> impl Iterator<Item = (&ElectionName, &QueueName)> {
+    #[doc(hidden)] // Internal.
+    pub fn charged_elections(&self) -> impl Iterator<Item = (&ElectionName, &QueueName)> {
         let owned = self.election_owners.iter().filter_map(|(name, queues)| Some((name, queues.first()?)));
         owned.chain(&self.former_owners)
     }
 
-    pub(crate) fn charged_election_count(&self) -> usize {
+    #[doc(hidden)] // Internal.
+    pub fn charged_election_count(&self) -> usize {
         self.election_owners.len() + self.former_owners.len()
     }
 

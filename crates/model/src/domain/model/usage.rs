@@ -8,14 +8,14 @@ use serde::{Deserialize, Serialize};
 use crate::collections::cow_map::CowMap;
 use crate::domain::{Device, JobId, LogicalTime, Name, QueueName, Resource, State, Usage};
 
-pub(crate) const DAY_MS: u64 = 86_400_000;
+pub const DAY_MS: u64 = 86_400_000;
 /// Beyond it, the rows of the oldest day are dropped.
 pub(in crate::domain) const DAY_ROWS_MAX: usize = 200_000;
 /// Beyond it, an account is dropped when its last slot ends.
 const ACCOUNTS_MAX: usize = 50_000;
 /// The setting `usage_half_life` may also be 0.
 pub(crate) const HALF_LIVES_MS: std::ops::RangeInclusive<u64> = 1_000..=365 * DAY_MS;
-pub(crate) const HALF_LIFE_RANGE: &str = "0s, or 1s to 365 days";
+pub const HALF_LIFE_RANGE: &str = "0s, or 1s to 365 days";
 /// While the setting is off, the sums are kept with this half-life, so that it takes effect at once.
 const UNSET_HALF_LIFE_MS: u64 = 7 * DAY_MS;
 const STEPS_PER_HALF_LIFE: u64 = 16;
@@ -29,7 +29,7 @@ const NEGLIGIBLE_ONE_IN: u128 = 100_000;
 const RANKED_BITS: u32 = 6;
 
 /// A leaf queue and the owner of jobs in it.
-pub(crate) type Payer = (QueueName, Option<Name>);
+pub type Payer = (QueueName, Option<Name>);
 
 /// Slots, thousandths of cores, bytes of memory and thousandths of GPUs, or their products with milliseconds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,18 +75,18 @@ impl Amounts {
 
 /// The use of one payer on one day, or a sum of such.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct DayUse {
-    pub(crate) held: Amounts,
-    pub(crate) waits: u64,
-    pub(crate) wait_ms: u64,
-    pub(crate) wait_max_ms: u64,
+pub struct DayUse {
+    pub held: Amounts,
+    pub waits: u64,
+    pub wait_ms: u64,
+    pub wait_max_ms: u64,
     /// The processor time that the measured tasks were granted, and that they used.
-    pub(crate) cpu_granted_ms: u64,
-    pub(crate) cpu_used_ms: u64,
+    pub cpu_granted_ms: u64,
+    pub cpu_used_ms: u64,
 }
 
 impl DayUse {
-    pub(crate) fn add(&mut self, other: &Self) {
+    pub fn add(&mut self, other: &Self) {
         self.held = self.held.plus(other.held);
         self.waits = self.waits.saturating_add(other.waits);
         self.wait_ms = self.wait_ms.saturating_add(other.wait_ms);
@@ -98,10 +98,10 @@ impl DayUse {
 
 /// The use by UTC day.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Days {
-    pub(crate) rows: CowMap<(u64, Payer), DayUse>,
+pub struct Days {
+    pub rows: CowMap<(u64, Payer), DayUse>,
     /// Earlier days have lost rows.
-    pub(crate) first_whole_day: u64,
+    pub first_whole_day: u64,
 }
 
 impl Days {
@@ -197,7 +197,8 @@ impl Ledger {
 }
 
 impl State {
-    pub(crate) fn usage_half_life_ms(&self) -> u64 {
+    #[doc(hidden)] // Internal.
+    pub fn usage_half_life_ms(&self) -> u64 {
         self.extension.usage.half_life_ms
     }
 
@@ -213,7 +214,8 @@ impl State {
     }
 
     /// The decayed use of a payer, in amounts times milliseconds.
-    pub(crate) fn past_use(&self, payer: &Payer) -> Amounts {
+    #[doc(hidden)] // Internal.
+    pub fn past_use(&self, payer: &Payer) -> Amounts {
         self.extension.usage.accounts.get(payer).map(|account| account.past.ranked()).unwrap_or_default()
     }
 
@@ -225,7 +227,8 @@ impl State {
     }
 
     /// The use by day, as if the slots that are held now were held until `until`.
-    pub(crate) fn use_by_day(&self, until: LogicalTime) -> Days {
+    #[doc(hidden)] // Internal.
+    pub fn use_by_day(&self, until: LogicalTime) -> Days {
         let mut days = self.extension.usage.days.clone();
         for (payer, account) in self.extension.usage.accounts.iter().filter(|(_, own)| own.used.slots > 0) {
             account.clone().count_until(until, payer, &mut days);

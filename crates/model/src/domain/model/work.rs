@@ -41,7 +41,8 @@ impl WorkSpec {
         work.map(|work| &work.devices).filter(|devices| !devices.is_empty())
     }
 
-    pub(crate) fn image(&self) -> Option<&str> {
+    #[doc(hidden)] // Internal.
+    pub fn image(&self) -> Option<&str> {
         self.launch.as_ref()?.image()
     }
 }
@@ -59,15 +60,20 @@ pub struct Launch {
 
 impl Launch {
     /// Begins the names of the variables that a job cannot give to its process.
-    pub(crate) const RESERVED_PREFIX: &'static str = "slotkeeper:";
+    #[doc(hidden)] // Internal.
+    pub const RESERVED_PREFIX: &'static str = "slotkeeper:";
     /// The variable with the job's own grace. An agent that does not know it refuses the work.
-    pub(crate) const STOP_GRACE_MS: &'static str = "SLOTKEEPER_STOP_GRACE_MS";
+    #[doc(hidden)] // Internal.
+    pub const STOP_GRACE_MS: &'static str = "SLOTKEEPER_STOP_GRACE_MS";
     /// The variable with the full name of the image. No earlier agent allows a name with a colon.
-    pub(crate) const IMAGE: &'static str = "slotkeeper:image";
+    #[doc(hidden)] // Internal.
+    pub const IMAGE: &'static str = "slotkeeper:image";
     /// Begins the cause of a failed start whose image the registry does not have or give.
-    pub(crate) const UNUSABLE_IMAGE: &'static str = "unusable image: ";
+    #[doc(hidden)] // Internal.
+    pub const UNUSABLE_IMAGE: &'static str = "unusable image: ";
 
-    pub(crate) fn image(&self) -> Option<&str> {
+    #[doc(hidden)] // Internal.
+    pub fn image(&self) -> Option<&str> {
         self.env.get(Self::IMAGE).map(String::as_str)
     }
 

@@ -51,7 +51,8 @@ pub enum Health {
 
 impl Health {
     /// The released value for a TaskManager whose `MachineHealth` takes no work: a hold-back without an end.
-    pub(crate) const UNHEALTHY: Self = Self::Flapping { until: LogicalTime(u64::MAX) };
+    #[doc(hidden)] // Internal.
+    pub const UNHEALTHY: Self = Self::Flapping { until: LogicalTime(u64::MAX) };
 }
 
 /// A slot whose allocation has ended and whose work could not be stopped.

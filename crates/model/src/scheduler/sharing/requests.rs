@@ -30,7 +30,8 @@ impl Scheduler {
     }
 
     /// Like [`Scheduler::submit`], for a request that goes on with a wait which began in an earlier revision.
-    pub(crate) fn submit_since(
+    #[doc(hidden)] // Internal.
+    pub fn submit_since(
         &mut self,
         state: &State,
         request: SlotRequest,
@@ -120,7 +121,8 @@ impl Scheduler {
     }
 
     /// Whether a caller waits for an answer that needs no further capacity.
-    pub(crate) fn has_final_requests(&self) -> bool {
+    #[doc(hidden)] // Internal.
+    pub fn has_final_requests(&self) -> bool {
         !self.requests.finals.is_empty()
     }
 

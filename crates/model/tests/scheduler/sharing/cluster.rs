@@ -5,14 +5,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use slotkeeper::domain::*;
-use slotkeeper::scheduler::{
+use slotkeeper_model::domain::testing::{ExtendedCommand, JobDetailsPatch, Round, Step, apply_step};
+use slotkeeper_model::domain::*;
+use slotkeeper_model::scheduler::{
     Blocklist, Cause, Decision, Explanation, Registry, Scheduler, SlotRequest, Ticket,
 };
-use slotkeeper::testing::{ExtendedCommand, JobDetailsPatch, Round, Step, apply_step};
 
 use super::rules::Rules;
-use crate::scheduler::world::{job, tm};
+use crate::world::{job, tm};
 
 pub const CPU: Resource = Resource::Plain(0);
 /// Every TaskManager has it.

@@ -3,14 +3,16 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use slotkeeper::domain::*;
-use slotkeeper::scheduler::{Blocklist, DefragGoal, Defragmentation, MOVES_MAX, Rearrangement, defragment};
-use slotkeeper::solver::TimedSolver;
+use slotkeeper_model::domain::*;
+use slotkeeper_model::scheduler::{
+    Blocklist, DefragGoal, Defragmentation, MOVES_MAX, Rearrangement, defragment,
+};
+use slotkeeper_model::solver::TimedSolver;
 
 use super::cluster::*;
 use super::draw::Draw;
 use super::fleets::*;
-use crate::scheduler::world::{job, tm};
+use crate::world::{job, tm};
 
 const ALL: DefragGoal = DefragGoal::Free(u32::MAX);
 

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use slotkeeper::domain::*;
-use slotkeeper::scheduler::{Blocklist, Cause, Plan, SlotRequest};
+use slotkeeper_model::domain::*;
+use slotkeeper_model::scheduler::{Blocklist, Cause, Plan, SlotRequest};
 
 use super::cluster::*;
 use super::draw::Draw;
-use crate::scheduler::world::{job, tm};
+use crate::world::{job, tm};
 
 const SCORING: [&str; 3] = ["best_fit", "dot_product", "least_fragmentation"];
 

@@ -1,12 +1,12 @@
 //! Demand for which a placement exists is granted: examples, a comparison with brute force, and the end of the budget.
 
-use slotkeeper::domain::*;
-use slotkeeper::scheduler::{Blocklist, Cause, SlotRequest};
+use slotkeeper_model::domain::*;
+use slotkeeper_model::scheduler::{Blocklist, Cause, SlotRequest};
 
 use super::cluster::*;
 use super::draw::Draw;
 use super::fleets::*;
-use crate::scheduler::world::job;
+use crate::world::job;
 
 const OUT_OF_BUDGET: &str = "the exact search ran out of its budget";
 

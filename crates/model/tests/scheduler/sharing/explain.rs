@@ -1,7 +1,7 @@
 //! Worked examples of the causes of missing slots. `properties` checks their sum.
 
-use slotkeeper::domain::Preemption;
-use slotkeeper::scheduler::Cause;
+use slotkeeper_model::domain::Preemption;
+use slotkeeper_model::scheduler::Cause;
 
 use super::cluster::*;
 

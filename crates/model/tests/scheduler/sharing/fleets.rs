@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use slotkeeper::domain::*;
-use slotkeeper::solver::TimedSolver;
+use slotkeeper_model::domain::*;
+use slotkeeper_model::solver::TimedSolver;
 
 use super::cluster::*;
 use super::draw::Draw;
-use crate::scheduler::world::{labels, name, tm};
+use crate::world::{labels, name, tm};
 
 /// The seeds of a property: `SLOTKEEPER_SEED` alone, or `usual` times `SLOTKEEPER_PLANS` / 200.
 pub fn seeds(usual: u64) -> std::ops::Range<u64> {

@@ -1,6 +1,6 @@
 //! Worked examples of gangs: the minimums of one job.
 
-use slotkeeper::domain::Requirement;
+use slotkeeper_model::domain::Requirement;
 
 use super::cluster::*;
 

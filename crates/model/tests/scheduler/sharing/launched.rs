@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use slotkeeper::domain::*;
+use slotkeeper_model::domain::*;
 
 use super::cluster::*;
 use super::draw::Draw;
 use super::properties::{JOBS, LEAVES, cluster, count, for_seeds, preempting, requirements};
 use super::rules::Case;
 use crate::level_3::submit;
-use crate::scheduler::world::job;
+use crate::world::job;
 
 fn launched(line: Requirement) -> Requirement {
     let launch = Launch { launcher: Name::new(LAUNCHER).unwrap(), args: Vec::new(), env: Default::default() };

@@ -1,6 +1,6 @@
 //! Worked examples of the limits of queues, and of metering.
 
-use slotkeeper::domain::Rejection;
+use slotkeeper_model::domain::Rejection;
 
 use super::cluster::*;
 

@@ -5,9 +5,6 @@
 mod cluster;
 mod defrag;
 mod devices;
-#[allow(dead_code, reason = "the simulation uses the rest")]
-#[path = "../../simulation/draw.rs"]
-mod draw;
 mod exact;
 mod explain;
 mod fleets;
@@ -20,6 +17,6 @@ mod past_use;
 mod preemption;
 mod properties;
 mod reservations;
-#[path = "../../support/sharing_rules/mod.rs"]
-mod rules;
 mod shares;
+
+use slotkeeper_testkit::{draw, sharing_rules as rules};

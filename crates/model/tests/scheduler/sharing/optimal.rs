@@ -1,7 +1,7 @@
 //! The strategy `optimal`: the worked case of `docs/model.md`, the pause, and a comparison with its heuristic.
 
-use slotkeeper::domain::*;
-use slotkeeper::scheduler::{
+use slotkeeper_model::domain::*;
+use slotkeeper_model::scheduler::{
     Blocklist, Programme, Question, Registry, Scheduler, SlotRequest, Solution, Solver,
 };
 
@@ -57,7 +57,7 @@ fn the_solver_places_all_jobs_of_the_worked_case() {
 fn waiting_requests_and_growth_follow_the_advice_too() {
     let mut cluster = optimal(&[10, 10], true);
     cluster.put_job("job", "q", 0);
-    cluster.rules.note_request(&crate::scheduler::world::job("job"));
+    cluster.rules.note_request(&crate::world::job("job"));
     let request = SlotRequest { wait_ms: 60_000, ..request_for(&gang(1).of(3, 0)) };
     cluster.scheduler.submit(&cluster.state, request, cluster.state.now());
     cluster.add("a", "q", 0, &[slots(1, 2).of(5, 0)]);

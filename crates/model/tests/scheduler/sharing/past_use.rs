@@ -1,6 +1,6 @@
 //! The setting `usage_half_life`.
 
-use slotkeeper::testing::past_use;
+use slotkeeper_model::domain::testing::past_use;
 
 use super::cluster::*;
 use super::properties::{cluster, count, for_seeds};

@@ -1,10 +1,10 @@
 //! Worked examples of preemption.
 
-use slotkeeper::domain::{Command, FeatureLevel, Preemption, Requirement, SchedulingPatch, WorkSpec};
-use slotkeeper::testing::OnDisconnect;
+use slotkeeper_model::domain::testing::OnDisconnect;
+use slotkeeper_model::domain::{Command, FeatureLevel, Preemption, Requirement, SchedulingPatch, WorkSpec};
 
 use super::cluster::*;
-use crate::scheduler::world::job;
+use crate::world::job;
 
 /// `borrower` holds all ten cores. `owner` is guaranteed four, and has waited for six for a second.
 fn borrowed(mode: Preemption) -> Cluster {

@@ -5,8 +5,10 @@
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use slotkeeper::domain::{Preemption, Requirement, SchedulingPatch};
-use slotkeeper::scheduler::Cause::{self, Gang, NeverFits, NoCapacity, Preempting, QueueLimit, Reserved};
+use slotkeeper_model::domain::{Preemption, Requirement, SchedulingPatch};
+use slotkeeper_model::scheduler::Cause::{
+    self, Gang, NeverFits, NoCapacity, Preempting, QueueLimit, Reserved,
+};
 
 use super::cluster::*;
 use super::draw::Draw;
@@ -88,8 +90,7 @@ pub fn requirements(draw: &mut Draw, cores_max: u64) -> Vec<Requirement> {
 /// One job starts, changes its demand or ends.
 fn change_a_job(cluster: &mut Cluster, draw: &mut Draw, cores_max: u64) {
     let id = *draw.one_of(&JOBS);
-    let is_running =
-        cluster.state.jobs().get(&crate::scheduler::world::job(id)).is_some_and(|job| job.is_running());
+    let is_running = cluster.state.jobs().get(&crate::world::job(id)).is_some_and(|job| job.is_running());
     let (leaf, priority, lines) = (*draw.one_of(&LEAVES), count(draw, 0, 2), requirements(draw, cores_max));
     match is_running {
         false => cluster.add(id, leaf, priority.cast_signed(), &lines),

@@ -1,6 +1,6 @@
 //! Worked examples of reservations and backfill.
 
-use slotkeeper::scheduler::Cause;
+use slotkeeper_model::scheduler::Cause;
 
 use super::cluster::*;
 

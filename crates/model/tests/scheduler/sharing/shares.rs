@@ -1,7 +1,7 @@
 //! Shares of devices in gangs, in the exact search, in `optimal` and in `defrag`.
 
-use slotkeeper::domain::*;
-use slotkeeper::scheduler::{DefragGoal, Registry, Scheduler};
+use slotkeeper_model::domain::*;
+use slotkeeper_model::scheduler::{DefragGoal, Registry, Scheduler};
 
 use super::cluster::*;
 use super::defrag::{after, plan};
@@ -9,7 +9,7 @@ use super::devices::{fleet, gpus};
 use super::draw::Draw;
 use super::fleets::{patient, seeds};
 use super::optimal::solve;
-use crate::scheduler::world::job;
+use crate::world::job;
 
 fn shares(count: u32, millis: u32) -> Requirement {
     Requirement { work: gpus(millis), ..gang(count) }

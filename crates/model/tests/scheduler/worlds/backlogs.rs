@@ -2,7 +2,7 @@
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use slotkeeper::domain::*;
+use slotkeeper_model::domain::*;
 
 use super::shorthand::fleet;
 use super::world::World;

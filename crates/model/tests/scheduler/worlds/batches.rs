@@ -1,7 +1,7 @@
 //! Batches under the real scheduler.
 
-use slotkeeper::domain::*;
-use slotkeeper::testing::BatchPhase;
+use slotkeeper_model::domain::testing::BatchPhase;
+use slotkeeper_model::domain::*;
 
 use super::oracle::check_purchases;
 use super::shorthand::{fleet, line};

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use slotkeeper::domain::pool::PoolConfig;
-use slotkeeper::domain::*;
-use slotkeeper::testing::Reclaim;
+use slotkeeper_model::domain::pool::PoolConfig;
+use slotkeeper_model::domain::testing::Reclaim;
+use slotkeeper_model::domain::*;
 
 use super::shorthand::{fleet, line};
 use super::world::World;

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
 use rand::{Rng, SeedableRng};
-use slotkeeper::codec::{at_level, decode, encode};
-use slotkeeper::domain::*;
-use slotkeeper::testing::*;
+use slotkeeper_model::codec::{at_level, decode, encode};
+use slotkeeper_model::domain::testing::*;
+use slotkeeper_model::domain::*;
 
 use super::world::World;
 use crate::level_3::{batch_action, submit};

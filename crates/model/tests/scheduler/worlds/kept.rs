@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use slotkeeper::domain::pool::{PoolConfig, Template};
+use slotkeeper_model::domain::pool::{PoolConfig, Template};
 
 use super::world::World;
 use crate::pools::{config, put};

@@ -1,9 +1,9 @@
 //! Planned moves lose no service.
 
-use slotkeeper::domain::pool::PoolConfig;
-use slotkeeper::domain::*;
-use slotkeeper::scheduler::{Move, Rearrangement};
-use slotkeeper::testing::Migrate;
+use slotkeeper_model::domain::pool::PoolConfig;
+use slotkeeper_model::domain::testing::Migrate;
+use slotkeeper_model::domain::*;
+use slotkeeper_model::scheduler::{Move, Rearrangement};
 
 use super::shorthand::{fleet, line};
 use super::world::World;

@@ -1,7 +1,7 @@
 //! A slow judge of a world at rest. It reads only the records of the state, and tries every placement.
 
-use slotkeeper::domain::*;
-use slotkeeper::scheduler::{Cause, Explanation};
+use slotkeeper_model::domain::*;
+use slotkeeper_model::scheduler::{Cause, Explanation};
 
 const CPU: Resource = Resource::Plain(0);
 

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
 use rand::{Rng, SeedableRng};
-use slotkeeper::domain::pool::{PoolConfig, Template};
-use slotkeeper::domain::*;
-use slotkeeper::testing::{BatchAction, ExtendedCommand};
+use slotkeeper_model::domain::pool::{PoolConfig, Template};
+use slotkeeper_model::domain::testing::{BatchAction, ExtendedCommand};
+use slotkeeper_model::domain::*;
 
 use super::oracle::judge;
 use super::world::World;

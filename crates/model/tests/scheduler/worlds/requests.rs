@@ -5,9 +5,9 @@ use std::sync::Arc;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
 use rand::{Rng, SeedableRng};
-use slotkeeper::domain::pool::Template;
-use slotkeeper::domain::*;
-use slotkeeper::scheduler::{Decision, Registry, Scheduler, SlotRequest};
+use slotkeeper_model::domain::pool::Template;
+use slotkeeper_model::domain::*;
+use slotkeeper_model::scheduler::{Decision, Registry, Scheduler, SlotRequest};
 
 use super::world::World;
 use crate::level_2::*;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use slotkeeper::domain::*;
+use slotkeeper_model::domain::*;
 
 use super::world::World;
 use crate::pools::config;

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use slotkeeper::autoscaler::Scaler;
-use slotkeeper::domain::pool::{WorkerPhase, is_vacated};
-use slotkeeper::domain::*;
-use slotkeeper::scheduler::{Blocklist, Decision, Explanation, Registry, Scheduler};
-use slotkeeper::testing::{BatchOptions, ExtendedCommand, Operation, Step, apply_step};
+use slotkeeper_model::autoscaler::Scaler;
+use slotkeeper_model::domain::pool::{WorkerPhase, is_vacated};
+use slotkeeper_model::domain::testing::{BatchOptions, ExtendedCommand, Operation, Step, apply_step};
+use slotkeeper_model::domain::*;
+use slotkeeper_model::scheduler::{Blocklist, Decision, Explanation, Registry, Scheduler};
 
 use crate::level_2::capable;
 use crate::pools::registration;

@@ -18,6 +18,7 @@ use crate::consensus::snapshot::catalog::SnapshotCatalog;
 use crate::consensus::types::{
     Answer, EntryPayload, LogId, Payload, Snapshot, SnapshotMeta, StoredMembership, TypeConfig, log_id,
 };
+use crate::logging;
 use crate::replica::{PreparedState, Replica, SnapshotView};
 use crate::storage::{NewBody, SnapshotId, SnapshotStorage};
 use crate::{background, codec};
@@ -60,7 +61,7 @@ impl SnapshotBody {
     }
 
     /// The bytes of the snapshot that `meta` describes; see [`SnapshotCatalog::read`].
-    pub(crate) async fn read(&self, meta: &SnapshotMeta) -> io::Result<Bytes> {
+    pub async fn read(&self, meta: &SnapshotMeta) -> io::Result<Bytes> {
         match &self.sealed {
             Sealed::InMemory(sealed) => Ok(sealed.clone()),
             Sealed::OnDisk(snapshots) => {
@@ -159,7 +160,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         self.snapshots.note(meta);
         self.last_applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
-        tracing::info!(%meta, revision = %self.replica.revision(), "installed a snapshot");
+        logging::info!(%meta, revision = %self.replica.revision(), "installed a snapshot");
         Ok(())
     }
 
@@ -172,7 +173,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             return Ok(stored);
         }
         // Without a snapshot openraft would stop this node, the only one that can update the lagging member.
-        tracing::warn!(
+        logging::warn!(
             "the newest snapshot on the disk is not whole any more; what it held is in memory, and is written anew"
         );
         let unwritten = self.unwritten().await;
@@ -200,7 +201,7 @@ impl Unwritten {
         let bytes = snapshots.disk.save(id, &meta_bytes(meta), &body)?;
         let took_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
         snapshots.note(meta);
-        tracing::info!(revision = %view.revision(), index = id.index, bytes, took_ms, "snapshot saved");
+        logging::info!(revision = %view.revision(), index = id.index, bytes, took_ms, "snapshot saved");
         Ok(Snapshot { meta: meta.clone(), snapshot: SnapshotBody::stored(snapshots) })
     }
 }
@@ -223,7 +224,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         };
         // All entries since the last snapshot stay in memory until there is another one, and the system may
         // refuse threads for days.
-        tracing::warn!(%reason, "a snapshot cannot be written in the background, and is written at full priority");
+        logging::warn!(%reason, "a snapshot cannot be written in the background, and is written at full priority");
         let unwritten = Arc::clone(&self.0);
         in_background(move || write_once(&unwritten, &|| ())).await
     }

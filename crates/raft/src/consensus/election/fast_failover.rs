@@ -19,19 +19,20 @@ use crate::consensus::engine_state;
 use crate::consensus::rpc::client::{Peers, Target};
 use crate::consensus::rpc::peer_streams::PeerStreams;
 use crate::consensus::types::{Metrics, Raft, Vote};
+use crate::logging;
 
 /// Interval between probes of the leader's port, and between pre-votes.
 const ASK_EVERY: Duration = Duration::from_millis(10);
 
 /// Watches over the leader until openraft ends.
-pub(crate) async fn run(raft: Raft, peer_streams: PeerStreams, peers: Peers) {
+pub async fn run(raft: Raft, peer_streams: PeerStreams, peers: Peers) {
     let mut losses = peer_streams.losses();
     loop {
         match losses.recv().await {
             Ok(lost) => {
                 let Some(vote) = orphaned(&raft, lost).await else { continue };
                 let term = vote.leader_id.term;
-                tracing::info!(leader = lost, term, "the streams from the leader have ended");
+                logging::info!(leader = lost, term, "the streams from the leader have ended");
                 end_lease(&raft, &peers, lost, vote).await;
                 stand_for(&raft, &peer_streams, &peers, lost, vote).await;
             }
@@ -51,7 +52,7 @@ async fn end_lease(raft: &Raft, peers: &Peers, lost: u64, vote: Vote) {
     let over_at = lost_at + peers.timing().lease();
     while Instant::now() < over_at {
         if timeout_at(over_at, peers.has_ended(&leader, lost_at)).await == Ok(true) {
-            tracing::info!(
+            logging::info!(
                 leader = lost,
                 "the leader's address refuses connections; its lease is treated as expired"
             );

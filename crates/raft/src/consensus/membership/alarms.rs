@@ -13,10 +13,8 @@ use crate::domain::FeatureLevel;
 impl Consensus {
     /// Offers this node's alarms, as codes and texts. The leader gets those of each other member that
     /// answers.
-    pub(crate) async fn exchange_alarms(
-        &self,
-        own: Vec<(String, String)>,
-    ) -> BTreeMap<u64, Vec<(String, String)>> {
+    #[doc(hidden)] // Internal.
+    pub async fn exchange_alarms(&self, own: Vec<(String, String)>) -> BTreeMap<u64, Vec<(String, String)>> {
         self.shared.server.alarms.send_replace(own);
         let membership = &self.shared.membership;
         if membership.ensure_leader().is_err()

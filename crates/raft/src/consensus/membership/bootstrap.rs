@@ -28,6 +28,7 @@ use crate::consensus::rpc::messages::{
     Addresses, Adoption, Endpoint, HelloReply, PeerStanding, Refusal, Reply, Request,
 };
 use crate::consensus::types::NodeAddress;
+use crate::logging;
 
 /// Ids up to this one belong to first members; nodes that join get ids above it.
 pub const FIRST_MEMBERS_MAX: u64 = 100;
@@ -104,7 +105,7 @@ impl Bootstrapper<'_> {
         adopted
             .map_err(|error| StartError::Engine(error.to_string()))??
             .map_err(|refusal| StartError::PeerRefuses { peer: list[0].clone(), refusal })?;
-        tracing::info!(cluster = %cluster_id, members = list.len(), "a cluster is founded");
+        logging::info!(cluster = %cluster_id, members = list.len(), "a cluster is founded");
         Ok(self.local.adopted().await)
     }
 
@@ -122,7 +123,7 @@ impl Bootstrapper<'_> {
                 }
                 Ok(HelloReply { standing, .. }) => return Err(exists(peer, standing)),
                 Err(error) if asked.is_multiple_of(ASKS_PER_LINE) => {
-                    tracing::info!(%peer, %error, "waiting for a peer to found the cluster with");
+                    logging::info!(%peer, %error, "waiting for a peer to found the cluster with");
                 }
                 Err(_) => {}
             }
@@ -189,7 +190,7 @@ impl Bootstrapper<'_> {
                     return Err(StartError::PeerRefuses { peer: address.peer_addr.clone(), refusal });
                 }
                 Err(error) => {
-                    tracing::info!(peer = %address.peer_addr, %error, "waiting to tell a peer its place")
+                    logging::info!(peer = %address.peer_addr, %error, "waiting to tell a peer its place")
                 }
             }
             sleep(ASK_EVERY).await;

@@ -43,6 +43,7 @@ use super::rpc::messages::{
 use super::status::Member;
 use super::timing::Timing;
 use super::types::{Metrics, NodeAddress, Raft, TypeConfig};
+use crate::logging;
 use crate::replica::Replica;
 
 /// How long a change waits for one that is about to end.
@@ -108,7 +109,7 @@ impl Membership {
             return Ok(known);
         }
         if !displaced.is_empty() {
-            tracing::info!(?displaced, %peer_addr, "a new node has the address of a learner, which is removed");
+            logging::info!(?displaced, %peer_addr, "a new node has the address of a learner, which is removed");
             self.change(Changes::RemoveNodes(displaced), true).await?;
         }
         let minter = self.minter.lock().unwrap_or_else(PoisonError::into_inner).clone();
@@ -123,7 +124,7 @@ impl Membership {
         let added =
             timeout(self.change_within(), self.raft.add_learner(node_id, address.clone(), false)).await;
         self.settled(added)?;
-        tracing::info!(node = node_id, %address, "a node has joined as a learner");
+        logging::info!(node = node_id, %address, "a node has joined as a learner");
         Ok(Member::new(node_id, &address))
     }
 
@@ -220,7 +221,7 @@ impl Membership {
         }
         // Also for a voter: the change that gave it the vote may not be committed yet.
         self.change(Changes::AddVoterIds(BTreeSet::from([node_id])), true).await?;
-        tracing::info!(node = node_id, "a member was promoted to a voter");
+        logging::info!(node = node_id, "a member was promoted to a voter");
         Ok(Member::new(node_id, address))
     }
 
@@ -267,7 +268,7 @@ impl Membership {
         } else {
             self.change(Changes::RemoveNodes(ids), true).await?;
         }
-        tracing::info!(node = node_id, %address, "a member was removed");
+        logging::info!(node = node_id, %address, "a member was removed");
         let removed = Member::new(node_id, &address);
         self.give_notice(Target { node_id, address });
         Ok(removed)
@@ -330,7 +331,7 @@ impl Membership {
         if metrics.state != ServerState::Leader || !is_joint {
             return Ok(());
         }
-        tracing::warn!("finishing a change of the membership that was interrupted");
+        logging::warn!("finishing a change of the membership that was interrupted");
         self.change(Changes::AddVoterIds(BTreeSet::new()), false).await
     }
 
@@ -375,7 +376,7 @@ impl Membership {
                 MembershipError::UnknownMember(missing.node_id)
             }
             other => {
-                tracing::warn!(error = %other, "a change of the membership was not confirmed");
+                logging::warn!(error = %other, "a change of the membership was not confirmed");
                 MembershipError::Unknown
             }
         }

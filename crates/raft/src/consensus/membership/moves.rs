@@ -23,6 +23,7 @@ use crate::consensus::rpc::client::Target;
 use crate::consensus::rpc::dialer::Dialer;
 use crate::consensus::rpc::messages::{Endpoint, HelloReply, PeerStanding, Request};
 use crate::consensus::types::{NodeAddress, StoredMembership};
+use crate::logging;
 
 const TRY_EVERY: Duration = Duration::from_millis(500);
 
@@ -72,7 +73,7 @@ pub(crate) async fn accept_own(local: &Arc<LocalNode>, dialer: &Dialer) -> Resul
     if still_runs(dialer, former, now, local.endpoint()).await {
         return Err(StartError::OtherAddress { node_id, known: format!("{former}, where it still runs") });
     }
-    tracing::info!(node = node_id, %former, %now, "this server has moved");
+    logging::info!(node = node_id, %former, %now, "this server has moved");
     Ok(local.note_moved()?)
 }
 
@@ -176,7 +177,7 @@ async fn follow_announcements(membership: Arc<Membership>, book: Arc<AddressBook
             };
             let is_known = locked(&book.current).get(&node_id) == Some(&now);
             if !is_known && still_runs(&membership.dialer, former, &now, membership.local.endpoint()).await {
-                tracing::error!(node = node_id, %former, %now, "a member runs at two addresses; stop the copy");
+                logging::error!(node = node_id, %former, %now, "a member runs at two addresses; stop the copy");
                 continue;
             }
             book.insert(node_id, now.clone());
@@ -185,7 +186,7 @@ async fn follow_announcements(membership: Arc<Membership>, book: Arc<AddressBook
                 && let Ok(_changing) = membership.begin_change().await
                 && membership.change(Changes::SetNodes([(node_id, now.clone())].into()), true).await.is_ok()
             {
-                tracing::info!(node = node_id, %former, %now, "a member has moved");
+                logging::info!(node = node_id, %former, %now, "a member has moved");
             }
         }
     }

@@ -14,6 +14,7 @@ use crate::consensus::rpc::client::{CallError, Target};
 use crate::consensus::rpc::messages::Refusal;
 use crate::consensus::status::Member;
 use crate::consensus::types::NodeAddress;
+use crate::logging;
 
 impl Membership {
     /// Promotes `node_id` and removes `old_id` in one change. If `old_id` is already removed, an even number
@@ -35,7 +36,7 @@ impl Membership {
         voters.remove(&old_id);
         voters.insert(node_id);
         self.change(ChangeMembers::ReplaceAllVoters(voters), false).await?;
-        tracing::info!(node = node_id, old = old_id, "a member was replaced");
+        logging::info!(node = node_id, old = old_id, "a member was replaced");
         if let Some(address) = old {
             self.give_notice(Target { node_id: old_id, address });
         }

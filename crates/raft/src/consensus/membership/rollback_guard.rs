@@ -24,7 +24,7 @@ use crate::consensus::stop::{Stop, end};
 use crate::consensus::types::{Raft, TypeConfig};
 
 /// Checks for a rollback whenever `suspicions` names the sender of a heartbeat with a missing entry.
-pub(crate) async fn watch(
+pub async fn watch(
     mut suspicions: watch::Receiver<Option<u64>>,
     (raft, peers): (Raft, Peers),
     local: Arc<LocalNode>,

@@ -26,7 +26,7 @@ use crate::domain::ClusterId;
 const ASK_EVERY: Duration = Duration::from_secs(1);
 
 /// Looks into refusals by nodes of other clusters until this node ends.
-pub(crate) async fn watch(peers: Peers, local: Arc<LocalNode>, stop: Stop) {
+pub async fn watch(peers: Peers, local: Arc<LocalNode>, stop: Stop) {
     let mut refusals = peers.estranged();
     loop {
         let refused_by = refusals.borrow_and_update().clone();

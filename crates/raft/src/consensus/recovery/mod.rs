@@ -10,9 +10,9 @@
 //! entries, or if a new cluster was already recovered from these logs.
 
 pub(crate) mod log_merge;
-pub(crate) mod plan;
+pub mod plan;
 pub(crate) mod preflight;
-pub(crate) mod restore;
+pub mod restore;
 pub(crate) mod source_dir;
 pub(crate) mod target_dir;
 

@@ -12,7 +12,7 @@ use crate::replica::Replica;
 
 /// Makes the directory of a new cluster from `backup`, in a restore epoch above `used_epoch`, and gives its
 /// state. Blocks.
-pub(crate) fn restore(
+pub fn restore(
     plan: &RecoveryPlan,
     backup: &Replica,
     used_epoch: u64,
@@ -31,7 +31,7 @@ pub(crate) fn restore(
 }
 
 /// The directory of a stopped server, its voters' API addresses, and its state at the end of its log. Blocks.
-pub(crate) fn read_directory(
+pub fn read_directory(
     path: &Path,
     fresh: &RandomSource,
 ) -> Result<(RecoverySource, BTreeMap<u64, String>, Replica), RecoveryError> {

@@ -98,7 +98,7 @@ pub(crate) fn fresh_id(fresh: &RandomSource) -> Uuid {
 
 /// Opening checks all that a starting server checks. A directory that does not exist must not be created
 /// here.
-pub(crate) fn open(path: &Path, fresh: &RandomSource) -> Result<Opened, RecoveryError> {
+pub fn open(path: &Path, fresh: &RandomSource) -> Result<Opened, RecoveryError> {
     if !path.is_dir() {
         return Err(RecoveryError::NoMember(path.to_owned()));
     }
@@ -185,7 +185,7 @@ fn why_retired(phase: JoinPhase, successor_epoch: Option<u64>) -> Option<String>
 }
 
 /// Snapshot and log, applied to the end.
-pub(crate) fn replay(log: MergedLog) -> Result<Outcome, RecoveryError> {
+pub fn replay(log: MergedLog) -> Result<Outcome, RecoveryError> {
     let unreadable = |reason: String| RecoveryError::Log { reason };
     let replica = Replica::new();
     let mut membership = StoredMembership::default();

@@ -24,6 +24,7 @@ use super::wire::AppendRequest;
 use crate::codec::{check_version, sealed_bytes};
 use crate::consensus::engine_state;
 use crate::consensus::types::{EntryPayload, Payload, Raft, TypeConfig};
+use crate::logging;
 use crate::replica::RECORD_FORMAT;
 
 /// Answers that are sent together if they are ready together.
@@ -51,7 +52,7 @@ pub(crate) async fn serve(
     let (mut answers, requests) = connection.frames.split();
     let counting = Arc::clone(context);
     let following = requests.scan((), move |(), message| {
-        let message = message.inspect_err(|error| tracing::debug!(%error, "a stream of entries broke")).ok();
+        let message = message.inspect_err(|error| logging::debug!(%error, "a stream of entries broke")).ok();
         let next = message.and_then(|message| next_append(&addresses, &message));
         let next = next.inspect(|_| counting.received.count_append());
         std::future::ready(next)
@@ -74,12 +75,12 @@ async fn refuse(context: &ReceiverContext, addresses: &Addresses, reason: &Unfit
     let from = addresses.from;
     match reason {
         Unfit::Impossible(reason) => {
-            tracing::warn!(%from, reason, "a stream of entries is refused");
+            logging::warn!(%from, reason, "a stream of entries is refused");
             Reply::Failed(reason.clone())
         }
         Unfit::LaterRelease(reason) => {
             if context.record_refusal(from.node_id, Refusal::LaterRelease) {
-                tracing::error!(
+                logging::error!(
                     %from,
                     reason,
                     "upgrade this server: the leader runs a newer release and writes what this one can not apply. It takes no \
@@ -150,11 +151,11 @@ fn next_append(expected: &Addresses, message: &bytes::BytesMut) -> Option<Append
     match open_request(message) {
         Ok(Envelope { addresses, body: Request::Append(append) }) if addresses == *expected => Some(append),
         Ok(_) => {
-            tracing::warn!(from = %expected.from, "a stream of entries carried something else and is closed");
+            logging::warn!(from = %expected.from, "a stream of entries carried something else and is closed");
             None
         }
         Err(error) => {
-            tracing::warn!(from = %expected.from, %error, "a stream of entries is closed");
+            logging::warn!(from = %expected.from, %error, "a stream of entries is closed");
             None
         }
     }

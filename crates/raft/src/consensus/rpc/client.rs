@@ -22,6 +22,7 @@ use super::messages::{Addresses, AppendReply, Endpoint, Refusal, Reply, Request}
 use crate::consensus::membership::moves::AddressBook;
 use crate::consensus::timing::Timing;
 use crate::consensus::types::NodeAddress;
+use crate::logging;
 
 /// Idle connections that are kept per peer and purpose.
 const IDLE_MAX: usize = 2;
@@ -243,7 +244,7 @@ impl Peers {
         }
         let mut logged = self.shared.logged_outdated.lock().unwrap_or_else(PoisonError::into_inner);
         if logged.insert(target.node_id) {
-            tracing::error!(
+            logging::error!(
                 peer = target.node_id,
                 address = %target.address,
                 "a member has lost entries that it had acknowledged: an older copy of its data directory was brought back. It gets \
@@ -267,9 +268,9 @@ impl Peers {
         let (peer, address) = (target.node_id, &target.address);
         if refusal == Refusal::NotReady {
             // Normal during bootstrap or a restart. The peer's `/readyz` says what it waits for.
-            tracing::info!(peer, %address, "a peer is still starting");
+            logging::info!(peer, %address, "a peer is still starting");
         } else {
-            tracing::warn!(peer, %address, %refusal, "a peer refuses this node");
+            logging::warn!(peer, %address, %refusal, "a peer refuses this node");
         }
     }
 

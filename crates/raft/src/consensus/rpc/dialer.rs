@@ -159,10 +159,32 @@ mod tests {
     use super::super::transport::PeerListener;
     use super::*;
     use crate::dns::Resolver;
-    use crate::dns::tests::{ScriptedResolver, loopback};
 
     const PEER: &str = "peer.test:7401";
     const LISTENING: &str = "127.0.0.2:7401";
+
+    /// Answers after a delay, with the addresses that were set when the lookup started. `None` fails.
+    #[derive(Debug)]
+    struct ScriptedResolver(std::sync::Mutex<Option<Vec<SocketAddr>>>);
+
+    impl ScriptedResolver {
+        fn set(&self, addresses: Option<Vec<SocketAddr>>) {
+            *self.0.lock().unwrap() = addresses;
+        }
+    }
+
+    #[async_trait]
+    impl Resolver for ScriptedResolver {
+        async fn lookup(&self, _host: &str) -> io::Result<Vec<SocketAddr>> {
+            let addresses = self.0.lock().unwrap().clone();
+            sleep(Duration::from_millis(5)).await;
+            addresses.ok_or_else(|| io::Error::other("SERVFAIL"))
+        }
+    }
+
+    fn loopback(last: u8) -> Vec<SocketAddr> {
+        vec![SocketAddr::from(([127, 0, 0, last], 0))]
+    }
 
     /// An in-memory network in which only [`LISTENING`] accepts connections, and `fd00::/16` is silent.
     #[derive(Debug)]
@@ -190,7 +212,7 @@ mod tests {
     }
 
     fn dialer(addresses: Vec<SocketAddr>) -> (Dialer, Arc<ScriptedResolver>) {
-        let resolver = ScriptedResolver::new(Duration::from_millis(5), addresses);
+        let resolver = Arc::new(ScriptedResolver(Some(addresses).into()));
         (Dialer::new(Arc::new(OneListener(Arc::clone(&resolver)))), resolver)
     }
 

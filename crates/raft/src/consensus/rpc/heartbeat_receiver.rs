@@ -23,7 +23,7 @@ pub(crate) enum Unanswered {
 }
 
 /// Hands a heartbeat to openraft and gives the answer to it, or why there is none.
-pub(crate) async fn answer(raft: &Raft, heartbeat: AppendRequest) -> Result<AppendReply, Unanswered> {
+pub async fn answer(raft: &Raft, heartbeat: AppendRequest) -> Result<AppendReply, Unanswered> {
     if !heartbeat.entries.is_empty() {
         return Err(Unanswered::Failed("a heartbeat carries no entries".to_owned()));
     }

@@ -54,7 +54,7 @@ pub(crate) struct Envelope<B> {
 
 /// What a node asks of another. Append only.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) enum Request {
+pub enum Request {
     /// Entries; a connection that has carried some carries nothing else.
     Append(AppendRequest),
     /// A vote in an election.

@@ -8,8 +8,8 @@
 
 pub(crate) mod append_receiver;
 pub(crate) mod append_stream;
-pub(crate) mod client;
-pub(crate) mod connection;
+pub mod client;
+pub mod connection;
 pub(crate) mod counters;
 pub(crate) mod dialer;
 pub(crate) mod handshake_limit;
@@ -20,7 +20,7 @@ pub(crate) mod messages;
 pub(crate) mod network;
 pub(crate) mod peer_streams;
 pub(crate) mod receiver_context;
-pub(crate) mod server;
+pub mod server;
 mod tls;
 pub(crate) mod transport;
 pub(crate) mod wire;

@@ -31,6 +31,7 @@ use crate::consensus::membership::moves::AddressBook;
 use crate::consensus::peer_status::PeerStatus;
 use crate::consensus::snapshot::receiver;
 use crate::consensus::types::{LogId, Raft};
+use crate::logging;
 use crate::replica::Replica;
 use crate::storage::SpaceState;
 use crate::tls::{PeerCertificate, ServerTls};
@@ -132,7 +133,7 @@ impl Server {
                         }
                     }
                     Err(error) if is_about_one_connection(&error) => {
-                        tracing::warn!(%error, "a connection could not be accepted");
+                        logging::warn!(%error, "a connection could not be accepted");
                         tokio::time::sleep(Duration::from_millis(20)).await;
                     }
                     Err(error) => return error,
@@ -166,7 +167,7 @@ impl Server {
             None => connection.send(seal_reply(&Reply::Refused(Refusal::Busy))).await,
         };
         if let Err(error) = ended {
-            tracing::debug!(%remote, %error, "a peer connection ended");
+            logging::debug!(%remote, %error, "a peer connection ended");
         }
     }
 
@@ -347,7 +348,7 @@ impl Server {
     fn note_refusal(&self, addresses: &Addresses, refusal: Refusal) {
         let is_worth_it = !matches!(refusal, Refusal::NotReady | Refusal::Busy);
         if is_worth_it && self.context.record_refusal(addresses.from.node_id, refusal) {
-            tracing::warn!(from = %addresses.from, to = %addresses.to, %refusal, "a peer's request was refused");
+            logging::warn!(from = %addresses.from, to = %addresses.to, %refusal, "a peer's request was refused");
         }
     }
 }

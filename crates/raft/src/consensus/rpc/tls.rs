@@ -8,6 +8,7 @@ use tokio::io::AsyncReadExt as _;
 use tokio::time::Instant;
 
 use super::transport::BoxedStream;
+use crate::logging;
 use crate::tls::{self, PeerCertificate, ServerTls};
 
 /// Peers retry many times a second.
@@ -38,7 +39,7 @@ pub(super) fn warn_rarely(peer: &str, error: &dyn std::fmt::Display) {
     let mut last = LAST.lock().unwrap_or_else(PoisonError::into_inner);
     if last.is_none_or(|last| last.elapsed() >= WARN_EVERY) {
         *last = Some(Instant::now());
-        tracing::warn!(%peer, %error, "TLS between servers failed");
+        logging::warn!(%peer, %error, "TLS between servers failed");
     }
 }
 

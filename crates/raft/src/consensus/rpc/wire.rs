@@ -99,7 +99,7 @@ impl TryFrom<Membership> for RaftMembership {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Entry {
+pub struct Entry {
     log_id: LogId,
     payload: Payload,
 }

@@ -20,6 +20,7 @@ use crate::consensus::rpc::messages::{Addresses, Refusal, Reply, Request, Snapsh
 use crate::consensus::rpc::receiver_context::ReceiverContext;
 use crate::consensus::types::{LogId, Raft, Snapshot, SnapshotMeta, Vote};
 use crate::domain::Revision;
+use crate::logging;
 use crate::replica::{PreparedState, ReplicaError};
 
 /// A sender that is silent for so long has given up.
@@ -49,7 +50,7 @@ pub(crate) async fn receive(
     if let Err(reason) = check(&begin, committed(raft)) {
         return Ok(Reply::Failed(reason));
     }
-    tracing::info!(from = %addresses.from, meta = %begin.meta, bytes = begin.body_bytes, "receiving a snapshot");
+    logging::info!(from = %addresses.from, meta = %begin.meta, bytes = begin.body_bytes, "receiving a snapshot");
     let revision = context.replica.revision();
     let body = match receive_body(connection, &addresses, begin.body_bytes).await? {
         Ok(body) => body,
@@ -127,7 +128,7 @@ fn refuse(
         _ => Refusal::UnsoundSnapshot,
     };
     if context.record_refusal(addresses.from.node_id, refusal) {
-        tracing::error!(
+        logging::error!(
             from = %addresses.from,
             meta = %begin.meta,
             %error,

@@ -23,7 +23,7 @@ const BYTES_PER_SECOND_LEAST: usize = 4 << 20;
 
 /// Sends the snapshot under the leader's vote and gives the receiver's vote. Each step of sending has
 /// `within` to finish.
-pub(crate) async fn send(
+pub async fn send(
     peers: &Peers,
     target: &Target,
     (vote, meta, body): (Vote, SnapshotMeta, Bytes),

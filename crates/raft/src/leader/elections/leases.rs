@@ -23,6 +23,7 @@ use crate::leader::internal_queue::InternalQueue;
 use crate::leader::liveness::failure_detector::Attention;
 use crate::leader::liveness::leases::{Leases, Renewal};
 use crate::leader::session::Session;
+use crate::logging;
 use crate::replica::Replica;
 
 /// An election as a candidate finds it.
@@ -176,7 +177,7 @@ async fn submit_verdict(
     let command = Command::Election(ElectionCommand { name: name.clone(), action });
     match internal_queue.submit(command).await {
         Ok(outcome) if outcome.result.is_ok() => {
-            tracing::info!(election = %name, %term, "the election's lease ran out");
+            logging::info!(election = %name, %term, "the election's lease ran out");
         }
         // The verdict may still be committed, so the lease must not be renewed. The session is over in this
         // case.

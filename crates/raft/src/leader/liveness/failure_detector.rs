@@ -20,6 +20,7 @@ use crate::leader::context::Shared;
 use crate::leader::internal_queue::InternalQueue;
 use crate::leader::liveness::{self, Held};
 use crate::leader::session::{Session, Watchdog};
+use crate::logging;
 
 /// Fewer silent TaskManagers than this are never taken for a mass loss.
 const MASS_LOSS_MIN: usize = 3;
@@ -134,7 +135,7 @@ impl Attention {
 }
 
 /// Runs the failure detector until the session ends.
-pub(crate) async fn run(shared: Arc<Shared>, session: Arc<Session>, internal_queue: InternalQueue) {
+pub async fn run(shared: Arc<Shared>, session: Arc<Session>, internal_queue: InternalQueue) {
     let mut judge = FailureDetector::default();
     let mut marking: Option<tokio::task::JoinHandle<()>> = None;
     let watchdog = Watchdog::new(shared.deps.clock.clone());
@@ -152,7 +153,7 @@ pub(crate) async fn run(shared: Arc<Shared>, session: Arc<Session>, internal_que
         let now = match watchdog.look() {
             Ok(now) => now,
             Err(gap) => {
-                tracing::warn!(
+                logging::warn!(
                     gap_ms = gap.as_millis(),
                     "the process stood still; the leadership session ends"
                 );
@@ -187,11 +188,11 @@ async fn submit(shared: Arc<Shared>, session: Arc<Session>, internal_queue: Inte
     match (internal_queue.submit(verdict.command()).await.map(|outcome| outcome.result.is_ok()), &verdict) {
         (Ok(true), Verdict::TaskManager(id, epoch)) => {
             metrics.task_managers_expired.inc();
-            tracing::warn!(task_manager = %id, %epoch, "the TaskManager is lost: its lease ran out");
+            logging::warn!(task_manager = %id, %epoch, "the TaskManager is lost: its lease ran out");
         }
         (Ok(true), Verdict::Job(id, _)) => {
             metrics.jobs_expired.inc();
-            tracing::warn!(job = %id, "the job has ended: its lease ran out");
+            logging::warn!(job = %id, "the job has ended: its lease ran out");
         }
         _ => verdict.acquit(&session),
     }

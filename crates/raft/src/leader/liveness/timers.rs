@@ -24,7 +24,7 @@ const SLEEP_MAX: Duration = Duration::from_secs(10);
 const LOOK_SPACING: Duration = Duration::from_millis(50);
 
 /// Submits expiries until the session ends.
-pub(crate) async fn run(shared: Arc<Shared>, session: Arc<Session>, internal_queue: InternalQueue) {
+pub async fn run(shared: Arc<Shared>, session: Arc<Session>, internal_queue: InternalQueue) {
     tokio::select! {
         () = session.end.cancelled() => {}
         () = expire(&shared, &session, &internal_queue) => {}

@@ -14,7 +14,7 @@ pub(crate) mod inbox;
 pub(crate) mod pace;
 pub(crate) mod speculation;
 pub(crate) mod submission;
-pub(crate) mod supervisor;
+pub mod supervisor;
 
 use std::collections::VecDeque;
 use std::future;

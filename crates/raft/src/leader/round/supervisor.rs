@@ -27,6 +27,7 @@ use crate::leader::log::Leadership;
 use crate::leader::read_index::Barriers;
 use crate::leader::session::{Session, SessionEnd};
 use crate::leader::state_clock::{LastApplied, StateClock};
+use crate::logging;
 use crate::{background, replica};
 
 /// How long to wait before a session is tried again, first and at most. A leader that was just elected is
@@ -118,7 +119,7 @@ impl Supervisor {
     }
 
     async fn serve(&mut self, session: Arc<Session>, state: State) {
-        tracing::info!(term = session.term, session = %session.number, "a leadership session begins");
+        logging::info!(term = session.term, session = %session.number, "a leadership session begins");
         self.shared.deps.metrics.rounds.sessions.inc();
         let internal_queue = [
             tokio::spawn(
@@ -140,7 +141,7 @@ impl Supervisor {
         session.end.cancel();
         self.shared.session.send_replace(None);
         self.shared.deps.metrics.rounds.clock_offset_seconds.set(0.0);
-        tracing::info!(term = session.term, session = %session.number, reason = %end, "the leadership session is over");
+        logging::info!(term = session.term, session = %session.number, reason = %end, "the leadership session is over");
         self.inbox.refuse_all(&refusal_after(&end));
         for duty in internal_queue {
             // A duty ends with the session; if it panicked, the panic hook has ended the process.
@@ -183,9 +184,9 @@ async fn open(
             Err(OpenFailure::Fault(fault)) => return Err(fault),
             Err(failure) if pause == pause_max && !is_told => {
                 is_told = true;
-                tracing::info!(term, %failure, "no leadership session can be opened");
+                logging::info!(term, %failure, "no leadership session can be opened");
             }
-            Err(failure) => tracing::debug!(term, %failure, "no leadership session could be opened yet"),
+            Err(failure) => logging::debug!(term, %failure, "no leadership session could be opened yet"),
         }
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(pause_max);

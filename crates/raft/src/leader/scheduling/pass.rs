@@ -12,6 +12,7 @@ use crate::leader::round::inbox::Inbox;
 use crate::leader::round::speculation::{Draft, Measured};
 use crate::leader::round::submission::{RETRY_AFTER_MS, ReplyChannel};
 use crate::leader::session::Watchdog;
+use crate::logging;
 use crate::scheduler::{Decision, Ticket};
 
 /// Demands that the scheduler tries between two yields. Each may cost a look at every label in the fleet.
@@ -91,9 +92,10 @@ impl BatchBuilder {
             Decision::Answer(ticket, answer) => self.answer(draft, ticket, answer),
             Decision::Commands(job, commands) => self.decide_together(draft, &job, commands, has_decided),
             Decision::WouldPreempt(job, victims) => {
-                tracing::info!(%job, victims = victims.len(), first = ?victims.first(), "preemption is only observed; it would revoke slots");
+                logging::info!(%job, victims = victims.len(), first = ?victims.first(), "preemption is only observed; it would revoke slots");
                 true
             }
+            other => unreachable!("the leader does not know the decision {other:?}"),
         }
     }
 
@@ -147,7 +149,7 @@ impl BatchBuilder {
         let mut is_applied = draft.fits_with(&measured);
         if !is_applied {
             // The log would refuse the round, which would end this session and each one after it.
-            tracing::warn!(%job, "the minimums of the job are too large to be granted at once");
+            logging::warn!(%job, "the minimums of the job are too large to be granted at once");
         }
         for command in measured {
             if !is_applied {
@@ -156,7 +158,7 @@ impl BatchBuilder {
             if let Some(Command::Revoke { allocations, cause, grace_ms, .. }) =
                 command.step.operation.released()
             {
-                tracing::info!(%job, victims = allocations.len(), ?cause, grace_ms, "slots are revoked");
+                logging::info!(%job, victims = allocations.len(), ?cause, grace_ms, "slots are revoked");
             }
             let outcome = self.decide(draft, command, Vec::new());
             note_refusal(&outcome);
@@ -196,6 +198,6 @@ impl BatchBuilder {
 /// bug.
 fn note_refusal(outcome: &Outcome) {
     if let Err(Rejection::StaleDecision(check)) = &*outcome.result {
-        tracing::warn!(%check, "a placement that was just planned was refused");
+        logging::warn!(%check, "a placement that was just planned was refused");
     }
 }

@@ -6,6 +6,7 @@ use crate::leader::intent::SubmitError;
 use crate::leader::round::builder::BatchBuilder;
 use crate::leader::round::speculation::{Draft, Measured};
 use crate::leader::round::submission::{Moving, RETRY_AFTER_MS};
+use crate::logging;
 use crate::solver::{QUESTION_TIME, TimedSolver};
 
 impl BatchBuilder {
@@ -47,6 +48,6 @@ impl BatchBuilder {
                 return;
             }
         }
-        tracing::info!(moves = plan.moves.len(), grants = plan.grants.len(), "slots are moved");
+        logging::info!(moves = plan.moves.len(), grants = plan.grants.len(), "slots are moved");
     }
 }

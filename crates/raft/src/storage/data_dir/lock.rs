@@ -6,6 +6,7 @@
 use std::fs::{File, OpenOptions, TryLockError};
 use std::path::{Path, PathBuf};
 
+use crate::logging;
 use crate::storage::StorageError;
 
 /// A directory's lock. Released on drop, also when opening fails.
@@ -18,7 +19,7 @@ impl Drop for Lock {
     fn drop(&mut self) {
         // Closing is not enough: a forked child holds a copy of the descriptor until it calls `exec`.
         if let Err(error) = self.file.unlock() {
-            tracing::warn!(%error, path = %self.path.display(), "the lock of the data directory was not released");
+            logging::warn!(%error, path = %self.path.display(), "the lock of the data directory was not released");
         }
     }
 }

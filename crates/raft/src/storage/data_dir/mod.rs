@@ -45,7 +45,7 @@ use super::log::wal::checkpoint::{self, CheckpointFile};
 use super::{Damage, StorageError};
 
 /// The default store of a lone server. It does not count as the server's data.
-pub(crate) const STORE_FOLDER: &str = "store";
+pub const STORE_FOLDER: &str = "store";
 
 /// How a data directory is opened.
 #[derive(Clone)]

@@ -10,7 +10,7 @@
 //! `verify` checks the log at startup, `salvage` reads a damaged one, `watchdog` detects a hung disk, and
 //! `statistics` holds counters.
 
-pub(crate) mod cache;
+pub mod cache;
 pub(crate) mod salvage;
 pub(crate) mod sled;
 pub(crate) mod statistics;

@@ -9,10 +9,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::write_queue::Queue;
+use crate::logging;
 use crate::storage::StorageError;
 
 /// Watches until the store is closed or has failed.
-pub(crate) fn watch(queue: &Arc<Queue>, limit: Duration) {
+pub fn watch(queue: &Arc<Queue>, limit: Duration) {
     let pause = (limit / 8).max(Duration::from_millis(1));
     let mut seen = SeenStep::new(pause * 2, Instant::now());
     while queue.wait_while_open(pause) {
@@ -21,7 +22,7 @@ pub(crate) fn watch(queue: &Arc<Queue>, limit: Duration) {
             let error = StorageError::SyncTooSlow { limit_ms };
             // Fail before logging, because the message may go to the hung disk.
             queue.fail(error.clone());
-            tracing::error!(%error, "the log has failed, nothing is acknowledged any more");
+            logging::error!(%error, "the log has failed, nothing is acknowledged any more");
         }
     }
 }

@@ -18,7 +18,7 @@ use crate::storage::sync::{Condvar, Mutex, MutexGuard};
 use crate::storage::{Done, LogEntry, LogStatistics, StorageError};
 
 /// A request for the writer.
-pub(crate) enum Request {
+pub enum Request {
     Append(Vec<LogEntry>),
     Vote(Bytes),
     Truncate(Option<u64>),
@@ -61,7 +61,7 @@ impl State {
 }
 
 /// The shared part of a log store.
-pub(crate) struct Queue {
+pub struct Queue {
     state: Mutex<State>,
     /// Signalled when there is work for the writer, or an end to it.
     work: Condvar,
@@ -90,7 +90,7 @@ impl Queue {
     }
 
     /// Reads the log cache.
-    pub(crate) fn read<T>(&self, read: impl FnOnce(&LogCache) -> T) -> T {
+    pub fn read<T>(&self, read: impl FnOnce(&LogCache) -> T) -> T {
         read(&self.lock().cache)
     }
 
@@ -117,11 +117,7 @@ impl Queue {
     }
 
     /// Changes the log cache and queues the request that `change` makes; a refusal is answered at once.
-    pub(crate) fn submit(
-        &self,
-        done: Done,
-        change: impl FnOnce(&mut LogCache) -> Result<Request, StorageError>,
-    ) {
+    pub fn submit(&self, done: Done, change: impl FnOnce(&mut LogCache) -> Result<Request, StorageError>) {
         let mut state = self.lock();
         let refusal = match &state.fatal {
             Some(error) => Err(error.clone()),
@@ -150,7 +146,7 @@ impl Queue {
 
     /// Everything that is queued. Without work, waits for some, unless `idle_work` is there to be done
     /// meanwhile. Gives nothing when the store is closing and all is done, or has failed.
-    pub(crate) fn take(&self, idle_work: bool) -> Option<Work> {
+    pub fn take(&self, idle_work: bool) -> Option<Work> {
         let mut state = self.lock();
         while state.queued.is_empty() && !state.closing && state.fatal.is_none() && !idle_work {
             state = self.work.wait(state).unwrap_or_else(PoisonError::into_inner);
@@ -163,13 +159,13 @@ impl Queue {
     }
 
     /// Notes that a step or background maintenance begins, so that the watchdog times it.
-    pub(crate) fn begin(&self) {
+    pub fn begin(&self) {
         self.lock().began = Some(Instant::now());
     }
 
     /// Notes that the oldest `requests` are durable, and answers their callers unless the store has failed
     /// meanwhile.
-    pub(crate) fn complete(&self, requests: usize, written_bytes: u64) -> Result<(), StorageError> {
+    pub fn complete(&self, requests: usize, written_bytes: u64) -> Result<(), StorageError> {
         let mut state = self.lock();
         if let Some(error) = &state.fatal {
             return Err(error.clone());
@@ -197,7 +193,7 @@ impl Queue {
     }
 
     /// Latches the first fatal error and fails all current and later requests with it.
-    pub(crate) fn fail(&self, error: StorageError) {
+    pub fn fail(&self, error: StorageError) {
         let mut state = self.lock();
         let error = state.fatal.get_or_insert(error).clone();
         state.began = None;
@@ -218,7 +214,7 @@ impl Queue {
     }
 
     /// Takes no more requests; the writer ends when it has done those that it has.
-    pub(crate) fn close(&self) {
+    pub fn close(&self) {
         self.lock().closing = true;
         self.work.notify_all();
         self.closed.notify_all();

@@ -22,6 +22,7 @@ use super::wal::frames::Additions;
 use super::wal::{self, ADDITIONS_BYTES_MAX, Wal};
 use super::write_queue::{Queue, Request, Work};
 use crate::codec;
+use crate::logging;
 use crate::storage::data_dir::owner::Owner;
 use crate::storage::{Damage, LogEntry, StorageError, format};
 
@@ -68,7 +69,7 @@ impl Writer {
         };
         // Fail before logging, because the message may go to the failed disk.
         self.queue.fail(error.clone());
-        tracing::error!(%error, "the log has failed, nothing is acknowledged any more");
+        logging::error!(%error, "the log has failed, nothing is acknowledged any more");
         self.engine.abandon();
     }
 

@@ -163,7 +163,7 @@ pub(crate) struct Found {
 }
 
 /// Reads a file and checks all of it.
-pub(crate) fn read(path: &Path) -> Result<(Found, Bytes), StorageError> {
+pub fn read(path: &Path) -> Result<(Found, Bytes), StorageError> {
     let mut body = Vec::new();
     let found = scan_file(path, |file_bytes, piece| {
         if body.capacity() == 0 {

@@ -7,7 +7,7 @@
 //!   previous one is used, provided that the log reaches back to it. Otherwise the node is quarantined.
 //! - Metadata and body are opaque bytes; `file` defines the layout.
 
-pub(crate) mod file;
+pub mod file;
 pub(crate) mod quarantine;
 
 use std::fs;
@@ -22,6 +22,7 @@ use self::file::{Found, SnapshotHead, SnapshotWriter};
 use super::disk::Disk;
 use super::disk::create_durably;
 use super::{Damage, DataDir, StorageError};
+use crate::logging;
 
 /// How many snapshots stay: the newest, and one to fall back to.
 const KEPT_SNAPSHOTS: usize = 2;
@@ -226,7 +227,7 @@ impl SnapshotStore {
                 }
                 Ok(snapshot) => {
                     if !problems.is_empty() {
-                        tracing::warn!(
+                        logging::warn!(
                             index = file.id.index,
                             "the snapshot before it takes its place; nothing has to be done"
                         );
@@ -234,7 +235,7 @@ impl SnapshotStore {
                     return Ok(Some(snapshot));
                 }
                 Err(StorageError::Quarantine(quarantine)) if quarantine.damage == Damage::SnapshotLost => {
-                    tracing::warn!(damage = quarantine.detail, "a snapshot is damaged and is set aside");
+                    logging::warn!(damage = quarantine.detail, "a snapshot is damaged and is set aside");
                     problems.push(quarantine.detail);
                     quarantine::set_aside(self.shared.disk.as_ref(), &file.path)?;
                 }

@@ -15,7 +15,7 @@ mod write_queue;
 mod log_queue;
 
 pub(crate) use error::StorageError;
-pub(crate) use slotkeeper::storage::{LogBounds, LogEntry};
+pub(crate) use slotkeeper_raft::storage::{LogBounds, LogEntry};
 pub(crate) use statistics::LogStatistics;
 
 pub(crate) type Done = Box<dyn FnOnce(Result<(), StorageError>) + Send>;

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::consensus::Member;
 use crate::http::CONTACT_AGE_MAX;
+use crate::logging;
 
 /// The silence after which a member counts as unreachable. It outlasts a fail-over and a quick restart.
 const SILENCE_MAX: Duration = CONTACT_AGE_MAX.saturating_mul(2);
@@ -35,10 +36,10 @@ impl MemberWatch {
             let (node, api) = (member.node_id, &member.api_addr);
             match (std::mem::replace(&mut watched.is_unreachable, is_unreachable), is_unreachable) {
                 (false, true) => {
-                    tracing::warn!(alarm = "member_unreachable", node, %api, "a member does not answer the leader")
+                    logging::warn!(alarm = "member_unreachable", node, %api, "a member does not answer the leader")
                 }
                 (true, false) => {
-                    tracing::info!(alarm = "member_unreachable", node, %api, "the member answers again")
+                    logging::info!(alarm = "member_unreachable", node, %api, "the member answers again")
                 }
                 _ => {}
             }

@@ -15,6 +15,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::timeout;
 
+use crate::logging;
 use crate::server::DevServer;
 
 /// The longest message.
@@ -24,7 +25,7 @@ const REQUEST_DEADLINE: Duration = Duration::from_secs(1);
 
 /// One server of a development cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Target {
+pub enum Target {
     Leader,
     Node(u64),
 }
@@ -42,7 +43,7 @@ impl FromStr for Target {
 
 /// What a second terminal asks for.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize, clap::Subcommand)]
-pub(crate) enum Request {
+pub enum Request {
     /// End one server of a running development cluster abruptly, as a crash would
     Kill {
         /// Node id, as `status` shows it, or `leader`
@@ -59,9 +60,9 @@ pub(crate) enum Request {
 
 /// A server that a request killed or restarted.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Affected {
-    pub(crate) node_id: u64,
-    pub(crate) api_addr: String,
+pub struct Affected {
+    pub node_id: u64,
+    pub api_addr: String,
 }
 
 /// The affected servers, or why the request was refused.
@@ -82,7 +83,7 @@ fn socket_path(address: &str) -> Option<PathBuf> {
 ///
 /// # Errors
 /// If no such cluster runs, or it ends before it answers.
-pub(crate) async fn send(servers: &[String], request: Request) -> io::Result<Answer> {
+pub async fn send(servers: &[String], request: Request) -> io::Result<Answer> {
     let mut failure = io::Error::other("these are not loopback addresses");
     for path in servers.iter().filter_map(|address| socket_path(address)) {
         match UnixStream::connect(&path).await {
@@ -118,7 +119,7 @@ impl Control {
             // This process has the port, so an existing file is left over from a killed one.
             let _ = std::fs::remove_file(&path);
             let bound = UnixListener::bind(&path).inspect_err(|error| {
-                tracing::warn!(%error, path = %path.display(), "`dev kill` and `dev restart` will not reach this cluster");
+                logging::warn!(%error, path = %path.display(), "`dev kill` and `dev restart` will not reach this cluster");
             });
             Some((bound.ok()?, path))
         };

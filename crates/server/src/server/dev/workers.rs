@@ -10,6 +10,7 @@ use toml::{Table, Value};
 
 use crate::agent::Launcher;
 use crate::domain::{ClusterId, Name};
+use crate::logging;
 use crate::provider::Provider;
 use crate::server::{Extensions, ServerError};
 
@@ -59,6 +60,6 @@ pub(super) async fn stop_all(provider: &dyn Provider, cluster: ClusterId) {
     for error in
         join_all(workers.keys().map(|id| provider.stop(&mark, id))).await.into_iter().filter_map(Result::err)
     {
-        tracing::warn!(%error, "a worker could not be ended");
+        logging::warn!(%error, "a worker could not be ended");
     }
 }

@@ -103,8 +103,12 @@ impl Problem {
             let stop_below = first_with(workers).min(steps.last().map_or(0, |before| before.start_at));
             steps.push(ThresholdStep { start_at: first_with(workers + 1), stop_below });
         }
+
+        let mut thresholds = Thresholds::default();
+        thresholds.steps = steps;
         // The load does not show that a gang fits nowhere, so demand must start workers by itself.
-        Thresholds { steps, wait_max: Some(DurationText { ms: 0 }) }
+        thresholds.wait_max = Some(DurationText { ms: 0 });
+        thresholds
     }
 
     fn proposal(&self, rates: &Rates, policy: impl Fn(usize, usize) -> usize) -> Proposal {

@@ -15,7 +15,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use serde::Deserialize as _;
-use tracing::{info, warn};
 
 use self::cards::Cards;
 use super::cgroup::DeviceNode;
@@ -25,12 +24,12 @@ use crate::agent::work::{GPU, Work};
 use crate::api::ids::Name;
 use crate::api::launchers::{GPUS_RESTRICTED_LABEL, LABELS_MAX};
 use crate::api::task_managers::Registration;
+use crate::logging::{info, warn};
 
 /// The list of its cards that the agent gives to work. CUDA and HIP read it.
-pub(crate) const VISIBLE_GPUS: &str = "CUDA_VISIBLE_DEVICES";
+pub const VISIBLE_GPUS: &str = "CUDA_VISIBLE_DEVICES";
 /// AMD's lists, which override [`VISIBLE_GPUS`] or change what its numbers mean.
-pub(crate) const AMD_VISIBLE_GPUS: [&str; 3] =
-    ["ROCR_VISIBLE_DEVICES", "HIP_VISIBLE_DEVICES", "GPU_DEVICE_ORDINAL"];
+pub const AMD_VISIBLE_GPUS: [&str; 3] = ["ROCR_VISIBLE_DEVICES", "HIP_VISIBLE_DEVICES", "GPU_DEVICE_ORDINAL"];
 /// The member that the agent adds to the document of a rank: the GPUs of its gang on this TaskManager.
 const GANG_GPUS: &str = "gang_gpus";
 
@@ -170,7 +169,7 @@ fn warn_of_closed_nodes(cards: &Cards, ids: &[&str], launchers: &Launchers) {
 }
 
 /// The GPUs that this process can use. CUDA and ROCm number them from 0.
-pub(crate) fn gpu_count() -> usize {
+pub fn gpu_count() -> usize {
     let cards = Cards::find(std::path::Path::new("/"));
     (0..cards.all.len()).take_while(|number| cards.place_of(&number.to_string()).is_some()).count()
 }

@@ -19,7 +19,9 @@ impl Entry {
     /// From an allocation as the API shows it.
     pub(super) fn of(allocation: &serde_json::Value, running: bool) -> Option<Self> {
         let job_id = allocation.get("job_id")?.as_str()?.parse().ok()?;
-        Some(Self { job_id, process: Process { running, ..Process::deserialize(allocation).ok()? } })
+        let mut process = Process::deserialize(allocation).ok()?;
+        process.running = running;
+        Some(Self { job_id, process })
     }
 
     pub(super) fn id(&self) -> Uuid {

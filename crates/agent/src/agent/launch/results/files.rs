@@ -70,19 +70,19 @@ fn entry(name: String, found: &Metadata) -> FileEntry {
         kind if kind.is_dir() => FileKind::Directory,
         _ => FileKind::Other,
     };
-    FileEntry {
-        name,
-        kind,
-        size: found.len(),
-        executable: found.mode() & 0o100 != 0,
-        version: version_of(found),
-    }
+
+    let mut entry = FileEntry::new(name, kind);
+    entry.size = found.len();
+    entry.executable = found.mode() & 0o100 != 0;
+    entry.version = version_of(found);
+    entry
 }
 
 pub(super) fn list(top: &Path, path: &str, cursor: Option<&str>) -> io::Result<FileListing> {
     let opened = open(top, Path::new(path)).map_err(|error| at(path, error))?;
     let name = Path::new(path).file_name().unwrap_or_default().to_string_lossy().into_owned();
-    let mut listing = FileListing { file: entry(name, &opened.metadata()?), ..FileListing::default() };
+    let mut listing = FileListing::default();
+    listing.file = entry(name, &opened.metadata()?);
     if listing.file.kind == FileKind::File && listing.file.size <= LISTED_CONTENT_BYTES {
         // After an error or a change, the reader asks for the content, and learns the cause.
         let content = read_at(&opened, 0, LISTED_CONTENT_BYTES + 1).unwrap_or_default();
@@ -108,10 +108,8 @@ pub(super) fn list(top: &Path, path: &str, cursor: Option<&str>) -> io::Result<F
             // A link to a directory can form a circle.
             Ok(found) if !(is_link && found.is_dir()) => entry(name, &found),
             // Reading it then fails with the cause, so that a copy does not pass for complete.
-            Err(error) if !is_link && !is_no_file(&error) => {
-                FileEntry { name, kind: FileKind::File, ..FileEntry::default() }
-            }
-            _ => FileEntry { name, ..FileEntry::default() },
+            Err(error) if !is_link && !is_no_file(&error) => FileEntry::new(name, FileKind::File),
+            _ => FileEntry::new(name, FileKind::default()),
         });
     }
     Ok(listing)

@@ -16,7 +16,6 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::Instant;
-use tracing::warn;
 use uuid::Uuid;
 
 use self::catalog::{Catalog, Entry};
@@ -29,8 +28,9 @@ use super::work_dir::WorkDir;
 use super::{locked, log_files};
 use crate::agent::work::Work;
 use crate::api::ids::JobId;
-use crate::api::output::{LogPiece, Process};
+use crate::api::output::Process;
 use crate::api::relay::{DeletedWork, Finding, Question, Topic};
+use crate::logging::warn;
 
 /// The pause between two looks at the log grows between these, while a question waits for output.
 const LOOK_PAUSE_MIN: Duration = Duration::from_millis(2);
@@ -166,9 +166,10 @@ impl Results {
             _ if process.removed => Ok(Finding::OverBudget),
             Topic::Log { stderr, offset, tail, .. } => {
                 let has_ended = !process.running || dir.has_exited();
-                let piece = log_files::read(&dir.log(*stderr), *offset, *tail, has_ended)?;
+                let mut piece = log_files::read(&dir.log(*stderr), *offset, *tail, has_ended)?;
                 let other_stream_has_output = log_files::has_output(&dir.log(!*stderr));
-                Ok(Finding::Log(LogPiece { other_stream_has_output, ..piece }))
+                piece.other_stream_has_output = other_stream_has_output;
+                Ok(Finding::Log(piece))
             }
             _ if dir.too_large().exists() => Ok(Finding::OverBudget),
             Topic::Files { path, cursor, .. } if work.exists() => {

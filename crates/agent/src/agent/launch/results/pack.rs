@@ -12,7 +12,7 @@ use crate::agent::launch::work_dir::{AllocationDir, UNPACKED_NANOSECONDS};
 use crate::api::launch_terms::{LaunchTerms, UnreadableFiles};
 use crate::api::output::{FileKind, Process};
 use crate::api::store::{CHUNK_BYTES_MAX, ProcessRecord, Span, StoredLog, StoredResult};
-use crate::api::work_files::{ResultPattern, WorkFiles};
+use crate::api::work_files::ResultPattern;
 use crate::client::chunks::ChunkWriter;
 
 /// The results of one attempt. Further files stay on the machine.

@@ -15,7 +15,6 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use tracing::{info, warn};
 use uuid::Uuid;
 
 use super::catalog::{Catalog, Entry};
@@ -26,6 +25,7 @@ use crate::agent::launch::locked;
 use crate::agent::launch::user::{owned_bytes, remove_owned};
 use crate::agent::launch::work_dir::{AllocationDir, WorkDir};
 use crate::api::relay::DeletedWork;
+use crate::logging::{info, warn};
 
 /// The pause before failed removals are tried again.
 const RETRY_PAUSE: Duration = Duration::from_secs(60);

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::Instant;
-use tracing::{info, warn};
 use uuid::Uuid;
 
 use super::retention::Chore;
@@ -19,6 +18,7 @@ use crate::api::ids::{JobId, TaskManagerId};
 use crate::api::store::{PACK_PROCESSES_MAX, Pack};
 use crate::client::chunks::upload_stream;
 use crate::client::{Client, ClientError};
+use crate::logging::{info, warn};
 
 /// Tasks that end within it share a pack.
 const GATHER_PAUSE: Duration = Duration::from_millis(200);

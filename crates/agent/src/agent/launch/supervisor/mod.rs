@@ -50,7 +50,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A handle of a supervisor.
 #[derive(Clone, Default)]
-pub(crate) struct Supervisor(Arc<Mutex<State>>);
+pub struct Supervisor(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
@@ -90,7 +90,7 @@ struct Socket {
 impl Supervisor {
     /// Serves the agent on `stream` and then its successors, until there is nothing left to supervise.
     /// Blocks.
-    pub(crate) fn run(&self, stream: &UnixStream) -> io::Result<()> {
+    pub fn run(&self, stream: &UnixStream) -> io::Result<()> {
         let mut reader = Reader::new(stream)?;
         let Some(open) = reader.expect::<Open>()? else { return Ok(()) };
         let (site, no_limits) = Site::new(&open);
@@ -146,7 +146,7 @@ impl Supervisor {
     }
 
     /// Stops all processes with their grace. [`Self::run`] returns when they have ended.
-    pub(crate) fn shut_down(&self) {
+    pub fn shut_down(&self) {
         self.end_all(Event::Terminate(StoppedBy::Supervisor));
     }
 

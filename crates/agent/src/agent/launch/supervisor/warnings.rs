@@ -80,7 +80,7 @@ impl Warnings {
             Some(_) if self.signal.is_some() => self.after_notice_at = Some(now),
             Some(StopNotice::Preemption) => self.after_notice_at = now.checked_add(self.stop_grace),
             // A drain lets a task finish.
-            Some(StopNotice::Drain) => {}
+            Some(_) => {}
         }
     }
 

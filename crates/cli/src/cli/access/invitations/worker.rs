@@ -5,8 +5,6 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use tracing::{error, info, warn};
-
 use super::{not_accepted, unwritable};
 use crate::api::ProblemCode;
 use crate::api::ids::TaskManagerId;
@@ -18,6 +16,7 @@ use crate::cli::failure::Failure;
 use crate::client::saved::{FOLLOW_INTERVAL, SavedCluster, stored_secret};
 use crate::client::{Client, ClientError, Credentials};
 use crate::files::write_private;
+use crate::logging::{error, info, warn};
 
 /// A start waits no longer for the cluster, because it has kept work to take over.
 const START_DEADLINE: Duration = Duration::from_secs(2);

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use super::show;
 use crate::agent::flink::{self, AGENT_LABEL, VERSION_LABEL};
 use crate::api::ids::{Name, QueueName};
-use crate::api::pools::{Pool, PoolSpec, WORKER_ID_VALUE, WorkerTemplate};
+use crate::api::pools::{PoolSpec, WORKER_ID_VALUE};
 use crate::api::resources::Profile;
 use crate::api::settings::Settings;
 use crate::api::units::DurationText;
@@ -134,18 +134,19 @@ impl Fields {
             }
         }
         let thresholds = self.thresholds.as_deref().map(document::read).transpose()?;
-        Ok(PoolSpec {
-            provider: self.provider.clone().unwrap_or(spec.provider),
-            template: spec.template,
-            queues: if self.queues.is_empty() { spec.queues } else { self.queues.clone() },
-            min: self.min.unwrap_or(spec.min),
-            max: self.max.unwrap_or(spec.max),
-            spare: self.spare.unwrap_or(spec.spare),
-            idle_timeout: self.idle_timeout.or(spec.idle_timeout),
-            start_timeout: self.start_timeout.or(spec.start_timeout),
-            cost_per_hour: self.cost_per_hour.unwrap_or(spec.cost_per_hour),
-            thresholds: thresholds.or(spec.thresholds),
-        })
+
+        if !self.queues.is_empty() {
+            spec.queues.clone_from(&self.queues);
+        }
+        spec.provider = self.provider.clone().unwrap_or(spec.provider);
+        spec.min = self.min.unwrap_or(spec.min);
+        spec.max = self.max.unwrap_or(spec.max);
+        spec.spare = self.spare.unwrap_or(spec.spare);
+        spec.idle_timeout = self.idle_timeout.or(spec.idle_timeout);
+        spec.start_timeout = self.start_timeout.or(spec.start_timeout);
+        spec.cost_per_hour = self.cost_per_hour.unwrap_or(spec.cost_per_hour);
+        spec.thresholds = thresholds.or(spec.thresholds);
+        Ok(spec)
     }
 }
 
@@ -164,7 +165,7 @@ pub(super) async fn run_put(put: &Put, context: &Context) -> Result<(), Failure>
 }
 
 pub(super) async fn run_set(set: &Set, context: &Context) -> Result<(), Failure> {
-    let mut spec = spec_of(context.client.pool(&set.name).await?);
+    let mut spec = PoolSpec::of(context.client.pool(&set.name).await?);
     if set.no_devices {
         spec.template.devices.clear();
     }
@@ -192,26 +193,5 @@ async fn note_spreading(spec: &PoolSpec, context: &Context) {
             "note: the strategy puts a slot on each new spare, so this pool will grow more than it must; \
              `slotkeeper settings set strategy=most_utilization` fills workers instead",
         );
-    }
-}
-
-fn spec_of(pool: Pool) -> PoolSpec {
-    let Pool { provider, template, min, max, spare, cost_per_hour, thresholds, .. } = pool;
-    PoolSpec {
-        provider,
-        template: WorkerTemplate {
-            slots: Some(template.slots),
-            total_profile: template.total_profile,
-            labels: template.labels,
-            devices: template.devices,
-        },
-        queues: pool.queues,
-        min,
-        max,
-        spare,
-        idle_timeout: Some(pool.idle_timeout),
-        start_timeout: Some(pool.start_timeout),
-        cost_per_hour,
-        thresholds,
     }
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use serde::Serialize;
 
-use super::fields::{Difference, differences, spec_of};
+use super::fields::{Difference, differences};
 use super::file::{QueueFile, warn_of_empty_amounts};
 use super::warn_of_unknown_resources;
 use crate::api::ids::{QueueName, Revision};
@@ -52,7 +52,8 @@ pub(super) async fn run(apply: &Apply, context: &Context) -> Result<(), Failure>
     warn_of_empty_amounts("", &source.value(), context.printer);
     let failed = |error| source.failure(error, Failure::from);
     let queues = context.client.all_queues().await?;
-    let before: BTreeMap<_, _> = queues.iter().map(|queue| (queue.name.clone(), spec_of(queue))).collect();
+    let before: BTreeMap<_, _> =
+        queues.iter().map(|queue| (queue.name.clone(), QueueSpec::of(queue))).collect();
     let is_pruned =
         |name: &QueueName| apply.prune && name.as_str() != "default" && !request.put.contains_key(name);
     // A queue that is gone already is no error, so that a file can be applied twice.
@@ -64,7 +65,8 @@ pub(super) async fn run(apply: &Apply, context: &Context) -> Result<(), Failure>
     request.force |= apply.force;
     request.dry_run |= apply.dry_run;
 
-    let check = ChangeQueues { dry_run: true, ..request.clone() };
+    let mut check = request.clone();
+    check.dry_run = true;
     let revision = context.client.change_queues(&check).await.map_err(failed)?.revision;
     let mut applied = Applied { changes: changes(&before, &request), dry_run: request.dry_run, revision };
     if !applied.dry_run && !applied.changes.is_empty() {

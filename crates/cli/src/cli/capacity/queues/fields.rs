@@ -68,37 +68,20 @@ impl Fields {
 
     /// A whole configuration, with defaults for the missing options.
     pub(super) fn spec(&self) -> QueueSpec {
-        QueueSpec {
-            maximum: self.maximum.clone(),
-            state: self.state.unwrap_or_default(),
-            parent: self.parent.clone(),
-            weight: self.weight,
-            guaranteed: self.guaranteed.clone(),
-            borrowing_limit: self.borrowing_limit.clone(),
-            lending_limit: self.lending_limit.clone(),
-            ordering: self.ordering,
-            running_jobs_max: self.running_jobs_max.and_then(|limit| limit.0),
-            pending_max: self.pending_max.and_then(|limit| limit.0),
-            priority_max: self.priority_max.and_then(|limit| limit.0),
-            strategy: self.strategy().flatten(),
-        }
-    }
-}
-
-pub(super) fn spec_of(queue: &Queue) -> QueueSpec {
-    QueueSpec {
-        maximum: Some(queue.maximum.clone()),
-        state: queue.state,
-        parent: queue.parent.clone(),
-        weight: Some(queue.weight),
-        guaranteed: Some(queue.guaranteed.clone()),
-        borrowing_limit: Some(queue.borrowing_limit.clone()),
-        lending_limit: Some(queue.lending_limit.clone()),
-        ordering: Some(queue.ordering),
-        running_jobs_max: queue.running_jobs_max,
-        pending_max: queue.pending_max,
-        priority_max: queue.priority_max,
-        strategy: queue.strategy.clone(),
+        let mut spec = QueueSpec::default();
+        spec.maximum = self.maximum.clone();
+        spec.state = self.state.unwrap_or_default();
+        spec.parent = self.parent.clone();
+        spec.weight = self.weight;
+        spec.guaranteed = self.guaranteed.clone();
+        spec.borrowing_limit = self.borrowing_limit.clone();
+        spec.lending_limit = self.lending_limit.clone();
+        spec.ordering = self.ordering;
+        spec.running_jobs_max = self.running_jobs_max.and_then(|limit| limit.0);
+        spec.pending_max = self.pending_max.and_then(|limit| limit.0);
+        spec.priority_max = self.priority_max.and_then(|limit| limit.0);
+        spec.strategy = self.strategy().flatten();
+        spec
     }
 }
 
@@ -121,7 +104,7 @@ pub(super) fn differences(before: &QueueSpec, after: &QueueSpec) -> impl Iterato
 
 /// The fields that are not at their defaults, other than `state` and `maximum`.
 pub(super) fn sharing_policy(queue: &Queue) -> impl Iterator<Item = (&'static str, String)> + use<> {
-    differences(&QueueSpec::default(), &spec_of(queue))
+    differences(&QueueSpec::default(), &QueueSpec::of(queue))
         .filter(|difference| !matches!(difference.field, "state" | "maximum"))
         .map(|difference| (difference.field, difference.after))
 }
@@ -137,7 +120,7 @@ fn texts(spec: &QueueSpec) -> [(&'static str, String); 12] {
         ("maximum", amount(&spec.maximum)),
         ("borrowing_limit", amount(&spec.borrowing_limit)),
         ("lending_limit", amount(&spec.lending_limit)),
-        ("ordering", ordering_text(spec.ordering.unwrap_or_default()).to_owned()),
+        ("ordering", spec.ordering.unwrap_or_default().as_str().to_owned()),
         ("running_jobs_max", count(spec.running_jobs_max)),
         ("pending_max", count(spec.pending_max)),
         ("priority_max", spec.priority_max.map_or_else(|| count(None), |max| max.to_string())),
@@ -172,13 +155,6 @@ pub(super) fn state_text(state: QueueState) -> &'static str {
 fn ordering(text: &str) -> Result<QueueOrdering, String> {
     let named = [QueueOrdering::Fifo, QueueOrdering::Fair]
         .into_iter()
-        .find(|ordering| ordering_text(*ordering).eq_ignore_ascii_case(text));
+        .find(|ordering| ordering.as_str().eq_ignore_ascii_case(text));
     named.ok_or_else(|| "an ordering is fifo or fair".to_owned())
-}
-
-fn ordering_text(ordering: QueueOrdering) -> &'static str {
-    match ordering {
-        QueueOrdering::Fifo => "fifo",
-        QueueOrdering::Fair => "fair",
-    }
 }

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use super::fields::{Fields, sharing_policy, spec_of};
+use super::fields::{Fields, sharing_policy};
 use super::get::details;
 use super::warn_of_unknown_resources;
 use crate::api::queues::{Queue, QueueSpec, QueueState};
@@ -51,7 +51,7 @@ pub(super) async fn run(put: &Put, context: &Context) -> Result<(), Failure> {
     for change in before.iter().flat_map(|before| side_effects(before, &queue)) {
         context.printer.talk(&format!("note: {change}; `queues set` changes only what it names"));
     }
-    warn_of_unknown_resources([&spec_of(&queue)], context).await;
+    warn_of_unknown_resources([&QueueSpec::of(&queue)], context).await;
     Ok(())
 }
 

@@ -1,10 +1,11 @@
 //! `slotkeeper queues set`.
 
-use super::fields::{Fields, spec_of};
+use super::fields::Fields;
 use super::get::details;
 use super::put::dropped_limits;
 use super::warn_of_unknown_resources;
 use crate::api::queues::PatchQueue;
+use crate::api::queues::QueueSpec;
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 
@@ -26,20 +27,20 @@ pub(in crate::cli) struct Set {
 
 pub(super) async fn run(set: &Set, context: &Context) -> Result<(), Failure> {
     let fields = &set.fields;
-    let patch = PatchQueue {
-        state: fields.state,
-        maximum: fields.maximum.clone().map(Some),
-        parent: if set.no_parent { Some(None) } else { fields.parent.clone().map(Some) },
-        weight: fields.weight.map(Some),
-        guaranteed: fields.guaranteed.clone().map(Some),
-        borrowing_limit: fields.borrowing_limit.clone().map(Some),
-        lending_limit: fields.lending_limit.clone().map(Some),
-        ordering: fields.ordering.map(Some),
-        running_jobs_max: fields.running_jobs_max.map(|limit| limit.0),
-        pending_max: fields.pending_max.map(|limit| limit.0),
-        priority_max: fields.priority_max.map(|limit| limit.0),
-        strategy: fields.strategy(),
-    };
+
+    let mut patch = PatchQueue::default();
+    patch.state = fields.state;
+    patch.maximum = fields.maximum.clone().map(Some);
+    patch.parent = if set.no_parent { Some(None) } else { fields.parent.clone().map(Some) };
+    patch.weight = fields.weight.map(Some);
+    patch.guaranteed = fields.guaranteed.clone().map(Some);
+    patch.borrowing_limit = fields.borrowing_limit.clone().map(Some);
+    patch.lending_limit = fields.lending_limit.clone().map(Some);
+    patch.ordering = fields.ordering.map(Some);
+    patch.running_jobs_max = fields.running_jobs_max.map(|limit| limit.0);
+    patch.pending_max = fields.pending_max.map(|limit| limit.0);
+    patch.priority_max = fields.priority_max.map(|limit| limit.0);
+    patch.strategy = fields.strategy();
     if patch == PatchQueue::default() {
         return Err(Failure::usage("no field to change is named").with_hint("for example `--weight 2`"));
     }
@@ -49,6 +50,6 @@ pub(super) async fn run(set: &Set, context: &Context) -> Result<(), Failure> {
     if let Some(limits) = dropped_limits(&before.maximum, &queue.maximum) {
         context.printer.talk(&format!("note: queue `{}` no longer has the ceiling {limits}", queue.name));
     }
-    warn_of_unknown_resources([&spec_of(&queue)], context).await;
+    warn_of_unknown_resources([&QueueSpec::of(&queue)], context).await;
     Ok(())
 }

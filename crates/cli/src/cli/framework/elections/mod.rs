@@ -102,13 +102,12 @@ async fn campaign(verb: &CampaignVerb, context: &Context) -> Result<(), Failure>
         Some(given) => Some(AllocationId(prefix::allocation(given, None, context).await?)),
         None => None,
     };
-    let request = Campaign {
-        candidate: verb.candidate.clone(),
-        lease: verb.lease,
-        wait: verb.wait,
-        allocation_id,
-        queue: verb.queue.clone(),
-    };
+
+    let mut request = Campaign::new(verb.candidate.clone(), verb.lease);
+    request.wait = verb.wait;
+    request.allocation_id = allocation_id;
+    request.queue = verb.queue.clone();
+
     let election = context.client.campaign(&verb.name, &request).await?;
     context.printer.data(&election, details);
     match &election.leader {

@@ -69,7 +69,8 @@ pub(super) async fn run(verb: &Records, context: &Context) -> Result<(), Failure
             printer.data(&client.record(name, key).await?, |read| details(&read.record));
         }
         Records::Put { which: Which { name, key }, value, fence } => {
-            let put = PutRecord { term: fence.term, value: value.clone(), if_version: fence.if_version };
+            let mut put = PutRecord::new(fence.term, value.clone());
+            put.if_version = fence.if_version;
             let written = client.put_record(name, key, &put).await?;
             printer.done(&written, &format!("record `{key}` has version {}", written.version));
         }

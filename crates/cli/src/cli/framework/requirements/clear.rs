@@ -20,11 +20,8 @@ pub(in crate::cli) struct Clear {
 pub(super) async fn run(clear: &Clear, context: &Context) -> Result<(), Failure> {
     context.confirm(&format!("Clear the declaration of job `{}` and release its slots?", clear.job))?;
     let stands = context.client.requirements(&clear.job).await?;
-    let request = Declaration {
-        version: RequirementVersion(stands.version.0 + 1),
-        requirements: Vec::new(),
-        job_master_id: clear.job_master_id.clone(),
-    };
+    let mut request = Declaration::new(RequirementVersion(stands.version.0 + 1), Vec::new());
+    request.job_master_id = clear.job_master_id.clone();
     let declared = context.client.declare(&clear.job, &request).await;
     let declared = declared.map_err(Failure::of_what_stands)?;
     show(context, &declared);

@@ -147,8 +147,8 @@ pub(super) async fn run(put: &Put, context: &Context) -> Result<(), Failure> {
             stands.version.0 + 1
         }
     };
-    let request =
-        requirements::Declaration { version: RequirementVersion(version), requirements, job_master_id };
+    let mut request = requirements::Declaration::new(RequirementVersion(version), requirements);
+    request.job_master_id = job_master_id;
     let is_given = put.version.is_some();
     let failed =
         |error| source.failure(error, if is_given { Failure::from } else { Failure::of_what_stands });
@@ -195,23 +195,23 @@ fn single_line(put: &Put) -> Result<RequirementSpec, Failure> {
     let (Some(name), Some(desired)) = (&put.name, put.desired) else {
         return Err(Failure::usage("`--name` and `--desired` are needed, or `--file`"));
     };
-    Ok(RequirementSpec {
-        name: name.clone(),
-        profile: put.profile.clone(),
-        min: put.min,
-        desired,
-        constraints: put.rules.constraints(),
-        prefer: put.rules.preference()?,
-        strategy: put.rules.strategy(),
-        launch: put.process.launch()?,
-        exclusive: put.process.exclusive,
-        max_duration: put.process.max_duration,
-        migrate: (put.max_parallel.is_some() || put.ready_after.is_some()).then(|| Migrate {
-            max_parallel: put.max_parallel.unwrap_or(Migrate::default().max_parallel),
-            ready_after: put.ready_after.unwrap_or(Migrate::default().ready_after),
-        }),
-        on_disconnect: put.process.on_disconnect(),
-        devices: put.process.devices()?,
-        image: None,
-    })
+
+    let mut spec = RequirementSpec::new(name.clone(), desired);
+    spec.profile = put.profile.clone();
+    spec.min = put.min;
+    spec.constraints = put.rules.constraints();
+    spec.prefer = put.rules.preference()?;
+    spec.strategy = put.rules.strategy();
+    spec.launch = put.process.launch()?;
+    spec.exclusive = put.process.exclusive;
+    spec.max_duration = put.process.max_duration;
+    spec.migrate = (put.max_parallel.is_some() || put.ready_after.is_some()).then(|| {
+        Migrate::new(
+            put.max_parallel.unwrap_or(Migrate::default().max_parallel),
+            put.ready_after.unwrap_or(Migrate::default().ready_after),
+        )
+    });
+    spec.on_disconnect = put.process.on_disconnect();
+    spec.devices = put.process.devices()?;
+    Ok(spec)
 }

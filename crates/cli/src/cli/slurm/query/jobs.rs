@@ -11,8 +11,7 @@ use crate::api::listings::{JOB_IDS_MAX, ListedBatch};
 use crate::cli::context::Context;
 use crate::cli::failure::Failure;
 use crate::slurm::description::Description;
-use crate::slurm::hostlist;
-use crate::slurm::protocol::{Machine, machines_of};
+use crate::slurm::protocol::machines_of;
 use crate::slurm::text::{self, JobName};
 use crate::terminal::printable;
 

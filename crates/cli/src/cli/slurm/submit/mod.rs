@@ -242,22 +242,22 @@ fn request(given: &Given, size: &Size, launch: Launch) -> Result<BatchRequest, F
     }
     let seconds = given.read("time", text::time_limit)?.filter(|seconds| *seconds > 0);
     let memory = size.mebibytes.map(|mebibytes| Memory::parse(&format!("{mebibytes}MiB"))).transpose();
-    let notice = StopSignal { name: NOTICE.to_owned(), lead: DurationText { ms: 0 } };
-    Ok(BatchRequest {
-        tasks: size.nodes,
-        gang: size.nodes > 1,
-        array,
-        cpus: Some(CpuCores { millis: u64::from(size.cpus) * 1000 }),
-        mem: memory.map_err(refused)?,
-        gpus: (size.gpus > 0).then_some(DeviceAmount { millis: u64::from(size.gpus) * 1000 }),
-        time: seconds.map(|seconds| TimeLimit(DurationText { ms: seconds * 1000 })),
-        exclusive: size.is_exclusive,
-        constraints: constraints(given, size.nodes)?,
-        hold: given.has("hold"),
-        signal: given.has("signal").then_some(notice),
-        on_disconnect: Some(OnDisconnect::new(KEEP_FOR, false)),
-        ..BatchRequest::new(launch)
-    })
+    let notice = StopSignal::new(NOTICE.to_owned(), DurationText { ms: 0 });
+
+    let mut request = BatchRequest::new(launch);
+    request.tasks = size.nodes;
+    request.gang = size.nodes > 1;
+    request.array = array;
+    request.cpus = Some(CpuCores { millis: u64::from(size.cpus) * 1000 });
+    request.mem = memory.map_err(refused)?;
+    request.gpus = (size.gpus > 0).then_some(DeviceAmount { millis: u64::from(size.gpus) * 1000 });
+    request.time = seconds.map(|seconds| TimeLimit(DurationText { ms: seconds * 1000 }));
+    request.exclusive = size.is_exclusive;
+    request.constraints = constraints(given, size.nodes)?;
+    request.hold = given.has("hold");
+    request.signal = given.has("signal").then_some(notice);
+    request.on_disconnect = Some(OnDisconnect::new(KEEP_FOR, false));
+    Ok(request)
 }
 
 /// All that a submission does with its options, without a cluster.

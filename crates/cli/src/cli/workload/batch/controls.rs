@@ -45,7 +45,8 @@ pub(in crate::cli) async fn retry(Tasks { jobs, task }: &Tasks, context: &Contex
 }
 
 pub(in crate::cli) async fn hold(jobs: &Selection, hold: bool, context: &Context) -> Result<(), Failure> {
-    let patch = BatchPatch { hold: Some(hold), parallel: None };
+    let mut patch = BatchPatch::default();
+    patch.hold = Some(hold);
     let hold = async |id: &str| {
         let batch = context.client.patch_batch(id, &patch).await?;
         let sentence = summary(&batch);

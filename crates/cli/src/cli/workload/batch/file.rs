@@ -7,7 +7,6 @@ use serde::Deserialize;
 
 use super::submit::{Submission, empty_request};
 use crate::api::allocations::Preference;
-use crate::api::batches::BatchRequest;
 use crate::api::constraints::Constraint;
 use crate::api::devices::{DeviceAmount, DeviceRequest};
 use crate::api::ids::{JobId, Name, QueueName, StrategyName};
@@ -125,37 +124,36 @@ pub(super) fn read(path: &Path) -> Result<Submission, Failure> {
         }
     };
     LaunchTerms(&mut command.env).add_image(image);
-    let request = BatchRequest {
-        tasks: file.tasks,
-        parallel: file.parallel,
-        retries: file.retries,
-        gang: file.gang,
-        profile: file.profile.map(|typed| typed.0),
-        constraints: file.constraints.unwrap_or_default().0,
-        prefer: file.prefer.unwrap_or_default(),
-        strategy: file.strategy,
-        exclusive: file.exclusive,
-        max_duration: file.max_duration,
-        devices: file.devices.unwrap_or_default().0,
-        on_disconnect: file.on_disconnect,
-        stop_grace: file.stop_grace,
-        signal: file.signal,
-        cpus: file.cpus,
-        mem: file.mem,
-        gpus: file.gpus,
-        time: file.time,
-        array: file.array,
-        hold: file.hold,
-        max_failures: file.max_failures,
-        chdir: file.chdir,
-        stdout: file.stdout,
-        stderr: file.stderr,
-        after: file.after.unwrap_or_default(),
-        after_any: file.after_any.unwrap_or_default(),
-        after_failure: file.after_failure.unwrap_or_default(),
-        results: file.results.unwrap_or_default(),
-        ..empty_request()
-    };
+
+    let mut request = empty_request();
+    request.tasks = file.tasks;
+    request.parallel = file.parallel;
+    request.retries = file.retries;
+    request.gang = file.gang;
+    request.profile = file.profile.map(|typed| typed.0);
+    request.constraints = file.constraints.unwrap_or_default().0;
+    request.prefer = file.prefer.unwrap_or_default();
+    request.strategy = file.strategy;
+    request.exclusive = file.exclusive;
+    request.max_duration = file.max_duration;
+    request.devices = file.devices.unwrap_or_default().0;
+    request.on_disconnect = file.on_disconnect;
+    request.stop_grace = file.stop_grace;
+    request.signal = file.signal;
+    request.cpus = file.cpus;
+    request.mem = file.mem;
+    request.gpus = file.gpus;
+    request.time = file.time;
+    request.array = file.array;
+    request.hold = file.hold;
+    request.max_failures = file.max_failures;
+    request.chdir = file.chdir;
+    request.stdout = file.stdout;
+    request.stderr = file.stderr;
+    request.after = file.after.unwrap_or_default();
+    request.after_any = file.after_any.unwrap_or_default();
+    request.after_failure = file.after_failure.unwrap_or_default();
+    request.results = file.results.unwrap_or_default();
     Ok(Submission {
         id: file.name,
         job: NewJob { queue: file.queue, priority: file.priority, name: None, private_env: file.private_env },

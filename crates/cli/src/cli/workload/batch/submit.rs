@@ -152,17 +152,16 @@ impl Submit {
 
     fn without_file(&self) -> Result<Submission, Failure> {
         let process = &self.process;
-        let request = BatchRequest {
-            profile: self.profile.clone(),
-            constraints: self.rules.constraints(),
-            prefer: self.rules.preference()?,
-            strategy: self.rules.strategy(),
-            exclusive: process.exclusive,
-            max_duration: process.max_duration,
-            devices: process.devices()?,
-            on_disconnect: process.on_disconnect(),
-            ..empty_request()
-        };
+
+        let mut request = empty_request();
+        request.profile = self.profile.clone();
+        request.constraints = self.rules.constraints();
+        request.prefer = self.rules.preference()?;
+        request.strategy = self.rules.strategy();
+        request.exclusive = process.exclusive;
+        request.max_duration = process.max_duration;
+        request.devices = process.devices()?;
+        request.on_disconnect = process.on_disconnect();
         Ok(Submission {
             id: None,
             job: NewJob::default(),

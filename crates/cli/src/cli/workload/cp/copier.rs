@@ -79,7 +79,7 @@ impl Copier<'_> {
                         open.push((inner, local.join(&entry.name), entry));
                     }
                 }
-                FileKind::Other => {
+                _ => {
                     let warning = format!(
                         "warning: skipped {path:?}: a link, a special file, or a name that is not UTF-8"
                     );

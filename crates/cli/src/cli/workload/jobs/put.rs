@@ -96,18 +96,14 @@ pub(super) async fn run(put: &Put, context: &Context) -> Result<(), Failure> {
 
 fn request(put: &Put) -> Result<(JobSpec, Source), Failure> {
     let Some(file) = &put.file else {
-        let (queue, job_master_id) = (put.queue.clone(), put.job_master_id.clone());
-        return Ok((
-            JobSpec {
-                queue,
-                priority: put.priority,
-                job_master_id,
-                lease: put.lease,
-                name: put.name.clone().map(Some),
-                private_env: put.private_env,
-            },
-            Source::default(),
-        ));
+        let mut spec = JobSpec::default();
+        spec.queue = put.queue.clone();
+        spec.priority = put.priority;
+        spec.job_master_id = put.job_master_id.clone();
+        spec.lease = put.lease;
+        spec.name = put.name.clone().map(Some);
+        spec.private_env = put.private_env;
+        return Ok((spec, Source::default()));
     };
     let (Printed(JobFile { queue, priority, job_master_id, lease, lease_ms, name }), source) =
         document::read_with_source(file)?;
@@ -118,7 +114,15 @@ fn request(put: &Put) -> Result<(JobSpec, Source), Failure> {
         )));
     }
     let lease = lease.or(lease_ms.map(|ms| DurationText { ms }));
-    Ok((JobSpec { queue, priority, job_master_id, lease, name, private_env: put.private_env }, source))
+
+    let mut spec = JobSpec::default();
+    spec.queue = queue;
+    spec.priority = priority;
+    spec.job_master_id = job_master_id;
+    spec.lease = lease;
+    spec.name = name;
+    spec.private_env = put.private_env;
+    Ok((spec, source))
 }
 
 /// A put resets what it does not name. A change of priority must not remove the job master or the lease

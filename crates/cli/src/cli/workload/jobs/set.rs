@@ -62,20 +62,23 @@ pub(super) async fn run(set: &Set, context: &Context) -> Result<(), Failure> {
         return Err(Failure::usage(format!("job `{}` has no job master to renew a lease", set.id))
             .with_hint("add `--job-master-id`"));
     }
-    let patch = PatchJob {
-        queue: set.queue.clone(),
-        priority: set.priority,
-        job_master_id: if set.no_job_master { Some(None) } else { set.job_master_id.clone().map(Some) },
-        lease: if set.no_job_master || set.no_lease { Some(None) } else { set.lease.map(Some) },
-        name: if set.no_name { Some(None) } else { set.name.clone().map(Some) },
-    };
+
+    let mut patch = PatchJob::default();
+    patch.queue = set.queue.clone();
+    patch.priority = set.priority;
+    patch.job_master_id = if set.no_job_master { Some(None) } else { set.job_master_id.clone().map(Some) };
+    patch.lease = if set.no_job_master || set.no_lease { Some(None) } else { set.lease.map(Some) };
+    patch.name = if set.no_name { Some(None) } else { set.name.clone().map(Some) };
+
     let fence = set.if_job_master_id.as_ref().map(JobMasterId::as_str);
     let changes_job = patch != PatchJob::default();
     if set.parallel.is_some() {
         if changes_job && context.idempotency_key.is_some() {
             return Err(Failure::usage("with `--idempotency-key`, `--parallel` needs a command of its own"));
         }
-        context.client.patch_batch(&set.id, &BatchPatch { hold: None, parallel: set.parallel }).await?;
+        let mut patch = BatchPatch::default();
+        patch.parallel = set.parallel;
+        context.client.patch_batch(&set.id, &patch).await?;
     }
     let mut job = if changes_job {
         context.client.patch_job_view(&set.id, &patch, fence).await?

@@ -77,7 +77,7 @@ impl Logs {
         let chosen = [false, true].into_iter().filter(|stderr| self.all_streams || *stderr == self.stderr);
         let log = |stderr| Log {
             reader: reader.clone(),
-            query: LogQuery { stderr, tail: self.tail, ..LogQuery::default() },
+            query: query_of(stderr, self.tail),
             label: label.map(str::to_owned),
             to_stderr: false,
             task,
@@ -208,7 +208,11 @@ async fn follow(verb: &Logs, mut listed: Processes, session: &Session<'_>) -> Re
     printing.count().await;
     let items = seen.into_values().collect();
     let unreachable = unreachable.into_iter().collect();
-    let all = Processes { items, unreachable, without_process, ..Processes::default() };
+
+    let mut all = Processes::default();
+    all.items = items;
+    all.unreachable = unreachable;
+    all.without_process = without_process;
     session.note_gaps(&verb.gaps(&all, context).await, &listed, false);
     Ok(())
 }
@@ -264,7 +268,7 @@ pub(in crate::cli) async fn beside(
                     slot.allocation_id,
                     &slot.task_manager_id,
                 ),
-                query: LogQuery { stderr, ..LogQuery::default() },
+                query: query_of(stderr, None),
                 label: (granted.len() > 1).then(|| index.to_string()),
                 // Standard output then belongs to the document that `run` prints.
                 to_stderr: stderr || !context.printer.is_for_people(),
@@ -296,4 +300,11 @@ pub(in crate::cli) async fn beside(
 
 fn not_written(error: &std::io::Error) -> Failure {
     Failure::new(Exit::Refused, format!("the output cannot be written: {error}"))
+}
+
+fn query_of(stderr: bool, tail: Option<u64>) -> LogQuery {
+    let mut query = LogQuery::default();
+    query.stderr = stderr;
+    query.tail = tail;
+    query
 }

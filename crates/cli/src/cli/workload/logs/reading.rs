@@ -122,7 +122,9 @@ impl<'a> Session<'a> {
             let piece = self.next_piece(&log, wait).await.unwrap_or_else(|error| {
                 let failure = choice::failure(error);
                 self.fail(Failure { message: log.of_task(&failure.message), ..failure });
-                LogPiece { ended: true, ..LogPiece::default() }
+                let mut piece = LogPiece::default();
+                piece.ended = true;
+                piece
             });
             let backlog_end = piece.size.min(*first_size.get_or_insert(piece.size));
             let has_backlog = piece.next_offset < backlog_end;
@@ -202,7 +204,9 @@ impl<'a> Session<'a> {
         }
         let mut has_failed = false;
         loop {
-            let error = match log.reader.log(LogQuery { wait, ..log.query }).await {
+            let mut query = log.query;
+            query.wait = wait;
+            let error = match log.reader.log(query).await {
                 Err(error @ ClientError::Unavailable { .. }) => error,
                 Err(error) if error.code() == Some(ProblemCode::AgentUnreachable) => {
                     match self.context.client.allocation(&log.reader.allocation_id.to_string()).await {

@@ -72,27 +72,27 @@ pub(in crate::cli) async fn run(verb: &Shell, context: &Context) -> Result<ExitC
     LaunchTerms(&mut env).add_image(verb.image.clone());
     let command =
         Command { launcher: verb.launcher.clone(), words: FIRST_PROCESS.map(str::to_owned).to_vec(), env };
-    let request = SlotRequest {
-        job_master_id: Some(master.clone()),
-        constraints: verb.rules.constraints(),
-        prefer: verb.rules.preference()?,
-        strategy: verb.rules.strategy(),
-        ranks: true,
-        ..SlotRequest::new(1)
-    };
+
+    let mut request = SlotRequest::new(1);
+    request.job_master_id = Some(master.clone());
+    request.constraints = verb.rules.constraints();
+    request.prefer = verb.rules.preference()?;
+    request.strategy = verb.rules.strategy();
+    request.ranks = true;
+
     let (request, files) = verb.options.complete(request, command, queue.as_ref(), context).await?;
     let mut signals = StopSignals::listen()
         .map_err(|error| Failure::new(Exit::Unavailable, format!("signals cannot be received: {error}")))?;
     let job = context.client.next_job_number().await?;
     let name = Some(name.or_else(|| Some("shell".to_owned())));
-    let spec = JobSpec {
-        queue,
-        priority: priority.unwrap_or(0),
-        job_master_id: Some(master.clone()),
-        lease: Some(LEASE),
-        name,
-        private_env,
-    };
+
+    let mut spec = JobSpec::default();
+    spec.queue = queue;
+    spec.priority = priority.unwrap_or(0);
+    spec.job_master_id = Some(master.clone());
+    spec.lease = Some(LEASE);
+    spec.name = name;
+    spec.private_env = private_env;
     context.client.put_job_view(job.as_str(), &spec).await?;
     let session = async {
         let stream = tokio::select! {

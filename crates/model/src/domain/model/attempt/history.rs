@@ -13,7 +13,7 @@ pub(crate) const ATTEMPT_RECORDS_MAX: u64 = 2_000_000;
 
 /// What an ended attempt means for its task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum AttemptOutcome {
+pub enum AttemptOutcome {
     Succeeded,
     Failed,
     /// It has used up no retry.
@@ -22,7 +22,7 @@ pub(crate) enum AttemptOutcome {
 
 /// How the first process of an attempt has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum ProcessExit {
+pub enum ProcessExit {
     Unknown,
     Code(u8),
     Signal(u8),
@@ -37,42 +37,42 @@ impl ProcessExit {
 
 /// One ended attempt of a task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct AttemptRecord {
-    pub(crate) allocation: AllocationId,
-    pub(crate) started_at: LogicalTime,
+pub struct AttemptRecord {
+    pub allocation: AllocationId,
+    pub started_at: LogicalTime,
     /// Shorter in storage than the time of the end.
-    pub(crate) duration_ms: u64,
-    pub(crate) task: u32,
-    pub(crate) attempt: u32,
+    pub duration_ms: u64,
+    pub task: u32,
+    pub attempt: u32,
     /// A key of [`JobAttempts::machines`].
-    pub(crate) machine: u32,
+    pub machine: u32,
     /// 0 if it is not known.
-    pub(crate) memory_peak_kib: u32,
-    pub(crate) exit: ProcessExit,
-    pub(crate) cause: AttemptCause,
-    pub(crate) outcome: AttemptOutcome,
-    pub(crate) out_of_memory: bool,
-    pub(crate) left_processes: bool,
+    pub memory_peak_kib: u32,
+    pub exit: ProcessExit,
+    pub cause: AttemptCause,
+    pub outcome: AttemptOutcome,
+    pub out_of_memory: bool,
+    pub left_processes: bool,
 }
 
 const _: () = assert!(size_of::<(u64, AttemptRecord)>() <= 64, "a record takes at most 64 bytes");
 
 /// The records of one batch.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct JobAttempts {
+pub struct JobAttempts {
     /// By a number that grows with each end in the cluster. Records are only appended, so the map has no
     /// gaps.
-    pub(crate) records: CowMap<u64, AttemptRecord>,
+    pub records: CowMap<u64, AttemptRecord>,
     machines: CowMap<u32, TaskManagerId>,
     machine_numbers: CowMap<TaskManagerId, u32>,
     /// Records that were dropped for the budget.
-    pub(crate) dropped: u64,
+    pub dropped: u64,
     /// Attempts that left processes behind, which had to be killed.
-    pub(crate) with_left_processes: u32,
+    pub with_left_processes: u32,
 }
 
 impl JobAttempts {
-    pub(crate) fn machine_of(&self, record: &AttemptRecord) -> Option<&TaskManagerId> {
+    pub fn machine_of(&self, record: &AttemptRecord) -> Option<&TaskManagerId> {
         self.machines.get(&record.machine)
     }
 
@@ -152,7 +152,8 @@ impl AttemptHistory {
 }
 
 impl State {
-    pub(crate) fn attempts_of(&self, id: &JobId) -> Option<&JobAttempts> {
+    #[doc(hidden)] // Internal.
+    pub fn attempts_of(&self, id: &JobId) -> Option<&JobAttempts> {
         self.extension.attempts.by_job.get(id).map(Arc::as_ref)
     }
 }

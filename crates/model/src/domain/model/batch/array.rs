@@ -41,7 +41,8 @@ impl TaskArray {
         Self(runs)
     }
 
-    pub(crate) fn len(&self) -> u32 {
+    #[expect(clippy::len_without_is_empty, reason = "an array has at least one task")]
+    pub fn len(&self) -> u32 {
         self.0.last().map_or(0, |run| run.position + run.count)
     }
 
@@ -49,12 +50,12 @@ impl TaskArray {
         self.0.len()
     }
 
-    pub(crate) fn last(&self) -> Option<u32> {
+    pub fn last(&self) -> Option<u32> {
         self.0.last().map(|run| run.last())
     }
 
     /// The first index, the last index and the step of each run.
-    pub(crate) fn runs(&self) -> impl Iterator<Item = (u32, u32, u32)> {
+    pub fn runs(&self) -> impl Iterator<Item = (u32, u32, u32)> {
         self.0.iter().map(|run| (run.first, run.last(), run.step))
     }
 
@@ -98,7 +99,7 @@ impl BatchJob {
         self.task_at(self.count_below(bound).checked_sub(1)?)
     }
 
-    pub(crate) fn has_task(&self, index: u32) -> bool {
+    pub fn has_task(&self, index: u32) -> bool {
         self.tasks_from(index).next() == Some(index)
     }
 }

@@ -44,16 +44,16 @@ pub enum AwaitedEnd {
 
 /// What a batch knows of a job that it depends on. It outlasts that job.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct KnownEnd {
+pub struct KnownEnd {
     /// `None` until its batch has ended and all its processes have stopped.
-    pub(crate) phase: Option<BatchPhase>,
+    pub phase: Option<BatchPhase>,
     /// No retry can change the phase: the job is deleted, or its own condition can never hold.
-    pub(crate) is_final: bool,
+    pub is_final: bool,
 }
 
 /// Whether a [`Dependency`] holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum DependencyState {
+pub enum DependencyState {
     Pending,
     Met,
     /// Only a retry of the other job can meet it.
@@ -62,7 +62,7 @@ pub(crate) enum DependencyState {
 }
 
 impl Dependency {
-    pub(crate) fn state(&self, known: KnownEnd) -> DependencyState {
+    pub fn state(&self, known: KnownEnd) -> DependencyState {
         match (self.awaits, known.phase) {
             (_, None) => DependencyState::Pending,
             (AwaitedEnd::Any, _)
@@ -92,15 +92,15 @@ pub enum BatchControl {
 
 /// The part of a batch that feature level 4 added.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Controls {
-    pub(crate) options: Arc<BatchOptions>,
+pub struct Controls {
+    pub options: Arc<BatchOptions>,
     /// One for each of `options.after`. They no longer change once a task has started.
     pub(crate) known_ends: Arc<Vec<KnownEnd>>,
-    pub(crate) is_held: bool,
+    pub is_held: bool,
     /// Replaces the submitted number.
     pub(crate) parallel: Option<u32>,
     /// The tasks in cancelled ranges.
-    pub(crate) cancelled: u32,
+    pub cancelled: u32,
     /// How often a retry has opened tasks again.
     pub(crate) reopenings: u32,
 }
@@ -116,7 +116,7 @@ impl BatchJob {
         self.next > 0
     }
 
-    pub(crate) fn dependencies(&self) -> impl Iterator<Item = (&Dependency, KnownEnd)> {
+    pub fn dependencies(&self) -> impl Iterator<Item = (&Dependency, KnownEnd)> {
         self.controls.options.after.iter().zip(self.controls.known_ends.iter().copied())
     }
 
@@ -136,7 +136,7 @@ impl BatchJob {
     }
 
     /// The jobs whose changes it must learn.
-    pub(crate) fn followed_jobs(&self) -> impl Iterator<Item = &JobId> {
+    pub fn followed_jobs(&self) -> impl Iterator<Item = &JobId> {
         let follows = !self.has_started() && !self.is_deleted();
         let all = self.dependencies().take(if follows { usize::MAX } else { 0 });
         all.filter(|(_, known)| !known.is_final).map(|(dependency, _)| &dependency.job)

@@ -25,6 +25,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use self::record::Key;
+use crate::logging;
 use crate::storage::disk::Disk;
 use crate::storage::disk::{create_durably, sync_directory};
 use crate::storage::{Damage, StorageError};
@@ -145,7 +146,7 @@ impl SledStore {
     /// Closes sled where a panic cannot escape. Nothing depends on what closing still writes.
     pub(crate) fn close(self) {
         if let Err(panic) = panic::catch_unwind(AssertUnwindSafe(|| drop(self))) {
-            tracing::warn!(
+            logging::warn!(
                 reason = panic_text(panic.as_ref()),
                 "the log database (sled) panicked while closing"
             );

@@ -1,0 +1,50 @@
+//! Tokens as answers show them.
+
+use super::timestamp;
+use crate::api::tokens::{Role, TokenDetails};
+use crate::domain::token::{Access, Token};
+use crate::domain::{self, LogicalTime, Name};
+
+pub fn role_of(access: &Access) -> Role {
+    match access {
+        Access::Viewer => Role::Viewer,
+        Access::Tenant(_) => Role::Tenant,
+        Access::Worker(_) => Role::Worker,
+        Access::Operator => Role::Operator,
+        Access::Admin => Role::Admin,
+    }
+}
+
+pub fn details(state: &domain::State, token: &Token) -> TokenDetails {
+    let (queues, task_manager_id) = match &token.access {
+        Access::Tenant(queues) => (queues.iter().cloned().collect(), None),
+        Access::Worker(id) => (Vec::new(), Some(id.clone())),
+        Access::Viewer | Access::Operator | Access::Admin => (Vec::new(), None),
+    };
+    TokenDetails {
+        token_id: token.hash.id().to_string(),
+        name: token.name.to_string(),
+        role: role_of(&token.access),
+        queues,
+        task_manager_id,
+        created_at: timestamp(token.created_at),
+        expires_at: token.expires_at.map(timestamp),
+        rate_limit: token.rate_limit,
+        user: state.user_of(token).map(Name::to_string),
+    }
+}
+
+/// A caller without a token.
+pub fn anonymous() -> TokenDetails {
+    TokenDetails {
+        token_id: String::new(),
+        name: "anonymous".to_owned(),
+        role: Role::Admin,
+        queues: Vec::new(),
+        task_manager_id: None,
+        created_at: timestamp(LogicalTime::default()),
+        expires_at: None,
+        rate_limit: None,
+        user: None,
+    }
+}

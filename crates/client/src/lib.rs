@@ -1,0 +1,9 @@
+//! Internal to Slotkeeper: the types of the HTTP API, their conversions, and the client.
+//!
+//! Any release may change this crate. Programs use the crate `slotkeeper`.
+
+pub mod api;
+pub mod client;
+
+use slotkeeper_base::{dns, files, tls};
+use slotkeeper_model::{domain, scheduler};
