@@ -4,6 +4,8 @@
 #
 #   (no option)   all steps; a failed step does not stop the run
 #   --step NAME   one step
+#   --resume      the steps that have not passed on this commit, and those that prepare for them; needs a clean checkout
+#   --pending     lists the steps that have not passed on this commit
 #   --list        the names of the steps
 #
 #   CI_SEED              the seed of all random choices; by default derived from the commit id
@@ -15,8 +17,11 @@
 # of a lane run in order in the background, at low priority, and use the processor time that waiting tests leave. A step that is
 # `alone` asserts times, so it starts after all lanes have ended.
 #
+# In a clean checkout, each step writes its latest result to ci/TIER/COMMIT/NAME in Cargo's target folder. It counts as passed only if
+# it did all its checks, the tree stayed unchanged, and the programs were those of this tier's `build-tests` on this commit.
+#
 # Needs: bash, git or a source tree, cargo with rustfmt and clippy, root. Installs missing Debian packages and cargo-deny.
-# Exit status: 0 all steps passed, 1 one failed or could not be done, 2 usage.
+# Exit status: 0 all steps passed, 1 one failed, could not be done or is pending (--pending), 2 usage.
 
 cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
 TOP=$PWD
@@ -24,6 +29,8 @@ BUILT="${CARGO_TARGET_DIR:-$TOP/target}"
 export CARGO_TERM_COLOR="${CARGO_TERM_COLOR:-never}"
 # An incremental build is of no use here, and writes gigabytes.
 export CARGO_INCREMENTAL="${CARGO_INCREMENTAL:-0}"
+# Python's caches would make the tree dirty.
+export PYTHONDONTWRITEBYTECODE=1
 export SLOTKEEPER_PROJECT="${SLOTKEEPER_PROJECT:-slotkeeper-ci}"
 # Not the default ports, which a developer's cluster may use.
 export SLOTKEEPER_PORT_1="${SLOTKEEPER_PORT_1:-27411}" SLOTKEEPER_PORT_2="${SLOTKEEPER_PORT_2:-27412}"
@@ -36,14 +43,22 @@ export SLOTKEEPER_BIN="$BUILT/debug/slotkeeper" CHAOS_BIN="$BUILT/debug/examples
 # A source tree without history gets the seed 1.
 COMMIT=$(git rev-parse HEAD 2>/dev/null || echo 0000000)
 export CI_SEED="${CI_SEED:-$((16#${COMMIT:0:7} + 1))}"
+RECORDS="$BUILT/ci/$TIER/$COMMIT"
+# One file for all tiers and commits, because they overwrite each other's programs.
+LAST_BUILD="$BUILT/ci/last-build"
+# The record of the running step, if it has one.
+RECORD=
 
 say() { printf 'ci: %s\n' "$*"; }
+
+record() { [ -z "$RECORD" ] || echo "$1" >"$RECORD"; }
 
 # not_done NAME WHY: fails unless the caller accepts it.
 not_done() {
   local verdict="not accepted"
   [[ $ACCEPTED != *",$1,"* ]] || verdict=accepted
   say "NOT DONE, $verdict: $1: $2"
+  record "not run: $1: $2"
   [ -z "$CI_NOT_DONE" ] || printf '%s (%s)\n' "$1: $2" "$verdict" >>"$CI_NOT_DONE"
   [ "$verdict" = accepted ]
 }
@@ -52,6 +67,75 @@ not_done() {
 . chaos/lib/packages.sh
 # shellcheck source=.ci/steps.sh
 . .ci/steps.sh
+
+# Whether the tree is exactly COMMIT. A source tree may lie inside another repository.
+is_clean() {
+  local changes
+  [ -e .git ] && [ "$(git rev-parse HEAD 2>/dev/null)" = "$COMMIT" ] &&
+    changes=$(git --no-optional-locks status --porcelain --untracked-files=normal) && [ -z "$changes" ]
+}
+
+# The files' times also show a change that was undone.
+tree_stamp() { git ls-files -z | xargs -0 stat -c %y | cksum; }
+
+build_stamp() {
+  echo "$TIER $COMMIT"
+  stat -c '%n %s %.9Y' "$SLOTKEEPER_BIN" "$CHAOS_BIN" 2>/dev/null || true
+}
+
+needs_programs() { [[ " tools build-tests ${SOURCE_ONLY[*]} " != *" $1 "* ]]; }
+
+# Runs step $1 and records its result. Never call it in a condition, which would switch off `set -e` in the step.
+run_and_record() {
+  local unfinished="failed or interrupted" result=passed tree
+  if is_clean; then
+    mkdir -p "$RECORDS"
+    RECORD="$RECORDS/$1"
+    tree=$(tree_stamp)
+  else
+    say "$1 is not recorded: this is not a clean git checkout"
+  fi
+
+  [ "$1" != build-tests ] || rm -f "$LAST_BUILD"
+  if needs_programs "$1" && [ "$(cat "$LAST_BUILD" 2>/dev/null)" != "$(build_stamp)" ]; then
+    result="not counted: the programs are not from this tier's build-tests on this commit"
+  fi
+
+  # Written first, so that it stands however the step dies. The trap waits for the step to clean up.
+  record "$unfinished"
+  trap 'exit 143' INT TERM
+  ("step_$1")
+  [ -n "$RECORD" ] && [ "$(<"$RECORD")" = "$unfinished" ] || return 0
+
+  if ! is_clean || [ "$(tree_stamp)" != "$tree" ]; then result="not counted: the tree changed during the step"; fi
+  [ "$1 $result" != "build-tests passed" ] || build_stamp >"$LAST_BUILD"
+  record "$result"
+  say "recorded $1 on ${COMMIT:0:8} as $result"
+}
+
+# Prints each step that has not passed on this commit, with the reason.
+pending_steps() {
+  local name result clean=yes
+  is_clean || clean=no
+  while read -r name _; do
+    result=$(cat "$RECORDS/$name" 2>/dev/null) || result="not run"
+    [ "$clean" = yes ] || result="unknown: this is not a clean git checkout"
+    [ "$result" = passed ] || printf '%-15s %s\n' "$name" "$result"
+  done <<<"$STEPS"
+}
+
+# Prints the lines of STEPS for a resume. Preparations run again, because their output may be gone or from another commit.
+remaining_steps() {
+  local name rest wanted=' '
+  for name in $(pending_steps | cut -d ' ' -f 1); do
+    wanted+="tools build-$name $name "
+    if needs_programs "$name"; then wanted+="build-tests "; fi
+  done
+
+  while read -r name rest; do
+    [[ $wanted != *" $name "* ]] || echo "$name $rest"
+  done <<<"$STEPS"
+}
 
 # Each step has its own process group, which a signal to the run does not reach.
 end_with_steps() {
@@ -82,10 +166,15 @@ run_lane() {
   done <<<"$STEPS" >"$LANES/$1" 2>&1
 }
 
+await_lanes() {
+  wait
+  find "$LANES" -type f -exec cat {} \; -delete
+}
+
 say_seed() { say "seed $CI_SEED; repeat it with CI_SEED=$CI_SEED bash .ci/$TIER"; }
 
 run_all() {
-  local name limit lane begun='' built=0
+  local name limit lane pending begun='' built=0
   say_seed
   CI_NOT_DONE=$(mktemp)
   RESULTS=$(mktemp)
@@ -95,10 +184,7 @@ run_all() {
   while read -r name limit lane _; do
     case "$lane" in
       '') ;;
-      alone)
-        wait
-        find "$LANES" -type f -exec cat {} \; -delete
-        ;;
+      alone) await_lanes ;;
       "$begun") continue ;;
       *)
         run_lane "$lane" &
@@ -109,24 +195,37 @@ run_all() {
     run_step "$name" "$limit"
     [ "$name" != build-tests ] || built=$SECONDS
   done <<<"$STEPS"
+  await_lanes
+
   say "===== times"
   say_seed
   cat "$RESULTS"
   printf '%-15s %5d s, %d s of them before the first test\n' total "$SECONDS" "$built"
   [ "$SECONDS" -le "$TARGET_SECONDS" ] || say "SLOW: the steps should take at most $TARGET_SECONDS s"
   [ ! -s "$CI_NOT_DONE" ] || { say "===== NOT DONE ON THIS MACHINE"; cat "$CI_NOT_DONE"; }
+  pending=$(pending_steps)
+  [ -z "$pending" ] || { say "===== NOT RECORDED AS PASSED"; echo "$pending"; }
   [ "$(wc -l <"$RESULTS")" = "$(wc -l <<<"$STEPS")" ] && ! grep -q FAILED "$RESULTS"
 }
 
 case "${1:-}" in
   '') run_all ;;
+  --resume)
+    is_clean || { say "--resume needs a clean git checkout"; exit 2; }
+    STEPS=$(remaining_steps)
+    if [ -n "$STEPS" ]; then run_all; else say "all steps have passed on ${COMMIT:0:8}"; fi
+    ;;
+  --pending)
+    PENDING=$(pending_steps)
+    [ -z "$PENDING" ] || { echo "$PENDING"; exit 1; }
+    ;;
   --list) cut -d ' ' -f 1 <<<"$STEPS" ;;
   --step)
     grep -q "^${2:-nothing} " <<<"$STEPS" || { say "there is no step ${2:-}"; exit 2; }
     say_seed
-    "step_$2"
+    run_and_record "$2"
     say "processor time of $2, user and system, of its shell and of what that ran:"
     times
     ;;
-  *) say "usage: bash .ci/$TIER [--step NAME | --list]"; exit 2 ;;
+  *) say "usage: bash .ci/$TIER [--step NAME | --resume | --pending | --list]"; exit 2 ;;
 esac

@@ -9,6 +9,9 @@ declare -A SIMULATIONS=(
   [nothing_acknowledged_is_lost_and_all_is_well_after_the_last_fault]=500
 )
 
+# The steps that use nothing of `build-tests`, so that their pass counts without it.
+SOURCE_ONLY=(format scripts lint-flink lint-webhook dependencies package lint lint-more documentation)
+
 # Runs a test command with the seed and the counts of this tier.
 seeded() { env SLOTKEEPER_FIRST_SEED="$CI_SEED" ${COUNTS[@]+"${COUNTS[@]}"} "$@"; }
 
@@ -110,13 +113,14 @@ step_dependencies() {
   fi
 }
 
-# Every bash script. The files that the two tiers source are checked with them.
+# Lints every bash script, and tests the driver. The files that the two tiers source are checked with them.
 step_scripts() {
   local scripts
   mapfile -t scripts < <(grep -rlE --exclude-dir=target '^(#!/usr/bin/env bash|# shellcheck shell=bash)' benches chaos deploy docker tests)
   shellcheck --external-sources "${scripts[@]}"
   shellcheck deploy/debian/{postinst,prerm,postrm} chaos/everything/task.sh examples/training/*.sh
-  shellcheck --external-sources --check-sourced .ci/run .ci/full
+  shellcheck --external-sources --check-sourced .ci/run .ci/full .ci/test-driver
+  .ci/test-driver
 }
 
 step_lint-flink() { tests/flink/lint; }
