@@ -251,14 +251,24 @@ step_s3() {
   chaos/s3
 }
 
+# with_docker WHAT COMMAND...: uses the machine's engine, or else a private one, beside which the command can download nothing.
+with_docker() {
+  if timeout 10 docker info >/dev/null 2>&1; then
+    "${@:2}"
+  elif [ "$(id -u)" = 0 ] && docker/with-engine --install && docker/with-engine chaos/doctor --need docker; then
+    docker/with-engine "${@:2}"
+  else
+    not_done CONTAINERS "no Docker engine answers or starts here, so $1 was not run"
+  fi
+}
+
 # The providers' contract against the example receiver and a real Docker engine.
 step_providers() {
   tests/providers/run webhook
-  if ! timeout 10 docker info >/dev/null 2>&1; then
-    not_done CONTAINERS "no Docker engine answers here; the provider docker was not tried"
-    return
-  fi
-  tests/providers/run docker
+
+  # The image's content is downloaded while there is a network.
+  bash -ec '. tests/providers/tools.sh; make_root'
+  with_docker "the provider docker" tests/providers/run docker
 }
 
 # Runs a command that starts a real Kubernetes node.
@@ -275,11 +285,8 @@ step_kubernetes() { with_kubernetes tests/providers/run kubernetes; }
 step_helm() { with_kubernetes tests/deploy/kubernetes; }
 
 step_compose-tls() {
-  if ! timeout 10 docker info >/dev/null 2>&1; then
-    not_done CONTAINERS "no Docker engine answers here; the compose variant with TLS was not tried"
-    return
-  fi
-  tests/deploy/compose
+  install_missing jq:jq curl:curl openssl:openssl
+  with_docker "the compose variant with TLS" tests/deploy/compose
 }
 
 # Random faults with a linearizability check. Three storms have every kind of fault; the seed selects the first.
@@ -319,11 +326,7 @@ step_overload() { benches/overload --clients 2000 --seconds 4 --factors 2,10 --t
 
 # The image, the cluster and one fault in containers.
 step_containers() {
-  if ! timeout 10 docker info >/dev/null 2>&1; then
-    not_done CONTAINERS "no Docker engine answers here; the image, the compose file and the fault in containers were not tried"
-    return
-  fi
-  trap 'docker/compose-down' EXIT
-  SLOTKEEPER_BINARY="$SLOTKEEPER_BIN" docker/compose-up
-  chaos/scenario kill --target compose --seed "$CI_SEED" "${SCENARIO[@]}"
+  export SLOTKEEPER_BINARY="$SLOTKEEPER_BIN"
+  with_docker "the cluster in containers" bash -ec 'trap docker/compose-down EXIT; docker/compose-up; "$@"' bash \
+    chaos/scenario kill --target compose --seed "$CI_SEED" "${SCENARIO[@]}"
 }
