@@ -33,6 +33,7 @@ pub fn merge(crates: Vec<Value>) -> serde_json::Result<Crate> {
         merged.index.extend(krate.index.into_iter().filter(|(_, item)| item.crate_id == 0));
         merged.paths.extend(krate.paths);
     }
+
     for summary in merged.paths.values_mut().filter(|summary| summary.path[0].starts_with("slotkeeper_")) {
         summary.path[0] = "slotkeeper".to_owned();
     }

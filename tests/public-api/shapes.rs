@@ -3,18 +3,15 @@
 
 use rustdoc_types::{Attribute, Crate, Id, Item, ItemEnum, StructKind, VariantKind};
 
-const RELEASED_HIDDEN_METHODS: [&str; 3] = ["hash_resting", "prepare_resting", "rebuild_indexes_resting"];
-
 /// The lines of the struct, enum or trait `item`, which callers name as `path`.
 pub fn lines(krate: &Crate, item: &Item, path: &str) -> Vec<String> {
     match &item.inner {
         ItemEnum::Struct(inner) => {
             let fields = match &inner.kind {
                 StructKind::Unit => Some(String::new()),
-                StructKind::Tuple(fields) => numbered(krate, fields),
+                StructKind::Tuple(fields) => numbered(fields),
                 StructKind::Plain { fields, has_stripped_fields } => {
-                    let has_internal_field = fields.iter().any(|id| is_internal(&krate.index[id]));
-                    (!has_stripped_fields && !has_internal_field).then(|| named(krate, fields))
+                    (!has_stripped_fields).then(|| named(krate, fields))
                 }
             };
             let closed =
@@ -42,15 +39,6 @@ pub fn lines(krate: &Crate, item: &Item, path: &str) -> Vec<String> {
     }
 }
 
-/// Whether a method, constant or field is public only to cross the boundary of a crate.
-pub fn is_internal(item: &Item) -> bool {
-    let is_member =
-        matches!(item.inner, ItemEnum::Function(_) | ItemEnum::AssocConst { .. } | ItemEnum::StructField(_));
-    let is_hidden = item.attrs.contains(&Attribute::Other("#[doc(hidden)]".to_owned()));
-    let is_released = item.name.as_deref().is_some_and(|name| RELEASED_HIDDEN_METHODS.contains(&name));
-    is_member && is_hidden && !is_released
-}
-
 fn is_open(item: &Item) -> bool {
     item.attrs.contains(&Attribute::NonExhaustive)
 }
@@ -68,7 +56,7 @@ fn variant(krate: &Crate, item: &Item) -> String {
     let fields = match &item.inner {
         ItemEnum::Variant(variant) if !is_open(item) => match &variant.kind {
             VariantKind::Plain => None,
-            VariantKind::Tuple(fields) => numbered(krate, fields),
+            VariantKind::Tuple(fields) => numbered(fields),
             VariantKind::Struct { fields, .. } => Some(named(krate, fields)),
         },
         _ => None,
@@ -76,10 +64,9 @@ fn variant(krate: &Crate, item: &Item) -> String {
     item.name.clone().unwrap_or_default() + &fields.unwrap_or_default()
 }
 
-/// `None` if a field is private or internal.
-fn numbered(krate: &Crate, fields: &[Option<Id>]) -> Option<String> {
-    let is_public = |field: &Option<Id>| field.is_some_and(|id| !is_internal(&krate.index[&id]));
-    fields.iter().all(is_public).then(|| format!("({})", vec!["_"; fields.len()].join(", ")))
+/// `None` if a field is private.
+fn numbered(fields: &[Option<Id>]) -> Option<String> {
+    fields.iter().all(Option::is_some).then(|| format!("({})", vec!["_"; fields.len()].join(", ")))
 }
 
 fn named(krate: &Crate, members: &[Id]) -> String {
