@@ -10,7 +10,7 @@ declare -A SIMULATIONS=(
 )
 
 # The steps that use nothing of `build-tests`, so that their pass counts without it.
-SOURCE_ONLY=(format scripts lint-flink lint-webhook dependencies package lint lint-more documentation)
+SOURCE_ONLY=(format scripts lint-flink lint-webhook dependencies package verify-packages lint lint-more documentation)
 
 # Runs a test command with the seed and the counts of this tier.
 seeded() { env SLOTKEEPER_FIRST_SEED="$CI_SEED" ${COUNTS[@]+"${COUNTS[@]}"} "$@"; }
@@ -30,14 +30,14 @@ step_build-tests() {
       jq --slurp --exit-status 'any(.target.kind == ["lib"] and .target.name == "slotkeeper" and (.profile.test | not) and .fresh)' >/dev/null ||
       { say "the tests do not build, or cargo test has compiled the library of cargo build again"; return 1; }
   else
-    cargo build --locked --config "profile.dev.package.slotkeeper.opt-level=$TEST_OPT_LEVEL" --examples --test '*'
+    cargo build --locked --config "profile.dev.opt-level=$TEST_OPT_LEVEL" --examples --test '*'
   fi
 }
 
 # The test command of the README.
 step_cargo-test() { seeded cargo test --locked --no-fail-fast; }
 
-# Optimising the unit tests' own copy of the library takes four times as long as they run.
+# Optimising the unit tests' own copies of the libraries takes four times as long as they run.
 step_unit() { seeded cargo test --locked --lib; }
 
 # All test programs of `cargo test`, without the long simulations.
@@ -65,21 +65,22 @@ step_simulation() {
 }
 
 step_format() {
-  cargo fmt --check
+  cargo fmt --check --all
   cargo fmt --check --manifest-path fuzz/Cargo.toml
   cargo fmt --check --manifest-path benches/lab/Cargo.toml
   cargo fmt --check --manifest-path tests/public-api/Cargo.toml
 }
 
 step_lint() {
-  cargo clippy --locked --all-targets -- -D warnings
+  cargo clippy --locked --workspace --all-targets -- -D warnings
   # `--all-targets` leaves out a test with `test = false`.
   cargo clippy --locked --test drills --test privileged --test real-providers -- -D warnings
 }
 
 # The program without debug assertions, as users build it, and the laboratory, which is a workspace of its own.
 step_lint-more() {
-  cargo clippy --locked --bins --config 'profile.dev.package.slotkeeper.debug-assertions=false' -- -D warnings
+  cargo clippy --locked --bins --config profile.dev.debug-assertions=false \
+    --config 'profile.dev.package."*".debug-assertions=true' -- -D warnings
   export CARGO_TARGET_DIR="$BUILT/lab"
   cargo clippy --locked --all-targets --manifest-path benches/lab/Cargo.toml -- -D warnings
   cargo test --quiet --locked --manifest-path benches/lab/Cargo.toml
@@ -131,12 +132,16 @@ step_lint-webhook() { tests/providers/lint; }
 step_package() {
   local binaries
   binaries=$(find . -name target -prune -o -name Cargo.toml -print0 |
-    xargs -0 -n 1 cargo metadata --no-deps --format-version 1 --manifest-path | jq -r '.packages[].targets[] | select(.kind == ["bin"]).name')
-  [ "$binaries" = slotkeeper ] || { say "the only binary must be slotkeeper; make the others examples: $binaries"; return 1; }
-  cargo package --locked --allow-dirty --no-verify
+    xargs -0 -n 1 cargo metadata --no-deps --format-version 1 --manifest-path |
+    jq -r '.packages[].targets[] | select(.kind == ["bin"]).src_path' | sort -u)
+  [ "$binaries" -ef src/main.rs ] || { say "the only binary must be slotkeeper; make the others examples: $binaries"; return 1; }
+  cargo package --locked --workspace --allow-dirty --no-verify
 }
 
-# Installs from the packaged crate and from a git URL, and runs a batch job and Flink with each program.
+# Each package must build alone, from its own files and with only the features that it asks for.
+step_verify-packages() { cargo package --locked --workspace --allow-dirty --config profile.dev.debug=false; }
+
+# Installs from a source archive and from a git URL, and runs a batch job and Flink with each program.
 step_install() { tests/install/run; }
 
 step_metrics() { tests/check-metrics; }
