@@ -40,7 +40,9 @@ pub(super) fn client(
     let roots = match ca_file {
         Some(path) => {
             let pem = input::file("ca_file", path)?;
-            CertificateDer::pem_slice_iter(&pem).collect::<Result<_, _>>().context("`ca_file`")?
+            let read: Result<_, _> = CertificateDer::pem_slice_iter(&pem).collect();
+            // The parser's own message lists raw bytes.
+            read.map_err(|_| ProviderError("`ca_file`: invalid certificate encoding".to_owned()))?
         }
         None if urls.iter().all(|url| url.scheme() == "http") => Vec::new(),
         None => rustls_native_certs::load_native_certs().certs,
