@@ -13,7 +13,7 @@ import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.annotation.JsonVal
 public final class ApplicationState {
     static final String KEY = "state";
     /**
-     * Rises when a controller learns keys of the file. {@code src/cli/flink/controller.rs} has the same
+     * Rises when a controller learns keys of the file. {@code cli/flink/controller.rs} has the same
      * number.
      */
     static final int REVISION = 1;

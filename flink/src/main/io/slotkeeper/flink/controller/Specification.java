@@ -9,7 +9,7 @@ import java.util.ArrayList;
 import java.util.List;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.node.ObjectNode;
 
-/** One version of an application, as {@code src/cli/flink/specification.rs} writes it. */
+/** One version of an application, as {@code cli/flink/specification.rs} writes it. */
 public final class Specification {
     /** The controller chooses each run's state, also for a version that {@code flink up} has started. */
     private static final String RECOVERY_OPTIONS =
