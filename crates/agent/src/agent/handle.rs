@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 
 use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
 
@@ -156,7 +157,16 @@ impl AgentBuilder {
     ///
     /// # Errors
     /// If a launcher is not valid, or the work directory or the local socket cannot be used.
-    pub async fn start(mut self) -> Result<AgentHandle, LaunchSetupError> {
+    pub async fn start(self) -> Result<AgentHandle, LaunchSetupError> {
+        self.start_boxed().await
+    }
+
+    /// Boxed, so that this crate compiles the agent, and not each crate that awaits this (ADR 42).
+    fn start_boxed(self) -> BoxFuture<'static, Result<AgentHandle, LaunchSetupError>> {
+        Box::pin(self.open_and_run())
+    }
+
+    async fn open_and_run(mut self) -> Result<AgentHandle, LaunchSetupError> {
         let (messages, inbox) = mpsc::channel(INBOX_LENGTH);
         let mut opened = None;
         if let Some(mut launch) = self.launch.take() {

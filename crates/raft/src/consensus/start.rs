@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{InitializeError, RaftError};
@@ -64,8 +65,17 @@ impl Consensus {
         Self::start_with(options, StartExtras::default(), replica).await
     }
 
+    /// Boxed, so that this crate compiles openraft, and not each crate that awaits this (ADR 42).
     #[doc(hidden)] // Internal.
-    pub async fn start_with(
+    pub fn start_with(
+        options: ConsensusOptions,
+        extras: StartExtras,
+        replica: Replica,
+    ) -> BoxFuture<'static, Result<Consensus, StartError>> {
+        Box::pin(Self::start_tasks(options, extras, replica))
+    }
+
+    async fn start_tasks(
         options: ConsensusOptions,
         extras: StartExtras,
         replica: Replica,

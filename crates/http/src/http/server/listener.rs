@@ -10,6 +10,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::Body;
 use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -47,7 +48,18 @@ pub async fn serve(
 }
 
 /// Like [`serve`], with TLS and tokens.
-pub async fn serve_with(
+/// Boxed, so that this crate compiles the server, and not each crate that awaits this (ADR 42).
+pub fn serve_with(
+    listener: TcpListener,
+    services: Services,
+    settings: (HttpOptions, Arc<Security>),
+    files: JobFiles,
+    stopping: CancellationToken,
+) -> BoxFuture<'static, ()> {
+    Box::pin(serve_until_stopped(listener, services, settings, files, stopping))
+}
+
+async fn serve_until_stopped(
     listener: TcpListener,
     services: Services,
     (options, security): (HttpOptions, Arc<Security>),
