@@ -13,6 +13,7 @@ fn create(kind: &str, keys: &str) -> Result<(), String> {
     for (name, text) in [
         ("secret", SECRET),
         ("short", "short"),
+        ("cut-off", "-----BEGIN CERTIFICATE-----\nAAAA\n"),
         ("broken", &format!("users: [{{name: a, user: {{token: {SECRET}}}")),
         ("pod", "spec: {containers: [{name: worker, image: a}]}"),
         ("deployment", "kind: Deployment"),
@@ -68,6 +69,11 @@ fn a_bad_key_is_named_and_no_credential_is_shown() {
         ("yarn", "urls = ['localhost:8088']; user = 'a'", "http://"),
         ("webhook", &with_password, "password"),
         ("webhook", "url = 'http://localhost'; secret_file = 'DIR/short'", "16 bytes"),
+        (
+            "webhook",
+            "url = 'https://localhost'; secret_file = 'DIR/secret'; ca_file = 'DIR/cut-off'",
+            "invalid certificate encoding",
+        ),
         (
             "webhook",
             "url = 'https://localhost'; secret_file = 'DIR/secret'; ca_file = 'DIR/secret'",
